@@ -8,16 +8,18 @@
 //! # The map of the house
 //! | room | what is there | may use |
 //! |---|---|---|
-//! | [`protocol`] | the pure core: time stamps, streams, merge, genesis, repair; [`protocol::ledger`] gives the numbers | `flow`, `wire` |
-//! | [`flow`] | how many requests a server has under way, and whose: the lag that governs, the window, the shares | `protocol`'s and `wire`'s words |
-//! | [`wire`] | datagrams drawn byte by byte, parsed in place, authenticated; how to write a client | `protocol`'s words |
-//! | [`clock`] | cluster time and the bound on its error: readings, servo, trust | `protocol`'s words, `wire` |
-//! | [`stats`] | the metrics, declared once; the mapped file they live in, its reader | `protocol`'s and `wire`'s words |
-//! | [`hist`] | interval logs of latencies: written, read, merged, compared, drawn | `protocol`'s words |
-//! | [`engine`] | cores, roles, rings, io_uring; the only reader of clocks | `stats`, `protocol`'s words |
-//! | [`sim`] | the same core under a seeded network and clock, with checkers | `flow`, `protocol`, `wire` |
-//! | [`server`] | configuration, keys, the roles of a server and their assembly | `clock`, `engine`, `flow`, `hist`, `protocol`, `stats`, `wire` |
-//! | [`client`] | for Tx hosts: sessions, retries, packing; traces and their judge | `engine`, `hist`, `protocol`, `wire`; `server`'s keys |
+//! | [`types`] | times, numbers, ids, limits and refusals that all modules share | |
+//! | [`wire`] | datagrams drawn byte by byte, parsed in place, authenticated; how to write a client | `types` |
+//! | [`flow`] | how many requests a server has under way, and whose: the lag that governs, the window, the shares | `types`, `wire` |
+//! | [`protocol`] | the pure core: time stamps, streams, merge, genesis, repair; [`protocol::ledger`] gives the numbers | `flow`, `types`, `wire` |
+//! | [`clock`] | cluster time and the bound on its error: readings, servo, trust | `types`, `wire` |
+//! | [`keys`] | key files of the cluster, of principals and of participants | `types`, `wire` |
+//! | [`stats`] | the metrics, declared once; the mapped file they live in, its reader | `protocol`, `types`, `wire` |
+//! | [`hist`] | interval logs of latencies: written, read, merged, compared, drawn | `types` |
+//! | [`engine`] | cores, roles, rings, io_uring; the only reader of clocks | `stats`, `types` |
+//! | [`sim`] | the same core under a seeded network and clock, with checkers | `flow`, `protocol`, `types`, `wire` |
+//! | [`client`] | for Tx hosts: sessions, retries, packing; traces and their judge | `engine`, `hist`, `keys`, `types`, `wire` |
+//! | [`server`] | configuration, the roles of a server and their assembly | `clock`, `engine`, `flow`, `hist`, `keys`, `protocol`, `stats`, `types`, `wire` |
 //! | [`tune`] | tuning of the host: profiles, what is there, the way there and back | |
 //! | [`cli`] | the commands, one file each | all |
 //!
@@ -58,11 +60,13 @@ pub mod clock;
 pub mod engine;
 pub mod flow;
 pub mod hist;
+pub mod keys;
 pub mod protocol;
 pub mod server;
 pub mod sim;
 pub mod stats;
 pub mod tune;
+pub mod types;
 pub mod wire;
 
 /// The programs of the README compile.

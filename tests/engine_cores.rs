@@ -8,7 +8,7 @@ use std::thread;
 
 use ordain::engine::backend::{Io, Received, SocketId};
 use ordain::engine::clock;
-use ordain::engine::cores::{Core, CoreConfig, Now, Role, Running, Turn, Waiting};
+use ordain::engine::cores::{CoreConfig, Now, Role, Running, Turn, Waiting, Worker};
 use ordain::engine::link::{Outlet, link};
 use ordain::engine::net::{Socket, SocketOptions};
 use ordain::engine::ring::Consumer;
@@ -74,7 +74,7 @@ fn players(last: u64, bells: [&Bell; 2]) -> ([Box<dyn Role>; 2], [Arc<AtomicU64>
 fn roles_on_one_core_exchange_messages_without_sleeping() {
     let bell = Bell::new().expect("an event descriptor");
     let ([left, right], reached) = players(10_000, [&bell, &bell]);
-    let core = Core::new(config(Waiting::Park), backend(Vec::new(), bell)).with(left, &[]).with(right, &[]);
+    let core = Worker::new(config(Waiting::Park), backend(Vec::new(), bell)).with(left, &[]).with(right, &[]);
     let report = core.run(&Stop::new()).expect("the core starts");
     assert_eq!(reached.map(|ball| ball.load(Ordering::Relaxed)).into_iter().max(), Some(10_000));
     assert_eq!(report.io.waits, 0, "{report:?}");
@@ -89,7 +89,7 @@ fn across_two_cores(waiting: Waiting, last: u64) {
         .into_iter()
         .zip(bells)
         .map(|(role, bell)| {
-            Core::new(config(waiting), backend(Vec::new(), bell)).with(role, &[]).spawn(&stop).expect("it starts")
+            Worker::new(config(waiting), backend(Vec::new(), bell)).with(role, &[]).spawn(&stop).expect("it starts")
         })
         .collect();
     for core in running {
@@ -140,7 +140,7 @@ fn echo(waiting: Waiting) -> (Running, SocketAddr, Stop) {
     let socket = Socket::bind("127.0.0.1:0".parse().expect("an address"), SocketOptions::default()).expect("a port");
     let address = socket.local();
     let role = Echo { socket: SocketId::new(0), stop: stop.clone(), waiting: Vec::new() };
-    let core = Core::new(config(waiting), backend(vec![socket], bell)).with(Box::new(role), &[SocketId::new(0)]);
+    let core = Worker::new(config(waiting), backend(vec![socket], bell)).with(Box::new(role), &[SocketId::new(0)]);
     (core.spawn(&stop).expect("the core starts"), address, stop)
 }
 
@@ -217,7 +217,7 @@ fn forced_stop_ends_a_role_that_does_not_listen() {
     for _ in 0..100 {
         let (stop, bell) = (Stop::new(), Bell::new().expect("an event descriptor"));
         stop.watch(bell.waker());
-        let core = Core::new(config(Waiting::Park), backend(Vec::new(), bell)).with(Box::new(Deaf), &[]);
+        let core = Worker::new(config(Waiting::Park), backend(Vec::new(), bell)).with(Box::new(Deaf), &[]);
         let core = core.spawn(&stop).expect("the core starts");
         assert!(core.to_string().starts_with("core test: any processor, park, io_uring"), "{core}");
         stop.request();
@@ -247,7 +247,7 @@ fn timer_of_a_role_fires_on_time_and_does_not_spin() {
     }
     let bell = Bell::new().expect("an event descriptor");
     let role = Timer { due: LocalTime::new(0), fired: 0 };
-    let core = Core::new(config(Waiting::Park), backend(Vec::new(), bell)).with(Box::new(role), &[]);
+    let core = Worker::new(config(Waiting::Park), backend(Vec::new(), bell)).with(Box::new(role), &[]);
     let begun = clock::monotonic();
     let report = core.run(&Stop::new()).expect("the core starts");
     assert!(clock::monotonic().since(begun) >= Span::millis(18));

@@ -10,7 +10,7 @@ use ordain::stats::cells::Kind;
 use ordain::stats::directory::FrontError;
 use ordain::stats::errors::{ErrorLog, Errors, LastWords};
 use ordain::stats::file::{Builder, FileError, Owner, Stats};
-use ordain::stats::metrics::{Block, Core, House, Ingress, Io, Order};
+use ordain::stats::metrics::{Block, House, Ingress, Io, Order, WorkerFigures};
 use ordain::stats::process::{Life, Process};
 use ordain::stats::read::{ReadError, Snapshot};
 use ordain::stats::{HEADER_LEN, LABELS_MAX, LAYOUT_VERSION, PAGE};
@@ -23,7 +23,7 @@ struct Made {
     stats: Stats,
     order: Owner<Order>,
     ingresses: Vec<Owner<Ingress>>,
-    core: Owner<Core>,
+    core: Owner<WorkerFigures>,
     errors: ErrorLog,
     last_words: Owner<LastWords>,
     bytes: usize,
@@ -121,7 +121,7 @@ fn every_declared_metric_stands_in_the_file_with_its_help() {
     };
     check(Order::NAME, Order::METRICS);
     check(Ingress::NAME, Ingress::METRICS);
-    check(Core::NAME, Core::METRICS);
+    check(WorkerFigures::NAME, WorkerFigures::METRICS);
     check(Io::NAME, Io::METRICS);
     check(House::NAME, House::METRICS);
     // Drawn in the documentation of `stats`.

@@ -8,20 +8,28 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 1_000;
 const LINES_WITHOUT_TESTS_MAX: usize = 800;
 
-/// Which rooms a room may name. The pure rooms name no engine, server, client or command.
+/// Which folders of `src/` a folder may use, lowest first.
 const ARROWS: &[(&str, &[&str])] = &[
-    ("protocol", &["flow", "wire"]),
-    ("flow", &["protocol", "wire"]),
-    ("wire", &["protocol"]),
-    ("clock", &["protocol", "wire"]),
-    ("stats", &["protocol", "wire"]),
-    ("hist", &["protocol"]),
-    ("engine", &["protocol", "stats"]),
-    ("sim", &["flow", "protocol", "wire"]),
-    ("client", &["engine", "hist", "protocol", "server", "wire"]),
-    ("server", &["clock", "engine", "flow", "hist", "protocol", "stats", "wire"]),
+    ("types", &[]),
+    ("wire", &["types"]),
+    ("flow", &["types", "wire"]),
+    ("protocol", &["flow", "types", "wire"]),
+    ("clock", &["types", "wire"]),
+    ("keys", &["types", "wire"]),
+    ("stats", &["protocol", "types", "wire"]),
+    ("hist", &["types"]),
+    ("engine", &["stats", "types"]),
+    ("sim", &["flow", "protocol", "types", "wire"]),
+    ("client", &["engine", "hist", "keys", "types", "wire"]),
+    ("server", &["clock", "engine", "flow", "hist", "keys", "protocol", "stats", "types", "wire"]),
     ("tune", &[]),
-    ("cli", &["client", "clock", "engine", "flow", "hist", "protocol", "server", "sim", "stats", "tune", "wire"]),
+    (
+        "cli",
+        &[
+            "client", "clock", "engine", "flow", "hist", "keys", "protocol", "server", "sim", "stats", "tune", "types",
+            "wire",
+        ],
+    ),
 ];
 
 fn files(dir: &Path, found: &mut Vec<PathBuf>) {
@@ -68,6 +76,24 @@ fn every_file_says_what_it_is_and_fits_a_reader() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// Whether a line of code has a path from the crate's root into this folder.
+fn names_folder(code: &str, folder: &str) -> bool {
+    let is_first = |path: &str| path.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next() == Some(folder);
+    code.split("crate::").skip(1).any(|path| match path.strip_prefix('{') {
+        Some(list) => list.split(',').any(is_first),
+        None => is_first(path),
+    })
+}
+
+#[test]
+fn folders_use_only_lower_folders_so_no_circle_forms() {
+    for (level, (folder, used)) in ARROWS.iter().enumerate() {
+        for used in *used {
+            assert!(ARROWS[..level].iter().any(|(lower, _)| lower == used), "{folder} uses {used}, which is not lower");
+        }
+    }
+}
+
 #[test]
 fn arrows_between_rooms_point_inwards() {
     let mut wrong = Vec::new();
@@ -78,8 +104,7 @@ fn arrows_between_rooms_point_inwards() {
         for (number, line) in text.lines().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
             for (other, _) in ARROWS {
-                let named = code.contains(&format!("crate::{other}::")) || code.contains(&format!("crate::{{{other}"));
-                if named && *other != room && !allowed.contains(other) {
+                if names_folder(code, other) && *other != room && !allowed.contains(other) {
                     wrong.push(format!("{}:{}: {room} names {other}", path.display(), number + 1));
                 }
             }

@@ -162,7 +162,7 @@ fn peer_address(place: usize) -> SocketAddr {
 }
 
 /// Cluster time of one host: nobody's clock has to be read.
-fn clock_alone(me: ServerId) -> timekeeper::Parts {
+fn clock_alone(me: ServerId) -> timekeeper::TimekeeperSetup {
     let plant = ordain::clock::plant::Plant::NONE;
     let settings = ordain::clock::Settings {
         me,
@@ -174,7 +174,7 @@ fn clock_alone(me: ServerId) -> timekeeper::Parts {
         plant,
     };
     let stamps = Stamps::new((0, None), Err(Device::Off));
-    timekeeper::Parts { settings, hook: Hook::default(), stamps, socket: None, shown: None }
+    timekeeper::TimekeeperSetup { settings, hook: Hook::default(), stamps, socket: None, shown: None }
 }
 
 fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Settings, Failure> {
@@ -220,7 +220,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
     let is_peer = |place: usize| place < servers && place != me.place();
     let peers: [_; SERVERS_MAX] = std::array::from_fn(|place| is_peer(place).then(|| peer_address(place)));
     let kept = Kept::of(Instance::NONE);
-    let order = Order::new(order::Parts {
+    let order = Order::new(order::OrderSetup {
         settings,
         kept: kept.clone(),
         socket: PEERS,
@@ -237,7 +237,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
         slow: Span::default(),
         slice: Span::secs(1),
     });
-    let ingress = Ingress::new(ingress::Parts {
+    let ingress = Ingress::new(ingress::IngressSetup {
         socket: CLIENTS,
         keys: KeyCache::new(&key),
         payload_max: PAYLOAD_DEFAULT,

@@ -8,11 +8,11 @@ use std::process::ExitCode;
 use serde_json::{Value as Json, json};
 
 use super::{Error, Status, out};
-use crate::protocol::{HISTORY_MAX, PARTICIPANTS_MAX, WINDOW};
 use crate::server::config::Config;
 use crate::server::fault::Faults;
 use crate::server::settings::{Auth, find};
 use crate::server::value::{Kind, literal, quoted};
+use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, WINDOW};
 
 const EXAMPLES: &str = "Examples:
   ordain config check d/ordain.toml

@@ -27,7 +27,7 @@ use crate::client::verify::{Options, Trace, check};
 use crate::client::{seed, trace};
 use crate::engine::clock;
 use crate::engine::net::Coalesce;
-use crate::protocol::{OrderNo, Span};
+use crate::types::{OrderNo, Span};
 use crash::{Cost, Crash};
 use servers::Servers;
 

@@ -10,9 +10,10 @@ use std::process::ExitCode;
 use super::keygen;
 use super::target::number;
 use super::{Error, out};
+use crate::keys::{self, regular};
 use crate::server::config::Config;
+use crate::server::template;
 use crate::server::value::{Kind, Wrong};
-use crate::server::{keys, regular, template};
 
 const EXAMPLES: &str = "Examples:
   ordain init d                                   three servers on this host, ports 7100 to 7105

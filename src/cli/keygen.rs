@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::{Error, config::load, out};
-use crate::protocol::NodeId;
-use crate::server::keys::{self, Identity, KeyError};
+use crate::keys::{self, Identity, KeyError};
 use crate::server::settings::Auth;
+use crate::types::NodeId;
 
 const EXAMPLES: &str = "Examples:
   ordain keygen cluster.key

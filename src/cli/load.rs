@@ -27,10 +27,10 @@ use crate::client::seed;
 use crate::client::stats::{Report, human, micros, seconds};
 use crate::engine::clock;
 use crate::engine::net::Coalesce;
-use crate::protocol::{PARTICIPANTS_MAX, Refusal, ServerId, Span, Timestamp};
 use crate::server::config::Config;
 use crate::stats::file_name;
 use crate::stats::read::Snapshot;
+use crate::types::{PARTICIPANTS_MAX, Refusal, ServerId, Span, Timestamp};
 
 const EXAMPLES: &str = "Examples:
   ordain load --config d/ordain.toml --rate 20000 --duration 10s

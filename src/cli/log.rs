@@ -106,7 +106,7 @@ fn write(from: &Receiver<Message>, lost: &AtomicU64, mut out: impl Write) {
 mod tests {
     use super::*;
     use crate::engine::clock;
-    use crate::protocol::Span;
+    use crate::types::Span;
     use std::sync::Mutex;
 
     /// Takes what it is given while it is open; else it fails, as a full disk does.

@@ -8,9 +8,9 @@ use std::process::ExitCode;
 
 use super::target::{Ids, OneServer, ids};
 use super::{Error, Status, out};
-use crate::protocol::{Instance, ServerId};
 use crate::server::config::Config;
 use crate::server::memory::{Memory, MemoryError, Remembered};
+use crate::types::{Instance, ServerId};
 
 const EXAMPLES: &str = "Examples:
   ordain new-instance --config d/ordain.toml --id 1 --yes 00c0ffee00c0ffee

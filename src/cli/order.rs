@@ -10,7 +10,7 @@ use crate::client::seed;
 use crate::client::trace::Line;
 use crate::client::tx_host::{Ask, Client, Done, Options, OrderError, Place, Proof, Provisional, SubmitError};
 use crate::engine::clock;
-use crate::protocol::{NodeId, PARTICIPANTS_MAX, Span, TxId};
+use crate::types::{NodeId, PARTICIPANTS_MAX, Span, TxId};
 
 const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 1,2,3

@@ -9,7 +9,7 @@ use super::target::{Target, number, span, tx_id};
 use super::{Error, Status, out};
 use crate::client::query::{QueryError, Reader, Record};
 use crate::protocol::ledger::ROWS_MAX;
-use crate::protocol::{NodeId, OrderNo, ParticipantSeq, ServerId, Span, TxId};
+use crate::types::{NodeId, OrderNo, ParticipantSeq, ServerId, Span, TxId};
 use crate::wire::records::{Lookup, Page};
 
 /// Most records of one command: more than any server can be told to retain.

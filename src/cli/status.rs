@@ -11,7 +11,7 @@ use serde_json::json;
 use super::{Error, Status, out};
 use crate::client::cluster::Cluster;
 use crate::engine::clock;
-use crate::protocol::Span;
+use crate::types::Span;
 
 mod ask;
 pub mod flow;

@@ -14,13 +14,13 @@ use super::{Error, config::load, out};
 use crate::client::cluster::Cluster;
 use crate::client::trace::parse_hex;
 use crate::engine::names::Names;
-use crate::protocol::{SERVERS_MAX, ServerId, Span, TxId};
+use crate::keys::{Identity, LOCAL};
 use crate::server::config::Config;
-use crate::server::keys::{Identity, LOCAL};
 use crate::server::quantity::{self, Flaw, Measure};
 use crate::server::servers::{NAMES_PATIENCE, addresses};
 use crate::server::template;
 use crate::server::value::{Kind, Value};
+use crate::types::{SERVERS_MAX, ServerId, Span, TxId};
 use crate::wire::PAYLOAD_DEFAULT;
 
 /// The flags.

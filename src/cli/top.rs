@@ -22,7 +22,7 @@ use super::{Error, out};
 use crate::engine::clock;
 use crate::engine::place::give_way;
 use crate::engine::poll::{has_gone, readable};
-use crate::protocol::Span;
+use crate::types::Span;
 
 mod panes;
 mod screen;

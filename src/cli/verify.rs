@@ -11,7 +11,7 @@ use super::target::number;
 use super::{Error, Status, out};
 use crate::client::trace;
 use crate::client::verify::{Kind, Options, Report, SHOWN_MAX, Trace, check};
-use crate::protocol::{Instance, OrderNo};
+use crate::types::{Instance, OrderNo};
 
 const EXAMPLES: &str = "Examples:
   ordain verify run.trace

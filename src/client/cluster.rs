@@ -5,8 +5,8 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use crate::protocol::{Instance, Refusal, ServerId};
-use crate::server::keys::Identity;
+use crate::keys::Identity;
+use crate::types::{Instance, Refusal, ServerId};
 use crate::wire::PAYLOAD_DEFAULT;
 use crate::wire::auth::PrincipalKey;
 

@@ -60,7 +60,7 @@
 
 use super::gate::{GateError, Participant, Place};
 use super::query::{QueryError, Reader, Record};
-use crate::protocol::{Instance, ParticipantSeq};
+use crate::types::{Instance, ParticipantSeq};
 use crate::wire::records::{Lookup, Page};
 
 /// Why what is missing was not fetched.
@@ -163,7 +163,7 @@ impl Participant {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::{NodeId, OrderNo, Timestamp, TxId};
+    use crate::types::{NodeId, OrderNo, Timestamp, TxId};
 
     const ME: NodeId = NodeId::new(7);
     const INSTANCE: Instance = Instance::new(9);

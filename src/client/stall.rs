@@ -5,7 +5,7 @@
 //! answer: its user waits no longer.
 //! **Not here**: what is judged of it (`cli`, the benchmarks).
 use super::trace::Line;
-use crate::protocol::{LocalTime, Span};
+use crate::types::{LocalTime, Span};
 
 /// A gap that begins later than this after a loss has another cause.
 const COST: Span = Span::secs(1);

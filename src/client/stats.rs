@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::machine::Proof;
 use super::trace::Outcome;
 use crate::hist::histogram;
-use crate::protocol::{LocalTime, OrderNo, Refusal, SERVERS_MAX, ServerId, Span};
+use crate::types::{LocalTime, OrderNo, Refusal, SERVERS_MAX, ServerId, Span};
 
 /// In [`Report::refused`]: requests that were due when the servers took no more, and that were never sent.
 pub const HELD_BACK: &str = "held_back";

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use crate::engine::clock;
-use crate::protocol::{Instance, LocalTime, SERVERS_MAX, SessionId, Span};
+use crate::types::{Instance, LocalTime, SERVERS_MAX, SessionId, Span};
 use crate::wire::auth::{NameError, principal_id};
 use crate::wire::client::{ToClient, parse_to_client};
 use crate::wire::stop::Stop;
@@ -40,7 +40,7 @@ pub enum Outcome {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Told {
+struct StopReplies {
     word: Option<u64>,
     ends: bool,
     heard: LocalTime,
@@ -56,7 +56,7 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
     let local = locals.clone().find(|local| !local.ip().is_loopback()).or(locals.clone().next());
     let socket = UdpSocket::bind(local.ok_or(io::ErrorKind::InvalidInput)?)?;
     socket.set_read_timeout(Some(Duration::from_millis(10)))?;
-    let mut told = [Told::default(); SERVERS_MAX];
+    let mut told = [StopReplies::default(); SERVERS_MAX];
     let told = &mut told[..cluster.servers.len().min(SERVERS_MAX)];
     let (begun, mut ask_at, mut buffer) = (clock::monotonic(), LocalTime::default(), vec![0; PAYLOAD_MAX]);
     loop {
@@ -64,7 +64,7 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
         let waited = now.since(begun);
         // The first stop is said once all have given their words, or had time to.
         let may_stop = waited >= PATIENCE || told.iter().all(|server| server.word.is_some() || server.ends);
-        let is_over = |server: &Told| match (server.ends, server.word) {
+        let is_over = |server: &StopReplies| match (server.ends, server.word) {
             (true, _) => now.since(server.heard) >= ENDED_AFTER,
             (false, None) => waited >= PATIENCE,
             (false, Some(_)) => false,
@@ -100,7 +100,7 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
     }
 }
 
-fn outcome(server: &Told, now: LocalTime) -> Outcome {
+fn outcome(server: &StopReplies, now: LocalTime) -> Outcome {
     match (server.ends, server.word) {
         (true, _) if now.since(server.heard) >= ENDED_AFTER => Outcome::Stopped,
         (false, None) => Outcome::Silent,

@@ -27,7 +27,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 
 pub use self::parse::{ReadError, Reader, Reason, parse_hex, read};
-use crate::protocol::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Timestamp, TxId};
+use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Timestamp, TxId};
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

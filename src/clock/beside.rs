@@ -9,7 +9,7 @@
 //! **Not here**: who reads the clocks (`engine`), what a stamp is of (`server`).
 
 use super::line::{BILLION, part};
-use crate::protocol::{Look, Reading, Span, Timestamp};
+use crate::types::{Look, Reading, Span, Timestamp};
 
 /// A line is laid anew after so long.
 const STRETCH: Span = Span::millis(50);

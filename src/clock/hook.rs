@@ -4,7 +4,7 @@
 //! at every instant. **Invariants**: the rule is a function of the host's oscillator alone; without faults it is a
 //! constant away from that. **Not here**: who asks for it (`server`).
 
-use crate::protocol::Reading;
+use crate::types::Reading;
 
 /// Readings begin here, so that an oscillator can be far behind.
 const BASE: u64 = 1 << 60;

@@ -4,7 +4,7 @@
 //! **Invariants**: a bend is continuous; a slew ends by itself, though nothing be heard any more.
 //! **Limits**: a slew of [`SLEW_MAX_PPB`]. **Not here**: where the line shall go (`machine`).
 
-use crate::protocol::{Reading, Span, Timestamp};
+use crate::types::{Reading, Span, Timestamp};
 
 /// Billion: what rates are parts of.
 pub(super) const BILLION: i128 = 1_000_000_000;

@@ -10,9 +10,9 @@
 use super::line::{Line, SLEW_MAX_PPB, part};
 use super::loss::Loss;
 use super::pair::{Drift, Exchange, Outcome, Pair, half};
-use super::plant::Fault;
+use super::plant::OmittedTerm;
 pub use super::words::{Counters, Now, Reason, Role, Settings, Standing};
-use crate::protocol::{Incarnation, Reading, SERVERS_MAX, ServerId, Span, Timestamp};
+use crate::types::{Incarnation, Reading, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::clock::{DelayRequest, FollowUp, Sync};
 
 /// Questions follow each other so fast while the clock is not trusted.
@@ -26,7 +26,7 @@ const ROUNDING: u64 = 8;
 
 /// What a peer said of its cluster time.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct PeerTime {
     /// Its oscillator's reading, and its cluster time then.
     at: Reading,
     cluster: Timestamp,
@@ -46,7 +46,7 @@ struct Peer {
     asked: Option<(Reading, Reading)>,
     /// The exchange taken last, and its `asked`.
     taken: Option<(Exchange, Reading)>,
-    told: Option<Told>,
+    told: Option<PeerTime>,
     heard: Option<Reading>,
     answered: Option<Reading>,
     /// When it was last read as cannot be explained.
@@ -247,7 +247,7 @@ impl Clock {
                 Span::new(carried.get().saturating_add(self.apart_after(now.since(since))))
             }
         };
-        let halved = self.settings.plant.is(Fault::HalvedBound);
+        let halved = self.settings.plant.is(OmittedTerm::HalvedBound);
         Some(if halved { Span::new(whole.get() / 2) } else { whole })
     }
 
@@ -618,7 +618,7 @@ impl Clock {
         }
         let peer = &mut self.peers[from.place()];
         peer.taken = Some((exchange, sync.asked));
-        peer.told = Some(Told {
+        peer.told = Some(PeerTime {
             at: sync.sent,
             cluster: sync.cluster,
             rate_ppb: i64::from(sync.rate_ppb),
@@ -640,7 +640,7 @@ impl Clock {
         let is_too_fast = i64::from(sync.rate_ppb).abs() > self.rate_max() + SLEW_MAX_PPB;
         let told = self.peers[place].told.filter(|told| told.eps.is_some());
         // Trust is not regained sooner, and with it a step may come.
-        let recent = |gone: &(Told, i64)| gone.1.unsigned_abs() < self.fresh_for().get();
+        let recent = |gone: &(PeerTime, i64)| gone.1.unsigned_abs() < self.fresh_for().get();
         let stepped = told.map(|told| (told, sync.sent.less(told.at))).filter(recent).is_some_and(|(told, gone)| {
             let ran = gone.saturating_add(part(gone, told.rate_ppb));
             let off = sync.cluster.get().abs_diff(told.cluster.get().saturating_add_signed(ran));

@@ -33,7 +33,7 @@
 //! | [`plant`] | parts of the bound left out, in test builds only |
 //!
 //! **Why pure.** As in [`crate::protocol`]: a million readings of a simulated network are tested in seconds.
-//! **Limits**: [`SERVERS_MAX`](crate::protocol::SERVERS_MAX) servers, a fixed memory of a few KB each.
+//! **Limits**: [`SERVERS_MAX`](crate::types::SERVERS_MAX) servers, a fixed memory of a few KB each.
 //! **Not here**: sockets, stamps of the kernel and what a reading is made of (`server`); the hybrid clock that stamps
 //! (`protocol`), which never falls, whatever this does.
 

@@ -14,8 +14,8 @@
 //! **Not here**: who is followed, what time it is (`machine`).
 
 use super::line::BILLION;
-use super::plant::{Fault, Plant};
-use crate::protocol::{Reading, Span};
+use super::plant::{OmittedTerm, Plant};
+use crate::types::{Reading, Span};
 
 /// Readings through which the line is fitted.
 pub(super) const SAMPLES: usize = 32;
@@ -47,7 +47,7 @@ impl Drift {
 
     /// By how much they drift apart meanwhile.
     pub(super) fn over(self, span: Span) -> i64 {
-        if self.plant.is(Fault::NoDrift) {
+        if self.plant.is(OmittedTerm::NoDrift) {
             return 0;
         }
         let drifted = u128::from(span.get()) * u128::from(self.pair_ppb.unsigned_abs()) / BILLION.unsigned_abs();
@@ -124,7 +124,7 @@ impl Exchange {
 
     /// As bounds; the plant takes the way there to be as long as the way back.
     fn interval(&self, plant: Plant) -> Interval {
-        if plant.is(Fault::Symmetric) {
+        if plant.is(OmittedTerm::Symmetric) {
             let middle = self.sample().offset;
             return Interval { low: middle - 500, low_at: self.t1, high: middle + 500, high_at: self.t4 };
         }

@@ -5,7 +5,7 @@
 
 /// What is left out of the bound in test builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum OmittedTerm {
     /// Half the bound is stated.
     HalvedBound,
     /// A reading does not age: oscillators are taken to run alike.
@@ -18,7 +18,7 @@ pub enum Fault {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Plant {
     #[cfg(test)]
-    fault: Option<Fault>,
+    fault: Option<OmittedTerm>,
 }
 
 impl Plant {
@@ -31,14 +31,14 @@ impl Plant {
     /// This part is left out.
     #[cfg(test)]
     #[must_use]
-    pub fn new(fault: Fault) -> Self {
+    pub fn new(fault: OmittedTerm) -> Self {
         Self { fault: Some(fault) }
     }
 
     /// Whether `fault` is planted here; always false outside test builds.
     #[cfg(test)]
     #[must_use]
-    pub fn is(self, fault: Fault) -> bool {
+    pub fn is(self, fault: OmittedTerm) -> bool {
         self.fault == Some(fault)
     }
 
@@ -46,7 +46,7 @@ impl Plant {
     #[cfg(not(test))]
     #[must_use]
     #[inline]
-    pub const fn is(self, _: Fault) -> bool {
+    pub const fn is(self, _: OmittedTerm) -> bool {
         false
     }
 }

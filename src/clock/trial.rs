@@ -9,8 +9,8 @@
 
 use super::hook::Hook;
 use super::machine::{Clock, Now, Role, Settings};
-use super::plant::{Fault, Plant};
-use crate::protocol::{Incarnation, Reading, ServerId, Span, Timestamp};
+use super::plant::{OmittedTerm, Plant};
+use crate::types::{Incarnation, Reading, ServerId, Span, Timestamp};
 use crate::wire::clock::{DelayRequest, FollowUp, Sync};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -660,7 +660,7 @@ fn a_wall_clock_that_is_a_day_off_changes_nothing() {
 
 #[test]
 fn planted_overconfidence_is_caught() {
-    for fault in [Fault::HalvedBound, Fault::NoDrift, Fault::Symmetric] {
+    for fault in [OmittedTerm::HalvedBound, OmittedTerm::NoDrift, OmittedTerm::Symmetric] {
         let found = run(Trouble::None, Plant::new(fault), 0..4, 6);
         println!("{fault:?}: {} of {}: {:?}", found.violations, found.samples, found.first);
         assert!(found.violations > 0, "{fault:?} was not noticed in {} samples", found.samples);

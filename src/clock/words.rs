@@ -3,7 +3,7 @@
 //! **Not here**: what it does (`machine`).
 
 use super::plant::Plant;
-use crate::protocol::{Reading, ServerId, Span, Timestamp};
+use crate::types::{Reading, ServerId, Span, Timestamp};
 
 /// What a clock is told at construction.
 #[derive(Clone, Copy, Debug)]

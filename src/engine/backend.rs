@@ -15,9 +15,9 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 
-use crate::protocol::{LocalTime, Timestamp};
 /// What a backend did and what went wrong, since its start.
 pub use crate::stats::metrics::IoFigures as Counters;
+use crate::types::{LocalTime, Timestamp};
 
 /// A socket of a core: its place in the list the backend was made with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

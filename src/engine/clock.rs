@@ -8,7 +8,7 @@
 //! **Invariants**: [`monotonic`] and [`oscillator`] never go back; [`realtime`] may, whenever somebody sets the clock.
 //! **Not here**: cluster time, which the clock role derives from these and from its peers.
 
-use crate::protocol::{LocalTime, Look, Reading, Timestamp};
+use crate::types::{LocalTime, Look, Reading, Timestamp};
 
 /// This host's monotonic clock (`CLOCK_MONOTONIC`).
 #[inline]

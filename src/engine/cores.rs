@@ -19,9 +19,9 @@ use super::backend::{Backend, Counters, Io, Received, SocketId};
 use super::clock;
 use super::place::{Placed, cpus, place};
 use super::stop::Stop;
-use crate::protocol::{LocalTime, Reading, Span};
 use crate::stats::file::{Owner, View};
 use crate::stats::{self, metrics::CoreFigures};
+use crate::types::{LocalTime, Reading, Span};
 
 /// Most rounds of role turns before what they sent leaves.
 pub const ROUNDS_MAX: usize = 4;
@@ -181,7 +181,7 @@ impl CoreReport {
 #[derive(Debug)]
 pub struct CoreStats {
     /// Its loop.
-    pub core: Owner<stats::metrics::Core>,
+    pub core: Owner<stats::metrics::WorkerFigures>,
     /// What its backend did.
     pub io: Owner<stats::metrics::Io>,
 }
@@ -200,7 +200,7 @@ impl CoreStats {
 /// The same, for others to read while the core runs: each figure is exact, not the moment of all of them.
 #[derive(Clone, Debug)]
 struct CoreViews {
-    core: View<stats::metrics::Core>,
+    core: View<stats::metrics::WorkerFigures>,
     io: View<stats::metrics::Io>,
 }
 
@@ -210,8 +210,8 @@ impl CoreViews {
     }
 }
 
-/// A core: one backend and the roles it polls. Runs on the calling thread ([`Core::run`]) or its own ([`Core::spawn`]).
-pub struct Core<B> {
+/// A core: one backend and the roles it polls. Runs on the calling thread ([`Worker::run`]) or its own ([`Worker::spawn`]).
+pub struct Worker<B> {
     config: CoreConfig,
     backend: B,
     roles: Vec<Seat>,
@@ -236,7 +236,7 @@ struct Round {
     finished: bool,
 }
 
-impl<B: Backend> Core<B> {
+impl<B: Backend> Worker<B> {
     /// A core without roles yet.
     #[must_use]
     pub fn new(mut config: CoreConfig, backend: B) -> Self {
@@ -436,7 +436,7 @@ pub struct Running {
     thread: JoinHandle<CoreReport>,
 }
 
-impl<B: Backend + 'static> Core<B> {
+impl<B: Backend + 'static> Worker<B> {
     /// Polls on a thread of its own, placed as configured, until every role has finished or `stop` is forced. Returns once
     /// the backend has started there.
     ///
@@ -519,7 +519,7 @@ impl fmt::Display for Running {
     }
 }
 
-impl<B> fmt::Debug for Core<B> {
+impl<B> fmt::Debug for Worker<B> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let roles: Vec<_> = self.roles.iter().map(|seat| seat.role.name()).collect();
         f.debug_struct("Core").field("config", &self.config).field("roles", &roles).finish_non_exhaustive()

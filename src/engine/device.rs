@@ -13,7 +13,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::os::fd::{AsRawFd as _, RawFd};
 
 use super::clock;
-use crate::protocol::{Look, Timestamp};
+use crate::types::{Look, Timestamp};
 
 /// ETHTOOL_GET_TS_INFO, and the ioctl that asks it.
 const GET_TS_INFO: u32 = 0x41;

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::clock;
-use crate::protocol::Span;
+use crate::types::Span;
 
 /// What became of a lookup: of which name, and its address.
 pub type Found = (usize, io::Result<SocketAddr>);

@@ -8,7 +8,7 @@ use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 
 use super::clock;
-use crate::protocol::{LocalTime, Span};
+use crate::types::{LocalTime, Span};
 
 /// Longest wait: what is due later is looked at again.
 const WAIT_MAX: Span = Span::secs(3_600);

@@ -13,7 +13,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd as _;
 
 use super::clock;
-use crate::protocol::Timestamp;
+use crate::types::Timestamp;
 
 /// Longest datagram.
 pub const PAYLOAD_MAX: usize = 512;

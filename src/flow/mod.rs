@@ -19,7 +19,7 @@
 
 use alloc::vec::Vec;
 
-use crate::protocol::{LocalTime, Principal, Span};
+use crate::types::{LocalTime, Principal, Span};
 use crate::wire::Notice;
 
 pub mod shares;

@@ -14,7 +14,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::protocol::{LocalTime, Principal, Span};
+use crate::types::{LocalTime, Principal, Span};
 
 /// Principals with a share of their own.
 pub const PRINCIPALS: usize = 4_096;

@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 
 use super::shares::Share;
 use super::{Control, Settings};
-use crate::protocol::{LocalTime, Principal, Span};
+use crate::types::{LocalTime, Principal, Span};
 
 const STEP: u64 = 50_000;
 const SERVERS: usize = 3;

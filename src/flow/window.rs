@@ -18,7 +18,7 @@
 //! **Not here**: whose requests they are (`shares`).
 
 use super::View;
-use crate::protocol::{LocalTime, Span};
+use crate::types::{LocalTime, Span};
 
 /// How often the window is looked at.
 pub const INTERVAL: Span = Span::millis(4);

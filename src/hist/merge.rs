@@ -15,7 +15,7 @@ use hdrhistogram::Histogram;
 
 use super::read::{Item, ReadError, Reader, Row};
 use super::write::Writer;
-use crate::protocol::{Span, Timestamp};
+use crate::types::{Span, Timestamp};
 
 /// Length of a row.
 const ROW: Span = Span::secs(1);

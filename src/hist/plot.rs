@@ -15,7 +15,7 @@ use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint, Ranged};
 use plotters::prelude::*;
 
 use super::series::{Log, Point};
-use crate::protocol::Timestamp;
+use crate::types::Timestamp;
 
 /// What every picture says of itself, by which a file is known that may be replaced.
 pub const MARK: &str = "<desc>Made by ordain</desc>";
@@ -375,7 +375,7 @@ mod tests {
     use super::*;
     use crate::hist::histogram;
     use crate::hist::series::Series;
-    use crate::protocol::Span;
+    use crate::types::Span;
 
     /// Ten seconds from `start_s` on, each with latencies from 100 us to 10 ms.
     fn log_from(start_s: u64) -> Log {

@@ -15,7 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::Deserializer;
 
-use crate::protocol::{Span, Timestamp};
+use crate::types::{Span, Timestamp};
 
 /// Longest line that is taken: a histogram of five digits with a value in every bucket is shorter.
 const LINE_MAX: usize = 64 << 20;

@@ -8,7 +8,7 @@ use std::path::Path;
 use hdrhistogram::Histogram;
 
 use super::read::{Item, ReadError, Reader, Row};
-use crate::protocol::{Span, Timestamp};
+use crate::types::{Span, Timestamp};
 
 /// A row without its histogram.
 #[derive(Clone, Copy, Debug)]

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::{Serializer as _, V2DeflateSerializer};
 
-use crate::protocol::{Span, Timestamp};
+use crate::types::{Span, Timestamp};
 
 /// Writes a log.
 pub struct Writer {

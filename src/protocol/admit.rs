@@ -6,7 +6,7 @@
 //! **Limits**: the window; [`Settings::inflight`](super::machine::Settings) requests under way in any case.
 //! **Not here**: stamping (`normal`), how large the window is (`flow`).
 use super::answer::{Answer, Standing};
-use super::inflight::{RequestKey, Told, Waiting};
+use super::inflight::{AnswerState, RequestKey, Waiting};
 use super::ledger::{Lookup, Participants, hash};
 use super::machine::{Core, Now, Outbox, Refused, Request};
 use super::{Instance, Principal, Refusal, RequestNo, SessionId, Span, TxId};
@@ -69,7 +69,7 @@ impl<W: Copy> Core<W> {
             if waiting.tx == request.tx && waiting.body == body {
                 waiting.waiter = Some(waiter);
                 waiting.depth = request.depth;
-                waiting.told = Told::Certainty;
+                waiting.told = AnswerState::Certainty;
                 self.counters.retries_joined += 1;
                 if !has_quorum {
                     // It stays under way, and is answered if a majority returns; until then its client is told why it waits.
@@ -94,7 +94,7 @@ impl<W: Copy> Core<W> {
             Ok(share) => share,
             Err(retry_after) => return self.refuse(key, waiter, Refusal::Overloaded, false, retry_after, out),
         };
-        let told = if request.is_retry { Told::Certainty } else { Told::Nothing };
+        let told = if request.is_retry { AnswerState::Certainty } else { AnswerState::Nothing };
         let waiting = Waiting { key, tx: request.tx, body, depth: request.depth, told, waiter: Some(waiter), share };
         if !self.put_under_way(now, request, waiting) {
             self.refuse(key, waiter, Refusal::Overloaded, false, NO_ROOM, out);
@@ -134,7 +134,7 @@ impl<W: Copy> Core<W> {
             return false;
         }
         let share = self.flow.enter_always(now.local, principal);
-        let waiting = Waiting { key, tx, body: 0, depth: 0, told: Told::Certainty, waiter: None, share };
+        let waiting = Waiting { key, tx, body: 0, depth: 0, told: AnswerState::Certainty, waiter: None, share };
         self.put_under_way(now, request, waiting)
     }
 

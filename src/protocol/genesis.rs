@@ -12,7 +12,7 @@
 //! **Limits**: one HELLO every [`ASK_EVERY`]. **Not here**: joining an instance that lives.
 use super::config::Configuration;
 use super::machine::{Core, Event, Now, Outbox, Sender, To};
-use super::plant::Fault;
+use super::plant::RemovedRule;
 use super::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 use crate::wire::config::ConfigBody;
 use crate::wire::peer::{Exists, Hello, PeerMessage, Pledge, messages};
@@ -104,7 +104,7 @@ impl<W: Copy> Core<W> {
                 self.incarnation
             } else if let Some((pledged, _)) = self.genesis.pledges[place] {
                 pledged
-            } else if self.settings.plant.is(Fault::FormByMajority)
+            } else if self.settings.plant.is(RemovedRule::FormByMajority)
                 && self.genesis.pledges.iter().flatten().count() + 1 >= self.majority()
             {
                 continue;
@@ -202,7 +202,7 @@ impl<W: Copy> Core<W> {
             self.counters.messages_refused += 1;
             return;
         }
-        if self.settings.plant.is(Fault::PledgeToAnyone) {
+        if self.settings.plant.is(RemovedRule::PledgeToAnyone) {
             self.genesis.pledged = None;
         }
         let (pledged, _) = *self.genesis.pledged.get_or_insert((hello.inc, now.local));

@@ -5,7 +5,7 @@
 //! **Invariants**: the value never falls (S14: a promise is kept when the clock is set back); one clock that runs ahead
 //! moves nobody's value further than `max_ahead` past the others' clocks ([`Pace`], S36).
 //! **Not here**: cluster time itself (an argument).
-use super::plant::{Fault, Plant};
+use super::plant::{Plant, RemovedRule};
 use super::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
 /// The largest time stamp given, accepted or promised.
@@ -30,7 +30,7 @@ impl Hlc {
 
     /// R-STAMP: `ts := max(hlc + 1, clock); hlc := ts`. Strictly above every promise made before (S14).
     pub fn stamp(&mut self, clock: Timestamp) -> Timestamp {
-        if self.plant.is(Fault::StampBelowPromise) {
+        if self.plant.is(RemovedRule::StampBelowPromise) {
             // The planted fault: a stamp follows the clock alone.
             self.last = clock;
             return clock;

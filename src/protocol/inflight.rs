@@ -35,7 +35,7 @@ impl RequestKey {
 
 /// What who waits has been told, and may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum AnswerState {
     /// Nothing, and a provisional answer will do.
     Nothing,
     /// A provisional answer, which will be confirmed or corrected.
@@ -56,7 +56,7 @@ pub struct Waiting<W> {
     /// How deep a history the newest attempt asked for.
     pub depth: u8,
     /// What it was told.
-    pub told: Told,
+    pub told: AnswerState,
     /// Where the newest attempt's answer goes; none once answered.
     pub waiter: Option<W>,
     /// Whose share of the window it takes.
@@ -233,7 +233,7 @@ mod tests {
             tx: TxId::default(),
             body: 0,
             depth: 0,
-            told: Told::Nothing,
+            told: AnswerState::Nothing,
             waiter: Some(n),
             share: Share::default(),
         }

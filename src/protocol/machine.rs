@@ -759,8 +759,8 @@ fn planted_ledger(settings: &Settings) -> Ledger {
     #[cfg(test)]
     let ledger = {
         let mut ledger = ledger;
-        ledger.plant_forget_duplicates(settings.plant.is(super::plant::Fault::LedgerKeepsDuplicates));
-        ledger.plant_forget_ends(settings.plant.is(super::plant::Fault::LedgerForgetsEnds));
+        ledger.plant_forget_duplicates(settings.plant.is(super::plant::RemovedRule::LedgerKeepsDuplicates));
+        ledger.plant_forget_ends(settings.plant.is(super::plant::RemovedRule::LedgerForgetsEnds));
         ledger
     };
     ledger

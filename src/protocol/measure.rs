@@ -12,7 +12,7 @@
 //! **Not here**: what D means to who waits (`epoch::suspect`), the arithmetic (`bound`).
 use super::bound::histogram::Delays;
 use super::bound::quantile::SAMPLES_MIN;
-use super::bound::{Bound, Hops, PUBLISH_EVERY, Parts};
+use super::bound::{Bound, BoundTerms, Hops, PUBLISH_EVERY};
 use super::case2::{Came, Case2, Cause};
 use super::config::Configuration;
 use super::machine::{Core, Now, Outbox, Sender, Settings, To};
@@ -114,7 +114,7 @@ pub(super) struct Measure {
     /// By place: how long own frames took to be acknowledged, and the point that 1 % exceed, if it is known.
     acknowledged: Vec<Delays>,
     waits: [Option<Span>; SERVERS_MAX],
-    parts: Parts,
+    parts: BoundTerms,
     steady: Steady,
     /// What the caller says of cluster time here.
     trusted: bool,
@@ -220,7 +220,7 @@ impl<W: Copy> Core<W> {
 
     /// D as it was worked out last, whether it is waited for or not, and its parts.
     #[must_use]
-    pub fn bound_parts(&self) -> Parts {
+    pub fn bound_parts(&self) -> BoundTerms {
         self.measure.parts
     }
 
@@ -346,7 +346,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    fn measured_parts(&self, now: Now) -> Parts {
+    fn measured_parts(&self, now: Now) -> BoundTerms {
         let counted = self.configuration.as_ref().map_or(0, Configuration::open_places);
         let others = self.measure.etas.iter().enumerate().filter(|(place, _)| counted & (1 << place) != 0);
         let eta = others.map(|(_, eta)| *eta).max().unwrap_or_default().max(self.eta());

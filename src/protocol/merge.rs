@@ -6,10 +6,10 @@
 //! **Limits**: none of its own; it stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
 //! **Not here**: which streams there are, and where a closed one ends (`epoch`).
 use super::answer::{Answer, Standing};
-use super::inflight::{Told, Waiting};
+use super::inflight::{AnswerState, Waiting};
 use super::ledger::{Limits, Outcome};
 use super::machine::{Core, Event, Now, Outbox, Refused};
-use super::plant::Fault;
+use super::plant::RemovedRule;
 use super::{FrameNo, Refusal, Span, Timestamp};
 use crate::wire::frame::Purpose;
 
@@ -52,7 +52,7 @@ impl<W: Copy> Core<W> {
 
     /// A closed or carried stream whose next frame is not held.
     fn lacking(&self) -> Option<usize> {
-        let plain = self.settings.plant.is(Fault::DeliverPastLacking);
+        let plain = self.settings.plant.is(RemovedRule::DeliverPastLacking);
         let closed = self.open_rows..self.live;
         closed.filter(|_| !plain).find(|row| self.streams[*row].is_lacking())
     }
@@ -60,10 +60,13 @@ impl<W: Copy> Core<W> {
     /// R-DELIVER's two conditions for the entry `ts` at the head of `row`.
     fn hindrance(&self, row: usize, ts: Timestamp) -> Blocked {
         let plant = self.settings.plant;
-        let needed =
-            if plant.is(Fault::DeliverWithEarlierPromise) { Timestamp::new(ts.get().saturating_sub(1)) } else { ts };
+        let needed = if plant.is(RemovedRule::DeliverWithEarlierPromise) {
+            Timestamp::new(ts.get().saturating_sub(1))
+        } else {
+            ts
+        };
         let mut unpromised = 0_u16;
-        if !plant.is(Fault::DeliverWithoutPromise) {
+        if !plant.is(RemovedRule::DeliverWithoutPromise) {
             for (at, stream) in self.streams[..self.open_rows].iter().enumerate() {
                 let promise = if Some(at) == self.own { self.hlc.last() } else { stream.promise() };
                 if promise < needed {
@@ -71,7 +74,8 @@ impl<W: Copy> Core<W> {
                 }
             }
         }
-        let undecided = !self.is_decided(row, self.streams[row].head_frame()) && !plant.is(Fault::DeliverUndecided);
+        let undecided =
+            !self.is_decided(row, self.streams[row].head_frame()) && !plant.is(RemovedRule::DeliverUndecided);
         Blocked::Head { row, ts, unpromised, undecided }
     }
 
@@ -165,13 +169,13 @@ impl<W: Copy> Core<W> {
 
     /// Answers who waits. Who was told before is told whether that was right (`foreseen`), or what is.
     fn answer(&mut self, waiting: &Waiting<W>, waiter: W, outcome: Outcome, foreseen: bool, out: &mut impl Outbox<W>) {
-        let was_told = waiting.told == Told::Provisionally;
+        let was_told = waiting.told == AnswerState::Provisionally;
         if was_told && foreseen {
             self.counters.confirmed += 1;
             return out.confirm(waiter, &waiting.key);
         }
         self.counters.corrected += u64::from(was_told);
-        if was_told && self.settings.plant.is(Fault::WithholdCorrections) {
+        if was_told && self.settings.plant.is(RemovedRule::WithholdCorrections) {
             return;
         }
         match outcome {

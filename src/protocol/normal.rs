@@ -7,7 +7,7 @@
 //! **Limits**: a header goes out at most once a round, and at least once a `beat`; at rest, once in two.
 //! **Not here**: delivery (`merge`), pulling (`repair`).
 use super::machine::{Core, Event, News, Now, Outbox, Request, Sender, Stamps, To};
-use super::plant::Fault;
+use super::plant::RemovedRule;
 use super::stream::Acceptance;
 use super::{Epoch, FrameNo, LocalTime, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, Span, StreamId};
 use crate::wire::Few;
@@ -155,7 +155,7 @@ impl<W: Copy> Core<W> {
 
     /// Cluster time as it may go into the order: what this server's clock shows, held to what the others' do (S36).
     pub(super) fn pace(&self, now: Now) -> super::Timestamp {
-        if self.settings.plant.is(Fault::StampFarAhead) {
+        if self.settings.plant.is(RemovedRule::StampFarAhead) {
             return now.clock;
         }
         let most = self.settings.max_ahead.get() + self.settings.eps.get();
@@ -236,11 +236,11 @@ impl<W: Copy> Core<W> {
             return None;
         };
         let stream = self.streams.get_mut(row)?;
-        if row >= self.rows && self.settings.plant.is(Fault::RefuseCarried) {
+        if row >= self.rows && self.settings.plant.is(RemovedRule::RefuseCarried) {
             return None;
         }
         let past = stream.fin().is_some_and(|fin| frame.number() > fin);
-        if past && !self.settings.plant.is(Fault::TakeFramesPastCut) {
+        if past && !self.settings.plant.is(RemovedRule::TakeFramesPastCut) {
             // R-ACCEPT: past its cut a stream takes nothing any more (S13).
             self.counters.frames_past_cut += 1;
             return None;
@@ -249,7 +249,7 @@ impl<W: Copy> Core<W> {
         let accepted = stream.accept(frame, came, self.settings.delays.omega);
         match accepted {
             Acceptance::Accepted => {
-                if !self.settings.plant.is(Fault::StampAnywhere) {
+                if !self.settings.plant.is(RemovedRule::StampAnywhere) {
                     self.hlc.raise(stream.last_ts());
                 }
                 self.max_ts = self.max_ts.max(stream.last_ts());
@@ -306,7 +306,7 @@ impl<W: Copy> Core<W> {
         }
         self.counters.headers_taken += 1;
         let named = header.epoch == configuration.epoch && configuration.incarnation(header.from) == Some(header.inc);
-        if named || self.settings.plant.is(Fault::CountForeignAcks) {
+        if named || self.settings.plant.is(RemovedRule::CountForeignAcks) {
             if first_hand {
                 self.note_acknowledged(now, header.from, header.acks.as_slice());
             }
@@ -342,7 +342,7 @@ impl<W: Copy> Core<W> {
     pub(super) fn take_own_part(&mut self, now: Now, stream: StreamId, last: FrameNo, promise: super::Timestamp) {
         let omega = self.settings.delays.omega;
         let own = self.own.map(|row| self.streams[row].id);
-        let other_life = self.settings.plant.is(Fault::PromiseOfOtherStream);
+        let other_life = self.settings.plant.is(RemovedRule::PromiseOfOtherStream);
         let open =
             |held: &&mut super::stream::Stream| held.id == stream || (other_life && held.id.server == stream.server);
         if let Some(held) = self.streams[..self.open_rows].iter_mut().find(open)

@@ -7,7 +7,7 @@
 
 /// A rule that can be removed in test builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum RemovedRule {
     /// R-DELIVER without "every open stream has promised past it" (S1).
     DeliverWithoutPromise,
     /// R-DELIVER with a promise of one nanosecond less (S1t, the tie).
@@ -88,7 +88,7 @@ pub enum Fault {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Plant {
     #[cfg(test)]
-    fault: Option<Fault>,
+    fault: Option<RemovedRule>,
 }
 
 impl Plant {
@@ -101,14 +101,14 @@ impl Plant {
     /// This rule is removed.
     #[cfg(test)]
     #[must_use]
-    pub fn new(fault: Fault) -> Self {
+    pub fn new(fault: RemovedRule) -> Self {
         Self { fault: Some(fault) }
     }
 
     /// Whether `fault` is planted here; always false outside test builds.
     #[cfg(test)]
     #[must_use]
-    pub fn is(self, fault: Fault) -> bool {
+    pub fn is(self, fault: RemovedRule) -> bool {
         self.fault == Some(fault)
     }
 
@@ -116,7 +116,7 @@ impl Plant {
     #[cfg(not(test))]
     #[must_use]
     #[inline]
-    pub const fn is(self, _: Fault) -> bool {
+    pub const fn is(self, _: RemovedRule) -> bool {
         false
     }
 }

@@ -14,7 +14,7 @@
 //! is unknown or at its ceiling, or while the oldest has waited for longer than [`PATIENCE`] times D: nothing gets decided then.
 //! **Not here**: what the next entries would get ([`super::ledger::Overlay`]); D (`bound`).
 use super::answer::{Answer, Standing};
-use super::inflight::{RequestKey, Told};
+use super::inflight::{AnswerState, RequestKey};
 use super::ledger::{Outcome, Overlay};
 use super::machine::{Core, Insurance, Now, Outbox};
 use super::stream::Next;
@@ -139,8 +139,8 @@ impl<W: Copy> Core<W> {
         let Some(waiting) = self.inflight.find(&key) else {
             panic!("own entry of request {} has no place among those under way", key.request);
         };
-        let Some(waiter) = waiting.waiter.filter(|_| waiting.told == Told::Nothing) else { return };
-        waiting.told = Told::Provisionally;
+        let Some(waiter) = waiting.waiter.filter(|_| waiting.told == AnswerState::Nothing) else { return };
+        waiting.told = AnswerState::Provisionally;
         let depth = waiting.depth;
         let grant = self.flow.grant(waiting.share);
         overlay.tell_last();

@@ -7,7 +7,7 @@
 //! **Limits**: the bytes of the store; [`REORDER_MAX`] frames that came too early.
 //! **Not here**: which streams there are (`config`), when an entry may be delivered (`merge`).
 use super::case2::Came;
-use super::plant::{Fault, Plant};
+use super::plant::{Plant, RemovedRule};
 use super::store::Store;
 use super::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
 use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
@@ -502,7 +502,7 @@ impl Stream {
     }
 
     fn find_head(&mut self) {
-        if self.plant.is(Fault::AcceptGaps) {
+        if self.plant.is(RemovedRule::AcceptGaps) {
             self.next = self.next.max(self.store.first());
         }
         let ended = self.fin.is_some_and(|fin| self.next > fin);
@@ -525,7 +525,7 @@ impl Stream {
             return Acceptance::Duplicate;
         }
         if s > self.len().next() {
-            if self.plant.is(Fault::AcceptGaps) {
+            if self.plant.is(RemovedRule::AcceptGaps) {
                 return self.accept_with_gap(frame, came);
             }
             let near = s.get() - self.len().get() <= REORDER_MAX as u64;
@@ -566,8 +566,12 @@ impl Stream {
     /// I8: no frame after the promised prefix has a time stamp at or below the promise. The planted faults that break
     /// this very rule must reach the order, not this check.
     fn promise_bound(&self) -> Timestamp {
-        let planted =
-            [Fault::PromiseWithoutPrefix, Fault::PromiseOfOtherStream, Fault::AcceptGaps, Fault::StampBelowPromise];
+        let planted = [
+            RemovedRule::PromiseWithoutPrefix,
+            RemovedRule::PromiseOfOtherStream,
+            RemovedRule::AcceptGaps,
+            RemovedRule::StampBelowPromise,
+        ];
         if planted.into_iter().any(|fault| self.plant.is(fault)) { Timestamp::default() } else { self.promise }
     }
 
@@ -629,7 +633,7 @@ impl Stream {
     /// R-TAKE, the own-part of a header or an OWN: a promise counts only once its prefix is held (S16); until then it
     /// is kept, the newest one only, and what is missing will be pulled after `omega`.
     pub fn take_promise(&mut self, last: FrameNo, promise: Timestamp, now: LocalTime, omega: Span) {
-        if self.len() >= last || self.plant.is(Fault::PromiseWithoutPrefix) {
+        if self.len() >= last || self.plant.is(RemovedRule::PromiseWithoutPrefix) {
             self.promise = self.promise.max(promise);
             return;
         }

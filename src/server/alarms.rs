@@ -10,9 +10,9 @@ use tracing::{error, info, warn};
 use super::counts::Counts;
 use super::figures::House;
 use crate::clock::Reason;
-use crate::protocol::{LocalTime, Refusal, SERVERS_MAX, ServerId, Span};
 use crate::stats::metrics::{NAME_WORDS, Order, State};
 use crate::stats::read::Share;
+use crate::types::{LocalTime, Refusal, SERVERS_MAX, ServerId, Span};
 
 /// Who is not heard for so long, or has not heard this server, is not in touch with it.
 const SILENCE: Span = Span::secs(1);

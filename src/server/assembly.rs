@@ -11,7 +11,6 @@ use super::config::Config;
 use super::counts::Counts;
 use super::figures::{self, House, Planned};
 use super::ingress::{self, About, Ingress};
-use super::keys::KeyError;
 use super::map::{Map, Part};
 use super::memory::{Memory, MemoryError, Remembered, make_dir};
 use super::offers;
@@ -23,7 +22,7 @@ use super::servers::addresses;
 use super::settings;
 use super::shortage::Shortage;
 use super::slice::SLICE;
-use super::slots::{Asked, Done, Inquiry, Kept, Reply, Sheet, Told};
+use super::slots::{Asked, Done, Inquiry, Kept, Outgoing, Reply, Sheet};
 use super::stages::Stages;
 use super::stamps::{Device, Stamps};
 use super::timekeeper;
@@ -31,7 +30,7 @@ use super::whereabouts::{Lookout, NOWHERE, Whereabouts, whereabouts};
 use crate::clock::hook::Hook;
 use crate::engine::backend::SocketId;
 use crate::engine::clock;
-use crate::engine::cores::{Core, CoreConfig, CoreError, CoreReport, CoreStats, Role, Running, Waiting};
+use crate::engine::cores::{CoreConfig, CoreError, CoreReport, CoreStats, Role, Running, Waiting, Worker};
 use crate::engine::device::{DeviceClock, clock_of};
 use crate::engine::link::{Outlet, link, local_link};
 use crate::engine::names::Names;
@@ -45,13 +44,14 @@ use crate::engine::uring::probe;
 use crate::engine::uring::{Uring, UringConfig, UringError};
 use crate::engine::wake::Bell;
 use crate::flow;
+use crate::keys::KeyError;
 use crate::protocol::bound::{self, Missed};
-use crate::protocol::machine::{Core as Protocol, Event, Insurance, Redundancy, Settings};
+use crate::protocol::machine::{Core, Event, Insurance, Redundancy, Settings};
 use crate::protocol::plant::Plant;
-use crate::protocol::{Instance, SERVERS_MAX, ServerId, Span};
 use crate::stats::digest::Digest;
 use crate::stats::file::{FileError, Owner};
 use crate::stats::metrics;
+use crate::types::{Instance, SERVERS_MAX, ServerId, Span};
 use crate::wire::auth::{ClusterKey, KeyCache};
 use crate::wire::client::Refused;
 use crate::wire::peer::Terms;
@@ -380,7 +380,11 @@ impl<'a> Plan<'a> {
     }
 
     /// What keeps cluster time. Faults for tests begin with the server.
-    fn clock(&self, address: SocketAddr, dial: Owner<metrics::Dial>) -> Result<timekeeper::Parts, StartError> {
+    fn clock(
+        &self,
+        address: SocketAddr,
+        dial: Owner<metrics::Dial>,
+    ) -> Result<timekeeper::TimekeeperSetup, StartError> {
         let (held, faults) = (&self.config.settings().clock, &self.config.settings().clock_test);
         let (now, servers) = (clock::oscillator(), self.config.servers().len());
         let hook = Hook {
@@ -409,7 +413,7 @@ impl<'a> Plan<'a> {
         };
         let wall = (faults.wall_offset, faults.wall_set_at.map(|after| now.plus(after)));
         let shown = faults.enabled.then_some(dial);
-        Ok(timekeeper::Parts { settings, hook, stamps: Stamps::new(wall, device), socket, shown })
+        Ok(timekeeper::TimekeeperSetup { settings, hook, stamps: Stamps::new(wall, device), socket, shown })
     }
 
     /// Where the others are, by place; [`NOWHERE`] where a name has no address yet, which is looked up again.
@@ -472,7 +476,7 @@ impl<'a> Plan<'a> {
     /// What each core is called, by what it runs.
     fn core_names(&self) -> Vec<String> {
         let mut ingresses = 0;
-        let name = |place: &super::map::Place| {
+        let name = |place: &super::map::CorePlan| {
             if place.roles.contains(&Part::Order) {
                 return "order".to_owned();
             }
@@ -505,15 +509,15 @@ impl<'a> Plan<'a> {
     }
 
     fn bytes(&self, protocol: &Settings) -> usize {
-        let each = self.depth() * (size_of::<Asked>() + size_of::<Told>())
+        let each = self.depth() * (size_of::<Asked>() + size_of::<Outgoing>())
             + readers::INQUIRIES * size_of::<Inquiry>()
             + readers::SHEETS * size_of::<Sheet>()
             + ingress::OPEN_MAX * self.payload()
             + ingress::refusals_max(self.payload()) * size_of::<(Reply, Refused)>()
             + size_of::<KeyCache>();
-        let sockets = |place: &super::map::Place| place.roles.len();
+        let sockets = |place: &super::map::CorePlan| place.roles.len();
         let cores: usize = self.map.cores().map(|place| self.uring().bytes(sockets(place))).sum();
-        let order = Protocol::<Waiter>::memory(protocol) + order::out_bytes(self.payload());
+        let order = Core::<Waiter>::memory(protocol) + order::out_bytes(self.payload());
         let figures = self.figures().memory();
         order + self.map.ingresses() * each + cores + EVENTS * size_of::<Option<Event>>() + figures
     }
@@ -527,7 +531,7 @@ fn shares(plan: &Plan<'_>, protocol: &Settings) -> Vec<(&'static str, usize)> {
         change(&mut less);
         all.saturating_sub(plan.bytes(&less))
     };
-    let slots = plan.depth() * (size_of::<Asked>() + size_of::<Told>()) * plan.map.ingresses();
+    let slots = plan.depth() * (size_of::<Asked>() + size_of::<Outgoing>()) * plan.map.ingresses();
     vec![
         ("ledger.retain_entries", without(|less| less.limits.retain_entries = 1)),
         ("ledger.retain_parts", without(|less| less.limits.retain_parts = 64)),
@@ -558,7 +562,7 @@ fn bells(plan: &Plan<'_>, stop: &Stop) -> Result<Vec<Bell>, StartError> {
 }
 
 /// Which of a core's roles this is.
-fn at(place: &super::map::Place, part: Part) -> Option<usize> {
+fn at(place: &super::map::CorePlan, part: Part) -> Option<usize> {
     place.roles.iter().position(|role| *role == part)
 }
 
@@ -622,7 +626,7 @@ fn run(
         }
         let (roles, sockets): (Vec<_>, Vec<_>) = cast.into_iter().map(|Cast { role, socket }| (role, socket)).unzip();
         let mut core =
-            Core::new(plan.core(&name, place.cpu), Uring::new(plan.uring(), sockets, bell)?).counting(counting);
+            Worker::new(plan.core(&name, place.cpu), Uring::new(plan.uring(), sockets, bell)?).counting(counting);
         for (at, role) in (0..).zip(roles) {
             core = core.with(role, &[SocketId::new(at)]);
         }
@@ -634,7 +638,7 @@ fn run(
 /// An ingress' ends of its rings with `order`.
 struct Near {
     asked: Outlet<Asked>,
-    told: Consumer<Told>,
+    told: Consumer<Outgoing>,
     inquiries: Outlet<Inquiry>,
     sheets: Consumer<Sheet>,
 }
@@ -651,7 +655,7 @@ impl Near {
     ) -> Ingress {
         let Self { asked, told, inquiries, sheets } = self;
         let payload_max = plan.payload();
-        Ingress::new(ingress::Parts {
+        Ingress::new(ingress::IngressSetup {
             socket,
             keys,
             payload_max,
@@ -668,7 +672,7 @@ impl Near {
 }
 
 /// The rings between `order` and an ingress at `place`, whose cores have these bells.
-fn rings(plan: &Plan<'_>, place: &super::map::Place, order: &Bell, own: &Bell) -> (Gate, Near) {
+fn rings(plan: &Plan<'_>, place: &super::map::CorePlan, order: &Bell, own: &Bell) -> (Gate, Near) {
     // A request is pushed before its core's round begins, and `order` has the first turn in it: no waking there.
     let here = place.roles.contains(&Part::Order);
     let (asked_in, asked) = if here { local_link(plan.depth()) } else { link(plan.depth(), order.waker()) };
@@ -752,7 +756,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         }
     }
     let order_at = plan.map.cores().nth(order_core).and_then(|place| at(place, Part::Order)).unwrap_or(0);
-    let role = Box::new(Order::new(order::Parts {
+    let role = Box::new(Order::new(order::OrderSetup {
         settings: protocol,
         socket: SocketId::new(u16::try_from(order_at).unwrap_or(0)),
         peers,

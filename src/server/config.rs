@@ -17,14 +17,14 @@ use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, DeValue};
 
-use super::fault::{Fault, Faults, Place};
-use super::keys::{self, KeyError};
-use super::regular;
+use super::fault::{ConfigFault, Faults, ValueSource};
 use super::servers::{Server, ServerRows};
 use super::settings::{Auth, SETTINGS, Scope, Settings, find, nearest};
 use super::value::{Kind, Value, literal};
+use crate::keys::regular;
+use crate::keys::{self, KeyError};
 use crate::protocol::ledger::Limits;
-use crate::protocol::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
+use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 use crate::wire::auth::ClusterKey;
 
 /// Longest file that is read as a configuration.
@@ -80,7 +80,7 @@ pub struct Config {
 pub(super) struct Written {
     pub(super) key: String,
     pub(super) text: String,
-    pub(super) place: Place,
+    pub(super) place: ValueSource,
 }
 
 impl Config {
@@ -90,17 +90,17 @@ impl Config {
     /// Everything that is wrong with it.
     pub fn load(path: &Path, overrides: &[String]) -> Result<Self, Faults> {
         let fail = |source: std::io::Error| match source.kind() {
-            std::io::ErrorKind::NotFound => Fault::Missing(path.to_owned()),
+            std::io::ErrorKind::NotFound => ConfigFault::Missing(path.to_owned()),
             std::io::ErrorKind::InvalidInput | std::io::ErrorKind::IsADirectory => {
-                Fault::NotRegular { path: path.to_owned(), source }
+                ConfigFault::NotRegular { path: path.to_owned(), source }
             }
-            _ => Fault::Read { path: path.to_owned(), source },
+            _ => ConfigFault::Read { path: path.to_owned(), source },
         };
         let file = regular::open(path).map_err(fail)?;
         let mut text = String::new();
         file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(fail)?;
         if u64::try_from(text.len()).unwrap_or(u64::MAX) > FILE_BYTES_MAX {
-            return Err(Fault::TooLong { path: path.to_owned(), limit: FILE_BYTES_MAX }.into());
+            return Err(ConfigFault::TooLong { path: path.to_owned(), limit: FILE_BYTES_MAX }.into());
         }
         Self::parse(path, &text, overrides)
     }
@@ -314,8 +314,8 @@ impl Reader<'_> {
     fn file(&mut self) -> Result<(), Faults> {
         let table = DeTable::parse(self.text).map_err(|error| {
             let at = error.span().map(|span| span.start);
-            Fault::Syntax {
-                place: at.map_or_else(|| Place::File(self.path.to_owned()), |at| self.place(at)),
+            ConfigFault::Syntax {
+                place: at.map_or_else(|| ValueSource::File(self.path.to_owned()), |at| self.place(at)),
                 message: at
                     .and_then(|at| odd_character(self.text, at))
                     .unwrap_or_else(|| error.message().replace('\n', " ")),
@@ -339,7 +339,7 @@ impl Reader<'_> {
         let sections = || SETTINGS.iter().map(|setting| setting.section).filter(|section| !section.is_empty());
         if !sections().any(|section| section == name) {
             let nearest = nearest(name, sections().chain(["server"])).map(str::to_owned);
-            self.faults.push(Fault::UnknownKey { place: self.place(at), key: name.to_owned(), nearest });
+            self.faults.push(ConfigFault::UnknownKey { place: self.place(at), key: name.to_owned(), nearest });
             return;
         }
         let mut entries: Vec<_> = section.iter().collect();
@@ -360,7 +360,7 @@ impl Reader<'_> {
             None if find(key).is_none() => self.faults.push(unknown(key, place)),
             None => {
                 let expected = find(key).map(|(_, setting)| setting.kind.allowed()).unwrap_or_default();
-                self.faults.push(Fault::Shape { place, key: key.to_owned(), found: value.type_str(), expected });
+                self.faults.push(ConfigFault::Shape { place, key: key.to_owned(), found: value.type_str(), expected });
             }
         }
     }
@@ -368,8 +368,12 @@ impl Reader<'_> {
     fn server_list(&mut self, at: usize, value: &DeValue<'_>) {
         let expected = "each server as an entry of its own, headed [[server]]".to_owned();
         let DeValue::Array(list) = value else {
-            let fault =
-                Fault::Shape { place: self.place(at), key: "server".to_owned(), found: value.type_str(), expected };
+            let fault = ConfigFault::Shape {
+                place: self.place(at),
+                key: "server".to_owned(),
+                found: value.type_str(),
+                expected,
+            };
             self.faults.push(fault);
             return;
         };
@@ -377,7 +381,12 @@ impl Reader<'_> {
             let place = self.place(entry.span().start);
             let DeValue::Table(table) = entry.get_ref() else {
                 let found = entry.get_ref().type_str();
-                self.faults.push(Fault::Shape { place, key: "server".to_owned(), found, expected: expected.clone() });
+                self.faults.push(ConfigFault::Shape {
+                    place,
+                    key: "server".to_owned(),
+                    found,
+                    expected: expected.clone(),
+                });
                 continue;
             };
             let keys = table.iter().map(|(key, value)| {
@@ -391,7 +400,7 @@ impl Reader<'_> {
     /// Takes one `--set section.key=value`.
     fn set(&mut self, text: &str) {
         let Some((key, value)) = text.split_once('=') else {
-            self.faults.push(Fault::Override(text.to_owned()));
+            self.faults.push(ConfigFault::Override(text.to_owned()));
             return;
         };
         let (key, value) = (key.trim(), value.trim());
@@ -399,7 +408,7 @@ impl Reader<'_> {
         let value = quoted.unwrap_or(value).to_owned();
         match key.strip_prefix("server.") {
             Some(rest) => self.servers.set(rest, &value, &mut self.faults),
-            None => self.written.push(Written { key: key.to_owned(), text: value, place: Place::Set }),
+            None => self.written.push(Written { key: key.to_owned(), text: value, place: ValueSource::Set }),
         }
     }
 
@@ -416,11 +425,11 @@ impl Reader<'_> {
                 Err(why) => {
                     let (value, allowed) = (literal(&text), setting.kind.allowed());
                     let mend = format!("the default is {}", literal(setting.default));
-                    self.faults.push(Fault::Value { place, key, value, why, allowed, mend });
+                    self.faults.push(ConfigFault::Value { place, key, value, why, allowed, mend });
                     continue;
                 }
             };
-            let origin = if let Place::Line(_, line) = place { Origin::File(line) } else { Origin::Set };
+            let origin = if let ValueSource::Line(_, line) = place { Origin::File(line) } else { Origin::Set };
             found[index] = Some((value, origin));
         }
         let profile = find("ledger.profile").and_then(|(index, _)| found[index].as_ref());
@@ -436,9 +445,9 @@ impl Reader<'_> {
         in_force.collect()
     }
 
-    fn place(&self, offset: usize) -> Place {
+    fn place(&self, offset: usize) -> ValueSource {
         let before = self.text.as_bytes().iter().take(offset);
-        Place::Line(self.path.to_owned(), 1 + before.filter(|byte| **byte == b'\n').count())
+        ValueSource::Line(self.path.to_owned(), 1 + before.filter(|byte| **byte == b'\n').count())
     }
 }
 
@@ -472,7 +481,7 @@ fn check_together(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) 
         if number > limit {
             let place = place_of(path, origin);
             let (value, most) = (lower.kind.show(value), upper.kind.show(most));
-            faults.push(Fault::Above { place, key: lower.key, value, bound: upper.key, most });
+            faults.push(ConfigFault::Above { place, key: lower.key, value, bound: upper.key, most });
         }
     }
 }
@@ -487,23 +496,23 @@ fn check_aloud(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) {
         for (setting, (value, origin)) in SETTINGS.iter().zip(values).filter(|(row, _)| row.section == section) {
             if setting.kind.show(value) != setting.default {
                 let (place, value) = (place_of(path, origin), setting.kind.show(value));
-                faults.push(Fault::NotAloud { place, key: setting.key, value, aloud });
+                faults.push(ConfigFault::NotAloud { place, key: setting.key, value, aloud });
             }
         }
     }
 }
 
-fn place_of(path: &Path, origin: &Origin) -> Place {
+fn place_of(path: &Path, origin: &Origin) -> ValueSource {
     match origin {
-        Origin::File(line) => Place::Line(path.to_owned(), *line),
-        Origin::Set => Place::Set,
-        Origin::Default | Origin::Profile => Place::File(path.to_owned()),
+        Origin::File(line) => ValueSource::Line(path.to_owned(), *line),
+        Origin::Set => ValueSource::Set,
+        Origin::Default | Origin::Profile => ValueSource::File(path.to_owned()),
     }
 }
 
-fn unknown(key: &str, place: Place) -> Fault {
+fn unknown(key: &str, place: ValueSource) -> ConfigFault {
     let nearest = nearest(key, SETTINGS.iter().map(|setting| setting.key)).map(str::to_owned);
-    Fault::UnknownKey { place, key: key.to_owned(), nearest }
+    ConfigFault::UnknownKey { place, key: key.to_owned(), nearest }
 }
 
 /// One value as text; `None` for lists, tables and dates.

@@ -4,7 +4,7 @@
 //! admitted, and a full ring would refuse whoever comes next, however little it asks for.
 //! **The rule.** Who made more than a sixteenth of the last thousand or two requests is refused an eighth of the ring earlier.
 //! **Not here**: refusing (`ingress`).
-use crate::protocol::Principal;
+use crate::types::Principal;
 
 /// Principals share counts by the top bits of their digest.
 const COUNTS: usize = 256;

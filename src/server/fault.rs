@@ -14,7 +14,7 @@ pub const FAULTS_MAX: usize = 50;
 
 /// Where a value was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ValueSource {
     /// A file.
     File(PathBuf),
     /// A line of a file, from 1.
@@ -23,7 +23,7 @@ pub enum Place {
     Set,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ValueSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(path) => write!(f, "{}", path.display()),
@@ -35,7 +35,7 @@ impl fmt::Display for Place {
 
 /// One thing that is wrong.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
+pub enum ConfigFault {
     /// No such file.
     #[error("{}: no such configuration; make one with `ordain init DIR`", .0.display())]
     Missing(PathBuf),
@@ -67,7 +67,7 @@ pub enum Fault {
     #[error("{place}: not TOML: {message}; see `ordain init` for a file to start from")]
     Syntax {
         /// Where.
-        place: Place,
+        place: ValueSource,
         /// What the parser said.
         message: String,
     },
@@ -75,7 +75,7 @@ pub enum Fault {
     #[error("{place}: unknown key `{key}`; {}", nearest.as_ref().map_or_else(|| "`ordain config show FILE` lists the known keys".to_owned(), |nearest| format!("the nearest known key is `{nearest}`")))]
     UnknownKey {
         /// Where.
-        place: Place,
+        place: ValueSource,
         /// The key.
         key: String,
         /// A known one like it.
@@ -85,7 +85,7 @@ pub enum Fault {
     #[error("{place}: {key} = {value}: {why}allowed is {allowed}; {mend}")]
     Value {
         /// Where.
-        place: Place,
+        place: ValueSource,
         /// The key.
         key: String,
         /// The value, as written.
@@ -104,7 +104,7 @@ pub enum Fault {
     #[error("{place}: {key} is of type {found}; write {expected}")]
     Shape {
         /// Where.
-        place: Place,
+        place: ValueSource,
         /// The key.
         key: String,
         /// What it is.
@@ -124,7 +124,7 @@ pub enum Fault {
     #[error("{place}: this [[server]] has no `{key}`; add it: an entry has id, host, peer_port and client_port")]
     ServerKey {
         /// Where the entry begins.
-        place: Place,
+        place: ValueSource,
         /// What is missing.
         key: &'static str,
     },
@@ -132,7 +132,7 @@ pub enum Fault {
     #[error("{place}: server id {id} is {problem}; number the servers 1 to {servers}, each once")]
     ServerId {
         /// Where.
-        place: Place,
+        place: ValueSource,
         /// The id.
         id: u64,
         /// What is wrong with it.
@@ -146,7 +146,7 @@ pub enum Fault {
     )]
     Port {
         /// Where the later one is.
-        place: Place,
+        place: ValueSource,
         /// Whose it is.
         id: u8,
         /// The host.
@@ -158,7 +158,7 @@ pub enum Fault {
     #[error("{place}: {key} = {value} is a fault for tests; take it out, or say {aloud} = true if it is wanted")]
     NotAloud {
         /// Where it is, or the file.
-        place: Place,
+        place: ValueSource,
         /// Which.
         key: &'static str,
         /// Its value.
@@ -170,7 +170,7 @@ pub enum Fault {
     #[error("{place}: {key} = {value} is more than {bound} = {most}; lower the first or raise the second")]
     Above {
         /// Where the first is, or the file.
-        place: Place,
+        place: ValueSource,
         /// What is too large.
         key: &'static str,
         /// How large.
@@ -215,7 +215,7 @@ pub enum Fault {
     },
 }
 
-impl Fault {
+impl ConfigFault {
     /// True if the system denied access.
     #[must_use]
     pub fn is_denied(&self) -> bool {
@@ -225,11 +225,11 @@ impl Fault {
 
 /// All that is wrong with a configuration: at least one fault. As text it is the first, and how many more there are.
 #[derive(Debug, Default)]
-pub struct Faults(Vec<Fault>);
+pub struct Faults(Vec<ConfigFault>);
 
 impl Faults {
     /// Adds a fault, up to [`FAULTS_MAX`].
-    pub fn push(&mut self, fault: Fault) {
+    pub fn push(&mut self, fault: ConfigFault) {
         if self.0.len() < FAULTS_MAX {
             self.0.push(fault);
         }
@@ -242,7 +242,7 @@ impl Faults {
     }
 
     /// Each fault, in the order found.
-    pub fn iter(&self) -> impl Iterator<Item = &Fault> {
+    pub fn iter(&self) -> impl Iterator<Item = &ConfigFault> {
         self.0.iter()
     }
 
@@ -257,12 +257,12 @@ impl Faults {
     /// True if the system denied access.
     #[must_use]
     pub fn is_denied(&self) -> bool {
-        self.0.iter().any(Fault::is_denied)
+        self.0.iter().any(ConfigFault::is_denied)
     }
 }
 
-impl From<Fault> for Faults {
-    fn from(fault: Fault) -> Self {
+impl From<ConfigFault> for Faults {
+    fn from(fault: ConfigFault) -> Self {
         Self(vec![fault])
     }
 }

@@ -17,12 +17,12 @@ use crate::engine::clock;
 use crate::engine::cores::{CoreReport, CoreStats, Running};
 use crate::engine::net::Drops;
 use crate::protocol::machine::Step;
-use crate::protocol::{Epoch, LocalTime, SERVERS_MAX, Span, Timestamp};
 use crate::stats::errors::{CHANGES, ErrorLog, Errors, LastWords};
-use crate::stats::file::{Builder, FileError, Mirror, Owner, Place, Stats, View};
+use crate::stats::file::{BlockSlot, Builder, FileError, Mirror, Owner, Stats, View};
 use crate::stats::file_name;
 use crate::stats::metrics::{self, Ended, State};
 use crate::stats::recent::{Recent, put};
+use crate::types::{Epoch, LocalTime, SERVERS_MAX, Span, Timestamp};
 
 /// How often rates are computed.
 const RATES_EVERY: Span = Span::secs(1);
@@ -31,14 +31,14 @@ const RATES_EVERY: Span = Span::secs(1);
 #[derive(Debug)]
 pub(super) struct Planned {
     builder: Builder,
-    order: Place<metrics::Order>,
-    dial: Place<metrics::Dial>,
-    ingresses: Vec<Place<metrics::Ingress>>,
-    cores: Vec<(Place<metrics::Core>, Place<metrics::Io>)>,
-    house: Place<metrics::House>,
-    errors: Place<Errors>,
-    changes: Place<Errors>,
-    last_words: Place<LastWords>,
+    order: BlockSlot<metrics::Order>,
+    dial: BlockSlot<metrics::Dial>,
+    ingresses: Vec<BlockSlot<metrics::Ingress>>,
+    cores: Vec<(BlockSlot<metrics::WorkerFigures>, BlockSlot<metrics::Io>)>,
+    house: BlockSlot<metrics::House>,
+    errors: BlockSlot<Errors>,
+    changes: BlockSlot<Errors>,
+    last_words: BlockSlot<LastWords>,
 }
 
 /// The blocks of a server's file, each for its owner.

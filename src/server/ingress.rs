@@ -11,15 +11,15 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
 use super::crowd::{Crowd, LEFT};
-use super::keys::LOCAL;
-use super::slots::{Asked, Done, Inquiry, MESSAGE_MAX, Reading, Reply, Sheet, Told, Want};
+use super::slots::{Asked, Done, Inquiry, MESSAGE_MAX, Outgoing, Reading, Reply, Sheet, Want};
 use crate::engine::backend::{Io, Received, SocketId};
 use crate::engine::cores::{Now, Role, Turn};
 use crate::engine::link::Outlet;
 use crate::engine::ring::Consumer;
 use crate::engine::stop::Stop;
-use crate::protocol::{Instance, LocalTime, Principal, Refusal, RequestNo, ServerId, SessionId, Span};
+use crate::keys::LOCAL;
 use crate::stats::{digest::Digest, file::Owner, metrics};
+use crate::types::{Instance, LocalTime, Principal, Refusal, RequestNo, ServerId, SessionId, Span};
 use crate::wire::auth::{KeyCache, principal_id};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::{Fault, REQUEST_HEAD_LEN, Refused, ToServer, parse_to_server, put_session};
@@ -67,7 +67,7 @@ pub const fn refusals_max(payload: usize) -> usize {
 
 /// What the role is made of.
 #[derive(Debug)]
-pub struct Parts {
+pub struct IngressSetup {
     /// Its client socket.
     pub socket: SocketId,
     /// The keys of principals.
@@ -77,7 +77,7 @@ pub struct Parts {
     /// What clients ask.
     pub asked: Outlet<Asked>,
     /// What they are told.
-    pub told: Consumer<Told>,
+    pub told: Consumer<Outgoing>,
     /// What readers of the order ask.
     pub inquiries: Outlet<Inquiry>,
     /// The pages they get.
@@ -147,7 +147,7 @@ pub struct Ingress {
     keys: KeyCache,
     asked: Outlet<Asked>,
     crowd: Crowd,
-    told: Consumer<Told>,
+    told: Consumer<Outgoing>,
     inquiries: Outlet<Inquiry>,
     sheets: Consumer<Sheet>,
     counts: Owner<metrics::Ingress>,
@@ -177,8 +177,9 @@ struct Packets {
 impl Ingress {
     /// The role, with all its memory.
     #[must_use]
-    pub fn new(parts: Parts) -> Self {
-        let Parts { socket, keys, payload_max, asked, told, inquiries, sheets, counts, about, done, stop } = parts;
+    pub fn new(parts: IngressSetup) -> Self {
+        let IngressSetup { socket, keys, payload_max, asked, told, inquiries, sheets, counts, about, done, stop } =
+            parts;
         let packet = || Packet {
             address: Reply::default().address,
             envelope: ClientEnvelope {

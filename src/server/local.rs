@@ -27,11 +27,11 @@ use std::time::Duration;
 use super::assembly::{self, Assembly, StartError};
 use super::config::Config;
 use super::fault::Faults;
-use super::keys::{self, Identity, KeyError};
 use super::template::{Entry, render};
 use crate::engine::clock;
 use crate::engine::net::SocketError;
-use crate::protocol::{ServerId, Span};
+use crate::keys::{self, Identity, KeyError};
+use crate::types::{ServerId, Span};
 
 /// How long the servers may take to find each other.
 const PATIENCE: Span = Span::secs(20);

@@ -14,8 +14,8 @@ use sd_notify::NotifyState;
 use tracing::warn;
 
 use super::counts::Counts;
-use crate::protocol::{Instance, LocalTime, Span};
 use crate::stats::metrics::State;
+use crate::types::{Instance, LocalTime, Span};
 
 /// How much longer a start may take whenever it asks, and how often it asks.
 const START_AGAIN: Duration = Duration::from_secs(30);

@@ -44,7 +44,7 @@ impl Part {
 
 /// One core: who runs there, and where it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct CorePlan {
     /// Its roles, in the order of their turns: `order` first, so that what it tells is sent in the same round.
     pub roles: Vec<Part>,
     /// The processor; `None`: any.
@@ -53,14 +53,14 @@ pub struct Place {
 
 /// A checked map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Map(Vec<Place>);
+pub struct Map(Vec<CorePlan>);
 
 impl Map {
     /// What suits a machine whose processors, `cpus` of them, are shared by `servers` servers of the cluster: two cores where
     /// each has a processor and one is left for the system, a second ingress where there are eight for each server.
     #[must_use]
     pub fn auto(cpus: usize, servers: usize) -> Self {
-        let place = |roles: &[Part]| Place { roles: roles.to_vec(), cpu: None };
+        let place = |roles: &[Part]| CorePlan { roles: roles.to_vec(), cpu: None };
         let apart = [place(&[Part::Order]), place(&[Part::Ingress]), place(&[Part::Ingress])];
         match cpus / servers.max(1) {
             8.. => Self(apart.to_vec()),
@@ -72,7 +72,7 @@ impl Map {
     /// Reads a map; `None` if it is none.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let places: Vec<Place> = text.split('|').map(place).collect::<Option<_>>()?;
+        let places: Vec<CorePlan> = text.split('|').map(place).collect::<Option<_>>()?;
         let count = |part| places.iter().flat_map(|place| &place.roles).filter(|role| **role == part).count();
         let alone = places.iter().all(|place| place.roles.len() == 1 || !place.roles.contains(&Part::House));
         let counts = (count(Part::Order), count(Part::Ingress), count(Part::House));
@@ -80,7 +80,7 @@ impl Map {
     }
 
     /// The cores that poll roles: all but that of `house`.
-    pub fn cores(&self) -> impl Iterator<Item = &Place> {
+    pub fn cores(&self) -> impl Iterator<Item = &CorePlan> {
         self.0.iter().filter(|place| place.roles != [Part::House])
     }
 
@@ -97,7 +97,7 @@ impl Map {
     }
 }
 
-fn place(text: &str) -> Option<Place> {
+fn place(text: &str) -> Option<CorePlan> {
     let (roles, cpu) = match text.split_once('@') {
         None => (text, None),
         Some((roles, cpu)) => {
@@ -109,7 +109,7 @@ fn place(text: &str) -> Option<Place> {
     let role = |name: &str| Part::ALL.into_iter().find(|part| part.name() == name.trim());
     let mut roles: Vec<Part> = roles.split('+').map(role).collect::<Option<_>>()?;
     roles.sort_by_key(|role| *role != Part::Order);
-    Some(Place { roles, cpu })
+    Some(CorePlan { roles, cpu })
 }
 
 impl fmt::Display for Map {

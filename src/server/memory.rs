@@ -12,10 +12,10 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::regular;
 use crate::engine::clock;
-use crate::protocol::{Instance, ServerId, Span};
+use crate::keys::regular;
 use crate::stats::file::is_full;
+use crate::types::{Instance, ServerId, Span};
 use crate::wire::auth::ClusterKey;
 
 /// Longest file that is read as an instance file.

@@ -7,7 +7,6 @@
 //! - [`config`]: one `ordain.toml` for the whole cluster, with overrides and the origin of each value;
 //! - [`fault`]: what can be wrong with it, in words that mend it;
 //! - [`template`]: the commented file that `ordain init` writes;
-//! - [`keys`]: the cluster key and the keys of principals, as files; [`regular`]: files read and written whole;
 //! - [`memory`]: what outlives a server: which instance it belongs to; [`room`]: whether its tables find memory;
 //! - [`order`]: the role of the protocol core and the peer socket, `reading` its answers; [`ingress`]: the role of the client socket;
 //!   `crowd`: whose requests fill its ring; [`whereabouts`]: where the other servers are; [`timekeeper`]: cluster time, in the role `order`; [`stamps`]: who dates
@@ -27,7 +26,6 @@ mod crowd;
 pub mod fault;
 pub mod figures;
 pub mod ingress;
-pub mod keys;
 pub mod local;
 mod manager;
 pub mod map;
@@ -38,7 +36,6 @@ mod patience;
 pub mod quantity;
 pub mod readers;
 mod reading;
-pub mod regular;
 pub mod room;
 pub mod run;
 pub mod scrape;
@@ -55,3 +52,6 @@ pub mod value;
 mod waits;
 pub mod weights;
 pub mod whereabouts;
+
+// Programs also name the keys by this path.
+pub use crate::keys;

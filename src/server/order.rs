@@ -12,7 +12,7 @@ use super::readers::{Desk, Readers, Source};
 use super::reading::Reading;
 use super::room;
 use super::slice::{LONGEST_ANSWER, Slice, slots};
-use super::slots::{Asked, Done, Kept, Reply, Told, Want};
+use super::slots::{Asked, Done, Kept, Outgoing, Reply, Want};
 use super::stamps::Came;
 use super::timekeeper::{self, Dial, Timekeeper, UNTRUSTED};
 use super::waits::Waits;
@@ -30,11 +30,9 @@ use crate::protocol::machine::{
     Answer, Core, Event, Now, Outbox, Refused, Request, Sender, Settings, Stamps, Standing, To,
 };
 use crate::protocol::merge::Blocked;
-use crate::protocol::{
-    Instance, LocalTime, Refusal, RequestNo, SERVERS_MAX, ServerId, Span, StreamId, Timestamp, WINDOW,
-};
 use crate::stats::file::Owner;
 use crate::stats::metrics;
+use crate::types::{Instance, LocalTime, Refusal, RequestNo, SERVERS_MAX, ServerId, Span, StreamId, Timestamp, WINDOW};
 use crate::wire::answer::{AnswerHead, AnswerKind, AnswerSource as _, put_answer};
 use crate::wire::auth::PeerKey;
 use crate::wire::bytes::HEAD_LEN;
@@ -76,7 +74,7 @@ pub struct Gate {
     /// What its clients ask.
     pub asked: Consumer<Asked>,
     /// What they are told.
-    pub told: Outlet<Told>,
+    pub told: Outlet<Outgoing>,
     /// Its readers of the order.
     pub desk: Desk,
 }
@@ -89,7 +87,7 @@ pub const fn out_bytes(payload: usize) -> usize {
 
 /// What the role is made of.
 #[derive(Debug)]
-pub struct Parts {
+pub struct OrderSetup {
     /// The core's settings.
     pub settings: Settings,
     /// The socket it hears its peers on.
@@ -109,7 +107,7 @@ pub struct Parts {
     /// What is counted.
     pub counts: Owner<metrics::Order>,
     /// Cluster time.
-    pub clock: timekeeper::Parts,
+    pub clock: timekeeper::TimekeeperSetup,
     /// Which instance is written down.
     pub kept: Kept,
     /// Told when it ends.
@@ -151,7 +149,7 @@ struct Out {
     bytes: Box<[u8]>,
     key: PeerKey,
     peers: [Option<SocketAddr>; SERVERS_MAX],
-    told: Vec<Outlet<Told>>,
+    told: Vec<Outlet<Outgoing>>,
     events: Producer<Option<Event>>,
     counts: Owner<metrics::Order>,
     place: usize,
@@ -370,8 +368,8 @@ impl Out {
 impl Order {
     /// The role, with all its memory.
     #[must_use]
-    pub fn new(parts: Parts) -> Self {
-        let Parts {
+    pub fn new(parts: OrderSetup) -> Self {
+        let OrderSetup {
             settings,
             socket,
             peers,

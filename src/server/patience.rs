@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::assembly::StartError;
 use crate::engine::clock;
 use crate::engine::net::SocketError;
-use crate::protocol::Span;
+use crate::types::Span;
 
 /// How long a start waits for a port that is in use. The kernel took up to 1.9 s to take down the ring of a server that had
 /// ended, on a host with five times as much to do as it had processors.

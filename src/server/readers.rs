@@ -14,7 +14,7 @@ use super::slots::{Inquiry, Reading, Reply, Sheet};
 use crate::engine::link::Outlet;
 use crate::engine::ring::Consumer;
 use crate::protocol::ledger::{Filled, Ledger};
-use crate::protocol::{Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Refusal, RequestNo, Span};
+use crate::types::{Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Refusal, RequestNo, Span};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::Refused;
 use crate::wire::records::{
@@ -385,7 +385,7 @@ mod tests {
     use super::*;
     use crate::engine::link::local_link;
     use crate::protocol::ledger::{Entry, Limits, Participants};
-    use crate::protocol::{Principal, SessionId, Timestamp, TxId};
+    use crate::types::{Principal, SessionId, Timestamp, TxId};
     use crate::wire::client::{ToClient, parse_to_client};
 
     const HERE: Instance = Instance::new(7);

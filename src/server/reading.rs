@@ -3,7 +3,7 @@
 //! **Limits**: memory for the largest answer, taken at construction. **Not here**: who is told (`order`).
 use crate::protocol::ledger::Record;
 use crate::protocol::machine::Answer;
-use crate::protocol::{HISTORY_MAX, OrderNo, PARTICIPANTS_MAX, TxId};
+use crate::types::{HISTORY_MAX, OrderNo, PARTICIPANTS_MAX, TxId};
 use crate::wire::answer::{AnswerSource, PartHead};
 
 /// An answer read from the ledger once, in memory that is used again and again.

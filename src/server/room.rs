@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::engine::clock;
-use crate::protocol::Span;
+use crate::types::Span;
 
 /// How long a start waits for memory that an earlier life of this server, just killed, may still hold.
 const PATIENCE: Span = Span::secs(3);

@@ -27,8 +27,8 @@ use crate::engine::clock;
 use crate::engine::cores::CoreReport;
 use crate::engine::place::place;
 use crate::protocol::machine::{Apart, Event, GaveUp, Step, Waited};
-use crate::protocol::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 use crate::stats::metrics::{CHANGEABLE, Ended, State};
+use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 use crate::wire::PAYLOAD_MIN;
 use crate::wire::peer::SettingsMismatch;
 

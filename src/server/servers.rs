@@ -7,11 +7,11 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 
-use super::fault::{Fault, Faults, Place};
+use super::fault::{ConfigFault, Faults, ValueSource};
 use super::settings::nearest;
 use super::value::{Kind, Value, Wrong, literal};
 use crate::engine::names::{Names, resolve};
-use crate::protocol::{SERVERS_MAX, ServerId, Span};
+use crate::types::{SERVERS_MAX, ServerId, Span};
 
 /// Where one server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub fn addresses(servers: &[Server], port: impl Fn(&Server) -> u16) -> Vec<io::R
 pub(super) fn whoami(path: &Path, servers: &[Server], id: Option<u8>) -> Result<ServerId, Faults> {
     if let Some(id) = id {
         let found = servers.iter().find(|server| server.id.id() == id);
-        let missing = || Fault::NoSuchId { path: path.to_owned(), id, servers: servers.len() };
+        let missing = || ConfigFault::NoSuchId { path: path.to_owned(), id, servers: servers.len() };
         return Ok(found.map(|server| server.id).ok_or_else(missing)?);
     }
     let (mut here, mut unresolved) = (Vec::new(), None);
@@ -67,16 +67,16 @@ pub(super) fn whoami(path: &Path, servers: &[Server], id: Option<u8>) -> Result<
             Ok(_) => {}
             Err(source) => {
                 let (id, host) = (server.id.id(), server.host.clone());
-                unresolved = Some(Fault::Resolve { path: path.to_owned(), id, host, source });
+                unresolved = Some(ConfigFault::Resolve { path: path.to_owned(), id, host, source });
             }
         }
     }
     match here[..] {
-        [] => Err(unresolved.unwrap_or_else(|| Fault::NotHere(path.to_owned())).into()),
+        [] => Err(unresolved.unwrap_or_else(|| ConfigFault::NotHere(path.to_owned())).into()),
         [id] => Ok(id),
         _ => {
             let ids: Vec<String> = here.iter().map(ToString::to_string).collect();
-            Err(Fault::Several { path: path.to_owned(), ids: ids.join(", ") }.into())
+            Err(ConfigFault::Several { path: path.to_owned(), ids: ids.join(", ") }.into())
         }
     }
 }
@@ -90,7 +90,7 @@ const KEYS: [(&str, Kind); 4] = [
 
 /// One entry as written.
 struct Entry {
-    place: Place,
+    place: ValueSource,
     /// In the order of [`KEYS`].
     values: [Option<Value>; KEYS.len()],
     /// Whether a value was there but wrong, so that its absence is no second fault.
@@ -98,7 +98,7 @@ struct Entry {
 }
 
 /// One key of an entry: its name, its text (or the type it has instead), and where it is.
-pub(super) type ServerKey = (String, Result<String, &'static str>, Place);
+pub(super) type ServerKey = (String, Result<String, &'static str>, ValueSource);
 
 /// The entries as written, before they are checked.
 #[derive(Default)]
@@ -106,13 +106,13 @@ pub(super) struct ServerRows(Vec<Entry>);
 
 impl ServerRows {
     /// Takes one `[[server]]`.
-    pub(super) fn add(&mut self, place: Place, keys: Vec<ServerKey>, faults: &mut Faults) {
+    pub(super) fn add(&mut self, place: ValueSource, keys: Vec<ServerKey>, faults: &mut Faults) {
         let mut entry = Entry { place, values: [const { None }; KEYS.len()], wrong: false };
         for (name, text, place) in keys {
             let full = format!("server.{name}");
             let Some((index, (_, kind))) = KEYS.iter().enumerate().find(|(_, (key, _))| *key == name) else {
                 let nearest = nearest(&name, KEYS.iter().map(|(key, _)| *key)).map(|key| format!("server.{key}"));
-                faults.push(Fault::UnknownKey { place, key: full, nearest });
+                faults.push(ConfigFault::UnknownKey { place, key: full, nearest });
                 continue;
             };
             match text.map(|text| (kind.read(&text), text)) {
@@ -123,7 +123,7 @@ impl ServerRows {
                 }
                 Err(found) => {
                     entry.wrong = true;
-                    faults.push(Fault::Shape { place, key: full, found, expected: kind.allowed() });
+                    faults.push(ConfigFault::Shape { place, key: full, found, expected: kind.allowed() });
                 }
             }
         }
@@ -139,12 +139,12 @@ impl ServerRows {
         let entry = self.0.iter_mut().find(|entry| number.is_some() && entry.values[0] == number);
         let (Some((index, (_, kind))), Some(entry)) = (key, entry) else {
             let nearest = nearest(name, KEYS.iter().skip(1).map(|(key, _)| *key)).map(|key| format!("server.N.{key}"));
-            faults.push(Fault::UnknownKey { place: Place::Set, key: full, nearest });
+            faults.push(ConfigFault::UnknownKey { place: ValueSource::Set, key: full, nearest });
             return;
         };
         match kind.read(text) {
             Ok(value) => entry.values[index] = Some(value),
-            Err(why) => faults.push(wrong_value(Place::Set, full, text, kind, why)),
+            Err(why) => faults.push(wrong_value(ValueSource::Set, full, text, kind, why)),
         }
     }
 
@@ -152,7 +152,7 @@ impl ServerRows {
     pub(super) fn check(self, path: &Path, faults: &mut Faults) -> Vec<Server> {
         let count = self.0.len();
         if !matches!(count, 1 | 3 | 5 | 7) {
-            faults.push(Fault::ServerCount { path: path.to_owned(), got: count });
+            faults.push(ConfigFault::ServerCount { path: path.to_owned(), got: count });
         }
         let mut servers: Vec<Server> = Vec::with_capacity(count);
         for entry in self.0 {
@@ -160,7 +160,7 @@ impl ServerRows {
             let twice = servers.iter().any(|other| other.id == server.id);
             if twice || id > u64::try_from(count).unwrap_or(u64::MAX) {
                 let problem = if twice { "there twice" } else { "more than there are servers" };
-                faults.push(Fault::ServerId { place: entry.place, id, problem, servers: count });
+                faults.push(ConfigFault::ServerId { place: entry.place, id, problem, servers: count });
                 continue;
             }
             let taken = |port: u16| {
@@ -171,7 +171,7 @@ impl ServerRows {
             let own_clash = (ports[0] == ports[1]).then_some(ports[0]);
             if let Some(port) = own_clash.or_else(|| ports.into_iter().find(|port| taken(*port))) {
                 let (id, host) = (server.id.id(), server.host.clone());
-                faults.push(Fault::Port { place: entry.place, id, host, port });
+                faults.push(ConfigFault::Port { place: entry.place, id, host, port });
             }
             servers.push(server);
         }
@@ -186,7 +186,7 @@ impl Entry {
         let absent = KEYS.iter().zip(&self.values).find(|(_, value)| value.is_none());
         if let Some(((key, _), _)) = absent {
             if !self.wrong {
-                faults.push(Fault::ServerKey { place: self.place.clone(), key });
+                faults.push(ConfigFault::ServerKey { place: self.place.clone(), key });
             }
             return None;
         }
@@ -205,7 +205,7 @@ impl Entry {
     }
 }
 
-fn wrong_value(place: Place, key: String, text: &str, kind: &Kind, why: Wrong) -> Fault {
+fn wrong_value(place: ValueSource, key: String, text: &str, kind: &Kind, why: Wrong) -> ConfigFault {
     let mend = "write one that is".to_owned();
-    Fault::Value { place, key, value: literal(text), why, allowed: kind.allowed(), mend }
+    ConfigFault::Value { place, key, value: literal(text), why, allowed: kind.allowed(), mend }
 }

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use super::map::Map;
 use super::value::{Field, Kind, Value};
 use super::weights::Weights;
-use crate::protocol::Span;
+use crate::types::Span;
 use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 
 /// Whether servers must agree on a setting.

@@ -6,7 +6,7 @@
 //! **Limits**: so long a round as it is given, in a server [`SLICE`]. If the ring stays full for [`PATIENCE`], whoever reads it does not come back: entries are
 //! delivered all the same, and answers without room are dropped and counted.
 use crate::engine::clock;
-use crate::protocol::{HISTORY_MAX, LocalTime, PARTICIPANTS_MAX, Span};
+use crate::types::{HISTORY_MAX, LocalTime, PARTICIPANTS_MAX, Span};
 use crate::wire::answer::{ANSWER_HEAD_LEN, part_len};
 use crate::wire::bytes::HEAD_LEN;
 

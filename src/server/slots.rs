@@ -7,7 +7,7 @@
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use crate::engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
-use crate::protocol::{Instance, LocalTime, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
+use crate::types::{Instance, LocalTime, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
 use crate::wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::records::{Follow, Query};
@@ -114,7 +114,7 @@ impl Asked {
 
 /// From order to a client, by way of ingress: one encoded message.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct Outgoing {
     /// Whom it is for.
     pub reply: Reply,
     /// The instance to name in the envelope.
@@ -129,14 +129,14 @@ pub struct Told {
     pub bytes: [u8; MESSAGE_MAX],
 }
 
-impl Default for Told {
+impl Default for Outgoing {
     fn default() -> Self {
         let (instance, at) = (Instance::NONE, LocalTime::default());
         Self { reply: Reply::default(), instance, grant: 0, at, len: 0, bytes: [0; MESSAGE_MAX] }
     }
 }
 
-impl Told {
+impl Outgoing {
     /// The message.
     #[must_use]
     pub fn message(&self) -> &[u8] {

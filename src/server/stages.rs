@@ -25,8 +25,8 @@ use tracing::{info, warn};
 use super::counts::Counts;
 use crate::engine::clock;
 use crate::hist::write::Writer;
-use crate::protocol::{LocalTime, Span};
 use crate::stats::cells::{self, BUCKETS, VALUE_MAX, bucket_end};
+use crate::types::{LocalTime, Span};
 
 /// How long a log that could not be written is left alone.
 const AGAIN: Span = Span::secs(10);

@@ -11,7 +11,7 @@
 use crate::clock::beside::Beside;
 use crate::engine::clock;
 use crate::engine::device::DeviceClock;
-use crate::protocol::{Look, Reading, Span, Timestamp};
+use crate::types::{Look, Reading, Span, Timestamp};
 
 /// Other clocks are looked at so often, and whenever one of their stamps counts.
 const LOOK_EVERY: Span = Span::millis(5);

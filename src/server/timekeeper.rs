@@ -20,9 +20,9 @@ use crate::engine::clock;
 use crate::engine::cores::Now as EngineNow;
 use crate::engine::stamped::Stamped;
 use crate::protocol::machine::Sender;
-use crate::protocol::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::stats::file::Owner;
 use crate::stats::metrics;
+use crate::types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::auth::PeerKey;
 use crate::wire::clock::{ClockMessage, DelayRequest, FollowUp};
 use crate::wire::peer::{PeerMessage, messages};
@@ -37,7 +37,7 @@ pub const UNTRUSTED: u32 = u32::MAX;
 
 /// What a clock is made of.
 #[derive(Debug)]
-pub struct Parts {
+pub struct TimekeeperSetup {
     /// The pure clock's settings.
     pub settings: machine::Settings,
     /// The oscillator's faults.
@@ -145,8 +145,8 @@ pub struct Timekeeper {
 impl Timekeeper {
     /// A clock that knows nothing yet.
     #[must_use]
-    pub fn new(parts: Parts, peers: [Option<SocketAddr>; SERVERS_MAX], key: PeerKey) -> Self {
-        let Parts { settings, hook, stamps, socket, shown } = parts;
+    pub fn new(parts: TimekeeperSetup, peers: [Option<SocketAddr>; SERVERS_MAX], key: PeerKey) -> Self {
+        let TimekeeperSetup { settings, hook, stamps, socket, shown } = parts;
         Self {
             clock: Clock::new(settings),
             hook,

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use super::map::Map;
 use super::quantity::{self, Measure};
 use super::weights;
-use crate::protocol::Span;
+use crate::types::Span;
 
 /// Units that values are shown in, rising.
 const TIMES: [(&str, u64); 4] = [("ns", 1), ("us", 1_000), ("ms", 1_000_000), ("s", 1_000_000_000)];

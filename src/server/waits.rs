@@ -8,8 +8,8 @@
 //! standstill is put down to what it waits for.
 //! **Not here**: when an entry may be delivered (`protocol::merge`).
 use crate::protocol::machine::Core;
-use crate::protocol::{Span, Timestamp};
 use crate::stats::metrics::Order;
+use crate::types::{Span, Timestamp};
 
 /// Advances that are told apart.
 const MARKS: usize = 256;

@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 
 use super::value::{Field, Value};
-use crate::protocol::Principal;
+use crate::types::Principal;
 use crate::wire::auth::principal_id;
 
 /// Most principals that are named.

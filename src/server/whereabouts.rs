@@ -17,7 +17,7 @@ use super::counts::Counts;
 use super::figures::House;
 use crate::engine::names::Names;
 use crate::engine::ring::{Consumer, Producer, ring};
-use crate::protocol::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
+use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
 /// Who was not heard for so long may be elsewhere.
 pub const SILENT: Span = Span::secs(1);

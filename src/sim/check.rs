@@ -10,9 +10,7 @@ use std::collections::BTreeMap;
 use crate::protocol::config::Configuration;
 use crate::protocol::ledger::Limits;
 use crate::protocol::machine::{Core, To};
-use crate::protocol::{
-    Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp, TxId,
-};
+use crate::types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp, TxId};
 use crate::wire::frame::FrameView;
 use crate::wire::header::Header;
 use crate::wire::peer::{PeerMessage, Report, messages};

@@ -7,7 +7,7 @@
 //! **Not here**: whether answers are right (`told`).
 use super::Faults;
 use super::model::{Body, Key};
-use crate::protocol::{HISTORY_MAX, Refusal, SessionId, TxId, WINDOW};
+use crate::types::{HISTORY_MAX, Refusal, SessionId, TxId, WINDOW};
 
 /// Most requests of a client, and so of a session.
 pub(super) const ASKS_MAX: usize = WINDOW;

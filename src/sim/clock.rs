@@ -4,9 +4,9 @@
 //! and give the same reading to many entries of many servers (ties), some count in units of their own.
 //! **Invariants**: the local clock never goes back. **Limits**: readings stay within a second of each other, since a
 //! session's creation is judged by that. **Not here**: time itself (`world`).
-use crate::protocol::LocalTime;
-use crate::protocol::Timestamp;
 use crate::protocol::machine::Now;
+use crate::types::LocalTime;
+use crate::types::Timestamp;
 
 /// True time at the start of a schedule, as the cluster's clocks would show it.
 const EPOCH_NS: u64 = 1_000_000_000_000;

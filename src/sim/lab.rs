@@ -8,8 +8,8 @@ use crate::protocol::machine::{
     Answer, Core, Differs, Event, Insurance, Now, Outbox, Redundancy, Refused, Request, Sender, Settings, Stamps,
     Standing, To,
 };
-use crate::protocol::plant::{Fault, Plant};
-use crate::protocol::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
+use crate::protocol::plant::{Plant, RemovedRule};
+use crate::types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
 use crate::wire::frame::FrameView;
 use crate::wire::header::Header;
 use crate::wire::peer::{PeerMessage, SETTINGS_MAX, Terms, messages};
@@ -125,7 +125,7 @@ pub(super) struct Lab {
     /// When each server asked to be called again.
     pub(super) again: Vec<u64>,
     /// The rule removed in processes made from now on.
-    pub(super) fault: Option<Fault>,
+    pub(super) fault: Option<RemovedRule>,
     /// D of all servers; none: nobody is suspected.
     pub(super) bound: Option<Span>,
     /// Most provisional answers.
@@ -151,11 +151,11 @@ pub(super) const LIMITS: Limits = Limits {
 
 impl Lab {
     /// Fresh servers before genesis, with a rule removed or none.
-    pub(super) fn fresh(servers: usize, fault: Option<Fault>) -> Self {
+    pub(super) fn fresh(servers: usize, fault: Option<RemovedRule>) -> Self {
         Self::fresh_with(servers, fault, 0, Speaks::ALL.without(Speaks::PATHS))
     }
 
-    fn fresh_with(servers: usize, fault: Option<Fault>, provisional_max: usize, speaks: Speaks) -> Self {
+    fn fresh_with(servers: usize, fault: Option<RemovedRule>, provisional_max: usize, speaks: Speaks) -> Self {
         let mut lab = Self {
             cores: Vec::new(),
             clocks: vec![1_000; servers],
@@ -191,12 +191,12 @@ impl Lab {
     }
 
     /// Servers that have formed an instance, all datagrams of it handed over.
-    pub(super) fn formed(servers: usize, fault: Option<Fault>) -> Self {
+    pub(super) fn formed(servers: usize, fault: Option<RemovedRule>) -> Self {
         Self::fresh(servers, fault).form()
     }
 
     /// The same, answering provisionally at a time stamp + `bound`.
-    pub(super) fn formed_to_answer_in(bound: Span, fault: Option<Fault>) -> Self {
+    pub(super) fn formed_to_answer_in(bound: Span, fault: Option<RemovedRule>) -> Self {
         let mut lab = Self::fresh_with(3, fault, 64, Speaks::ALL.without(Speaks::PATHS)).form();
         lab.insure(bound);
         lab

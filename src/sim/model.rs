@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::ledger::{Entry, Limits};
-use crate::protocol::{Refusal, SessionId, Timestamp, TxId, WINDOW};
+use crate::types::{Refusal, SessionId, Timestamp, TxId, WINDOW};
 
 /// Which request: principal, session, number.
 pub(super) type Key = (u64, SessionId, u64);

@@ -6,7 +6,7 @@
 use super::{Faults, Tally};
 
 /// A place in the network: servers by their place, and one for all clients.
-pub(super) const OUTSIDE: usize = crate::protocol::SERVERS_MAX;
+pub(super) const OUTSIDE: usize = crate::types::SERVERS_MAX;
 const PLACES: usize = OUTSIDE + 1;
 
 /// One direction between two places.

@@ -4,11 +4,11 @@ use std::rc::Rc;
 use crate::protocol::inflight::RequestKey;
 use crate::protocol::ledger::Ledger;
 use crate::protocol::machine::{Answer, Event, Outbox, Refused, Sender, Standing, To};
-use crate::protocol::{Instance, OrderNo, StreamId, Timestamp, TxId};
+use crate::types::{Instance, OrderNo, StreamId, Timestamp, TxId};
 
 /// One participant's part of an answer: id, sequence number, history.
 #[derive(Clone, Debug)]
-pub(super) struct Told {
+pub(super) struct AnswerPart {
     pub(super) id: u32,
     pub(super) seq: u64,
     pub(super) history: Vec<(u64, TxId)>,
@@ -26,7 +26,7 @@ pub(super) struct Answered {
     /// The oldest number the server retained.
     pub(super) from: u64,
     /// Time stamp, transaction and parts; `None` if the record was not there.
-    pub(super) record: Option<(u64, TxId, Vec<Told>)>,
+    pub(super) record: Option<(u64, TxId, Vec<AnswerPart>)>,
 }
 
 /// What a core said in one step.
@@ -66,7 +66,7 @@ impl Outbox<u32> for Said {
 
     fn answer(&mut self, waiter: u32, answer: &Answer<'_>) {
         let record = answer.record().map(|record| {
-            let parts = record.parts().map(|part| Told {
+            let parts = record.parts().map(|part| AnswerPart {
                 id: part.id.get(),
                 seq: part.seq.get(),
                 history: answer.history(part).map(|(order, tx)| (order.get(), tx)).collect(),

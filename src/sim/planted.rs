@@ -16,16 +16,16 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::{Faults, Mode, STANDS, Schedule, run, schedule_seed, servers_of};
-use crate::protocol::plant::{Fault, Plant};
+use crate::protocol::plant::{Plant, RemovedRule};
 
 const SEED: u64 = 20_260_701;
 
 /// How many schedules it takes until one sees the fault, and what it sees: a rule's name, or that a core stopped itself.
-fn caught(fault: Fault, faults: Faults, most: u64) -> (u64, &'static str) {
+fn caught(fault: RemovedRule, faults: Faults, most: u64) -> (u64, &'static str) {
     for at in 0..most {
         let seed = schedule_seed(SEED, at);
         let servers = if faults == Faults::Loss { servers_of(seed) } else { [3, 5][usize::from(at % 4 == 3)] };
-        let mode = if fault == Fault::WithholdCorrections { Mode::Deadline } else { Mode::Quorum };
+        let mode = if fault == RemovedRule::WithholdCorrections { Mode::Deadline } else { Mode::Quorum };
         let schedule = Schedule { mode, plant: Plant::new(fault), ..Schedule::new(seed, servers, faults) };
         match catch_unwind(AssertUnwindSafe(|| run(&schedule))) {
             Ok(Ok(_)) => {}
@@ -36,156 +36,156 @@ fn caught(fault: Fault, faults: Faults, most: u64) -> (u64, &'static str) {
     panic!("{fault:?} is not seen within {most} schedules");
 }
 
-fn within(fault: Fault, most: u64) {
+fn within(fault: RemovedRule, most: u64) {
     within_of(fault, Faults::Loss, most);
 }
 
-fn within_of(fault: Fault, faults: Faults, most: u64) {
+fn within_of(fault: RemovedRule, faults: Faults, most: u64) {
     let (schedules, seen_as) = caught(fault, faults, most);
     println!("{fault:?}: seen after {schedules} schedules as {seen_as}");
 }
 
 #[test]
 fn delivery_without_promises_is_seen_within_10_schedules() {
-    within(Fault::DeliverWithoutPromise, 10);
+    within(RemovedRule::DeliverWithoutPromise, 10);
 }
 
 #[test]
 fn delivery_on_a_promise_of_one_less_is_seen_within_10_schedules() {
-    within(Fault::DeliverWithEarlierPromise, 10);
+    within(RemovedRule::DeliverWithEarlierPromise, 10);
 }
 
 #[test]
 fn delivery_of_the_undecided_is_seen_within_10_schedules() {
-    within(Fault::DeliverUndecided, 10);
+    within(RemovedRule::DeliverUndecided, 10);
 }
 
 #[test]
 fn stamps_by_the_clock_alone_are_seen_within_10_schedules() {
-    within(Fault::StampBelowPromise, 10);
+    within(RemovedRule::StampBelowPromise, 10);
 }
 
 #[test]
 fn accepted_gaps_are_seen_within_10_schedules() {
-    within(Fault::AcceptGaps, 10);
+    within(RemovedRule::AcceptGaps, 10);
 }
 
 #[test]
 fn promises_without_their_prefix_are_seen_within_10_schedules() {
-    within(Fault::PromiseWithoutPrefix, 10);
+    within(RemovedRule::PromiseWithoutPrefix, 10);
 }
 
 #[test]
 fn duplicates_kept_by_the_ledger_are_seen_within_10_schedules() {
-    within(Fault::LedgerKeepsDuplicates, 10);
+    within(RemovedRule::LedgerKeepsDuplicates, 10);
 }
 
 #[test]
 fn s4_acknowledgements_after_the_fence_are_seen_within_10_schedules() {
-    within_of(Fault::AcknowledgeFenced, Faults::All, 10);
+    within_of(RemovedRule::AcknowledgeFenced, Faults::All, 10);
 }
 
 /// Either alone does; without both a stream opened anew begins below what was delivered.
 #[test]
 fn s5_stamps_below_what_was_accepted_are_seen_within_50_schedules() {
-    within_of(Fault::StampAnywhere, Faults::All, 50);
+    within_of(RemovedRule::StampAnywhere, Faults::All, 50);
 }
 
 #[test]
 fn s6_cuts_at_the_proposers_length_are_seen_within_500_schedules() {
-    within_of(Fault::CutAtOwnLength, Faults::All, 500);
+    within_of(RemovedRule::CutAtOwnLength, Faults::All, 500);
 }
 
 #[test]
 fn s7_open_streams_without_a_base_are_seen_within_50_schedules() {
-    within_of(Fault::NoBaseForOpen, Faults::All, 50);
+    within_of(RemovedRule::NoBaseForOpen, Faults::All, 50);
 }
 
 #[test]
 fn s8_entering_without_the_bases_are_seen_within_500_schedules() {
-    within_of(Fault::EnterWithoutBase, Faults::All, 500);
+    within_of(RemovedRule::EnterWithoutBase, Faults::All, 500);
 }
 
 #[test]
 fn s9_accepting_without_the_bases_are_seen_within_500_schedules() {
-    within_of(Fault::AcceptWithoutBase, Faults::All, 500);
+    within_of(RemovedRule::AcceptWithoutBase, Faults::All, 500);
 }
 
 #[test]
 fn s13_streams_kept_past_their_cut_are_seen_within_500_schedules() {
-    within_of(Fault::KeepPastCut, Faults::All, 500);
+    within_of(RemovedRule::KeepPastCut, Faults::All, 500);
 }
 
 #[test]
 fn s10_accepted_values_forgotten_are_seen_within_1000_schedules() {
-    within_of(Fault::ForgetAccepted, Faults::All, 1000);
+    within_of(RemovedRule::ForgetAccepted, Faults::All, 1000);
 }
 
 #[test]
 fn s10_lower_ballots_taken_are_seen_within_8000_schedules() {
-    within_of(Fault::TakeLowerBallots, Faults::All, 8_000);
+    within_of(RemovedRule::TakeLowerBallots, Faults::All, 8_000);
 }
 
 #[test]
 fn s10_too_few_reports_are_seen_within_500_schedules() {
-    within_of(Fault::TooFewReports, Faults::All, 500);
+    within_of(RemovedRule::TooFewReports, Faults::All, 500);
 }
 
 #[test]
 fn s10_ballots_added_up_are_seen_within_4000_schedules() {
-    within_of(Fault::AddUpBallots, Faults::All, 4000);
+    within_of(RemovedRule::AddUpBallots, Faults::All, 4000);
 }
 
 #[test]
 fn s3_foreign_acknowledgements_are_seen_within_50_schedules() {
-    within_of(Fault::CountForeignAcks, Faults::All, 50);
+    within_of(RemovedRule::CountForeignAcks, Faults::All, 50);
 }
 
 #[test]
 fn s29_promises_of_another_life_of_the_stream_are_seen_within_4000_schedules() {
-    within_of(Fault::PromiseOfOtherStream, Faults::All, 4000);
+    within_of(RemovedRule::PromiseOfOtherStream, Faults::All, 4000);
 }
 
 #[test]
 fn s11_s12_a_place_resumed_after_a_snapshot_are_seen_within_10_schedules() {
-    within_of(Fault::ResumePlace, Faults::All, 10);
+    within_of(RemovedRule::ResumePlace, Faults::All, 10);
 }
 
 #[test]
 fn s17_votes_of_learners_are_seen_within_10_schedules() {
-    within_of(Fault::LearnerVotes, Faults::All, 10);
+    within_of(RemovedRule::LearnerVotes, Faults::All, 10);
 }
 
 #[test]
 fn s18_predecessors_streams_written_on_are_seen_within_500_schedules() {
-    within_of(Fault::ContinueStream, Faults::All, 500);
+    within_of(RemovedRule::ContinueStream, Faults::All, 500);
 }
 
 #[test]
 fn s20_gone_not_listened_to_are_seen_within_4000_schedules() {
-    within_of(Fault::IgnoreGone, Faults::All, 4000);
+    within_of(RemovedRule::IgnoreGone, Faults::All, 4000);
 }
 
 #[test]
 fn s26_snapshots_without_what_is_delivered_are_seen_within_10_schedules() {
-    within_of(Fault::SnapshotWithoutDone, Faults::All, 10);
+    within_of(RemovedRule::SnapshotWithoutDone, Faults::All, 10);
 }
 
 #[test]
 fn s26_snapshots_without_sessions_are_seen_within_10_schedules() {
-    within_of(Fault::SnapshotWithoutSessions, Faults::All, 10);
+    within_of(RemovedRule::SnapshotWithoutSessions, Faults::All, 10);
 }
 
 #[test]
 fn s31_corrections_withheld_are_seen_within_100_schedules() {
-    let (schedules, seen_as) = caught(Fault::WithholdCorrections, Faults::All, 100);
+    let (schedules, seen_as) = caught(RemovedRule::WithholdCorrections, Faults::All, 100);
     println!("WithholdCorrections: seen after {schedules} schedules as {seen_as}");
     assert_eq!(seen_as, STANDS);
 }
 
 #[test]
 fn s50_sessions_that_begin_again_after_their_end_are_seen_within_200_schedules() {
-    within_of(Fault::LedgerForgetsEnds, Faults::All, 200);
+    within_of(RemovedRule::LedgerForgetsEnds, Faults::All, 200);
 }
 
 /// Nothing is seen where nothing is removed.

@@ -10,9 +10,9 @@ use super::model::Key;
 use super::outbox::{Answered, Said};
 use super::told::plain;
 use super::{STANDS, Tally};
-use crate::protocol::Incarnation;
 use crate::protocol::inflight::RequestKey;
 use crate::protocol::machine::Standing;
+use crate::types::Incarnation;
 
 /// A provisional answer that was given.
 #[derive(Debug)]

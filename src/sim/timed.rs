@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::lab::{A, B, C, End, Lab, Letter};
 use crate::protocol::machine::{Core, Insurance};
-use crate::protocol::{Span, TxId};
+use crate::types::{Span, TxId};
 
 mod holes;
 mod losses;

@@ -7,9 +7,9 @@ use super::check::{Broken, Checks, hold};
 use super::client::Desk;
 use super::model::Key;
 use super::outbox::{Answered, Said};
-use crate::protocol::Refusal;
 use crate::protocol::inflight::RequestKey;
 use crate::protocol::machine::{Refused, Standing};
+use crate::types::Refusal;
 
 /// The plain form of a request's name.
 pub(super) fn plain(key: &RequestKey) -> Key {

@@ -21,7 +21,7 @@ use crate::flow;
 use crate::protocol::bound;
 use crate::protocol::ledger::{Limits, Participants};
 use crate::protocol::machine::{Core, Insurance, Now, Redundancy, Request, Sender, Settings, Stamps, Standing};
-use crate::protocol::{Instance, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Span, Timestamp};
+use crate::types::{Instance, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Span, Timestamp};
 use crate::wire::auth::{ClusterKey, PeerKey};
 use crate::wire::peer::Terms;
 use crate::wire::{OVERHEAD, PAYLOAD_MIN, Speaks};
@@ -83,7 +83,7 @@ enum Reply {
     Opened { client: usize, session: SessionId },
     Answered { waiter: u32, standing: Standing },
     Confirmed { waiter: u32 },
-    Refused { waiter: u32, why: crate::protocol::Refusal, is_final: bool },
+    Refused { waiter: u32, why: crate::types::Refusal, is_final: bool },
 }
 
 #[derive(Clone, Debug)]
@@ -104,7 +104,7 @@ enum Happening {
     Send {
         ask: usize,
     },
-    Fault,
+    RemovedRule,
     Restart {
         server: usize,
     },
@@ -258,7 +258,7 @@ impl World {
         }
         if self.schedule.faults != Faults::None {
             let at = self.rng.u64(0..4_000_000);
-            self.put(at, Happening::Fault);
+            self.put(at, Happening::RemovedRule);
         }
         if self.burden.edits_settings() {
             self.put(10_000_000, Happening::Change);
@@ -379,7 +379,7 @@ impl World {
             Happening::Reply(reply) => self.reply(reply),
             Happening::Open { client } => self.open(client),
             Happening::Send { ask } => self.send(ask),
-            Happening::Fault => self.fault(),
+            Happening::RemovedRule => self.fault(),
             Happening::Restart { server } => self.restart(server),
             Happening::Leave { server } => self.leave(server),
             Happening::Change => self.change_settings(),
@@ -550,7 +550,7 @@ impl World {
             }
             Reply::Refused { waiter, why, is_final } => {
                 // What has left retention was numbered once; asking on would bring nothing else.
-                if is_final || why == crate::protocol::Refusal::WindowExceeded {
+                if is_final || why == crate::types::Refusal::WindowExceeded {
                     self.desk.finish(self.desk.ask_of(waiter), Done::Refused(why));
                 }
             }
@@ -569,7 +569,7 @@ impl World {
             self.tally.pauses += 1;
             self.wake(server, until);
             let again = until + self.rng.u64(100_000..10_000_000);
-            self.put(again, Happening::Fault);
+            self.put(again, Happening::RemovedRule);
             return;
         }
         match self.rng.u32(0..4) {
@@ -606,7 +606,7 @@ impl World {
             }
         }
         let again = self.now + self.rng.u64(500_000..8_000_000);
-        self.put(again, Happening::Fault);
+        self.put(again, Happening::RemovedRule);
     }
 
     /// Parts the servers: neither side hears the other for a while.

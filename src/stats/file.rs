@@ -10,7 +10,7 @@
 //! **Why made beside and renamed.** Whoever reads the old file keeps it, whole and dead; whoever opens the path anew gets the
 //! new one, whole: nobody ever sees a file half made. **Why filled with zeros first.** So that the disk has given all of it
 //! before the first store: a store for which there is no room would be a bus error (`guard` catches what is left).
-//! **Invariants**: only the words that changed are stored. A [`Place`] is turned into one [`Owner`] at most, so that every cell has one writer. Before
+//! **Invariants**: only the words that changed are stored. A [`BlockSlot`] is turned into one [`Owner`] at most, so that every cell has one writer. Before
 //! [`Stats::publish`] nobody finds the file; a start that fails leaves none.
 //! **Limits**: labels have [`super::LABELS_MAX`] bytes.
 //! **Not here**: what is in the blocks (`metrics`), reading (`read`).
@@ -173,7 +173,7 @@ unsafe impl Block for Word {
 
 /// Where a block will lie: to be turned into its owner, once.
 #[derive(Debug)]
-pub struct Place<B> {
+pub struct BlockSlot<B> {
     at: usize,
     block: PhantomData<B>,
 }
@@ -188,12 +188,12 @@ pub struct Builder {
 
 impl Builder {
     /// Adds a block; `instance` tells several of one kind apart.
-    pub fn block<B: Block>(&mut self, instance: &str) -> Place<B> {
+    pub fn block<B: Block>(&mut self, instance: &str) -> BlockSlot<B> {
         let at = self.len;
         self.blocks.push(BlockEntry { name: B::NAME.to_owned(), instance: instance.to_owned(), at });
         self.directory.add::<B>();
         self.len = at + size_of::<B>().next_multiple_of(BLOCK_ALIGN);
-        Place { at, block: PhantomData }
+        BlockSlot { at, block: PhantomData }
     }
 
     /// Bytes of the file.
@@ -324,7 +324,7 @@ impl Stats {
     /// If the place is another builder's.
     #[must_use]
     #[expect(clippy::needless_pass_by_value, reason = "a place is given up: there is one owner")]
-    pub fn owner<B: Block>(&mut self, place: Place<B>) -> Owner<B> {
+    pub fn owner<B: Block>(&mut self, place: BlockSlot<B>) -> Owner<B> {
         self.mirror.ranges.push(place.at..place.at + size_of::<B>());
         Owner::at(&self.mirror.live, place.at)
     }
@@ -335,7 +335,7 @@ impl Stats {
     /// If the place is another builder's.
     #[must_use]
     #[expect(clippy::needless_pass_by_value, reason = "a place is given up: there is one owner")]
-    pub fn direct<B: Block>(&self, place: Place<B>) -> Owner<B> {
+    pub fn direct<B: Block>(&self, place: BlockSlot<B>) -> Owner<B> {
         Owner::at(&self.mirror.file, self.mirror.front + place.at)
     }
 
@@ -460,17 +460,17 @@ impl Glimpse {
 ///
 /// Two threads that write one block do not compile:
 /// ```compile_fail,E0277
-/// use ordain::stats::{file::Builder, metrics::Core};
+/// use ordain::stats::{file::Builder, metrics::WorkerFigures};
 /// let mut builder = Builder::default();
-/// let place = builder.block::<Core>("");
+/// let place = builder.block::<WorkerFigures>("");
 /// let owner = builder.in_memory().unwrap().direct(place);
 /// let shared: &(dyn Sync) = &owner;
 /// ```
 /// nor do two owners of one place:
 /// ```compile_fail,E0382
-/// use ordain::stats::{file::Builder, metrics::Core};
+/// use ordain::stats::{file::Builder, metrics::WorkerFigures};
 /// let mut builder = Builder::default();
-/// let place = builder.block::<Core>("");
+/// let place = builder.block::<WorkerFigures>("");
 /// let stats = builder.in_memory().unwrap();
 /// let (one, two) = (stats.direct(place), stats.direct(place));
 /// ```

@@ -11,7 +11,7 @@
 //! **Not here**: who counts what when (the roles).
 use super::cells::{Cell, Counter, Gauge, Histogram, Kind, Scalar};
 use crate::protocol::case2::Cause;
-use crate::protocol::{Refusal, SERVERS_MAX};
+use crate::types::{Refusal, SERVERS_MAX};
 use crate::wire::DropReason;
 use crate::wire::snapshot::LIMITS;
 
@@ -277,7 +277,7 @@ macro_rules! blocks {
 
 blocks! {
     /// A core: a thread that polls roles.
-    Core("core") {
+    WorkerFigures("core") {
         /// Turns of the loop.
         turns: Counter, "";
         /// ... of them, those that found work: the others are idle ones.
@@ -704,7 +704,7 @@ mod tests {
 
     #[test]
     fn tables_list_every_word_of_their_blocks() {
-        check::<Core>();
+        check::<WorkerFigures>();
         check::<Io>();
         check::<Order>();
         check::<Ingress>();

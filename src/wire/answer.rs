@@ -25,7 +25,7 @@
 
 use super::WireError;
 use super::bytes::{BodyWriter, Field, Full, HEAD_LEN, Reader};
-use crate::protocol::{
+use crate::types::{
     HISTORY_MAX, Instance, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, RequestNo, SessionId, Timestamp, TxId,
 };
 

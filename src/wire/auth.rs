@@ -48,7 +48,7 @@
 use core::fmt;
 use core::hint::black_box;
 
-use crate::protocol::{NodeId, Principal};
+use crate::types::{NodeId, Principal};
 
 /// Bytes of a key.
 pub const KEY_LEN: usize = 32;

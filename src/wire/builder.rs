@@ -9,7 +9,7 @@ use alloc::vec;
 
 use super::bytes::{Fields, Full};
 use super::frame::{ENTRY_LEN_MAX, EntryView, FRAME_HEAD_LEN, FrameView, TS_MAX};
-use crate::protocol::{FrameNo, PARTICIPANTS_MAX, StreamId, Timestamp};
+use crate::types::{FrameNo, PARTICIPANTS_MAX, StreamId, Timestamp};
 
 /// Builds one frame payload after the other in its own memory, taken at construction.
 #[derive(Debug)]
@@ -132,7 +132,7 @@ impl FrameBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::{Epoch, Principal, RequestNo, ServerId, SessionId, TxId};
+    use crate::types::{Epoch, Principal, RequestNo, ServerId, SessionId, TxId};
     use crate::wire::Participants;
 
     #[test]

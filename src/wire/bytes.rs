@@ -16,7 +16,7 @@
 //! **Limits**: one payload, 65,535 bytes by its length field, [`super::PAYLOAD_MAX`] by the datagram.
 
 use super::WireError;
-use crate::protocol::{
+use crate::types::{
     Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, ParticipantSeq, Principal, Reading, RequestNo, ServerId,
     SessionId, StreamId, Timestamp, TxId,
 };
@@ -367,7 +367,7 @@ impl Field for ServerId {
     const LEN: usize = 1;
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let place: u8 = r.field(name)?;
-        Self::from_place(usize::from(place)).ok_or_else(|| r.range(name, place, 0, crate::protocol::SERVERS_MAX - 1))
+        Self::from_place(usize::from(place)).ok_or_else(|| r.range(name, place, 0, crate::types::SERVERS_MAX - 1))
     }
     fn write(self, f: &mut Fields<'_>) {
         self.byte().write(f);

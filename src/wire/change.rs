@@ -7,7 +7,7 @@
 use super::bytes::{BodyWriter, Few, Field, Fields, Full, HEAD_LEN, Reader, fixed_message};
 use super::config::{CONFIG_LEN_MAX, ConfigView};
 use super::{PAYLOAD_MIN, WireError, body_max};
-use crate::protocol::{Epoch, FrameNo, ROWS_MAX, Timestamp};
+use crate::types::{Epoch, FrameNo, ROWS_MAX, Timestamp};
 
 fixed_message! {
     /// PREPARE: fence yourself under ballot `b` of epoch `e`, and report.

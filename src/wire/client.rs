@@ -81,7 +81,7 @@ use super::records::{Follow, Query, RECORDS, RecordsView};
 use super::state::{Look, StateView};
 use super::stop::{Stop, StopWord};
 use super::{WireError, body_max};
-use crate::protocol::{HISTORY_MAX, PARTICIPANTS_MAX, Refusal, RequestNo, SessionId, Timestamp, TxId};
+use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, Refusal, RequestNo, SessionId, Timestamp, TxId};
 
 /// Message type of SESSION, in both directions.
 pub const SESSION: u8 = 0x40;

@@ -14,7 +14,7 @@
 use super::bytes::{BodyWriter, Full, Reader, fixed_message};
 use super::frame::TS_MAX;
 use super::{WireError, bytes::Raw};
-use crate::protocol::{Incarnation, Reading, ServerId, Timestamp};
+use crate::types::{Incarnation, Reading, ServerId, Timestamp};
 
 fixed_message! {
     /// DELAY_REQ: what does your clock show?
@@ -102,7 +102,7 @@ impl Sync {
             NOBODY => None,
             place => match ServerId::from_place(usize::from(place)) {
                 Some(server) => Some(server),
-                None => return Err(r.range("ref", place, 0, crate::protocol::SERVERS_MAX - 1)),
+                None => return Err(r.range("ref", place, 0, crate::types::SERVERS_MAX - 1)),
             },
         };
         let flags: u8 = r.field("flags")?;

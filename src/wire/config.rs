@@ -19,7 +19,7 @@
 
 use super::WireError;
 use super::bytes::{BodyWriter, Few, Field, Fields, Full, HEAD_LEN, Reader};
-use crate::protocol::{Epoch, FrameNo, Incarnation, Instance, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp};
+use crate::types::{Epoch, FrameNo, Incarnation, Instance, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp};
 
 const FIXED_LEN: usize = 16;
 const ROW_LEN: usize = 22;

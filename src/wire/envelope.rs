@@ -32,7 +32,7 @@ use super::auth::{self, KeyCache, Mac, PeerKey, PrincipalKey, TAG_LEN};
 use super::bytes::{Field, Fields, Reader};
 use super::speaks::{Notice, Speaks};
 use super::{DropReason, ENVELOPE_LEN, MAGIC, OVERHEAD, PAYLOAD_MAX, VERSION};
-use crate::protocol::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
+use crate::types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
 
 /// Byte 3 of a datagram: between whom.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

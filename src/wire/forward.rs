@@ -45,7 +45,7 @@ use super::auth::{self, ForwardKey, TAG_LEN};
 use super::bytes::{Field, Fields, Full, Reader};
 use super::envelope::Kind;
 use super::{MAGIC, PAYLOAD_MAX, PAYLOAD_MIN, VERSION, WireError};
-use crate::protocol::{HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
+use crate::types::{HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
 
 /// How errors name a response.
 pub const RESPONSE: u8 = 0x70;

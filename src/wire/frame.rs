@@ -26,7 +26,7 @@
 use super::WireError;
 use super::bytes::{BodyWriter, Field, Full, Reader};
 use super::participants::Participants;
-use crate::protocol::{
+use crate::types::{
     Epoch, FrameNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, StreamId, Timestamp, TxId,
 };
 

@@ -6,7 +6,7 @@
 
 use super::bytes::{BodyWriter, Few, Field, Fields, Full, HEAD_LEN, Reader, fixed_message};
 use super::{PAYLOAD_MIN, WireError, body_max};
-use crate::protocol::{Epoch, Incarnation, Instance, SERVERS_MAX};
+use crate::types::{Epoch, Incarnation, Instance, SERVERS_MAX};
 
 /// Most settings that servers compare.
 pub const SETTINGS_MAX: usize = 24;

@@ -25,7 +25,7 @@
 
 use super::bytes::{BodyWriter, Few, Full, Reader};
 use super::{PAYLOAD_MIN, WireError, body_max};
-use crate::protocol::{Epoch, FrameNo, Incarnation, OrderNo, SERVERS_MAX, ServerId, StreamId, Timestamp};
+use crate::types::{Epoch, FrameNo, Incarnation, OrderNo, SERVERS_MAX, ServerId, StreamId, Timestamp};
 
 const FIXED_LEN: usize = 72;
 /// Longest payload of a header: seven acknowledgements, seven echoes.

@@ -1,14 +1,14 @@
 //! The participants of a transaction as they travel: `n` ids of 4 bytes, little-endian, borrowed from the datagram.
 //!
 //! **Why.** Ids are read where they lie; nothing is copied until an entry is delivered.
-//! **Limits**: [`crate::protocol::PARTICIPANTS_MAX`]. **Not here**: what a participant's sequence is (`protocol::ledger`).
+//! **Limits**: [`crate::types::PARTICIPANTS_MAX`]. **Not here**: what a participant's sequence is (`protocol::ledger`).
 
-pub use crate::protocol::ledger::Participants;
+pub use crate::types::Participants;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::NodeId;
+    use crate::types::NodeId;
 
     #[test]
     fn ids_are_little_endian_and_repeats_are_seen() {

@@ -33,7 +33,7 @@ use super::config::ConfigView;
 use super::frame::{FRAME, FrameView};
 use super::header::Header;
 use super::path::PathMessage;
-use crate::protocol::{Epoch, FrameNo, ServerId, StreamId, Timestamp};
+use crate::types::{Epoch, FrameNo, ServerId, StreamId, Timestamp};
 
 pub use super::change::{Accept, Accepted, Prepare, Reason, Refuse, Report, Value, ValueRequest};
 pub use super::genesis::{Challenge, Exists, Hello, Join, Offer, Pledge, SETTINGS_MAX, SettingsMismatch, Terms};

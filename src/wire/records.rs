@@ -43,7 +43,7 @@
 
 use super::WireError;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Reader, fixed_message};
-use crate::protocol::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Timestamp, TxId};
+use crate::types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Timestamp, TxId};
 
 /// Message type of RECORDS.
 pub const RECORDS: u8 = 0x67;

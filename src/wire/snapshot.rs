@@ -19,7 +19,7 @@
 use super::bytes::{Few, Field as _, Fields, Reader};
 use super::config::{CONFIG_LEN_MAX, ConfigBody};
 use super::{PAYLOAD_MIN, WireError, body_max};
-use crate::protocol::{
+use crate::types::{
     FrameNo, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, SessionId,
     StreamId, Timestamp, TxId, WINDOW,
 };

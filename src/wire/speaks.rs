@@ -112,7 +112,7 @@ mod tests {
         ClientEnvelope, ENVELOPE_LEN, OVERHEAD, Opened, PeerEnvelope, envelope, open_peer, open_server,
     };
     use super::*;
-    use crate::protocol::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
+    use crate::types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
 
     #[test]
     fn bytes_that_version_1_reserves_carry_what_is_said_and_change_nothing_else() {

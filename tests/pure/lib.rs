@@ -10,5 +10,7 @@ pub mod clock;
 pub mod flow;
 #[path = "../../src/protocol/mod.rs"]
 pub mod protocol;
+#[path = "../../src/types/mod.rs"]
+pub mod types;
 #[path = "../../src/wire/mod.rs"]
 pub mod wire;

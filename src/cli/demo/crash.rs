@@ -16,11 +16,11 @@ use crate::client::stall::{Stalls, of_loss};
 use crate::client::stats::micros;
 use crate::client::trace::Line;
 use crate::engine::clock;
-use crate::protocol::{LocalTime, ServerId, Span};
 use crate::server::config::Config;
 use crate::stats::file_name;
 use crate::stats::metrics::State;
 use crate::stats::read::Snapshot;
+use crate::types::{LocalTime, ServerId, Span};
 
 /// The server that is killed.
 const VICTIM: u8 = 1;

@@ -127,7 +127,7 @@ fn table(summaries: &[Summary]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::{Span, Timestamp};
+    use crate::types::{Span, Timestamp};
 
     #[test]
     fn rows_of_a_log_add_up() {

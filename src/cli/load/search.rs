@@ -7,7 +7,7 @@
 //! **Invariants.** The best step is one that was run and passed, never an estimate.
 
 use crate::client::load::Phase;
-use crate::protocol::Span;
+use crate::types::Span;
 
 /// First rate tried.
 const FIRST: f64 = 10_000.0;

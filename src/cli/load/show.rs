@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::Outcome;
 use crate::client::load::Progress;
 use crate::client::stats::{HELD_BACK, Report, micros};
-use crate::protocol::Refusal;
+use crate::types::Refusal;
 
 /// Progress on a terminal; silent elsewhere.
 #[derive(Debug)]
@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn progress_fits_a_terminal_of_80_columns() {
-        use crate::protocol::Span;
+        use crate::types::Span;
         let progress = Progress {
             elapsed: Span::secs(86_400),
             planned: Span::secs(86_400),

@@ -13,7 +13,6 @@ use serde_json::{Map, Value, json};
 use super::flow::Flow;
 use super::metrics::metrics;
 use crate::clock::Reason;
-use crate::protocol::Instance;
 use crate::protocol::machine::InForce;
 use crate::server::stamps::Device;
 use crate::stats::cells::Distribution;
@@ -22,6 +21,7 @@ use crate::stats::metrics::{Ended, State};
 use crate::stats::process::Life;
 use crate::stats::rare::Share;
 use crate::stats::read::{ReadBlock, Snapshot};
+use crate::types::Instance;
 
 /// A peer not heard for so long, or that has not heard this server for so long, does not count for a majority.
 const HEARD_WITHIN_MS: f64 = 1_000.0;
@@ -93,7 +93,7 @@ pub struct Report {
     /// D: how long a server's word is waited for.
     pub d_ns: Option<u64>,
     /// What it is made of.
-    pub d_parts: Option<Parts>,
+    pub d_parts: Option<BoundReport>,
     /// By how much cluster time here and at any server heard may differ, added to D once; null while it is not trusted here.
     pub eps_ns: Option<u64>,
     /// The clock.
@@ -143,9 +143,9 @@ pub struct Report {
     /// Datagrams dropped, by socket and reason.
     pub dropped: BTreeMap<String, u64>,
     /// Distinct errors.
-    pub errors: Vec<Fault>,
+    pub errors: Vec<ErrorReport>,
     /// Why it ended, if by a panic.
-    pub last_words: Option<Fault>,
+    pub last_words: Option<ErrorReport>,
     /// Everything in the file, by block and name.
     pub metrics: Map<String, Value>,
 }
@@ -223,7 +223,7 @@ pub struct Stream {
 
 /// D by part: both hops, 2 eta, omega, and by how much relaying may be put off.
 #[derive(Debug, Serialize)]
-pub struct Parts {
+pub struct BoundReport {
     /// The way to a server that relays, and from there to here; null while no delay is known, so that D is the longest
     /// allowed.
     pub hops_ns: Option<u64>,
@@ -237,7 +237,7 @@ pub struct Parts {
     pub own_d_ns: Option<u64>,
 }
 
-impl Parts {
+impl BoundReport {
     fn of(order: impl Fn(&str) -> Option<u64>) -> Option<Self> {
         let known = |name: &str| order(name).filter(|ns| *ns > 0);
         Some(Self {
@@ -373,7 +373,7 @@ pub struct Loop {
 
 /// A distinct error.
 #[derive(Debug, Serialize)]
-pub struct Fault {
+pub struct ErrorReport {
     /// What it is.
     pub key: String,
     /// How often it came.
@@ -410,7 +410,7 @@ impl Latency {
     }
 }
 
-impl From<&Noted> for Fault {
+impl From<&Noted> for ErrorReport {
     fn from(noted: &Noted) -> Self {
         Self {
             key: noted.key.clone(),
@@ -478,7 +478,7 @@ impl Report {
             streams: view.streams(servers),
             peers,
             d_ns: order("d_ns"),
-            d_parts: Parts::of(order),
+            d_parts: BoundReport::of(order),
             eps_ns: order("eps_ns").filter(|_| order("clock_distrust") == Some(0)),
             clock: view.clock(),
             rates: view.rates(),
@@ -504,8 +504,8 @@ impl Report {
             recent_us: view.recent(),
             cores: read.of_kind("core").map(core_loop).collect(),
             dropped: view.reasons(&[("order", "peer_dropped", "peer_"), ("ingress", "client_dropped", "client_")]),
-            errors: read.errors.iter().map(Fault::from).collect(),
-            last_words: read.last_words.as_ref().map(Fault::from),
+            errors: read.errors.iter().map(ErrorReport::from).collect(),
+            last_words: read.last_words.as_ref().map(ErrorReport::from),
             metrics: metrics(read),
         }
     }

@@ -1,7 +1,7 @@
 //! Why a response was not taken.
 
 use super::Place;
-use crate::protocol::{Instance, NodeId, ParticipantSeq, TxId};
+use crate::types::{Instance, NodeId, ParticipantSeq, TxId};
 
 /// Why a response was not taken. Those that [stop the gate](GateError::stops) are contradictions: what was applied may be
 /// wrong, and no later response can mend that.

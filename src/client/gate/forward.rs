@@ -39,7 +39,7 @@ use std::slice::Iter;
 
 use super::{Place, Response};
 use crate::client::tx_host;
-use crate::protocol::{OrderNo, TxId};
+use crate::types::{OrderNo, TxId};
 use crate::wire::forward::{ForwardHead, Forwarded};
 
 /// What a Tx host forwards to the participant of `part` about transaction `tx`, whose place the client told.

@@ -1,6 +1,6 @@
 //! Which places ahead of the last released one are known for certain: one bit each, so that the nearest known one on either
 //! side of a place is found in a few words, however wide the gap.
-use crate::protocol::ParticipantSeq;
+use crate::types::ParticipantSeq;
 
 /// One bit for every slot of the gate's ring, whose length is a power of two and at least 64.
 #[derive(Debug)]

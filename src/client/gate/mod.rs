@@ -64,8 +64,8 @@
 //! **Not here**: transport (a response travels from Tx host to participant as the users like, best as a
 //! [`crate::wire::forward`], which also says whom a participant must trust), when to ask the service.
 //!
-//! [`Identity::forwarding`]: crate::server::keys::Identity::forwarding
-//! [`Forwarding::read`]: crate::server::keys::Forwarding::read
+//! [`Identity::forwarding`]: crate::keys::Identity::forwarding
+//! [`Forwarding::read`]: crate::keys::Forwarding::read
 
 mod error;
 mod forward;
@@ -76,7 +76,7 @@ use std::ops::RangeInclusive;
 
 pub use self::error::GateError;
 pub use self::forward::forwarded;
-use crate::protocol::{HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, TxId};
+use crate::types::{HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, TxId};
 
 /// The widest window: a gate of this takes about 200 MB.
 pub const WINDOW_MAX: usize = 1 << 20;

@@ -9,7 +9,7 @@ use crate::client::machine::{Completion, End, Event};
 use crate::client::stats::{Recorder, Report, Times};
 use crate::client::trace::{Line, Outcome};
 use crate::hist::histogram;
-use crate::protocol::{LocalTime, ServerId, Span};
+use crate::types::{LocalTime, ServerId, Span};
 
 /// Longest row of the log.
 const ROW: Span = Span::millis(1_000);

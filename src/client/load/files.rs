@@ -15,7 +15,7 @@ use crate::engine::clock;
 use crate::hist::series::{Log, Series};
 use crate::hist::sum;
 use crate::hist::write::Writer;
-use crate::protocol::{LocalTime, Span, Timestamp};
+use crate::types::{LocalTime, Span, Timestamp};
 
 /// A file that is opened when a run begins, and closed when it takes no more.
 #[derive(Debug)]

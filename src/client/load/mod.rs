@@ -34,7 +34,7 @@ use crate::engine::clock;
 use crate::engine::net::{Coalesce, Socket, SocketError, SocketOptions};
 use crate::engine::uring::{Uring, UringConfig, UringError};
 use crate::engine::wake::Bell;
-use crate::protocol::{LocalTime, NodeId, Refusal, ServerId, Span, TxId};
+use crate::types::{LocalTime, NodeId, Refusal, ServerId, Span, TxId};
 use crate::wire::auth::NameError;
 
 /// Most requests in flight at once.

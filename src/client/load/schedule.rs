@@ -4,7 +4,7 @@
 //! of any length is the distance between the two and takes no memory.
 //! **Not here**: sending ([`super::Generator`]).
 
-use crate::protocol::{LocalTime, NodeId, Span};
+use crate::types::{LocalTime, NodeId, Span};
 
 /// How intended starts are spread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

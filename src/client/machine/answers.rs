@@ -6,7 +6,7 @@
 //! provisional ones, and a provisional answer is put together from one server's parts only.
 //! **Limits**: [`SLOTS`] answers at once.
 
-use crate::protocol::{HISTORY_MAX, OrderNo, PARTICIPANTS_MAX, ServerId, TxId};
+use crate::types::{HISTORY_MAX, OrderNo, PARTICIPANTS_MAX, ServerId, TxId};
 use crate::wire::BodyWriter;
 use crate::wire::answer::{
     ANSWER_HEAD_LEN, AnswerKind, AnswerSource, AnswerView, AnswersDiffer, Assembly, PART_LEN_MAX, PartHead, put_answer,

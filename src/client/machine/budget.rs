@@ -6,7 +6,7 @@
 //! **Limits**: [`MOST`] is saved up. One copy every [`TRICKLE`] is free, so that a client whose requests were all lost goes on.
 //! **Not here**: requests that left a server which fell silent, or refused them: `retries` bounds those.
 
-use crate::protocol::{LocalTime, Span};
+use crate::types::{LocalTime, Span};
 
 /// What an answer brings: a tenth of an entry.
 const ANSWER: u32 = 4;

@@ -8,7 +8,7 @@
 
 use super::provisional::Provisional;
 use super::types::Verdict;
-use crate::protocol::{LocalTime, NodeId, RequestNo, ServerId, TxId};
+use crate::types::{LocalTime, NodeId, RequestNo, ServerId, TxId};
 
 /// No slot.
 pub(super) const NONE: u32 = u32::MAX;

@@ -12,7 +12,7 @@
 //! **Invariants.** A server that grants nothing, as one of an older build, is limited by nothing here.
 //! **Not here**: which server a request goes to (`retries`).
 
-use crate::protocol::{LocalTime, Span};
+use crate::types::{LocalTime, Span};
 use crate::wire::Notice;
 
 /// How long a grant is taken at its word.

@@ -56,7 +56,7 @@ use self::retries::REFUSED;
 use self::sessions::Sessions;
 use self::sizes::Sizes;
 use super::cluster::RefusedSession;
-use crate::protocol::{
+use crate::types::{
     HISTORY_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SERVERS_MAX, ServerId,
     SessionId, Span, WINDOW,
 };

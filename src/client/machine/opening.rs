@@ -10,7 +10,7 @@
 
 use super::sessions::State;
 use super::{Machine, next, pause};
-use crate::protocol::{LocalTime, ServerId, SessionId, Span, WINDOW};
+use crate::types::{LocalTime, ServerId, SessionId, Span, WINDOW};
 use crate::wire::client::{Open, OpenedSession, put_end, put_session};
 use crate::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, PAYLOAD_MIN, body_max, seal_client};
 

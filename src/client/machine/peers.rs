@@ -17,7 +17,7 @@
 //! **Not here**: which server is asked next (`retries`).
 
 use super::Config;
-use crate::protocol::{LocalTime, Span};
+use crate::types::{LocalTime, Span};
 
 /// The longest of this and of the span before it counts.
 const WINDOW: Span = Span::secs(1);

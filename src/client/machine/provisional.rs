@@ -16,7 +16,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use super::flight::{Queue, Servers};
 use super::{End, Event, Machine, TOLD};
-use crate::protocol::{LocalTime, RequestNo, ServerId, SessionId};
+use crate::types::{LocalTime, RequestNo, ServerId, SessionId};
 use crate::wire::answer::{AnswerKind, AnswerView};
 
 /// Answers kept at most: what the servers of a cluster leave unconfirmed at once.

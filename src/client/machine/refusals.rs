@@ -8,7 +8,7 @@ use super::flight::{Queue, Servers};
 use super::grants::Room;
 use super::sessions::State;
 use super::{End, Event, MOVES_MAX, Machine, TOLD, Verdict, next};
-use crate::protocol::{Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
+use crate::types::{Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
 use crate::wire::client::{Refused, ToClient, parse_to_client};
 
 /// Whether a server says in this body that the memory of the instance it names is lost.

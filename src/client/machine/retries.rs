@@ -19,7 +19,7 @@ use super::budget::{ELSEWHERE, HERE};
 use super::flight::Queue;
 use super::peers::RETRIES_SPAN;
 use super::{Choice, LEVELS, Machine, TOLD, next, pause, server};
-use crate::protocol::{LocalTime, ServerId, Span};
+use crate::types::{LocalTime, ServerId, Span};
 
 /// Attempts at a server that lives before another one is asked.
 const ATTEMPTS_HERE: u8 = 3;

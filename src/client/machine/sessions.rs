@@ -8,7 +8,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use super::flight::{NONE, place, slot};
-use crate::protocol::{LocalTime, OrderNo, RequestNo, ServerId, SessionId, WINDOW};
+use crate::types::{LocalTime, OrderNo, RequestNo, ServerId, SessionId, WINDOW};
 
 /// How far a session is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

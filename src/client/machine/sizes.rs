@@ -8,7 +8,7 @@
 //! and loses it after [`MISSES_AGAIN`]. A busy server may look so for a while: that costs some datagrams more.
 //! **Not here**: what is told of the size to the server ([`crate::wire::path`]).
 use super::Machine;
-use crate::protocol::{LocalTime, ServerId, Span};
+use crate::types::{LocalTime, ServerId, Span};
 use crate::wire::PAYLOAD_MIN;
 
 /// What is tried below the size configured: what every IPv6 path carries, and what every message fits.

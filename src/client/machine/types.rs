@@ -3,7 +3,7 @@
 //! **Not here**: behaviour.
 
 use crate::client::trace::{Earlier, Line, Outcome, Part};
-use crate::protocol::{
+use crate::types::{
     HISTORY_MAX, Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, RequestNo, ServerId, SessionId, Span, TxId,
     WINDOW,
 };
@@ -23,7 +23,7 @@ pub enum Choice {
 /// What a [`super::Machine`] is made for.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// How many servers there are, 1..[`crate::protocol::SERVERS_MAX`].
+    /// How many servers there are, 1..[`crate::types::SERVERS_MAX`].
     pub servers: usize,
     /// Whom to ask first.
     pub choice: Choice,

@@ -57,7 +57,7 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use crate::engine::clock;
-use crate::protocol::{Instance, LocalTime, OrderNo, Principal, Refusal, ServerId, SessionId, Span, TxId};
+use crate::types::{Instance, LocalTime, OrderNo, Principal, Refusal, ServerId, SessionId, Span, TxId};
 use crate::wire::auth::{NameError, principal_id};
 use crate::wire::client::{Refused, ToClient, parse_to_client};
 use crate::wire::records::{Lookup, Page, Query, RecordsView};

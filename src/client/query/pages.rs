@@ -5,7 +5,7 @@
 //! **Limits**: one record under construction; [`CREDIT_MAX`] records on their way.
 //! **Not here**: sending and waiting ([`super::Reader`]).
 
-use crate::protocol::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span, Timestamp, TxId};
+use crate::types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span, Timestamp, TxId};
 use crate::wire::records::{Follow, RecordsView};
 
 /// Most records on their way to a follower: what a socket's usual buffer holds.

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Deserializer};
 
 use super::{Earlier, Line, Outcome, Part};
-use crate::protocol::{Instance, NodeId, OrderNo, ParticipantSeq, RequestNo, SessionId, Timestamp, TxId};
+use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, RequestNo, SessionId, Timestamp, TxId};
 
 const ONE_LINE: &str = "several requests on one line: write each on a line of its own, as `jq -c .[]` does";
 

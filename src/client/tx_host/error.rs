@@ -8,7 +8,7 @@ use crate::client::cluster::Said;
 use crate::client::machine::{SubmitError, Verdict};
 use crate::client::stats::human;
 use crate::engine::net::SocketError;
-use crate::protocol::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
+use crate::types::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
 use crate::wire::auth::NameError;
 use crate::wire::client::Fault;
 

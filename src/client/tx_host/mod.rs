@@ -178,9 +178,7 @@ use super::machine::{self, Event, Machine, PeerView, Verdict};
 pub use super::machine::{Ask, Choice, Early, Handle, Proof, SubmitError};
 use crate::engine::net::{Coalesce, Socket, SocketOptions};
 use crate::engine::{clock, poll};
-use crate::protocol::{
-    Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, TxId, WINDOW,
-};
+use crate::types::{Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, TxId, WINDOW};
 use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 
 /// Most requests in flight of one client.
@@ -316,7 +314,7 @@ pub struct Counters {
 
 /// What a turn hears and tells; apart from the machine, which is borrowed meanwhile.
 #[derive(Debug, Default)]
-struct Told {
+struct TurnResults {
     done: VecDeque<Done>,
     provisional: Provisional,
     /// The request that [`Client::order`] waits for, and how it ended.
@@ -327,7 +325,7 @@ struct Told {
     other_version: Option<(ServerId, u8)>,
 }
 
-impl Told {
+impl TurnResults {
     fn take(&mut self, now: LocalTime, event: Event<'_>) {
         match event {
             Event::Done(done) if self.awaited == Some(done.handle) => self.found = Some(Done::of(now, &done)),
@@ -351,7 +349,7 @@ pub struct Client {
     socket: Socket,
     in_flight_max: usize,
     timeout: Span,
-    told: Told,
+    told: TurnResults,
     buffer: Vec<u8>,
     /// A datagram that the system did not take yet: for whom, how long, when to offer it again.
     unsent: Option<(ServerId, usize, LocalTime)>,
@@ -385,11 +383,11 @@ impl Client {
             socket,
             in_flight_max: options.in_flight_max,
             timeout: options.timeout,
-            told: Told {
+            told: TurnResults {
                 // A request that is told early may wait here twice.
                 done: VecDeque::with_capacity(options.in_flight_max * (1 + usize::from(passes_on))),
                 provisional: options.provisional,
-                ..Told::default()
+                ..TurnResults::default()
             },
             // One byte more than any datagram of a server, so that a longer one is known as such.
             buffer: vec![0; PAYLOAD_MAX + 1],

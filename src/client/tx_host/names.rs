@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Client;
 use crate::engine::names::Names;
-use crate::protocol::{LocalTime, ServerId, Span};
+use crate::types::{LocalTime, ServerId, Span};
 
 /// How often the name of a silent server is looked up.
 const LOOK_UP_EVERY: Span = Span::secs(2);

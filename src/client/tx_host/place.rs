@@ -6,7 +6,7 @@
 use super::error::OrderError;
 use crate::client::machine::{Completion, Early, End, Handle, Proof};
 use crate::client::trace::{Earlier, Line, Outcome, Part};
-use crate::protocol::{
+use crate::types::{
     Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, SessionId, Span, Timestamp,
     TxId,
 };

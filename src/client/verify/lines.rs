@@ -16,7 +16,7 @@ use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 
 use super::pieces::Source;
 use crate::client::trace::{Line, Outcome, ReadError, Reason};
-use crate::protocol::{NodeId, ParticipantSeq, SessionId, TxId};
+use crate::types::{NodeId, ParticipantSeq, SessionId, TxId};
 
 /// A trace, and what to call it.
 #[derive(Debug)]

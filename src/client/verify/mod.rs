@@ -28,7 +28,7 @@ use serde::Serialize;
 pub use self::lines::Trace;
 use self::lines::{At, End, Lines};
 use super::trace::{Outcome, ReadError};
-use crate::protocol::{Instance, OrderNo, TxId};
+use crate::types::{Instance, OrderNo, TxId};
 
 /// Contradictions of one kind that are kept with their lines; more are only counted.
 pub const SHOWN_MAX: u64 = 20;
@@ -177,7 +177,7 @@ pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
         numbers::line(&mut Judge { lines, report: &mut report }, at, line, &mut first);
     })?;
     // Fewer lines may look so by chance, and cannot share one timestamp too often.
-    let rounded = traces.iter().zip(rounded).filter(|(_, (seen, all))| *all && *seen > crate::protocol::SERVERS_MAX);
+    let rounded = traces.iter().zip(rounded).filter(|(_, (seen, all))| *all && *seen > crate::types::SERVERS_MAX);
     report.rounded = rounded.map(|(trace, _)| trace.name().to_owned()).collect();
     let named = |(instance, trace): (Instance, u16)| (instance, traces[usize::from(trace)].name().to_owned());
     report.instances = instances.into_iter().map(named).collect();

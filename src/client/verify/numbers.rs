@@ -5,7 +5,7 @@
 
 use super::{At, End, Index, Judge, Kind, Options};
 use crate::client::trace::{Line, Outcome};
-use crate::protocol::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Timestamp};
+use crate::types::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Timestamp};
 
 /// A line by itself: times, participants, and the instance that `first` has.
 pub(super) fn line(judge: &mut Judge<'_>, at: At, line: &Line, first: &mut Option<(At, Instance)>) {

@@ -104,7 +104,7 @@ impl Source {
         &self,
         path: &Path,
         with_histories: bool,
-        look: &mut dyn FnMut(Place, &Line) -> Result<bool, ReadError>,
+        look: &mut dyn FnMut(LinePosition, &Line) -> Result<bool, ReadError>,
     ) -> Result<bool, ReadError> {
         let pieces = self.pieces();
         let wanted = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
@@ -127,7 +127,7 @@ impl Source {
                     // A thread ends early only if the caller does.
                     let Ok(mut batch) = batches.recv() else { return Ok(is_cut) };
                     for (place, line) in batch.places.iter().zip(&batch.lines) {
-                        if !look(Place { number: lines_before + place.number, ..*place }, line)? {
+                        if !look(LinePosition { number: lines_before + place.number, ..*place }, line)? {
                             return Ok(is_cut);
                         }
                     }
@@ -150,7 +150,7 @@ impl Source {
 
 /// Where a line is in its trace.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct LinePosition {
     /// Bytes before it.
     pub(super) offset: u64,
     /// Its number among the lines of text, from 1.
@@ -161,7 +161,7 @@ pub(super) struct Place {
 #[derive(Default)]
 struct Batch {
     /// Of each line; there may be more lines than places, which mean nothing.
-    places: Vec<Place>,
+    places: Vec<LinePosition>,
     lines: Vec<Line>,
     /// The piece ends with this batch.
     end: Option<End>,
@@ -235,7 +235,7 @@ impl Batch {
                 self.lines.push(Line::default());
             }
             reader.swap(&mut self.lines[self.places.len()]);
-            self.places.push(Place { offset: reader.offset(), number: reader.number() });
+            self.places.push(LinePosition { offset: reader.offset(), number: reader.number() });
         }
     }
 }
@@ -259,7 +259,7 @@ impl Read for Part<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::{NodeId, RequestNo};
+    use crate::types::{NodeId, RequestNo};
 
     /// Enough requests for several pieces.
     const REQUESTS: u64 = 12_000;

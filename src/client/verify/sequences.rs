@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 
 use super::{At, End, Index, Judge, Kind, Known, Lines, first_not};
 use crate::client::trace::{Earlier, Line, Outcome, Part, ReadError};
-use crate::protocol::{NodeId, TxId};
+use crate::types::{NodeId, TxId};
 
 /// A participant's transaction.
 #[derive(Clone, Copy)]

@@ -21,7 +21,7 @@ use io_uring::types::RecvMsgOut;
 
 use crate::engine::clock;
 use crate::engine::net::Address;
-use crate::protocol::Timestamp;
+use crate::types::Timestamp;
 
 const HEADER: usize = 16;
 const CONTROL_HEADER: usize = 16;

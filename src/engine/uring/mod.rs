@@ -45,7 +45,7 @@ use super::backend::{Backend, Counters, Io, Received, SendRefused, SocketId};
 use super::clock;
 use super::net::Socket;
 use super::wake::Bell;
-use crate::protocol::{LocalTime, Span};
+use crate::types::{LocalTime, Span};
 
 const KIND_SHIFT: u32 = 32;
 /// In a send's data: its number of datagrams stands above its socket, and their length above its kind.
@@ -541,7 +541,7 @@ mod tests {
     use crate::engine::clock;
     use crate::engine::net::{Socket, SocketOptions};
     use crate::engine::wake::Bell;
-    use crate::protocol::{LocalTime, Span};
+    use crate::types::{LocalTime, Span};
     use std::net::UdpSocket;
     use std::os::fd::AsRawFd;
 

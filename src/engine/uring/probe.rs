@@ -8,7 +8,7 @@ use crate::engine::backend::{Backend as _, Io as _, SocketId};
 use crate::engine::clock;
 use crate::engine::net::{Socket, SocketOptions};
 use crate::engine::wake::Bell;
-use crate::protocol::Span;
+use crate::types::Span;
 
 /// Stamping is switched on for the whole host a moment after it was first asked for: the first datagrams may lack it.
 const TRIES: usize = 20;

@@ -89,7 +89,7 @@ pub enum Hops {
 
 /// D and what it is made of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Parts {
+pub struct BoundTerms {
     /// D.
     pub d: Span,
     /// The two hops; `None` if no delay is known.
@@ -115,7 +115,7 @@ pub enum SketchRefused {
 
 /// A sketch as another server told it.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct PeerSketch {
     points: Points,
     at: LocalTime,
 }
@@ -132,7 +132,7 @@ pub struct Bound {
     mine: [Option<Points>; SERVERS_MAX],
     refreshed: Option<LocalTime>,
     /// By receiver, by sender.
-    told: [[Option<Told>; SERVERS_MAX]; SERVERS_MAX],
+    told: [[Option<PeerSketch>; SERVERS_MAX]; SERVERS_MAX],
     /// By server: d as its headers state it; 0 is unknown.
     stated: [u32; SERVERS_MAX],
 }
@@ -222,7 +222,7 @@ impl Bound {
         if !points.is_sorted() {
             return Err(SketchRefused::NotRising);
         }
-        self.told[from.place()][link.place()] = Some(Told { points: *points, at: now });
+        self.told[from.place()][link.place()] = Some(PeerSketch { points: *points, at: now });
         Ok(())
     }
 
@@ -259,7 +259,7 @@ impl Bound {
 
     /// D over the servers whose bits are set in `counted`, with the largest eta that any of them states.
     #[must_use]
-    pub fn parts(&self, counted: u8, eta: Span, now: LocalTime) -> Parts {
+    pub fn parts(&self, counted: u8, eta: Span, now: LocalTime) -> BoundTerms {
         let Limits { floor, ceil, omega, .. } = self.limits;
         let put_off = self.limits.put_off(self.servers);
         let counts = |place: usize| place != self.me.place() && counted & (1 << place) != 0;
@@ -275,14 +275,14 @@ impl Bound {
             let waits = eta.get().saturating_mul(2).saturating_add(omega.get()).saturating_add(put_off.get());
             Span::new(hops.get().saturating_add(waits)).clamp(floor.min(ceil), ceil)
         });
-        Parts { d, hops, eta, omega, put_off }
+        BoundTerms { d, hops, eta, omega, put_off }
     }
 
     /// The two hops from `sender` by `relay` to here. With one other server left there is nobody to relay: what it sends
     /// again itself comes in its place.
     fn pair(&self, sender: usize, relay: usize, now: LocalTime) -> Option<Span> {
         let second = self.mine[relay].as_ref();
-        let fresh = |told: &&Told| now.since(told.at) < SILENT_AFTER;
+        let fresh = |told: &&PeerSketch| now.since(told.at) < SILENT_AFTER;
         let first = if sender == relay {
             second
         } else {

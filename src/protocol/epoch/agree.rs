@@ -7,7 +7,7 @@
 //! **Limits**: the highest ACCEPT that waits for its bases; one vote a place.
 use super::super::config::Configuration;
 use super::super::machine::{Core, Now, Outbox, To};
-use super::super::plant::Fault;
+use super::super::plant::RemovedRule;
 use super::super::{FrameNo, ServerId};
 use super::choose::{choose, is_idle};
 use super::{Accepted, Asked};
@@ -30,11 +30,11 @@ impl<W: Copy> Core<W> {
         }
         let reported = change.reports.iter().flatten().count();
         let plant = self.settings.plant;
-        if reported < self.majority() - usize::from(plant.is(Fault::TooFewReports)) {
+        if reported < self.majority() - usize::from(plant.is(RemovedRule::TooFewReports)) {
             return;
         }
         let carried = change.reports.iter().flatten().filter_map(|report| report.accepted).max_by_key(|acc| acc.0);
-        let carried = carried.filter(|_| !plant.is(Fault::ForgetAccepted));
+        let carried = carried.filter(|_| !plant.is(RemovedRule::ForgetAccepted));
         let Some(entered) = self.configuration else { return };
         let value = match carried {
             Some((_, value)) => Some(value),
@@ -62,7 +62,7 @@ impl<W: Copy> Core<W> {
     pub(super) fn try_propose(&mut self, now: Now) {
         let change = &self.change;
         let Some(value) = change.value.filter(|_| !change.proposed && change.mine == change.fence) else { return };
-        if !self.holds(&value) && !self.settings.plant.is(Fault::AcceptWithoutBase) {
+        if !self.holds(&value) && !self.settings.plant.is(RemovedRule::AcceptWithoutBase) {
             return;
         }
         let (ballot, digest) = (change.mine, value.body().digest());
@@ -75,10 +75,10 @@ impl<W: Copy> Core<W> {
     /// ACCEPT: counts as its proposer's own ACCEPTED; answered when all bases of the value are held.
     pub(super) fn accept_value(&mut self, now: Now, from: ServerId, got: &Accept<'_>, out: &mut impl Outbox<W>) {
         let plant = self.settings.plant;
-        let owns = self.owner(got.ballot) == Some(from) || plant.is(Fault::TakeForeignBallots);
+        let owns = self.owner(got.ballot) == Some(from) || plant.is(RemovedRule::TakeForeignBallots);
         let value = self.valid(&got.value.body()).filter(|_| owns);
         let Some(value) = value else { return self.defect(from, out) };
-        if got.ballot < self.change.fence && !plant.is(Fault::TakeLowerBallots) {
+        if got.ballot < self.change.fence && !plant.is(RemovedRule::TakeLowerBallots) {
             self.refuse_ballot(from, out);
             return;
         }
@@ -98,11 +98,11 @@ impl<W: Copy> Core<W> {
     pub(super) fn try_accept(&mut self, now: Now) {
         let Some(asked) = self.change.asked else { return };
         let plant = self.settings.plant;
-        if asked.accepted.ballot < self.change.fence && !plant.is(Fault::TakeLowerBallots) {
+        if asked.accepted.ballot < self.change.fence && !plant.is(RemovedRule::TakeLowerBallots) {
             self.change.asked = None;
             return;
         }
-        if !self.holds(&asked.accepted.value) && !plant.is(Fault::AcceptWithoutBase) {
+        if !self.holds(&asked.accepted.value) && !plant.is(RemovedRule::AcceptWithoutBase) {
             return;
         }
         self.change.asked = None;
@@ -131,7 +131,7 @@ impl<W: Copy> Core<W> {
         let votes = &self.change.votes[..self.settings.servers];
         let plant = self.settings.plant;
         let alike = |vote: &(u32, u64)| {
-            let same = |other: &&(u32, u64)| **other == *vote || (plant.is(Fault::AddUpBallots) && other.0 != 0);
+            let same = |other: &&(u32, u64)| **other == *vote || (plant.is(RemovedRule::AddUpBallots) && other.0 != 0);
             vote.0 != 0 && votes.iter().filter(same).count() >= self.majority()
         };
         let Some(of) = votes.iter().position(alike) else { return };

@@ -7,7 +7,7 @@
 //! whose owner reported, unless it asked; open for members that ask.
 //! **Not here**: values carried on from an earlier ballot (`agree`).
 use super::super::config::{Configuration, Row};
-use super::super::plant::{Fault, Plant};
+use super::super::plant::{Plant, RemovedRule};
 use super::super::{FrameNo, Incarnation, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp};
 use super::Reported;
 
@@ -36,7 +36,7 @@ pub fn choose(
     let longest = |row: usize| {
         let largest = given().filter_map(|report| report.lens.get(row)).max().copied().unwrap_or_default();
         let own = reports.get(proposer).and_then(Option::as_ref).and_then(|report| report.lens.get(row));
-        if plant.is(Fault::CutAtOwnLength) { own.copied().unwrap_or_default() } else { largest }
+        if plant.is(RemovedRule::CutAtOwnLength) { own.copied().unwrap_or_default() } else { largest }
     };
     // Who reported lives: nobody takes its place.
     let has_reported = |place: usize| reports.get(place).is_some_and(Option::is_some);
@@ -44,7 +44,7 @@ pub fn choose(
     let closes = |server: ServerId| {
         let bit = 1 << server.place();
         let suspected = given().filter(|report| report.suspects & bit != 0).count() >= current.majority();
-        let replaced = admitted(server.place()) && !plant.is(Fault::ContinueStream);
+        let replaced = admitted(server.place()) && !plant.is(RemovedRule::ContinueStream);
         (suspected && !has_reported(server.place())) || wishes.drain & bit != 0 || replaced
     };
     let mut rows = [Row::default(); ROWS_MAX];
@@ -55,12 +55,12 @@ pub fn choose(
     };
     let listed = || current.rows().iter().enumerate().filter(|(_, row)| row.open);
     let ts0 = given().map(|report| report.max_ts).max().unwrap_or_default();
-    let anywhere = plant.is(Fault::OpenFromZero) || plant.is(Fault::StampAnywhere);
+    let anywhere = plant.is(RemovedRule::OpenFromZero) || plant.is(RemovedRule::StampAnywhere);
     let ts0 = if anywhere { Timestamp::default() } else { ts0 };
     for server in (0..current.servers()).filter_map(ServerId::from_place) {
         let going_on = listed().find(|(_, row)| row.stream.server == server && !closes(server));
         if let Some((at, row)) = going_on {
-            let base = if plant.is(Fault::NoBaseForOpen) { row.base } else { longest(at) };
+            let base = if plant.is(RemovedRule::NoBaseForOpen) { row.base } else { longest(at) };
             push(Row { base, ..*row });
         } else if admitted(server.place()) || wishes.open & (1 << server.place()) != 0 {
             let stream = StreamId { server, opened: epoch };
@@ -109,7 +109,8 @@ mod tests {
             value.rows().iter().map(|row| (row.stream.server.place(), row.open, row.base.get())).collect();
         assert_eq!(rows, [(1, true, 9), (2, true, 3), (0, false, 6)]);
         assert!(value.follows(&genesis()) && !is_idle(&genesis(), &value));
-        let planted = choose(&genesis(), &reports, &Wishes::default(), 1, Plant::new(Fault::CutAtOwnLength)).unwrap();
+        let planted =
+            choose(&genesis(), &reports, &Wishes::default(), 1, Plant::new(RemovedRule::CutAtOwnLength)).unwrap();
         assert_eq!(planted.rows()[2].base, FrameNo::new(4), "with the rule removed: what the proposer holds");
     }
 
@@ -140,7 +141,7 @@ mod tests {
         let row = value.rows()[value.open_row(ServerId::from_place(0).unwrap()).unwrap()];
         assert_eq!((row.stream.opened.get(), row.ts0.get(), row.base.get()), (2, 90, 0));
         assert!(value.follows(&closed));
-        let planted = choose(&closed, &reports, &wishes, 0, Plant::new(Fault::OpenFromZero)).unwrap();
+        let planted = choose(&closed, &reports, &wishes, 0, Plant::new(RemovedRule::OpenFromZero)).unwrap();
         assert!(
             planted.rows().iter().any(|row| row.stream.opened.get() == 2 && row.ts0.get() == 0),
             "the rule removed"

@@ -9,7 +9,7 @@ use super::super::acks::Acks;
 use super::super::config::{Configuration, Row};
 use super::super::ledger::Participants;
 use super::super::machine::{Core, Event, Now, Outbox, Request, Step, To};
-use super::super::plant::Fault;
+use super::super::plant::RemovedRule;
 use super::super::stream::Stream;
 use super::super::{Epoch, FrameNo, Instance, PARTICIPANTS_MAX, ServerId, Span};
 use super::{CHAIN, Change};
@@ -21,7 +21,7 @@ impl<W: Copy> Core<W> {
     /// R-ENTER, if the next configuration is decided and every base of it is held. True if it was entered.
     pub(super) fn try_enter(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
         let Some(next) = self.change.next else { return false };
-        if !self.holds(&next) && !self.settings.plant.is(Fault::EnterWithoutBase) {
+        if !self.holds(&next) && !self.settings.plant.is(RemovedRule::EnterWithoutBase) {
             return false;
         }
         self.install(now, next, out)
@@ -106,7 +106,7 @@ impl<W: Copy> Core<W> {
 
     /// Where a stream ends that is closed.
     fn cut(&self, at: usize, row: &Row) -> FrameNo {
-        if self.settings.plant.is(Fault::KeepPastCut) { self.streams[at].len() } else { row.base }
+        if self.settings.plant.is(RemovedRule::KeepPastCut) { self.streams[at].len() } else { row.base }
     }
 
     /// Whether a server said that it leaves, as far as this one heard.

@@ -6,7 +6,7 @@
 //! the fence, never from memory (S4, S28).
 //! **Limits**: a report brings at most [`FRAMES_MAX`] frames a stream along; the rest is pulled.
 use super::super::machine::{Core, Now, Outbox, To};
-use super::super::plant::Fault;
+use super::super::plant::RemovedRule;
 use super::super::{FrameNo, ROWS_MAX, ServerId, Span};
 use super::Reported;
 use crate::wire::Few;
@@ -98,7 +98,7 @@ impl<W: Copy> Core<W> {
             self.defect(from, out);
             return;
         }
-        if got.ballot < self.change.fence && !self.settings.plant.is(Fault::TakeLowerBallots) {
+        if got.ballot < self.change.fence && !self.settings.plant.is(RemovedRule::TakeLowerBallots) {
             self.refuse_ballot(from, out);
         } else if got.ballot > self.change.fence {
             self.fence_under(now, got.ballot, got.reason);
@@ -281,6 +281,6 @@ impl<W: Copy> Core<W> {
 
     /// The fence is up: nothing is acknowledged in this epoch any more.
     pub(in super::super) fn is_fenced(&self) -> bool {
-        self.change.fence != 0 && !self.settings.plant.is(Fault::AcknowledgeFenced)
+        self.change.fence != 0 && !self.settings.plant.is(RemovedRule::AcknowledgeFenced)
     }
 }

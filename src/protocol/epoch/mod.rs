@@ -13,7 +13,7 @@
 //! **Not here**: who lags more than [`CHAIN`] epochs, or lacks what all have dropped: it begins anew (`join`).
 use super::config::Configuration;
 use super::machine::{Core, Event, GaveUp, Now, Outbox, Sender};
-use super::plant::Fault;
+use super::plant::RemovedRule;
 use super::{Epoch, FrameNo, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::peer::PeerMessage;
 use alloc::string::String;
@@ -159,7 +159,7 @@ impl<W: Copy> Core<W> {
     /// Whether this process has a say in a change: a learner has none (S17).
     fn votes(&self) -> bool {
         let is_learner = self.configuration.is_some() && !self.is_taking();
-        self.is_member() || (is_learner && self.settings.plant.is(Fault::LearnerVotes))
+        self.is_member() || (is_learner && self.settings.plant.is(RemovedRule::LearnerVotes))
     }
 
     /// A message of an epoch change.
@@ -192,7 +192,7 @@ impl<W: Copy> Core<W> {
             self.lags(from.server);
             return;
         }
-        if !self.votes() || !(self.is_named(from) || self.settings.plant.is(Fault::LearnerVotes)) {
+        if !self.votes() || !(self.is_named(from) || self.settings.plant.is(RemovedRule::LearnerVotes)) {
             return;
         }
         match message {

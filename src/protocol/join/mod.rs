@@ -11,9 +11,9 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use super::inflight::{Told, Waiting};
+use super::inflight::{AnswerState, Waiting};
 use super::machine::{Core, Event, Now, Outbox};
-use super::plant::Fault;
+use super::plant::RemovedRule;
 use super::stream::Stream;
 use super::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span, StreamId};
 
@@ -131,7 +131,7 @@ impl<W: Copy> Core<W> {
         out.event(Event::GaveUp { why });
         while let Some(Waiting { key, waiter, told, .. }) = self.inflight.pop() {
             // Who was told provisionally asks another server, and a refusal would say that it was wrong.
-            if let Some(waiter) = waiter.filter(|_| told != Told::Provisionally) {
+            if let Some(waiter) = waiter.filter(|_| told != AnswerState::Provisionally) {
                 self.turn_away(key, waiter, out);
             }
         }
@@ -191,7 +191,7 @@ impl<W: Copy> Core<W> {
     pub(super) fn gone(&mut self, now: Now, from: ServerId, got: &crate::wire::peer::Gone, out: &mut impl Outbox<W>) {
         let Some(row) = self.streams[..self.live].iter().position(|stream| stream.id == got.stream) else { return };
         let without = self.streams[row].gone_at(got.s, from, now.local);
-        if without == 0 || self.settings.plant.is(Fault::IgnoreGone) {
+        if without == 0 || self.settings.plant.is(RemovedRule::IgnoreGone) {
             return;
         }
         let heard = |(_, peer): &(usize, &super::machine::Peer)| {

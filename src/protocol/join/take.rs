@@ -8,7 +8,7 @@ use super::super::acks::Acks;
 use super::super::config::Configuration;
 use super::super::ledger::SnapshotError;
 use super::super::machine::{Core, Event, Now, Outbox, Sender, To};
-use super::super::plant::Fault;
+use super::super::plant::RemovedRule;
 use super::super::{FrameNo, Instance, LocalTime, ServerId, Span};
 use super::GaveUp;
 use crate::wire::Few;
@@ -140,7 +140,7 @@ impl<W: Copy> Core<W> {
     fn become_whole(&mut self) -> Result<(), SnapshotError> {
         self.join.taking.finish(&mut self.ledger)?;
         self.join.seek = None;
-        if self.settings.plant.is(Fault::ResumePlace) {
+        if self.settings.plant.is(RemovedRule::ResumePlace) {
             let standing = self.configuration.as_ref().and_then(|held| held.incarnation(self.settings.me));
             self.incarnation = standing.unwrap_or(self.incarnation);
         }
@@ -154,7 +154,7 @@ impl<W: Copy> Core<W> {
         let begun = self.configuration.is_some();
         let plant = self.settings.plant;
         match row {
-            Row::Session(_) | Row::Slots(_) | Row::Ended(_) if plant.is(Fault::SnapshotWithoutSessions) => {}
+            Row::Session(_) | Row::Slots(_) | Row::Ended(_) if plant.is(RemovedRule::SnapshotWithoutSessions) => {}
             Row::Configuration(body) if !begun => {
                 let fits = body.instance == seek.instance && body.incs.len() == servers;
                 seek.configuration = Some(Configuration::from_body(body).filter(|_| fits)?);
@@ -191,14 +191,14 @@ impl<W: Copy> Core<W> {
         }
         for (stream, told) in self.streams.iter_mut().zip(streams) {
             let from_its_start = StreamRow { next: FrameNo::new(1), offset: 0, done_ts: told.ts0, ..*told };
-            let plain = self.settings.plant.is(Fault::SnapshotWithoutDone);
+            let plain = self.settings.plant.is(RemovedRule::SnapshotWithoutDone);
             stream.begin_at(if plain { &from_its_start } else { told })?;
             stream.note_known(told.fin.unwrap_or_default(), now.local, Span::default());
         }
         (self.open_rows, self.rows) = (entered.open_rows(), entered.rows().len());
         self.live = streams.len();
         self.acks = Some(Acks::new(&entered));
-        if !self.settings.plant.is(Fault::SnapshotWithoutClock) {
+        if !self.settings.plant.is(RemovedRule::SnapshotWithoutClock) {
             self.max_ts = moment.max_ts;
             self.hlc.raise(moment.hlc);
         }

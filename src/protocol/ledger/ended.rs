@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use super::hash::Places;
 use super::index::{self, Index};
-use crate::protocol::SessionId;
+use crate::types::SessionId;
 
 /// How many ended sessions are remembered for each that there may be.
 const SPARE: usize = 4;
@@ -103,7 +103,7 @@ fn row(at: usize) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::Timestamp;
+    use crate::types::Timestamp;
 
     #[test]
     fn the_oldest_are_forgotten_first_and_a_full_ring_takes_none() {

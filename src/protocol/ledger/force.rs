@@ -13,7 +13,7 @@
 use super::sessions::Sessions;
 use super::snapshot::Taking;
 use super::{Ledger, Limits, Nodes, Records, Spare};
-use crate::protocol::Timestamp;
+use crate::types::Timestamp;
 use crate::wire::snapshot::{LimitsRow, Row};
 
 impl Ledger {
@@ -131,7 +131,7 @@ impl Ledger {
 mod tests {
     use super::*;
     use crate::protocol::ledger::{Entry, Outcome, Participants};
-    use crate::protocol::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
+    use crate::types::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
 
     const SMALL: Limits = Limits {
         retain_entries: 8,

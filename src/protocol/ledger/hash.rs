@@ -6,7 +6,7 @@
 //! no result depends on it. **Not here**: authentication; nothing of this withstands one who knows the seed.
 
 use super::Participants;
-use crate::protocol::{NodeId, SessionId, TxId};
+use crate::types::{NodeId, SessionId, TxId};
 
 const ODD_A: u64 = 0x2D35_8DCC_AA6C_78A5;
 const ODD_B: u64 = 0x8BB8_4B93_962E_ACC9;

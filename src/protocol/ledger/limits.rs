@@ -11,7 +11,7 @@ use thiserror::Error;
 
 use super::hash::fold;
 use super::{CREATED_AHEAD_MAX, Entry, Participants, nodes, records, sessions};
-use crate::protocol::{PARTICIPANTS_MAX, Principal, RequestNo, SessionId, Span, Timestamp, TxId, WINDOW};
+use crate::types::{PARTICIPANTS_MAX, Principal, RequestNo, SessionId, Span, Timestamp, TxId, WINDOW};
 use crate::wire::snapshot::LIMITS;
 
 /// Most rows of any table of a ledger.

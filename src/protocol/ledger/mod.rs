@@ -31,7 +31,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::{OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId};
-use crate::protocol::NodeId;
+use crate::types::NodeId;
 /// A request as it is delivered: as it stands in a stream.
 pub use crate::wire::frame::EntryView as Entry;
 
@@ -44,17 +44,16 @@ mod lru;
 mod nodes;
 mod overlay;
 mod pages;
-mod participants;
 mod records;
 mod sessions;
 mod snapshot;
 mod txs;
 
+pub use crate::types::{Participants, ParticipantsError, ParticipantsIter};
 pub use limits::{Limits, LimitsError, ROWS_MAX};
 pub use overlay::{Foreseen, Overlay};
 pub use pages::{Filled, PAGE_RECORDS_MAX};
-pub use participants::{Participants, ParticipantsError, ParticipantsIter};
-pub use records::{History, Part, Parts, Record};
+pub use records::{History, Part, Record, RecordParts};
 pub use snapshot::{Overtaken, Snapshot, SnapshotError, Taking};
 
 use hash::Places;

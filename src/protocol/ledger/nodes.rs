@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use super::Participants;
 use super::hash::Places;
 use super::records::{Link, PartRow};
-use crate::protocol::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq};
+use crate::types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq};
 
 /// Bytes a table of so many participants takes.
 pub(super) const fn bytes(participants: usize) -> usize {
@@ -255,7 +255,7 @@ const fn beside(address: u32) -> usize {
 #[cfg(test)]
 mod tests {
     use super::{Nodes, Participants, Places};
-    use crate::protocol::{NodeId, OrderNo};
+    use crate::types::{NodeId, OrderNo};
 
     /// Every seed spreads them otherwise, so lines overflow, and past the last line too.
     #[test]

@@ -17,7 +17,7 @@ use super::nodes::{self, Nodes};
 use super::records::{self, History, Part, Record, Records, Spare};
 use super::sessions::Memory;
 use super::{Entry, Ledger, Outcome};
-use crate::protocol::{OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Timestamp, WINDOW};
+use crate::types::{OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Timestamp, WINDOW};
 
 /// Participants an entry has, on average, when all places for them are taken.
 pub(super) const PARTS: usize = 4;
@@ -243,7 +243,7 @@ impl Overlay {
 mod tests {
     use super::*;
     use crate::protocol::ledger::{Limits, Participants};
-    use crate::protocol::{Span, TxId};
+    use crate::types::{Span, TxId};
     use alloc::vec::Vec;
 
     /// A ledger so small that everything in it runs out, and entries that repeat and contradict each other.

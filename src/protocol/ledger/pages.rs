@@ -13,7 +13,7 @@
 use super::nodes::{LEVELS, anchor_below, stride};
 use super::records::{Link, Part, Record};
 use super::{Ledger, OrderNo, ParticipantSeq, Timestamp, TxId};
-use crate::protocol::NodeId;
+use crate::types::NodeId;
 use crate::wire::PAYLOAD_MAX;
 use crate::wire::records::{Lookup, Page, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordSource, RecordsWriter};
 

@@ -16,7 +16,7 @@ use core::iter::FusedIterator;
 use super::Participants;
 use super::hash::Places;
 use super::txs::{self, Retained, Txs};
-use crate::protocol::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
+use crate::types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 
 /// Bytes the rings and the index take, where so many records and parts are still held after their end.
 pub(super) const fn bytes(entries: usize, parts: usize, spare: Spare) -> usize {
@@ -355,8 +355,8 @@ impl<'a> Record<'a> {
 
     /// Its participants' parts, in the order of the request.
     #[must_use]
-    pub fn parts(&self) -> Parts<'a> {
-        Parts { record: *self, place: 0 }
+    pub fn parts(&self) -> RecordParts<'a> {
+        RecordParts { record: *self, place: 0 }
     }
 
     /// How many participants it has.
@@ -411,12 +411,12 @@ impl Part {
 
 /// The parts of a [`Record`], in the order of the request.
 #[derive(Clone, Debug)]
-pub struct Parts<'a> {
+pub struct RecordParts<'a> {
     record: Record<'a>,
     place: u8,
 }
 
-impl Iterator for Parts<'_> {
+impl Iterator for RecordParts<'_> {
     type Item = Part;
 
     fn next(&mut self) -> Option<Part> {
@@ -434,8 +434,8 @@ impl Iterator for Parts<'_> {
     }
 }
 
-impl ExactSizeIterator for Parts<'_> {}
-impl FusedIterator for Parts<'_> {}
+impl ExactSizeIterator for RecordParts<'_> {}
+impl FusedIterator for RecordParts<'_> {}
 
 /// What a participant did before a part: newest first, ending at the depth asked for, at the participant's first
 /// record, or where retention ends.

@@ -21,7 +21,7 @@ use super::hash::Places;
 use super::index::{self, Index};
 use super::lru::{Link, List};
 use super::{CREATED_AHEAD_MAX, Limits};
-use crate::protocol::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW};
+use crate::types::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW};
 use crate::wire::snapshot::{HALF, SessionRow, Slots};
 
 /// Bytes the tables for so many sessions take.

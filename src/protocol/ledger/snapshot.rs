@@ -25,7 +25,7 @@ use thiserror::Error;
 use super::nodes::{Stand, level_of};
 use super::records::{Link, PartRow};
 use super::{Counters, Ledger, hash_place};
-use crate::protocol::{OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
+use crate::types::{OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
 use crate::wire::Few;
 use crate::wire::snapshot::{COUNTED, Head, NodeRow, PIECE_PARTS, PartFields, RecordRow, Row};
 
@@ -371,7 +371,7 @@ const fn stage_of(row: &Row) -> u8 {
 mod tests {
     use super::*;
     use crate::protocol::ledger::{Entry, Limits, Participants};
-    use crate::protocol::{NodeId, Principal, RequestNo, SessionId, Timestamp, TxId};
+    use crate::types::{NodeId, Principal, RequestNo, SessionId, Timestamp, TxId};
 
     fn deliver(ledger: &mut Ledger, at: u64) {
         let ids = [[1, 0, 0, 0], [u8::try_from(at % 3 + 2).unwrap(), 0, 0, 0]];

@@ -15,7 +15,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::protocol::OrderNo;
+use crate::types::OrderNo;
 
 const SLOTS: usize = 7;
 /// Numbers within which all lines are swept: a power of two, and more than there are lines.
@@ -172,7 +172,7 @@ const fn high(word: u64) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::{Retained, SWEPT_WITHIN, Txs};
-    use crate::protocol::OrderNo;
+    use crate::types::OrderNo;
     use alloc::collections::VecDeque;
 
     /// Two lines, eight records: seven of one line, an eighth that it passes on, seven of the other line, an eighth.

@@ -4,9 +4,9 @@
 use super::{Core, Order, Waiter, wide};
 use crate::engine::cores::Now as EngineNow;
 use crate::flow::shares::Asker;
-use crate::protocol::{Instance, LocalTime, ServerId, Span, Timestamp};
 use crate::server::counts::take_over;
 use crate::stats::metrics::{NAME_WORDS, SHARES, State};
+use crate::types::{Instance, LocalTime, ServerId, Span, Timestamp};
 
 /// How often the figures say who asks most.
 const SHARES_EVERY: Span = Span::millis(250);

@@ -1,13 +1,13 @@
 //! Scenarios of a change of epoch.
 use crate::protocol::config::{Configuration, Row};
-use crate::protocol::plant::Fault;
-use crate::protocol::{Epoch, Span};
+use crate::protocol::plant::RemovedRule;
 use crate::sim::lab::{A, B, C, Lab};
+use crate::types::{Epoch, Span};
 use crate::wire::config::CONFIG_LEN_MAX;
 use crate::wire::peer::Accept;
 
 /// S13. A stamps a, which all get, and b, which nobody gets before A is closed; then b comes to C after all.
-fn s13(fault: Option<Fault>) -> u64 {
+fn s13(fault: Option<RemovedRule>) -> u64 {
     let mut lab = Lab::formed(3, fault);
     lab.insure(Span::millis(100));
     lab.ask(A, 'a', 1);
@@ -35,7 +35,7 @@ fn s13_a_frame_past_the_cut_is_refused() {
 /// The same with such frames taken.
 #[test]
 fn s13_with_late_frames_taken_a_closed_stream_grows() {
-    assert_eq!(s13(Some(Fault::TakeFramesPastCut)), 2);
+    assert_eq!(s13(Some(RemovedRule::TakeFramesPastCut)), 2);
 }
 
 /// R-SUSPECT: a replay says nothing of who lives. B and C fall silent, and all that A ever got of them comes to it again
@@ -76,7 +76,7 @@ fn r_suspect_a_replay_says_nothing_of_who_lives() {
 }
 
 /// S10 (e). Under the first ballot, which is A's, A proposes to B that all goes on, and C to A that C's stream is closed.
-fn s10e(fault: Option<Fault>) -> Lab {
+fn s10e(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(3, fault);
     let entered = *lab.cores[A].configuration().unwrap();
     let next =
@@ -104,7 +104,7 @@ fn s10_what_another_than_the_ballots_owner_proposes_is_not_accepted() {
 /// The same taken from anybody: there are two configurations of one epoch.
 #[test]
 fn s10_under_one_ballot_of_two_owners_there_are_two_configurations() {
-    let lab = s10e(Some(Fault::TakeForeignBallots));
+    let lab = s10e(Some(RemovedRule::TakeForeignBallots));
     assert_eq!((lab.epoch(A), lab.epoch(B)), (1, 1));
     assert_ne!(lab.cores[A].kept(Epoch::new(1)), lab.cores[B].kept(Epoch::new(1)));
 }

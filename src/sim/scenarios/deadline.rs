@@ -1,7 +1,7 @@
 //! S31: answers at the deadline (R-PROVISIONAL), and what becomes of them (R-CONFIRM).
 use super::super::lab::{A, B, C, End, Lab};
-use crate::protocol::Span;
-use crate::protocol::plant::Fault;
+use crate::protocol::plant::RemovedRule;
+use crate::types::Span;
 
 /// D of these scripts.
 const D: Span = Span::micros(100);
@@ -9,7 +9,7 @@ const D: Span = Span::micros(100);
 const WAITER: u32 = 2_002;
 
 /// A stamps a, and only B gets it. C stamps c above it, decided by B and C, and answers at its deadline, knowing nothing of a.
-fn s31(fault: Option<Fault>) -> Lab {
+fn s31(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed_to_answer_in(D, fault);
     lab.clocks = vec![2_000, 2_000, 2_005];
     lab.ask(A, 'a', 1);
@@ -56,7 +56,7 @@ fn s31_a_smaller_entry_that_a_change_brings_corrects_the_answer() {
 /// R-CONFIRM without its corrections: the wrong answer stands.
 #[test]
 fn s31_without_corrections_the_wrong_answer_stands() {
-    let mut lab = s31(Some(Fault::WithholdCorrections));
+    let mut lab = s31(Some(RemovedRule::WithholdCorrections));
     lab.pass_all();
     lab.settle();
     assert_eq!((told(&lab), lab.order(C)), (vec![], "ac"));

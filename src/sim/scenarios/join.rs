@@ -1,9 +1,9 @@
 //! Scenarios of restarts, snapshots and admissions.
 use super::all_delivered;
 use crate::protocol::machine::{Core, Event};
-use crate::protocol::plant::Fault;
-use crate::protocol::{Epoch, FrameNo, Span};
+use crate::protocol::plant::RemovedRule;
 use crate::sim::lab::{A, B, C, D, E, Lab, Letter};
+use crate::types::{Epoch, FrameNo, Span};
 use crate::wire::peer::PeerMessage;
 
 /// A restarted server remembers nothing: without insurance nobody closes its old stream, so it stays a learner, misorders
@@ -73,7 +73,7 @@ fn is_of(letter: &Letter, server: usize) -> bool {
 
 /// D is not heard at B, so B holds a, b and c of A and has not delivered them when A dies and is closed. Told with it:
 /// what B does not hear.
-fn carried_at_b(fault: Option<Fault>) -> (Lab, impl Fn(&Letter) -> bool + Copy, Vec<Letter>) {
+fn carried_at_b(fault: Option<RemovedRule>) -> (Lab, impl Fn(&Letter) -> bool + Copy, Vec<Letter>) {
     let mut lab = Lab::formed(5, fault);
     lab.insure(Span::millis(100));
     let unheard = |letter: &Letter| letter.to == B && (letter.from == D || is_of(letter, D));
@@ -96,7 +96,7 @@ fn carried_at_b(fault: Option<Fault>) -> (Lab, impl Fn(&Letter) -> bool + Copy, 
 
 /// S39. A' takes the snapshot of B, in which A's old stream is carried. Then all open streams go on, with d of C, and of
 /// the carried stream only the first `held` frames come.
-fn s39(fault: Option<Fault>, held: usize) -> (Lab, String) {
+fn s39(fault: Option<RemovedRule>, held: usize) -> (Lab, String) {
     let (mut lab, unheard, frames) = carried_at_b(fault);
     // B alone hears A', until A' has its ledger.
     let with_b = |letter: &Letter| [(A, B), (B, A)].contains(&(letter.from, letter.to));
@@ -146,13 +146,13 @@ fn s39_nothing_is_delivered_past_a_carried_stream_of_which_the_first_frames_are_
 /// Without that line A' passes over what it lacks, in each of its lives.
 #[test]
 fn s39_without_it_what_is_lacking_is_passed_over() {
-    assert!(s39(Some(Fault::DeliverPastLacking), 0).1.starts_with('d'));
-    assert!(s39(Some(Fault::DeliverPastLacking), 2).1.starts_with("abd"));
+    assert!(s39(Some(RemovedRule::DeliverPastLacking), 0).1.starts_with('d'));
+    assert!(s39(Some(RemovedRule::DeliverPastLacking), 2).1.starts_with("abd"));
 }
 
 /// S22. As S39, but E dies too before A' takes B's snapshot: A's old stream was closed by an epoch before the last, so no
 /// configuration that A' has lists it. Then its frames come.
-fn s22(fault: Option<Fault>) -> Lab {
+fn s22(fault: Option<RemovedRule>) -> Lab {
     let (mut lab, unheard, _) = carried_at_b(fault);
     lab.restart(E);
     while lab.epoch(B) < 2 {
@@ -180,12 +180,12 @@ fn s22_carried_streams_take_frames_below_their_cut() {
 /// The same with such frames refused: A' never delivers what it was told to exist.
 #[test]
 fn s22_with_frames_refused_nothing_is_delivered() {
-    assert_eq!(s22(Some(Fault::RefuseCarried)).order(A), "");
+    assert_eq!(s22(Some(RemovedRule::RefuseCarried)).order(A), "");
 }
 
 /// S33. Of five servers A dies and B is not heard. C leads the change that closes both; D and E accept, and C alone learns that
 /// they did. A' takes it all from C, and C dies: the others, with B again, must come to the configuration that A' follows.
-fn s33(fault: Option<Fault>) -> Lab {
+fn s33(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(5, fault);
     lab.insure(Span::millis(100));
     lab.ask(A, 'a', 1);
@@ -237,7 +237,7 @@ fn s33_what_one_server_learnt_before_it_died_is_what_all_come_to() {
 /// The same with accepted values forgotten: there are two configurations of one epoch.
 #[test]
 fn s33_forgotten_there_are_two_configurations_of_one_epoch() {
-    let lab = s33(Some(Fault::ForgetAccepted));
+    let lab = s33(Some(RemovedRule::ForgetAccepted));
     assert_ne!(lab.cores[D].kept(Epoch::new(1)), lab.cores[A].kept(Epoch::new(1)));
 }
 
@@ -280,7 +280,7 @@ fn s47_an_open_stream_with_nothing_undelivered_stays_open_at_who_takes_a_snapsho
 }
 
 /// S24. All clocks stand still, that of C far behind; C' takes a snapshot, is admitted, and reports to A.
-fn s24(fault: Option<Fault>) -> u64 {
+fn s24(fault: Option<RemovedRule>) -> u64 {
     let mut lab = Lab::formed(3, fault);
     lab.insure(Span::millis(100));
     lab.clocks = vec![900_000, 900_000, 1_000];
@@ -318,7 +318,7 @@ fn s24_a_snapshot_raises_the_clock_of_who_takes_it() {
 /// The same with a snapshot that says nothing of it.
 #[test]
 fn s24_without_it_less_is_reported_than_was_delivered() {
-    assert!(s24(Some(Fault::SnapshotWithoutClock)) < 900_000);
+    assert!(s24(Some(RemovedRule::SnapshotWithoutClock)) < 900_000);
 }
 
 /// Section 9: what begins a snapshot echoes a nonce that is good for one; so old requests, sent again, begin none and keep

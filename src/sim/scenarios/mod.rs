@@ -8,8 +8,8 @@ mod settings;
 use std::collections::BTreeSet;
 
 use super::lab::{A, B, C, Lab};
-use crate::protocol::plant::Fault;
-use crate::protocol::{Epoch, FrameNo, Incarnation, Timestamp};
+use crate::protocol::plant::RemovedRule;
+use crate::types::{Epoch, FrameNo, Incarnation, Timestamp};
 use crate::wire::header::{Header, OwnPart};
 use crate::wire::peer::{PeerMessage, messages};
 
@@ -22,7 +22,7 @@ fn all_delivered(lab: &mut Lab, expected: &str) {
 }
 
 /// S1. B stamps b, C accepts it and stamps c above it; A gets c, decided by C and A, but neither b nor B's promise.
-fn s1(fault: Option<Fault>) -> Lab {
+fn s1(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(3, fault);
     lab.clocks = vec![1_000, 2_001, 2_002];
     lab.ask(B, 'b', 1);
@@ -44,11 +44,11 @@ fn s1_nothing_is_delivered_before_every_open_stream_has_promised_past_it() {
 /// R-DELIVER without its promises: A delivers c first, and has another order than b, c.
 #[test]
 fn s1_without_promises_a_smaller_entry_is_passed_over() {
-    assert_eq!(s1(Some(Fault::DeliverWithoutPromise)).order(A), "c");
+    assert_eq!(s1(Some(RemovedRule::DeliverWithoutPromise)).order(A), "c");
 }
 
 /// S1t. B has promised one nanosecond less than c's time stamp, then stamps b with the very same one: b comes first.
-fn s1t(fault: Option<Fault>) -> Lab {
+fn s1t(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(3, fault);
     lab.clocks = vec![1_000, 2_000, 2_001];
     lab.beat(B);
@@ -72,11 +72,11 @@ fn s1t_a_promise_of_one_less_is_no_promise_in_a_tie() {
 /// The same with a promise of one less taken for enough.
 #[test]
 fn s1t_with_a_promise_of_one_less_the_tie_is_lost() {
-    assert_eq!(s1t(Some(Fault::DeliverWithEarlierPromise)).order(A), "c");
+    assert_eq!(s1t(Some(RemovedRule::DeliverWithEarlierPromise)).order(A), "c");
 }
 
 /// S2 without its change. C alone holds c, and has promises past it from A and B.
-fn s2(fault: Option<Fault>) -> Lab {
+fn s2(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(3, fault);
     lab.clocks = vec![3_000, 3_000, 2_003];
     lab.ask(C, 'c', 1);
@@ -100,12 +100,12 @@ fn s2_who_alone_holds_an_entry_delivers_nothing() {
 /// R-DELIVER without the majority: C answers what only C has.
 #[test]
 fn s2_without_the_majority_an_entry_of_one_holder_is_answered() {
-    let lab = s2(Some(Fault::DeliverUndecided));
+    let lab = s2(Some(RemovedRule::DeliverUndecided));
     assert_eq!((lab.order(C), lab.answers.len()), ("c", 1));
 }
 
 /// S14. B promises 6,000 while idle, its clock is set back to 2,000, a request comes. Returns what it is stamped.
-fn s14(fault: Option<Fault>) -> u64 {
+fn s14(fault: Option<RemovedRule>) -> u64 {
     let mut lab = Lab::formed(3, fault);
     lab.clocks[B] = 6_000;
     lab.beat(B);
@@ -126,11 +126,11 @@ fn s14_a_promise_is_kept_though_the_clock_went_back() {
 /// R-STAMP by the clock alone: the promise is broken.
 #[test]
 fn s14_by_the_clock_alone_a_promise_is_broken() {
-    assert_eq!(s14(Some(Fault::StampBelowPromise)), 2_000);
+    assert_eq!(s14(Some(RemovedRule::StampBelowPromise)), 2_000);
 }
 
 /// S15. Frames 1 and 3 of B reach A. Returns what A then acknowledges of B's stream, and the lab.
-fn s15(fault: Option<Fault>) -> (u64, Lab) {
+fn s15(fault: Option<RemovedRule>) -> (u64, Lab) {
     let mut lab = Lab::formed(3, fault);
     for (request, tx) in ['p', 'q', 'r'].into_iter().enumerate() {
         lab.clocks[B] = 2_000 + request as u64;
@@ -167,11 +167,11 @@ fn s15_a_frame_after_a_gap_is_not_acknowledged_and_the_missing_one_is_pulled() {
 /// R-ACCEPT with gaps: A acknowledges a frame it does not have.
 #[test]
 fn s15_with_gaps_a_frame_is_acknowledged_that_is_not_held() {
-    assert_eq!(s15(Some(Fault::AcceptGaps)).0, 3);
+    assert_eq!(s15(Some(RemovedRule::AcceptGaps)).0, 3);
 }
 
 /// S16. A hears B's promise past frame 1, but not frame 1; then c, above b and below the promise.
-fn s16(fault: Option<Fault>) -> Lab {
+fn s16(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(3, fault);
     lab.clocks = vec![1_000, 2_001, 2_003];
     lab.ask(B, 'b', 1);
@@ -199,7 +199,7 @@ fn s16_a_promise_is_not_taken_without_the_prefix_it_speaks_of() {
 /// R-TAKE of promises whose prefix is not held: A passes over b.
 #[test]
 fn s16_with_the_promise_alone_a_missing_entry_is_passed_over() {
-    assert_eq!(s16(Some(Fault::PromiseWithoutPrefix)).order(A), "c");
+    assert_eq!(s16(Some(RemovedRule::PromiseWithoutPrefix)).order(A), "c");
 }
 
 /// A header as B would send it in this instance, with another life of its stream or process where told.
@@ -213,7 +213,7 @@ fn header_of_b(lab: &Lab) -> Header {
 }
 
 /// S29 as far as there is one life of each stream: C has c, decided with A, and hears a promise of the stream (B, 7).
-fn s29(fault: Option<Fault>) -> Lab {
+fn s29(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(3, fault);
     lab.clocks = vec![3_000, 1_000, 2_000];
     lab.ask(C, 'c', 1);
@@ -237,12 +237,12 @@ fn s29_a_promise_does_not_speak_for_another_life_of_the_stream() {
 /// R-TAKE of any promise of the server: C delivers on the word of a stream that is not open.
 #[test]
 fn s29_taken_for_the_open_stream_it_delivers_too_early() {
-    assert_eq!(s29(Some(Fault::PromiseOfOtherStream)).order(C), "c");
+    assert_eq!(s29(Some(RemovedRule::PromiseOfOtherStream)).order(C), "c");
 }
 
 /// I9. C alone holds c, with promises past it; acknowledgements of c come from another epoch, and from another process
 /// at B's place.
-fn foreign_acknowledgements(fault: Option<Fault>) -> Lab {
+fn foreign_acknowledgements(fault: Option<RemovedRule>) -> Lab {
     let mut lab = s2(fault);
     let mut acks = crate::wire::Few::new();
     for held in [0, 0, 1] {
@@ -266,11 +266,11 @@ fn i9_acknowledgements_of_another_epoch_or_incarnation_decide_nothing() {
 /// The same with any acknowledgement counted.
 #[test]
 fn i9_counted_they_decide_what_no_majority_holds() {
-    assert_eq!(foreign_acknowledgements(Some(Fault::CountForeignAcks)).order(C), "c");
+    assert_eq!(foreign_acknowledgements(Some(RemovedRule::CountForeignAcks)).order(C), "c");
 }
 
 /// S27 without its change. Request 7 is stamped at A, and retried at B before B knows of it. Returns what all deliver.
-fn s27(fault: Option<Fault>) -> Lab {
+fn s27(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(3, fault);
     lab.clocks = vec![2_000, 2_001, 1_000];
     lab.ask(A, 'x', 7);
@@ -293,11 +293,11 @@ fn s27_two_copies_of_a_request_use_one_number() {
 /// Ledger that keeps duplicates: the second copy is numbered too.
 #[test]
 fn s27_kept_duplicates_are_numbered_twice() {
-    assert_eq!(s27(Some(Fault::LedgerKeepsDuplicates)).order(A), "xx");
+    assert_eq!(s27(Some(RemovedRule::LedgerKeepsDuplicates)).order(A), "xx");
 }
 
 /// All pledges have come, A forms the instance, and dies before anybody has it.
-fn s37(fault: Option<Fault>) -> Lab {
+fn s37(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::fresh(3, fault);
     lab.turn(A);
     lab.pass(A, B);
@@ -385,7 +385,7 @@ fn instances(lab: &Lab) -> usize {
 }
 
 /// A's next process asks for pledges at once; and only then the first instance is told to B.
-fn s37_asked_again(fault: Option<Fault>) -> Lab {
+fn s37_asked_again(fault: Option<RemovedRule>) -> Lab {
     let mut lab = s37(fault);
     let late = lab.take(A, B);
     lab.lose(A, C);
@@ -408,11 +408,11 @@ fn s37_who_has_pledged_is_of_one_instance() {
 /// The same with a pledge for everybody who asks: B is a member of the first instance, A and C of another.
 #[test]
 fn s37_with_a_pledge_for_everybody_two_instances_live() {
-    assert_eq!(instances(&s37_asked_again(Some(Fault::PledgeToAnyone))), 2);
+    assert_eq!(instances(&s37_asked_again(Some(RemovedRule::PledgeToAnyone))), 2);
 }
 
 /// Two of three lose their memory, and do not hear the third for a moment.
-fn s37_forgotten_by_two(fault: Option<Fault>) -> Lab {
+fn s37_forgotten_by_two(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(3, None);
     lab.fault = fault;
     [A, B].into_iter().for_each(|server| lab.restart(server));
@@ -434,7 +434,7 @@ fn s37_a_majority_that_remembers_nothing_forms_no_instance() {
 /// The same where a majority's pledges do: its instance lives beside the third server's.
 #[test]
 fn s37_with_a_majoritys_pledges_two_instances_live() {
-    assert_eq!(instances(&s37_forgotten_by_two(Some(Fault::FormByMajority))), 2);
+    assert_eq!(instances(&s37_forgotten_by_two(Some(RemovedRule::FormByMajority))), 2);
 }
 
 /// With any one server stopped nothing new is answered anywhere; when it goes on, everything is.

@@ -1,8 +1,8 @@
 //! Scenarios of settings that are changed on one server after the other.
 use crate::protocol::ledger::Limits;
 use crate::protocol::machine::{Apart, Core, Event, GaveUp};
-use crate::protocol::{OrderNo, Span};
 use crate::sim::lab::{A, B, C, LIMITS, Lab};
+use crate::types::{OrderNo, Span};
 use crate::wire::Speaks;
 
 const WIDER: Limits = Limits { retain_entries: 200, sessions: 20, participants: 40, ..LIMITS };

@@ -1,8 +1,8 @@
 //! S52: links that lose every datagram above a length, and say nothing of it.
 use super::{MS, Timed, US};
 use crate::protocol::machine::Event;
-use crate::protocol::{ServerId, Span};
 use crate::sim::lab::{A, B, C, Lab};
+use crate::types::{ServerId, Span};
 
 /// Requests of one round: their frame is longer than [`CARRIES`], and so is its datagram.
 const TOGETHER: usize = 14;

@@ -1,9 +1,9 @@
 //! What it costs the others, in time, when servers die, cannot be heard or have wrong clocks.
 use super::{MS, Timed, US};
-use crate::protocol::Refusal;
 use crate::protocol::machine::{Core, Event, Insurance};
-use crate::protocol::plant::Fault;
+use crate::protocol::plant::RemovedRule;
 use crate::sim::lab::{A, B, C, D, E, Lab};
+use crate::types::Refusal;
 
 /// One way, of all links.
 const WAY: u64 = 25 * US;
@@ -15,7 +15,7 @@ const NOTICE: u64 = 5 * MS;
 
 impl Timed {
     /// Some load at all servers, so that delays are known; all of it answered.
-    fn settled(servers: usize, fault: Option<Fault>) -> Self {
+    fn settled(servers: usize, fault: Option<RemovedRule>) -> Self {
         let mut timed = Self::of(Lab::formed(servers, fault), WAY);
         let all: Vec<usize> = (0..servers).collect();
         timed.load(&all, 200 * US, 1_000 * MS);
@@ -272,7 +272,7 @@ fn s35_a_server_that_flaps_costs_the_others_little() {
 }
 
 /// A's clock steps under load. Returns how far anybody's time went past true time, at most, and the longest answer.
-fn s36(fault: Option<Fault>, step: u64) -> (u64, u64) {
+fn s36(fault: Option<RemovedRule>, step: u64) -> (u64, u64) {
     let mut timed = Timed::settled(3, fault);
     timed.off[A] = step;
     let mut past = 0;
@@ -305,7 +305,7 @@ fn s36_a_clock_a_second_behind_costs_nothing() {
 /// The same with stamps by the own clock alone: everybody's time goes a second ahead.
 #[test]
 fn s36_without_it_everybody_is_taken_along() {
-    assert!(s36(Some(Fault::StampFarAhead), 1_000 * MS).0 > 900 * MS);
+    assert!(s36(Some(RemovedRule::StampFarAhead), 1_000 * MS).0 > 900 * MS);
 }
 
 /// S42: A's clock steps 7 ms ahead, and before anybody knows of that C dies. A and B go on: in no more than the ceiling of D,

@@ -12,9 +12,9 @@
 use super::{Happening, Input, Server, World};
 use crate::protocol::ledger::Limits;
 use crate::protocol::machine::{Differs, Settings};
-use crate::protocol::{ServerId, Span};
 use crate::sim::check::Broken;
 use crate::sim::{Faults, Schedule};
+use crate::types::{ServerId, Span};
 use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::snapshot::LIMITS;
 use crate::wire::{Few, PAYLOAD_MIN, Speaks, body_max};

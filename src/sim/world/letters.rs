@@ -10,9 +10,9 @@ use std::rc::Rc;
 
 use super::{Happening, Input, World};
 use crate::protocol::machine::{Sender, To};
-use crate::protocol::{SERVERS_MAX, Timestamp};
 use crate::sim::check::receivers;
 use crate::sim::{Faults, Schedule};
+use crate::types::{SERVERS_MAX, Timestamp};
 use crate::wire::{ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, PeerEnvelope, Speaks, open_peer, seal_peer_with};
 
 /// A link that loses what is longer than this, from then on.

@@ -3,10 +3,10 @@
 //! **Invariants**: a majority that holds the order is left whenever one ends here.
 //! **Not here**: when that happens (`world`), what else befalls them.
 use super::{Happening, World};
-use crate::protocol::ServerId;
 use crate::protocol::machine::{Core, Settings};
 use crate::protocol::stream::Stream;
 use crate::sim::Faults;
+use crate::types::ServerId;
 
 impl World {
     /// Kills a server for good, if a majority is left and all of it has entered; sometimes only sets its clock back.

@@ -16,9 +16,10 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use super::regular;
-use crate::protocol::{NodeId, Principal};
+use crate::types::{NodeId, Principal};
 use crate::wire::auth::{self, ClusterKey, ForwardKey, KEY_LEN, NameError, PrincipalKey};
+
+pub mod regular;
 
 /// Longest file that is read as a key file.
 pub const FILE_BYTES_MAX: u64 = 4096;

@@ -10,7 +10,7 @@ use core::fmt;
 use core::iter::FusedIterator;
 use thiserror::Error;
 
-use crate::protocol::{NodeId, PARTICIPANTS_MAX};
+use crate::types::{NodeId, PARTICIPANTS_MAX};
 
 /// Why bytes are no list of participants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -172,7 +172,7 @@ impl FusedIterator for ParticipantsIter<'_> {}
 #[cfg(test)]
 mod tests {
     use super::{Participants, ParticipantsError};
-    use crate::protocol::NodeId;
+    use crate::types::NodeId;
     use alloc::vec::Vec;
 
     fn bytes(ids: impl IntoIterator<Item = u32>) -> Vec<u8> {

@@ -14,7 +14,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// What the system says, or what the name leads to instead of a regular file.
-pub(super) fn open(path: &Path) -> io::Result<File> {
+pub(crate) fn open(path: &Path) -> io::Result<File> {
     check(fs::metadata(path)?.file_type())?;
     let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
     check(file.metadata()?.file_type())?;

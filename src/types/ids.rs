@@ -1,0 +1,178 @@
+//! Ids of servers, processes, instances, streams, principals, sessions and transactions.
+
+use core::fmt;
+
+use super::{Epoch, SERVERS_MAX, Timestamp};
+
+/// A server's place in the configuration, 0..n-1. People see ids 1..n, and so does `Display`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ServerId(u8);
+
+impl ServerId {
+    /// From a place, 0..[`SERVERS_MAX`]; `None` beyond.
+    #[must_use]
+    pub fn from_place(place: usize) -> Option<Self> {
+        if place < SERVERS_MAX { u8::try_from(place).ok().map(Self) } else { None }
+    }
+    /// The place, 0..n-1: an index.
+    #[must_use]
+    pub const fn place(self) -> usize {
+        self.0 as usize
+    }
+    /// The place as it travels.
+    #[must_use]
+    pub const fn byte(self) -> u8 {
+        self.0
+    }
+    /// The id people use, 1..n.
+    #[must_use]
+    pub const fn id(self) -> u8 {
+        self.0 + 1
+    }
+}
+
+impl fmt::Display for ServerId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.id())
+    }
+}
+
+/// One life of a server process: random, never zero once drawn. Zero in a configuration: the place is vacant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Incarnation(u64);
+
+impl Incarnation {
+    /// Wraps a plain number.
+    #[must_use]
+    pub const fn new(value: u64) -> Self {
+        Self(value)
+    }
+    /// The plain number.
+    #[must_use]
+    pub const fn get(self) -> u64 {
+        self.0
+    }
+}
+
+impl fmt::Display for Incarnation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// One life of the cluster's numbering: random at genesis. Zero: none known. A change of it means numbers begin anew.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Instance(u64);
+
+impl Instance {
+    /// Before genesis, or not known yet.
+    pub const NONE: Self = Self(0);
+    /// Wraps a plain number.
+    #[must_use]
+    pub const fn new(value: u64) -> Self {
+        Self(value)
+    }
+    /// The plain number.
+    #[must_use]
+    pub const fn get(self) -> u64 {
+        self.0
+    }
+}
+
+impl fmt::Display for Instance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// A stream: one server's numbered frames, opened by epoch `opened`. One writer, one life.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamId {
+    /// Who writes it.
+    pub server: ServerId,
+    /// The epoch that opened it (`g`).
+    pub opened: Epoch,
+}
+
+impl fmt::Display for StreamId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "({},{})", self.server, self.opened)
+    }
+}
+
+/// Who is authenticated and treated fairly: a Tx host, by name. This is the name's 64-bit digest (`wire::auth`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Principal(u64);
+
+impl Principal {
+    /// Wraps a digest.
+    #[must_use]
+    pub const fn new(value: u64) -> Self {
+        Self(value)
+    }
+    /// The digest.
+    #[must_use]
+    pub const fn get(self) -> u64 {
+        self.0
+    }
+}
+
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// A client's session: when it was created, in cluster time as told by the server that was contacted, and a random
+/// part. 16 bytes on the wire: both little-endian, creation first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SessionId {
+    /// Cluster time of creation.
+    pub created: Timestamp,
+    /// Random.
+    pub nonce: u64,
+}
+
+impl SessionId {
+    /// The 16 bytes that travel.
+    #[must_use]
+    pub fn to_bytes(self) -> [u8; 16] {
+        (u128::from(self.created.get()) | (u128::from(self.nonce) << 64)).to_le_bytes()
+    }
+    /// From the 16 bytes that travel.
+    #[must_use]
+    pub fn from_bytes(bytes: [u8; 16]) -> Self {
+        let (low, high) = bytes.split_at(8);
+        let word = |half: &[u8]| half.iter().rev().fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
+        Self { created: Timestamp::new(word(low)), nonce: word(high) }
+    }
+}
+
+impl fmt::Display for SessionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.to_bytes().iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+/// A transaction's id: 16 bytes chosen by its Tx host, UUID-sized.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TxId([u8; 16]);
+
+impl TxId {
+    /// Wraps the bytes.
+    #[must_use]
+    pub const fn new(bytes: [u8; 16]) -> Self {
+        Self(bytes)
+    }
+    /// The bytes.
+    #[must_use]
+    pub const fn bytes(self) -> [u8; 16] {
+        self.0
+    }
+}
+
+impl fmt::Display for TxId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}

@@ -1,0 +1,26 @@
+//! The types and limits that all other modules share. This module uses no other, and compiles without std.
+
+mod ids;
+mod numbers;
+mod participants;
+mod refusal;
+
+pub use ids::{Incarnation, Instance, Principal, ServerId, SessionId, StreamId, TxId};
+pub use numbers::{
+    Epoch, FrameNo, LocalTime, Look, NodeId, OrderNo, ParticipantSeq, Reading, RequestNo, Span, Timestamp,
+};
+pub use participants::{Participants, ParticipantsError, ParticipantsIter};
+pub use refusal::Refusal;
+
+/// Most servers in a cluster (1, 3, 5 or 7).
+pub const SERVERS_MAX: usize = 7;
+/// Most rows of a configuration: every place's old stream closed and a new one opened.
+pub const ROWS_MAX: usize = 2 * SERVERS_MAX;
+/// Most participants of a transaction.
+pub const PARTICIPANTS_MAX: usize = 64;
+/// Deepest history that can be asked for.
+pub const HISTORY_MAX: usize = 16;
+/// Last request numbers of a session that are remembered; also the most a client may have in flight in one session.
+pub const WINDOW: usize = 64;
+
+const _: () = assert!(ROWS_MAX <= u8::MAX as usize && PARTICIPANTS_MAX <= 64 && SERVERS_MAX <= 8);

@@ -1,0 +1,192 @@
+//! Times and counting numbers. Each has its own type, so the compiler refuses to mix them up.
+
+use core::fmt;
+
+macro_rules! number {
+    ($(#[$doc:meta])* $name:ident($inner:ty), $unit:literal) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub struct $name($inner);
+
+        impl $name {
+            /// Wraps a plain number.
+            #[must_use]
+            pub const fn new(value: $inner) -> Self {
+                Self(value)
+            }
+            /// The plain number.
+            #[must_use]
+            pub const fn get(self) -> $inner {
+                self.0
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, concat!("{}", $unit), self.0)
+            }
+        }
+    };
+}
+
+number!(
+    /// Nanoseconds of cluster time: what entries are stamped with. Zero is before everything.
+    Timestamp(u64), " ns"
+);
+number!(
+    /// Nanoseconds of this host's monotonic clock; never compared with another host's, nor with a [`Timestamp`].
+    LocalTime(u64), " ns (local)"
+);
+number!(
+    /// Nanoseconds of a server's own oscillator, from a beginning of its own. Those of different servers are compared only
+    /// by the clock, which measures how far they are apart.
+    Reading(u64), " ns (oscillator)"
+);
+number!(
+    /// A length of time in nanoseconds.
+    Span(u64), " ns"
+);
+number!(
+    /// Position in the one total order, dense from 1. Zero: none.
+    OrderNo(u64), ""
+);
+number!(
+    /// Position in one participant's own sequence, dense from 1. Zero: none.
+    ParticipantSeq(u64), ""
+);
+number!(
+    /// Number of a frame in its stream, dense from 1. As a length: how many frames are held without a gap.
+    FrameNo(u64), ""
+);
+number!(
+    /// Number of a configuration.
+    Epoch(u32), ""
+);
+number!(
+    /// A request's number in its session, from 1.
+    RequestNo(u64), ""
+);
+number!(
+    /// A participant's id, chosen by the users.
+    NodeId(u32), ""
+);
+
+impl Timestamp {
+    /// The next instant.
+    #[must_use]
+    pub const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+    /// Later by `span`, saturating at the end of time.
+    #[must_use]
+    pub const fn plus(self, span: Span) -> Self {
+        Self(self.0.saturating_add(span.0))
+    }
+    /// How long after `earlier`; zero if it is not after.
+    #[must_use]
+    pub const fn since(self, earlier: Self) -> Span {
+        Span(self.0.saturating_sub(earlier.0))
+    }
+}
+
+impl LocalTime {
+    /// Never reached: the deadline of what has none.
+    pub const NEVER: Self = Self(u64::MAX);
+    /// Later by `span`, saturating at [`LocalTime::NEVER`].
+    #[must_use]
+    pub const fn plus(self, span: Span) -> Self {
+        Self(self.0.saturating_add(span.0))
+    }
+    /// How long after `earlier`; zero if it is not after.
+    #[must_use]
+    pub const fn since(self, earlier: Self) -> Span {
+        Span(self.0.saturating_sub(earlier.0))
+    }
+}
+
+impl Reading {
+    /// Later by `span`, saturating at the end of time.
+    #[must_use]
+    pub const fn plus(self, span: Span) -> Self {
+        Self(self.0.saturating_add(span.0))
+    }
+    /// How long after `earlier`; zero if it is not after.
+    #[must_use]
+    pub const fn since(self, earlier: Self) -> Span {
+        Span(self.0.saturating_sub(earlier.0))
+    }
+    /// By how much it is more than `other`, whichever is larger.
+    #[must_use]
+    pub const fn less(self, other: Self) -> i64 {
+        self.0.wrapping_sub(other.0).cast_signed()
+    }
+}
+
+/// What another clock of this host showed, at some instant between two readings of its oscillator.
+#[derive(Clone, Copy, Debug)]
+pub struct Look {
+    /// Not before this
+    pub before: Reading,
+    /// it showed that,
+    pub shown: Timestamp,
+    /// and not after this.
+    pub after: Reading,
+}
+
+impl Look {
+    /// The reading in the middle.
+    #[must_use]
+    pub const fn middle(&self) -> Reading {
+        self.before.plus(Span(self.after.since(self.before).0 / 2))
+    }
+}
+
+impl Span {
+    /// From microseconds.
+    #[must_use]
+    pub const fn micros(us: u64) -> Self {
+        Self(us * 1_000)
+    }
+    /// From milliseconds.
+    #[must_use]
+    pub const fn millis(ms: u64) -> Self {
+        Self(ms * 1_000_000)
+    }
+    /// From seconds.
+    #[must_use]
+    pub const fn secs(s: u64) -> Self {
+        Self(s * 1_000_000_000)
+    }
+}
+
+impl OrderNo {
+    /// The number after this one.
+    #[must_use]
+    pub const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}
+
+impl ParticipantSeq {
+    /// The number after this one.
+    #[must_use]
+    pub const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}
+
+impl FrameNo {
+    /// The number after this one.
+    #[must_use]
+    pub const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}
+
+impl Epoch {
+    /// The epoch after this one.
+    #[must_use]
+    pub const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}
