@@ -5,66 +5,50 @@
 //! **Limits**: those of a [`Map`].
 //! **Not here**: signals, readiness, the log (`run`).
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use super::config::Config;
 use super::counts::Counts;
-use super::figures::{self, House, Planned};
+use super::figures::{self, House};
 use super::ingress::{self, About, Ingress};
-use super::map::{Map, Part};
+use super::map::Part;
 use super::memory::{Memory, MemoryError, Remembered, make_dir};
 use super::offers;
-use super::order::{self, Gate, Order, Waiter};
+use super::order::{self, Gate, Order};
 use super::patience::until_there;
 use super::readers::{self, Desk};
 use super::room::{self, NoRoom};
-use super::servers::addresses;
-use super::settings;
 use super::shortage::Shortage;
 use super::slice::SLICE;
-use super::slots::{Asked, Done, Inquiry, Kept, Outgoing, Reply, Sheet};
+use super::slots::{Asked, Done, Inquiry, Kept, Outgoing, Sheet};
 use super::stages::Stages;
-use super::stamps::{Device, Stamps};
-use super::timekeeper;
-use super::whereabouts::{Lookout, NOWHERE, Whereabouts, whereabouts};
-use crate::clock::hook::Hook;
+use super::whereabouts::Lookout;
 use crate::engine::backend::SocketId;
 use crate::engine::clock;
-use crate::engine::cores::{CoreConfig, CoreError, CoreReport, CoreStats, Role, Running, Waiting, Worker};
-use crate::engine::device::{DeviceClock, clock_of};
+use crate::engine::cores::{CoreError, CoreReport, CoreStats, Role, Running, Worker};
 use crate::engine::link::{Outlet, link, local_link};
-use crate::engine::names::Names;
-use crate::engine::net::{Coalesce, Drops, Socket, SocketError, SocketOptions};
+use crate::engine::net::{Drops, Socket, SocketError};
 use crate::engine::pages::{self, Advised};
-use crate::engine::place::{Placed, cpus};
+use crate::engine::place::Placed;
 use crate::engine::ring::{Consumer, ring};
-use crate::engine::stamped::Stamped;
 use crate::engine::stop::Stop;
 use crate::engine::uring::probe;
-use crate::engine::uring::{Uring, UringConfig, UringError};
+use crate::engine::uring::{Uring, UringError};
 use crate::engine::wake::Bell;
-use crate::flow;
 use crate::keys::KeyError;
-use crate::protocol::bound::{self, Missed};
-use crate::protocol::machine::{Core, Event, Insurance, Redundancy, Settings};
-use crate::protocol::plant::Plant;
+use crate::protocol::machine::Event;
 use crate::stats::digest::Digest;
 use crate::stats::file::{FileError, Owner};
 use crate::stats::metrics;
-use crate::types::{Instance, SERVERS_MAX, ServerId, Span};
+use crate::types::{Instance, ServerId};
 use crate::wire::auth::{ClusterKey, KeyCache};
-use crate::wire::client::Refused;
-use crate::wire::peer::Terms;
-use crate::wire::{Few, PAYLOAD_MAX, Speaks, body_max};
+
+mod plan;
+
+use plan::{Plan, shares};
 
 /// Events that may wait for the log.
 const EVENTS: usize = 256;
-/// Divided by `drift_ppm`, the time in which two oscillators drift apart by 12.5 us at most.
-const AGING: u64 = 12_500 * 1_000_000 / 2;
-/// Who is not heard for so long has no part in cluster time; or for seven beats, if that is longer.
-const SILENCE: Span = Span::millis(70);
-/// How long a spinning core looks before it sleeps, when `hybrid` is asked for.
-const HYBRID: Span = Span::micros(50);
 
 /// Why a server does not start.
 #[derive(Debug, thiserror::Error)]
@@ -242,306 +226,6 @@ impl fmt::Display for Assembly {
         writeln!(f, "tables, rings and buffers: {bytes} bytes ({} MiB)", bytes.div_ceil(1 << 20))?;
         write!(f, "{}", self.table.pages)
     }
-}
-
-/// The sizes and places of one server, read from its configuration.
-struct Plan<'a> {
-    config: &'a Config,
-    id: ServerId,
-    map: Map,
-    /// Whether to give up waiting.
-    is_stopped: &'a dyn Fn() -> bool,
-}
-
-impl<'a> Plan<'a> {
-    fn new(config: &'a Config, id: ServerId, is_stopped: &'a dyn Fn() -> bool) -> Self {
-        let mut plan = Self { config, id, map: Map::auto(1, 1), is_stopped };
-        let chosen = config.settings().engine.map.clone();
-        plan.map = chosen.unwrap_or_else(|| Map::auto(cpus(), plan.local_servers()));
-        plan
-    }
-
-    fn engine(&self) -> &settings::Engine {
-        &self.config.settings().engine
-    }
-
-    fn payload(&self) -> usize {
-        self.config.settings().wire.payload
-    }
-
-    fn uring(&self) -> UringConfig {
-        let count = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
-        UringConfig {
-            receive_buffers: count(self.engine().receive_buffers),
-            send_buffers: count(self.engine().send_buffers),
-            // Other servers may be configured for longer datagrams, and their frames may have to be sent on.
-            payload_max: PAYLOAD_MAX,
-        }
-    }
-
-    fn waiting(&self) -> Waiting {
-        match self.engine().waiting {
-            settings::Waiting::Spin => Waiting::Spin,
-            settings::Waiting::Hybrid => Waiting::Hybrid { spin: HYBRID },
-            settings::Waiting::Park => Waiting::Park,
-            settings::Waiting::Auto => Waiting::Auto.resolve(self.local_servers() * self.map.cores().count()),
-        }
-    }
-
-    /// How many servers of this cluster share this host: they share its processors.
-    fn local_servers(&self) -> usize {
-        let mine = &self.config.server(self.id).host;
-        self.config.servers().iter().filter(|server| server.host == *mine).count().max(1)
-    }
-
-    /// Binds a port; waits for one that is in use.
-    fn socket(&self, address: SocketAddr, shared_port: bool) -> Result<Socket, StartError> {
-        let bytes = Some(self.engine().socket_buffer);
-        let coalesce = match self.engine().offload {
-            settings::Offload::Both => Coalesce::Both,
-            settings::Offload::Send => Coalesce::Send,
-            settings::Offload::Off => Coalesce::Off,
-        };
-        let options = SocketOptions { receive_bytes: bytes, send_bytes: bytes, shared_port, coalesce };
-        until_there(self.is_stopped, || Ok(Socket::bind(address, options)?))
-    }
-
-    fn core(&self, name: &str, cpu: Option<usize>) -> CoreConfig {
-        let priority = u8::try_from(self.engine().fifo_priority).unwrap_or(1);
-        let fifo = self.engine().fifo.then_some(priority);
-        CoreConfig { cpu, fifo, waiting: self.waiting(), ..CoreConfig::new(format!("{name}-{}", self.id)) }
-    }
-
-    fn depth(&self) -> usize {
-        self.config.settings().limits.ring_depth
-    }
-
-    fn settings(&self, seed: u64, before: &Remembered) -> Result<Settings, StartError> {
-        let held = self.config.settings();
-        let compared = self.config.shared();
-        let shared: Vec<u64> = compared.pairs().iter().map(|(_, value)| *value).collect();
-        let settings = Few::from_slice(&shared).ok_or(StartError::TooManyShared(shared.len()))?;
-        let servers = self.config.servers().len();
-        Ok(Settings {
-            me: self.id,
-            servers,
-            seed,
-            body_max: body_max(self.payload()),
-            beat: held.broadcast.beat,
-            ack_delay: held.broadcast.ack_delay,
-            redundancy: match held.broadcast.redundancy {
-                settings::Redundancy::Missing => Redundancy::Missing,
-                settings::Redundancy::Always => Redundancy::Always,
-                settings::Redundancy::Off => Redundancy::Off,
-            },
-            insurance: match (held.insurance.mode, held.insurance.fixed_d) {
-                (settings::Mode::Off, _) => Insurance::Off,
-                (_, Some(fixed)) => Insurance::Fixed(fixed),
-                (_, None) => Insurance::Measured,
-            },
-            provisional_max: match held.insurance.mode {
-                settings::Mode::Deadline => held.insurance.provisional_max,
-                settings::Mode::Quorum | settings::Mode::Off => 0,
-            },
-            delays: bound::Limits {
-                // A floor above the ceiling is the ceiling.
-                floor: held.bound.floor.min(held.bound.ceil),
-                ceil: held.bound.ceil,
-                omega: held.broadcast.omega,
-                slot: held.broadcast.slot,
-                jitter_max: held.broadcast.jitter_max,
-                missed: match held.bound.quantile {
-                    settings::Quantile::P99 => Missed::Hundredth,
-                    settings::Quantile::P999 => Missed::Thousandth,
-                    settings::Quantile::P9999 => Missed::TenThousandth,
-                },
-                window: held.bound.window,
-                eta: held.broadcast.eta,
-            },
-            // The clock says, once it knows.
-            eps: Span::default(),
-            max_ahead: held.broadcast.max_ahead,
-            min_gap: held.epoch.min_gap,
-            inflight: held.limits.requests_in_flight,
-            frames: held.ledger.frames,
-            limits: self.config.ledger_limits(),
-            flow: self.flow()?,
-            speaks: Speaks::ALL,
-            terms: Terms { servers: u8::try_from(servers).unwrap_or(0), vacant: before.vacant, settings },
-            differ: offers::differences(&compared),
-            remembered: before.instance,
-            plant: Plant::NONE,
-        })
-    }
-
-    fn flow(&self) -> Result<flow::Settings, StartError> {
-        let held = &self.config.settings().flow;
-        Ok(flow::Settings { is_on: held.enabled, target: held.target, weights: held.weights.0.clone() })
-    }
-
-    /// What keeps cluster time. Faults for tests begin with the server.
-    fn clock(
-        &self,
-        address: SocketAddr,
-        dial: Owner<metrics::Dial>,
-    ) -> Result<timekeeper::TimekeeperSetup, StartError> {
-        let (held, faults) = (&self.config.settings().clock, &self.config.settings().clock_test);
-        let (now, servers) = (clock::oscillator(), self.config.servers().len());
-        let hook = Hook {
-            offset_ns: faults.offset,
-            drift_ppb: faults.drift_ppm * 1_000,
-            since: now,
-            jump_at: faults.jump_at.map(|after| now.plus(after)),
-            jump_ns: faults.jump,
-        };
-        let drift_ppm = u32::try_from(held.drift_ppm).unwrap_or(u32::MAX);
-        let settings = crate::clock::Settings {
-            me: self.id,
-            servers,
-            drift_ppm,
-            interval: held.interval.min(Span::new(AGING / u64::from(drift_ppm))),
-            silence: SILENCE.max(Span::new(7 * self.config.settings().broadcast.beat.get())),
-            limit: held.trust_limit,
-            plant: crate::clock::plant::Plant::NONE,
-        };
-        let socket = (servers > 1).then(|| Stamped::bind(address.ip())).transpose();
-        let socket = socket.map_err(|cause| StartError::System { what: "a socket for the clock", cause })?;
-        let device = match (held.hardware, clock_of(address.ip())) {
-            (settings::Hardware::Off, _) => Err(Device::Off),
-            (settings::Hardware::Auto, None) => Err(Device::None),
-            (settings::Hardware::Auto, Some(number)) => DeviceClock::open(number).map_err(|_| Device::Closed),
-        };
-        let wall = (faults.wall_offset, faults.wall_set_at.map(|after| now.plus(after)));
-        let shown = faults.enabled.then_some(dial);
-        Ok(timekeeper::TimekeeperSetup { settings, hook, stamps: Stamps::new(wall, device), socket, shown })
-    }
-
-    /// Where the others are, by place; [`NOWHERE`] where a name has no address yet, which is looked up again.
-    fn peers(&self) -> [Option<SocketAddr>; SERVERS_MAX] {
-        let mut peers = [None; SERVERS_MAX];
-        let servers = self.config.servers();
-        for (server, address) in servers.iter().zip(addresses(servers, |server| server.peer_port)) {
-            if server.id != self.id
-                && let Some(peer) = peers.get_mut(server.id.place())
-            {
-                *peer = Some(address.unwrap_or(NOWHERE));
-            }
-        }
-        peers
-    }
-
-    /// Where they are later.
-    fn whereabouts(&self, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, Lookout) {
-        let hosts = self.config.servers().iter().map(|server| (server.host.clone(), server.peer_port));
-        whereabouts(Names::new(hosts), peers)
-    }
-
-    /// Where this server listens. A name that leads to the loopback here, though others are elsewhere, says nothing of where
-    /// they reach it: then that is every address of this host.
-    fn own_address(&self, peers: &[Option<SocketAddr>]) -> Result<IpAddr, StartError> {
-        let server = self.config.server(self.id);
-        let found = server.peer_address();
-        let found =
-            found.map_err(|cause| StartError::Address { id: server.id, host: server.host.clone(), cause })?.ip();
-        let elsewhere = |peer: &SocketAddr| *peer != NOWHERE && !peer.ip().is_loopback();
-        if !found.is_loopback() || !peers.iter().flatten().any(elsewhere) {
-            return Ok(found);
-        }
-        tracing::warn!(
-            "server {}: its host {} leads to {found} here, which the other servers cannot reach (Debian writes so into \
-             /etc/hosts): it listens on all addresses of this host instead",
-            self.id,
-            server.host
-        );
-        Ok(if found.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() })
-    }
-
-    /// Where figures are served. Servers of one host take one port after the other.
-    fn metrics(&self) -> Result<Option<SocketAddr>, StartError> {
-        let (held, server) = (&self.config.settings().metrics, self.config.server(self.id));
-        let before =
-            self.config.servers().iter().take(self.id.place()).filter(|other| other.host == server.host).count();
-        let Some(port) = u16::try_from(held.port + before).ok().filter(|_| held.port > 0) else { return Ok(None) };
-        let host = match held.listen {
-            settings::Listen::Loopback => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            settings::Listen::Host => {
-                let address = server.client_address();
-                let fail = |cause| StartError::Address { id: server.id, host: server.host.clone(), cause };
-                address.map_err(fail)?.ip()
-            }
-        };
-        Ok(Some(SocketAddr::new(host, port)))
-    }
-
-    /// What each core is called, by what it runs.
-    fn core_names(&self) -> Vec<String> {
-        let mut ingresses = 0;
-        let name = |place: &super::map::CorePlan| {
-            if place.roles.contains(&Part::Order) {
-                return "order".to_owned();
-            }
-            ingresses += 1;
-            if ingresses == 1 { "ingress".to_owned() } else { format!("ingress{ingresses}") }
-        };
-        self.map.cores().map(name).collect()
-    }
-
-    fn figures(&self) -> Planned {
-        Planned::new(&self.core_names(), self.map.ingresses())
-    }
-
-    /// Words about this server that do not change, for its stats file.
-    fn labels(&self, cores: &[Running]) -> serde_json::Value {
-        let limits = &self.config.settings().limits;
-        serde_json::json!({
-            "id": self.id.id(),
-            "servers": self.config.servers().len(),
-            "version": env!("CARGO_PKG_VERSION"),
-            "wire": crate::wire::VERSION,
-            "config": self.config.path().display().to_string(),
-            "host": self.config.server(self.id).host,
-            "cores": figures::core_labels(cores),
-            "ring_depth": limits.ring_depth,
-            "requests_in_flight": limits.requests_in_flight,
-            "out_max": order::OUT_MAX,
-            "followers_max": readers::FOLLOWERS_MAX,
-        })
-    }
-
-    fn bytes(&self, protocol: &Settings) -> usize {
-        let each = self.depth() * (size_of::<Asked>() + size_of::<Outgoing>())
-            + readers::INQUIRIES * size_of::<Inquiry>()
-            + readers::SHEETS * size_of::<Sheet>()
-            + ingress::OPEN_MAX * self.payload()
-            + ingress::refusals_max(self.payload()) * size_of::<(Reply, Refused)>()
-            + size_of::<KeyCache>();
-        let sockets = |place: &super::map::CorePlan| place.roles.len();
-        let cores: usize = self.map.cores().map(|place| self.uring().bytes(sockets(place))).sum();
-        let order = Core::<Waiter>::memory(protocol) + order::out_bytes(self.payload());
-        let figures = self.figures().memory();
-        order + self.map.ingresses() * each + cores + EVENTS * size_of::<Option<Event>>() + figures
-    }
-}
-
-/// How much of the memory each of the settings asks for that can ask for much.
-fn shares(plan: &Plan<'_>, protocol: &Settings) -> Vec<(&'static str, usize)> {
-    let all = plan.bytes(protocol);
-    let without = |change: fn(&mut Settings)| {
-        let mut less = protocol.clone();
-        change(&mut less);
-        all.saturating_sub(plan.bytes(&less))
-    };
-    let slots = plan.depth() * (size_of::<Asked>() + size_of::<Outgoing>()) * plan.map.ingresses();
-    vec![
-        ("ledger.retain_entries", without(|less| less.limits.retain_entries = 1)),
-        ("ledger.retain_parts", without(|less| less.limits.retain_parts = 64)),
-        ("ledger.sessions", without(|less| less.limits.sessions = 1)),
-        ("ledger.participants", without(|less| less.limits.participants = 1)),
-        ("ledger.frames", without(|less| less.frames = 1 << 20)),
-        ("limits.requests_in_flight", without(|less| less.inflight = 64)),
-        ("limits.ring_depth", slots),
-        ("engine.receive_buffers", plan.uring().bytes(plan.map.ingresses() + 1)),
-    ]
 }
 
 /// Random bits of the system: incarnations must never repeat.
