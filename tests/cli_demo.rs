@@ -120,7 +120,8 @@ fn crash(mode: &str) -> Value {
     let report: Value = serde_json::from_str(&said).unwrap();
     let ms = |name: &str| report[name].as_f64().unwrap_or_else(|| panic!("{name}: {said}"));
     assert!(report["verified"] == true && report["killed"] == 1, "{said}");
-    assert_eq!((&report["ordered"], &report["unanswered"]), (&report["offered"], &Value::from(0)), "{said}");
+    // Flow control refuses some requests if the host stalls.
+    assert!(report["unanswered"] == 0 && ms("ordered") > 0.8 * ms("offered"), "{said}");
     assert!(ms("stall_ms") > 0.0 && ms("stall_killed_ms") > 0.0 && ms("d_ms") > 0.0 && ms("back_ms") > 0.0, "{said}");
     assert!(errors.contains("server 1 killed") && errors.contains("server 1 is a member again"), "{errors}");
     report

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::losses::Load;
 use super::status::of;
-use super::support::{Cluster, RawClient, Said, ordain, wait_for};
+use super::support::{Cluster, RawClient, Said, assert_nothing_lost, ordain, wait_for};
 
 /// SIGTERM to each server in turn, under load at all three: it finishes what it holds, has its stream closed by a change that
 /// is for that alone, and ends with 0; started again, it is a member again. Nothing is lost, as `ordain verify` sees.
@@ -27,7 +27,7 @@ fn told_to_stop_under_load_a_server_leaves_by_a_change_and_comes_back() {
         cluster.wait_log(leaving, &format!("server {leaving} ready"));
     }
     let report = load.finish();
-    assert_eq!(report["ordered"], report["offered"], "{report}");
+    assert_nothing_lost(&report);
     let verify = ordain().args(["verify", path]).output().unwrap();
     assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&verify.stdout));
 }

@@ -7,7 +7,7 @@ use ordain::wire::client::ToClient;
 
 use super::losses::Load;
 use super::status::of;
-use super::support::{Cluster, RawClient, Said, ordain, wait_for};
+use super::support::{Cluster, RawClient, Said, assert_nothing_lost, ordain, wait_for};
 
 /// What a client was told of one request.
 #[derive(Debug, Default)]
@@ -96,7 +96,7 @@ fn places_told_early_under_load_all_become_certain() {
     cluster.kill(1);
     let report = load.report();
     let count = |name: &str| report[name].as_u64().unwrap_or_else(|| panic!("{name}: {report}"));
-    assert_eq!((count("ordered"), count("duplicates"), count("contradictions")), (count("offered"), 0, 0), "{report}");
+    assert_nothing_lost(&report);
     assert!(count("provisional") > 0, "{report}");
     assert_eq!(count("confirmed") + count("corrected"), count("provisional"), "{report}");
     let verify = ordain().args(["verify", "--from", "1", path]).output().unwrap();

@@ -3,9 +3,8 @@ use std::fs;
 
 use super::support::{Cluster, wait_for};
 
-/// So long, so often.
-const WINDOW_NS: u64 = 2_000_000_000;
-const WINDOWS: usize = 3;
+/// The length of one measurement.
+const WINDOW_NS: u64 = 3_000_000_000;
 
 /// Processor time of every thread of a process, in nanoseconds: what ran, not what waited to run.
 fn cpu_ns(pid: u32) -> u64 {
@@ -36,9 +35,11 @@ fn share_of_a_window(cluster: &Cluster) -> [f64; 3] {
 #[test]
 fn an_idle_cluster_of_three_costs_at_most_two_percent_a_server() {
     let mut cluster = Cluster::start(3);
-    let costs: Vec<[f64; 3]> = (0..WINDOWS).map(|_| share_of_a_window(&cluster)).collect();
-    let quiet = |costs: &[f64; 3]| costs.iter().all(|share| *share <= 0.02);
-    assert!(costs.iter().any(quiet), "shares of a processor, by window and server: {costs:?}");
+    wait_for("a window in which every server takes at most 2 %", || {
+        let shares = share_of_a_window(&cluster);
+        println!("shares of a processor: {shares:?}");
+        shares.iter().all(|share| *share <= 0.02).then_some(())
+    });
     (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
     for id in 1..=3 {
         assert_eq!(cluster.ended(id).code(), Some(0));

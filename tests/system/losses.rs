@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::links::{Network, in_own_network};
 use super::status::of;
-use super::support::{Cluster, ordain, wait_for};
+use super::support::{Cluster, assert_nothing_lost, ordain, wait_for};
 
 /// A load under way; it ends with the test.
 pub(crate) struct Load(Option<Child>);
@@ -108,14 +108,7 @@ impl Trial {
     /// Ends the load, and looks at all that was said.
     fn end(mut self) {
         for load in self.loads.drain(..) {
-            let report = load.finish();
-            // What a busy host cannot carry is refused by name; nothing else is, and nobody waits in vain.
-            let of = |reason: &str| report["refused"][reason].as_u64().unwrap_or(0);
-            let overloaded = of("overloaded") + of("held_back");
-            let ordered = report["ordered"].as_u64().unwrap();
-            assert_eq!(report["offered"], ordered + overloaded, "{report}");
-            assert!(overloaded < ordered, "{report}");
-            assert_eq!((&report["duplicates"], &report["contradictions"]), (&0.into(), &0.into()), "{report}");
+            assert_nothing_lost(&load.finish());
         }
         let verify = ordain().arg("verify").args(&self.traces).output().unwrap();
         let text = String::from_utf8_lossy(&verify.stdout).into_owned() + &String::from_utf8_lossy(&verify.stderr);

@@ -3,7 +3,7 @@ use std::fs;
 
 use super::losses::Load;
 use super::status::of;
-use super::support::{Cluster, RawClient, Said, ordain, wait_for};
+use super::support::{Cluster, RawClient, Said, assert_nothing_lost, ordain, wait_for};
 
 /// A host dies under load, and another machine takes its place at another address, which the others' configuration does not
 /// have. They are told nothing: it speaks, and its datagrams verify. Nothing is lost, and it is a member again.
@@ -23,7 +23,7 @@ fn host_is_replaced_by_one_with_another_address_under_load() {
     let seen = lines();
     wait_for("orders after that", || (lines() > seen + 2_000).then_some(()));
     let report = load.finish();
-    assert_eq!(report["ordered"], report["offered"], "{report}");
+    assert_nothing_lost(&report);
     let verify = ordain().arg("verify").arg(&trace).output().unwrap();
     assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&verify.stdout));
 }

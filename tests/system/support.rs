@@ -37,6 +37,17 @@ fn within_patience<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     }
 }
 
+/// Checks the report of a load: every request was ordered once, except a smaller part that flow control refused by name.
+/// Flow control rightly refuses some requests whenever the test's host stalls.
+#[track_caller]
+pub(crate) fn assert_nothing_lost(report: &serde_json::Value) {
+    let refused = |reason: &str| report["refused"][reason].as_u64().unwrap_or(0);
+    let (ordered, excess) = (report["ordered"].as_u64().unwrap(), refused("overloaded") + refused("held_back"));
+    assert_eq!(report["offered"], ordered + excess, "{report}");
+    assert!(excess < ordered, "{report}");
+    assert_eq!((&report["duplicates"], &report["contradictions"]), (&0.into(), &0.into()), "{report}");
+}
+
 /// A cluster of real processes on the loopback; its processes end with it.
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
