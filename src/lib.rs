@@ -5,6 +5,19 @@
 //! in that participant's own dense sequence with a short history of what precedes it. No server leads; what was answered
 //! is held by a majority.
 //!
+//! # Using the library
+//! | to do this | use |
+//! |---|---|
+//! | say where the servers are, and who asks | [`Cluster`], [`Identity`] |
+//! | have transactions ordered | [`Client`], or [`AsyncClient`] in async code |
+//! | pass a place on to its participants | [`Place::forward`] |
+//! | apply transactions in order | [`Forward`], [`Participant`] |
+//! | read the order | [`Reader`] |
+//! | test against real servers | [`LocalCluster`] |
+//!
+//! The feature `server` is on by default. It adds the server, `LocalCluster`, the simulator, the commands, and the
+//! writing of key files. Tx hosts and participants can leave it out with `default-features = false`.
+//!
 //! # The map of the house
 //! | room | what is there | may use |
 //! |---|---|---|
@@ -54,20 +67,56 @@ macro_rules! debug_as_text {
     };
 }
 
+/// Lets `?` wrap other errors in these variants. Clients' errors are written without `thiserror`, which would bring six
+/// more crates into every client.
+macro_rules! error_from {
+    ($error:ty: $($variant:ident($inner:ty)),+) => {
+        $(impl From<$inner> for $error {
+            fn from(inner: $inner) -> Self {
+                Self::$variant(inner)
+            }
+        })+
+    };
+}
+
+#[cfg(feature = "server")]
 pub mod cli;
 pub mod client;
+#[cfg(feature = "server")]
 pub mod clock;
 pub mod engine;
+#[cfg(feature = "server")]
 pub mod flow;
+#[cfg(feature = "server")]
 pub mod hist;
 pub mod keys;
+#[cfg(feature = "server")]
 pub mod protocol;
+#[cfg(feature = "server")]
 pub mod server;
+#[cfg(feature = "server")]
 pub mod sim;
+#[cfg(feature = "server")]
 pub mod stats;
+#[cfg(feature = "server")]
 pub mod tune;
 pub mod types;
 pub mod wire;
+
+pub use client::cluster::Cluster;
+pub use client::fetch::FetchError;
+pub use client::gate::{GateError, Participant, Response};
+pub use client::query::{QueryError, Reader};
+pub use client::tx_host::{
+    Ask, AsyncClient, Choice, Client, Done, Handle, OpenError, Options, OrderError, Place, PlacePart, Proof,
+    Provisional, SubmitError,
+};
+pub use keys::{Forwarding, Identity, KeyError};
+#[cfg(feature = "server")]
+pub use server::local::LocalCluster;
+pub use types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, ServerId, Span, Timestamp, TxId};
+pub use wire::forward::{Forward, ForwardError};
+pub use wire::records::Lookup;
 
 /// The programs of the README compile.
 #[cfg(doctest)]

@@ -58,21 +58,42 @@
 //! **Not here**: what a transaction does, if its Tx host died before the participant heard of it: that is for the Tx host's
 //! own recovery.
 
+use std::error::Error;
+use std::fmt;
+
 use super::gate::{GateError, Participant, Place};
 use super::query::{QueryError, Reader, Record};
 use crate::types::{Instance, ParticipantSeq};
 use crate::wire::records::{Lookup, Page};
 
 /// Why what is missing was not fetched.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug)]
 pub enum FetchError {
     /// No answer. What was fetched before is kept; fetch again.
-    #[error(transparent)]
-    Query(#[from] QueryError),
+    Query(QueryError),
     /// The records do not fit what the gate knows, which [stops it](GateError::stops); or they are past retention.
-    #[error(transparent)]
-    Gate(#[from] GateError),
+    Gate(GateError),
 }
+
+impl fmt::Display for FetchError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Query(error) => write!(f, "{error}"),
+            Self::Gate(error) => write!(f, "{error}"),
+        }
+    }
+}
+
+impl Error for FetchError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            Self::Query(error) => error.source(),
+            Self::Gate(error) => error.source(),
+        }
+    }
+}
+
+error_from!(FetchError: Query(QueryError), Gate(GateError));
 
 /// What was fetched.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

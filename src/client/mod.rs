@@ -16,18 +16,34 @@
 pub mod cluster;
 pub mod fetch;
 pub mod gate;
+#[cfg(feature = "server")]
 pub mod load;
 pub mod machine;
+#[cfg(feature = "server")]
 pub mod output;
 pub mod query;
+#[cfg(feature = "server")]
 pub mod stall;
+#[cfg(feature = "server")]
 pub mod stats;
 pub mod stop;
 pub mod trace;
 pub mod tx_host;
+#[cfg(feature = "server")]
 pub mod verify;
 
 use std::hash::{BuildHasher as _, Hasher as _};
+
+use crate::types::Span;
+
+/// A duration for people, in the largest unit that has it whole: 5 s, 1500 ms, 3 ns.
+#[must_use]
+pub fn human(span: Span) -> String {
+    let ns = span.get();
+    let units = [(1_000_000_000, "s"), (1_000_000, "ms"), (1_000, "us")];
+    let whole = units.iter().find(|(unit, _)| ns > 0 && ns.is_multiple_of(*unit));
+    whole.map_or_else(|| format!("{ns} ns"), |(unit, name)| format!("{} {name}", ns / unit))
+}
 
 /// Random bits that differ in every process and call: for nonces and for ids that must be new.
 #[must_use]

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
+pub use super::human;
 use super::machine::Proof;
 use super::trace::Outcome;
 use crate::hist::histogram;
@@ -476,15 +477,6 @@ fn millis(span: Span) -> f64 {
 #[must_use]
 pub fn seconds(span: Span) -> f64 {
     float(span.get() / 1_000) / 1_000_000.0
-}
-
-/// A duration for people, in the largest unit that has it whole: 5 s, 1500 ms, 3 ns.
-#[must_use]
-pub fn human(span: Span) -> String {
-    let ns = span.get();
-    let units = [(1_000_000_000, "s"), (1_000_000, "ms"), (1_000, "us")];
-    let whole = units.iter().find(|(unit, _)| ns > 0 && ns.is_multiple_of(*unit));
-    whole.map_or_else(|| format!("{ns} ns"), |(unit, name)| format!("{} {name}", ns / unit))
 }
 
 fn rounded(value: f64) -> f64 {

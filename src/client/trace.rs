@@ -21,11 +21,13 @@
 //! **Limits.** Lines are held in memory: about 150 bytes, 16 a participant and 24 a history entry.
 //! **Not here**: reading ([`Reader`]), what the lines must satisfy together ([`super::verify`]).
 
+#[cfg(feature = "server")]
 mod parse;
 
 use std::fs::File;
 use std::io::{self, Write as _};
 
+#[cfg(feature = "server")]
 pub use self::parse::{ReadError, Reader, Reason, parse_hex, read};
 use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Timestamp, TxId};
 
@@ -52,6 +54,7 @@ impl Outcome {
         }
     }
 
+    #[cfg(feature = "server")]
     fn from_name(name: &str) -> Option<Self> {
         match name {
             "ordered" => Some(Self::Ordered),

@@ -15,20 +15,33 @@
 //!
 //! **Not here**: what the datagrams mean (`wire`), what roles do (`server`, `client`).
 
+#[cfg(feature = "server")]
 pub mod backend;
 pub mod clock;
+#[cfg(feature = "server")]
 pub mod cores;
+#[cfg(feature = "server")]
 pub mod device;
+#[cfg(feature = "server")]
 pub mod doze;
+#[cfg(feature = "server")]
 pub mod link;
 pub mod names;
 pub mod net;
+#[cfg(feature = "server")]
 pub mod pages;
+#[cfg(feature = "server")]
 pub mod place;
 pub mod poll;
+#[cfg(feature = "server")]
 pub mod ring;
+#[cfg(feature = "server")]
 pub mod stamped;
+#[cfg(feature = "server")]
 pub mod stop;
+#[cfg(feature = "server")]
 pub mod sync;
+#[cfg(feature = "server")]
 pub mod uring;
+#[cfg(feature = "server")]
 pub mod wake;

@@ -8,6 +8,7 @@
 //! the same port. `IP_MTU_DISCOVER` is left as the system has it.
 //! **Limits**: buffers of at most 2 GiB. **Not here**: receiving and sending (`uring`).
 
+use std::error::Error;
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -78,49 +79,34 @@ impl fmt::Display for Shortage {
 }
 
 /// Why a socket could not be made.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug)]
 pub enum SocketError {
     /// Somebody has the port.
-    #[error(
-        "cannot bind udp {address}: the port is in use, perhaps by another server or an earlier one still running; \
-         `ss -ulpn sport = :{port}` shows who: stop it or choose another port",
-        port = address.port()
-    )]
     InUse {
         /// The address asked for.
         address: SocketAddr,
     },
     /// The address is not this host's.
-    #[error("cannot bind udp {address}: this host has no such address; `ip addr` lists those it has")]
     NotHere {
         /// The address asked for.
         address: SocketAddr,
     },
     /// Not allowed.
-    #[error(
-        "cannot bind udp {address}: not allowed; ports below 1024 need CAP_NET_BIND_SERVICE (in a unit: \
-         AmbientCapabilities=CAP_NET_BIND_SERVICE), or choose a port above"
-    )]
     Forbidden {
         /// The address asked for.
         address: SocketAddr,
     },
     /// Too many descriptors.
-    #[error("cannot make a socket for udp {address}: too many open files; raise `ulimit -n` or LimitNOFILE=")]
     TooManyFiles {
         /// The address asked for.
         address: SocketAddr,
     },
     /// The family is switched off.
-    #[error(
-        "cannot make a socket for udp {address}: the system does not offer this address family; use the other (IPv4 or IPv6)"
-    )]
     NoFamily {
         /// The address asked for.
         address: SocketAddr,
     },
     /// Anything else.
-    #[error("cannot {step} udp {address}: {cause}")]
     Other {
         /// What was being done.
         step: &'static str,
@@ -130,6 +116,39 @@ pub enum SocketError {
         cause: io::Error,
     },
 }
+
+impl fmt::Display for SocketError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::InUse { address } => write!(
+                f,
+                "cannot bind udp {address}: the port is in use, perhaps by another server or an earlier one still \
+                 running; `ss -ulpn sport = :{port}` shows who: stop it or choose another port",
+                port = address.port()
+            ),
+            Self::NotHere { address } => {
+                write!(f, "cannot bind udp {address}: this host has no such address; `ip addr` lists those it has")
+            }
+            Self::Forbidden { address } => write!(
+                f,
+                "cannot bind udp {address}: not allowed; ports below 1024 need CAP_NET_BIND_SERVICE (in a unit: \
+                 AmbientCapabilities=CAP_NET_BIND_SERVICE), or choose a port above"
+            ),
+            Self::TooManyFiles { address } => write!(
+                f,
+                "cannot make a socket for udp {address}: too many open files; raise `ulimit -n` or LimitNOFILE="
+            ),
+            Self::NoFamily { address } => write!(
+                f,
+                "cannot make a socket for udp {address}: the system does not offer this address family; use the \
+                 other (IPv4 or IPv6)"
+            ),
+            Self::Other { step, address, cause } => write!(f, "cannot {step} udp {address}: {cause}"),
+        }
+    }
+}
+
+impl Error for SocketError {}
 
 /// A bound, nonblocking UDP socket.
 #[derive(Debug)]
@@ -345,6 +364,7 @@ pub(crate) union Address {
 
 impl Address {
     /// Bytes of the larger family.
+    #[cfg(feature = "server")]
     pub(crate) const SIZE_MAX: usize = size_of::<libc::sockaddr_in6>();
 
     pub(crate) fn as_ptr(&self) -> *const libc::sockaddr {

@@ -1,5 +1,5 @@
 #![expect(unsafe_code, reason = "one call of ppoll")]
-//! Waiting for one descriptor, for callers that have no ring: `ppoll(2)`, whose timeout is in nanoseconds.
+//! Waiting for descriptors, for callers that have no ring: `ppoll(2)`, whose timeout is in nanoseconds.
 //!
 //! **Why not a socket timeout.** That rounds up to the tick of the kernel's timer wheel, milliseconds here, and costs a
 //! system call to change. **Not here**: cores, which wait in their ring (`cores`).
@@ -18,13 +18,21 @@ const WAIT_MAX: Span = Span::secs(3_600);
 /// # Errors
 /// What the system says of the descriptor.
 pub fn readable(fd: BorrowedFd<'_>, until: LocalTime) -> io::Result<bool> {
+    any_readable([fd], until)
+}
+
+/// Like [`readable`], for several descriptors; true if any of them can be read.
+///
+/// # Errors
+/// What the system says of the descriptors.
+pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) -> io::Result<bool> {
     let wait = until.since(clock::monotonic()).min(WAIT_MAX).get();
     let seconds = libc::time_t::try_from(wait / 1_000_000_000).unwrap_or(libc::time_t::MAX);
     let rest = libc::c_long::try_from(wait % 1_000_000_000).unwrap_or(0);
     let timeout = libc::timespec { tv_sec: seconds, tv_nsec: rest };
-    let mut polled = libc::pollfd { fd: fd.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-    // SAFETY: one valid entry, a valid timeout, and no signal mask.
-    let count = unsafe { libc::ppoll(&raw mut polled, 1, &raw const timeout, std::ptr::null()) };
+    let mut polled = fds.map(|fd| libc::pollfd { fd: fd.as_raw_fd(), events: libc::POLLIN, revents: 0 });
+    // SAFETY: N valid entries, a valid timeout, and no signal mask.
+    let count = unsafe { libc::ppoll(polled.as_mut_ptr(), N as libc::nfds_t, &raw const timeout, std::ptr::null()) };
     match count {
         0 => Ok(false),
         1.. => Ok(true),

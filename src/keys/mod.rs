@@ -11,6 +11,8 @@
 //! **Limits.** A file of more than [`FILE_BYTES_MAX`] bytes is no key file.
 //! **Not here**: how keys are derived, and what for (`wire::auth`).
 
+use std::error::Error;
+use std::fmt;
 use std::fs;
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -25,16 +27,12 @@ pub mod regular;
 pub const FILE_BYTES_MAX: u64 = 4096;
 
 /// What can be wrong with a key file or a principal's name.
-#[derive(thiserror::Error)]
 pub enum KeyError {
     /// No such file.
-    #[error("{}: no such key file; make one with `ordain keygen {}` and copy it to every host", .0.display(), .0.display())]
     Missing(PathBuf),
     /// No such file, for a principal.
-    #[error("{}: no such key file; make one with `ordain keygen --client NAME --config FILE {}` on a host of the cluster", .0.display(), .0.display())]
     MissingPrincipal(PathBuf),
     /// Group or others have access.
-    #[error("{}: mode {mode:04o} lets others at the key; run `chmod 600 {}`", .path.display(), .path.display())]
     Exposed {
         /// The file.
         path: PathBuf,
@@ -42,7 +40,6 @@ pub enum KeyError {
         mode: u32,
     },
     /// Wrong number of digits.
-    #[error("{}: {got} characters where a key has 64 hexadecimal digits (32 bytes); copy the file again, or make a new key with `ordain keygen`", .path.display())]
     Length {
         /// The file.
         path: PathBuf,
@@ -50,7 +47,6 @@ pub enum KeyError {
         got: usize,
     },
     /// Something that is no hexadecimal digit.
-    #[error("{}: character {at} is not a hexadecimal digit; a key has 64 of them (32 bytes); copy the file again, or make a new key with `ordain keygen`", .path.display())]
     Digit {
         /// The file.
         path: PathBuf,
@@ -58,13 +54,10 @@ pub enum KeyError {
         at: usize,
     },
     /// No text, or too long.
-    #[error("{}: not a key file (more than {FILE_BYTES_MAX} bytes, or no text); make one with `ordain keygen`", .0.display())]
     NotText(PathBuf),
     /// A key to a participant where a principal's own is needed.
-    #[error("{}: the key between a principal and a participant, which opens forwards and asks no server; the Tx host's own is made by `ordain keygen --client NAME --config FILE OUT`", .0.display())]
     OfParticipant(PathBuf),
     /// A principal's file without its two lines.
-    #[error("{}: not a principal's key file: no line `{line} = ..`; make one with `ordain keygen --client NAME --config FILE OUT`", .path.display())]
     Line {
         /// The file.
         path: PathBuf,
@@ -72,7 +65,6 @@ pub enum KeyError {
         line: &'static str,
     },
     /// A line that has no meaning here, or has been there before.
-    #[error("{}:{line}: one line too many: {what}; remove it, or copy the file again", .path.display())]
     Surplus {
         /// The file.
         path: PathBuf,
@@ -82,7 +74,6 @@ pub enum KeyError {
         what: &'static str,
     },
     /// No participant's id.
-    #[error("{}: `participant = {value}`: a whole number from 0 to 4294967295 is needed; make the file with `ordain keygen --client NAME --participant ID --config FILE OUT`", .path.display())]
     Participant {
         /// The file.
         path: PathBuf,
@@ -90,13 +81,10 @@ pub enum KeyError {
         value: String,
     },
     /// Already there.
-    #[error("{}: exists already and is not overwritten; remove it first, or choose another name", .0.display())]
     Exists(PathBuf),
     /// A name that is not allowed.
-    #[error("{0}; choose another name")]
-    Name(#[from] NameError),
+    Name(NameError),
     /// A file with a name that no principal has.
-    #[error("{}: {source}; copy the file again", .path.display())]
     NameInFile {
         /// The file.
         path: PathBuf,
@@ -104,7 +92,6 @@ pub enum KeyError {
         source: NameError,
     },
     /// The system refused.
-    #[error("{}: {source}", .path.display())]
     Io {
         /// The file.
         path: PathBuf,
@@ -112,6 +99,91 @@ pub enum KeyError {
         source: io::Error,
     },
 }
+
+impl fmt::Display for KeyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Missing(path) => write!(
+                f,
+                "{}: no such key file; make one with `ordain keygen {}` and copy it to every host",
+                path.display(),
+                path.display()
+            ),
+            Self::MissingPrincipal(path) => write!(
+                f,
+                "{}: no such key file; make one with `ordain keygen --client NAME --config FILE {}` on a host of \
+                 the cluster",
+                path.display(),
+                path.display()
+            ),
+            Self::Exposed { path, mode } => write!(
+                f,
+                "{}: mode {mode:04o} lets others at the key; run `chmod 600 {}`",
+                path.display(),
+                path.display()
+            ),
+            Self::Length { path, got } => write!(
+                f,
+                "{}: {got} characters where a key has 64 hexadecimal digits (32 bytes); copy the file again, or \
+                 make a new key with `ordain keygen`",
+                path.display()
+            ),
+            Self::Digit { path, at } => write!(
+                f,
+                "{}: character {at} is not a hexadecimal digit; a key has 64 of them (32 bytes); copy the file \
+                 again, or make a new key with `ordain keygen`",
+                path.display()
+            ),
+            Self::NotText(path) => write!(
+                f,
+                "{}: not a key file (more than {FILE_BYTES_MAX} bytes, or no text); make one with `ordain keygen`",
+                path.display()
+            ),
+            Self::OfParticipant(path) => write!(
+                f,
+                "{}: the key between a principal and a participant, which opens forwards and asks no server; the Tx \
+                 host's own is made by `ordain keygen --client NAME --config FILE OUT`",
+                path.display()
+            ),
+            Self::Line { path, line } => write!(
+                f,
+                "{}: not a principal's key file: no line `{line} = ..`; make one with `ordain keygen --client NAME \
+                 --config FILE OUT`",
+                path.display()
+            ),
+            Self::Surplus { path, line, what } => {
+                write!(f, "{}:{line}: one line too many: {what}; remove it, or copy the file again", path.display())
+            }
+            Self::Participant { path, value } => write!(
+                f,
+                "{}: `participant = {value}`: a whole number from 0 to 4294967295 is needed; make the file with \
+                 `ordain keygen --client NAME --participant ID --config FILE OUT`",
+                path.display()
+            ),
+            Self::Exists(path) => write!(
+                f,
+                "{}: exists already and is not overwritten; remove it first, or choose another name",
+                path.display()
+            ),
+            Self::Name(error) => write!(f, "{error}; choose another name"),
+            Self::NameInFile { path, source } => write!(f, "{}: {source}; copy the file again", path.display()),
+            Self::Io { path, source } => write!(f, "{}: {source}", path.display()),
+        }
+    }
+}
+
+impl Error for KeyError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            Self::Name(error) => Some(error),
+            Self::NameInFile { source, .. } => Some(source),
+            Self::Io { source, .. } => Some(source),
+            _ => None,
+        }
+    }
+}
+
+error_from!(KeyError: Name(NameError));
 
 debug_as_text!(KeyError);
 
@@ -152,6 +224,7 @@ pub fn read_cluster(path: &Path) -> Result<ClusterKey, KeyError> {
 ///
 /// # Errors
 /// If the file is there already or cannot be written.
+#[cfg(feature = "server")]
 pub fn create_cluster(path: &Path, key: &ClusterKey) -> Result<(), KeyError> {
     create_private(path, &format!("{}\n", hex(key.expose())))
 }
@@ -208,6 +281,7 @@ impl Identity {
     ///
     /// # Errors
     /// If the file is there already or cannot be written.
+    #[cfg(feature = "server")]
     pub fn create(&self, path: &Path) -> Result<(), KeyError> {
         let (name, key) = (&self.name, hex(self.key.expose()));
         let head = "# The key of one principal of an Ordain cluster: keep it secret.";
@@ -264,6 +338,7 @@ impl Forwarding {
     ///
     /// # Errors
     /// If the file is there already or cannot be written.
+    #[cfg(feature = "server")]
     pub fn create(&self, path: &Path) -> Result<(), KeyError> {
         let (name, participant, key) = (&self.name, self.participant, hex(self.key.expose()));
         let head = "# The key between a principal of an Ordain cluster and a participant: keep it secret.";
@@ -337,6 +412,7 @@ fn io_error(path: &Path, source: io::Error) -> KeyError {
     KeyError::Io { path: path.to_owned(), source }
 }
 
+#[cfg(feature = "server")]
 fn hex(bytes: &[u8; KEY_LEN]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -399,6 +475,7 @@ fn handed_over(path: &Path) -> Option<fs::File> {
 }
 
 /// Writes a new file that only its owner may read.
+#[cfg(feature = "server")]
 fn create_private(path: &Path, text: &str) -> Result<(), KeyError> {
     let fail = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => KeyError::Exists(path.to_owned()),

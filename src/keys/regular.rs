@@ -6,8 +6,8 @@
 //! **Limits**: links are followed. **Not here**: traces and interval logs (`client`), which may well come out of a pipe.
 
 use std::fs::{self, File, FileType, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::io;
+use std::os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 /// Opens a regular file for reading; never waits for a writer.
@@ -26,7 +26,11 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 ///
 /// # Errors
 /// [`io::ErrorKind::AlreadyExists`], or what else the system says.
+#[cfg(feature = "server")]
 pub fn create(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    use std::io::Write as _;
+    use std::os::unix::fs::PermissionsExt as _;
+
     if path.symlink_metadata().is_ok() {
         return Err(io::ErrorKind::AlreadyExists.into());
     }

@@ -6,28 +6,37 @@
 //! asks before anything is stamped, the ledger asks again before anything is numbered.
 //! **Limits**: [`PARTICIPANTS_MAX`]. **Not here**: where in a datagram they stand (`wire`).
 
+use core::error::Error;
 use core::fmt;
 use core::iter::FusedIterator;
-use thiserror::Error;
 
 use crate::types::{NodeId, PARTICIPANTS_MAX};
 
 /// Why bytes are no list of participants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParticipantsError {
     /// No participant.
-    #[error("a transaction has 1..{PARTICIPANTS_MAX} participants, not none")]
     Empty,
     /// More than [`PARTICIPANTS_MAX`].
-    #[error("a transaction has 1..{PARTICIPANTS_MAX} participants, not {0}")]
     TooMany(usize),
     /// The bytes end within an id.
-    #[error("participants are 4 bytes each, and {0} bytes are no multiple of 4")]
     Ragged(usize),
     /// An id stands there more than once.
-    #[error("participant {0} is named twice")]
     Twice(NodeId),
 }
+
+impl fmt::Display for ParticipantsError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Empty => write!(f, "a transaction has 1..{PARTICIPANTS_MAX} participants, not none"),
+            Self::TooMany(count) => write!(f, "a transaction has 1..{PARTICIPANTS_MAX} participants, not {count}"),
+            Self::Ragged(count) => write!(f, "participants are 4 bytes each, and {count} bytes are no multiple of 4"),
+            Self::Twice(id) => write!(f, "participant {id} is named twice"),
+        }
+    }
+}
+
+impl Error for ParticipantsError {}
 
 /// Participant ids as on the wire, in the order of the request.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]

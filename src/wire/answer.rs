@@ -23,6 +23,9 @@
 //! **Limits**: a part is at most [`PART_LEN_MAX`] bytes, so one always fits the least datagram.
 //! **Not here**: what a client does with a contradiction (`client`).
 
+use core::error::Error;
+use core::fmt;
+
 use super::WireError;
 use super::bytes::{BodyWriter, Field, Full, HEAD_LEN, Reader};
 use crate::types::{
@@ -317,8 +320,7 @@ impl<'a> History<'a> {
 }
 
 /// Two ANSWERs to one request that do not belong together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("request {}: order {} of {held_total} parts, then order {} of {got_total} parts", held.request, held.order, got.order)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AnswersDiffer {
     /// What was taken first.
     pub held: AnswerHead,
@@ -329,6 +331,19 @@ pub struct AnswersDiffer {
     /// Its participants.
     pub got_total: u8,
 }
+
+impl fmt::Display for AnswersDiffer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { held, held_total, got, got_total } = self;
+        write!(
+            f,
+            "request {}: order {} of {held_total} parts, then order {} of {got_total} parts",
+            held.request, held.order, got.order
+        )
+    }
+}
+
+impl Error for AnswersDiffer {}
 
 /// Which parts of one answer have come: a bit each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

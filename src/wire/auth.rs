@@ -45,6 +45,7 @@
 //! same 64-bit id would be one principal: 2^64 work to find one for a given name.
 //! **Not here**: key files (`server`).
 
+use core::error::Error;
 use core::fmt;
 use core::hint::black_box;
 
@@ -157,16 +158,14 @@ impl Root {
 }
 
 /// A name that no principal can have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameError {
     /// Empty, or too long.
-    #[error("a principal's name has 1 to 32 characters, this has {got}")]
     Length {
         /// Bytes it has.
         got: usize,
     },
     /// A character that names do not have.
-    #[error("byte {byte:#04x} at position {at} of a principal's name: allowed are A-Z a-z 0-9 . _ -")]
     Character {
         /// Where, from 0.
         at: usize,
@@ -174,6 +173,19 @@ pub enum NameError {
         byte: u8,
     },
 }
+
+impl fmt::Display for NameError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Length { got } => write!(f, "a principal's name has 1 to 32 characters, this has {got}"),
+            Self::Character { at, byte } => {
+                write!(f, "byte {byte:#04x} at position {at} of a principal's name: allowed are A-Z a-z 0-9 . _ -")
+            }
+        }
+    }
+}
+
+impl Error for NameError {}
 
 /// Checks that `name` is one that a principal can have.
 ///

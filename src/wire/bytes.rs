@@ -15,6 +15,9 @@
 //! **Invariants**: reading never panics, whatever the bytes; a writer writes a message whole or not at all.
 //! **Limits**: one payload, 65,535 bytes by its length field, [`super::PAYLOAD_MAX`] by the datagram.
 
+use core::error::Error;
+use core::fmt;
+
 use super::WireError;
 use crate::types::{
     Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, ParticipantSeq, Principal, Reading, RequestNo, ServerId,
@@ -25,14 +28,22 @@ use crate::types::{
 pub const HEAD_LEN: usize = 4;
 
 /// The message does not fit into what is left of the buffer: send what there is and start another datagram.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("message of {need} bytes with its head, {room} left")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full {
     /// Bytes needed, head included.
     pub need: usize,
     /// Bytes left.
     pub room: usize,
 }
+
+impl fmt::Display for Full {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { need, room } = self;
+        write!(f, "message of {need} bytes with its head, {room} left")
+    }
+}
+
+impl Error for Full {}
 
 /// A short list in place: at most `N` values, no allocation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -98,8 +109,8 @@ impl<T: Copy + Default, const N: usize> Default for Few<T, N> {
     }
 }
 
-impl<T: core::fmt::Debug + Copy + Default, const N: usize> core::fmt::Debug for Few<T, N> {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+impl<T: fmt::Debug + Copy + Default, const N: usize> fmt::Debug for Few<T, N> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.as_slice()).finish()
     }
 }

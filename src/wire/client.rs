@@ -73,6 +73,9 @@
 //! **Invariants**: what [`parse_to_server`] and [`parse_to_client`] return cannot fail to be read.
 //! **Not here**: retries, backoff, the participant gate (`client`); admission (`protocol::machine`).
 
+use core::error::Error;
+use core::fmt;
+
 use super::answer::{ANSWER, AnswerKind, AnswerView, CORRECTED};
 use super::auth::{NAME_MAX, NameError, check_name};
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
@@ -332,14 +335,22 @@ impl Fault {
 }
 
 /// A REQUEST whose content is not allowed, and which one it was (0: not even that can be read).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("request {request}: {}", fault.text())]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestFault {
     /// Which request.
     pub request: RequestNo,
     /// What is wrong.
     pub fault: Fault,
 }
+
+impl fmt::Display for RequestFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { request, fault } = self;
+        write!(f, "request {request}: {}", fault.text())
+    }
+}
+
+impl Error for RequestFault {}
 
 /// REQUEST: a place for a transaction.
 ///

@@ -5,19 +5,18 @@
 //! **Invariants**: the index of a [`DropReason`] never changes its meaning (counters are kept by it).
 //! **Not here**: a request whose *content* is not allowed, which is answered ([`super::client::Fault`]).
 
+use core::error::Error;
 use core::fmt;
 
 /// Why a body under a valid tag cannot be read. A defect of the sender, or of the network between tag and sender.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WireError {
     /// Fewer bytes are left than a message head has.
-    #[error("{left} bytes left after the last message, a message head has 4")]
     Head {
         /// Bytes left.
         left: usize,
     },
     /// A message claims to be longer than the body.
-    #[error("message {kind:#04x} claims {length} bytes, the datagram has {left} left")]
     Overrun {
         /// Message type.
         kind: u8,
@@ -27,13 +26,11 @@ pub enum WireError {
         left: usize,
     },
     /// A message type that this version does not have, or not in this direction.
-    #[error("message type {kind:#04x} is not one of this version and direction")]
     Unknown {
         /// Message type.
         kind: u8,
     },
     /// The `aux` byte of a message that has no use for it.
-    #[error("message {kind:#04x} has aux {aux}, which must be 0")]
     Aux {
         /// Message type.
         kind: u8,
@@ -41,7 +38,6 @@ pub enum WireError {
         aux: u8,
     },
     /// The payload ends too early.
-    #[error("message {kind:#04x} has {got} bytes, needs at least {need}")]
     Short {
         /// Message type.
         kind: u8,
@@ -51,7 +47,6 @@ pub enum WireError {
         got: usize,
     },
     /// The payload goes on after its end.
-    #[error("message {kind:#04x} has {got} bytes, its fields end at {want}")]
     Long {
         /// Message type.
         kind: u8,
@@ -61,7 +56,6 @@ pub enum WireError {
         got: usize,
     },
     /// A reserved byte, or a field that must be zero here, is not.
-    #[error("message {kind:#04x}: {field} must be zero")]
     NotZero {
         /// Message type.
         kind: u8,
@@ -69,7 +63,6 @@ pub enum WireError {
         field: &'static str,
     },
     /// A field outside its range.
-    #[error("message {kind:#04x}: {field} is {value}, allowed are {low}..={high}")]
     Range {
         /// Message type.
         kind: u8,
@@ -83,7 +76,6 @@ pub enum WireError {
         high: u64,
     },
     /// A number of variable length that is not in its shortest form, or has more than 64 bits.
-    #[error("message {kind:#04x}: {field} is not the shortest form of a number of 64 bits")]
     Number {
         /// Message type.
         kind: u8,
@@ -91,7 +83,6 @@ pub enum WireError {
         field: &'static str,
     },
     /// Entries of a frame whose timestamps do not rise.
-    #[error("entry {index} of a frame is {delta} ns after the first, the entry before it {before} ns")]
     EntryOrder {
         /// Which entry, from 0.
         index: u16,
@@ -101,7 +92,6 @@ pub enum WireError {
         before: u32,
     },
     /// A participant twice in one transaction.
-    #[error("participant {id} appears twice in entry {index}")]
     ParticipantTwice {
         /// Which entry, from 0.
         index: u16,
@@ -109,7 +99,6 @@ pub enum WireError {
         id: u32,
     },
     /// A configuration with two rows that exclude each other.
-    #[error("configuration: rows {first} and {second} are the same stream, or both open at one place")]
     Rows {
         /// A row.
         first: usize,
@@ -117,7 +106,6 @@ pub enum WireError {
         second: usize,
     },
     /// A principal's name with a character that names do not have.
-    #[error("message {kind:#04x}: byte {byte:#04x} in a name, allowed are A-Z a-z 0-9 . _ -")]
     Name {
         /// Message type.
         kind: u8,
@@ -125,6 +113,42 @@ pub enum WireError {
         byte: u8,
     },
 }
+
+impl fmt::Display for WireError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Head { left } => write!(f, "{left} bytes left after the last message, a message head has 4"),
+            Self::Overrun { kind, length, left } => {
+                write!(f, "message {kind:#04x} claims {length} bytes, the datagram has {left} left")
+            }
+            Self::Unknown { kind } => write!(f, "message type {kind:#04x} is not one of this version and direction"),
+            Self::Aux { kind, aux } => write!(f, "message {kind:#04x} has aux {aux}, which must be 0"),
+            Self::Short { kind, need, got } => write!(f, "message {kind:#04x} has {got} bytes, needs at least {need}"),
+            Self::Long { kind, want, got } => {
+                write!(f, "message {kind:#04x} has {got} bytes, its fields end at {want}")
+            }
+            Self::NotZero { kind, field } => write!(f, "message {kind:#04x}: {field} must be zero"),
+            Self::Range { kind, field, value, low, high } => {
+                write!(f, "message {kind:#04x}: {field} is {value}, allowed are {low}..={high}")
+            }
+            Self::Number { kind, field } => {
+                write!(f, "message {kind:#04x}: {field} is not the shortest form of a number of 64 bits")
+            }
+            Self::EntryOrder { index, delta, before } => {
+                write!(f, "entry {index} of a frame is {delta} ns after the first, the entry before it {before} ns")
+            }
+            Self::ParticipantTwice { index, id } => write!(f, "participant {id} appears twice in entry {index}"),
+            Self::Rows { first, second } => {
+                write!(f, "configuration: rows {first} and {second} are the same stream, or both open at one place")
+            }
+            Self::Name { kind, byte } => {
+                write!(f, "message {kind:#04x}: byte {byte:#04x} in a name, allowed are A-Z a-z 0-9 . _ -")
+            }
+        }
+    }
+}
+
+impl Error for WireError {}
 
 /// Why a datagram was dropped without an answer. [`DropReason::index`] is stable: counters are kept by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

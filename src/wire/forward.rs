@@ -41,6 +41,9 @@
 //! **Limits**: a forward is at most [`PAYLOAD_MAX`] bytes; a response at most [`RESPONSE_LEN_MAX`], so one always fits the
 //! least datagram. **Not here**: transport, and when to apply what was forwarded (the gate).
 
+use core::error::Error;
+use core::fmt;
+
 use super::auth::{self, ForwardKey, TAG_LEN};
 use super::bytes::{Field, Fields, Full, Reader};
 use super::envelope::Kind;
@@ -93,30 +96,48 @@ pub struct Forwarded<H> {
 }
 
 /// Why a response was not written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PutError {
     /// No room: seal this forward, begin another.
-    #[error(transparent)]
-    Full(#[from] Full),
+    Full(Full),
     /// No service answers that: a defect, of the server or of the caller.
-    #[error("no response: {0}")]
     Impossible(WireError),
 }
 
+impl fmt::Display for PutError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Full(error) => write!(f, "{error}"),
+            Self::Impossible(error) => write!(f, "no response: {error}"),
+        }
+    }
+}
+
+impl Error for PutError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            Self::Full(error) => error.source(),
+            _ => None,
+        }
+    }
+}
+
+impl From<Full> for PutError {
+    fn from(error: Full) -> Self {
+        Self::Full(error)
+    }
+}
+
 /// Why a forward was not taken.
-#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ForwardError {
     /// Shorter than head and tag, or longer than [`PAYLOAD_MAX`].
-    #[error("a forward of {0} bytes: it has {least} to {PAYLOAD_MAX}", least = FORWARD_HEAD_LEN + TAG_LEN)]
     Length(usize),
     /// Does not begin as a forward does.
-    #[error("these bytes are no forward: they begin otherwise")]
     NotForward,
     /// Of another version.
-    #[error("a forward of version {0}, this is version {VERSION}: bring Tx host and participant to the same")]
     Version(u8),
     /// For somebody else.
-    #[error("a forward for participant {told}, not for {me}")]
     Participant {
         /// Who reads it.
         me: NodeId,
@@ -124,15 +145,10 @@ pub enum ForwardError {
         told: NodeId,
     },
     /// Nobody gave a key for this Tx host.
-    #[error("a forward of principal {0}, whose key is not known here")]
     Unknown(Principal),
     /// Altered on its way, of another cluster, or in somebody's name.
-    #[error(
-        "a forward of principal {0} whose tag does not verify: altered, of another cluster, or made by somebody else"
-    )]
     Tag(Principal),
     /// Under a valid tag, and yet not readable: a defect of the Tx host.
-    #[error("a forward of principal {principal}: {error}")]
     Malformed {
         /// Who wrote it.
         principal: Principal,
@@ -141,10 +157,37 @@ pub enum ForwardError {
     },
 }
 
+impl fmt::Display for ForwardError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Length(count) => write!(
+                f,
+                "a forward of {count} bytes: it has {least} to {PAYLOAD_MAX}",
+                least = FORWARD_HEAD_LEN + TAG_LEN
+            ),
+            Self::NotForward => write!(f, "these bytes are no forward: they begin otherwise"),
+            Self::Version(version) => write!(
+                f,
+                "a forward of version {version}, this is version {VERSION}: bring Tx host and participant to the same"
+            ),
+            Self::Participant { me, told } => write!(f, "a forward for participant {told}, not for {me}"),
+            Self::Unknown(principal) => write!(f, "a forward of principal {principal}, whose key is not known here"),
+            Self::Tag(principal) => write!(
+                f,
+                "a forward of principal {principal} whose tag does not verify: altered, of another cluster, or made \
+                 by somebody else"
+            ),
+            Self::Malformed { principal, error } => write!(f, "a forward of principal {principal}: {error}"),
+        }
+    }
+}
+
+impl Error for ForwardError {}
+
 /// Its text: so Rust prints what `main` returns.
-impl core::fmt::Debug for ForwardError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        core::fmt::Display::fmt(self, f)
+impl fmt::Debug for ForwardError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 

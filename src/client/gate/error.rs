@@ -1,17 +1,19 @@
 //! Why a response was not taken.
 
+use std::error::Error;
+use std::fmt;
+
 use super::Place;
 use crate::types::{Instance, NodeId, ParticipantSeq, TxId};
 
 /// Why a response was not taken. Those that [stop the gate](GateError::stops) are contradictions: what was applied may be
 /// wrong, and no later response can mend that.
-#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum GateError {
     /// The numbers began anew: another instance, or another cluster. Stops the gate.
     ///
     /// What was applied under the old instance and what is numbered under the new one have no order between them. Decide
     /// what the participant's state is worth, then begin a new gate.
-    #[error("participant {me}: a response of instance {told}, this gate is of {ours}: the numbers began anew")]
     OtherInstance {
         /// The participant.
         me: NodeId,
@@ -21,7 +23,6 @@ pub enum GateError {
         told: Instance,
     },
     /// One place was given to two transactions, or one transaction two order numbers. Stops the gate.
-    #[error("participant {me}: place {seq} was told to be {} at order {}, and {} at order {}", held.tx, held.order, told.tx, told.order)]
     TwoTransactions {
         /// The participant.
         me: NodeId,
@@ -33,7 +34,6 @@ pub enum GateError {
         told: Place,
     },
     /// One transaction was given two places. Stops the gate.
-    #[error("participant {me}: transaction {tx} was told to be at place {held}, and at {told}")]
     TwoPlaces {
         /// The participant.
         me: NodeId,
@@ -45,7 +45,6 @@ pub enum GateError {
         told: ParticipantSeq,
     },
     /// Order numbers do not rise along the sequence. Stops the gate.
-    #[error("participant {me}: place {} has order {}, and the later place {} order {}", earlier.seq, earlier.order, later.seq, later.order)]
     NotRising {
         /// The participant.
         me: NodeId,
@@ -56,9 +55,6 @@ pub enum GateError {
     },
     /// The response has a shape that no response has: it was altered on its way, or is not the service's. Nothing was taken
     /// of it.
-    #[error(
-        "participant {me}: a response for place {seq} that cannot be: {what}; ask its sender, or the service, for {seq}"
-    )]
     Malformed {
         /// The participant.
         me: NodeId,
@@ -69,9 +65,6 @@ pub enum GateError {
     },
     /// The place is further ahead than the window. Nothing was taken of it; offer it again when the gate has come nearer:
     /// something before it is missing ([`super::Participant::missing`]).
-    #[error(
-        "participant {me}: place {seq} is more than {window} ahead of {released}, the last one released: fetch what is missing, then offer it again"
-    )]
     FarAhead {
         /// The participant.
         me: NodeId,
@@ -84,7 +77,6 @@ pub enum GateError {
     },
     /// The service no longer has what comes next. It can only come from a Tx host that still has the response, or the
     /// participant's state must be taken from elsewhere.
-    #[error("participant {me}: place {needed} is needed next, and the service retains places from {from} on")]
     PastRetention {
         /// The participant.
         me: NodeId,
@@ -94,6 +86,46 @@ pub enum GateError {
         from: ParticipantSeq,
     },
 }
+
+impl fmt::Display for GateError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OtherInstance { me, ours, told } => write!(
+                f,
+                "participant {me}: a response of instance {told}, this gate is of {ours}: the numbers began anew"
+            ),
+            Self::TwoTransactions { me, seq, held, told } => write!(
+                f,
+                "participant {me}: place {seq} was told to be {} at order {}, and {} at order {}",
+                held.tx, held.order, told.tx, told.order
+            ),
+            Self::TwoPlaces { me, tx, held, told } => {
+                write!(f, "participant {me}: transaction {tx} was told to be at place {held}, and at {told}")
+            }
+            Self::NotRising { me, earlier, later } => write!(
+                f,
+                "participant {me}: place {} has order {}, and the later place {} order {}",
+                earlier.seq, earlier.order, later.seq, later.order
+            ),
+            Self::Malformed { me, seq, what } => write!(
+                f,
+                "participant {me}: a response for place {seq} that cannot be: {what}; ask its sender, or the \
+                 service, for {seq}"
+            ),
+            Self::FarAhead { me, seq, released, window } => write!(
+                f,
+                "participant {me}: place {seq} is more than {window} ahead of {released}, the last one released: \
+                 fetch what is missing, then offer it again"
+            ),
+            Self::PastRetention { me, needed, from } => write!(
+                f,
+                "participant {me}: place {needed} is needed next, and the service retains places from {from} on"
+            ),
+        }
+    }
+}
+
+impl Error for GateError {}
 
 debug_as_text!(GateError);
 

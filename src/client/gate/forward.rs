@@ -12,7 +12,7 @@
 //! // `ordain keygen --client bank-3 --participant 12 ..` writes it to a file for the participant.
 //! let key = ClusterKey::from_bytes([1; 32]).principal(principal).forward(participant);
 //!
-//! // The Tx host: usually `forwarded(tx, &place, &part)`, from what its client told it.
+//! // The Tx host: `Place::forward` does this with a place from its client.
 //! let tx = TxId::new(*b"transaction 4711");
 //! let (seq, order, ts) = (ParticipantSeq::new(1), OrderNo::new(1), Timestamp::new(7));
 //! let response = Forwarded { seq, order, ts, tx, provisional: false, history: [] };

@@ -2,6 +2,9 @@
 //!
 //! **Not here**: behaviour.
 
+use std::error::Error;
+use std::fmt;
+
 use crate::client::trace::{Earlier, Line, Outcome, Part};
 use crate::types::{
     HISTORY_MAX, Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, RequestNo, ServerId, SessionId, Span, TxId,
@@ -103,23 +106,19 @@ pub struct Ask<'a> {
 }
 
 /// Why a request was not taken. Nothing was sent; each says what a Tx host does about it.
-#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum SubmitError {
     /// As many requests are in flight, or ended and not taken, as may be, or the servers take no more now: backpressure. Take
     /// what ended, and try again when one ended, or at the time that [`crate::client::tx_host::Client::held_back`] tells;
     /// meanwhile have fewer transactions begin.
-    #[error("as many requests are in flight as may be; try again when one has ended")]
     Full,
     /// No session is open yet, or none is any more: try again after the next turn. If it goes on for seconds, no server
     /// can be reached that is a member of the cluster.
-    #[error("no session is open yet")]
     NoSession,
     /// The cluster began a new order, and nobody has said that this is known: see
     /// [`crate::client::tx_host::Client::accept_instance`]. Nothing is taken before.
-    #[error("the cluster began a new order (instance {0}): places told before are void; accept it first")]
     InstanceChanged(Instance),
     /// More participants than this client was made for, or none: a defect of the Tx host.
-    #[error("{got} participants; 1 to {most} are allowed")]
     Participants {
         /// How many there were.
         got: usize,
@@ -127,12 +126,28 @@ pub enum SubmitError {
         most: usize,
     },
     /// A deeper history than there is: a defect of the Tx host.
-    #[error("a history of depth {got}; the deepest is {HISTORY_MAX}")]
     Depth {
         /// What was asked for.
         got: u8,
     },
 }
+
+impl fmt::Display for SubmitError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Full => write!(f, "as many requests are in flight as may be; try again when one has ended"),
+            Self::NoSession => write!(f, "no session is open yet"),
+            Self::InstanceChanged(instance) => write!(
+                f,
+                "the cluster began a new order (instance {instance}): places told before are void; accept it first"
+            ),
+            Self::Participants { got, most } => write!(f, "{got} participants; 1 to {most} are allowed"),
+            Self::Depth { got } => write!(f, "a history of depth {got}; the deepest is {HISTORY_MAX}"),
+        }
+    }
+}
+
+impl Error for SubmitError {}
 
 debug_as_text!(SubmitError);
 

@@ -51,6 +51,8 @@
 //! **Limits**: one page, or [`pages::CREDIT_MAX`] records on their way.
 //! **Not here**: gaps of a participant (`gate`), ordering (`tx_host`).
 
+use std::error::Error;
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -84,31 +86,21 @@ const ROOMS: [u16; 3] = [0, 1_232, 592];
 const _: () = assert!(ROOMS[2] as usize == PAYLOAD_MIN);
 
 /// Why there is no answer; each says what to do.
-#[derive(thiserror::Error)]
 pub enum QueryError {
     /// No server answered in time. Check addresses, servers and key; ask again later.
-    #[error(
-        "no server answered in time: none runs, none can be reached at its address and client port (7101 by default, not the \
-         peer port), or the key is another than theirs"
-    )]
     Unreachable,
     /// The servers reached are not members of the cluster, so that they cannot tell. Ask another, or later.
-    #[error("server {0} is not a member of the cluster, yet or any more, and cannot tell; ask another, or later")]
     NotMember(ServerId),
     /// The server has too many readers. Ask another, or later.
-    #[error("server {0} has too many readers; ask another, or later")]
     Overloaded(ServerId),
     /// What was to come next is past retention: begin again at `from`. What lies before it can not be had any more.
-    #[error("past retention: records can be had from {from} on")]
     Gone {
         /// The oldest number that can be had.
         from: u64,
     },
     /// The cluster lost its memory and began a new order: everything read before is void.
-    #[error("the cluster began a new order (instance {0}): what was read before is void")]
     InstanceChanged(Instance),
     /// A server speaks another version of the wire. Use the client of its release.
-    #[error("server {server} speaks wire version {version}, this client {}", crate::wire::VERSION)]
     Version {
         /// Which server.
         server: ServerId,
@@ -116,15 +108,52 @@ pub enum QueryError {
         version: u8,
     },
     /// The server does not understand: a defect.
-    #[error("server {0} refuses the query as {1}")]
     Refused(ServerId, Refusal),
     /// No principal can have this name.
-    #[error(transparent)]
-    Name(#[from] NameError),
+    Name(NameError),
     /// The socket failed.
-    #[error("socket: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
 }
+
+impl fmt::Display for QueryError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable => write!(
+                f,
+                "no server answered in time: none runs, none can be reached at its address and client port (7101 by \
+                 default, not the peer port), or the key is another than theirs"
+            ),
+            Self::NotMember(server) => write!(
+                f,
+                "server {server} is not a member of the cluster, yet or any more, and cannot tell; ask another, or \
+                 later"
+            ),
+            Self::Overloaded(server) => write!(f, "server {server} has too many readers; ask another, or later"),
+            Self::Gone { from } => write!(f, "past retention: records can be had from {from} on"),
+            Self::InstanceChanged(instance) => {
+                write!(f, "the cluster began a new order (instance {instance}): what was read before is void")
+            }
+            Self::Version { server, version } => {
+                write!(f, "server {server} speaks wire version {version}, this client {}", crate::wire::VERSION)
+            }
+            Self::Refused(server, refusal) => write!(f, "server {server} refuses the query as {refusal}"),
+            Self::Name(error) => write!(f, "{error}"),
+            Self::Io(error) => write!(f, "socket: {error}"),
+        }
+    }
+}
+
+impl Error for QueryError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            Self::Name(error) => error.source(),
+            Self::Io(error) => Some(error),
+            _ => None,
+        }
+    }
+}
+
+error_from!(QueryError: Name(NameError), Io(io::Error));
 
 debug_as_text!(QueryError);
 

@@ -2,33 +2,29 @@
 //!
 //! **Not here**: which refusal ends a request and which is retried ([`crate::client::machine`]).
 
+use std::error::Error;
+use std::fmt;
 use std::io;
 
 use crate::client::cluster::Said;
+use crate::client::human;
 use crate::client::machine::{SubmitError, Verdict};
-use crate::client::stats::human;
 use crate::engine::net::SocketError;
 use crate::types::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
 use crate::wire::auth::NameError;
 use crate::wire::client::Fault;
 
 /// Why there can be no client.
-#[derive(thiserror::Error)]
 pub enum OpenError {
     /// No principal can have this name: a defect of whoever wrote the key.
-    #[error(transparent)]
-    Name(#[from] NameError),
+    Name(NameError),
     /// No socket, and why; its text says what helps.
-    #[error(transparent)]
-    Socket(#[from] SocketError),
+    Socket(SocketError),
     /// No servers, or more than a cluster has: mend the list.
-    #[error("{0} servers; a cluster has 1 to {SERVERS_MAX}")]
     Servers(usize),
     /// Addresses of IPv4 and of IPv6: one socket cannot reach both. Give all in one family.
-    #[error("the servers' addresses are of IPv4 and of IPv6; give all in one family")]
     Families,
     /// A limit of the options is out of its range: mend it.
-    #[error("{what} = {got}; allowed: {least} to {most}")]
     Limit {
         /// Which.
         what: &'static str,
@@ -40,7 +36,6 @@ pub enum OpenError {
         most: usize,
     },
     /// A time of the options is out of its range: mend it.
-    #[error("{what} = {}; allowed: {} to {}", human(*got), human(*least), human(*most))]
     Time {
         /// Which.
         what: &'static str,
@@ -53,75 +48,80 @@ pub enum OpenError {
     },
 }
 
+impl fmt::Display for OpenError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Name(error) => write!(f, "{error}"),
+            Self::Socket(error) => write!(f, "{error}"),
+            Self::Servers(count) => write!(f, "{count} servers; a cluster has 1 to {SERVERS_MAX}"),
+            Self::Families => write!(f, "the servers' addresses are of IPv4 and of IPv6; give all in one family"),
+            Self::Limit { what, got, least, most } => write!(f, "{what} = {got}; allowed: {least} to {most}"),
+            Self::Time { what, got, least, most } => {
+                write!(f, "{what} = {}; allowed: {} to {}", human(*got), human(*least), human(*most))
+            }
+        }
+    }
+}
+
+impl Error for OpenError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            Self::Name(error) => error.source(),
+            Self::Socket(error) => error.source(),
+            _ => None,
+        }
+    }
+}
+
+error_from!(OpenError: Name(NameError), Socket(SocketError));
+
 /// Why a transaction has no place, or none that is known; each says what a Tx host does about it.
 ///
 /// In short: where [`OrderError::is_undecided`] says so (after [`OrderError::Deadline`], above all) the transaction **may have its place**: ask again with
 /// the same id, until the answer is one or the other, and neither commit nor abort before. After any other it has none,
 /// and whether to ask again or to abort is said with each ([`OrderError::may_mend`]).
-#[derive(thiserror::Error)]
 pub enum OrderError {
     /// Nobody said anything final in time. The transaction may have its place: **ask again with the same id**, as often as
     /// needed; it gets one place, however often it is asked while its record is retained (`ledger.retain_entries`). If it
     /// goes on, an operator must see to the servers.
-    #[error("no answer in time{}: the transaction may be ordered; ask again with the same id", last(*.0))]
     Deadline(
         /// What the last server that said anything said.
         Option<Refusal>,
     ),
     /// No server could be reached, nothing was sent. Check addresses, servers and key; ask again later.
-    #[error(
-        "no server answered in time: none runs, none can be reached at its address and client port (7101 by default, not the \
-         peer port), or the key is another than theirs"
-    )]
     Unreachable,
     /// No server opens a session, as none is a member of a cluster with a majority. Nothing was sent. Ask again later; an
     /// operator must see to the servers.
-    #[error("no server can order: {0}; their logs say what they wait for")]
     NoSession(Said),
     /// The servers had more to do than they could, for the whole time. Nothing was ordered. Wait for the time advised, then
     /// ask again; have fewer requests in flight.
-    #[error("overloaded: ask again in {}", human(*.0))]
     Overloaded(Span),
     /// The servers reached hear no majority. Nothing was ordered. Ask again later; an operator must bring servers back.
-    #[error("no quorum: ask again later")]
     NoQuorum,
     /// The servers reached are not members of the cluster, yet or any more. Nothing was ordered. Ask again later.
-    #[error("no server reached is a member of the cluster; ask again later")]
     NotMember,
     /// The transaction was ordered, and the answer lost for so long that the servers retain its record no more
     /// (`ledger.retain_entries`, which the rate uses up). **Do not ask again**: it could get a second place. Its participants
     /// can tell its place, once they were told of later ones. Have the limit raised, or a shorter timeout.
-    #[error("the transaction was ordered, and its record is past retention: ask its participants, not the servers")]
     WindowExceeded,
     /// Servers open sessions and then do not know them. Nothing was ordered; the client tried several. Ask again later; if it
     /// goes on, the servers' clocks or tables are at fault: an operator must look.
-    #[error("servers open sessions that they do not know afterwards; ask again later")]
     SessionUnknown,
     /// There is no room for another session, in all or of this principal. Close clients, or have the limit raised.
-    #[error(
-        "no room for another session: wait ledger.session_ttl, 60 s if not set, for those of earlier clients to end, close \
-         other clients, or raise ledger.sessions or ledger.sessions_per_key"
-    )]
     SessionsFull,
     /// There is no room for another participant id. Abort the transaction; an operator must raise `ledger.participants`.
-    #[error("no room for another participant id: raise ledger.participants")]
     ParticipantsFull,
     /// The request number was used for something else: two clients share a session, a defect. Make a new client.
-    #[error("the request number was used for another transaction: make a new client")]
     RequestDiffers,
     /// The transaction has a place with other participants, or the same in another order. Its id is not unique, or its
     /// participants changed between two attempts: a defect of the Tx host. Query the transaction to see its place.
-    #[error("the transaction has a place already, with other participants: is its id unique?")]
     TxDiffers,
     /// The content is not allowed: a defect of the Tx host. Abort; asking again is of no use.
-    #[error("not allowed: {}", .0.map_or("the servers do not say why", Fault::text))]
     Malformed(Option<Fault>),
     /// The cluster lost its memory and began a new order: places told before are void, and this transaction has none. Have
     /// the participants drop what they know of the old order, then [`super::Client::accept_instance`] and ask again.
-    #[error("the cluster began a new order (instance {0}): places told before are void")]
     InstanceChanged(Instance),
     /// Servers speak another version of the wire. Nothing was ordered. Use the client of their release.
-    #[error("server {server} speaks wire version {version}, this client {}", crate::wire::VERSION)]
     Version {
         /// Which server.
         server: ServerId,
@@ -129,15 +129,75 @@ pub enum OrderError {
         version: u8,
     },
     /// The request was not taken; nothing was sent.
-    #[error(transparent)]
-    Submit(#[from] SubmitError),
+    Submit(SubmitError),
     /// There can be no client.
-    #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(OpenError),
     /// The socket failed; requests stay in flight, and may be ordered. Make a new client, and ask again with the same ids.
-    #[error("socket: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
 }
+
+impl fmt::Display for OrderError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Deadline(said) => write!(
+                f,
+                "no answer in time{}: the transaction may be ordered; ask again with the same id",
+                last(*said)
+            ),
+            Self::Unreachable => write!(
+                f,
+                "no server answered in time: none runs, none can be reached at its address and client port (7101 by \
+                 default, not the peer port), or the key is another than theirs"
+            ),
+            Self::NoSession(said) => write!(f, "no server can order: {said}; their logs say what they wait for"),
+            Self::Overloaded(wait) => write!(f, "overloaded: ask again in {}", human(*wait)),
+            Self::NoQuorum => write!(f, "no quorum: ask again later"),
+            Self::NotMember => write!(f, "no server reached is a member of the cluster; ask again later"),
+            Self::WindowExceeded => write!(
+                f,
+                "the transaction was ordered, and its record is past retention: ask its participants, not the servers"
+            ),
+            Self::SessionUnknown => {
+                write!(f, "servers open sessions that they do not know afterwards; ask again later")
+            }
+            Self::SessionsFull => write!(
+                f,
+                "no room for another session: wait ledger.session_ttl, 60 s if not set, for those of earlier \
+                 clients to end, close other clients, or raise ledger.sessions or ledger.sessions_per_key"
+            ),
+            Self::ParticipantsFull => write!(f, "no room for another participant id: raise ledger.participants"),
+            Self::RequestDiffers => write!(f, "the request number was used for another transaction: make a new client"),
+            Self::TxDiffers => {
+                write!(f, "the transaction has a place already, with other participants: is its id unique?")
+            }
+            Self::Malformed(fault) => {
+                write!(f, "not allowed: {}", fault.map_or("the servers do not say why", Fault::text))
+            }
+            Self::InstanceChanged(instance) => {
+                write!(f, "the cluster began a new order (instance {instance}): places told before are void")
+            }
+            Self::Version { server, version } => {
+                write!(f, "server {server} speaks wire version {version}, this client {}", crate::wire::VERSION)
+            }
+            Self::Submit(error) => write!(f, "{error}"),
+            Self::Open(error) => write!(f, "{error}"),
+            Self::Io(error) => write!(f, "socket: {error}"),
+        }
+    }
+}
+
+impl Error for OrderError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            Self::Submit(error) => error.source(),
+            Self::Open(error) => error.source(),
+            Self::Io(error) => Some(error),
+            _ => None,
+        }
+    }
+}
+
+error_from!(OrderError: Submit(SubmitError), Open(OpenError), Io(io::Error));
 
 debug_as_text!(OpenError, OrderError);
 
@@ -196,7 +256,7 @@ mod tests {
     /// As Rust prints what `main` returns.
     #[test]
     fn error_is_its_text_also_where_a_program_ends_with_it() {
-        let error: Box<dyn std::error::Error> = OrderError::Unreachable.into();
+        let error: Box<dyn Error> = OrderError::Unreachable.into();
         assert!(format!("{error:?}").contains("the key is another than theirs"), "{error:?}");
     }
 

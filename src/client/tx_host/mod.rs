@@ -2,12 +2,10 @@
 //!
 //! # One at a time
 //! ```
-//! use ordain::client::cluster::Cluster;
-//! use ordain::client::tx_host::{Client, Options};
-//! use ordain::protocol::{NodeId, TxId};
+//! use ordain::{Client, Cluster, NodeId, Options, TxId};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let local = ordain::server::local::LocalCluster::start(3)?;
+//! # let local = ordain::LocalCluster::start(3)?;
 //! # let (addresses, identity) = (local.addresses(), local.identity("bank-3")?);
 //! // let addresses = vec!["10.0.0.1:7101".parse()?, "10.0.0.2:7101".parse()?, "10.0.0.3:7101".parse()?];
 //! // let identity = Identity::read("bank-3.key".as_ref())?;
@@ -28,11 +26,9 @@
 //! [`Client::try_submit`] until it says [`SubmitError::Full`], [`Client::poll`] to send, wait and hear, [`Client::next`] for
 //! what ended. What is submitted between two polls shares datagrams.
 //! ```
-//! # use ordain::client::cluster::Cluster;
-//! # use ordain::client::tx_host::{Ask, Client, Options, SubmitError};
-//! # use ordain::protocol::{NodeId, Span, TxId};
+//! # use ordain::{Ask, Client, Cluster, NodeId, Options, Span, SubmitError, TxId};
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let local = ordain::server::local::LocalCluster::start(1)?;
+//! # let local = ordain::LocalCluster::start(1)?;
 //! # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
 //! let mut client = Client::connect(cluster, Options { in_flight_max: 512, ..Options::default() })?;
 //! let (mut submitted, mut ordered) = (0_u64, 0);
@@ -62,11 +58,9 @@
 //! long to wait at most. Whoever sleeps until [`Client::sleep_max`], or in [`Client::poll`], wakes up in time. Pass it on to
 //! whoever begins transactions: a queue here would only make all of them late.
 //! ```
-//! # use ordain::client::cluster::Cluster;
-//! # use ordain::client::tx_host::{Ask, Client, Options, SubmitError};
-//! # use ordain::protocol::{NodeId, TxId};
+//! # use ordain::{Ask, Client, Cluster, NodeId, Options, SubmitError, TxId};
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let local = ordain::server::local::LocalCluster::start(1)?;
+//! # let local = ordain::LocalCluster::start(1)?;
 //! # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
 //! let mut client = Client::connect(cluster, Options { in_flight_max: 1, ..Options::default() })?;
 //! for number in 0..2 {
@@ -84,17 +78,15 @@
 //! # In an event loop
 //! A client is one descriptor ([`AsFd`]) and one deadline. A turn of the loop: submit what there is, [`Client::drive`], take
 //! what ended, then sleep until the descriptor can be read or [`Client::sleep_max`] has passed. Neither threads nor a
-//! runtime are needed; `tests/examples/tokio.rs` shows it under one.
+//! runtime are needed; async programs can use [`AsyncClient`] instead.
 //! ```
 //! # use std::os::fd::AsFd as _;
-//! # use ordain::client::cluster::Cluster;
-//! # use ordain::client::tx_host::{Ask, Client, Options};
-//! # use ordain::protocol::{NodeId, TxId};
+//! # use ordain::{Ask, Client, Cluster, NodeId, Options, TxId};
 //! # fn wait(_: std::os::fd::BorrowedFd<'_>, at_most: Option<std::time::Duration>) {
 //! #     std::thread::park_timeout(at_most.unwrap_or_default().min(std::time::Duration::from_millis(1)));
 //! # }
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let local = ordain::server::local::LocalCluster::start(1)?;
+//! # let local = ordain::LocalCluster::start(1)?;
 //! # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
 //! let mut client = Client::open(cluster, Options::default())?;
 //! let mut asked = false;
@@ -128,11 +120,9 @@
 //! nearly always right, and confirmed or corrected shortly after. A client holds it back until then, unless
 //! [`Options::provisional`] says otherwise: [`Provisional::PassOn`] says what may be done with it, and what that costs.
 //! ```
-//! # use ordain::client::cluster::Cluster;
-//! # use ordain::client::tx_host::{Ask, Client, Options, Proof, Provisional};
-//! # use ordain::protocol::{NodeId, Span, TxId};
+//! # use ordain::{Ask, Client, Cluster, NodeId, Options, Proof, Provisional, Span, TxId};
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let local = ordain::server::local::LocalCluster::start(1)?;
+//! # let local = ordain::LocalCluster::start(1)?;
 //! # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
 //! let mut client = Client::connect(cluster, Options { provisional: Provisional::PassOn, ..Options::default() })?;
 //! client.try_submit(&Ask { tx: TxId::new([9; 16]), participants: &[NodeId::new(7)], depth: 1, user: 0 })?;
@@ -163,8 +153,10 @@
 //! **Not here**: participants ([`crate::client`]), queries, reading configurations (`cli::target`).
 
 mod error;
+mod forward;
 mod names;
 mod place;
+mod tasks;
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -173,6 +165,7 @@ use std::time::Duration;
 
 pub use self::error::{OpenError, OrderError};
 pub use self::place::{Done, Place, PlacePart};
+pub use self::tasks::AsyncClient;
 use super::cluster::Cluster;
 use super::machine::{self, Event, Machine, PeerView, Verdict};
 pub use super::machine::{Ask, Choice, Early, Handle, Proof, SubmitError};
@@ -428,23 +421,29 @@ impl Client {
         let deadline = clock::monotonic().plus(self.timeout);
         let ask = Ask { tx, participants, depth, user: 0 };
         let handle = loop {
-            match self.try_submit(&ask) {
-                Ok(handle) => break handle,
-                Err(SubmitError::InstanceChanged(to)) => return Err(OrderError::InstanceChanged(to)),
-                Err(SubmitError::Full | SubmitError::NoSession) if clock::monotonic() < deadline => {
-                    self.turn(deadline)?;
-                }
-                Err(SubmitError::NoSession) => return Err(self.no_session()),
-                Err(SubmitError::Full) if let Some(until) = self.machine.held_back() => {
-                    return Err(OrderError::Overloaded(until.since(clock::monotonic())));
-                }
-                Err(error) => return Err(error.into()),
+            match self.submit_by(&ask, deadline)? {
+                Some(handle) => break handle,
+                None => self.turn(deadline)?,
             }
         };
         self.told.awaited = Some(handle);
         let done = self.await_found(deadline);
         self.told.awaited = None;
         done?.result
+    }
+
+    /// Submits a request that may wait for room or a session until `deadline`; `None` if it has to wait.
+    fn submit_by(&mut self, ask: &Ask<'_>, deadline: LocalTime) -> Result<Option<Handle>, OrderError> {
+        match self.try_submit(ask) {
+            Ok(handle) => Ok(Some(handle)),
+            Err(SubmitError::InstanceChanged(to)) => Err(OrderError::InstanceChanged(to)),
+            Err(SubmitError::Full | SubmitError::NoSession) if clock::monotonic() < deadline => Ok(None),
+            Err(SubmitError::NoSession) => Err(self.no_session()),
+            Err(SubmitError::Full) if let Some(until) = self.machine.held_back() => {
+                Err(OrderError::Overloaded(until.since(clock::monotonic())))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn await_found(&mut self, deadline: LocalTime) -> Result<Done, OrderError> {

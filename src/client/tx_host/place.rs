@@ -15,6 +15,8 @@ use crate::wire::answer::AnswerView;
 /// A transaction's place in the one order, and in the sequence of each of its participants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
+    /// The transaction.
+    pub tx: TxId,
     /// In which life of the order. If it differs from an earlier answer's, numbers have begun anew.
     pub instance: Instance,
     /// The position in the one order.
@@ -41,7 +43,7 @@ pub struct PlacePart<'a> {
 
 impl Place {
     /// An answer's content.
-    fn of(view: &AnswerView<'_>) -> Self {
+    fn of(tx: TxId, view: &AnswerView<'_>) -> Self {
         let head = view.head();
         let (mut parts, mut history) = (Vec::with_capacity(usize::from(view.total())), Vec::new());
         for part in view.parts() {
@@ -50,7 +52,7 @@ impl Place {
             parts.push((part.id, part.seq, u8::try_from(history.len() - before).unwrap_or(u8::MAX)));
         }
         let (instance, order, ts, provisional) = (head.instance, head.order, head.ts, head.provisional);
-        Self { instance, order, ts, provisional, parts, history }
+        Self { tx, instance, order, ts, provisional, parts, history }
     }
 
     /// The participants' places, in the order asked for.
@@ -102,7 +104,7 @@ pub struct Done {
 impl Done {
     pub(super) fn of(now: LocalTime, done: &Completion<'_>) -> Self {
         let result = match done.end {
-            End::Ordered(view) => Ok(Place::of(&view)),
+            End::Ordered(view) => Ok(Place::of(done.tx, &view)),
             End::Unanswered if done.said == Some(Refusal::WindowExceeded) => Err(OrderError::WindowExceeded),
             End::Unanswered => Err(OrderError::Deadline(done.said)),
             End::Refused(verdict) => Err(OrderError::from_verdict(verdict, done.server)),

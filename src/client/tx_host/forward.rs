@@ -1,0 +1,45 @@
+//! A place forwards itself to its participants.
+//!
+//! **Not here**: the bytes, and several places in one forward ([`crate::wire::forward`]).
+
+use std::io::{self, ErrorKind};
+
+use super::{Place, PlacePart};
+use crate::client::gate::forwarded;
+use crate::keys::Identity;
+use crate::types::NodeId;
+use crate::wire::PAYLOAD_MIN;
+use crate::wire::forward::{ForwardHead, ForwardWriter, PutError};
+
+impl Place {
+    /// Forwards this place in the name of `identity`: calls `send` with each participant and the bytes for it, at most
+    /// [`PAYLOAD_MIN`]. Any transport will do. Forwarding a place again does no harm.
+    ///
+    /// # Errors
+    /// The first failure, with the participant's number in its text. The other participants are still served, so that one
+    /// that cannot be reached does not hold up their gates.
+    pub fn forward(
+        &self,
+        identity: &Identity,
+        mut send: impl FnMut(NodeId, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut buffer = [0; PAYLOAD_MIN];
+        let mut first = Ok(());
+        for part in self.parts() {
+            let sent = match self.seal(&part, identity, &mut buffer) {
+                Ok(len) => send(part.id, &buffer[..len]),
+                Err(error) => Err(io::Error::new(ErrorKind::InvalidData, error)),
+            };
+            let named = |error: io::Error| io::Error::new(error.kind(), format!("participant {}: {error}", part.id));
+            first = first.and(sent.map_err(named));
+        }
+        first
+    }
+
+    fn seal(&self, part: &PlacePart<'_>, identity: &Identity, buffer: &mut [u8]) -> Result<usize, PutError> {
+        let head = ForwardHead { participant: part.id, instance: self.instance, principal: identity.principal() };
+        let mut forward = ForwardWriter::new(buffer, &head)?;
+        forward.put(&forwarded(self.tx, self, part))?;
+        Ok(forward.seal(&identity.key().forward(part.id)))
+    }
+}

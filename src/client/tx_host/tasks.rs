@@ -1,0 +1,133 @@
+//! A client for async programs: any number of tasks await their places, under any runtime.
+//!
+//! **Why a thread.** A future cannot wait for a socket or a timer without knowing its runtime. So one thread drives a
+//! [`Client`] and wakes the tasks. That costs two hand-overs between threads for each request; a program that cannot afford
+//! them drives a `Client` in its own event loop.
+//! **Invariants**: every call ends exactly once, also if the thread fails. The thread holds no lock while it sleeps or
+//! wakes a task.
+//! **Limits**: [`Options::in_flight_max`] requests are in flight, as many are queued, and one is between the two.
+//! **Not here**: what the thread does (`driver`).
+
+mod driver;
+mod reply;
+
+use std::io::Write as _;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{self, SyncSender, TrySendError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use self::driver::Request;
+use super::{Client, Counters, Options, OrderError, Place, Provisional, SubmitError};
+use crate::client::cluster::Cluster;
+use crate::engine::clock;
+use crate::types::{Instance, NodeId, Span, TxId};
+
+/// A client for async programs, under any runtime. Clones share one socket and one thread, which end with the last clone.
+///
+/// ```
+/// use ordain::{AsyncClient, NodeId, OrderError, OrderNo, TxId};
+///
+/// async fn number(client: &AsyncClient, tx: TxId) -> Result<OrderNo, OrderError> {
+///     Ok(client.order(tx, &[NodeId::new(12), NodeId::new(30)], 4).await?.order)
+/// }
+/// ```
+#[derive(Clone, Debug)]
+pub struct AsyncClient(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    client: Mutex<Client>,
+    timeout: Span,
+    queue: SyncSender<Request>,
+    queue_full: AtomicU64,
+    /// A byte written here wakes the thread, and so does closing it.
+    bell: UnixStream,
+    /// Set while the thread is sure to look at the queue again, so that a burst of requests writes one byte.
+    rung: AtomicBool,
+}
+
+/// Ignores poison: after a panic of the thread, callers get errors and no panic of their own.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl AsyncClient {
+    /// Opens a client and starts its thread. It does not wait: the first [`AsyncClient::order`] waits for a session.
+    ///
+    /// # Errors
+    /// [`OrderError::Open`], or [`OrderError::Io`] if the system refuses a thread or a descriptor.
+    pub fn open(cluster: Cluster, options: Options) -> Result<Self, OrderError> {
+        let client = Client::open(cluster, Options { provisional: Provisional::Hold, ..options })?;
+        let (queue, queued) = mpsc::sync_channel(options.in_flight_max);
+        let (bell, heard) = UnixStream::pair()?;
+        bell.set_nonblocking(true)?;
+        heard.set_nonblocking(true)?;
+        let shared = Arc::new(Shared {
+            client: Mutex::new(client),
+            timeout: options.timeout,
+            queue,
+            queue_full: AtomicU64::new(0),
+            bell,
+            rung: AtomicBool::new(false),
+        });
+        driver::start(&shared, queued, heard)?;
+        Ok(Self(shared))
+    }
+
+    /// Has a transaction ordered, like [`Client::order`]: it ends within the timeout, and returns only certain places.
+    ///
+    /// Dropping the future does not withdraw the request. Treat that like [`OrderError::Deadline`]: the transaction may
+    /// have a place, so ask again with the same id.
+    ///
+    /// # Errors
+    /// [`OrderError`]. If [`Options::in_flight_max`] calls wait to be sent already, it is [`SubmitError::Full`] at once.
+    pub async fn order(&self, tx: TxId, participants: &[NodeId], depth: u8) -> Result<Place, OrderError> {
+        let Shared { timeout, queue, queue_full, bell, rung, .. } = &*self.0;
+        let (reply, result) = reply::pair();
+        let deadline = clock::monotonic().plus(*timeout);
+        let request = Request { tx, participants: participants.to_vec(), depth, deadline, reply };
+        // If the thread has ended, the request is dropped here, and its reply says so.
+        if let Err(TrySendError::Full(_)) = queue.try_send(request) {
+            // Relaxed: only a count.
+            queue_full.fetch_add(1, Ordering::Relaxed);
+            return Err(SubmitError::Full.into());
+        }
+        // AcqRel: pairs with the thread's swap, after which the thread sees this request.
+        if !rung.swap(true, Ordering::AcqRel) {
+            // The write fails if the thread has ended, or if unread bytes wake it anyway.
+            drop((&*bell).write(&[0]));
+        }
+        result.await
+    }
+
+    /// See [`Client::instance`].
+    #[must_use]
+    pub fn instance(&self) -> Instance {
+        lock(&self.0.client).instance()
+    }
+
+    /// See [`Client::accept_instance`].
+    #[must_use]
+    pub fn accept_instance(&self, instance: Instance) -> bool {
+        lock(&self.0.client).accept_instance(instance)
+    }
+
+    /// See [`Client::follow_names`].
+    pub fn follow_names(&self, names: impl IntoIterator<Item = (String, u16)>) {
+        lock(&self.0.client).follow_names(names);
+    }
+
+    /// See [`Client::counters`].
+    #[must_use]
+    pub fn counters(&self) -> Counters {
+        lock(&self.0.client).counters()
+    }
+
+    /// How many calls were refused because too many waited to be sent.
+    #[must_use]
+    pub fn queue_full(&self) -> u64 {
+        // Relaxed: only a count.
+        self.0.queue_full.load(Ordering::Relaxed)
+    }
+}
