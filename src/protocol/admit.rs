@@ -36,33 +36,41 @@ impl<W: Copy> Core<W> {
         Some(SessionId { created, nonce: self.rng.u64(..) })
     }
 
-    /// A request of a client. Answered at once if the ledger has its answer, joined if it is under way, else stamped
-    /// (R-STAMP) into the frame of this round.
-    ///
-    /// # Panics
-    /// If what was stamped finds no place among those under way: a defect, and the order is at stake.
-    pub fn request(&mut self, now: Now, request: &Request<'_>, waiter: W, out: &mut impl Outbox<W>) {
-        let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
-        if let Some((why, is_final, retry_after)) = self.unwilling(request) {
-            self.refuse(key, waiter, why, is_final, retry_after, out);
-            return;
-        }
+    /// Answers or refuses a request whose outcome the ledger already knows. Returns false if it does not know it.
+    pub(super) fn answer_known(
+        &mut self,
+        key: RequestKey,
+        request: &Request<'_>,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) -> bool {
         match self.ledger.lookup(key.principal, key.session, key.request, request.tx, request.participants) {
             Lookup::Answered(order) => {
                 let (depth, instance, standing) = (request.depth, self.instance(), Standing::Certain);
                 let (ledger, grant) = (&self.ledger, self.flow.grant_of(key.principal));
                 out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: None });
                 self.counters.answered += 1;
-                return;
+                true
             }
             Lookup::Refused(why) => {
                 // What has left the window or retention may have been numbered, so this is no last word on that.
                 let is_final = why != Refusal::WindowExceeded;
                 self.refuse(key, waiter, why, is_final, Span::default(), out);
-                return;
+                true
             }
-            Lookup::Unknown => {}
+            Lookup::Unknown => false,
         }
+    }
+
+    /// Joins a request to its earlier copy if that is under way. Otherwise stamps it, if there is a quorum and room.
+    pub(super) fn admit(
+        &mut self,
+        now: Now,
+        key: RequestKey,
+        request: &Request<'_>,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) {
         let body = hash::body(request.tx, request.participants);
         let has_quorum = self.has_quorum(now);
         if let Some(waiting) = self.inflight.find(&key) {
@@ -85,7 +93,7 @@ impl<W: Copy> Core<W> {
             self.refuse(key, waiter, Refusal::NoQuorum, false, Span::millis(50), out);
             return;
         }
-        if self.pending || self.inflight.is_full() {
+        if self.streams.has_backlog() || self.inflight.is_full() {
             // Older requests come first, and find no room yet.
             self.refuse(key, waiter, Refusal::Overloaded, false, NO_ROOM, out);
             return;
@@ -115,7 +123,7 @@ impl<W: Copy> Core<W> {
     /// A client ends its session: once all members understand that, it becomes an entry of the order. Otherwise, and if
     /// there is no room now, the session ends by itself when it has been unused for long enough.
     pub fn end_session(&mut self, now: Now, principal: Principal, session: SessionId) {
-        let is_ready = self.is_member() && !self.draining && !self.pending && !self.inflight.is_full();
+        let is_ready = self.is_member() && !self.draining && !self.streams.has_backlog() && !self.inflight.is_full();
         if !is_ready || !self.all_speak(Speaks::SESSION_END, now) || !self.has_quorum(now) {
             return;
         }
@@ -139,7 +147,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// Why no request is admitted now, if so: the reason, whether it is final, when to come back.
-    fn unwilling(&self, request: &Request<'_>) -> Option<(Refusal, bool, Span)> {
+    pub(super) fn unwilling(&self, request: &Request<'_>) -> Option<(Refusal, bool, Span)> {
         if !self.is_member() || self.draining {
             return Some((Refusal::NotMember, false, Span::millis(50)));
         }

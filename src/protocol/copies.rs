@@ -93,12 +93,12 @@ impl<W: Copy> Core<W> {
         let always = self.settings.redundancy == Redundancy::Always;
         let behind = |row: usize| {
             let stream = &self.streams[row];
-            let twice = Some(row) == self.own && always;
+            let twice = Some(row) == self.streams.own_row() && always;
             let through =
                 if twice { self.copies.least(stream.id.server, self.settings.servers) } else { acks.among(row, live) };
             through < stream.len()
         };
-        live != 0 && (0..self.open_rows).any(behind)
+        live != 0 && self.streams.open_rows().any(behind)
     }
 
     /// Sends again what is due. Returns when to look again.
@@ -107,7 +107,7 @@ impl<W: Copy> Core<W> {
         if off || self.settings.servers == 1 || !self.is_member() || self.fence() != 0 {
             return LocalTime::NEVER;
         }
-        let held = self.streams[..self.open_rows].iter().map(|stream| stream.len().get()).sum();
+        let held = self.streams.open().iter().map(|stream| stream.len().get()).sum();
         let newer = self.copies.looked.plus(self.copies.least);
         let due = if held == self.copies.held { self.copies.due } else { self.copies.due.min(newer) };
         if now.local < due {
@@ -118,7 +118,7 @@ impl<W: Copy> Core<W> {
         for peer in self.others().filter(|peer| live & (1 << peer.place()) != 0) {
             let eta = self.eta_of(peer);
             least = least.min(eta);
-            for row in 0..self.open_rows {
+            for row in self.streams.open_rows() {
                 if self.streams[row].id.server != peer {
                     next = next.min(self.copy(now, row, peer, eta, out));
                 }
@@ -145,13 +145,13 @@ impl<W: Copy> Core<W> {
     fn copy(&mut self, now: Now, row: usize, peer: ServerId, eta: Span, out: &mut impl Outbox<W>) -> LocalTime {
         let stream = &self.streams[row];
         let writer = stream.id.server;
-        let is_own = Some(row) == self.own;
+        let is_own = Some(row) == self.streams.own_row();
         let acked = self.acks.as_ref().and_then(|acks| acks.of(peer).get(row).copied()).unwrap_or_default();
         let done = self.copies.through[writer.place()][peer.place()];
         let always = is_own && self.settings.redundancy == Redundancy::Always;
         let known = if always { done } else { done.max(acked) };
         let first = known.next().max(stream.store.first());
-        let last = if is_own { self.sent_through } else { stream.len() };
+        let last = if is_own { self.broadcast.sent_through() } else { stream.len() };
         let wait = self.copy_wait(writer, eta);
         let (mut through, mut next) = (None, LocalTime::NEVER);
         let mut s = first;

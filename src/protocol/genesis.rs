@@ -132,7 +132,7 @@ impl<W: Copy> Core<W> {
             "only a configuration that names this process may be entered"
         );
         self.genesis = Genesis::default();
-        self.spoken.at = now.local;
+        self.broadcast.restart_beat(now.local);
         let placed = self.install(now, configuration, out);
         assert!(placed, "a first configuration finds all streams unused");
     }

@@ -310,7 +310,7 @@ impl<W: Copy> Core<W> {
     /// for all of them, so each counts. Not those of who was suspected, or has no stream: it was away and not slow, and a
     /// server that flaps would have all wait longer for it (S35).
     pub(super) fn note_acknowledged(&mut self, now: Now, from: ServerId, held: &[FrameNo]) {
-        let (Some(own), Some(acks)) = (self.own, &self.acks) else { return };
+        let (Some(own), Some(acks)) = (self.streams.own_row(), &self.acks) else { return };
         let before = acks.of(from).get(own).copied().unwrap_or_default();
         let through = held.get(own).copied().unwrap_or_default();
         let Some(delays) = self.measure.acknowledged.get_mut(from.place()) else { return };

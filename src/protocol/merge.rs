@@ -37,23 +37,10 @@ pub enum Blocked {
 }
 
 impl<W: Copy> Core<W> {
-    /// The smallest undelivered entry, by (time stamp, server): its row and time stamp.
-    fn smallest(&self) -> Option<(usize, Timestamp)> {
-        let mut best: Option<(usize, Timestamp)> = None;
-        for (row, stream) in self.streams[..self.live].iter().enumerate() {
-            if let Some(ts) = stream.head()
-                && best.is_none_or(|(other, least)| (ts, stream.id.server) < (least, self.streams[other].id.server))
-            {
-                best = Some((row, ts));
-            }
-        }
-        best
-    }
-
     /// A closed or carried stream whose next frame is not held.
     fn lacking(&self) -> Option<usize> {
         let plain = self.settings.plant.is(RemovedRule::DeliverPastLacking);
-        let closed = self.open_rows..self.live;
+        let closed = self.streams.closed_rows();
         closed.filter(|_| !plain).find(|row| self.streams[*row].is_lacking())
     }
 
@@ -67,8 +54,8 @@ impl<W: Copy> Core<W> {
         };
         let mut unpromised = 0_u16;
         if !plant.is(RemovedRule::DeliverWithoutPromise) {
-            for (at, stream) in self.streams[..self.open_rows].iter().enumerate() {
-                let promise = if Some(at) == self.own { self.hlc.last() } else { stream.promise() };
+            for (at, stream) in self.streams.open().iter().enumerate() {
+                let promise = if Some(at) == self.streams.own_row() { self.hlc.last() } else { stream.promise() };
                 if promise < needed {
                     unpromised |= 1 << at;
                 }
@@ -82,7 +69,7 @@ impl<W: Copy> Core<W> {
     /// Whether a majority holds a frame, as far as is known here. A closed stream is decided up to its end, and so is what the
     /// next configuration builds on: those who have entered that one say no more what they hold in this one.
     pub(super) fn is_decided(&self, row: usize, frame: FrameNo) -> bool {
-        row >= self.open_rows
+        !self.streams.is_open(row)
             || self.acks.as_ref().is_some_and(|acks| frame <= acks.decided(row))
             || frame <= self.next_base(row)
     }
@@ -93,18 +80,18 @@ impl<W: Copy> Core<W> {
         if let Some(row) = self.lacking() {
             return Blocked::Lacking { row };
         }
-        self.smallest().map_or(Blocked::Nothing, |(row, ts)| self.hindrance(row, ts))
+        self.streams.smallest().map_or(Blocked::Nothing, |(row, ts)| self.hindrance(row, ts))
     }
 
     /// R-DELIVER, again and again until it fails, or the caller wants its turn: peers wait for what this server has to say,
     /// however much there is to deliver. False if there is more.
     pub(super) fn deliver(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
-        assert!(self.building.is_empty(), "stamped entries must be in the stream before the merge looks at it");
+        assert!(self.streams.is_frame_closed(), "stamped entries must be in the stream before the merge looks at it");
         if self.lacking().is_some() || self.is_taking() {
             return true;
         }
         let mut delivered = 0;
-        while let Some((row, ts)) = self.smallest() {
+        while let Some((row, ts)) = self.streams.smallest() {
             let Blocked::Head { unpromised: 0, undecided: false, .. } = self.hindrance(row, ts) else { return true };
             if !out.goes_on(delivered) {
                 return false;
@@ -112,7 +99,7 @@ impl<W: Copy> Core<W> {
             delivered += 1;
             self.deliver_head(now, row, out);
             // What was delivered may have been the last that is held of a closed stream, and not its last (S39).
-            if row >= self.open_rows && self.lacking() == Some(row) {
+            if !self.streams.is_open(row) && self.lacking() == Some(row) {
                 return true;
             }
         }
@@ -146,8 +133,7 @@ impl<W: Copy> Core<W> {
         };
         let (request, place) = (entry.request, (entry.ts, stream.id.server));
         let id = stream.id;
-        assert!(place > self.merged, "delivered {place:?} after {:?}", self.merged);
-        self.merged = place;
+        self.streams.note_merged(place);
         let foreseen = self.was_foreseen(place, outcome);
         self.count_completion(now, place.0, came);
         self.streams[row].advance(next);
@@ -155,7 +141,7 @@ impl<W: Copy> Core<W> {
         if let Outcome::Numbered(order) = outcome {
             out.delivered(order, &self.ledger);
         }
-        if self.writes(id) {
+        if self.streams.writes(id) {
             let Some(waiting) = self.inflight.pop() else {
                 panic!("own entry of request {request} has no place among those under way");
             };

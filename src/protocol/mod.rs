@@ -15,7 +15,7 @@
 //! | rule | what it says | where |
 //! |---|---|---|
 //! | R-STAMP | An entry's time stamp is above all that this server has stamped, accepted or promised, and not below its clock, as far as that is not ahead of the others'; it is appended to the own open stream, and its frame goes to all. All requests of one round share a frame. | `normal`, [`hlc`] |
-//! | R-PROMISE | A header promises, for the own stream up to its last frame, the larger of the clock and all that was stamped or promised before; whoever promised stamps above it. | `normal` |
+//! | R-PROMISE | A header promises, for the own stream up to its last frame, the larger of the clock and all that was stamped or promised before; whoever promised stamps above it. | `speak` |
 //! | R-ACCEPT | A frame is held only if its stream is open, or closed with the frame not past the cut; if it is the next one (what comes early waits); and if its time stamps rise above what is held. The own clock is raised to it. | `normal`, [`stream`] |
 //! | R-ACK | A member acknowledges what it holds without a gap; once it has promised a ballot it acknowledges nothing more in that epoch, and only repeats what it had. | `normal`, [`acks`] |
 //! | R-TAKE | Acknowledgements count only in the epoch, and of the incarnations, of the receiver's configuration. A promise counts only for the very stream it was made for, and once that stream is held up to the frame it names. | `normal`, [`stream`] |
@@ -47,6 +47,8 @@
 //! | `admit`, `speech` | which requests are taken; what the members speak beyond wire version 1 |
 //! | `offers` | settings that servers tell each other, and how the limits in force change |
 //! | `normal`, [`stream`], [`store`], [`acks`], [`hlc`], [`inflight`] | the normal path: streams, what is held of them and by whom, the clock, who waits for an answer |
+//! | `streams`, `peer` | all streams of a server, by row, and the frame that it writes; what it knows of each peer |
+//! | `speak`, `broadcast` | when a server broadcasts, and what it last broadcast |
 //! | [`merge`] | delivery |
 //! | `provisional`, `answer` | answers before delivery, and what becomes of them; what an answer is read from |
 //! | [`path`], `paths`, `pieces` | how large a datagram each path carries; what is larger goes in pieces |
@@ -65,6 +67,7 @@ pub mod acks;
 mod admit;
 mod answer;
 pub mod bound;
+mod broadcast;
 pub mod case2;
 pub mod config;
 mod copies;
@@ -82,13 +85,16 @@ mod normal;
 mod offers;
 pub mod path;
 mod paths;
+mod peer;
 mod pieces;
 pub mod plant;
 mod provisional;
 pub mod repair;
+mod speak;
 mod speech;
 pub mod store;
 pub mod stream;
+mod streams;
 
 // Programs also name the shared types by this path.
 pub use crate::types::*;

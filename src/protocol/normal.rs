@@ -1,103 +1,21 @@
-//! The normal path: R-STAMP, R-PROMISE, R-ACCEPT, R-ACK, R-TAKE, and when to speak.
+//! The normal path of an entry: R-STAMP, R-ACCEPT, R-ACK, R-TAKE and R-DISCARD. The table in `protocol` states the rules.
 //!
-//! The rules' full statements are the table in `protocol`. **Why one file.** These five rules carry every entry; together they
-//! are the one round trip that ordering costs.
-//! **Invariants**: a header is only made when the frame of the round is closed, so that its promise speaks of all that
-//! was stamped; acknowledgements count what is held without a gap, nothing else.
-//! **Limits**: a header goes out at most once a round, and at least once a `beat`; at rest, once in two.
-//! **Not here**: delivery (`merge`), pulling (`repair`).
-use super::machine::{Core, Event, News, Now, Outbox, Request, Sender, Stamps, To};
+//! **Invariants**: a server acknowledges only frames that it holds without a gap.
+//! **Not here**: R-PROMISE and broadcasts (`speak`), delivery (`merge`), pulling (`repair`).
+use super::broadcast::REST_BEATS;
+use super::machine::{Core, Event, Now, Outbox, Request, Sender, Stamps};
+use super::peer::News;
 use super::plant::RemovedRule;
 use super::stream::Acceptance;
-use super::{Epoch, FrameNo, LocalTime, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, Span, StreamId};
-use crate::wire::Few;
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::frame::{EntryView, FrameView, put_frame};
-use crate::wire::header::{Header, HeaderFlags, OwnPart};
-use crate::wire::path::PathMessage;
-use crate::wire::peer::{PeerMessage, messages};
-
-/// A cluster is at rest when for so long nothing was delivered or waited for, no change was under way, and D was known.
-const REST: Span = Span::secs(1);
-/// At rest a server speaks once in so many beats: what is said then only shows that it lives. Waking a processor is nearly
-/// all that a cluster at rest costs.
-pub(super) const REST_BEATS: u64 = 2;
+use super::{FrameNo, LocalTime, ServerId, Span, StreamId};
+use crate::wire::frame::{EntryView, FrameView};
+use crate::wire::header::Header;
 
 impl<W: Copy> Core<W> {
-    /// A datagram of a peer, authenticated: who sent it, its body. Messages that do not parse are counted and dropped.
-    ///
-    /// Frames are taken before the header they came with: the header's promise speaks of them.
-    ///
-    /// True if it shows that its sender lives: its header is newer than all that this process sent before, or there is no
-    /// configuration yet in which anybody could be missed. What anybody may have kept and sent again shows nothing, nor
-    /// what another overtook.
-    pub fn datagram(&mut self, now: Now, from: Sender, stamps: Stamps, body: &[u8], out: &mut impl Outbox<W>) -> bool {
-        if from.server == self.settings.me || from.server.place() >= self.settings.servers {
-            self.stranger(now, from, body, out);
-            return false;
-        }
-        self.meet(now, &from);
-        self.note_speech(now, from);
-        if PathMessage::is_all_of(body) {
-            return self.path_datagram(now, from, stamps, body, out);
-        }
-        if from.instance != self.instance() || self.configuration.is_none() {
-            self.foreign_datagram(now, from, body, out);
-            return self.configuration.is_none();
-        }
-        let (mut header, mut heard) = (None, false);
-        let mut repeated = false;
-        self.measure.note_read(now, stamps);
-        for message in messages(body) {
-            match message {
-                Ok(PeerMessage::Header(got)) => {
-                    heard |= self.hear(now, from, stamps, &got);
-                    header = Some(got);
-                }
-                // It comes behind the header that it was sent with, and says no more than that of now.
-                Ok(PeerMessage::Sketch(_)) if !heard => {}
-                Ok(PeerMessage::Frame(frame)) => {
-                    repeated |= self.accept(now, from.server, stamps, &frame, out) == Some(Acceptance::Duplicate)
-                }
-                Ok(other) => self.request_of_peer(now, from, &other, out),
-                Err(_) => {
-                    self.counters.messages_refused += 1;
-                    break;
-                }
-            }
-        }
-        if let Some(header) = header.as_ref().filter(|_| heard) {
-            self.sample(now, from.server, stamps, header);
-        }
-        if let Some(header) = header {
-            self.take(now, &header, header.from == from.server, out);
-        }
-        if repeated {
-            // R-ACCEPT: its sender has not heard that it is held. Once, however many of its frames were held.
-            self.owe_header(from.server);
-        }
-        heard
-    }
-
-    /// A peer is to hear a header by the end of the round: one, however often it asked, and none if all hear one.
-    pub(super) fn owe_header(&mut self, to: ServerId) {
-        self.owed_to |= 1 << to.place();
-    }
-
-    /// Sends the headers that single peers are owed, unless a broadcast of this round was one.
-    pub(super) fn pay_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let owed = core::mem::take(&mut self.owed_to);
-        for server in (0..self.settings.servers).filter_map(ServerId::from_place) {
-            if owed & (1 << server.place()) != 0 {
-                self.send_header(now, To::One(server), out);
-            }
-        }
-    }
-
     /// Notes that a peer lives, whether it hears this server, how its clock goes, and how long its datagram took. False if
     /// it is not the process that stands at its place, or this header is no newer than one that it was heard by before: a
     /// replay, or overtaken on the way.
-    fn hear(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
+    pub(super) fn hear(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
         if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
             return false;
         }
@@ -114,7 +32,7 @@ impl<W: Copy> Core<W> {
         }
         if now.local.since(before) >= Span::new(self.settings.beat.get() * REST_BEATS * 2) {
             // Once: who is asked in vain must go on to be asked less, and others in its place.
-            self.streams[..self.live].iter_mut().for_each(|stream| stream.pull_anew(now.local));
+            self.streams.live_mut().iter_mut().for_each(|stream| stream.pull_anew(now.local));
         }
         let echo = header.echo.as_slice().get(self.settings.me.place()).copied().unwrap_or_default();
         if echo > peer.echoed {
@@ -139,20 +57,6 @@ impl<W: Copy> Core<W> {
         true
     }
 
-    /// Where what is stamped goes: to the own stream; while there is none, past the end of the one that was closed last,
-    /// which nobody is sent, and from there into the next one that is opened.
-    fn written(&self) -> Option<usize> {
-        self.own.or_else(|| {
-            // Not a stream of an earlier life at this place: what is put past its end nobody would stamp anew.
-            let mine = |row: &usize| self.writes(self.streams[*row].id);
-            let latest = (0..self.live).filter(mine).max_by_key(|row| self.streams[*row].id.opened)?;
-            // What was left out of an older one would have to come first.
-            let older = |row: usize| row != latest && self.streams[row].pending_entry().is_some();
-            let is_first = !(0..self.live).filter(mine).any(older);
-            is_first.then_some(latest)
-        })
-    }
-
     /// Cluster time as it may go into the order: what this server's clock shows, held to what the others' do (S36).
     pub(super) fn pace(&self, now: Now) -> super::Timestamp {
         if self.settings.plant.is(RemovedRule::StampFarAhead) {
@@ -164,9 +68,7 @@ impl<W: Copy> Core<W> {
 
     /// R-STAMP: `ts := max(hlc + 1, clock)`, appended to the frame of this round. False if there is no room for it.
     pub(super) fn stamp(&mut self, now: Now, request: &Request<'_>) -> bool {
-        let Some(own) = self.written().and_then(|row| self.streams.get(row)) else { return false };
-        // Room is asked for a whole frame, so that what is stamped can always be closed.
-        if !own.store.has_room(self.building.capacity()) {
+        if !self.streams.can_write() {
             return false;
         }
         let entry = EntryView {
@@ -177,44 +79,14 @@ impl<W: Copy> Core<W> {
             tx: request.tx,
             participants: request.participants,
         };
-        if self.building.is_empty() {
-            self.building.start(own.id, own.store.len().next());
-        }
-        if self.building.push(&entry).is_err() {
-            // Full: it closes, and the entry begins the next one, if that still finds room.
-            self.close_frame(now);
-            let Some(own) = self.written().and_then(|row| self.streams.get(row)) else { return false };
-            if !own.store.has_room(self.building.capacity()) {
-                return false;
-            }
-            self.building.start(own.id, own.store.len().next());
-            let pushed = self.building.push(&entry);
-            assert!(pushed.is_ok(), "an entry must fit an empty frame");
-        }
-        self.counters.stamped += 1;
-        true
-    }
-
-    /// Closes the frame of this round, if anything was stamped.
-    ///
-    /// # Panics
-    /// If the frame does not continue the own stream: its order is broken, so this server must stop.
-    pub(super) fn close_frame(&mut self, now: Now) {
-        if self.building.is_empty() {
-            return;
-        }
-        let written = self.written();
-        let Some(own) = written.and_then(|row| self.streams.get_mut(row)) else { return };
-        let appended = own.append_own(&self.building.finish(), now.local);
-        assert!(appended, "room for the frame was asked for before stamping");
-        self.max_ts = self.max_ts.max(own.last_ts());
-        // Not the clock's last: the entry that did not fit this frame any more is stamped already.
-        own.promise_own(own.last_ts());
+        let is_written = self.streams.write(now.local, &entry);
+        self.counters.stamped += u64::from(is_written);
+        is_written
     }
 
     /// R-ACCEPT: a frame is stored iff its stream takes frames here and it is the next of it. What is early waits.
     /// `None`: its stream takes no frames here.
-    fn accept(
+    pub(super) fn accept(
         &mut self,
         now: Now,
         from: ServerId,
@@ -222,12 +94,12 @@ impl<W: Copy> Core<W> {
         frame: &FrameView<'_>,
         out: &mut impl Outbox<W>,
     ) -> Option<Acceptance> {
-        if self.writes(frame.stream()) {
+        if self.streams.writes(frame.stream()) {
             // Of the own streams there is nothing to learn.
             return None;
         }
         let id = frame.stream();
-        let Some(row) = self.streams[..self.live].iter().position(|stream| stream.id == id) else {
+        let Some(row) = self.streams.row_of(id) else {
             // Opened by a configuration that is not entered yet, or over long ago.
             self.counters.frames_unknown += 1;
             if id.opened > self.epoch() {
@@ -235,8 +107,8 @@ impl<W: Copy> Core<W> {
             }
             return None;
         };
-        let stream = self.streams.get_mut(row)?;
-        if row >= self.rows && self.settings.plant.is(RemovedRule::RefuseCarried) {
+        let stream = &self.streams[row];
+        if row >= self.streams.listed().len() && self.settings.plant.is(RemovedRule::RefuseCarried) {
             return None;
         }
         let past = stream.fin().is_some_and(|fin| frame.number() > fin);
@@ -246,13 +118,13 @@ impl<W: Copy> Core<W> {
             return None;
         }
         let came = self.measure.came(now, from, stamps, frame, stream);
-        let accepted = stream.accept(frame, came, self.settings.delays.omega);
+        let accepted = self.streams.accept(row, frame, came, self.settings.delays.omega);
+        let stream = &mut self.streams[row];
         match accepted {
             Acceptance::Accepted => {
                 if !self.settings.plant.is(RemovedRule::StampAnywhere) {
                     self.hlc.raise(stream.last_ts());
                 }
-                self.max_ts = self.max_ts.max(stream.last_ts());
                 self.counters.frames_accepted += 1;
             }
             Acceptance::Duplicate => {
@@ -279,20 +151,10 @@ impl<W: Copy> Core<W> {
         if !self.is_member() || self.is_fenced() {
             return;
         }
-        let mine = self.lens();
+        let mine = self.streams.lens();
         if let Some(acks) = self.acks.as_mut() {
             acks.take(self.settings.me, mine.as_slice());
         }
-    }
-
-    pub(super) fn lens(&self) -> Few<FrameNo, SERVERS_MAX> {
-        let mut lens = Few::new();
-        for stream in &self.streams[..self.open_rows] {
-            // At most one open stream a server.
-            let fits = lens.push(stream.len());
-            assert!(fits.is_ok(), "more open streams than servers");
-        }
-        lens
     }
 
     /// R-TAKE: a header's acknowledgements count iff epoch and incarnation are those of the configuration (I9), its
@@ -300,7 +162,7 @@ impl<W: Copy> Core<W> {
     /// missing will be pulled.
     pub(super) fn take(&mut self, now: Now, header: &Header, first_hand: bool, out: &mut impl Outbox<W>) {
         let Some(configuration) = &self.configuration else { return };
-        let (epoch, open_rows) = (configuration.epoch, self.open_rows);
+        let epoch = configuration.epoch;
         if header.from == self.settings.me || header.from.place() >= self.settings.servers {
             return;
         }
@@ -313,8 +175,8 @@ impl<W: Copy> Core<W> {
             if let Some(acks) = self.acks.as_mut() {
                 acks.take(header.from, header.acks.as_slice());
             }
-            let own = self.own;
-            for (row, (stream, held)) in self.streams[..open_rows].iter_mut().zip(header.acks.as_slice()).enumerate() {
+            let own = self.streams.own_row();
+            for (row, (stream, held)) in self.streams.open_mut().iter_mut().zip(header.acks.as_slice()).enumerate() {
                 if Some(row) != own {
                     stream.note_known(*held, now.local, self.settings.delays.omega);
                 }
@@ -333,7 +195,7 @@ impl<W: Copy> Core<W> {
         }
         // News, and the word on whose order is right, are taken from their author alone, not from who relays them.
         if named && first_hand {
-            self.spoken.roused = true;
+            self.broadcast.note_woken();
             self.take_news(now, header, out);
         }
     }
@@ -341,11 +203,11 @@ impl<W: Copy> Core<W> {
     /// The own-part of a header, or an OWN, whoever relays it.
     pub(super) fn take_own_part(&mut self, now: Now, stream: StreamId, last: FrameNo, promise: super::Timestamp) {
         let omega = self.settings.delays.omega;
-        let own = self.own.map(|row| self.streams[row].id);
+        let own = self.streams.own_id();
         let other_life = self.settings.plant.is(RemovedRule::PromiseOfOtherStream);
         let open =
             |held: &&mut super::stream::Stream| held.id == stream || (other_life && held.id.server == stream.server);
-        if let Some(held) = self.streams[..self.open_rows].iter_mut().find(open)
+        if let Some(held) = self.streams.open_mut().iter_mut().find(open)
             && Some(held.id) != own
         {
             held.take_promise(last, promise, now.local, omega);
@@ -378,200 +240,6 @@ impl<W: Copy> Core<W> {
         assert!(against < majority, "this server's order differs from a majority's at number {}", header.ordered);
     }
 
-    /// Speaks, if there is reason to: own frames with a header on top; else a header *now* iff acknowledgements or flags
-    /// changed since the last broadcast, or an accepted undelivered time stamp exceeds the promise last broadcast; else
-    /// at the beat. Under load (`more_input`) a header that is due waits up to `ack_delay` for a frame to ride on.
-    /// So no acknowledgement is ever acknowledged. Returns when to look again.
-    ///
-    /// A server that a peer's header woke speaks in that same turn if more than half its beat is over: so the beats of a
-    /// cluster at rest fall together, and one wake-up serves several of them. Each still speaks at most once in half a
-    /// beat and at least once in a whole one.
-    pub(super) fn speak(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
-        let beat = self.present_beat(now);
-        let beat_at = self.spoken.at.plus(beat);
-        let roused = core::mem::take(&mut self.spoken.roused);
-        let joins_in = roused && now.local >= self.spoken.at.plus(Span::new(beat.get() / 2));
-        if self.settings.servers == 1 {
-            self.sent_through = self.own.and_then(|row| self.streams.get(row)).map(|own| own.len()).unwrap_or_default();
-            return LocalTime::NEVER;
-        }
-        if !self.is_member() {
-            // A learner has nothing to say that counts.
-            return LocalTime::NEVER;
-        }
-        let own_len = self.own.and_then(|row| self.streams.get(row)).map(super::stream::Stream::len);
-        if own_len.is_some_and(|len| len > self.sent_through) {
-            let all = self.broadcast_frames(now, out);
-            return if all { now.local.plus(beat) } else { now.local };
-        }
-        if self.header_due() {
-            let owed = *self.owed.get_or_insert(now.local);
-            let until = owed.plus(self.settings.ack_delay);
-            if more_input && now.local < until.min(beat_at) {
-                return until.min(beat_at);
-            }
-            self.counters.headers_alone += 1;
-        } else if joins_in || now.local >= beat_at || !self.spoken.ever {
-            self.counters.headers_beat += 1;
-        } else {
-            return beat_at;
-        }
-        self.send_header(now, To::Others, out);
-        now.local.plus(beat)
-    }
-
-    /// How long this server may be silent now: a beat, or a [rest beat](REST_BEATS) while the cluster is at [rest](REST).
-    fn present_beat(&mut self, now: Now) -> Span {
-        let waits = self.streams[..self.live].iter().any(|stream| stream.head().is_some());
-        let moves = waits || self.draining || self.wants_open() || self.is_fenced() || self.suspects() != 0;
-        let delivered = self.merged.0;
-        if moves || self.own_delay() == 0 || self.spoken.rest.1 != delivered {
-            self.spoken.rest = (now.local, delivered);
-        }
-        let rests = now.local.since(self.spoken.rest.0) >= REST;
-        if rests { Span::new(self.settings.beat.get() * REST_BEATS) } else { self.settings.beat }
-    }
-
-    fn header_due(&self) -> bool {
-        let lens = self.lens();
-        let acks_changed = lens.as_slice().iter().zip(&self.spoken.acks).any(|(now, then)| now != then);
-        let unpromised =
-            |stream: &super::stream::Stream| stream.head().is_some() && stream.last_ts() > self.spoken.promise;
-        let fenced = self.is_fenced();
-        (acks_changed && !fenced)
-            || self.leaves() != self.spoken.leaves
-            || self.state() != self.spoken.state
-            || self.streams[..self.live].iter().any(unpromised)
-    }
-
-    /// What a header says beside acknowledgements and promises that others act on.
-    fn state(&self) -> (Epoch, bool, u8, bool) {
-        (self.epoch(), self.is_fenced(), self.suspects(), self.wants_open())
-    }
-
-    /// Broadcasts the own frames not sent yet, as many to a datagram as fit beside the header. False if some must wait for
-    /// the next round: no more datagrams would leave in this one.
-    ///
-    /// The header of a datagram speaks of the frames up to its last, with that one's time stamp as the promise; only the
-    /// last datagram promises all: so a receiver is not told of frames that are behind it in the same burst.
-    fn broadcast_frames(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
-        let mut header = self.header(now);
-        let Some(row) = self.own else { return true };
-        let (last, promised) = (self.streams[row].len(), header.own);
-        let room = self.room_for_all() - header.len() - HEAD_LEN;
-        while self.sent_through < last {
-            if out.room(To::Others) == 0 {
-                return false;
-            }
-            let first = self.sent_through.next();
-            let through = self.fitting(row, first, room);
-            let held = self.streams[row].store.held(through).map(|held| held.last_ts);
-            let (Some(opened), Some(promise)) = (promised.map(|own| own.opened), held) else { return true };
-            header.own = if through == last { promised } else { Some(OwnPart { opened, last: through, promise }) };
-            self.send(To::Others, out, |body, core| {
-                let mut fits = header.put(body);
-                let mut next = first;
-                while next <= through {
-                    let bytes = core.streams[row].store.bytes(next).unwrap_or_default();
-                    fits = fits.and_then(|()| put_frame(body, bytes));
-                    next = next.next();
-                }
-                assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
-            });
-            self.counters.frames_sent += through.get() - self.sent_through.get();
-            self.counters.frame_datagrams += 1;
-            self.sent_through = through;
-        }
-        self.note_spoken(now, &header);
-        true
-    }
-
-    /// The last of the own frames from `first` on that fit into `room` bytes together; `first` itself always does.
-    fn fitting(&self, row: usize, first: FrameNo, room: usize) -> FrameNo {
-        let size = |s| self.streams[row].store.bytes(s).map(|bytes| bytes.len() + HEAD_LEN);
-        let (mut through, mut used) = (first, size(first).unwrap_or_default());
-        while let Some(more) = size(through.next())
-            && used + more <= room
-        {
-            used += more;
-            through = through.next();
-        }
-        through
-    }
-
-    /// Sends a header alone. The frame of the round must be closed.
-    pub(super) fn send_header(&mut self, now: Now, to: To, out: &mut impl Outbox<W>) {
-        let header = self.header(now);
-        self.send(to, out, |body, _| {
-            let fits = header.put(body);
-            assert!(fits.is_ok(), "a header must fit a datagram");
-        });
-        if to == To::Others {
-            self.note_spoken(now, &header);
-        }
-    }
-
-    pub(super) fn note_spoken(&mut self, now: Now, header: &Header) {
-        self.owed_to = 0;
-        self.spoken.at = now.local;
-        self.spoken.ever = true;
-        self.spoken.leaves = header.flags.draining;
-        self.spoken.state = self.state();
-        self.spoken.promise = self.hlc.last();
-        self.spoken.acks = [FrameNo::default(); ROWS_MAX];
-        self.spoken.acks.iter_mut().zip(header.acks.as_slice()).for_each(|(to, from)| *to = *from);
-        self.owed = None;
-    }
-
-    /// R-PROMISE: `own := (g, last frame number, promise := hlc := max(hlc, clock))`, and what else a header says.
-    ///
-    /// # Panics
-    /// If stamped entries are not in a closed frame: the promise would not speak of them.
-    pub(super) fn header(&mut self, now: Now) -> Header {
-        assert!(self.building.is_empty(), "a promise must not overtake what is stamped");
-        let promise = self.hlc.promise(self.pace(now));
-        let own = self.own.and_then(|row| self.streams.get_mut(row)).map(|own| {
-            own.promise_own(promise);
-            OwnPart { opened: own.id.opened, last: own.len(), promise }
-        });
-        let (is_member, fenced) = (self.is_member(), self.is_fenced());
-        // Always above the last, though the clock be set back: by it others know what is new.
-        self.spoken.sent = self.spoken.sent.plus(Span::new(1)).max(now.clock);
-        let mut echo = Few::new();
-        for peer in self.peers.iter().take(self.settings.servers) {
-            let fits = echo.push(peer.heard_of.1);
-            assert!(fits.is_ok(), "more peers than servers");
-        }
-        Header {
-            from: self.settings.me,
-            inc: self.incarnation,
-            epoch: self.configuration.as_ref().map(|held| held.epoch).unwrap_or_default(),
-            own,
-            acks: match (is_member, self.acks.as_ref()) {
-                (true, _) if !fenced => self.lens(),
-                // What it acknowledged before the fence: others may not have heard it, and all that it decided is delivered.
-                (true, Some(acks)) => Few::from_slice(acks.of(self.settings.me)).unwrap_or_default(),
-                _ => Few::new(),
-            },
-            ordered: if self.is_taking() { OrderNo::default() } else { self.ledger.last_order() },
-            hash: self.ledger.hash(),
-            sent: self.spoken.sent,
-            flags: HeaderFlags {
-                member: is_member,
-                fenced,
-                want_open: self.wants_open(),
-                draining: self.leaves(),
-                clock_ok: self.trusts_clock(now),
-            },
-            suspects: self.suspects(),
-            load: self.flow.stated(),
-            d_ns: self.own_delay(),
-            eta_ns: u32::try_from(self.eta().get()).unwrap_or(u32::MAX),
-            echo,
-            ..Header::default()
-        }
-    }
-
     /// R-DISCARD: a frame is dropped once delivered here and held by every place; by every one that is not suspected, when
     /// memory gets short; by a majority of places among these, when there is none left. Never one that fewer hold: whoever lacks it
     /// must begin anew, and if it is one of the last f + 1, the order would be lost with it.
@@ -592,13 +260,14 @@ impl<W: Copy> Core<W> {
         // What is to go to everybody twice is kept until it has.
         let always = self.settings.redundancy == super::machine::Redundancy::Always;
         let twice = self.copies.least(self.settings.me, self.settings.servers);
-        for (row, stream) in self.streams[..self.rows].iter_mut().enumerate() {
+        let own = self.streams.own_row();
+        for (row, stream) in self.streams.listed_mut().iter_mut().enumerate() {
             let all = FrameNo::new(u64::MAX);
             let enough = || if is_learner || is_behind { all } else { acks.by_majority(row, in_touch, me) };
             let short = || if is_learner { all } else { acks.among(row, living).min(enough()) };
             let none_left = || if begins_anew { enough() } else { FrameNo::default() };
             let everywhere = acks.everywhere(row);
-            let kept = always && Some(row) == self.own;
+            let kept = always && Some(row) == own;
             stream.discard(if kept { everywhere.min(twice) } else { everywhere }, short, none_left);
         }
     }

@@ -138,7 +138,10 @@ impl<W: Copy> Core<W> {
         if now.local < due {
             return ask_at.min(due);
         }
-        let is_ready = self.own.is_some() && !self.draining && !self.pending && !self.inflight.is_full();
+        let is_ready = self.streams.own_row().is_some()
+            && !self.draining
+            && !self.streams.has_backlog()
+            && !self.inflight.is_full();
         if is_ready && self.has_quorum(now) && self.put_unasked(now, &bringing(&limits)) {
             self.offers.due = Some((limits, now.local.plus(AGAIN)));
             return ask_at;

@@ -227,7 +227,7 @@ impl<W: Copy> Core<W> {
         let carries = path.carries();
         self.paths.look_again();
         if carries != before {
-            self.building.limit(Self::frame_room(self.room_for_all()));
+            self.streams.limit_frames(Self::frame_room(self.room_for_all()));
         }
         if carries < before {
             // What was sent large is lost: it goes again, now in pieces.

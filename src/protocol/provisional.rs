@@ -109,7 +109,7 @@ impl<W: Copy> Core<W> {
             let key = RequestKey { principal: entry.principal, session: entry.session, request: entry.request };
             self.streams[row].foresee(next);
             if let Outcome::Numbered(order) = outcome
-                && self.writes(self.streams[row].id)
+                && self.streams.writes(self.streams[row].id)
             {
                 self.tell_early(overlay, key, order, out);
             }
@@ -121,7 +121,7 @@ impl<W: Copy> Core<W> {
     /// closed stream lacks a frame.
     fn next_known(&self) -> Option<(usize, Timestamp)> {
         let mut best: Option<(Timestamp, ServerId, usize)> = None;
-        for (row, stream) in self.streams[..self.live].iter().enumerate() {
+        for (row, stream) in self.streams.live().iter().enumerate() {
             match stream.next_unforeseen() {
                 Next::Entry(ts) => {
                     let candidate = (ts, stream.id.server, row);
@@ -177,7 +177,7 @@ impl<W: Copy> Core<W> {
     pub(super) fn forget_foreseen(&mut self) {
         if let Some(overlay) = self.overlay.as_deref_mut() {
             overlay.clear();
-            self.streams.iter_mut().for_each(super::stream::Stream::forget_foreseen);
+            self.streams.forget_foreseen();
         }
     }
 }

@@ -56,7 +56,7 @@ impl<W: Copy> Core<W> {
     /// Pulls and asks what is due; returns when to look again.
     pub(super) fn repair(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let mut next = LocalTime::NEVER;
-        for row in 0..self.live {
+        for row in 0..self.streams.live().len() {
             if self.streams[row].pull_due().is_some_and(|due| due <= now.local) {
                 self.pull(now, row, out);
             }
@@ -69,7 +69,7 @@ impl<W: Copy> Core<W> {
     /// for what would come.
     fn pull(&mut self, now: Now, row: usize, out: &mut impl Outbox<W>) {
         let (eta, beat) = (self.eta(), self.settings.beat);
-        let has_room = self.streams[row].store.has_room(self.building.capacity());
+        let has_room = self.streams.has_room(row);
         let Some((from, to)) = self.streams[row].missing().filter(|_| has_room) else {
             self.streams[row].put_off(now.local, beat);
             return;
@@ -114,7 +114,7 @@ impl<W: Copy> Core<W> {
         let owner = self.streams[row].id.server;
         let told = self.base_holders(row, s) | (1 << owner.place());
         let Some(acks) = self.acks.as_ref() else { return told };
-        if row >= self.open_rows {
+        if !self.streams.is_open(row) {
             // Whoever has entered this configuration holds, or held, all of its closed streams.
             return told | acks.entered();
         }
@@ -138,10 +138,10 @@ impl<W: Copy> Core<W> {
             return self.ask.due;
         }
         let header = self.header(now);
-        for at in 0..self.open_rows {
+        for at in self.streams.open_rows() {
             let missing = unpromised & (1 << at) != 0;
             let owes = undecided && self.owes_acknowledgement(at, row);
-            if Some(at) == self.own || !(missing || owes) {
+            if Some(at) == self.streams.own_row() || !(missing || owes) {
                 continue;
             }
             let id = self.streams[at].id;
@@ -208,8 +208,8 @@ impl<W: Copy> Core<W> {
 
     fn answer_pull(&mut self, now: Now, to: ServerId, pull: &Pull, out: &mut impl Outbox<W>) {
         let (stream, first) = (pull.stream, pull.from);
-        self.close_frame(now);
-        let Some(row) = self.streams[..self.live].iter().position(|held| held.id == stream) else {
+        self.streams.close_frame(now.local);
+        let Some(row) = self.streams.row_of(stream) else {
             // R-FINISHED: a stream of an epoch past that is not held is over.
             if self.is_member() && stream.opened <= self.epoch() {
                 self.send(To::One(to), out, |body, _| {
@@ -274,10 +274,10 @@ impl<W: Copy> Core<W> {
 
     /// An ASK of the own stream is answered with a header, of another with the newest own-part held.
     fn answer_ask(&mut self, now: Now, to: ServerId, stream: StreamId, out: &mut impl Outbox<W>) {
-        self.close_frame(now);
-        let Some(held) = self.streams[..self.open_rows].iter().find(|held| held.id == stream) else { return };
-        if self.writes(stream) {
-            self.owe_header(to);
+        self.streams.close_frame(now.local);
+        let Some(held) = self.streams.open().iter().find(|held| held.id == stream) else { return };
+        if self.streams.writes(stream) {
+            self.broadcast.owe_header(to);
             return;
         }
         // What was promised past the prefix held is promised past any longer prefix of it.

@@ -9,8 +9,8 @@ use super::super::config::Configuration;
 use super::super::machine::{Core, Now, Outbox, To};
 use super::super::plant::RemovedRule;
 use super::super::{FrameNo, ServerId};
+use super::change::Accepted;
 use super::choose::{choose, is_idle};
-use super::{Accepted, Asked};
 use crate::wire::config::{CONFIG_LEN_MAX, ConfigBody};
 use crate::wire::peer::{Accept, Reason, Value, ValueRequest};
 
@@ -25,51 +25,44 @@ impl<W: Copy> Core<W> {
     /// R-CHOOSE: with the reports of a majority, the owner of the ballot has a value.
     pub(super) fn try_choose(&mut self, now: Now) {
         let change = &self.change;
-        if change.mine == 0 || change.mine != change.fence || change.value.is_some() || change.next.is_some() {
+        if !change.needs_value() {
             return;
         }
-        let reported = change.reports.iter().flatten().count();
+        let reported = change.reports().iter().flatten().count();
         let plant = self.settings.plant;
         if reported < self.majority() - usize::from(plant.is(RemovedRule::TooFewReports)) {
             return;
         }
-        let carried = change.reports.iter().flatten().filter_map(|report| report.accepted).max_by_key(|acc| acc.0);
+        let carried = change.reports().iter().flatten().filter_map(|report| report.accepted).max_by_key(|acc| acc.0);
         let carried = carried.filter(|_| !plant.is(RemovedRule::ForgetAccepted));
         let Some(entered) = self.configuration else { return };
         let value = match carried {
             Some((_, value)) => Some(value),
             None => {
                 let wishes = self.wishes(now);
-                choose(&entered, &self.change.reports, &wishes, self.settings.me.place(), plant)
+                choose(&entered, self.change.reports(), &wishes, self.settings.me.place(), plant)
             }
         };
         let Some(value) = value else { return };
         // A step for nothing: more reports may yet show whom a majority suspects.
-        let waited = now.local.since(self.change.fenced_at) >= self.again();
-        let begun_for_suspicion = self.change.reason == Some(Reason::Suspected);
-        if carried.is_none() && is_idle(&entered, &value) && begun_for_suspicion && !waited {
+        if carried.is_none() && is_idle(&entered, &value) && change.is_fresh_suspicion(now.local, self.again()) {
             let all = self.settings.servers - usize::try_from(self.watch.suspects.count_ones()).unwrap_or(0);
             if reported < all {
                 return;
             }
         }
-        self.change.value = Some(value);
+        self.change.choose(value);
         let me = self.settings.me;
         self.want(now, &value, me);
     }
 
     /// R-PROPOSE: once all bases are held, the owner accepts the value itself, then sends ACCEPT to all.
     pub(super) fn try_propose(&mut self, now: Now) {
-        let change = &self.change;
-        let Some(value) = change.value.filter(|_| !change.proposed && change.mine == change.fence) else { return };
-        if !self.holds(&value) && !self.settings.plant.is(RemovedRule::AcceptWithoutBase) {
+        let Some(value) = self.change.unproposed() else { return };
+        if !self.streams.holds(&value) && !self.settings.plant.is(RemovedRule::AcceptWithoutBase) {
             return;
         }
-        let (ballot, digest) = (change.mine, value.body().digest());
-        self.change.acc = Some(Accepted { ballot, value, digest });
-        self.change.proposed = true;
-        self.change.votes[self.settings.me.place()] = (ballot, digest);
-        self.change.repeat_at = now.local;
+        self.change.propose(now.local, self.settings.me, value);
     }
 
     /// ACCEPT: counts as its proposer's own ACCEPTED; answered when all bases of the value are held.
@@ -78,73 +71,39 @@ impl<W: Copy> Core<W> {
         let owns = self.owner(got.ballot) == Some(from) || plant.is(RemovedRule::TakeForeignBallots);
         let value = self.valid(&got.value.body()).filter(|_| owns);
         let Some(value) = value else { return self.defect(from, out) };
-        if got.ballot < self.change.fence && !plant.is(RemovedRule::TakeLowerBallots) {
+        if got.ballot < self.change.fence() && !plant.is(RemovedRule::TakeLowerBallots) {
             self.refuse_ballot(from, out);
             return;
         }
         let digest = got.value.digest();
-        self.vote(from, got.ballot, digest);
-        if self.change.acc.is_some_and(|acc| acc.ballot == got.ballot) {
-            self.change.repeat_at = now.local;
-            return;
-        }
-        if self.change.asked.is_none_or(|asked| asked.accepted.ballot <= got.ballot) {
-            self.change.asked = Some(Asked { accepted: Accepted { ballot: got.ballot, value, digest }, from });
+        if self.change.take_proposal(now.local, from, Accepted { ballot: got.ballot, value, digest }) {
             self.want(now, &value, from);
         }
     }
 
     /// R-AGREE: accepts what was asked for, if its ballot is not below the fence and every base is held.
     pub(super) fn try_accept(&mut self, now: Now) {
-        let Some(asked) = self.change.asked else { return };
         let plant = self.settings.plant;
-        if asked.accepted.ballot < self.change.fence && !plant.is(RemovedRule::TakeLowerBallots) {
-            self.change.asked = None;
-            return;
+        let holds = |value: &Configuration| self.streams.holds(value) || plant.is(RemovedRule::AcceptWithoutBase);
+        let Some(proposal) = self.change.take_acceptable(holds, plant) else { return };
+        if proposal.ballot > self.change.fence() {
+            self.fence_under(now, proposal.ballot, Reason::Suspected);
         }
-        if !self.holds(&asked.accepted.value) && !plant.is(RemovedRule::AcceptWithoutBase) {
-            return;
-        }
-        self.change.asked = None;
-        self.change.holder = Some(asked.from);
-        if asked.accepted.ballot > self.change.fence {
-            self.fence_under(now, asked.accepted.ballot, Reason::Suspected);
-        }
-        self.change.acc = Some(asked.accepted);
-        self.vote(self.settings.me, asked.accepted.ballot, asked.accepted.digest);
-        self.change.repeat_at = now.local;
-    }
-
-    /// ACCEPTED: the highest of each place counts.
-    pub(super) fn vote(&mut self, from: ServerId, ballot: u32, digest: u64) {
-        let vote = &mut self.change.votes[from.place()];
-        if ballot >= vote.0 {
-            *vote = (ballot, digest);
-        }
+        self.change.accept(now.local, self.settings.me, proposal);
     }
 
     /// R-LEARN: what a majority accepted under one ballot is the next configuration.
     pub(super) fn learn(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        if self.change.next.is_some() {
+        if self.change.next().is_some() {
             return;
         }
-        let votes = &self.change.votes[..self.settings.servers];
-        let plant = self.settings.plant;
-        let alike = |vote: &(u32, u64)| {
-            let same = |other: &&(u32, u64)| **other == *vote || (plant.is(RemovedRule::AddUpBallots) && other.0 != 0);
-            vote.0 != 0 && votes.iter().filter(same).count() >= self.majority()
-        };
-        let Some(of) = votes.iter().position(alike) else { return };
-        let digest = votes[of].1;
-        let accepted = self.change.acc.filter(|acc| acc.digest == digest).map(|acc| acc.value);
-        let asked = self.change.asked.map(|asked| asked.accepted).filter(|acc| acc.digest == digest);
-        let fetched = self.change.fetched.filter(|(of, _)| *of == digest).map(|(_, value)| value);
-        if let Some(value) = accepted.or(asked.map(|acc| acc.value)).or(fetched) {
-            self.change.next = Some(value);
+        let Some((of, digest)) = self.change.majority_vote(self.settings.servers, self.settings.plant) else { return };
+        if let Some(value) = self.change.value_of(digest) {
+            self.change.decide(value);
             let holder = ServerId::from_place(of).unwrap_or_default();
             self.want(now, &value, holder);
-        } else if now.local >= self.change.repeat_at {
-            self.change.repeat_at = now.local.plus(self.again());
+        } else if self.change.is_repeat_due(now.local) {
+            self.change.repeat_at(now.local.plus(self.again()));
             let epoch = self.epoch();
             let Some(voter) = ServerId::from_place(of) else { return };
             self.send(To::One(voter), out, |body, _| {
@@ -156,7 +115,7 @@ impl<W: Copy> Core<W> {
 
     /// VALUE_REQ: who has accepted it tells it.
     pub(super) fn tell_value(&mut self, to: ServerId, digest: u64, out: &mut impl Outbox<W>) {
-        let Some(acc) = self.change.acc.filter(|acc| acc.digest == digest) else { return };
+        let Some(acc) = self.change.accepted().filter(|acc| acc.digest == digest) else { return };
         let epoch = self.epoch();
         self.send(To::One(to), out, |body, _| {
             let mut buf = [0; CONFIG_LEN_MAX];
@@ -169,7 +128,7 @@ impl<W: Copy> Core<W> {
     /// VALUE.
     pub(super) fn take_value(&mut self, from: ServerId, body: &ConfigBody, out: &mut impl Outbox<W>) {
         match self.valid(body) {
-            Some(value) => self.change.fetched = Some((body.digest(), value)),
+            Some(value) => self.change.note_fetched(body.digest(), value),
             None => self.defect(from, out),
         }
     }
@@ -178,9 +137,6 @@ impl<W: Copy> Core<W> {
     #[must_use]
     pub fn wanted_base(&self, row: usize) -> FrameNo {
         let Some(id) = self.streams.get(row).map(|stream| stream.id) else { return FrameNo::default() };
-        let asked = self.change.asked.map(|asked| asked.accepted.value);
-        let values = [self.change.next, asked, self.change.value];
-        let base = |value: Configuration| value.row_of(id).and_then(|at| value.rows().get(at)).map(|row| row.base);
-        values.into_iter().flatten().filter_map(base).max().unwrap_or_default()
+        self.change.wanted_base(id)
     }
 }

@@ -11,8 +11,8 @@ use super::super::ledger::Participants;
 use super::super::machine::{Core, Event, Now, Outbox, Request, Step, To};
 use super::super::plant::RemovedRule;
 use super::super::stream::Stream;
-use super::super::{Epoch, FrameNo, Instance, PARTICIPANTS_MAX, ServerId, Span};
-use super::{CHAIN, Change};
+use super::super::{Epoch, Instance, PARTICIPANTS_MAX, ServerId, Span};
+use super::Change;
 use crate::wire::change::Reason;
 use crate::wire::config::ConfigBody;
 use crate::wire::peer::ConfigRequest;
@@ -20,8 +20,8 @@ use crate::wire::peer::ConfigRequest;
 impl<W: Copy> Core<W> {
     /// R-ENTER, if the next configuration is decided and every base of it is held. True if it was entered.
     pub(super) fn try_enter(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
-        let Some(next) = self.change.next else { return false };
-        if !self.holds(&next) && !self.settings.plant.is(RemovedRule::EnterWithoutBase) {
+        let Some(&next) = self.change.next() else { return false };
+        if !self.streams.holds(&next) && !self.settings.plant.is(RemovedRule::EnterWithoutBase) {
             return false;
         }
         self.install(now, next, out)
@@ -30,36 +30,27 @@ impl<W: Copy> Core<W> {
     /// Puts a configuration in force: the first, or the one after that in force. False, and nothing has changed, if there
     /// is no room for the streams it opens.
     pub(in super::super) fn install(&mut self, now: Now, entered: Configuration, out: &mut impl Outbox<W>) -> bool {
-        let new = entered.rows().iter().filter(|row| self.place_of(row.stream).is_none()).count();
-        if self.streams.iter().filter(|stream| is_free(stream, &entered)).count() < new {
+        if !self.streams.has_room_for(&entered) {
             return false;
         }
         let is_named = entered.incarnation(self.settings.me) == Some(self.incarnation);
         if is_named {
-            self.join.named_by.get_or_insert(entered.epoch);
+            self.streams.note_named(entered.epoch);
         }
         // What is stamped belongs to the stream that it was stamped for.
-        self.close_frame(now);
+        self.streams.close_frame(now.local);
         let step = self.configuration.as_ref().map(|before| self.step_to(now, before, &entered));
-        let own_before = self.own.map(|row| self.streams[row].id);
-        for row in entered.rows().iter().filter(|row| !row.open) {
-            if let Some(at) = self.place_of(row.stream) {
-                let (cut, is_own) = (self.cut(at, row), self.writes(row.stream));
-                self.streams[at].close(cut, is_own);
-            }
-        }
-        self.arrange(&entered);
-        self.own = entered.open_row(self.settings.me).filter(|_| is_named);
-        let own = self.own.map(|row| self.streams[row].id);
-        if own != own_before {
-            self.sent_through = FrameNo::default();
+        let own_before = self.streams.own_id();
+        self.streams.enter(&entered, is_named);
+        if self.streams.own_id() != own_before {
+            self.broadcast.begin_stream();
         }
         for row in entered.rows().iter().filter(|row| row.open) {
             self.hlc.raise(row.ts0);
         }
         self.acks = Some(Acks::new(&entered));
         *self.change = Change::default();
-        self.keep_configuration(entered);
+        self.chain.keep(entered);
         self.note_change(now);
         self.note_openings(now, &entered);
         let waits = self.watch;
@@ -78,13 +69,7 @@ impl<W: Copy> Core<W> {
         self.counters.epochs += 1;
         self.flow.excuse(now.local);
         self.peers.iter_mut().for_each(|peer| peer.news = Default::default());
-        if self
-            .behind
-            .of
-            .is_some_and(|of| self.peers[of.place()].later.is_none_or(|later| later.epoch <= entered.epoch))
-        {
-            self.behind.of = None;
-        }
+        self.behind.enter(entered.epoch, &self.peers);
         out.event(Event::Entered { epoch: entered.epoch, instance: entered.instance, step });
         if before.is_some() {
             for row in entered.rows() {
@@ -104,11 +89,6 @@ impl<W: Copy> Core<W> {
         true
     }
 
-    /// Where a stream ends that is closed.
-    fn cut(&self, at: usize, row: &Row) -> FrameNo {
-        if self.settings.plant.is(RemovedRule::KeepPastCut) { self.streams[at].len() } else { row.base }
-    }
-
     /// Whether a server said that it leaves, as far as this one heard.
     fn is_leaving(&self, server: ServerId) -> bool {
         if server == self.settings.me { self.draining } else { self.peers[server.place()].news.leaves }
@@ -126,63 +106,23 @@ impl<W: Copy> Core<W> {
             false => Reason::Reopen,
         };
         // Not what lies past a cut: it was stamped anew long ago.
-        let since = self.streams[..self.live].iter().filter_map(Stream::head_accepted).min();
+        let since = self.streams.live().iter().filter_map(Stream::head_accepted).min();
         Step { reason, blocked: since.map_or(Span::default(), |since| now.local.since(since)) }
-    }
-
-    /// Keeps a configuration for servers that lag.
-    pub(in super::super) fn keep_configuration(&mut self, entered: Configuration) {
-        self.chain[chain_slot(entered.epoch)] = Some(entered);
     }
 
     /// A configuration that was entered, if it is one of the last.
     #[must_use]
     pub fn kept(&self, epoch: Epoch) -> Option<&Configuration> {
-        self.chain[chain_slot(epoch)].as_ref().filter(|held| held.epoch == epoch)
-    }
-
-    fn place_of(&self, id: super::super::StreamId) -> Option<usize> {
-        self.streams.iter().position(|stream| stream.is_used() && stream.id == id)
-    }
-
-    /// Brings the streams into the order of the rows, begins those that are opened, and leaves those carried from earlier
-    /// epochs behind them.
-    fn arrange(&mut self, entered: &Configuration) {
-        for (row, of) in entered.rows().iter().enumerate() {
-            let held = self.place_of(of.stream);
-            let at = held.or_else(|| {
-                // Unused memory first, then what has been over for longest: a peer may still pull of it.
-                let free = |at: &usize| is_free(&self.streams[*at], entered);
-                let age = |at: &usize| (self.streams[*at].is_used(), self.streams[*at].id.opened);
-                (row..self.streams.len()).filter(free).min_by_key(age)
-            });
-            let at = at.expect("room for all streams was counted");
-            if held.is_none() {
-                self.streams[at].begin(of.stream, of.ts0);
-            }
-            self.streams.swap(row, at);
-        }
-        self.open_rows = entered.open_rows();
-        self.rows = entered.rows().len();
-        let mut live = self.rows;
-        for at in self.rows..self.streams.len() {
-            if self.streams[at].is_used() {
-                self.streams.swap(live, at);
-                live += 1;
-            }
-        }
-        self.live = live;
+        self.chain.get(epoch)
     }
 
     /// Entries of the own stream that its cut left out, or that were left out before, are stamped into the stream that is
     /// open now. Those of the latest closed stream come first: they had been stamped from what is left of older ones.
     pub(in super::super) fn stamp_pending(&mut self, now: Now) {
-        self.pending = false;
+        self.streams.set_backlog(false);
         // Without an open stream they stay where they are: stamped into the closed one they would change places.
-        while self.own.is_some() {
-            let of = |at: &usize| self.writes(self.streams[*at].id) && self.streams[*at].pending_entry().is_some();
-            let latest = (0..self.live).filter(of).max_by_key(|at| self.streams[*at].id.opened);
-            let Some(at) = latest else { return };
+        while self.streams.own_row().is_some() {
+            let Some(at) = self.streams.next_to_restamp() else { return };
             let Some((entry, next)) = self.streams[at].pending_entry() else { return };
             let mut ids = [0; 4 * PARTICIPANTS_MAX];
             let bytes = entry.participants.bytes();
@@ -199,7 +139,7 @@ impl<W: Copy> Core<W> {
                 is_retry: false,
             };
             if !self.stamp(now, &request) {
-                self.pending = true;
+                self.streams.set_backlog(true);
                 return;
             }
             self.streams[at].pending_advance(next);
@@ -221,12 +161,13 @@ impl<W: Copy> Core<W> {
 
     /// Asks who has shown a later epoch for the configuration after this server's, now and then until it has come.
     pub(super) fn ask_configuration(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let Some(of) = self.behind.of.filter(|_| self.change.next.is_none() && now.local >= self.behind.ask_at) else {
+        let Some(of) = self.behind.of().filter(|_| self.change.next().is_none() && now.local >= self.behind.due())
+        else {
             return;
         };
         // Others may know it too: next time another is asked.
-        self.behind.of = Some(self.others().find(|other| *other > of).or(self.others().next()).unwrap_or(of));
-        self.behind.ask_at = now.local.plus(self.again());
+        let next = self.others().find(|other| *other > of).or(self.others().next()).unwrap_or(of);
+        self.behind.ask_next(next, now.local.plus(self.again()));
         let have = self.configuration.as_ref().map(|held| held.epoch);
         self.send(To::One(of), out, |body, _| {
             let fits = ConfigRequest { have }.put(body);
@@ -261,19 +202,7 @@ impl<W: Copy> Core<W> {
             return;
         }
         let Some(value) = self.valid(body) else { return self.defect(from, out) };
-        assert!(self.change.next.is_none_or(|next| next == value), "two configurations of epoch {}", value.epoch);
-        if self.change.next.is_none() {
-            self.change.next = Some(value);
-        }
+        self.change.decide(value);
         self.want(now, &value, from);
     }
-}
-
-/// Memory that may serve a stream which `entered` opens.
-fn is_free(stream: &Stream, entered: &Configuration) -> bool {
-    !stream.is_used() || (stream.is_over() && entered.row_of(stream.id).is_none())
-}
-
-fn chain_slot(epoch: Epoch) -> usize {
-    epoch.get() as usize % CHAIN
 }

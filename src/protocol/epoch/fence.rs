@@ -38,16 +38,16 @@ impl<W: Copy> Core<W> {
 
     /// The smallest ballot of this server above all it has heard of.
     pub(super) fn own_ballot(&self) -> u32 {
-        self.ballot_above(self.change.fence.max(self.change.seen), self.settings.me.place())
+        self.ballot_above(self.change.highest_ballot(), self.settings.me.place())
     }
 
     /// A majority suspects the writer of one open stream: all that see it promise the smallest ballot whose owner none of
     /// these suspects.
     pub(super) fn consider_fence(&mut self, now: Now) {
-        if self.change.fence != 0 || self.change.next.is_some() {
+        if self.change.fence() != 0 || self.change.next().is_some() {
             return;
         }
-        for row in 0..self.open_rows {
+        for row in self.streams.open_rows() {
             let (count, whom) = self.suspected_by(1 << self.streams[row].id.server.place());
             if count < self.majority() {
                 continue;
@@ -68,18 +68,10 @@ impl<W: Copy> Core<W> {
     /// # Panics
     /// If the fence would fall: what was promised must stand.
     pub(super) fn fence_under(&mut self, now: Now, ballot: u32, reason: Reason) {
-        assert!(ballot > self.change.fence, "fence {} must not fall to {ballot}", self.change.fence);
-        self.change.fence = ballot;
-        self.change.seen = self.change.seen.max(ballot);
-        self.change.fenced_at = now.local;
-        self.change.reason = Some(reason);
-        self.change.repeat_at = now.local;
+        self.change.promise(now.local, ballot, reason);
         if self.owner(ballot) == Some(self.settings.me) {
-            self.change.mine = ballot;
-            self.change.reports = Default::default();
-            self.change.value = None;
-            self.change.proposed = false;
-            self.change.reports[self.settings.me.place()] = Some(self.own_report());
+            let report = self.own_report();
+            self.change.lead(self.settings.me, report);
             self.counters.ballots += 1;
         }
         self.set_handover(now);
@@ -87,9 +79,9 @@ impl<W: Copy> Core<W> {
 
     fn own_report(&self) -> Reported {
         let mut lens = [FrameNo::default(); ROWS_MAX];
-        lens.iter_mut().zip(&self.streams[..self.rows]).for_each(|(to, stream)| *to = stream.len());
-        let accepted = self.change.acc.as_ref().map(|acc| (acc.ballot, acc.value));
-        Reported { lens, max_ts: self.max_ts, suspects: self.watch.suspects, accepted }
+        lens.iter_mut().zip(self.streams.listed()).for_each(|(to, stream)| *to = stream.len());
+        let accepted = self.change.accepted().map(|acc| (acc.ballot, acc.value));
+        Reported { lens, max_ts: self.streams.max_ts(), suspects: self.watch.suspects, accepted }
     }
 
     /// PREPARE: promises the ballot if it is the highest, and reports; made anew for the ballot promised already.
@@ -98,19 +90,19 @@ impl<W: Copy> Core<W> {
             self.defect(from, out);
             return;
         }
-        if got.ballot < self.change.fence && !self.settings.plant.is(RemovedRule::TakeLowerBallots) {
+        if got.ballot < self.change.fence() && !self.settings.plant.is(RemovedRule::TakeLowerBallots) {
             self.refuse_ballot(from, out);
-        } else if got.ballot > self.change.fence {
+        } else if got.ballot > self.change.fence() {
             self.fence_under(now, got.ballot, got.reason);
         } else {
-            self.change.repeat_at = now.local;
+            self.change.repeat_at(now.local);
         }
     }
 
     /// REFUSE: a higher ballot is promised here.
     pub(super) fn refuse_ballot(&mut self, to: ServerId, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
-        let refuse = Refuse { epoch, ballot: self.change.fence, entered: epoch };
+        let refuse = Refuse { epoch, ballot: self.change.fence(), entered: epoch };
         self.send(To::One(to), out, |body, _| {
             let fits = refuse.put(body);
             assert!(fits.is_ok(), "a REFUSE must fit a datagram");
@@ -120,15 +112,15 @@ impl<W: Copy> Core<W> {
     /// REPORT: survivors that count apart meet on one ballot, since an owner that gets a report for its ballot promises
     /// it, and tells all.
     pub(super) fn report(&mut self, now: Now, from: ServerId, got: &Report<'_>, out: &mut impl Outbox<W>) {
-        if self.owner(got.ballot) != Some(self.settings.me) || got.lens.len() != self.rows {
+        if self.owner(got.ballot) != Some(self.settings.me) || got.lens.len() != self.streams.listed().len() {
             self.defect(from, out);
             return;
         }
-        if got.ballot < self.change.fence {
+        if got.ballot < self.change.fence() {
             self.refuse_ballot(from, out);
             return;
         }
-        if got.ballot > self.change.fence {
+        if got.ballot > self.change.fence() {
             self.fence_under(now, got.ballot, Reason::Suspected);
         }
         let accepted = match got.accepted {
@@ -141,33 +133,30 @@ impl<W: Copy> Core<W> {
         let mut lens = [FrameNo::default(); ROWS_MAX];
         lens.iter_mut().zip(got.lens.as_slice()).for_each(|(to, from)| *to = *from);
         let reported = Reported { lens, max_ts: got.max_ts, suspects: got.suspects, accepted };
-        if self.change.mine == got.ballot {
-            self.change.reports[from.place()] = Some(reported);
-        }
+        self.change.take_report(from, got.ballot, reported);
     }
 
     /// Who leads next, and when: after two ways there and back and as many more as one stands behind the owner; doubling,
     /// with some chance in it, so that two do not keep in step.
     fn set_handover(&mut self, now: Now) {
         let (n, me) = (self.settings.servers, self.settings.me.place());
-        let owner = self.owner(self.change.fence).map_or(0, ServerId::place);
+        let owner = self.owner(self.change.fence()).map_or(0, ServerId::place);
         let distance = if owner == me { n } else { (me + n - owner) % n };
         let pair = self.pair().get();
-        let wait = ((2 + distance as u64) * pair) << self.change.tries.min(2);
         let jitter = self.rng.u64(0..=pair);
-        self.change.handover_at = now.local.plus(Span::new(wait + jitter));
+        self.change.set_handover(now.local, Span::new((2 + distance as u64) * pair), Span::new(jitter));
     }
 
     /// Takes the change over: at once when a majority suspects the owner of the ballot and this server's is the next of
     /// an owner that is not suspected; else when the time has come. Never without a majority in touch.
     pub(super) fn consider_handover(&mut self, now: Now) {
-        if self.change.fence == 0 || self.change.next.is_some() {
+        if self.change.fence() == 0 || self.change.next().is_some() {
             return;
         }
         let me = self.settings.me.place();
-        let owner = self.owner(self.change.fence).map_or(0, ServerId::place);
+        let owner = self.owner(self.change.fence()).map_or(0, ServerId::place);
         let (count, whom) = self.suspected_by(1 << owner);
-        let above = self.change.fence.max(self.change.seen);
+        let above = self.change.highest_ballot();
         let mine = self.ballot_above(above, me);
         if count >= self.majority() && whom & (1 << me) == 0 {
             let others = (0..self.settings.servers).filter(|place| whom & (1 << place) == 0);
@@ -177,12 +166,11 @@ impl<W: Copy> Core<W> {
                 return;
             }
         }
-        if now.local < self.change.handover_at {
+        if !self.change.times_out(now.local) {
             return;
         }
-        self.change.tries += 1;
         if self.has_quorum(now) {
-            let reason = self.change.reason.unwrap_or(Reason::Suspected);
+            let reason = self.change.reason();
             self.fence_under(now, mine, reason);
         } else {
             self.set_handover(now);
@@ -192,9 +180,9 @@ impl<W: Copy> Core<W> {
     /// Says what there is to say in this phase: PREPARE or ACCEPT to who has not answered, ACCEPTED to all, else a REPORT
     /// made now.
     pub(super) fn say_again(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        self.change.repeat_at = now.local.plus(self.again());
-        let (epoch, ballot) = (self.epoch(), self.change.fence);
-        if let Some(acc) = self.change.acc.filter(|acc| acc.ballot == ballot && self.change.mine != ballot) {
+        self.change.repeat_at(now.local.plus(self.again()));
+        let (epoch, ballot) = (self.epoch(), self.change.fence());
+        if let Some(acc) = self.change.accepted().filter(|acc| acc.ballot == ballot && self.change.mine() != ballot) {
             let message = Accepted { epoch, ballot, digest: acc.digest };
             self.send(To::Others, out, |body, _| {
                 let fits = message.put(body);
@@ -202,15 +190,15 @@ impl<W: Copy> Core<W> {
             });
             return;
         }
-        if self.change.mine != ballot {
+        if self.change.mine() != ballot {
             self.send_report(now, out);
-        } else if self.change.proposed {
+        } else if self.change.is_proposed() {
             self.send_accepts(now, out);
-        } else if self.change.value.is_none() {
-            let reason = self.change.reason.unwrap_or(Reason::Suspected);
+        } else if self.change.value().is_none() {
+            let reason = self.change.reason();
             let message = Prepare { epoch, ballot, reason };
             for server in self.others() {
-                if self.change.reports[server.place()].is_some() {
+                if self.change.reports()[server.place()].is_some() {
                     continue;
                 }
                 self.send(To::One(server), out, |body, _| {
@@ -229,19 +217,19 @@ impl<W: Copy> Core<W> {
 
     /// REPORT to the owner of the ballot promised, and the frames that it has not acknowledged.
     fn send_report(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let (epoch, ballot) = (self.epoch(), self.change.fence);
+        let (epoch, ballot) = (self.epoch(), self.change.fence());
         let Some(owner) = self.owner(ballot) else { return };
         let own = self.own_report();
         self.send(To::One(owner), out, |body, core| {
             let mut buf = [0; CONFIG_LEN_MAX];
             let accepted = own.accepted.map(|(ballot, value)| (ballot, value.body()));
             let accepted = accepted.as_ref().map(|(ballot, value)| (*ballot, value.view_in(&mut buf)));
-            let lens = Few::from_slice(&own.lens[..core.rows]).unwrap_or_default();
+            let lens = Few::from_slice(&own.lens[..core.streams.listed().len()]).unwrap_or_default();
             let report = Report { epoch, ballot, suspects: own.suspects, max_ts: own.max_ts, lens, accepted };
             let fits = report.put(body);
             assert!(fits.is_ok(), "a REPORT must fit a datagram");
         });
-        for row in 0..self.open_rows {
+        for row in self.streams.open_rows() {
             let acked = self.acks.as_ref().and_then(|acks| acks.of(owner).get(row).copied()).unwrap_or_default();
             self.send_along(now, owner, row, acked, out);
         }
@@ -257,10 +245,10 @@ impl<W: Copy> Core<W> {
 
     /// ACCEPT to all who have not accepted, and the frames of its bases that their reports lack.
     pub(super) fn send_accepts(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let Some(value) = self.change.value else { return };
-        let (epoch, ballot) = (self.epoch(), self.change.mine);
+        let Some(&value) = self.change.value() else { return };
+        let (epoch, ballot) = (self.epoch(), self.change.mine());
         for server in self.others() {
-            if self.change.votes[server.place()].0 == ballot {
+            if self.change.has_voted(server, ballot) {
                 continue;
             }
             self.send(To::One(server), out, |body, _| {
@@ -269,8 +257,8 @@ impl<W: Copy> Core<W> {
                 let fits = accept.put(body);
                 assert!(fits.is_ok(), "an ACCEPT must fit a datagram");
             });
-            let Some(report) = self.change.reports[server.place()] else { continue };
-            for row in 0..self.open_rows {
+            let Some(report) = self.change.reports()[server.place()] else { continue };
+            for row in self.streams.open_rows() {
                 let wanted = value.row_of(self.streams[row].id).and_then(|at| value.rows().get(at));
                 if wanted.is_some_and(|wanted| wanted.base > report.lens[row]) {
                     self.send_along(now, server, row, report.lens[row], out);
@@ -281,6 +269,6 @@ impl<W: Copy> Core<W> {
 
     /// The fence is up: nothing is acknowledged in this epoch any more.
     pub(in super::super) fn is_fenced(&self) -> bool {
-        self.change.fence != 0 && !self.settings.plant.is(RemovedRule::AcknowledgeFenced)
+        self.change.fence() != 0 && !self.settings.plant.is(RemovedRule::AcknowledgeFenced)
     }
 }

@@ -14,18 +14,21 @@
 use super::config::Configuration;
 use super::machine::{Core, Event, GaveUp, Now, Outbox, Sender};
 use super::plant::RemovedRule;
-use super::{Epoch, FrameNo, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, Span, Timestamp};
+use super::{Epoch, FrameNo, LocalTime, ROWS_MAX, ServerId, Span, Timestamp};
 use crate::wire::peer::PeerMessage;
 use alloc::string::String;
-use alloc::vec::Vec;
 
 mod agree;
+mod behind;
+mod change;
 pub mod choose;
 mod enter;
 mod fence;
 mod reopen;
 mod suspect;
 
+pub(super) use behind::{Behind, Chain};
+pub(super) use change::Change;
 pub(super) use reopen::Reopening;
 pub use reopen::Stays;
 pub use suspect::Waited;
@@ -33,9 +36,6 @@ pub(super) use suspect::Watch;
 
 /// Configurations kept for servers that lag.
 pub const CHAIN: usize = 16;
-
-/// So long a server whose others went on tries to hold what it needs to follow, without getting any further.
-const STANDS_MAX: Span = Span::secs(1);
 
 /// What a place reported for a ballot.
 #[derive(Clone, Copy, Debug)]
@@ -50,92 +50,22 @@ pub struct Reported {
     pub accepted: Option<(u32, Configuration)>,
 }
 
-/// An accepted value.
-#[derive(Clone, Copy, Debug)]
-struct Accepted {
-    ballot: u32,
-    value: Configuration,
-    digest: u64,
-}
-
-/// An ACCEPT that is answered when its bases are held.
-#[derive(Clone, Copy, Debug)]
-struct Asked {
-    accepted: Accepted,
-    from: ServerId,
-}
-
-/// The change from the configuration entered to the next: all of it ends with the epoch.
-#[derive(Debug, Default)]
-pub(super) struct Change {
-    /// The highest ballot promised; 0: none, so that acknowledgements may be given.
-    fence: u32,
-    /// The highest ballot heard of.
-    seen: u32,
-    acc: Option<Accepted>,
-    asked: Option<Asked>,
-    /// The ballot this server leads; 0: none.
-    mine: u32,
-    reports: [Option<Reported>; SERVERS_MAX],
-    /// What this server proposes under `mine`, and whether it has.
-    value: Option<Configuration>,
-    proposed: bool,
-    /// By place: the highest ballot it accepted, and the value's digest.
-    votes: [(u32, u64); SERVERS_MAX],
-    /// A value that was asked for by its digest.
-    fetched: Option<(u64, Configuration)>,
-    /// The decided next configuration.
-    next: Option<Configuration>,
-    /// Who can be asked for its bases.
-    holder: Option<ServerId>,
-    reason: Option<crate::wire::peer::Reason>,
-    fenced_at: LocalTime,
-    /// When to say again what there is to say.
-    repeat_at: LocalTime,
-    /// When to take the change over under a ballot of one's own.
-    handover_at: LocalTime,
-    tries: u32,
-}
-
-/// A later epoch was heard of: of whom, and when to ask for its configuration.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Behind {
-    of: Option<ServerId>,
-    ask_at: LocalTime,
-    /// How much was held and delivered when that last grew, and since when it has not.
-    stands: (u64, LocalTime),
-}
-
-/// The last configurations entered, by number.
-pub(super) type Chain = [Option<Configuration>; CHAIN];
-
 impl<W: Copy> Core<W> {
     /// The highest ballot promised in the configuration entered; 0: none.
     #[must_use]
     pub fn fence(&self) -> u32 {
-        self.change.fence
+        self.change.fence()
     }
 
     /// Where a change stands, in words for people.
     #[must_use]
     pub fn changing(&self) -> String {
-        let change = &self.change;
-        let reports = change.reports.iter().map(|report| u8::from(report.is_some()));
         alloc::format!(
-            "epoch {} suspects {:#b} fence {} seen {} mine {} reports {:?} value {} proposed {} acc {:?} asked {:?} votes {:?} next {} behind {:?} seek {:?} joiners {:?}",
+            "epoch {} suspects {:#b} {} behind {:?} seek {:?} joiners {:?}",
             self.epoch(),
             self.suspects(),
-            change.fence,
-            change.seen,
-            change.mine,
-            reports.collect::<Vec<_>>(),
-            change.value.is_some(),
-            change.proposed,
-            change.acc.map(|acc| acc.ballot),
-            change.asked.map(|asked| asked.accepted.ballot),
-            change.votes,
-            change.next.is_some(),
-            self.behind.of,
+            self.change,
+            self.behind.of(),
             self.join.seek,
             self.join.admission,
         )
@@ -199,11 +129,11 @@ impl<W: Copy> Core<W> {
             PeerMessage::Prepare(got) => self.prepare(now, from.server, got, out),
             PeerMessage::Report(got) => self.report(now, from.server, got, out),
             PeerMessage::Accept(got) => self.accept_value(now, from.server, got, out),
-            PeerMessage::Accepted(got) => self.vote(from.server, got.ballot, got.digest),
+            PeerMessage::Accepted(got) => self.change.vote(from.server, got.ballot, got.digest),
             PeerMessage::ValueRequest(got) => self.tell_value(from.server, got.digest, out),
             PeerMessage::Value(got) => self.take_value(from.server, &got.value.body(), out),
             PeerMessage::Refuse(got) => {
-                self.change.seen = self.change.seen.max(got.ballot);
+                self.change.note_ballot(got.ballot);
                 if got.entered > entered {
                     self.lags(from.server);
                 }
@@ -230,7 +160,7 @@ impl<W: Copy> Core<W> {
             self.try_accept(now);
             self.learn(now, out);
             self.consider_handover(now);
-            if self.change.fence != 0 && now.local >= self.change.repeat_at {
+            if self.change.fence() != 0 && self.change.is_repeat_due(now.local) {
                 self.say_again(now, out);
             }
         }
@@ -239,87 +169,55 @@ impl<W: Copy> Core<W> {
             self.give_up(GaveUp::NoRoom { epoch: self.epoch().next() }, out);
             return now.local;
         }
-        let change_at = match (self.change.fence, self.change.next) {
-            (0, _) => LocalTime::NEVER,
-            (_, Some(_)) => self.change.repeat_at,
-            (_, None) => self.change.repeat_at.min(self.change.handover_at),
-        };
-        let asks = self.behind.of.is_some() && self.change.next.is_none();
-        let ask_at = if asks { self.behind.ask_at } else { LocalTime::NEVER };
-        watch_at.min(change_at).min(ask_at).min(self.reopening_due(now))
+        let ask_at = if self.change.next().is_none() { self.behind.due() } else { LocalTime::NEVER };
+        watch_at.min(self.change.due()).min(ask_at).min(self.reopening_due(now))
     }
 
     /// A later epoch than this server's is there: its configuration will be asked for.
     pub(super) fn lags(&mut self, of: ServerId) {
-        self.behind.of.get_or_insert(of);
+        self.behind.note(of);
     }
 
     /// Whether others are in a later epoch, which this server cannot enter yet.
     pub(super) fn is_behind(&self) -> bool {
-        self.behind.of.is_some() || self.change.next.is_some()
+        self.behind.of().is_some() || self.change.next().is_some()
     }
 
     /// Whether the others went on to the next configuration long ago, and this server can not: what it has to hold first finds no
     /// room beside what it can not deliver. A majority has what was ordered, so it loses nothing by beginning anew.
     fn stands_still(&mut self, now: Now) -> bool {
-        let Some(next) = self.change.next.as_ref().map(|next| next.epoch) else {
-            self.behind.stands.0 = u64::MAX;
+        let Some(next) = self.change.next().map(|next| next.epoch) else {
+            self.behind.forget_progress();
             return false;
         };
-        let held: u64 = self.streams[..self.live].iter().map(|stream| stream.len().get()).sum();
+        let held: u64 = self.streams.live().iter().map(|stream| stream.len().get()).sum();
         let reached = held.saturating_add(self.ledger.delivered());
-        if self.behind.stands.0 != reached {
-            self.behind.stands = (reached, now.local);
-        }
-        let beyond = |peer: &&super::machine::Peer| peer.later.is_some_and(|later| later.epoch >= next);
-        let is_long = now.local.since(self.behind.stands.1) >= STANDS_MAX;
+        let beyond = |peer: &&super::peer::Peer| peer.later.is_some_and(|later| later.epoch >= next);
+        let is_long = self.behind.is_stuck(now.local, reached);
         is_long && self.peers.iter().filter(beyond).count() >= self.majority()
     }
 
     /// How many frames of `row`, one of the open ones, the decided next configuration builds on; zero if there is none.
     pub(super) fn next_base(&self, row: usize) -> FrameNo {
-        let next = self.change.next.as_ref().zip(self.streams[..self.open_rows].get(row));
+        let next = self.change.next().zip(self.streams.open().get(row));
         let listed = next.and_then(|(next, stream)| next.rows().get(next.row_of(stream.id)?));
         listed.map_or(FrameNo::default(), |row| row.base)
     }
 
-    /// Whether all bases of `value` are held here.
-    fn holds(&self, value: &Configuration) -> bool {
-        let plain = |row: &super::config::Row| {
-            let stream = self.streams[..self.live].iter().find(|stream| stream.id == row.stream);
-            stream.map_or(row.base == FrameNo::default(), |stream| stream.store.len() >= row.base)
-        };
-        value.rows().iter().all(plain)
-    }
-
     /// The bases of `value` will be pulled, without waiting: they exist, and whoever sent them would have by now.
     fn want(&mut self, now: Now, value: &Configuration, holder: ServerId) {
-        self.change.holder = Some(holder);
-        for row in value.rows() {
-            let is_mine = self.writes(row.stream);
-            if let Some(stream) = self.streams[..self.live].iter_mut().find(|stream| stream.id == row.stream)
-                && !is_mine
-            {
-                stream.note_known(row.base, now.local, Span::default());
-            }
-        }
+        self.change.note_holder(holder);
+        self.streams.want(now.local, value);
     }
 
     /// Who may hold frame `s` of `row`, as far as the change tells: who reported it, and of a base, who proposed,
     /// accepted or entered its configuration.
     pub(super) fn base_holders(&self, row: usize, s: FrameNo) -> u8 {
-        let mut places = 0;
+        let mut places = self.change.reporters_of(row, s);
         if s <= self.wanted_base(row) {
-            places |= self.change.holder.map_or(0, |holder| 1 << holder.place());
+            places |= self.change.holders();
             for (place, peer) in self.peers.iter().enumerate() {
-                let beyond = peer.later.is_some_and(|later| later.epoch > self.epoch());
-                let accepted = self.change.votes[place].0 != 0;
-                places |= u8::from(beyond || accepted) << place;
-            }
-        }
-        for (place, report) in self.change.reports.iter().enumerate() {
-            if report.as_ref().and_then(|report| report.lens.get(row)).is_some_and(|len| *len >= s) {
-                places |= 1 << place;
+                places |= u8::from(peer.later.is_some_and(|later| later.epoch > self.epoch())) << place;
             }
         }
         places

@@ -75,7 +75,7 @@ impl<W: Copy> Core<W> {
 
     /// This server has entered, has no stream, and wants one.
     pub(in super::super) fn wants_open(&self) -> bool {
-        self.is_member() && self.own.is_none() && (!self.draining || !self.inflight.is_empty())
+        self.is_member() && self.streams.own_row().is_none() && (!self.draining || !self.inflight.is_empty())
     }
 
     /// When `place` may have a stream, if it asks for one.
@@ -167,7 +167,7 @@ impl<W: Copy> Core<W> {
 
     /// When this server proposes to open or close what is asked for, if nobody does before.
     pub(super) fn reopening_due(&self, now: Now) -> LocalTime {
-        if self.change.fence != 0 || self.change.next.is_some() || !self.is_member() || self.bound().is_none() {
+        if self.change.fence() != 0 || self.change.next().is_some() || !self.is_member() || self.bound().is_none() {
             return LocalTime::NEVER;
         }
         let asked = |place| self.may_open(place).or(self.admissible(now, place).map(|(_, at)| at));

@@ -5,8 +5,8 @@
 //! **Invariants**: a suspicion only ever costs time. What this process slept through is not held against others, nor what
 //! has come in and is not read yet.
 //! **Limits**: looked at when the earliest deadline has come, and at every round while somebody is suspected.
+use super::super::broadcast::REST_BEATS;
 use super::super::machine::{Core, Event, Now, Outbox};
-use super::super::normal::REST_BEATS;
 use super::super::{LocalTime, SERVERS_MAX, ServerId, Span};
 
 /// Silence for so many beats of a cluster at rest is suspicion too, if that is longer than D. What an entry waits for, it
@@ -108,7 +108,11 @@ impl<W: Copy> Core<W> {
         let entered = self.acks.as_ref().map_or(0, |acks| acks.entered() | (1 << self.settings.me.place()));
         let open = self.configuration.as_ref().map_or(0, super::super::config::Configuration::open_places);
         let others = self.settings.servers > 1 && self.bound().is_some();
-        others && self.is_member() && entered & open & all == all && self.watch.suspects == 0 && self.change.fence == 0
+        others
+            && self.is_member()
+            && entered & open & all == all
+            && self.watch.suspects == 0
+            && self.change.fence() == 0
     }
 
     /// How long that is waited for: D and the clocks' error; twice D where this server's clock is not trusted.
@@ -160,7 +164,7 @@ impl<W: Copy> Core<W> {
         let kept = self.watch.suspects & !configuration.open_places();
         let (mut suspects, mut next) = (kept | vacant, LocalTime::NEVER);
         let mut silent = suspects;
-        for row in (0..self.open_rows).filter(|row| Some(*row) != self.own) {
+        for row in self.streams.open_rows().filter(|row| Some(*row) != self.streams.own_row()) {
             let place = self.streams[row].id.server.place();
             let Some(bound) = self.unheard_since(place, bound) else {
                 suspects |= 1 << place;
@@ -208,7 +212,7 @@ impl<W: Copy> Core<W> {
     /// When to look at the deadlines again: while no entry waits, only somebody's silence has one, and a server at rest
     /// is not woken for what may never be accepted.
     fn watch_again_at(&self) -> LocalTime {
-        let waits = self.streams[..self.live].iter().any(|stream| stream.head().is_some());
+        let waits = self.streams.has_undelivered();
         if waits { self.watch.check_at } else { self.watch.silent_at }
     }
 
@@ -240,7 +244,7 @@ impl<W: Copy> Core<W> {
     fn promise_due(&self, now: Now, row: usize, bound: Span) -> LocalTime {
         let promise = self.streams[row].promise();
         let mut due = LocalTime::NEVER;
-        for stream in &self.streams[..self.live] {
+        for stream in self.streams.live() {
             let Some((accepted, ts)) = stream.undelivered_above(promise) else { continue };
             // When the cluster's clock shows its time stamp, by the local one.
             // A clock that is not trusted says nothing: what counts is when the entry came.

@@ -109,14 +109,14 @@ impl<W: Copy> Core<W> {
     fn begin_giving(&mut self, now: Now, to: Sender, got: &SnapRequest) {
         let Some(configuration) = self.configuration else { return };
         let mut streams = Few::new();
-        for (row, stream) in self.streams[..self.live].iter().enumerate() {
+        for (row, stream) in self.streams.live().iter().enumerate() {
             // Of the rows all, since they are counted by; of others what is not delivered yet.
-            if row < self.rows || !stream.is_delivered() {
+            if row < self.streams.listed().len() || !stream.is_delivered() {
                 let fits = streams.push(stream.told());
                 assert!(fits.is_ok(), "more streams than there is memory for");
             }
         }
-        let moment = Moment { hlc: self.hlc.last(), max_ts: self.max_ts, merged: self.merged };
+        let moment = Moment { hlc: self.hlc.last(), max_ts: self.streams.max_ts(), merged: self.streams.merged() };
         let limits = to.speaks.has(Speaks::SETTINGS).then(|| self.ledger.limits_row());
         let snapshot = self.ledger.begin_snapshot();
         let credit = usize::try_from(got.credit).unwrap_or(0);

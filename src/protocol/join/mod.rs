@@ -14,7 +14,6 @@ use alloc::vec;
 use super::inflight::{AnswerState, Waiting};
 use super::machine::{Core, Event, Now, Outbox};
 use super::plant::RemovedRule;
-use super::stream::Stream;
 use super::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span, StreamId};
 
 mod admit;
@@ -75,8 +74,6 @@ pub(super) struct Join {
     pub(super) rows: Box<[u8]>,
     /// This process was named by the configuration it had entered.
     pub(super) was_member: bool,
-    /// The first configuration entered that names it.
-    pub(super) named_by: Option<Epoch>,
     /// No snapshot is asked for before.
     pub(super) rests_until: LocalTime,
 }
@@ -90,7 +87,6 @@ impl Join {
             admission: Admission::default(),
             rows: vec![0; body_max].into_boxed_slice(),
             was_member: false,
-            named_by: None,
             rests_until: LocalTime::default(),
         }
     }
@@ -140,24 +136,15 @@ impl<W: Copy> Core<W> {
         self.genesis = Default::default();
         self.configuration = None;
         self.acks = None;
-        self.own = None;
-        self.streams.iter_mut().for_each(Stream::reset);
-        (self.open_rows, self.rows, self.live) = (0, 0, 0);
-        self.max_ts = Default::default();
+        self.streams.clear();
         *self.change = Default::default();
-        self.chain.fill(None);
+        self.chain.clear();
         self.watch = Default::default();
         self.behind = Default::default();
         self.reopening = Default::default();
-        self.pending = false;
         self.ledger.clear();
         self.forget_foreseen();
-        self.merged = Default::default();
-        self.building.start(StreamId::default(), super::FrameNo::new(1));
-        self.sent_through = Default::default();
-        self.spoken = Default::default();
-        self.owed = None;
-        self.owed_to = 0;
+        self.broadcast = Default::default();
         self.ask = Default::default();
         *self.copies = Default::default();
         self.peers = Default::default();
@@ -167,13 +154,7 @@ impl<W: Copy> Core<W> {
         self.join.giving = None;
         self.join.admission = Admission::default();
         self.join.was_member = false;
-        self.join.named_by = None;
         self.counters.given_up += 1;
-    }
-
-    /// Whether this process writes, or wrote, a stream: not one that another life at its place did.
-    pub(super) fn writes(&self, stream: StreamId) -> bool {
-        stream.server == self.settings.me && self.join.named_by.is_some_and(|since| stream.opened >= since)
     }
 
     /// All places; bit k: place k.
@@ -189,14 +170,13 @@ impl<W: Copy> Core<W> {
     /// GONE: a frame that is missing here is not held there any more. When nobody in touch who may have it does, this
     /// process can not go on from what it has.
     pub(super) fn gone(&mut self, now: Now, from: ServerId, got: &crate::wire::peer::Gone, out: &mut impl Outbox<W>) {
-        let Some(row) = self.streams[..self.live].iter().position(|stream| stream.id == got.stream) else { return };
+        let Some(row) = self.streams.row_of(got.stream) else { return };
         let without = self.streams[row].gone_at(got.s, from, now.local);
         if without == 0 || self.settings.plant.is(RemovedRule::IgnoreGone) {
             return;
         }
-        let heard = |(_, peer): &(usize, &super::machine::Peer)| {
-            peer.heard.is_some_and(|at| now.local.since(at) < Span::secs(1))
-        };
+        let heard =
+            |(_, peer): &(usize, &super::peer::Peer)| peer.heard.is_some_and(|at| now.local.since(at) < Span::secs(1));
         let in_touch = self.peers.iter().enumerate().filter(heard).fold(0, |bits, (place, _)| bits | (1 << place));
         let holders = self.holders(row, got.s) & in_touch & self.everybody_else();
         if holders & !without == 0 {

@@ -9,7 +9,7 @@ use super::super::config::Configuration;
 use super::super::ledger::SnapshotError;
 use super::super::machine::{Core, Event, Now, Outbox, Sender, To};
 use super::super::plant::RemovedRule;
-use super::super::{FrameNo, Instance, LocalTime, ServerId, Span};
+use super::super::{Instance, LocalTime, ServerId, Span};
 use super::GaveUp;
 use crate::wire::Few;
 use crate::wire::peer::{Exists, Snap, SnapRequest};
@@ -177,33 +177,12 @@ impl<W: Copy> Core<W> {
     fn learn_from(&mut self, now: Now) -> Option<()> {
         let Seek { configuration, moment, streams, .. } = self.join.seek.as_ref()?.clone();
         let (entered, moment) = (configuration?, moment?);
-        let streams = streams.as_slice();
-        let listed = |(row, told): (&super::super::config::Row, &StreamRow)| {
-            row.stream == told.stream && row.open == told.fin.is_none()
-        };
-        let fits = streams.len() >= entered.rows().len()
-            && streams.len() <= self.streams.len()
-            && entered.rows().iter().zip(streams).all(listed)
-            && streams.iter().skip(entered.rows().len()).all(|told| told.fin.is_some())
-            && streams.iter().all(|told| told.next.get() > 0);
-        if !fits {
-            return None;
-        }
-        for (stream, told) in self.streams.iter_mut().zip(streams) {
-            let from_its_start = StreamRow { next: FrameNo::new(1), offset: 0, done_ts: told.ts0, ..*told };
-            let plain = self.settings.plant.is(RemovedRule::SnapshotWithoutDone);
-            stream.begin_at(if plain { &from_its_start } else { told })?;
-            stream.note_known(told.fin.unwrap_or_default(), now.local, Span::default());
-        }
-        (self.open_rows, self.rows) = (entered.open_rows(), entered.rows().len());
-        self.live = streams.len();
+        self.streams.restore(now.local, &entered, &moment, streams.as_slice())?;
         self.acks = Some(Acks::new(&entered));
         if !self.settings.plant.is(RemovedRule::SnapshotWithoutClock) {
-            self.max_ts = moment.max_ts;
             self.hlc.raise(moment.hlc);
         }
-        self.merged = moment.merged;
-        self.keep_configuration(entered);
+        self.chain.keep(entered);
         self.watch.enter(now.local, !entered.open_places());
         self.measure.enter(&entered);
         self.copies.enter(&entered);

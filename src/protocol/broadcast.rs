@@ -1,0 +1,126 @@
+//! What a server last broadcast, and what it therefore owes its peers.
+//!
+//! **Why.** A server sends a header when it has news, or when its beat is due. It compares with this record to find out.
+//! **Invariants**: the `sent` of an incarnation's headers rises strictly.
+//! **Not here**: making and sending headers (`speak`).
+use super::stream::Stream;
+use super::streams::Streams;
+use super::{Epoch, FrameNo, LocalTime, ROWS_MAX, ServerId, Span, Timestamp};
+
+/// A cluster is at rest when for so long nothing was delivered or waited for, no change was under way, and D was known.
+const REST: Span = Span::secs(1);
+
+/// At rest a server speaks once in so many beats: what is said then only shows that it lives. Waking a processor is nearly
+/// all that a cluster at rest costs.
+pub(super) const REST_BEATS: u64 = 2;
+
+/// The parts of a header, other than acknowledgements and promise, that peers act on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Stance {
+    pub(super) epoch: Epoch,
+    pub(super) fenced: bool,
+    pub(super) suspects: u8,
+    pub(super) wants_open: bool,
+    pub(super) leaves: bool,
+}
+
+/// The record of the last broadcast.
+#[derive(Debug, Default)]
+pub(super) struct Broadcast {
+    at: LocalTime,
+    promise: Timestamp,
+    acks: [FrameNo; ROWS_MAX],
+    stance: Stance,
+    /// A header has been broadcast.
+    ever: bool,
+    /// The `sent` of the last header, including those to single peers.
+    sent: Timestamp,
+    sent_through: FrameNo,
+    /// Since when a due header has waited for a frame to ride on.
+    waiting: Option<LocalTime>,
+    /// Bit k: the peer at place k is to hear a header by the end of the round.
+    owed_to: u8,
+    /// A peer's header has woken this server since the last call of `next_beat`.
+    woken: bool,
+    /// Since when the cluster is at rest, as far as this server knows, and the last time stamp delivered by then.
+    rest: (LocalTime, Timestamp),
+}
+
+impl Broadcast {
+    /// Records a header that went to all peers. No peer is owed one after that.
+    pub(super) fn note_header(&mut self, now: LocalTime, stance: Stance, promise: Timestamp, acks: &[FrameNo]) {
+        (self.at, self.stance, self.promise, self.ever) = (now, stance, promise, true);
+        self.acks = [FrameNo::default(); ROWS_MAX];
+        self.acks.iter_mut().zip(acks).for_each(|(to, from)| *to = *from);
+        (self.waiting, self.owed_to) = (None, 0);
+    }
+
+    /// Whether a header is due: the acknowledgements or the stance have changed, or an entry waits for a higher promise.
+    pub(super) fn is_outdated(&self, stance: Stance, streams: &Streams) -> bool {
+        let acks_changed = streams.open().iter().zip(&self.acks).any(|(stream, acked)| stream.len() != *acked);
+        let unpromised = |stream: &Stream| stream.head().is_some() && stream.last_ts() > self.promise;
+        (acks_changed && !stance.fenced) || stance != self.stance || streams.live().iter().any(unpromised)
+    }
+
+    /// Records that a header is due, and returns since when.
+    pub(super) fn waiting_since(&mut self, now: LocalTime) -> LocalTime {
+        *self.waiting.get_or_insert(now)
+    }
+
+    pub(super) fn is_header_waiting(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    /// A peer is to hear a header by the end of the round: one, however often it asked, and none if all hear one.
+    pub(super) fn owe_header(&mut self, to: ServerId) {
+        self.owed_to |= 1 << to.place();
+    }
+
+    /// Returns the peers that are owed a header (bit k: place k), and forgets them.
+    pub(super) fn take_owed(&mut self) -> u8 {
+        core::mem::take(&mut self.owed_to)
+    }
+
+    /// The `sent` of the next header. It rises even if the clock is set back, because peers recognise new headers by it.
+    pub(super) fn next_sent(&mut self, clock: Timestamp) -> Timestamp {
+        self.sent = self.sent.plus(Span::new(1)).max(clock);
+        self.sent
+    }
+
+    /// The last frame of the open stream that was broadcast.
+    pub(super) fn sent_through(&self) -> FrameNo {
+        self.sent_through
+    }
+
+    pub(super) fn note_frames(&mut self, through: FrameNo) {
+        self.sent_through = through;
+    }
+
+    /// This server's open stream has changed: no frame of the new one was broadcast.
+    pub(super) fn begin_stream(&mut self) {
+        self.sent_through = FrameNo::default();
+    }
+
+    /// How long this server may be silent now: a beat, or a [rest beat](REST_BEATS) while the cluster is at [rest](REST).
+    pub(super) fn beat(&mut self, now: LocalTime, beat: Span, is_busy: bool, delivered: Timestamp) -> Span {
+        if is_busy || self.rest.1 != delivered {
+            self.rest = (now, delivered);
+        }
+        if now.since(self.rest.0) >= REST { Span::new(beat.get() * REST_BEATS) } else { beat }
+    }
+
+    /// Returns when the beat ends, and whether to send its header now. A server that a peer woke does so after half a beat.
+    pub(super) fn next_beat(&mut self, now: LocalTime, beat: Span) -> (LocalTime, bool) {
+        let ends = self.at.plus(beat);
+        let joins_in = core::mem::take(&mut self.woken) && now >= self.at.plus(Span::new(beat.get() / 2));
+        (ends, joins_in || now >= ends || !self.ever)
+    }
+
+    pub(super) fn restart_beat(&mut self, now: LocalTime) {
+        self.at = now;
+    }
+
+    pub(super) fn note_woken(&mut self) {
+        self.woken = true;
+    }
+}

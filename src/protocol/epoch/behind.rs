@@ -1,0 +1,73 @@
+//! Catching up with later epochs: the state of a server that is behind, and the configurations that the others keep for it.
+use super::super::config::Configuration;
+use super::super::peer::Peer;
+use super::super::{Epoch, LocalTime, ServerId, Span};
+use super::CHAIN;
+
+/// So long a server whose others went on tries to hold what it needs to follow, without getting any further.
+const STANDS_MAX: Span = Span::secs(1);
+
+/// A later epoch was heard of: of whom, and when to ask for its configuration.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in super::super) struct Behind {
+    of: Option<ServerId>,
+    ask_at: LocalTime,
+    /// How much was held and delivered when that last grew, and since when it has not.
+    stands: (u64, LocalTime),
+}
+
+impl Behind {
+    /// The server to ask for the next configuration, if this server is behind.
+    pub(super) fn of(&self) -> Option<ServerId> {
+        self.of
+    }
+
+    /// When to ask.
+    pub(super) fn due(&self) -> LocalTime {
+        if self.of.is_some() { self.ask_at } else { LocalTime::NEVER }
+    }
+
+    /// Records that a server is in a later epoch.
+    pub(super) fn note(&mut self, of: ServerId) {
+        self.of.get_or_insert(of);
+    }
+
+    pub(super) fn ask_next(&mut self, of: ServerId, at: LocalTime) {
+        (self.of, self.ask_at) = (Some(of), at);
+    }
+
+    /// This server has entered `epoch`. It stops asking, unless the peer has shown a still later one.
+    pub(super) fn enter(&mut self, epoch: Epoch, peers: &[Peer]) {
+        self.of = self.of.filter(|of| peers[of.place()].later.is_some_and(|later| later.epoch > epoch));
+    }
+
+    /// Whether `reached` has not changed for [`STANDS_MAX`].
+    pub(super) fn is_stuck(&mut self, now: LocalTime, reached: u64) -> bool {
+        if self.stands.0 != reached {
+            self.stands = (reached, now);
+        }
+        now.since(self.stands.1) >= STANDS_MAX
+    }
+
+    pub(super) fn forget_progress(&mut self) {
+        self.stands.0 = u64::MAX;
+    }
+}
+
+/// The last [`CHAIN`] configurations that this server entered.
+#[derive(Debug, Default)]
+pub(in super::super) struct Chain([Option<Configuration>; CHAIN]);
+
+impl Chain {
+    pub(in super::super) fn keep(&mut self, entered: Configuration) {
+        self.0[entered.epoch.get() as usize % CHAIN] = Some(entered);
+    }
+
+    pub(super) fn get(&self, epoch: Epoch) -> Option<&Configuration> {
+        self.0[epoch.get() as usize % CHAIN].as_ref().filter(|held| held.epoch == epoch)
+    }
+
+    pub(in super::super) fn clear(&mut self) {
+        self.0.fill(None);
+    }
+}
