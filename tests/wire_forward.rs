@@ -232,6 +232,10 @@ fn forwards_of_others_are_refused_before_they_are_parsed() {
     assert_eq!(with(cluster().principal(principal()).forward(other)), tag);
     assert_eq!(with(cluster().principal(principal_id("beta").unwrap()).forward(ME)), tag);
     assert_eq!(with(ClusterKey::PUBLIC.principal(principal()).forward(ME)), tag);
+    // During a key change any one of several keys is enough.
+    let wrong = ForwardKey::from_bytes([9; 32]);
+    let with_any = |keys: [ForwardKey; 2]| Forward::open_with_any(&good, ME, |_| keys).err();
+    assert_eq!([[wrong, key()], [key(), wrong], [wrong, wrong]].map(with_any), [None, None, Some(tag)]);
     let changed = |at: usize, to: u8| {
         let mut bytes = good.clone();
         bytes[at] = to;

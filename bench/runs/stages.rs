@@ -22,6 +22,8 @@ use ordain::engine::ring::{Consumer, ring};
 use ordain::engine::stop::Stop;
 use ordain::engine::wake::Bell;
 use ordain::flow;
+use ordain::keys::accepted::{ClientKeys, PeerKeys};
+use ordain::keys::keyring::Keyring;
 use ordain::protocol::bound;
 use ordain::protocol::ledger::Limits;
 use ordain::protocol::machine::{Event as CoreEvent, Insurance, Redundancy, Settings};
@@ -37,7 +39,7 @@ use ordain::server::timekeeper;
 use ordain::server::whereabouts::whereabouts;
 use ordain::stats::file::{Owner, View};
 use ordain::stats::metrics;
-use ordain::wire::auth::{ClusterKey, KeyCache};
+use ordain::wire::auth::ClusterKey;
 use ordain::wire::peer::Terms;
 use ordain::wire::{Few, PAYLOAD_DEFAULT, Speaks, body_max};
 use serde_json::{Map, Value, json};
@@ -206,7 +208,7 @@ fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Sett
 }
 
 fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
-    let key = ClusterKey::PUBLIC;
+    let keyring = Keyring::new(ClusterKey::PUBLIC);
     let (done, stop) = (Done::default(), Stop::new());
     let counted = Owner::<metrics::Order>::in_memory();
     let counts = counted.view();
@@ -226,7 +228,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
         socket: PEERS,
         peers,
         whereabouts: whereabouts(Names::new([]), peers).0,
-        key: key.peer(),
+        keys: PeerKeys::new(&keyring),
         payload_max: PAYLOAD_DEFAULT,
         gates: vec![Gate { asked, told: told_in, desk: Desk { inquiries, sheets: sheets_in } }],
         events: events_in,
@@ -239,7 +241,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
     });
     let ingress = Ingress::new(ingress::IngressSetup {
         socket: CLIENTS,
-        keys: KeyCache::new(&key),
+        keys: ClientKeys::new(&keyring),
         payload_max: PAYLOAD_DEFAULT,
         asked: asked_in,
         told,

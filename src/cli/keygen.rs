@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::{Error, config::load, out};
-use crate::keys::{self, Identity, KeyError};
+use super::{Error, config::load, out, principals};
+use crate::keys::{self, KeyError};
 use crate::server::settings::Auth;
 use crate::types::NodeId;
 
@@ -57,7 +57,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if config.settings().cluster.auth == Auth::None {
         return Err(Error::usage(NoAuth(config.path().to_owned())));
     }
-    let identity = Identity::derive(&config.cluster_key()?, name)?;
+    let identity = config.keyring()?.identity(name)?;
     if let Some(participant) = args.participant {
         let forwarding = identity.forwarding(NodeId::new(participant));
         forwarding.create(&args.file).map_err(|error| created("FILE", &args.file, error))?;
@@ -68,6 +68,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Ok(ExitCode::SUCCESS);
     }
     identity.create(&args.file).map_err(|error| created("FILE", &args.file, error))?;
+    if let Err(cause) = principals::record(&config, name) {
+        let list = principals::path(&config);
+        out::note(format_args!("ordain: warning: {}: {cause}; add {name} there, for `ordain status`", list.display()));
+    }
     out::note(format_args!("{}: the key of principal {name}; for its host only", args.file.display()));
     Ok(ExitCode::SUCCESS)
 }

@@ -14,10 +14,12 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, Parser as _};
 
 pub mod config;
+mod core_dumps;
 pub mod demo;
 pub mod error;
 pub mod hist;
 pub mod init;
+pub mod key;
 pub mod keygen;
 pub mod load;
 pub mod log;
@@ -25,6 +27,7 @@ pub mod manual;
 pub mod new_instance;
 pub mod order;
 pub mod out;
+mod principals;
 pub mod query;
 pub mod serve;
 pub mod sim;
@@ -64,6 +67,8 @@ commands! {
     Config(config),
     /// Make a cluster key, or the key of one principal
     Keygen(keygen),
+    /// Change the cluster key while the cluster runs, or revoke a principal
+    Key(key),
     /// Run one server
     Serve(serve),
     /// Stop a whole cluster on purpose, and with it the order
@@ -123,6 +128,7 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return refused(&guided(error), &command(std::env::args().skip(1))),
     };
+    core_dumps::forbid();
     match cli.command.run() {
         Ok(code) => code,
         Err(error) => {

@@ -114,7 +114,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let id = args.server.id(&config)?;
     let places = Ids::all(&args.vacant);
     let vacant = vacant(&places, &config, id).map_err(Error::usage)?;
-    let memory = Memory::open(&config.state_dir(id), id, &config.cluster_key()?)?;
+    let memory = Memory::open(&config.state_dir(id), id, &config.keyring()?)?;
     let held = match memory.read() {
         Ok(remembered) => remembered.instance,
         // Which one it was is the operator's word then.

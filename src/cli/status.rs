@@ -15,6 +15,7 @@ use crate::types::Span;
 
 mod ask;
 pub mod flow;
+pub mod keys;
 pub(super) mod line;
 pub(super) mod look;
 mod metrics;
@@ -78,6 +79,9 @@ not known:
                  way; how late entries are delivered here (lag_ns), where they are
                  latest (governing_ns, slowest), and may be (target_ns); shares:
                  the principals that ask most
+  keys           public ids of its cluster keys: current, and next or old during
+                 a change; old_users: the principals that it heard last with an
+                 old key; see `ordain key --help`
   clock          state, and why it is not trusted (distrust); reference: the
                  server that cluster time is taken from; error_ns: how far this
                  server's can be from it; offset_ns: how far this host's wall
@@ -159,7 +163,8 @@ pub(super) fn ask_all(cluster: &Cluster) -> Vec<Report> {
 
 /// What was seen, for people: a cluster at a glance, and with `details`, or of files alone, a page a server.
 pub(super) fn plain(seen: &Seen, details: bool) -> String {
-    let mut pages = if seen.is_cluster { vec![line::cluster(&seen.servers)] } else { Vec::new() };
+    let mut pages =
+        if seen.is_cluster { vec![line::cluster(&seen.servers) + &keys::lines(&seen.servers)] } else { Vec::new() };
     if details || !seen.is_cluster {
         pages.extend(seen.servers.iter().map(table::of));
     }

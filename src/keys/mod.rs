@@ -3,7 +3,7 @@
 //!
 //! Cluster key: 64 hexadecimal digits and a newline. Principal's key: two lines, `name = NAME` and `key = HEX`; the key to
 //! a participant has a third, `participant = ID`. Empty lines and those that begin with `#` are skipped in all; any other
-//! line is refused.
+//! line is refused. A cluster's file may also have a second key and revoked principals: see [`keyring`].
 //!
 //! **Why text.** An operator can see, copy and compare it, and a truncated copy is noticed.
 //! **Invariants.** A key file is created with mode 0600 and never overwritten; one that group or others can read is
@@ -21,10 +21,12 @@ use std::path::{Path, PathBuf};
 use crate::types::{NodeId, Principal};
 use crate::wire::auth::{self, ClusterKey, ForwardKey, KEY_LEN, NameError, PrincipalKey};
 
+pub mod accepted;
+pub mod keyring;
 pub mod regular;
 
 /// Longest file that is read as a key file.
-pub const FILE_BYTES_MAX: u64 = 4096;
+pub const FILE_BYTES_MAX: u64 = 32_768;
 
 /// What can be wrong with a key file or a principal's name.
 pub enum KeyError {
@@ -211,13 +213,7 @@ pub fn generate() -> Result<ClusterKey, KeyError> {
 /// # Errors
 /// If it is missing, exposed, or not a key.
 pub fn read_cluster(path: &Path) -> Result<ClusterKey, KeyError> {
-    let text = read_private(path, KeyError::Missing)?;
-    let mut lines = lines(&text);
-    let key = parse_hex(path, lines.next().map_or("", |(_, digits)| digits))?;
-    match lines.next() {
-        Some((line, _)) => Err(KeyError::Surplus { path: path.to_owned(), line, what: "a cluster key is one line" }),
-        None => Ok(ClusterKey::from_bytes(key)),
-    }
+    keyring::Keyring::read(path).map(|ring| *ring.current())
 }
 
 /// Writes a cluster key to a new file, mode 0600.
@@ -241,7 +237,7 @@ pub struct Identity {
 pub const LOCAL: &str = "local";
 
 impl Identity {
-    /// The principal called `name` in the cluster of `key`.
+    /// The principal called `name` in the cluster of `key`. If it was ever revoked, use [`keyring::Keyring::identity`].
     ///
     /// # Errors
     /// If no principal can have that name.

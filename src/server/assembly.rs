@@ -36,12 +36,13 @@ use crate::engine::uring::probe;
 use crate::engine::uring::{Uring, UringError};
 use crate::engine::wake::Bell;
 use crate::keys::KeyError;
+use crate::keys::accepted::{ClientKeys, PeerKeys};
+use crate::keys::keyring::{KeyId, Keyring};
 use crate::protocol::machine::Event;
 use crate::stats::digest::Digest;
 use crate::stats::file::{FileError, Owner};
 use crate::stats::metrics;
 use crate::types::{Instance, ServerId};
-use crate::wire::auth::{ClusterKey, KeyCache};
 
 mod plan;
 
@@ -332,7 +333,7 @@ impl Near {
         self,
         plan: &Plan<'_>,
         socket: SocketId,
-        keys: KeyCache,
+        keys: ClientKeys,
         counts: Owner<metrics::Ingress>,
         about: About,
         (done, stop): (Done, Stop),
@@ -377,11 +378,12 @@ fn watched(clients: &[Socket], peer: &Socket) -> Result<(Option<Shortage>, Drops
 }
 
 /// The server's figures, in a file. Once its ports are ours: one that another process writes is not replaced.
-fn blocks(plan: &Plan<'_>) -> Result<figures::Blocks, StartError> {
+fn blocks(plan: &Plan<'_>, keyring: &Keyring) -> Result<figures::Blocks, StartError> {
     let dir = plan.config.state_dir(plan.id);
     make_dir(&dir)?;
     let blocks = plan.figures().make(&dir, plan.id.id())?;
     offers::tell(&plan.config.shared(), &blocks.order);
+    blocks.house.show_keys(keyring);
     Ok(blocks)
 }
 
@@ -393,10 +395,12 @@ fn about(plan: &Plan<'_>, counts: &Counts, house: &House) -> About {
 }
 
 /// What an earlier life of this server left.
-fn recall(config: &Config, id: ServerId, key: &ClusterKey) -> Result<(Memory, Remembered, Kept), MemoryError> {
-    let memory = Memory::open(&config.state_dir(id), id, key)?;
-    let before = memory.read()?;
-    Ok((memory, before, Kept::of(before.instance)))
+fn recall(config: &Config, id: ServerId, keyring: &Keyring) -> Result<(Memory, Remembered, Kept), MemoryError> {
+    let memory = Memory::open(&config.state_dir(id), id, keyring)?;
+    let (before, named_by) = memory.read_with_key()?;
+    // A file that names the second key counts as unwritten, so the server rewrites it before that key is removed.
+    let written = if named_by == KeyId::of(keyring.current()) { before.instance } else { Instance::NONE };
+    Ok((memory, before, Kept::of(written)))
 }
 
 /// Starts server `id` of the cluster: binds its sockets, takes its memory, runs its cores.
@@ -413,13 +417,13 @@ pub fn start(config: &Config, id: ServerId) -> Result<Assembly, StartError> {
 /// As [`start`], and [`StartError::Stopped`].
 pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool) -> Result<Assembly, StartError> {
     let plan = Plan::new(config, id, is_stopped);
-    let (key, peers) = (config.cluster_key()?, plan.peers());
+    let (keyring, peers) = (config.keyring()?, plan.peers());
     let (peer_socket, clients) = sockets(&plan, until_there(is_stopped, || plan.own_address(&peers))?)?;
     let (whereabouts, lookout) = plan.whereabouts(peers);
     let (shortage, drops) = watched(&clients, &peer_socket)?;
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
-    let mut blocks = blocks(&plan)?;
-    let (memory, before, kept) = recall(config, id, &key)?;
+    let mut blocks = blocks(&plan, &keyring)?;
+    let (memory, before, kept) = recall(config, id, &keyring)?;
     let protocol = plan.settings(seed()?, &before)?;
     room::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
     let stamped = probe::stamps_come() != Some(false);
@@ -434,7 +438,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
             let (Some(socket), Some(counts)) = (clients.next(), countings.next()) else { break };
             let (gate, near) = rings(&plan, place, &bells[order_core], bell);
             gates.push(gate);
-            let (keys, ends) = (KeyCache::new(&key), (done.clone(), stop.clone()));
+            let (keys, ends) = (ClientKeys::new(&keyring), (done.clone(), stop.clone()));
             let role = Box::new(near.ingress(&plan, SocketId::new(index), keys, counts, about.clone(), ends));
             ingresses.push(Cast { role, socket });
         }
@@ -445,7 +449,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         socket: SocketId::new(u16::try_from(order_at).unwrap_or(0)),
         peers,
         whereabouts,
-        key: key.peer(),
+        keys: PeerKeys::new(&keyring),
         payload_max: plan.payload(),
         gates,
         events: events_in,

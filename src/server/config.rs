@@ -22,7 +22,7 @@ use super::servers::{Server, ServerRows};
 use super::settings::{Auth, SETTINGS, Scope, Settings, find, nearest};
 use super::value::{Kind, Value, literal};
 use crate::keys::regular;
-use crate::keys::{self, KeyError};
+use crate::keys::{KeyError, keyring::Keyring};
 use crate::protocol::ledger::Limits;
 use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 use crate::wire::auth::ClusterKey;
@@ -166,9 +166,17 @@ impl Config {
     /// # Errors
     /// If the file is missing, exposed, or not a key.
     pub fn cluster_key(&self) -> Result<ClusterKey, KeyError> {
+        self.keyring().map(|ring| *ring.current())
+    }
+
+    /// The cluster key with the rest of its file: a second key, and the revoked principals.
+    ///
+    /// # Errors
+    /// As [`Self::cluster_key`].
+    pub fn keyring(&self) -> Result<Keyring, KeyError> {
         match self.settings.cluster.auth {
-            Auth::Keyed => keys::read_cluster(&self.key_path()),
-            Auth::None => Ok(ClusterKey::PUBLIC),
+            Auth::Keyed => Keyring::read(&self.key_path()),
+            Auth::None => Ok(Keyring::new(ClusterKey::PUBLIC)),
         }
     }
 

@@ -12,10 +12,12 @@ use std::sync::Mutex;
 use serde_json::{Value, json};
 
 use super::counts::Counts;
+use super::key_use;
 use super::stages::Stages;
 use crate::engine::clock;
 use crate::engine::cores::{CoreReport, CoreStats, Running};
 use crate::engine::net::Drops;
+use crate::keys::keyring::Keyring;
 use crate::protocol::machine::Step;
 use crate::stats::errors::{CHANGES, ErrorLog, Errors, LastWords};
 use crate::stats::file::{BlockSlot, Builder, FileError, Mirror, Owner, Stats, View};
@@ -167,6 +169,11 @@ impl House {
         self.happened("server started");
     }
 
+    /// Publishes which keys the server holds.
+    pub(super) fn show_keys(&self, keyring: &Keyring) {
+        key_use::show_keys(keyring, &self.block);
+    }
+
     fn happened(&mut self, text: &str) {
         if let Some(stages) = &mut self.stages {
             stages.event(clock::monotonic(), text);
@@ -204,6 +211,7 @@ impl House {
 
     /// Says that the server lives; computes rates when a second is over.
     pub(super) fn look(&mut self, counts: &Counts, engine: &CoreReport, now: LocalTime) {
+        key_use::merge(&counts.ingresses, now, &self.block);
         self.fresh();
         let over = now.since(self.since);
         if over < RATES_EVERY {

@@ -11,16 +11,17 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
 use super::crowd::{Crowd, LEFT};
+use super::key_use;
 use super::slots::{Asked, Done, Inquiry, MESSAGE_MAX, Outgoing, Reading, Reply, Sheet, Want};
 use crate::engine::backend::{Io, Received, SocketId};
 use crate::engine::cores::{Now, Role, Turn};
 use crate::engine::link::Outlet;
 use crate::engine::ring::Consumer;
 use crate::engine::stop::Stop;
-use crate::keys::LOCAL;
+use crate::keys::{LOCAL, accepted::ClientKeys, keyring::KeySlot};
 use crate::stats::{digest::Digest, file::Owner, metrics};
 use crate::types::{Instance, LocalTime, Principal, Refusal, RequestNo, ServerId, SessionId, Span};
-use crate::wire::auth::{KeyCache, principal_id};
+use crate::wire::auth::principal_id;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::{Fault, REQUEST_HEAD_LEN, Refused, ToServer, parse_to_server, put_session};
 use crate::wire::path::room_of;
@@ -28,7 +29,7 @@ use crate::wire::state::{Look, STATE_HEAD_LEN, StateView};
 use crate::wire::stop::StopWord;
 use crate::wire::{
     BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN, VERSION, body_max,
-    open_client, seal_server_with,
+    seal_server_with,
 };
 
 /// Most clients with a datagram under construction in one turn.
@@ -71,7 +72,7 @@ pub struct IngressSetup {
     /// Its client socket.
     pub socket: SocketId,
     /// The keys of principals.
-    pub keys: KeyCache,
+    pub keys: ClientKeys,
     /// Longest datagram.
     pub payload_max: usize,
     /// What clients ask.
@@ -131,6 +132,7 @@ impl About {
 struct Packet {
     address: SocketAddr,
     envelope: ClientEnvelope,
+    key: KeySlot,
     session: SessionId,
     /// The latest grant that a message in it brought.
     grant: u16,
@@ -144,7 +146,7 @@ struct Packet {
 /// The role.
 pub struct Ingress {
     socket: SocketId,
-    keys: KeyCache,
+    keys: ClientKeys,
     asked: Outlet<Asked>,
     crowd: Crowd,
     told: Consumer<Outgoing>,
@@ -188,6 +190,7 @@ impl Ingress {
                 session: SessionId::default(),
             },
             session: SessionId::default(),
+            key: KeySlot::Current,
             grant: 0,
             body_max: 0,
             is_narrow: false,
@@ -235,8 +238,11 @@ impl Ingress {
         self.refusals.push((reply, Refused { request, retry_after_us, reason, is_final: !overloaded, detail }));
     }
 
-    fn body(&mut self, envelope: &ClientEnvelope, body: &[u8], address: SocketAddr, room: Option<u16>) {
-        let reply = |session| Reply { address, principal: envelope.principal, session, room: room.unwrap_or(0) };
+    fn body(&mut self, envelope: &ClientEnvelope, key: KeySlot, body: &[u8], address: SocketAddr, room: Option<u16>) {
+        if key == KeySlot::Old {
+            key_use::note_old(envelope.principal, self.now, &self.counts);
+        }
+        let reply = |session| Reply { address, principal: envelope.principal, key, session, room: room.unwrap_or(0) };
         let Ok(messages) = parse_to_server(body, envelope.session) else {
             self.counts.client_dropped[DropReason::Malformed.index()].add(1);
             self.refuse(reply(envelope.session), RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
@@ -407,7 +413,7 @@ impl Ingress {
 impl Packet {
     fn begin(&mut self, reply: Reply, instance: Instance, longest: usize) {
         (self.body_max, self.is_narrow) = (longest, false);
-        self.address = reply.address;
+        (self.address, self.key) = (reply.address, reply.key);
         self.envelope = ClientEnvelope { instance, principal: reply.principal, session: reply.session };
         self.session = reply.session;
         (self.grant, self.len) = (0, 0);
@@ -436,11 +442,11 @@ impl Packet {
         true
     }
 
-    fn send(&mut self, io: &mut dyn Io, socket: SocketId, keys: &KeyCache, counts: &metrics::Ingress) {
+    fn send(&mut self, io: &mut dyn Io, socket: SocketId, keys: &ClientKeys, counts: &metrics::Ingress) {
         if self.len == 0 {
             return;
         }
-        let key = keys.key(self.envelope.principal);
+        let key = keys.key(self.envelope.principal, self.key);
         let notice = Notice { grant: self.grant, ends_sessions: true };
         let len = seal_server_with(&mut self.bytes, &self.envelope, notice, self.len, &key);
         let mut fill = |buffer: &mut [u8]| {
@@ -468,7 +474,9 @@ impl Packets {
         message: &[u8],
         send: &mut impl FnMut(&mut Packet),
     ) {
-        let same = |packet: &Packet| packet.address == reply.address && packet.envelope.principal == reply.principal;
+        let same = |packet: &Packet| {
+            packet.address == reply.address && packet.envelope.principal == reply.principal && packet.key == reply.key
+        };
         let at = self.open[..self.used].iter().position(same).unwrap_or_else(|| {
             if self.used == OPEN_MAX {
                 // The oldest leaves early; its place is taken.
@@ -509,12 +517,12 @@ impl Role for Ingress {
 
     fn datagram(&mut self, now: Now, got: Received<'_>) {
         self.now = now.local;
-        match open_client(got.data, &mut self.keys) {
-            Ok(Opened::Body(envelope, body)) => self.body(&envelope, body, got.from, room_of(got.data)),
-            Ok(Opened::OtherVersion(envelope, _)) => {
+        match self.keys.open(got.data) {
+            Ok((Opened::Body(envelope, body), key)) => self.body(&envelope, key, body, got.from, room_of(got.data)),
+            Ok((Opened::OtherVersion(envelope, _), key)) => {
                 self.counts.client_dropped[DropReason::Version.index()].add(1);
                 let (principal, session) = (envelope.principal, envelope.session);
-                let reply = Reply { address: got.from, principal, session, room: 0 };
+                let reply = Reply { address: got.from, principal, key, session, room: 0 };
                 self.refuse(reply, RequestNo::default(), Refusal::Version, VERSION);
             }
             Err(reason) => self.counts.client_dropped[reason.index()].add(1),

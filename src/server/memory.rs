@@ -9,10 +9,12 @@
 //! unasked. **Limits**: [`FILE_BYTES_MAX`]. **Not here**: what follows from it (`protocol`).
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::engine::clock;
+use crate::keys::keyring::{KeyId, KeySlot, Keyring};
 use crate::keys::regular;
 use crate::stats::file::is_full;
 use crate::types::{Instance, ServerId, Span};
@@ -21,7 +23,6 @@ use crate::wire::auth::ClusterKey;
 /// Longest file that is read as an instance file.
 pub const FILE_BYTES_MAX: u64 = 4096;
 const TITLE: &str = "ordain instance file, version 1";
-const CONTEXT: &str = "ordain 2026 the name of a cluster in its servers' instance files";
 /// How long a start waits for a lock that an earlier life of this server, just killed, may still hold.
 const LOCK_PATIENCE: Span = Span::secs(2);
 
@@ -96,6 +97,8 @@ const fn auth(has_key: bool) -> &'static str {
 fn remedy(source: &io::Error) -> &'static str {
     if is_full(source) {
         "make room on its disk"
+    } else if source.raw_os_error() == Some(libc::ELOOP) {
+        "remove the link"
     } else {
         "state_dir must be a directory that this server may write to"
     }
@@ -131,7 +134,9 @@ pub(super) fn make_dir(dir: &Path) -> Result<(), MemoryError> {
 pub struct Memory {
     dir: PathBuf,
     id: ServerId,
-    cluster: u64,
+    cluster: KeyId,
+    /// During a key change the file may name the cluster by its second key.
+    second: Option<KeyId>,
     /// Locked as long as it is open.
     _lock: File,
 }
@@ -141,11 +146,11 @@ impl Memory {
     ///
     /// # Errors
     /// If the server runs, or the directory cannot be had.
-    pub fn open(dir: &Path, id: ServerId, key: &ClusterKey) -> Result<Self, MemoryError> {
+    pub fn open(dir: &Path, id: ServerId, keyring: &Keyring) -> Result<Self, MemoryError> {
         let path = dir.join("lock");
         let fail = |source| MemoryError::System { path: path.clone(), source };
         make_dir(dir)?;
-        let lock = File::options().create(true).truncate(false).write(true).open(&path).map_err(fail)?;
+        let lock = open_lock(&path).map_err(fail)?;
         let until = clock::monotonic().plus(LOCK_PATIENCE);
         loop {
             match lock.try_lock() {
@@ -157,7 +162,8 @@ impl Memory {
                 Err(TryLockError::Error(source)) => return Err(fail(source)),
             }
         }
-        Ok(Self { dir: dir.to_owned(), id, cluster: name(key), _lock: lock })
+        let second = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
+        Ok(Self { dir: dir.to_owned(), id, cluster: KeyId::of(keyring.current()), second, _lock: lock })
     }
 
     /// Where the file is.
@@ -171,11 +177,18 @@ impl Memory {
     /// # Errors
     /// If it cannot be read, or is not this server's.
     pub fn read(&self) -> Result<Remembered, MemoryError> {
+        self.read_with_key().map(|(remembered, _)| remembered)
+    }
+
+    /// The same, with the key that names the cluster in the file.
+    pub(super) fn read_with_key(&self) -> Result<(Remembered, KeyId), MemoryError> {
         let path = self.path();
         let mut bytes = Vec::new();
         match regular::open(&path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
             Ok(_) => {}
-            Err(source) if source.kind() == io::ErrorKind::NotFound => return Ok(Remembered::default()),
+            Err(source) if source.kind() == io::ErrorKind::NotFound => {
+                return Ok((Remembered::default(), self.cluster));
+            }
             Err(source) => return Err(MemoryError::System { path, source }),
         }
         let damaged = |what: &str| MemoryError::Damaged { path: path.clone(), what: what.to_owned() };
@@ -194,21 +207,21 @@ impl Memory {
             value.ok_or_else(|| damaged(&format!("no line `{name}` where it belongs")))
         };
         let hex = |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("a number that is none"));
-        let (cluster, server) = (hex(field("cluster")?)?, field("server")?.parse::<u8>());
+        let (cluster, server) = (KeyId(hex(field("cluster")?)?), field("server")?.parse::<u8>());
         let (instance, vacant) = (hex(field("instance")?)?, field("vacant")?.parse::<u8>());
         let (Ok(server), Ok(vacant)) = (server, vacant) else { return Err(damaged("a number that is none")) };
         // Without a key all clusters have the same name: then a change of `auth` is likelier than a file of another cluster.
-        let open = name(&ClusterKey::PUBLIC);
+        let open = KeyId::of(&ClusterKey::PUBLIC);
         if cluster != self.cluster && (cluster == open || self.cluster == open) {
             return Err(MemoryError::OtherAuth { path, had_key: cluster != open });
         }
-        if cluster != self.cluster {
+        if cluster != self.cluster && Some(cluster) != self.second {
             return Err(MemoryError::OtherCluster(path));
         }
         if server != self.id.id() {
             return Err(MemoryError::OtherServer { path, found: server, mine: self.id });
         }
-        Ok(Remembered { instance: Instance::new(instance), vacant })
+        Ok((Remembered { instance: Instance::new(instance), vacant }, cluster))
     }
 
     /// Writes the file.
@@ -217,11 +230,13 @@ impl Memory {
     /// If it cannot be written; the one before is there then.
     pub fn write(&self, what: &Remembered) -> Result<(), MemoryError> {
         let said = format!(
-            "{TITLE}\ncluster {:016x}\nserver {}\ninstance {}\nvacant {}\n",
+            "{TITLE}\ncluster {}\nserver {}\ninstance {}\nvacant {}\n",
             self.cluster, self.id, what.instance, what.vacant
         );
         let (path, new) = (self.path(), self.dir.join("instance.new"));
-        let written = File::create(&new)
+        // A leftover may be a link to another file. Creating a new file follows no link.
+        let _usually_absent = fs::remove_file(&new);
+        let written = File::create_new(&new)
             .and_then(|mut file| {
                 file.write_all(format!("{said}check {}\n", digest(&said)).as_bytes())?;
                 file.sync_all()
@@ -232,10 +247,13 @@ impl Memory {
     }
 }
 
-/// What a cluster is called in its servers' files.
-fn name(key: &ClusterKey) -> u64 {
-    let name = blake3::derive_key(CONTEXT, key.expose());
-    name.iter().take(8).fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
+/// Opens the lock for its owner only: any user who can read the file can lock it, and so keep the server from starting.
+fn open_lock(path: &Path) -> io::Result<File> {
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let lock = File::options().create(true).truncate(false).write(true).mode(0o600).custom_flags(flags).open(path)?;
+    // A file that exists keeps its mode when it is opened.
+    let _only_the_owner_may = lock.set_permissions(fs::Permissions::from_mode(0o600));
+    Ok(lock)
 }
 
 fn digest(said: &str) -> String {
@@ -253,7 +271,7 @@ mod tests {
     #[test]
     fn what_is_written_is_read_and_the_lock_excludes_others() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, key) = (dir.path().join("state-2"), ClusterKey::from_bytes([7; 32]));
+        let (dir, key) = (dir.path().join("state-2"), Keyring::new(ClusterKey::from_bytes([7; 32])));
         let memory = Memory::open(&dir, id(2), &key).unwrap();
         assert_eq!(memory.read().unwrap(), Remembered::default());
         let said = Remembered { instance: Instance::new(0xabc), vacant: 4 };
@@ -264,8 +282,25 @@ mod tests {
         assert_eq!(Memory::open(&dir, id(2), &key).unwrap().read().unwrap(), said);
         let other = Memory::open(&dir, id(3), &key).unwrap().read().unwrap_err();
         assert!(other.to_string().contains("of server 2, and this is server 3"), "{other}");
-        let other = Memory::open(&dir, id(2), &ClusterKey::from_bytes([8; 32])).unwrap().read().unwrap_err();
+        let other =
+            Memory::open(&dir, id(2), &Keyring::new(ClusterKey::from_bytes([8; 32]))).unwrap().read().unwrap_err();
         assert!(matches!(other, MemoryError::OtherCluster(_)), "{other}");
+    }
+
+    #[test]
+    fn only_the_owner_can_open_the_lock_and_no_link_is_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let [lock, new, other] = ["lock", "instance.new", "other"].map(|name| dir.path().join(name));
+        let open = || Memory::open(dir.path(), id(1), &Keyring::new(ClusterKey::PUBLIC));
+        fs::write(&other, "untouched").unwrap();
+        File::create(&lock).unwrap().set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
+        std::os::unix::fs::symlink(&other, new).unwrap();
+        open().unwrap().write(&Remembered::default()).unwrap();
+        assert_eq!(fs::metadata(&lock).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_to_string(&other).unwrap(), "untouched");
+        fs::remove_file(&lock).unwrap();
+        std::os::unix::fs::symlink(&other, &lock).unwrap();
+        assert!(open().unwrap_err().to_string().contains("remove the link"));
     }
 
     #[test]
@@ -273,8 +308,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let keyed = ClusterKey::from_bytes([7; 32]);
         for (before, now, was) in [(&keyed, &ClusterKey::PUBLIC, "`keyed`"), (&ClusterKey::PUBLIC, &keyed, "`none`")] {
-            Memory::open(dir.path(), id(2), before).unwrap().write(&Remembered::default()).unwrap();
-            let error = Memory::open(dir.path(), id(2), now).unwrap().read().unwrap_err().to_string();
+            Memory::open(dir.path(), id(2), &Keyring::new(*before)).unwrap().write(&Remembered::default()).unwrap();
+            let error = Memory::open(dir.path(), id(2), &Keyring::new(*now)).unwrap().read().unwrap_err().to_string();
             assert!(error.contains(&format!("written when `auth` was {was}")), "{error}");
         }
     }
@@ -283,7 +318,7 @@ mod tests {
     #[test]
     fn a_damaged_file_is_never_taken_for_another_or_for_none() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = Memory::open(dir.path(), id(1), &ClusterKey::PUBLIC).unwrap();
+        let memory = Memory::open(dir.path(), id(1), &Keyring::new(ClusterKey::PUBLIC)).unwrap();
         memory.write(&Remembered { instance: Instance::new(5), vacant: 0 }).unwrap();
         let whole = fs::read(memory.path()).unwrap();
         let refused = |bytes: &[u8]| {

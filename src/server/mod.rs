@@ -26,6 +26,7 @@ mod crowd;
 pub mod fault;
 pub mod figures;
 pub mod ingress;
+mod key_use;
 pub mod local;
 mod manager;
 pub mod map;

@@ -23,6 +23,7 @@ use crate::engine::cores::{Now as EngineNow, Role, Turn};
 use crate::engine::link::Outlet;
 use crate::engine::ring::{Consumer, Producer};
 use crate::engine::stop::Stop;
+use crate::keys::accepted::PeerKeys;
 use crate::protocol::epoch::Stays;
 use crate::protocol::inflight::RequestKey;
 use crate::protocol::ledger::Participants;
@@ -39,9 +40,7 @@ use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::{Confirmed, OpenedSession, Refused as RefusedMessage};
 use crate::wire::path::PathMessage;
 use crate::wire::peer::SettingsMismatch;
-use crate::wire::{
-    BodyWriter, DropReason, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MAX, PeerEnvelope, Speaks, open_peer, seal_peer_with,
-};
+use crate::wire::{BodyWriter, DropReason, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MAX, PeerEnvelope, Speaks, seal_peer_with};
 
 mod shown;
 
@@ -96,8 +95,8 @@ pub struct OrderSetup {
     pub peers: [Option<SocketAddr>; SERVERS_MAX],
     /// Where it is later.
     pub whereabouts: Whereabouts,
-    /// The key among servers.
-    pub key: PeerKey,
+    /// The keys among servers.
+    pub keys: PeerKeys,
     /// Longest datagram.
     pub payload_max: usize,
     /// One per ingress.
@@ -130,7 +129,7 @@ pub struct Order {
     kept: Kept,
     done: Done,
     stop: Stop,
-    key: PeerKey,
+    keys: PeerKeys,
     payload_max: usize,
     /// When the datagram read last had come to this host.
     received: LocalTime,
@@ -373,7 +372,7 @@ impl Order {
             settings,
             socket,
             peers,
-            key,
+            keys,
             payload_max,
             gates,
             events,
@@ -386,6 +385,7 @@ impl Order {
             slice,
             whereabouts,
         } = parts;
+        let key = keys.current();
         let clock = Timekeeper::new(clock, peers, key);
         let (mut asked, mut told, mut desks) = (Vec::new(), Vec::new(), Vec::new());
         for gate in gates {
@@ -427,7 +427,7 @@ impl Order {
             kept,
             done,
             stop,
-            key,
+            keys,
             payload_max,
             received: LocalTime::default(),
             clock,
@@ -621,7 +621,7 @@ impl Role for Order {
     }
 
     fn datagram(&mut self, now: EngineNow, got: Received<'_>) {
-        let (envelope, body) = match open_peer(got.data, &self.key) {
+        let (envelope, body) = match self.keys.open(got.data) {
             Ok(opened) => opened,
             Err(reason) => {
                 self.out.counts.peer_dropped[reason.index()].add(1);

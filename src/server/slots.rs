@@ -7,6 +7,7 @@
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use crate::engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
+use crate::keys::keyring::KeySlot;
 use crate::types::{Instance, LocalTime, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
 use crate::wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
 use crate::wire::bytes::HEAD_LEN;
@@ -27,6 +28,8 @@ pub struct Reply {
     pub address: SocketAddr,
     /// Whose key.
     pub principal: Principal,
+    /// The cluster key that the client's key derives from.
+    pub key: KeySlot,
     /// In which session.
     pub session: SessionId,
     /// The longest datagram that comes back to it, as far as it says or shows; 0: any.
@@ -35,7 +38,13 @@ pub struct Reply {
 
 impl Default for Reply {
     fn default() -> Self {
-        Self { address: NOWHERE, principal: Principal::default(), session: SessionId::default(), room: 0 }
+        Self {
+            address: NOWHERE,
+            principal: Principal::default(),
+            key: KeySlot::Current,
+            session: SessionId::default(),
+            room: 0,
+        }
     }
 }
 

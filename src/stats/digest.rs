@@ -96,6 +96,12 @@ pub const FIGURES: &[(&str, &str)] = &[
     ("order", "settings_in_force"),
     ("order", "settings_offered"),
     ("order", "path_bytes"),
+    ("house", "key_current"),
+    ("house", "key_next"),
+    ("house", "key_old"),
+    ("house", "key_revocations"),
+    ("house", "old_key_user"),
+    ("house", "old_key_idle_ms"),
 ];
 
 /// Packs the figures of a running server.

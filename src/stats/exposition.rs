@@ -41,6 +41,12 @@ const LEFT_OUT: &[&str] = &[
     "share_under_way",
     "share_part",
     "share_name",
+    "key_current",
+    "key_next",
+    "key_old",
+    "old_key_user",
+    "old_key_used_ns",
+    "old_key_idle_ms",
     "written_ns",
     "written_local_ns",
 ];

@@ -64,6 +64,9 @@ const NAMES: [&str; SHARES * NAME_WORDS] = [
     "1a", "1b", "1c", "1d", "2a", "2b", "2c", "2d", "3a", "3b", "3c", "3d", "4a", "4b", "4c", "4d", "5a", "5b", "5c",
     "5d", "6a", "6b", "6c", "6d", "7a", "7b", "7c", "7d", "8a", "8b", "8c", "8d",
 ];
+/// How many users of old keys a server lists.
+pub const OLD_KEY_USERS: usize = 8;
+const USERS: [&str; OLD_KEY_USERS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
 const INGRESSES: [&str; INGRESS_ELEMENTS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
 
 /// The words of refusals, by code less one.
@@ -633,6 +636,12 @@ blocks! {
         client_out_full: Counter, "";
         /// The longest datagram of late that still reaches a client, by its own word for seconds; 0: none said so.
         narrow_client_bytes: Gauge, "bytes";
+        /// Datagrams from clients whose key derives from the old cluster key.
+        old_key_datagrams: Counter, "";
+        /// The ids of the principals that sent such a datagram last; 0: none.
+        old_key_user: Gauge of USERS, "";
+        /// When each of them did (monotonic clock).
+        old_key_used_ns: Gauge of USERS, "ns";
         /// Datagrams dropped at the client socket, by reason.
         client_dropped: Counter of DROPS, "";
         /// Requests refused here, before the core saw them, by reason: `overloaded` if the ring to `order` was full.
@@ -669,6 +678,18 @@ blocks! {
         kernel_drops: Counter, "";
         /// Distinct errors that the table had no room for.
         errors_forgotten: Counter, "";
+        /// The public id of the cluster key that this server seals with.
+        key_current: Gauge, "";
+        /// The id of the new key that it also accepts; 0: none.
+        key_next: Gauge, "";
+        /// The id of the old key that it still accepts; 0: none.
+        key_old: Gauge, "";
+        /// Revocations of principals under the current key.
+        key_revocations: Gauge, "";
+        /// The ids of the principals that any ingress heard last with an old key; 0: none.
+        old_key_user: Gauge of USERS, "";
+        /// The time since each of them was heard with it.
+        old_key_idle_ms: Gauge of USERS, "ms";
         /// Over the last full second, 0 if there was none: how long requests waited in the ring from ingress to `order`.
         recent_ring_wait_ns: Gauge of QUANTILES, "ns";
         /// ... how long ordering took, from an own request's stamp until it was answered.

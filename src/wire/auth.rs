@@ -6,6 +6,7 @@
 //!   `- derive_key("ordain 2026 principal keys")    -> root
 //!        `- keyed_hash(root, principal id, 8 bytes LE) -> PrincipalKey  one Tx host, by name
 //!             `- keyed_hash(its key, participant id, 4 bytes LE) -> ForwardKey  that Tx host to one participant
+//! a principal that was revoked n times has keyed_hash(root, principal id, 8 bytes LE, then n, 4 bytes LE) instead
 //! principal id = first 8 bytes, LE, of derive_key("ordain 2026 principal names", name)
 //! tag          = SipHash-2-4, 128-bit output, key = first 16 bytes of the key, over envelope and body
 //! ```
@@ -45,6 +46,7 @@
 //! same 64-bit id would be one principal: 2^64 work to find one for a given name.
 //! **Not here**: key files (`server`).
 
+use alloc::collections::BTreeMap;
 use core::error::Error;
 use core::fmt;
 use core::hint::black_box;
@@ -152,6 +154,11 @@ impl PrincipalKey {
 struct Root([u8; KEY_LEN]);
 
 impl Root {
+    fn derive_revoked(&self, principal: Principal, times: u32) -> PrincipalKey {
+        let mut hasher = blake3::Hasher::new_keyed(&self.0);
+        PrincipalKey(*hasher.update(&principal.get().to_le_bytes()).update(&times.to_le_bytes()).finalize().as_bytes())
+    }
+
     fn derive(&self, principal: Principal) -> PrincipalKey {
         PrincipalKey(*blake3::keyed_hash(&self.0, &principal.get().to_le_bytes()).as_bytes())
     }
@@ -262,6 +269,8 @@ pub fn verify(key: &impl Mac, bytes: &[u8], claimed: &[u8; TAG_LEN]) -> bool {
 /// made-up principals evicts nothing.
 pub struct KeyCache {
     root: Root,
+    /// The valid keys of the principals that were revoked.
+    replaced: BTreeMap<Principal, PrincipalKey>,
     slots: [Option<(Principal, PrincipalKey)>; KEY_CACHE_SLOTS],
 }
 
@@ -269,7 +278,15 @@ impl KeyCache {
     /// For the principals of the cluster of `key`.
     #[must_use]
     pub fn new(key: &ClusterKey) -> Self {
-        Self { root: key.root(), slots: [None; KEY_CACHE_SLOTS] }
+        Self::with_revoked(key, [])
+    }
+
+    /// The same for a cluster that has revoked principals. `revoked` says how often each of them was revoked.
+    #[must_use]
+    pub fn with_revoked(key: &ClusterKey, revoked: impl IntoIterator<Item = (Principal, u32)>) -> Self {
+        let root = key.root();
+        let replaced = revoked.into_iter().map(|(principal, times)| (principal, root.derive_revoked(principal, times)));
+        Self { root, replaced: replaced.collect(), slots: [None; KEY_CACHE_SLOTS] }
     }
 
     /// The key of `principal`: from its slot, else derived (one compression). The cache does not change.
@@ -277,7 +294,7 @@ impl KeyCache {
     pub fn key(&self, principal: Principal) -> PrincipalKey {
         match self.slots[Self::slot(principal)] {
             Some((held, key)) if held == principal => key,
-            _ => self.root.derive(principal),
+            _ => self.replaced.get(&principal).copied().unwrap_or_else(|| self.root.derive(principal)),
         }
     }
 

@@ -348,6 +348,18 @@ impl<'a> Forward<'a> {
         me: NodeId,
         keys: impl FnOnce(Principal) -> Option<ForwardKey>,
     ) -> Result<Self, ForwardError> {
+        Self::open_with_any(bytes, me, keys)
+    }
+
+    /// The same during a key change: `keys` gives several keys for a Tx host, and any of them opens the forward.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_with_any<K: IntoIterator<Item = ForwardKey>>(
+        bytes: &'a [u8],
+        me: NodeId,
+        keys: impl FnOnce(Principal) -> K,
+    ) -> Result<Self, ForwardError> {
         let length = ForwardError::Length(bytes.len());
         if bytes.len() > PAYLOAD_MAX {
             return Err(length);
@@ -362,8 +374,9 @@ impl<'a> Forward<'a> {
             return Err(ForwardError::Participant { me, told: head.participant });
         }
         let principal = head.principal;
-        let key = keys(principal).ok_or(ForwardError::Unknown(principal))?;
-        if !auth::verify(&key, covered, claimed) {
+        let mut keys = keys(principal).into_iter().peekable();
+        keys.peek().ok_or(ForwardError::Unknown(principal))?;
+        if !keys.any(|key| auth::verify(&key, covered, claimed)) {
             return Err(ForwardError::Tag(principal));
         }
         let mut r = Reader::new(RESPONSE, responses);

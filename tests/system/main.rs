@@ -28,6 +28,7 @@ mod hist;
 mod hostile;
 mod idle;
 mod instances;
+mod keys;
 mod links;
 mod losses;
 mod maps;

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use super::super::target::Target;
 use super::super::{Error, Status, config::load};
-use super::ask;
 use super::report::{Moment, Report};
 use super::verdict::is_live;
+use super::{ask, keys};
 use crate::client::cluster::Cluster;
 use crate::engine::clock;
 use crate::server::config::Config;
@@ -46,16 +46,7 @@ impl Files {
     /// What is wrong with the configuration.
     pub(in crate::cli) fn source(&self) -> Result<Source, Error> {
         let Some(path) = &self.config else { return Ok(Source::Files(self.files.clone())) };
-        let config = load(path, &self.set)?;
-        let target = Target { config: Some(path.clone()), set: self.set.clone(), servers: Vec::new(), key: None };
-        let cluster = match target.cluster() {
-            Ok(cluster) => Some(cluster),
-            Err(error) => {
-                super::super::out::note(format_args!("ordain: {error}; only servers of this host are shown"));
-                None
-            }
-        };
-        Ok(Source::Cluster(Box::new(config), cluster))
+        Source::cluster(path, &self.set)
     }
 }
 
@@ -70,6 +61,20 @@ pub(in crate::cli) struct Seen {
 }
 
 impl Source {
+    /// The cluster of the configuration at `path`, with the overrides in `set`.
+    pub(in crate::cli) fn cluster(path: &Path, set: &[String]) -> Result<Self, Error> {
+        let config = load(path, set)?;
+        let target = Target { config: Some(path.to_owned()), set: set.to_vec(), servers: Vec::new(), key: None };
+        let cluster = match target.cluster() {
+            Ok(cluster) => Some(cluster),
+            Err(error) => {
+                super::super::out::note(format_args!("ordain: {error}; only servers of this host are shown"));
+                None
+            }
+        };
+        Ok(Self::Cluster(Box::new(config), cluster))
+    }
+
     /// What is looked at, for people.
     pub(in crate::cli) fn name(&self) -> String {
         match self {
@@ -167,6 +172,7 @@ fn look_at(config: &Config, cluster: Option<&Cluster>) -> Seen {
         };
         seen.servers.push(server);
     }
+    keys::name_users(&mut seen.servers, config);
     seen
 }
 

@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::flow::Flow;
+use super::keys::Keys;
 use super::metrics::metrics;
 use crate::clock::Reason;
 use crate::protocol::machine::InForce;
@@ -104,6 +105,8 @@ pub struct Report {
     pub refused: BTreeMap<String, u64>,
     /// How many requests are admitted, and whose; null where flow control is not there.
     pub flow: Option<Flow>,
+    /// Its cluster keys, and who uses an old one.
+    pub keys: Option<Keys>,
     /// What waits, what ever waited, what may.
     pub queues: Vec<Queue>,
     /// Datagrams the kernel dropped.
@@ -484,6 +487,7 @@ impl Report {
             rates: view.rates(),
             refused: view.reasons(&[("order", "refused", ""), ("ingress", "turned_away", "")]),
             flow: read.block("order").and_then(Flow::of),
+            keys: read.block("house").and_then(Keys::of),
             queues: view.queues(),
             // The sockets' own word, and that of the datagrams that came since `house` asked.
             kernel_drops: read.sum("io", "kernel_drops").max(read.sum("house", "kernel_drops")),

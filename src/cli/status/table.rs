@@ -83,6 +83,9 @@ fn head(report: &Report, page: &mut Page) {
         report.safe_to_stop.map_or("-", |safe| if safe { "yes" } else { "no" })
     ));
     settings(report, page);
+    if let Some(keys) = &report.keys {
+        page.line(format_args!("  key        {}", keys.words()));
+    }
     let clock = &report.clock;
     let whose = clock.reference.map_or_else(|| "nobody".to_owned(), |server| format!("server {server}"));
     let (error, eps) = (or_dash(clock.error_ns.map(micros)), or_dash(report.eps_ns.map(micros)));

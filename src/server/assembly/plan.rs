@@ -11,6 +11,7 @@ use crate::engine::place::cpus;
 use crate::engine::stamped::Stamped;
 use crate::engine::uring::UringConfig;
 use crate::flow;
+use crate::keys::accepted::ClientKeys;
 use crate::protocol::bound::{self, Missed};
 use crate::protocol::machine::{Core, Event, Insurance, Redundancy, Settings};
 use crate::protocol::plant::Plant;
@@ -32,7 +33,6 @@ use crate::server::whereabouts::{Lookout, NOWHERE, Whereabouts, whereabouts};
 use crate::stats::file::Owner;
 use crate::stats::metrics;
 use crate::types::{SERVERS_MAX, ServerId, Span};
-use crate::wire::auth::KeyCache;
 use crate::wire::client::Refused;
 use crate::wire::peer::Terms;
 use crate::wire::{Few, PAYLOAD_MAX, Speaks, body_max};
@@ -315,7 +315,7 @@ impl<'a> Plan<'a> {
             + readers::SHEETS * size_of::<Sheet>()
             + ingress::OPEN_MAX * self.payload()
             + ingress::refusals_max(self.payload()) * size_of::<(Reply, Refused)>()
-            + size_of::<KeyCache>();
+            + size_of::<ClientKeys>();
         let sockets = |place: &crate::server::map::CorePlan| place.roles.len();
         let cores: usize = self.map.cores().map(|place| self.uring().bytes(sockets(place))).sum();
         let order = Core::<Waiter>::memory(protocol) + order::out_bytes(self.payload());

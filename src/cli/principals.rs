@@ -1,0 +1,37 @@
+//! The names of the principals that were given keys: `cluster.principals`, beside the cluster key, with one name a line.
+//!
+//! **Why.** Datagrams carry a digest of the name. With this file `ordain status` turns digests back into names, and the
+//! operator knows who needs a new key. The file grants nothing, and no server reads it.
+//! **Limits**: only the first [`BYTES_MAX`] bytes are read.
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::PathBuf;
+
+use crate::keys::regular;
+use crate::server::config::Config;
+
+/// Room for 30,000 of the longest names.
+const BYTES_MAX: u64 = 1 << 20;
+
+/// Where the file is.
+pub(super) fn path(config: &Config) -> PathBuf {
+    config.key_path().with_extension("principals")
+}
+
+/// The text of the file, which is empty if the file cannot be read.
+pub(super) fn read(config: &Config) -> String {
+    regular::open(&path(config)).and_then(|file| io::read_to_string(file.take(BYTES_MAX))).unwrap_or_default()
+}
+
+/// Adds `name` unless the file has it.
+pub(super) fn record(config: &Config, name: &str) -> io::Result<()> {
+    let text = read(config);
+    if text.split_whitespace().any(|known| known == name) {
+        return Ok(());
+    }
+    let gap = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let mut file = File::options().create(true).append(true).custom_flags(flags).open(path(config))?;
+    file.write_all(format!("{gap}{name}\n").as_bytes())
+}
