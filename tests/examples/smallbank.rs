@@ -29,16 +29,11 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ordain::client::cluster::Cluster;
-
-use ordain::client::gate::{Participant, Response, forwarded};
-use ordain::client::tx_host::{Ask, Client, Options, SubmitError};
-use ordain::protocol::{NodeId, OrderNo, Principal, Span, TxId};
-use ordain::server::keys::Identity;
-use ordain::server::local::LocalCluster;
-use ordain::wire::PAYLOAD_MIN;
 use ordain::wire::auth::ForwardKey;
-use ordain::wire::forward::{Forward, ForwardHead, ForwardWriter};
+use ordain::{
+    Ask, Client, Cluster, Forward, Identity, LocalCluster, NodeId, Options, OrderNo, Participant, Principal, Response,
+    Span, SubmitError, TxId,
+};
 
 const PARTICIPANTS: u32 = 8;
 const TX_HOSTS: u64 = 4;
@@ -370,17 +365,11 @@ impl TxHost {
             while let Some(done) = self.client.next() {
                 let place = done.result?;
                 let transaction = asked.remove(&done.tx).ok_or("a place for nobody's transaction")?;
-                for part in place.parts() {
-                    let head =
-                        ForwardHead { participant: part.id, instance: place.instance, principal: self.me.principal() };
-                    let mut bytes = [0; PAYLOAD_MIN];
-                    let mut forward = ForwardWriter::new(&mut bytes, &head)?;
-                    forward.put(&forwarded(done.tx, &place, &part))?;
-                    let len = forward.seal(self.me.forwarding(part.id).key());
+                place.forward(&self.me, |participant, bytes| {
                     let at = Instant::now() + exponential(&mut rng, JITTER);
-                    let to = usize::try_from(part.id.get() - self.base)?;
-                    under_way.push(Reverse((at, to, bytes[..len].to_vec())));
-                }
+                    under_way.push(Reverse((at, (participant.get() - self.base) as usize, bytes.to_vec())));
+                    Ok(())
+                })?;
                 ordered.push((place.order, transaction));
             }
         }
