@@ -137,3 +137,8 @@ mod readme_participants {}
 #[cfg(doctest)]
 #[doc = include_str!("../docs/reading.md")]
 mod readme_reading {}
+
+/// The program of the page on keys compiles, too.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/keys.md")]
+mod readme_keys {}
