@@ -42,6 +42,7 @@ mod service;
 mod sockets;
 mod status;
 mod stopping;
+mod stored;
 mod strangers;
 mod support;
 mod tx_host;
