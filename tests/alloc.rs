@@ -1,8 +1,7 @@
 #![cfg(test)]
-#![expect(unsafe_code, reason = "an allocator that counts")]
+#![expect(unsafe_code, reason = "one call of prctl")]
 //! No allocation after start: three servers in this process that may answer provisionally, a load and readers from outside, and
 //! an allocator that counts what the threads of `order` and `ingress` ask of it.
-use std::alloc::{GlobalAlloc, Layout, System};
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -15,7 +14,8 @@ use ordain::server::config::Config;
 static ARMED: AtomicBool = AtomicBool::new(false);
 static COUNTED: AtomicU64 = AtomicU64::new(0);
 
-struct Counting;
+#[path = "shared/counting.rs"]
+mod counting;
 
 /// Whether the calling thread is a core's, by the name the kernel has for it. Allocates nothing.
 fn on_a_core() -> bool {
@@ -31,35 +31,6 @@ fn count() {
         COUNTED.fetch_add(1, Ordering::Relaxed);
     }
 }
-
-// SAFETY: every call goes to the system's allocator unchanged.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count();
-        // SAFETY: as the caller promised.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        count();
-        // SAFETY: as the caller promised.
-        unsafe { System.alloc_zeroed(layout) }
-    }
-
-    unsafe fn realloc(&self, old: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count();
-        // SAFETY: as the caller promised.
-        unsafe { System.realloc(old, layout, size) }
-    }
-
-    unsafe fn dealloc(&self, old: *mut u8, layout: Layout) {
-        // SAFETY: as the caller promised.
-        unsafe { System.dealloc(old, layout) }
-    }
-}
-
-#[global_allocator]
-static ALLOCATOR: Counting = Counting;
 
 fn ordain() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ordain"));

@@ -305,19 +305,24 @@ fn sequence_number_with_two_transactions_is_rejected() {
     assert!(changed.contains(&Kind::SequenceTwice), "{changed:?}");
 }
 
+/// The last place of one participant. Its line loses its histories, so that a changed number contradicts none of them.
+fn last_of_a_sequence(lines: &mut [Line]) -> &mut Part {
+    let id = at(lines, 300).parts[0].id;
+    let last = lines
+        .iter_mut()
+        .filter(|line| line.parts.iter().any(|part| part.id == id))
+        .max_by_key(|line| line.order)
+        .unwrap();
+    last.h = 0;
+    last.history.clear();
+    last.parts.iter_mut().for_each(|part| part.depth = 0);
+    last.parts.iter_mut().find(|part| part.id == id).unwrap()
+}
+
 #[test]
 fn falling_sequence_is_rejected() {
     let changed = kinds(|lines| {
-        let id = at(lines, 300).parts[0].id;
-        let last = lines
-            .iter_mut()
-            .filter(|line| line.parts.iter().any(|part| part.id == id))
-            .max_by_key(|line| line.order)
-            .unwrap();
-        last.h = 0;
-        last.history.clear();
-        last.parts.iter_mut().for_each(|part| part.depth = 0);
-        last.parts.iter_mut().find(|part| part.id == id).unwrap().seq = ParticipantSeq::new(1);
+        last_of_a_sequence(lines).seq = ParticipantSeq::new(1);
     });
     assert_eq!(changed, [Kind::SequenceFalls]);
 }
@@ -325,16 +330,7 @@ fn falling_sequence_is_rejected() {
 #[test]
 fn hole_in_a_sequence_that_nobody_can_fill_is_rejected() {
     let changed = kinds(|lines| {
-        let id = at(lines, 300).parts[0].id;
-        let last = lines
-            .iter_mut()
-            .filter(|line| line.parts.iter().any(|part| part.id == id))
-            .max_by_key(|line| line.order)
-            .unwrap();
-        last.h = 0;
-        last.history.clear();
-        last.parts.iter_mut().for_each(|part| part.depth = 0);
-        let part = last.parts.iter_mut().find(|part| part.id == id).unwrap();
+        let part = last_of_a_sequence(lines);
         part.seq = ParticipantSeq::new(part.seq.get() + 1);
     });
     assert_eq!(changed, [Kind::SequenceHole]);

@@ -2,6 +2,7 @@
 
 use core::fmt;
 
+use super::numbers::number;
 use super::{Epoch, SERVERS_MAX, Timestamp};
 
 /// A server's place in the configuration, 0..n-1. People see ids 1..n, and so does `Display`.
@@ -60,29 +61,14 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// One life of the cluster's numbering: random at genesis. Zero: none known. A change of it means numbers begin anew.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Instance(u64);
+number!(
+    /// One life of the cluster's numbering: random at genesis. Zero: none known. A change of it means numbers begin anew.
+    Instance(u64), "{:016x}"
+);
 
 impl Instance {
     /// Before genesis, or not known yet.
     pub const NONE: Self = Self(0);
-    /// Wraps a plain number.
-    #[must_use]
-    pub const fn new(value: u64) -> Self {
-        Self(value)
-    }
-    /// The plain number.
-    #[must_use]
-    pub const fn get(self) -> u64 {
-        self.0
-    }
-}
-
-impl fmt::Display for Instance {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
 }
 
 /// A stream: one server's numbered frames, opened by epoch `opened`. One writer, one life.
@@ -100,28 +86,10 @@ impl fmt::Display for StreamId {
     }
 }
 
-/// Who is authenticated and treated fairly: a Tx host, by name. This is the name's 64-bit digest (`wire::auth`).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Principal(u64);
-
-impl Principal {
-    /// Wraps a digest.
-    #[must_use]
-    pub const fn new(value: u64) -> Self {
-        Self(value)
-    }
-    /// The digest.
-    #[must_use]
-    pub const fn get(self) -> u64 {
-        self.0
-    }
-}
-
-impl fmt::Display for Principal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
+number!(
+    /// Who is authenticated and treated fairly: a Tx host, by name. This is the name's 64-bit digest (`wire::auth`).
+    Principal(u64), "{:016x}"
+);
 
 /// A client's session: when it was created, in cluster time as told by the server that was contacted, and a random
 /// part. 16 bytes on the wire: both little-endian, creation first.

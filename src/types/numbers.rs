@@ -3,7 +3,7 @@
 use core::fmt;
 
 macro_rules! number {
-    ($(#[$doc:meta])* $name:ident($inner:ty), $unit:literal) => {
+    ($(#[$doc:meta])* $name:ident($inner:ty), $format:literal) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $name($inner);
@@ -23,53 +23,73 @@ macro_rules! number {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, concat!("{}", $unit), self.0)
+                write!(f, $format, self.0)
             }
         }
     };
 }
+pub(super) use number;
 
 number!(
     /// Nanoseconds of cluster time: what entries are stamped with. Zero is before everything.
-    Timestamp(u64), " ns"
+    Timestamp(u64), "{} ns"
 );
 number!(
     /// Nanoseconds of this host's monotonic clock; never compared with another host's, nor with a [`Timestamp`].
-    LocalTime(u64), " ns (local)"
+    LocalTime(u64), "{} ns (local)"
 );
 number!(
     /// Nanoseconds of a server's own oscillator, from a beginning of its own. Those of different servers are compared only
     /// by the clock, which measures how far they are apart.
-    Reading(u64), " ns (oscillator)"
+    Reading(u64), "{} ns (oscillator)"
 );
 number!(
     /// A length of time in nanoseconds.
-    Span(u64), " ns"
+    Span(u64), "{} ns"
 );
 number!(
     /// Position in the one total order, dense from 1. Zero: none.
-    OrderNo(u64), ""
+    OrderNo(u64), "{}"
 );
 number!(
     /// Position in one participant's own sequence, dense from 1. Zero: none.
-    ParticipantSeq(u64), ""
+    ParticipantSeq(u64), "{}"
 );
 number!(
     /// Number of a frame in its stream, dense from 1. As a length: how many frames are held without a gap.
-    FrameNo(u64), ""
+    FrameNo(u64), "{}"
 );
 number!(
     /// Number of a configuration.
-    Epoch(u32), ""
+    Epoch(u32), "{}"
 );
 number!(
     /// A request's number in its session, from 1.
-    RequestNo(u64), ""
+    RequestNo(u64), "{}"
 );
 number!(
     /// A participant's id, chosen by the users.
-    NodeId(u32), ""
+    NodeId(u32), "{}"
 );
+
+macro_rules! instants {
+    ($($name:ident),+) => {
+        $(impl $name {
+            /// Later by `span`, saturating at the end of time.
+            #[must_use]
+            pub const fn plus(self, span: Span) -> Self {
+                Self(self.0.saturating_add(span.0))
+            }
+            /// How long after `earlier`; zero if it is not after.
+            #[must_use]
+            pub const fn since(self, earlier: Self) -> Span {
+                Span(self.0.saturating_sub(earlier.0))
+            }
+        })+
+    };
+}
+
+instants!(Timestamp, LocalTime, Reading);
 
 impl Timestamp {
     /// The next instant.
@@ -77,44 +97,14 @@ impl Timestamp {
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
-    /// Later by `span`, saturating at the end of time.
-    #[must_use]
-    pub const fn plus(self, span: Span) -> Self {
-        Self(self.0.saturating_add(span.0))
-    }
-    /// How long after `earlier`; zero if it is not after.
-    #[must_use]
-    pub const fn since(self, earlier: Self) -> Span {
-        Span(self.0.saturating_sub(earlier.0))
-    }
 }
 
 impl LocalTime {
     /// Never reached: the deadline of what has none.
     pub const NEVER: Self = Self(u64::MAX);
-    /// Later by `span`, saturating at [`LocalTime::NEVER`].
-    #[must_use]
-    pub const fn plus(self, span: Span) -> Self {
-        Self(self.0.saturating_add(span.0))
-    }
-    /// How long after `earlier`; zero if it is not after.
-    #[must_use]
-    pub const fn since(self, earlier: Self) -> Span {
-        Span(self.0.saturating_sub(earlier.0))
-    }
 }
 
 impl Reading {
-    /// Later by `span`, saturating at the end of time.
-    #[must_use]
-    pub const fn plus(self, span: Span) -> Self {
-        Self(self.0.saturating_add(span.0))
-    }
-    /// How long after `earlier`; zero if it is not after.
-    #[must_use]
-    pub const fn since(self, earlier: Self) -> Span {
-        Span(self.0.saturating_sub(earlier.0))
-    }
     /// By how much it is more than `other`, whichever is larger.
     #[must_use]
     pub const fn less(self, other: Self) -> i64 {
