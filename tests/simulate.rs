@@ -89,6 +89,7 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     assert_eq!(tally.restarts, tally.crashes + tally.drains, "whoever ended came back: {tally:?}");
     assert!(tally.epochs >= tally.restarts && tally.snapshots >= tally.restarts, "{tally:?}");
     assert!(tally.pauses >= tally.schedules / 2 && tally.cuts >= tally.schedules / 2, "{tally:?}");
+    assert!(tally.replays >= 10 * tally.schedules && tally.moves >= tally.schedules / 1_000, "{tally:?}");
     assert!(tally.partitions >= tally.schedules / 20, "{tally:?}");
 }
 

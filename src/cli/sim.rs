@@ -200,6 +200,8 @@ struct Outcome {
     losses: u64,
     duplicated: u64,
     reordered: u64,
+    replays: u64,
+    moves: u64,
     cuts: u64,
     partitions: u64,
     majorities_lost: u64,
@@ -256,6 +258,8 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
         losses: tally.losses,
         duplicated: tally.duplicated,
         reordered: tally.reordered,
+        replays: tally.replays,
+        moves: tally.moves,
         cuts: tally.cuts,
         partitions: tally.partitions,
         majorities_lost: tally.majorities_lost,
@@ -282,7 +286,7 @@ fn json(outcome: &Outcome) -> String {
 
 /// The outcome for people.
 fn text(outcome: &Outcome, campaign: &Campaign) -> String {
-    let Outcome { seed, schedules, entries, retries, losses, duplicated, reordered, .. } = outcome;
+    let Outcome { seed, schedules, entries, retries, losses, duplicated, reordered, replays, moves, .. } = outcome;
     let Outcome { cuts, partitions, pauses, clock_jumps, steps, seconds, crashes, drains, epochs, violations, .. } =
         outcome;
     let Recovery { p50, p99, max, .. } = outcome.recovery_ms;
@@ -305,6 +309,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
          schedules     {schedules:>12}   {servers} servers, faults {}, {seconds:.1} s\n\
          entries       {entries:>12}   numbered; {retries} retries\n\
          datagrams     {losses:>12}   lost; {duplicated} came twice, {reordered} out of order\n\
+         replays       {replays:>12}   of recorded datagrams; {moves} servers came back at another address\n\
          cuts          {cuts:>12}   of links; {partitions} partitions, {pauses} pauses\n\
          crashes       {crashes:>12}   {drains} left in good order, {epochs} epochs, {clock_jumps} clocks set\n\
          recovery ms   {p50:>12.1}   from the faults' end until all is answered, p50; p99 {p99:.1}, at most {max:.1}\n\

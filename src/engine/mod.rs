@@ -3,7 +3,8 @@
 //! **Map.** [`sync`] atomics (loom's in models); [`ring`] bounded single-producer single-consumer rings;
 //! [`wake`] how a thread ends another's sleep ([`doze`] its protocol); [`link`] a ring and a waker in one; [`clock`] the only reader of time;
 //! [`net`] UDP sockets, [`names`] of hosts, [`stamped`] one that says when its datagrams left, [`device`] the clock of what they came through; [`backend`] what a core asks of the kernel; [`uring`] its answer; [`cores`] roles and the
-//! threads that poll them, [`poll`] for threads that have none, [`place`] where those run, [`pages`] what their tables lie in, [`stop`] how they end.
+//! threads that poll them, [`poll`] for threads that have none, [`place`] where those run, [`pages`] what their tables lie in, [`stop`] how they end;
+//! [`generation`] whether the virtual machine was restored.
 //!
 //! **Why.** A datagram costs microseconds whatever its size and waking an idle processor ten times that, so the engine
 //! spends one `io_uring_enter` a turn, which both sends what is queued and, when there is nothing to do, sleeps.
@@ -24,6 +25,8 @@ pub mod cores;
 pub mod device;
 #[cfg(feature = "server")]
 pub mod doze;
+#[cfg(feature = "server")]
+pub mod generation;
 #[cfg(feature = "server")]
 pub mod link;
 pub mod names;

@@ -62,6 +62,11 @@ impl<W: Copy> Core<W> {
         self.genesis.not_named.filter(|_| !self.is_member())
     }
 
+    /// A peer has just begun to listen (R-FRESH). A process without a configuration says HELLO again at once.
+    pub fn greet_again(&mut self) {
+        self.genesis.ask_due = LocalTime::default();
+    }
+
     /// A round without a configuration.
     pub(super) fn genesis_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if self.sought().is_some() {
@@ -132,6 +137,8 @@ impl<W: Copy> Core<W> {
             "only a configuration that names this process may be entered"
         );
         self.genesis = Genesis::default();
+        // A late EXISTS may have begun a search for a snapshot, and nothing is delivered during one.
+        self.join.seek = None;
         self.broadcast.restart_beat(now.local);
         let placed = self.install(now, configuration, out);
         assert!(placed, "a first configuration finds all streams unused");

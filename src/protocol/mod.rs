@@ -32,6 +32,8 @@
 //! | R-JUMP | No configuration is skipped: who lags by more than are kept, or lacks what all others have dropped (GONE), gives itself up and begins anew. | [`epoch`], `join` |
 //! | R-REMOVED | Who learns that another incarnation has its place gives itself up. | `join` |
 //! | R-SNAP | A snapshot is taken only by who holds nothing, and whole: configuration, clock, streams with what is delivered of each, ledger with sessions, all of one moment. Its taker is a learner, and delivers nothing before it has all. | `join`, [`ledger`] |
+//! | R-FRESH | A server takes a peer's datagram only if it is addressed to it, its sender has answered a question of this process and was heard ever since, and its mark is later than that answer's and was not taken before. | [`fresh`] |
+//! | R-RESTORED | A process gives itself up, and draws new randomness, when a peer has heard more from it than it remembers, or its virtual machine was restored. | [`fresh`], `join` |
 //! | R-LIMITS | What the ledger keeps and refuses follows from the limits in force, never from how a server is configured. An entry puts new ones in force, once every member offers them. | `offers`, [`ledger`] |
 //! | R-FINISHED | A stream exists only by a configuration; no frame creates one, so one that is over is not begun again. | `normal`, [`epoch`] |
 //! | R-DISCARD | A frame is dropped once delivered here and held by all; if memory runs short, by all that can be waited for; if there is none left, by a majority of these. What is not delivered here is never dropped. | [`stream`] |
@@ -49,6 +51,7 @@
 //! | `normal`, [`stream`], [`store`], [`acks`], [`hlc`], [`inflight`] | the normal path: streams, what is held of them and by whom, the clock, who waits for an answer |
 //! | `streams`, `peer` | all streams of a server, by row, and the frame that it writes; what it knows of each peer |
 //! | `speak`, `broadcast` | when a server broadcasts, and what it last broadcast |
+//! | [`fresh`], [`addresses`] | in front of the core: which datagrams reach it, and where its peers are |
 //! | [`merge`] | delivery |
 //! | `provisional`, `answer` | answers before delivery, and what becomes of them; what an answer is read from |
 //! | [`path`], `paths`, `pieces` | how large a datagram each path carries; what is larger goes in pieces |
@@ -64,6 +67,7 @@
 //! and the same code runs under the engine and under the simulator.
 
 pub mod acks;
+pub mod addresses;
 mod admit;
 mod answer;
 pub mod bound;
@@ -72,6 +76,7 @@ pub mod case2;
 pub mod config;
 mod copies;
 pub mod epoch;
+pub mod fresh;
 pub mod genesis;
 pub mod hlc;
 pub mod inflight;

@@ -82,6 +82,8 @@ pub enum RemovedRule {
     FormByMajority,
     /// R-CONFIRM: who was told wrongly is told nothing more (S31).
     WithholdCorrections,
+    /// R-FRESH: every authentic datagram reaches the core (S53).
+    TakeReplays,
 }
 
 /// Which fault, if any, is planted in a server.

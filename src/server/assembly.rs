@@ -444,7 +444,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         }
     }
     let order_at = plan.map.cores().nth(order_core).and_then(|place| at(place, Part::Order)).unwrap_or(0);
-    let role = Box::new(Order::new(order::OrderSetup {
+    let order = Order::new(order::OrderSetup {
         settings: protocol,
         socket: SocketId::new(u16::try_from(order_at).unwrap_or(0)),
         peers,
@@ -460,7 +460,8 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         stop: stop.clone(),
         slow: plan.config.settings().engine_test.slow,
         slice: SLICE,
-    }));
+    });
+    let role = Box::new(order.watching(&config.settings().cluster.vm_clock));
     let pages = pages::advise();
     let cores = run(&plan, bells, Some(Cast { role, socket: peer_socket }), ingresses, blocks.cores, &stop)?;
     blocks.house.publish(&plan.labels(&cores))?;

@@ -20,11 +20,13 @@ use super::whereabouts::{At, NOWHERE, Whereabouts};
 use crate::engine::backend::{Io, Received, SocketId};
 use crate::engine::clock;
 use crate::engine::cores::{Now as EngineNow, Role, Turn};
+use crate::engine::generation::Generation;
 use crate::engine::link::Outlet;
 use crate::engine::ring::{Consumer, Producer};
 use crate::engine::stop::Stop;
 use crate::keys::accepted::PeerKeys;
 use crate::protocol::epoch::Stays;
+use crate::protocol::fresh::{Arrival, Freshness};
 use crate::protocol::inflight::RequestKey;
 use crate::protocol::ledger::Participants;
 use crate::protocol::machine::{
@@ -38,10 +40,12 @@ use crate::wire::answer::{AnswerHead, AnswerKind, AnswerSource as _, put_answer}
 use crate::wire::auth::PeerKey;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::{Confirmed, OpenedSession, Refused as RefusedMessage};
+use crate::wire::fresh::Postmark;
 use crate::wire::path::PathMessage;
 use crate::wire::peer::SettingsMismatch;
-use crate::wire::{BodyWriter, DropReason, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MAX, PeerEnvelope, Speaks, seal_peer_with};
+use crate::wire::{BodyWriter, DropReason, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MAX, Speaks};
 
+mod freshness;
 mod shown;
 
 /// Most datagrams that wait for the turn that sends them. One PULL is answered with up to 64.
@@ -139,6 +143,8 @@ pub struct Order {
     drained: Option<LocalTime>,
     /// When it was last told who asks most.
     shares_told: LocalTime,
+    replies: freshness::Replies,
+    generation: Option<Generation>,
 }
 
 /// Where the core's output goes: datagrams wait here until the turn sends them.
@@ -176,6 +182,7 @@ struct Out {
     delivering: Option<Timestamp>,
     slice: Slice,
     waits: Waits,
+    freshness: Freshness<SocketAddr>,
 }
 
 impl Outbox<Waiter> for Out {
@@ -187,10 +194,7 @@ impl Outbox<Waiter> for Out {
             return;
         };
         slot[ENVELOPE_LEN..ENVELOPE_LEN + body.len()].copy_from_slice(body);
-        let (sent, eps_ns) = self.dial.stamp();
-        let envelope =
-            PeerEnvelope { from: sender.server, instance: sender.instance, inc: sender.incarnation, sent, eps_ns };
-        let len = seal_peer_with(slot, &envelope, sender.speaks, body.len(), &self.key);
+        let len = self.dial.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), &self.key);
         self.waiting.push((to, start, start + len));
     }
 
@@ -415,6 +419,7 @@ impl Order {
             delivering: None,
             slice: Slice::new(slice),
             waits: Waits::default(),
+            freshness: Freshness::new(),
         };
         let (mut core, readers) = (Core::new(settings), Readers::new(desks, payload_max));
         core.set_clock(false, Span::default());
@@ -434,6 +439,8 @@ impl Order {
             whereabouts,
             drained: None,
             shares_told: LocalTime::default(),
+            replies: freshness::Replies::new(),
+            generation: None,
         }
     }
 
@@ -487,7 +494,7 @@ impl Order {
         if !known || !self.clock.has_peer(from.server) {
             return;
         }
-        if self.clock.datagram(from, mine, body, came) {
+        if self.clock.datagram(from, mine, self.out.freshness.marker(), body, came) {
             self.out.dial = self.clock.dial();
         } else {
             self.out.counts.clock_refused.add(1);
@@ -496,7 +503,7 @@ impl Order {
 
     /// Cluster time's turn, after all else: what it sends leaves at once. Returns when it wants the next.
     fn keep_time(&mut self, now: EngineNow) -> LocalTime {
-        let again = self.clock.turn(now, self.core.sender(), self.core.is_member());
+        let again = self.clock.turn(now, self.core.sender(), self.out.freshness.marker(), self.core.is_member());
         self.out.dial = self.clock.dial();
         self.core.set_clock(self.out.dial.is_trusted(), self.clock.pairwise(now));
         again
@@ -639,12 +646,18 @@ impl Role for Order {
         let speaks = Speaks::of(got.data);
         let from = Sender { server: envelope.from, incarnation: envelope.inc, instance: envelope.instance, speaks };
         let came = Came { kernel: got.stamp, device: got.device_stamp };
+        let (engine, age) = (now, self.clock.age(came, now));
+        let (postmark, since) =
+            (Postmark::of(got.data, &envelope), LocalTime::new(now.local.get().saturating_sub(age.get())));
+        let arrival = Arrival { from, postmark, source: got.from, came: since, body };
+        if !self.is_fresh(now.local, &arrival) {
+            return;
+        }
         if Timekeeper::is_its(body) {
             self.clock_datagram(from, body, came);
             return;
         }
-        let (engine, age) = (now, self.clock.age(came, now));
-        self.received = LocalTime::new(now.local.get().saturating_sub(age.get()));
+        self.received = arrival.came;
         let at = envelope.from.place();
         let dial = self.clock.dial();
         let received = dial.ago(now.oscillator, age);
@@ -653,10 +666,13 @@ impl Role for Order {
         self.out.heard = at;
         let waiting = self.out.waiting.len();
         let lives = self.core.datagram(now, from, stamps, body, &mut self.out);
-        // Before the first configuration a replay passes for news.
+        // Before the first configuration every datagram passes for news.
         let is_news = lives && self.core.configuration().is_some();
-        let moved = self.whereabouts.came(got.from, (envelope.from, envelope.inc, envelope.sent), is_news, now.local);
-        self.place(moved);
+        if self.is_at_source(now.local, &arrival) {
+            let moved =
+                self.whereabouts.came(got.from, (envelope.from, envelope.inc, envelope.sent), is_news, now.local);
+            self.place(moved);
+        }
         if lives {
             self.clock.heard(engine, envelope.from, envelope.inc, envelope.sent, envelope.eps_ns);
             let counts = &self.out.counts;
@@ -686,6 +702,7 @@ impl Role for Order {
             self.core.drain();
         }
         self.out.now = now.local;
+        self.keep_fresh(now.local, io);
         let taken = self.take_requests(now);
         let more = more_input || self.gates.iter().any(|gate| !gate.is_empty());
         self.out.waits.look(now.clock, &self.core);

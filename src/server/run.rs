@@ -604,6 +604,12 @@ fn gave_up_words(why: GaveUp) -> String {
         GaveUp::Overtaken => "the snapshot it took was overtaken by new entries".to_owned(),
         GaveUp::Unanswered => "the server that gave it a snapshot fell silent".to_owned(),
         GaveUp::Refused => "the snapshot it took contradicts itself".to_owned(),
+        GaveUp::Restored { witness: None } => {
+            "its virtual machine was restored from a snapshot, as the hypervisor says".to_owned()
+        }
+        GaveUp::Restored { witness: Some(server) } => format!(
+            "server {server} has heard more from this process than it remembers, so its virtual machine was restored or copied"
+        ),
         GaveUp::Unused => "too few servers are left of an instance in which nothing was ordered".to_owned(),
         GaveUp::NoMemory { bytes } => format!(
             "the other servers keep more than it has memory for, by {} MiB: make room on this host, or lower \

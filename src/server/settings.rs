@@ -263,6 +263,9 @@ settings! {
         key: PathBuf = "cluster.key", Local, Kind::Path;
         /// Where a server keeps what must outlive it; `{id}` stands for its id.
         state_dir: PathBuf = "state-{id}", Local, Kind::Path;
+        /// The absolute path of the device that shows when this virtual machine was restored from a snapshot. A host need not
+        /// have it; `/dev/null` switches it off.
+        vm_clock: PathBuf = "/dev/vmclock0", Local, Kind::Path;
     }
     /// What travels between servers and clients.
     wire("wire."): Wire {

@@ -19,14 +19,17 @@ use crate::clock::machine::{self, Clock, Now as ClockNow, Role};
 use crate::engine::clock;
 use crate::engine::cores::Now as EngineNow;
 use crate::engine::stamped::Stamped;
+use crate::protocol::fresh::Marker;
 use crate::protocol::machine::Sender;
 use crate::stats::file::Owner;
 use crate::stats::metrics;
 use crate::types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::auth::PeerKey;
 use crate::wire::clock::{ClockMessage, DelayRequest, FollowUp};
+use crate::wire::envelope::seal_marked;
+use crate::wire::fresh::Postmark;
 use crate::wire::peer::{PeerMessage, messages};
-use crate::wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope, seal_peer_with};
+use crate::wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope};
 
 /// So long what is on the dial is right.
 const SHOWN_FOR: Span = Span::millis(1);
@@ -63,11 +66,21 @@ pub struct Dial {
 }
 
 impl Dial {
-    /// Cluster time now and the bound on its error, for an envelope.
-    #[must_use]
-    pub fn stamp(&self) -> (Timestamp, u32) {
+    /// Dates, marks and seals a datagram to peers whose body is in place. Returns its length.
+    pub fn seal(
+        &self,
+        marker: &mut Marker,
+        buf: &mut [u8],
+        sender: Sender,
+        to: Option<ServerId>,
+        body_len: usize,
+        key: &PeerKey,
+    ) -> usize {
         let now = clock::oscillator();
-        (self.at(now), self.eps_at(now))
+        let (mark, eps_ns) = (marker.mark(self.at(now), self.is_trusted()), self.eps_at(now));
+        let Sender { server, incarnation, instance, speaks } = sender;
+        let envelope = PeerEnvelope { from: server, instance, inc: incarnation, sent: mark.sent, eps_ns };
+        seal_marked(buf, &envelope, speaks, Postmark { to, mark }, body_len, key)
     }
 
     /// The bound then: who slept since it was shown knows less.
@@ -220,14 +233,14 @@ impl Timekeeper {
     }
 
     /// A datagram of the clock came, from a peer of this instance. False: it makes no sense.
-    pub fn datagram(&mut self, from: Sender, mine: Sender, body: &[u8], came: Came) -> bool {
+    pub fn datagram(&mut self, from: Sender, mine: Sender, marker: &mut Marker, body: &[u8], came: Came) -> bool {
         let Some(Ok(PeerMessage::Clock(message))) = messages(body).next() else { return false };
         // What is read again is exact; what the turn began with may be before it came.
         self.received_dated |= came.kernel.is_some();
         let (now, came) = self.stamps.came(came);
         let (here, came) = (self.hook.reading(now), self.hook.reading(came));
         match message {
-            ClockMessage::Request(request) => self.answer(from, mine, request, came),
+            ClockMessage::Request(request) => self.answer(from, mine, marker, request, came),
             ClockMessage::Sync(sync) => self.clock.take(here, from.server, from.incarnation, &sync, came),
             ClockMessage::FollowUp(got) => self.clock.follow_up(here, from.server, from.incarnation, &got),
         }
@@ -236,27 +249,24 @@ impl Timekeeper {
         true
     }
 
-    fn answer(&mut self, from: Sender, mine: Sender, request: DelayRequest, came: Reading) {
+    fn answer(&mut self, from: Sender, mine: Sender, marker: &mut Marker, request: DelayRequest, came: Reading) {
         let here = self.hook.reading(clock::oscillator());
         let Some(sync) = self.clock.answer(here, from.server, from.incarnation, request, came) else { return };
-        if let Some(left) = self.send(mine, from.server, ClockMessage::Sync(sync)) {
+        if let Some(left) = self.send(mine, marker, from.server, ClockMessage::Sync(sync)) {
             let follow = FollowUp { asker: sync.asker, asked: sync.asked, sent: left.max(sync.sent) };
-            self.send(mine, from.server, ClockMessage::FollowUp(follow));
+            self.send(mine, marker, from.server, ClockMessage::FollowUp(follow));
         }
     }
 
     /// Sends a message; when the kernel says that it left, not later than it did.
-    fn send(&mut self, mine: Sender, to: ServerId, message: ClockMessage) -> Option<Reading> {
+    fn send(&mut self, mine: Sender, marker: &mut Marker, to: ServerId, message: ClockMessage) -> Option<Reading> {
         let address = self.peers.get(to.place()).copied().flatten().filter(|address| *address != NOWHERE)?;
         let mut datagram = [0; OVERHEAD + BODY_MAX];
         let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + BODY_MAX]);
         let fits = message.put(&mut body);
         debug_assert!(fits.is_ok(), "a message of the clock is short");
         let len = body.len();
-        let (sent, eps_ns) = self.dial.stamp();
-        let Sender { server, incarnation, instance, speaks } = mine;
-        let envelope = PeerEnvelope { from: server, instance, inc: incarnation, sent, eps_ns };
-        let len = seal_peer_with(&mut datagram, &envelope, speaks, len, &self.key);
+        let len = self.dial.seal(marker, &mut datagram, mine, Some(to), len, &self.key);
         let socket = self.socket.as_mut()?;
         let place = socket.send(address, &datagram[..len])?;
         // The stamps of follow-ups, which nobody needs, lie before it.
@@ -271,7 +281,7 @@ impl Timekeeper {
     }
 
     /// What time alone changes, once a turn, after the protocol's. Returns when to look again.
-    pub fn turn(&mut self, now: EngineNow, mine: Sender, is_member: bool) -> LocalTime {
+    pub fn turn(&mut self, now: EngineNow, mine: Sender, marker: &mut Marker, is_member: bool) -> LocalTime {
         if mine.instance == Instance::NONE {
             return LocalTime::NEVER;
         }
@@ -286,7 +296,7 @@ impl Timekeeper {
                     continue;
                 };
                 let request = self.clock.ask(self.hook.reading(clock::oscillator()), server);
-                if let Some(left) = self.send(mine, server, ClockMessage::Request(request)) {
+                if let Some(left) = self.send(mine, marker, server, ClockMessage::Request(request)) {
                     self.clock.left(server, request, left);
                 }
             }

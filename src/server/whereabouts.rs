@@ -2,9 +2,7 @@
 //!
 //! **Why.** A place belongs to who proves to be its server, wherever that is: a host may come back with another address, and
 //! the order must not have to be given up to tell the others so.
-//! **How.** [`Whereabouts`] is `order`'s part: a datagram that verifies moves its server to where it came from. Of a server
-//! that is heard, only a datagram that shows that its sender lives does, so that no replay moves anybody; one that was
-//! silent for [`SILENT`] is answered where it spoke last, which is how a restarted one finds its way back. [`Lookout`] is the
+//! **How.** [`Whereabouts`] is `order`'s part: it applies the rule of [`Addresses`]. [`Lookout`] is the
 //! log's thread's: it has the names of silent servers looked up again, every [`LOOK_UP_EVERY`].
 //! **Invariants**: `order` waits for no name. A name without an address costs only its own server.
 //! **Limits**: [`NEWS`] changes may wait in either direction; beyond, they are told again later or not logged.
@@ -17,10 +15,9 @@ use super::counts::Counts;
 use super::figures::House;
 use crate::engine::names::Names;
 use crate::engine::ring::{Consumer, Producer, ring};
+use crate::protocol::addresses::{Addresses, SILENT};
 use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
-/// Who was not heard for so long may be elsewhere.
-pub const SILENT: Span = Span::secs(1);
 /// How often the name of a silent server is looked up.
 pub const LOOK_UP_EVERY: Span = Span::secs(2);
 /// Changes that wait for `order`, or for the log.
@@ -31,24 +28,10 @@ pub const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED
 /// A server's place, and its address.
 pub type At = (usize, SocketAddr);
 
-/// What `order` knows of a server.
-#[derive(Clone, Copy, Debug, Default)]
-struct Known {
-    address: Option<SocketAddr>,
-    /// Where it was heard last.
-    heard_at: Option<SocketAddr>,
-    /// When its living process was heard last.
-    heard: LocalTime,
-    /// When anything came from its address.
-    spoke: LocalTime,
-    /// The datagram that it was heard by last: of which process, and when that sent it.
-    by: (Incarnation, Timestamp),
-}
-
 /// `order`'s part.
 #[derive(Debug)]
 pub struct Whereabouts {
-    known: [Known; SERVERS_MAX],
+    known: Addresses<SocketAddr>,
     found: Consumer<Option<At>>,
     moved: Producer<Option<At>>,
 }
@@ -63,24 +46,7 @@ impl Whereabouts {
         lives: bool,
         now: LocalTime,
     ) -> Option<At> {
-        let at = server.place();
-        let known = self.known.get_mut(at).filter(|known| known.address.is_some())?;
-        if known.address == Some(from) {
-            known.spoke = now;
-        }
-        let is_silent = known.heard == LocalTime::default() || now.since(known.heard) >= SILENT;
-        // A process that does not know the time yet dates all it sends alike, with zero.
-        let is_old =
-            known.by.0 == process && (sent < known.by.1 || (sent == known.by.1 && sent != Timestamp::default()));
-        if lives {
-            known.heard = now;
-        } else if !is_silent || is_old {
-            return None;
-        }
-        (known.by, known.heard_at, known.spoke) = ((process, sent), Some(from), now);
-        if known.address.replace(from) == Some(from) {
-            return None;
-        }
+        let (at, from) = (server.place(), self.known.came(from, (server, process, sent), lives, now)?);
         let _the_log_is_full = self.moved.push(Some((at, from)));
         Some((at, from))
     }
@@ -92,9 +58,7 @@ impl Whereabouts {
             let mut found = None;
             self.found.pop_batch(1, |slot| found = slot.take());
             let Some((at, address)) = found else { continue };
-            let Some(known) = self.known.get_mut(at).filter(|known| now.since(known.spoke) >= SILENT) else { continue };
-            let next = known.heard_at.filter(|_| known.address == Some(address)).unwrap_or(address);
-            if known.address.replace(next) != Some(next) {
+            if let Some(next) = self.known.looked_up(at, address, now) {
                 return Some((at, next));
             }
         }
@@ -118,7 +82,7 @@ pub struct Lookout {
 #[must_use]
 pub fn whereabouts(names: Names, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, Lookout) {
     let ((found_in, found), (moved_in, moved)) = (ring(NEWS), ring(NEWS));
-    let known = peers.map(|address| Known { address, ..Known::default() });
+    let known = Addresses::new(peers);
     let lookout = Lookout { names, peers, found: found_in, moved, look_up_at: LocalTime::default(), nameless: 0 };
     (Whereabouts { known, found, moved: moved_in }, lookout)
 }

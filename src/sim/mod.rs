@@ -3,7 +3,7 @@
 //! **Why.** What loss, repetition, reordering and wrong clocks do to the order shows once in thousands of schedules;
 //! here a schedule takes a millisecond, and the one that failed can be run again bit for bit.
 //! **How.** [`run`] plays one schedule in a [`world`]: an event heap of datagrams as bytes, servers that take several
-//! inputs a turn, pause, die and come back, clients that retry. After every step of a server the invariants (I1 to I9)
+//! inputs a turn, pause, die and come back, clients that retry. After every step of a server the invariants (I1 to I10)
 //! are looked at; then what clients were told. At the end the faults cease, and everything asked must be answered,
 //! everywhere the same.
 //! **Invariants**: one generator, seeded once; nothing of the host (time, hash order, floating point) has any influence.
@@ -22,6 +22,7 @@
 //! | I7 | ledgers at equal numbers are equal, and equal to a plain one; a request has one number at most |
 //! | I8 | no frame after `last` has a time stamp at or below the promise |
 //! | I9 | nobody counts what an incarnation or an epoch other than those of its own configuration says |
+//! | I10 | no core gets a datagram twice, or one for another server, or one older than its process; no replay moves a server, or makes one take itself for restored |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of [`crate::protocol`]. Each scenario passes, and fails with its rule removed
@@ -77,6 +78,9 @@
 //! | S50 | a copy of a request comes after its client has ended the session | the ledger | `planted` |
 //! | S51 | servers are configured otherwise one by one, also back half-way | R-LIMITS | [`Faults::All`] |
 //! | S52 | links lose every datagram above a length, and nobody is told | `protocol::path` | `timed`, [`Faults::All`] |
+//! | S53 | recorded datagrams of any type, age and addressee are sent again | R-FRESH | `planted`, `scenarios`, [`Faults::All`], `tests/system` |
+//! | S54 | a virtual machine is restored from a snapshot | R-RESTORED | `protocol::fresh`, `tests/system` |
+//! | S55 | a server comes back at another address | `protocol::addresses` | [`Faults::All`] |
 use std::fmt;
 
 mod check;
@@ -120,6 +124,7 @@ pub enum Faults {
     /// All of these, and servers that were killed come back with nothing in their memory; some flap, clocks step ahead, and
     /// D is often shorter than delays are. In some schedules links lose every datagram above a length, clients ask for more than
     /// the servers can order, end their sessions, or the servers are upgraded or configured otherwise one by one.
+    /// In some, recorded datagrams are sent again, and servers come back at other addresses.
     All,
     /// All of these for longer, under a load that fills the memory for frames again and again, so that who was away lacks what
     /// others have dropped; and as many servers as can be spared are killed at once.
@@ -211,6 +216,10 @@ pub struct Tally {
     pub duplicated: u64,
     /// Datagrams that came after one sent later on the same link.
     pub reordered: u64,
+    /// Recorded datagrams that were sent again.
+    pub replays: u64,
+    /// Servers that came back at another address.
+    pub moves: u64,
     /// Links cut for a while.
     pub cuts: u64,
     /// Times that all links between some servers and the others were.
@@ -261,6 +270,8 @@ impl Tally {
         self.too_long += other.too_long;
         self.duplicated += other.duplicated;
         self.reordered += other.reordered;
+        self.replays += other.replays;
+        self.moves += other.moves;
         self.cuts += other.cuts;
         self.partitions += other.partitions;
         self.majorities_lost += other.majorities_lost;

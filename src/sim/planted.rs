@@ -188,6 +188,11 @@ fn s50_sessions_that_begin_again_after_their_end_are_seen_within_200_schedules()
     within_of(RemovedRule::LedgerForgetsEnds, Faults::All, 200);
 }
 
+#[test]
+fn s53_replays_that_reach_the_core_are_seen_within_100_schedules() {
+    within_of(RemovedRule::TakeReplays, Faults::All, 100);
+}
+
 /// Nothing is seen where nothing is removed.
 #[test]
 fn same_schedules_with_all_rules_show_nothing() {

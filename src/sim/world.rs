@@ -7,10 +7,10 @@
 //! [`LIVENESS_NS`]. **Not here**: what must hold (`check`, `told`).
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
-use std::rc::Rc;
 
 use self::burden::Burden;
-use self::letters::Holes;
+use self::letters::{Holes, Letter};
+use self::replays::Replays;
 use super::check::{Broken, Checks};
 use super::client::{Desk, Done};
 use super::clock::{Clock, Grain};
@@ -20,7 +20,7 @@ use super::{Faults, Mode, Schedule, Tally};
 use crate::flow;
 use crate::protocol::bound;
 use crate::protocol::ledger::{Limits, Participants};
-use crate::protocol::machine::{Core, Insurance, Now, Redundancy, Request, Sender, Settings, Stamps, Standing};
+use crate::protocol::machine::{Core, Insurance, Now, Redundancy, Request, Settings, Standing};
 use crate::types::{Instance, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Span, Timestamp};
 use crate::wire::auth::{ClusterKey, PeerKey};
 use crate::wire::peer::Terms;
@@ -29,6 +29,7 @@ use crate::wire::{OVERHEAD, PAYLOAD_MIN, Speaks};
 mod burden;
 mod letters;
 mod lives;
+mod replays;
 mod stuck;
 
 /// Faults cease at the latest then.
@@ -71,7 +72,7 @@ pub const STEPS_MAX: u64 = 1_000_000;
 /// What waits for a server.
 #[derive(Clone, Debug)]
 enum Input {
-    Letter { sender: Sender, sent: Timestamp, body: Rc<[u8]> },
+    Letter(Letter),
     Open { client: usize },
     End { client: usize, session: SessionId },
     Ask { waiter: u32, depth: u8, session: SessionId, instance: Instance, is_retry: bool },
@@ -104,7 +105,7 @@ enum Happening {
     Send {
         ask: usize,
     },
-    RemovedRule,
+    Fault,
     Restart {
         server: usize,
     },
@@ -113,6 +114,8 @@ enum Happening {
     },
     /// An operator changes settings.
     Change,
+    /// Recorded datagrams are sent again.
+    Replay,
 }
 
 #[derive(Debug)]
@@ -179,6 +182,7 @@ pub struct World {
     instances: u32,
     burden: Burden,
     holes: Holes,
+    replays: Option<Replays>,
 }
 
 impl World {
@@ -231,6 +235,7 @@ impl World {
             instances: 0,
             burden,
             holes,
+            replays: Replays::draw(schedule),
             flapping: None,
             rng,
         };
@@ -258,7 +263,10 @@ impl World {
         }
         if self.schedule.faults != Faults::None {
             let at = self.rng.u64(0..4_000_000);
-            self.put(at, Happening::RemovedRule);
+            self.put(at, Happening::Fault);
+        }
+        if self.replays.is_some() {
+            self.put(0, Happening::Replay);
         }
         if self.burden.edits_settings() {
             self.put(10_000_000, Happening::Change);
@@ -379,9 +387,10 @@ impl World {
             Happening::Reply(reply) => self.reply(reply),
             Happening::Open { client } => self.open(client),
             Happening::Send { ask } => self.send(ask),
-            Happening::RemovedRule => self.fault(),
+            Happening::Fault => self.fault(),
             Happening::Restart { server } => self.restart(server),
             Happening::Leave { server } => self.leave(server),
+            Happening::Replay => self.replay(),
             Happening::Change => self.change_settings(),
         }
         Ok(())
@@ -397,15 +406,13 @@ impl World {
         let batch = self.rng.usize(1..=node.batch_max);
         let mut opened = Vec::new();
         for _ in 0..batch {
+            let node = &mut self.servers[server];
             let Some((came, input)) = node.inbox.pop_front() else { break };
             match input {
                 Input::End { client, session } => {
                     node.core.end_session(now, Principal::new(Desk::principal(client)), session);
                 }
-                Input::Letter { sender, sent, body } => {
-                    let stamps = Stamps { sent, received: came.clock };
-                    node.core.datagram(now, sender, stamps, &body, &mut self.said);
-                }
+                Input::Letter(letter) => self.read(server, now, came, &letter)?,
                 Input::Open { client } => opened.extend(node.core.open_session(now).map(|session| (client, session))),
                 Input::Ask { waiter, depth, session, instance, is_retry } => {
                     let ask = &self.desk.asks[self.desk.ask_of(waiter)];
@@ -425,6 +432,7 @@ impl World {
                 }
             }
         }
+        let node = &mut self.servers[server];
         // Usually the truth; a loop may also expect more than comes.
         let more_input = !node.inbox.is_empty() || chance(&mut self.rng, 50_000);
         let heard = node.inbox.front().map_or(now.local, |(came, _)| came.local);
@@ -449,6 +457,7 @@ impl World {
     /// Hands what a step put out to the network.
     fn post(&mut self, server: usize, sent: Timestamp, opened: Vec<(usize, SessionId)>) {
         let said = std::mem::take(&mut self.said);
+        self.renew_proofs(server);
         self.post_letters(server, sent, &said.letters);
         let opened = opened.into_iter().map(|(client, session)| Reply::Opened { client, session });
         let answers =
@@ -569,7 +578,7 @@ impl World {
             self.tally.pauses += 1;
             self.wake(server, until);
             let again = until + self.rng.u64(100_000..10_000_000);
-            self.put(again, Happening::RemovedRule);
+            self.put(again, Happening::Fault);
             return;
         }
         match self.rng.u32(0..4) {
@@ -606,7 +615,7 @@ impl World {
             }
         }
         let again = self.now + self.rng.u64(500_000..8_000_000);
-        self.put(again, Happening::RemovedRule);
+        self.put(again, Happening::Fault);
     }
 
     /// Parts the servers: neither side hears the other for a while.

@@ -411,6 +411,10 @@ blocks! {
         out_high: Gauge, "";
         /// Datagrams to peers dropped because too many waited, or no buffer was free.
         peer_out_full: Counter, "";
+        /// Authentic datagrams of peers that were dropped as not fresh: copies, recordings, and the first few of a new process.
+        peer_stale: Counter, "";
+        /// Questions and answers about freshness that were dropped because too many waited, or no buffer was free.
+        checks_dropped: Counter, "";
         /// Readers that follow the order.
         followers: Gauge, "";
         /// Queries answered.

@@ -16,6 +16,8 @@ fixed_message! {
     /// offset  0        4        8        9
     ///         | e, u32 | b, u32 | reason |      reason: 1 suspected, 2 admit, 3 drain, 4 reopen
     /// ```
+    ///
+    /// Replayed: it names its epoch and ballot. A promise is repeated, or an old ballot is refused.
     Prepare = 15, 9 {
         /// The epoch to leave.
         epoch: Epoch,
@@ -33,6 +35,8 @@ fixed_message! {
     /// offset  0        4        8             16
     ///         | e, u32 | b, u32 | digest, u64 |      digest: first 8 bytes of BLAKE3 over the value's bytes
     /// ```
+    ///
+    /// Replayed: a vote stays true, and counts once, for its epoch and ballot.
     Accepted = 18, 16 {
         /// The epoch to leave.
         epoch: Epoch,
@@ -50,6 +54,8 @@ fixed_message! {
     /// offset  0        4             12
     ///         | e, u32 | digest, u64 |
     /// ```
+    ///
+    /// Replayed: the value goes once more to the server that asked.
     ValueRequest = 19, 12 {
         /// The epoch to leave.
         epoch: Epoch,
@@ -65,6 +71,8 @@ fixed_message! {
     /// offset  0        4             8           12
     ///         | e, u32 | b seen, u32 | newer, u32|
     /// ```
+    ///
+    /// Replayed: it stays true, because ballots and epochs only rise.
     Refuse = 21, 12 {
         /// The epoch of what is refused.
         epoch: Epoch,
@@ -126,6 +134,8 @@ impl Field for Reason {
 /// ```
 ///
 /// `acc b` 0: nothing accepted, and no value follows. The value is a configuration ([`super::config`]).
+///
+/// Replayed: it counts once, for its epoch and ballot, and only from a member of that epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report<'a> {
     /// The epoch to leave.
@@ -219,10 +229,14 @@ macro_rules! with_value {
 
 with_value! {
     /// ACCEPT: accept this configuration; frames that the addressee lacks follow as FRAME messages.
+    ///
+    /// Replayed: a ballot has one value. The vote is repeated, or an old ballot is refused.
     Accept = 17
 }
 
 with_value! {
     /// VALUE: the configuration that was asked for.
+    ///
+    /// Replayed: it counts only in its epoch, and only with the votes for its digest.
     Value = 20
 }

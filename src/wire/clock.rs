@@ -23,6 +23,8 @@ fixed_message! {
     /// offset  0          8
     ///         | t1, ns   |
     /// ```
+    ///
+    /// Replayed: only R-FRESH stops it. It would use up the answers that its sender is due.
     DelayRequest = 25, 8 {
         /// The asker's reading when it wrote this.
         sent: Reading,
@@ -38,6 +40,8 @@ fixed_message! {
 /// rate, a signed u32: how much faster than its oscillator the sender's cluster time runs, in 1e-9. eps, ns: its bound on
 /// the error of its cluster time; all ones: not trusted. ref: the place it follows, its own if cluster time is its own
 /// doing, 255 if none. flags: 1 it is a member.
+///
+/// Replayed: it counts once, for the incarnation and the question that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sync {
     /// Whose request this answers: its life,
@@ -122,6 +126,8 @@ fixed_message! {
     /// offset  0           8        16       24
     ///         | asker inc | t1, ns | t3, ns |
     /// ```
+    ///
+    /// Replayed: it counts once, for the SYNC that was taken last.
     FollowUp = 27, 24 {
         /// Whose request the SYNC answered: its life,
         asker: Incarnation,

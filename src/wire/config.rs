@@ -14,6 +14,8 @@
 //! Rows are in the order both ends agree on: acknowledgements index the open ones, reports all. No stream twice, at most
 //! one open stream a place, no `g` above `e`.
 //!
+//! Replayed: an epoch has one configuration. A server enters only the next one, or a first one that names its incarnation.
+//!
 //! **Why plain.** The wire knows what a configuration looks like, the protocol what it means.
 //! **Limits**: [`CONFIG_LEN_MAX`] bytes, which fits the least payload. **Not here**: majorities, entering (`protocol`).
 

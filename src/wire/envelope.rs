@@ -5,7 +5,7 @@
 //! ```text
 //! byte  0   1   2   3     4     5   6   7     8 .. 15      16 .. 23      24 .. 31     32 .. 35   36 .. 39    40 ..
 //!     +-------+----+----+----+-------------+------------+-------------+------------+----------+-----------+------+-----+
-//!     | magic | v  | 1  |from| reserved, 0 | instance   | incarnation | sent, ns   | eps, ns  | reserved  | body | tag |
+//!     | magic | v  | 1  |from| reserved    | instance   | incarnation | sent, ns   | eps, ns  | reserved  | body | tag |
 //!     +-------+----+----+----+-------------+------------+-------------+------------+----------+-----------+------+-----+
 //! ```
 //!
@@ -19,7 +19,7 @@
 //! ```
 //!
 //! `tag` is the last 16 bytes of the datagram, over all bytes before it ([`super::auth`]). Bytes 2 and 3 are version and
-//! kind. Reserved bytes say what a process speaks beyond version 1 ([`super::speaks`]); version 1 sends them as zero and does
+//! kind. Reserved bytes say what a process speaks beyond version 1 ([`super::speaks`], [`super::fresh`]); version 1 sends them as zero and does
 //! not look at them. The layout of both envelopes is the same in all versions.
 //!
 //! **Why this order of checks**: length, magic, kind, version, place cost nothing; then the tag; only then is anything
@@ -30,6 +30,7 @@
 
 use super::auth::{self, KeyCache, Mac, PeerKey, PrincipalKey, TAG_LEN};
 use super::bytes::{Field, Fields, Reader};
+use super::fresh::Postmark;
 use super::speaks::{Notice, Speaks};
 use super::{DropReason, ENVELOPE_LEN, MAGIC, OVERHEAD, PAYLOAD_MAX, VERSION};
 use crate::types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
@@ -104,8 +105,24 @@ pub fn seal_peer_with(
     body_len: usize,
     key: &PeerKey,
 ) -> usize {
+    seal_marked(buf, envelope, speaks, Postmark::default(), body_len, key)
+}
+
+/// The same, with the addressee and the era of a postmark. The envelope's `sent` must be that of its mark.
+///
+/// # Panics
+/// If `buf` is shorter than body and [`OVERHEAD`].
+#[must_use]
+pub fn seal_marked(
+    buf: &mut [u8],
+    envelope: &PeerEnvelope,
+    speaks: Speaks,
+    postmark: Postmark,
+    body_len: usize,
+    key: &PeerKey,
+) -> usize {
     let mut fields = head(buf, Kind::Peer);
-    fields.field(envelope.from).bytes(&[0; 3]).field(envelope.instance).field(envelope.inc);
+    fields.field(envelope.from).bytes(&postmark.bytes(speaks)).field(envelope.instance).field(envelope.inc);
     fields.field(envelope.sent).field(envelope.eps_ns).field(speaks.word()).done();
     put_tag(buf, body_len, key)
 }

@@ -18,6 +18,8 @@
 //!
 //! The first entry's delta is 0, and deltas rise strictly; a frame spans at most 4.29 s, and ends by [`TS_MAX`].
 //!
+//! Replayed: a frame never changes, and a stream takes each number once (R-ACCEPT).
+//!
 //! **Why bytes.** A frame is stored and sent again as the bytes it came in: a relay needs no writer, and an entry is
 //! decoded where it lies, by its offset.
 //! **Invariants**: a [`FrameView`] has been validated whole, so its entries cannot fail to be read.

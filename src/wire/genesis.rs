@@ -129,6 +129,8 @@ with_terms! {
     /// offset  0     8
     ///         | inc | terms |
     /// ```
+    ///
+    /// Replayed: only R-FRESH stops it. It would win a pledge for a dead process, or pass for a server without memory.
     Hello = 9, 8 {
         /// The sender's incarnation.
         inc: Incarnation,
@@ -142,6 +144,9 @@ with_terms! {
     /// offset  0     8    16
     ///         | inc | to | terms |
     /// ```
+    ///
+    /// Replayed: it counts only for the incarnation that it names. Only R-FRESH keeps it from passing for a server without
+    /// memory.
     Pledge = 10, 16 {
         /// The pledger's incarnation.
         inc: Incarnation,
@@ -157,6 +162,8 @@ with_terms! {
     /// offset  0     8       16        24
     ///         | inc | nonce | pos,u64 | terms |      nonce: the addressee's, of its CHALLENGE; 0: none had yet
     /// ```
+    ///
+    /// Replayed: it admits nobody once its nonce has expired. Only R-FRESH keeps it from passing for a server without memory.
     Join = 14, 24 {
         /// The learner's incarnation.
         inc: Incarnation,
@@ -174,6 +181,8 @@ with_terms! {
     /// offset  0     8           9
     ///         | inc | wanted u8 | terms |      wanted: 1: the addressee's is not known here
     /// ```
+    ///
+    /// Replayed: it names its incarnation, whose settings never change.
     Offer = 30, 9 {
         /// The sender's incarnation.
         inc: Incarnation,
@@ -189,6 +198,8 @@ fixed_message! {
     /// offset  0          8                 16       20
     ///         | instance | inc there, u64  | e, u32 |
     /// ```
+    ///
+    /// Replayed: only R-FRESH stops it. A starting server would look for an instance that has ended.
     Exists = 11, 20 {
         /// The instance.
         instance: Instance,
@@ -206,6 +217,8 @@ fixed_message! {
     /// offset  0           8            16         17
     ///         | mine, u64 | yours, u64 | index u8 |      index 0..23: a setting; 254: n; 255: the vacant places
     /// ```
+    ///
+    /// Replayed: only R-FRESH stops it. It would cause a wrong line in the log.
     SettingsMismatch = 12, 17 {
         /// The sender's value.
         mine: u64,
@@ -232,6 +245,8 @@ fixed_message! {
     /// offset  0       8
     ///         | nonce |
     /// ```
+    ///
+    /// Replayed: the joiner echoes an old nonce, and is challenged again.
     Challenge = 13, 8 {
         /// The sender's nonce.
         nonce: u64,

@@ -20,6 +20,8 @@
 //! (the rest) is of the newest `sent` of an incarnation only. Without the own-stream flag the three `own` fields are
 //! zero; without acknowledgements (no member, or fenced) `a` is zero.
 //!
+//! Replayed: its statements stay true, and its news is not the newest, so it shows nobody alive.
+//!
 //! **Why echoes of all places.** The header is broadcast; each receiver finds its own echo by its place.
 //! **Limits**: [`HEADER_LEN_MAX`] bytes. **Not here**: what a receiver may conclude (R-TAKE, `protocol`).
 

@@ -11,6 +11,7 @@
 //! | [`bytes`] | the head of a message: type, aux, length |
 //! | [`auth`] | keys, principals, how the tag is made |
 //! | [`peer`], [`header`], [`frame`], [`config`], [`genesis`], [`change`], [`snapshot`] | messages among servers |
+//! | [`fresh`] | what tells a new datagram between servers from a recorded one |
 //! | [`clock`] | messages of the servers' clocks |
 //! | [`path`] | what a path between servers carries, and what is larger |
 //! | [`client`], [`answer`], [`records`], [`state`] | messages between clients and servers |
@@ -38,6 +39,7 @@ pub mod envelope;
 pub mod error;
 pub mod forward;
 pub mod frame;
+pub mod fresh;
 pub mod genesis;
 pub mod header;
 pub mod participants;

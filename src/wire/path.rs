@@ -33,6 +33,8 @@ pub fn room_of(datagram: &[u8]) -> Option<u16> {
 }
 
 /// PROBE: a datagram of a certain length.
+///
+/// Replayed: one short PROBED goes to the server that asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Probe {
     /// Comes back in the answer.
@@ -76,6 +78,8 @@ impl Probe {
 
 fixed_message! {
     /// PROBED: a PROBE came.
+    ///
+    /// Replayed: its nonce counts only for the probe that it answers.
     Probed = 41, 12 {
         /// Its nonce.
         nonce: u64,
@@ -85,6 +89,8 @@ fixed_message! {
 }
 
 /// PIECE: a part of another datagram's body.
+///
+/// Replayed: at most its whole datagram comes again, or another one loses its pieces and is sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece<'a> {
     /// Which body of its sender's.

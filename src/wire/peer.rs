@@ -15,13 +15,17 @@
 //! | 11 | EXISTS | [`Exists`] | 24 | SKETCH | [`Sketch`] |
 //! | 12 | SETTINGS_MISMATCH | [`SettingsMismatch`] | 25, 26, 27 | DELAY_REQ, SYNC, FOLLOW_UP | [`super::clock`] |
 //! | 13 | CHALLENGE | [`Challenge`] | 30 | OFFER | [`Offer`] |
-//! | 40, 41, 42 | PROBE, PROBED, PIECE | [`super::path`] | | | |
+//! | 40, 41, 42 | PROBE, PROBED, PIECE | [`super::path`] | 43 | CHECK | [`super::fresh`] |
 //!
 //! `aux` is zero in all of them. Fields stand in the order drawn, nothing between them. A **stream** is 8 bytes:
 //! place `k` u8, three zeros, `g` u32.
 //!
 //! A body may hold several messages; a header, if there is one, comes first. Frames that belong to a REPORT or ACCEPT
 //! follow it as FRAME messages of the same datagram, or of others.
+//!
+//! **Replays.** A server takes each datagram once, and only from an incarnation that has shown that it lives (R-FRESH). That
+//! check reads CHECK itself, so [`messages`] does not know it. The note "Replayed" at each message says what a copy could do
+//! without the check: an older build has none, and copies of what a living older build said pass it.
 //!
 //! **Invariants**: [`messages`] gives whole, validated messages, up to the first that cannot be read.
 //! **Limits**: [`PULL_MAX`] frames a PULL. **Not here**: what follows from a message (`protocol`).
@@ -50,6 +54,8 @@ fixed_message! {
     /// offset  0        8           16        24
     ///         | stream | from, u64 | to, u64 |      1 <= from <= to <= from + 63
     /// ```
+    ///
+    /// Replayed: the frames go once more to the address of the server that asked.
     Pull = 3, 24 {
         /// Of which stream.
         stream: StreamId,
@@ -67,6 +73,8 @@ fixed_message! {
     /// offset  0        8        16
     ///         | stream | s, u64 |
     /// ```
+    ///
+    /// Replayed: it stays true, and counts only while that very frame is missing.
     Gone = 4, 16 {
         /// Of which stream.
         stream: StreamId,
@@ -82,6 +90,8 @@ fixed_message! {
     /// offset  0        8
     ///         | stream |
     /// ```
+    ///
+    /// Replayed: one more answer goes to the server that asked.
     Ask = 5, 8 {
         /// Which stream.
         stream: StreamId,
@@ -95,6 +105,8 @@ fixed_message! {
     /// offset  0        8           16            24
     ///         | stream | last, u64 | promise, ns |
     /// ```
+    ///
+    /// Replayed: a promise stays true, and counts only for its own stream (R-TAKE).
     Own = 6, 24 {
         /// Which stream.
         stream: StreamId,
@@ -112,6 +124,8 @@ fixed_message! {
     /// offset  0         8           16                20
     ///         | id, u64 | from, u64 | at most, u32    |      id 0: begin a new one
     /// ```
+    ///
+    /// Replayed: a new snapshot takes a nonce that counts once. Rows of one under way go again to its taker.
     SnapRequest = 22, 20 {
         /// Which snapshot, as its first SNAP named it; zero: a new one.
         id: u64,
@@ -128,6 +142,8 @@ fixed_message! {
 /// offset  0        4          5
 ///         | e, u32 | has one  |      has one: 1, or 0 (then e is 0) before any
 /// ```
+///
+/// Replayed: the server that asked is told a decided configuration once more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConfigRequest {
     /// The epoch entered, if any.
@@ -169,6 +185,9 @@ impl ConfigRequest {
 /// offset  0         8           16        24         32
 ///         | id, u64 | from, u64 | to, u64 | end, u64 | rows |      from <= to <= end; end 0: it is over, begin another
 /// ```
+///
+/// Replayed: rows count only from the process that was asked, and in their order. Only R-FRESH keeps a learner from
+/// beginning with an older snapshot of that process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Snap<'a> {
     /// Which snapshot of the sender's.
@@ -215,6 +234,8 @@ impl<'a> Snap<'a> {
 /// offset  0                1             4              8
 ///         | link from, k   | reserved 0  | samples, u32 | 32 x ns, u32 |
 /// ```
+///
+/// Replayed: it counts only behind a header that is newer than all before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sketch {
     /// The link from this place to the sender.

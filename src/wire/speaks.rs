@@ -5,6 +5,7 @@
 //! | speaks, u32 |                               | grant, u16 | speaks, u8 | reserved, 0 |
 //!
 //! speaks, between servers: 1 the end of a session as an entry of the order
+//!                          2 marks in the envelope, and CHECK ([`super::fresh`])
 //!                          8 settings that differ: OFFER, and new limits as an entry of the order
 //!                          256 the messages of [`super::path`]
 //! speaks, to a client:     1 END (message 0x46)
@@ -37,13 +38,15 @@ impl Speaks {
     pub const NOTHING: Self = Self(0);
     /// An entry without participants ends its session.
     pub const SESSION_END: Self = Self(1);
+    /// Every datagram has a mark, and CHECK is answered. It is in force between any two processes that speak it.
+    pub const FRESH: Self = Self(2);
     /// Servers may be configured differently where the order allows it: they tell each other what they have (OFFER), and an
     /// entry puts new limits in force.
     pub const SETTINGS: Self = Self(8);
     /// Probes of a path, and large datagrams in pieces.
     pub const PATHS: Self = Self(256);
     /// All that this build speaks.
-    pub const ALL: Self = Self(Self::SESSION_END.0 | Self::SETTINGS.0 | Self::PATHS.0);
+    pub const ALL: Self = Self(Self::SESSION_END.0 | Self::FRESH.0 | Self::SETTINGS.0 | Self::PATHS.0);
 
     /// Whether all of `other` is spoken.
     #[must_use]

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use ordain::protocol::{
     Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, StreamId, Timestamp,
 };
+use ordain::wire::clock::{ClockMessage, Sync};
 use ordain::wire::peer::{PeerMessage, Pull, messages};
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, PeerEnvelope, open_peer, seal_peer};
 
@@ -101,7 +102,7 @@ fn with_insurance_off_one_stopped_server_stops_the_order_until_it_goes_on() {
     }
 }
 
-/// A process that has a server's key, in the place of a server that was killed.
+/// A process that has a server's key, in the place of a server that was killed. It speaks as an older build.
 struct InItsPlace {
     socket: UdpSocket,
     key: ordain::wire::auth::PeerKey,
@@ -122,9 +123,16 @@ impl InItsPlace {
 
     fn receive<T>(&self, mut take: impl FnMut(&PeerEnvelope, PeerMessage<'_>) -> Option<T>) -> Option<T> {
         let mut buf = [0; 2048];
-        let (len, _) = self.socket.recv_from(&mut buf).ok()?;
+        let (len, from) = self.socket.recv_from(&mut buf).ok()?;
         let (envelope, body) = open_peer(&buf[..len], &self.key).unwrap();
-        messages(body).find_map(|message| take(&envelope, message.unwrap()))
+        if let Some(Ok(PeerMessage::Clock(ClockMessage::Request(request)))) = messages(body).next() {
+            // The answer shows that this process lives.
+            let (received, sent, cluster, rate_ppb, eps_ns, reference, is_member) = Default::default();
+            let (asker, asked) = (envelope.inc, request.sent);
+            let sync = Sync { asker, asked, received, sent, cluster, rate_ppb, eps_ns, reference, is_member };
+            self.send(from, envelope.instance, |body| sync.put(body).unwrap());
+        }
+        messages(body).map_while(Result::ok).find_map(|message| take(&envelope, message))
     }
 }
 

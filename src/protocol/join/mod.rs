@@ -54,6 +54,11 @@ pub enum GaveUp {
     Refused,
     /// Too few are left of an instance in which nothing was ordered.
     Unused,
+    /// Its virtual machine was restored from a snapshot, so it has forgotten what it said after that.
+    Restored {
+        /// The server that has heard more; none: the hypervisor says so.
+        witness: Option<ServerId>,
+    },
     /// The others keep more than there is memory for here.
     NoMemory {
         /// How many bytes more.
@@ -120,6 +125,12 @@ impl<W: Copy> Core<W> {
             return self.seek_turn(now, out);
         }
         if self.configuration.is_some() { self.ask_admission(now, out) } else { LocalTime::NEVER }
+    }
+
+    /// R-RESTORED. `seed` must be new: the restored generator would draw incarnations and sessions a second time.
+    pub fn restored(&mut self, witness: Option<ServerId>, seed: u64, out: &mut impl Outbox<W>) {
+        self.rng = fastrand::Rng::with_seed(seed);
+        self.give_up(GaveUp::Restored { witness }, out);
     }
 
     /// Becomes a fresh process: another incarnation, nothing remembered. To all others the one before is dying.

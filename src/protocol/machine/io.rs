@@ -40,6 +40,17 @@ pub enum To {
     One(ServerId),
 }
 
+impl To {
+    /// The one place, unless it goes to all.
+    #[must_use]
+    pub const fn one(self) -> Option<ServerId> {
+        match self {
+            Self::Others => None,
+            Self::One(server) => Some(server),
+        }
+    }
+}
+
 /// A request, as a client sent it. Its content has been validated on parsing.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {

@@ -379,3 +379,26 @@ fn restarted_server_does_not_wait_for_the_snapshot_that_another_has_taken() {
     assert_eq!(lab.cores[B].counters().snapshots_given, 2);
     assert!(took[1] < Span::millis(300), "{took:?}");
 }
+
+/// An EXISTS of an instance that has ended reaches two servers between their pledges and their first configuration.
+#[test]
+fn s53_servers_that_looked_for_another_instance_deliver_in_their_first() {
+    let mut lab = Lab::formed(3, None);
+    lab.restart(C);
+    lab.table.clear();
+    lab.turn(C);
+    lab.pass(C, A);
+    let old = lab.take(A, C);
+    [A, B, C].into_iter().for_each(|server| lab.restart(server));
+    lab.table.clear();
+    lab.turn(A);
+    for to in [B, C] {
+        lab.pass(A, to);
+        old.iter().for_each(|letter| lab.hand(&Letter { to, body: letter.body.clone(), ..*letter }));
+        assert!(lab.cores[to].is_taking());
+    }
+    lab.pass_all();
+    lab.ask(B, 'a', 1);
+    lab.settle();
+    all_delivered(&mut lab, "a");
+}

@@ -9,7 +9,7 @@
 //! **Settings.** An operator edits the file, and restarts one server after the other; sometimes half-way the file is edited once
 //! more. In the end the limits in it must be in force.
 //! **Why by the seed.** These draw from generators of their own, so that schedules which once found a fault stay as they were.
-use super::{Happening, Input, Server, World};
+use super::{Happening, Input, Letter, Server, World};
 use crate::protocol::ledger::Limits;
 use crate::protocol::machine::{Differs, Settings};
 use crate::sim::check::Broken;
@@ -180,7 +180,7 @@ impl World {
 
     /// A process is never sent the end of a session that it would not understand.
     pub(super) fn understands(&self, server: usize, input: &Input) -> Result<(), Broken> {
-        let Input::Letter { body, .. } = input else { return Ok(()) };
+        let Input::Letter(Letter { body, .. }) = input else { return Ok(()) };
         if self.servers[server].core.sender().speaks.has(Speaks::SESSION_END) {
             return Ok(());
         }

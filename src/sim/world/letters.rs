@@ -8,12 +8,25 @@
 //! schedules which once found a fault stay as they were.
 use std::rc::Rc;
 
+use super::replays::Address;
 use super::{Happening, Input, World};
 use crate::protocol::machine::{Sender, To};
 use crate::sim::check::receivers;
 use crate::sim::{Faults, Schedule};
 use crate::types::{SERVERS_MAX, Timestamp};
+use crate::wire::fresh::{Mark, Postmark};
 use crate::wire::{ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, PeerEnvelope, Speaks, open_peer, seal_peer_with};
+
+/// A datagram between servers.
+#[derive(Clone, Debug)]
+pub(super) struct Letter {
+    pub(super) sender: Sender,
+    pub(super) postmark: Postmark,
+    pub(super) body: Rc<[u8]>,
+    pub(super) source: Address,
+    /// When it was first sent; none: in an earlier instance.
+    pub(super) written: Option<u64>,
+}
 
 /// A link that loses what is longer than this, from then on.
 #[derive(Clone, Copy, Debug)]
@@ -65,18 +78,34 @@ impl World {
     /// Hands what a server said to others to the network.
     pub(super) fn post_letters(&mut self, server: usize, sent: Timestamp, letters: &[(To, Sender, Rc<[u8]>)]) {
         for (to, sender, body) in letters {
-            let (sender, sent, body) = self.travel(*sender, sent, body);
+            let letter = self.write(server, *to, *sender, sent, body);
             for receiver in receivers(*to, server, self.servers.len()) {
-                if self.holes.swallows(server, receiver, body.len() + OVERHEAD, self.now) {
-                    self.tally.too_long += 1;
-                    continue;
-                }
-                let arrivals = self.network.send(&mut self.rng, &mut self.tally, server, receiver, self.now);
-                for at in arrivals {
-                    let input = Input::Letter { sender, sent, body: Rc::clone(&body) };
-                    self.put(at, Happening::Arrive { server: receiver, input });
+                if self.replays.as_ref().is_none_or(|replays| replays.finds(server, receiver)) {
+                    self.carry(server, receiver, &letter);
                 }
             }
+        }
+    }
+
+    /// Puts a body in its envelope.
+    pub(super) fn write(&mut self, server: usize, to: To, sender: Sender, sent: Timestamp, body: &Rc<[u8]>) -> Letter {
+        let (sender, sent, body) = self.travel(sender, sent, body);
+        let postmark = Postmark { to: to.one(), mark: Mark { era: 0, sent } };
+        let mut letter = Letter { sender, postmark, body, source: server, written: Some(self.now) };
+        if let Some(replays) = &mut self.replays {
+            replays.mark(server, &mut letter);
+        }
+        letter
+    }
+
+    /// Hands a datagram to one link.
+    pub(super) fn carry(&mut self, server: usize, receiver: usize, letter: &Letter) {
+        if self.holes.swallows(server, receiver, letter.body.len() + OVERHEAD, self.now) {
+            self.tally.too_long += 1;
+            return;
+        }
+        for at in self.network.send(&mut self.rng, &mut self.tally, server, receiver, self.now) {
+            self.put(at, Happening::Arrive { server: receiver, input: Input::Letter(letter.clone()) });
         }
     }
 

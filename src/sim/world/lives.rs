@@ -4,6 +4,7 @@
 //! **Not here**: when that happens (`world`), what else befalls them.
 use super::{Happening, World};
 use crate::protocol::machine::{Core, Settings};
+use crate::protocol::plant::RemovedRule;
 use crate::protocol::stream::Stream;
 use crate::sim::Faults;
 use crate::types::ServerId;
@@ -119,6 +120,12 @@ impl World {
         self.servers[server].inbox.clear();
         self.checks.died(server);
         self.tally.restarts += 1;
+        if let Some(replays) = &mut self.replays {
+            // Only servers that check freshness learn addresses here.
+            let all_check = !self.burden.is_upgrade() && !self.schedule.plant.is(RemovedRule::TakeReplays);
+            let may_move = self.healed_at.is_none() && all_check;
+            self.tally.moves += u64::from(replays.restart(server, self.now, may_move));
+        }
         self.wake(server, self.now + 1_000);
     }
 }

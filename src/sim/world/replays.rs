@@ -1,0 +1,209 @@
+//! Replays: a recorder keeps what servers send each other, and sends it again at any time to any server (S53).
+//!
+//! **What it has.** Datagrams of every type, of this schedule and of an earlier instance. It draws the type first, so that
+//! headers do not crowd out the rare ones. It goes on after the other faults have ceased.
+//! **Addresses.** The recorder has one of its own. Now and then a server comes back at a new one, which nobody is told (S55).
+//! **Why only in some schedules.** In the others the cores run without R-FRESH in front of them, as they do towards an older
+//! build, and must bear every duplicate themselves.
+//! **Limits**: [`KEPT`] datagrams of each type. Nothing is replayed from or to an older build, which has no defence.
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::letters::Letter;
+use super::{Happening, Input, World};
+use crate::protocol::addresses::Addresses;
+use crate::protocol::fresh::{Arrival, Freshness, Verdict};
+use crate::protocol::machine::{Now, Stamps, To};
+use crate::protocol::plant::RemovedRule;
+use crate::sim::check::{Broken, hold};
+use crate::sim::{Faults, Schedule};
+use crate::types::{Incarnation, Instance, SERVERS_MAX};
+use crate::wire::clock::{ClockMessage, DelayRequest, Sync};
+use crate::wire::fresh::Mark;
+use crate::wire::peer::{PeerMessage, messages};
+use crate::wire::{BodyWriter, Speaks};
+
+/// Datagrams kept of each type.
+const KEPT: usize = 16;
+/// How much happens in the earlier instance.
+const EARLIER_STEPS: usize = 600;
+
+/// Where a process is. At first, each server's address is its place.
+pub(super) type Address = usize;
+const RECORDER: Address = Address::MAX;
+
+/// What stands in front of one core, and all that it has let through.
+#[derive(Debug)]
+struct Guard {
+    freshness: Freshness<Address>,
+    peers: Addresses<Address>,
+    started: u64,
+    taken: BTreeSet<(Incarnation, Mark)>,
+}
+
+impl Guard {
+    fn new(homes: [Address; SERVERS_MAX], started: u64) -> Self {
+        Self { freshness: Freshness::new(), peers: Addresses::new(homes.map(Some)), started, taken: BTreeSet::new() }
+    }
+}
+
+/// The recorder of a schedule, and what the servers have against it.
+#[derive(Debug)]
+pub(super) struct Replays {
+    random: fastrand::Rng,
+    /// By type of the first message, and by whether it is of this schedule.
+    kept: BTreeMap<(u8, bool), Vec<Letter>>,
+    guards: Vec<Guard>,
+    /// Where each server really is.
+    homes: [Address; SERVERS_MAX],
+}
+
+impl Replays {
+    pub(super) fn draw(schedule: &Schedule) -> Option<Self> {
+        let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x7265_706c);
+        if schedule.faults != Faults::All || schedule.servers == 1 || random.u32(0..4) != 0 {
+            return None;
+        }
+        let mut earlier = World::new(&Schedule::new(random.u64(..), schedule.servers, Faults::Crash));
+        earlier.replays = Some(Self::new(schedule, random.fork()));
+        earlier.put(5_000_000, Happening::Restart { server: random.usize(0..schedule.servers) });
+        for _ in 0..EARLIER_STEPS {
+            let Some(Reverse(next)) = earlier.heap.pop() else { break };
+            earlier.now = next.at;
+            if earlier.happen(next.what).is_err() {
+                break;
+            }
+        }
+        let mut replays = Self::new(schedule, random);
+        for ((kind, _), mut letters) in earlier.replays?.kept {
+            letters.iter_mut().for_each(|letter| letter.written = None);
+            replays.kept.insert((kind, false), letters);
+        }
+        Some(replays)
+    }
+
+    fn new(schedule: &Schedule, random: fastrand::Rng) -> Self {
+        let homes = std::array::from_fn(|place| place);
+        let guards = (0..schedule.servers).map(|_| Guard::new(homes, 0)).collect();
+        Self { random, kept: BTreeMap::new(), guards, homes }
+    }
+
+    /// A process starts, and looks up where the others are. True if it has a new address: seldom, as that takes a second.
+    pub(super) fn restart(&mut self, server: usize, now: u64, may_move: bool) -> bool {
+        let moves = may_move && self.random.u32(0..8) == 0;
+        self.homes[server] += if moves { SERVERS_MAX } else { 0 };
+        self.guards[server] = Guard::new(self.homes, now);
+        moves
+    }
+
+    /// Whether a server knows where another is.
+    pub(super) fn finds(&self, server: usize, receiver: usize) -> bool {
+        self.guards[server].peers.of(receiver) == Some(self.homes[receiver])
+    }
+
+    /// Marks a datagram that a server sends, and records it.
+    pub(super) fn mark(&mut self, server: usize, letter: &mut Letter) {
+        if !letter.sender.speaks.has(Speaks::FRESH) {
+            return;
+        }
+        letter.source = self.homes[server];
+        letter.postmark.mark = self.guards[server].freshness.marker().mark(letter.postmark.mark.sent, true);
+        let kept = self.kept.entry((letter.body.first().copied().unwrap_or(0), true)).or_default();
+        if kept.len() == KEPT {
+            // The first ones stay, so that some grow old.
+            kept.swap_remove(self.random.usize(KEPT / 4..KEPT));
+        }
+        kept.push(Letter { source: RECORDER, ..letter.clone() });
+    }
+}
+
+impl World {
+    /// The recorder sends a few datagrams.
+    pub(super) fn replay(&mut self) {
+        let Some(mut replays) = self.replays.take() else { return };
+        let Replays { random, kept, .. } = &mut replays;
+        for _ in 0..4 {
+            let server = random.usize(0..self.servers.len());
+            let letter = random.choice(kept.values()).and_then(|letters| random.choice(letters));
+            if let Some(letter) = letter.filter(|_| self.servers[server].core.sender().speaks.has(Speaks::FRESH)) {
+                self.tally.replays += 1;
+                self.put(self.now, Happening::Arrive { server, input: Input::Letter(letter.clone()) });
+            }
+        }
+        // Most often while the instance forms.
+        self.put(self.now + random.u64(1..500_000 + self.now / 8), Happening::Replay);
+        self.replays = Some(replays);
+    }
+
+    /// A server reads a datagram, as `server::order` does; I10.
+    pub(super) fn read(&mut self, server: usize, now: Now, came: Now, letter: &Letter) -> Result<(), Broken> {
+        let core = &mut self.servers[server].core;
+        let (me, &Letter { sender: from, postmark, source, .. }) = (core.sender(), letter);
+        let stamps = Stamps { sent: postmark.mark.sent, received: came.clock };
+        // With the rule removed I10 goes, too: the harm itself has to show.
+        let checks = me.speaks.has(Speaks::FRESH) && !self.schedule.plant.is(RemovedRule::TakeReplays);
+        let Some(Replays { guards, homes, random, .. }) = self.replays.as_mut().filter(|_| checks) else {
+            if letter.body.first() == Some(&DelayRequest::KIND) {
+                self.older_clock_answers(server, now, letter);
+            } else {
+                core.datagram(now, from, stamps, &letter.body, &mut self.said);
+            }
+            return Ok(());
+        };
+        let (guard, place) = (&mut guards[server], from.server.place());
+        let got = Arrival { from, postmark, source, came: came.local, body: &letter.body };
+        let (verdict, mut reply) = guard.freshness.judge(now.local, me, &got);
+        hold!(verdict != Verdict::Restored, "I10", "server {} takes itself for restored by {letter:?}", me.server);
+        if verdict == Verdict::Met {
+            core.greet_again();
+        }
+        if verdict == Verdict::Fresh {
+            let is_for_it = letter.written >= Some(guard.started) && postmark.to.is_none_or(|to| to == me.server);
+            let is_new = is_for_it && guard.taken.insert((from.incarnation, postmark.mark));
+            hold!(is_new || !from.speaks.has(Speaks::FRESH), "I10", "server {} takes {letter:?}", me.server);
+            let lives =
+                core.datagram(now, from, stamps, &letter.body, &mut self.said) && core.configuration().is_some();
+            let mut is_there = guard.peers.of(place) == Some(source);
+            if !is_there {
+                (is_there, reply) = guard.freshness.receives_at(now.local, core.sender(), &got);
+            }
+            if is_there {
+                hold!(source != RECORDER, "I10", "server {} takes the recorder for server {}", me.server, from.server);
+                guard.peers.came(source, (from.server, from.incarnation, stamps.sent), lives, now.local);
+            }
+        }
+        // The recorder passes some replies on. If it passed on those about its address, it would be a path to that server.
+        let is_passed_on = source == RECORDER && verdict != Verdict::Fresh && random.bool();
+        if let Some(reply) = reply.filter(|_| source == homes[place] || is_passed_on) {
+            let letter = self.write(server, To::One(reply.to), reply.sender, now.clock, &reply.body().into());
+            self.carry(server, place, &letter);
+        }
+        Ok(())
+    }
+
+    /// The clock of an older build answers a DELAY_REQ of its own instance.
+    fn older_clock_answers(&mut self, server: usize, now: Now, letter: &Letter) {
+        let Some(Ok(PeerMessage::Clock(ClockMessage::Request(request)))) = messages(&letter.body).next() else {
+            return;
+        };
+        let (received, sent, cluster, rate_ppb, eps_ns, reference, is_member) = Default::default();
+        let (me, asker, asked) = (self.servers[server].core.sender(), letter.sender.incarnation, request.sent);
+        let sync = Sync { asker, asked, received, sent, cluster, rate_ppb, eps_ns, reference, is_member };
+        let mut bytes = [0; 2 * Sync::LEN];
+        let mut body = BodyWriter::new(&mut bytes);
+        if me.instance != Instance::NONE && me.instance == letter.sender.instance && sync.put(&mut body).is_ok() {
+            self.post_letters(server, now.clock, &[(To::One(letter.sender.server), me, body.bytes().into())]);
+        }
+    }
+
+    /// A server asks its peers again, if that is due.
+    pub(super) fn renew_proofs(&mut self, server: usize) {
+        let Some(replays) = &mut self.replays else { return };
+        let (node, mut said) = (&self.servers[server], Vec::new());
+        let now = node.clock.read(self.now);
+        replays.guards[server].freshness.renew(now.local, node.core.sender(), |_, reply| {
+            said.push((To::One(reply.to), reply.sender, reply.body().into()));
+        });
+        self.post_letters(server, now.clock, &said);
+    }
+}
