@@ -36,6 +36,13 @@ impl Memory {
         Self { remembered, ..Self::default() }
     }
 
+    /// This process leaves a configuration. What its members said before they became members must not count again.
+    pub(super) fn forget_members(&mut self, members: &[Incarnation]) {
+        for (fresh, member) in self.fresh.iter_mut().zip(members) {
+            fresh.take_if(|(inc, _)| inc == member);
+        }
+    }
+
     /// A configuration was entered: its instance goes on.
     pub(super) fn goes_on(&mut self) {
         self.lost = false;

@@ -471,6 +471,7 @@ fn tell(event: Event, shared: &[&'static str], alike: &mut Alike, figures: &mut 
 /// Whether an event only says that a server has something to catch up with: in a lost instance there is nothing.
 const fn is_about_catching_up(event: &Event) -> bool {
     matches!(event, Event::NotNamed { .. } | Event::GaveUp { .. } | Event::PeerNotNamed { is_second: false, .. })
+        && !matches!(event, Event::GaveUp { why: GaveUp::Restored { .. } })
 }
 
 /// How long somebody was waited for, in a message's brackets; nothing if it was not.

@@ -37,6 +37,7 @@ mod moved;
 mod overload;
 mod paths;
 mod queries;
+mod replays;
 mod servers;
 mod service;
 mod sockets;

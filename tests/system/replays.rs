@@ -163,7 +163,8 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
     let (tape, earlier) = record_an_instance(&mut cluster);
     let first = |kind: u8| tape.iter().find(|(_, it)| it[KIND] == Kind::Peer as u8 && it[ENVELOPE_LEN] == kind);
     let rare = [Hello::KIND, Pledge::KIND, Exists::KIND, Join::KIND, Snap::KIND, Check::KIND, DelayRequest::KIND];
-    let rare: Vec<_> = rare.map(|kind| first(kind).expect("every type was said")).into_iter().chain(first(Prepare::KIND)).collect();
+    let rare: Vec<_> =
+        rare.map(|kind| first(kind).expect("every type was said")).into_iter().chain(first(Prepare::KIND)).collect();
     let (mut stranger, ports) = (Stranger::new(), ports(&cluster));
     let (mut all, mut rare) = (tape.iter().cycle(), rare.into_iter().cycle());
     // Plays the whole tape at least once, with the rare types in between, so that they come in the first milliseconds.
@@ -211,7 +212,9 @@ fn clock_answers_each_question_of_this_instance_once() {
     recorder.start(&mut cluster, &[]);
     let before = metric(&cluster, 1, "peer_stale");
     wait_for("copies to be refused", || {
-        for (_, datagram) in recorder.tape().iter().rev().filter(|(_, it)| it[ENVELOPE_LEN] == DelayRequest::KIND).take(20) {
+        for (_, datagram) in
+            recorder.tape().iter().rev().filter(|(_, it)| it[ENVELOPE_LEN] == DelayRequest::KIND).take(20)
+        {
             (1..=3).for_each(|id| drop(stranger.send_to(datagram, cluster.peer_address(id))));
         }
         (metric(&cluster, 1, "peer_stale") > before + 300).then_some(())

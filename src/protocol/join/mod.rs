@@ -145,7 +145,9 @@ impl<W: Copy> Core<W> {
         self.flow.clear();
         self.incarnation = Incarnation::new(self.rng.u64(1..));
         self.genesis = Default::default();
-        self.configuration = None;
+        if let Some(left) = self.configuration.take() {
+            self.memory.forget_members(left.incarnations());
+        }
         self.acks = None;
         self.streams.clear();
         *self.change = Default::default();

@@ -402,3 +402,17 @@ fn s53_servers_that_looked_for_another_instance_deliver_in_their_first() {
     lab.settle();
     all_delivered(&mut lab, "a");
 }
+
+/// The HELLOs from which the instance formed are less than a second old, and do not make it look lost.
+#[test]
+fn s54_restored_server_is_another_incarnation_and_takes_the_order_again() {
+    let mut lab = Lab::formed(3, None);
+    lab.ask(A, 'a', 1);
+    lab.pass_all();
+    let before = lab.cores[A].sender().incarnation;
+    lab.cores[A].restored(None, 99, &mut crate::sim::outbox::Said::default());
+    lab.turn(A);
+    assert!(!lab.cores[A].is_lost() && lab.cores[A].sender().incarnation != before);
+    lab.settle();
+    assert_eq!(lab.cores[A].ledger().last_order().get(), 1);
+}
