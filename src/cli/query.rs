@@ -9,7 +9,7 @@ use super::target::{Target, number, span, tx_id};
 use super::{Error, Status, out};
 use crate::client::query::{QueryError, Reader, Record};
 use crate::protocol::ledger::ROWS_MAX;
-use crate::types::{NodeId, OrderNo, ParticipantSeq, ServerId, Span, TxId};
+use crate::types::{NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, TxId};
 use crate::wire::records::{Lookup, Page};
 
 /// Most records of one command: more than any server can be told to retain.
@@ -278,6 +278,7 @@ impl From<QueryError> for Error {
     fn from(error: QueryError) -> Self {
         let status = match &error {
             QueryError::Unreachable | QueryError::NotMember(_) | QueryError::Overloaded(_) => Status::Unreachable,
+            QueryError::Refused(_, Refusal::Malformed) => Status::Permission,
             QueryError::Gone { .. } | QueryError::InstanceChanged(_) | QueryError::Refused(..) => Status::No,
             QueryError::Version { .. } | QueryError::Name(_) => Status::Usage,
             QueryError::Io(source) => return Self::io("socket", source),

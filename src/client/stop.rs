@@ -59,6 +59,8 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
     let mut told = [StopReplies::default(); SERVERS_MAX];
     let told = &mut told[..cluster.servers.len().min(SERVERS_MAX)];
     let (begun, mut ask_at, mut buffer) = (clock::monotonic(), LocalTime::default(), vec![0; PAYLOAD_MAX]);
+    // Servers echo the session, so a recorded STOP_WORD of another run is not believed.
+    let session = SessionId { nonce: super::seed(), ..SessionId::default() };
     loop {
         let now = clock::monotonic();
         let waited = now.since(begun);
@@ -80,7 +82,7 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
                 let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..PAYLOAD_MIN - (OVERHEAD - ENVELOPE_LEN)]);
                 let fits = Stop { word }.put(&mut body);
                 debug_assert!(fits.is_ok(), "a STOP fits every datagram");
-                let (len, session) = (body.len(), SessionId::default());
+                let len = body.len();
                 let envelope = ClientEnvelope { instance: Instance::NONE, principal, session };
                 let len = seal_client(&mut datagram, &envelope, len, &cluster.key);
                 // Whoever cannot be sent to shows in silence.
@@ -90,8 +92,10 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
         let Ok((len, from)) = socket.recv_from(&mut buffer) else { continue };
         let Some(server) = cluster.server_at(from).and_then(|server| told.get_mut(server.place())) else { continue };
         let Ok(Opened::Body(envelope, body)) = open_server(&buffer[..len], principal, &cluster.key) else { continue };
-        for (_, message) in parse_to_client(body, envelope.session).into_iter().flatten() {
-            if let ToClient::StopWord(got) = message {
+        for (of, message) in parse_to_client(body, envelope.session).into_iter().flatten() {
+            if let ToClient::StopWord(got) = message
+                && of == session
+            {
                 server.heard = clock::monotonic();
                 server.ends |= got.word == 0;
                 server.word = Some(got.word).filter(|word| *word != 0);

@@ -109,6 +109,11 @@ impl<W: Copy> Core<W> {
         }
     }
 
+    /// Who waits for the answer to this request, if it is under way here.
+    pub fn waiter(&mut self, key: &RequestKey) -> Option<W> {
+        self.inflight.find(key)?.waiter
+    }
+
     /// Stamps a request and notes who waits for it; false if there is no room for its frame.
     fn put_under_way(&mut self, now: Now, request: &Request<'_>, waiting: Waiting<W>) -> bool {
         if !self.stamp(now, request) {

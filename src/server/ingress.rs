@@ -3,6 +3,7 @@
 //! **Why.** Clients never reach the peer socket, so a flood of theirs costs no peer a frame; and what is not authentic
 //! reaches no parser. Answers to one client share datagrams, since a datagram costs the same whatever its size.
 //! **Invariants**: nothing unauthenticated is answered; every answer is sealed for the principal that asked.
+//! Every answer is checked against what its address may be sent (`addresses`).
 //! **Limits**: [`LOOKS_MAX`] questions of operators a turn; [`OPEN_MAX`] clients with a datagram under construction; beyond,
 //! the oldest datagram leaves early. What finds no room in the ring to `order` is refused as `overloaded`; there is room for a
 //! refusal of every request that a core reads between two turns.
@@ -10,9 +11,12 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
+use self::addresses::{Addresses, Caller};
+use self::held::Held;
+use self::inquiries::Inquiries;
 use super::crowd::{Crowd, LEFT};
 use super::key_use;
-use super::slots::{Asked, Done, Inquiry, MESSAGE_MAX, Outgoing, Reading, Reply, Sheet, Want};
+use super::slots::{Asked, Done, Inquiry, MESSAGE_MAX, Outgoing, Reading, Reply, Sheet, Trust, Want};
 use crate::engine::backend::{Io, Received, SocketId};
 use crate::engine::cores::{Now, Role, Turn};
 use crate::engine::link::Outlet;
@@ -24,14 +28,21 @@ use crate::types::{Instance, LocalTime, Principal, Refusal, RequestNo, ServerId,
 use crate::wire::auth::principal_id;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::{Fault, REQUEST_HEAD_LEN, Refused, ToServer, parse_to_server, put_session};
-use crate::wire::path::room_of;
+use crate::wire::proof::Challenge;
 use crate::wire::state::{Look, STATE_HEAD_LEN, StateView};
 use crate::wire::stop::StopWord;
 use crate::wire::{
-    BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN, VERSION, body_max,
+    BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, body_max,
     seal_server_with,
 };
 
+mod addresses;
+mod held;
+mod inquiries;
+mod receive;
+
+/// Memory for the proofs of clients' addresses.
+pub const PROOF_BYTES: usize = Addresses::BYTES + Held::BYTES + DATAGRAMS * size_of::<(Reply, Challenge)>();
 /// Most clients with a datagram under construction in one turn.
 pub const OPEN_MAX: usize = 32;
 /// The longest datagram for who asks again and does not say what comes back to it: every IPv6 path carries that.
@@ -81,6 +92,8 @@ pub struct IngressSetup {
     pub told: Consumer<Outgoing>,
     /// What readers of the order ask.
     pub inquiries: Outlet<Inquiry>,
+    /// How many of them one principal may have waiting.
+    pub queries_per_key: usize,
     /// The pages they get.
     pub sheets: Consumer<Sheet>,
     /// What is counted.
@@ -133,6 +146,8 @@ struct Packet {
     address: SocketAddr,
     envelope: ClientEnvelope,
     key: KeySlot,
+    /// The most that a message in it brought.
+    trust: Trust,
     session: SessionId,
     /// The latest grant that a message in it brought.
     grant: u16,
@@ -150,7 +165,10 @@ pub struct Ingress {
     asked: Outlet<Asked>,
     crowd: Crowd,
     told: Consumer<Outgoing>,
-    inquiries: Outlet<Inquiry>,
+    inquiries: Inquiries,
+    addresses: Addresses,
+    held: Held,
+    challenges: Vec<(Reply, Challenge)>,
     sheets: Consumer<Sheet>,
     counts: Owner<metrics::Ingress>,
     done: Done,
@@ -180,8 +198,9 @@ impl Ingress {
     /// The role, with all its memory.
     #[must_use]
     pub fn new(parts: IngressSetup) -> Self {
-        let IngressSetup { socket, keys, payload_max, asked, told, inquiries, sheets, counts, about, done, stop } =
-            parts;
+        let IngressSetup {
+            socket, keys, payload_max, asked, told, inquiries, sheets, counts, about, done, stop, ..
+        } = parts;
         let packet = || Packet {
             address: Reply::default().address,
             envelope: ClientEnvelope {
@@ -191,6 +210,7 @@ impl Ingress {
             },
             session: SessionId::default(),
             key: KeySlot::Current,
+            trust: Trust::Unproved,
             grant: 0,
             body_max: 0,
             is_narrow: false,
@@ -209,7 +229,10 @@ impl Ingress {
             keys,
             asked,
             told,
-            inquiries,
+            inquiries: Inquiries::new(inquiries, parts.queries_per_key),
+            addresses: Addresses::new(),
+            held: Held::new(),
+            challenges: Vec::with_capacity(DATAGRAMS),
             sheets,
             counts,
             done,
@@ -238,23 +261,23 @@ impl Ingress {
         self.refusals.push((reply, Refused { request, retry_after_us, reason, is_final: !overloaded, detail }));
     }
 
-    fn body(&mut self, envelope: &ClientEnvelope, key: KeySlot, body: &[u8], address: SocketAddr, room: Option<u16>) {
-        if key == KeySlot::Old {
+    fn body(&mut self, envelope: &ClientEnvelope, body: &[u8], from: Reply) {
+        if from.key == KeySlot::Old {
             key_use::note_old(envelope.principal, self.now, &self.counts);
         }
-        let reply = |session| Reply { address, principal: envelope.principal, key, session, room: room.unwrap_or(0) };
+        let room = Some(from.room).filter(|room| *room > 0);
         let Ok(messages) = parse_to_server(body, envelope.session) else {
             self.counts.client_dropped[DropReason::Malformed.index()].add(1);
-            self.refuse(reply(envelope.session), RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
+            self.refuse(from, RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
             return;
         };
         for (session, message) in messages {
-            let reply = reply(session);
+            let reply = Reply { session, ..from };
             match message {
                 ToServer::Open(open) => self.open(reply, open.nonce, open.name),
                 ToServer::Request(request) => {
                     if !request.retry && (room.is_some() || self.narrow.is_some()) {
-                        self.note_room(address, room);
+                        self.note_room(from.address, room);
                     }
                     let makes_many = self.crowd.note(reply.principal);
                     if makes_many && !self.asked.has_room(self.asked.ring().capacity() / LEFT) {
@@ -266,6 +289,10 @@ impl Ingress {
                         if request.retry && room.is_none() {
                             // Its first answer may have been lost for its datagram's length.
                             slot.reply.room = CAREFUL;
+                        }
+                        if request.retry {
+                            // The server that ordered it may be dead, and its answer may need many datagrams.
+                            slot.reply.trust = reply.trust.max(Trust::Reserve);
                         }
                         slot.want = Want::Place;
                         slot.number = request.request.get();
@@ -363,9 +390,24 @@ impl Ingress {
     }
 
     fn inquire(&mut self, reply: Reply, instance: Instance, reading: Reading) {
-        if self.inquiries.push(Inquiry { reply, instance, reading: Some(reading) }).is_err() {
+        if !self.inquiries.push(Inquiry { reply, instance, reading: Some(reading) }) {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
         }
+    }
+
+    /// Sends each CHALLENGE in a datagram of its own. It needs no account: it is hardly longer than the shortest datagram.
+    fn send_challenges(&mut self, io: &mut dyn Io) -> usize {
+        let Self { packets, challenges, keys, counts, socket, .. } = self;
+        let mut send = |packet: &mut Packet| packet.send(io, *socket, keys, counts);
+        let count = challenges.len();
+        for (reply, challenge) in challenges.drain(..) {
+            let mut bytes = [0; HEAD_LEN + Challenge::LEN];
+            let fits = challenge.put(&mut BodyWriter::new(&mut bytes));
+            debug_assert!(fits.is_ok(), "the memory is of its size");
+            packets.add(reply, Instance::NONE, 0, &bytes, &mut send);
+            packets.send_all(&mut send);
+        }
+        count
     }
 
     fn tell_all(&mut self, io: &mut dyn Io) -> usize {
@@ -373,8 +415,18 @@ impl Ingress {
             let word = if self.stop.is_requested() { 0 } else { self.stop_word().max(1) };
             (reply, StopWord { word })
         });
-        let Self { packets, told, sheets, refusals, keys, counts, socket, now, about, looks, told_of, .. } = self;
-        let mut send = |packet: &mut Packet| packet.send(io, *socket, keys, counts);
+        let Self {
+            packets, told, sheets, refusals, keys, counts, socket, now, about, looks, told_of, addresses, ..
+        } = self;
+        counts.addresses_evicted.set(addresses.evicted());
+        let mut send = |packet: &mut Packet| {
+            let caller = Caller { address: packet.address, principal: packet.envelope.principal };
+            if packet.len > 0 && !addresses.may_send(caller, packet.trust, OVERHEAD + packet.len, *now) {
+                counts.unproved_withheld.add(1);
+                packet.len = 0;
+            }
+            packet.send(io, *socket, keys, counts);
+        };
         let mut count = refusals.len() + looks.len();
         let [message, figures] = told_of;
         for (reply, look) in looks.drain(..) {
@@ -413,7 +465,7 @@ impl Ingress {
 impl Packet {
     fn begin(&mut self, reply: Reply, instance: Instance, longest: usize) {
         (self.body_max, self.is_narrow) = (longest, false);
-        (self.address, self.key) = (reply.address, reply.key);
+        (self.address, self.key, self.trust) = (reply.address, reply.key, reply.trust);
         self.envelope = ClientEnvelope { instance, principal: reply.principal, session: reply.session };
         self.session = reply.session;
         (self.grant, self.len) = (0, 0);
@@ -501,6 +553,7 @@ impl Packets {
             let fits = packet.append(reply.session, message, self.body_max);
             debug_assert!(fits, "a message fits an empty datagram");
         }
+        packet.trust = packet.trust.max(reply.trust);
         packet.grant = if grant == 0 { packet.grant } else { grant };
     }
 
@@ -517,23 +570,14 @@ impl Role for Ingress {
 
     fn datagram(&mut self, now: Now, got: Received<'_>) {
         self.now = now.local;
-        match self.keys.open(got.data) {
-            Ok((Opened::Body(envelope, body), key)) => self.body(&envelope, key, body, got.from, room_of(got.data)),
-            Ok((Opened::OtherVersion(envelope, _), key)) => {
-                self.counts.client_dropped[DropReason::Version.index()].add(1);
-                let (principal, session) = (envelope.principal, envelope.session);
-                let reply = Reply { address: got.from, principal, key, session, room: 0 };
-                self.refuse(reply, RequestNo::default(), Refusal::Version, VERSION);
-            }
-            Err(reason) => self.counts.client_dropped[reason.index()].add(1),
-        }
+        self.receive(got.data, got.from);
     }
 
     fn turn(&mut self, now: Now, _: bool, io: &mut dyn Io) -> Turn {
         self.now = now.local;
         self.asked.flush();
         self.inquiries.flush();
-        let told = self.tell_all(io);
+        let told = self.send_challenges(io) + self.tell_all(io);
         if self.stop.is_requested() && self.done.is_set() && self.told.is_empty() && self.sheets.is_empty() {
             return Turn::FINISHED;
         }

@@ -2,7 +2,7 @@
 //!
 //! - [`settings`]: every setting, declared once: name, type, default, range, help;
 //! - [`value`]: how values are written, read, ranged and shown; [`quantity`]: numbers with units, as people write them;
-//! - [`weights`]: whose share of a full server is larger;
+//! - [`weights`]: whose share of a full server is larger; [`allowed`]: which principal may read what;
 //! - [`servers`]: who listens where, and which of them runs here; [`map`]: which roles share a core, on which processor;
 //! - [`config`]: one `ordain.toml` for the whole cluster, with overrides and the origin of each value;
 //! - [`fault`]: what can be wrong with it, in words that mend it;
@@ -19,6 +19,7 @@
 //!   a process, for tests and examples.
 
 mod alarms;
+pub mod allowed;
 pub mod assembly;
 pub mod config;
 pub mod counts;

@@ -8,11 +8,11 @@
 //! **Not here**: clients (`ingress`), the protocol itself (`protocol`).
 use std::net::SocketAddr;
 
-use super::readers::{Desk, Readers, Source};
+use super::readers::{Desk, ReadRules, Readers, Source};
 use super::reading::Reading;
 use super::room;
 use super::slice::{LONGEST_ANSWER, Slice, slots};
-use super::slots::{Asked, Done, Kept, Outgoing, Reply, Want};
+use super::slots::{Asked, Done, Kept, Outgoing, Reply, Trust, Want};
 use super::stamps::Came;
 use super::timekeeper::{self, Dial, Timekeeper, UNTRUSTED};
 use super::waits::Waits;
@@ -105,6 +105,8 @@ pub struct OrderSetup {
     pub payload_max: usize,
     /// One per ingress.
     pub gates: Vec<Gate>,
+    /// What readers may do.
+    pub read: ReadRules,
     /// Changes of state, for the log.
     pub events: Producer<Option<Event>>,
     /// What is counted.
@@ -208,7 +210,10 @@ impl Outbox<Waiter> for Out {
         goes_on
     }
 
-    fn answer(&mut self, waiter: Waiter, answer: &Answer<'_>) {
+    fn answer(&mut self, mut waiter: Waiter, answer: &Answer<'_>) {
+        if self.delivering.is_some() {
+            waiter.reply.trust = waiter.reply.trust.max(Trust::Ordered);
+        }
         let Some(record) = answer.record() else {
             // The core answers only what is retained; a record that left between is asked for again.
             self.counts.answer_dropped.add(1);
@@ -379,6 +384,7 @@ impl Order {
             keys,
             payload_max,
             gates,
+            read,
             events,
             counts,
             clock,
@@ -421,7 +427,7 @@ impl Order {
             waits: Waits::default(),
             freshness: Freshness::new(),
         };
-        let (mut core, readers) = (Core::new(settings), Readers::new(desks, payload_max));
+        let (mut core, readers) = (Core::new(settings), Readers::new(desks, payload_max, read));
         core.set_clock(false, Span::default());
         Self {
             core,
@@ -578,9 +584,15 @@ fn take(
 }
 
 fn place(core: &mut Core<Waiter>, now: Now, asked: &Asked, waiter: Waiter, out: &mut Out) {
+    let Reply { address, principal, session, trust, .. } = asked.reply;
+    let key = RequestKey { principal, session, request: asked.request() };
+    if trust != Trust::Proved && core.waiter(&key).is_some_and(|first| first.reply.address != address) {
+        // Anybody may have recorded it. A client that has really moved gets the answer when it asks again.
+        return out.counts.copies_from_elsewhere.add(1);
+    }
     let request = Request {
-        principal: asked.reply.principal,
-        session: asked.reply.session,
+        principal,
+        session,
         request: asked.request(),
         tx: asked.tx,
         participants: Participants::new(asked.participants()),

@@ -10,17 +10,20 @@
 //! [`PAGES_A_TURN`] pages for queries and as many for followers; [`SHEETS`] pages wait for ingress. Followers that are behind
 //! wait in the ledger itself, until retention ends.
 //! **Not here**: how a page is made (`protocol::ledger`), its bytes (`wire::records`).
-use super::slots::{Inquiry, Reading, Reply, Sheet};
+use self::followers::{Follower, UNPROVED_MAX, enrol};
+use super::allowed::Allowed;
+use super::settings::Read;
+use super::slots::{Inquiry, Reading, Reply, Sheet, Trust};
 use crate::engine::link::Outlet;
 use crate::engine::ring::Consumer;
 use crate::protocol::ledger::{Filled, Ledger};
 use crate::types::{Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Refusal, RequestNo, Span};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::Refused;
-use crate::wire::records::{
-    Follow, Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter,
-};
+use crate::wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter};
 use crate::wire::{BodyWriter, PAYLOAD_MIN, body_max};
+
+mod followers;
 
 /// Most readers that follow at a time.
 pub const FOLLOWERS_MAX: usize = 64;
@@ -38,6 +41,14 @@ const GATHER: Span = Span::millis(1);
 const CUTS_MAX: usize = 2;
 /// When to look again for room in the ring to ingress.
 const LOOK_AGAIN: Span = Span::micros(50);
+/// The answer to a principal that may not read what it asks for.
+const FORBIDDEN: Refused = Refused {
+    request: RequestNo::new(0),
+    retry_after_us: 0,
+    reason: Refusal::Malformed,
+    is_final: true,
+    detail: Refused::FORBIDDEN,
+};
 
 const _: () = {
     let heads = HEAD_LEN + RECORDS_HEAD_LEN + RECORD_HEAD_LEN;
@@ -79,35 +90,24 @@ impl Desk {
     }
 }
 
-/// One who follows the order.
-#[derive(Clone, Copy, Debug)]
-struct Follower {
-    desk: usize,
-    reply: Reply,
-    id: u32,
-    /// The next record to be sent, and its part.
-    next: u64,
-    part: u8,
-    /// The first record that there is no credit for.
-    until: u64,
-    /// It asked since it was last sent anything: it is told where it stands, also if nothing is new.
-    asked: bool,
-    heard: LocalTime,
-    sent: LocalTime,
+/// What each principal may do.
+#[derive(Clone, Debug)]
+pub struct ReadRules {
+    /// What it may read.
+    pub allowed: Allowed,
+    /// How many of the followers may be its own.
+    pub followers_per_key: usize,
 }
 
-impl Follower {
-    fn is(&self, desk: usize, reply: &Reply) -> bool {
-        self.desk == desk && self.reply.address == reply.address && self.reply.principal == reply.principal
+impl From<&Read> for ReadRules {
+    fn from(read: &Read) -> Self {
+        Self { allowed: read.allowed.clone(), followers_per_key: read.followers_per_key }
     }
+}
 
-    /// When it is to be sent a page, if ever, with the order at `end`.
-    fn due(&self, end: u64, full: u64) -> LocalTime {
-        let waiting = end.min(self.until).saturating_sub(self.next);
-        if self.asked || self.part > 0 || waiting >= full {
-            return LocalTime::default();
-        }
-        if waiting == 0 { LocalTime::NEVER } else { self.sent.plus(GATHER) }
+impl Default for ReadRules {
+    fn default() -> Self {
+        Self { allowed: Allowed::default(), followers_per_key: FOLLOWERS_MAX }
     }
 }
 
@@ -115,6 +115,7 @@ impl Follower {
 #[derive(Debug)]
 pub(super) struct Readers {
     desks: Vec<Desk>,
+    rules: ReadRules,
     followers: Vec<Follower>,
     /// Which desk and which follower are looked at first, in the next turn.
     desk: usize,
@@ -134,17 +135,17 @@ struct Addressee {
 }
 
 impl Readers {
-    pub(super) fn new(desks: Vec<Desk>, payload_max: usize) -> Self {
+    pub(super) fn new(desks: Vec<Desk>, payload_max: usize, rules: ReadRules) -> Self {
         let sheet_max = body_max(payload_max);
         let room = sheet_max - HEAD_LEN - RECORDS_HEAD_LEN;
         let full = (room / (RECORD_HEAD_LEN + RECORD_PART_LEN)) as u64;
-        let followers = Vec::with_capacity(FOLLOWERS_MAX);
-        Self { desks, followers, desk: 0, first: 0, tally: Tally::default(), sheet_max, full }
+        let followers = Vec::with_capacity(FOLLOWERS_MAX + UNPROVED_MAX);
+        Self { desks, rules, followers, desk: 0, first: 0, tally: Tally::default(), sheet_max, full }
     }
 
     /// How many follow.
-    pub(super) const fn followers(&self) -> usize {
-        self.followers.len()
+    pub(super) fn followers(&self) -> usize {
+        self.followers.iter().filter(|follower| follower.has_place()).count()
     }
 
     /// What was done so far.
@@ -174,7 +175,7 @@ impl Readers {
     fn take(&mut self, source: Source<'_>, now: LocalTime) -> usize {
         let (mut taken, mut idle) = (0, 0);
         while taken < PAGES_A_TURN && idle < self.desks.len() {
-            let Self { desks, followers, desk: at, tally, sheet_max, .. } = self;
+            let Self { desks, rules, followers, desk: at, tally, sheet_max, .. } = self;
             let Some(desk) = desks.get_mut(*at) else {
                 *at = 0;
                 continue;
@@ -184,12 +185,13 @@ impl Readers {
             let got = inquiries.pop_batch(usize::from(has_room), |inquiry| {
                 let to = Addressee { reply: inquiry.reply, instance: source.instance };
                 let refused = unwilling(source, inquiry.instance).or_else(|| match inquiry.reading? {
+                    reading if !rules.allowed.permits(to.reply.principal, reading, source.ledger) => Some(FORBIDDEN),
                     Reading::Query(query) => {
                         answer(source.ledger, &query, to, sheets, *sheet_max);
                         tally.queries += 1;
                         None
                     }
-                    Reading::Follow(follow) => enrol(followers, *at, &inquiry.reply, &follow, now),
+                    Reading::Follow(follow) => enrol(followers, rules.followers_per_key, *at, to.reply, &follow, now),
                 });
                 if let Some(refused) = refused {
                     tally.refused += 1;
@@ -207,7 +209,7 @@ impl Readers {
         let Self { followers, tally, .. } = self;
         followers.retain(|follower| {
             let gone = now.since(follower.heard) >= SILENCE_MAX;
-            tally.silent += u64::from(gone);
+            tally.silent += u64::from(gone && follower.has_place());
             !gone
         });
     }
@@ -260,50 +262,6 @@ fn unwilling(source: Source<'_>, instance: Instance) -> Option<Refused> {
     if other { refused(Refusal::WrongInstance, true, Span::default()) } else { None }
 }
 
-/// Takes a FOLLOW: a new reader, one that goes on, one that begins anew, or one that ends.
-fn enrol(
-    followers: &mut Vec<Follower>,
-    desk: usize,
-    reply: &Reply,
-    follow: &Follow,
-    now: LocalTime,
-) -> Option<Refused> {
-    let from = follow.from.get().max(1);
-    let until = from.saturating_add(u64::from(follow.credit));
-    let known = followers.iter().position(|follower| follower.is(desk, reply));
-    let anew = Follower {
-        desk,
-        reply: *reply,
-        id: follow.id,
-        next: from,
-        part: 0,
-        until,
-        asked: true,
-        heard: now,
-        sent: LocalTime::default(),
-    };
-    match known {
-        Some(at) if follow.credit == 0 => drop(followers.swap_remove(at)),
-        None if follow.credit == 0 => {}
-        Some(at) if followers[at].id == follow.id => {
-            let follower = &mut followers[at];
-            (follower.until, follower.asked, follower.heard, follower.reply) = (until, true, now, *reply);
-            // What lies between is on its way to it, or lost: then it begins anew, under another id.
-            if from > follower.next {
-                (follower.next, follower.part) = (from, 0);
-            }
-        }
-        Some(at) => followers[at] = anew,
-        None if followers.len() < FOLLOWERS_MAX => followers.push(anew),
-        None => {
-            let reason = Refusal::Overloaded;
-            let request = RequestNo::default();
-            return Some(Refused { request, retry_after_us: 1_000_000, reason, is_final: false, detail: 0 });
-        }
-    }
-    None
-}
-
 fn refuse(sheets: &mut Outlet<Sheet>, to: Addressee, refused: &Refused) {
     let pushed = sheets.push_with(|sheet| {
         (sheet.reply, sheet.instance) = (to.reply, to.instance);
@@ -316,7 +274,7 @@ fn refuse(sheets: &mut Outlet<Sheet>, to: Addressee, refused: &Refused) {
 }
 
 /// A query's page; as many as it takes, if its only record does not fit one.
-fn answer(ledger: &Ledger, query: &Query, to: Addressee, sheets: &mut Outlet<Sheet>, sheet_max: usize) {
+fn answer(ledger: &Ledger, query: &Query, mut to: Addressee, sheets: &mut Outlet<Sheet>, sheet_max: usize) {
     let (mut lookup, mut part) = (query.lookup, 0);
     for _ in 0..CUTS_MAX {
         let Some(filled) = page(ledger, query.id, lookup, part, query.limit, to, sheets, sheet_max) else { return };
@@ -324,6 +282,8 @@ fn answer(ledger: &Ledger, query: &Query, to: Addressee, sheets: &mut Outlet<She
         if part == 0 {
             return;
         }
+        // No query can ask for the second half by itself.
+        to.reply.trust = to.reply.trust.max(Trust::Reserve);
     }
 }
 
@@ -350,6 +310,9 @@ fn send_page(
     let limit = u16::try_from(credit).unwrap_or(u16::MAX);
     let lookup = Lookup::Order(OrderNo::new(follower.next));
     let Some(filled) = page(ledger, follower.id, lookup, follower.part, limit, to, sheets, sheet_max) else { return };
+    if filled.page.next > follower.next {
+        follower.page_end = Some(filled.page.next);
+    }
     // Past the end nothing is told, and it waits where it is.
     (follower.next, follower.part) = (follower.next.max(filled.page.next), filled.part);
 }
@@ -387,6 +350,7 @@ mod tests {
     use crate::protocol::ledger::{Entry, Limits, Participants};
     use crate::types::{Principal, SessionId, Timestamp, TxId};
     use crate::wire::client::{ToClient, parse_to_client};
+    use crate::wire::records::Follow;
 
     const HERE: Instance = Instance::new(7);
     const PAYLOAD: usize = 1_472;
@@ -407,15 +371,19 @@ mod tests {
         is_member: bool,
     }
 
+    /// From this port on, readers have not proved their addresses.
+    const UNPROVED: u16 = 10_000;
+
     fn reply(port: u16) -> Reply {
-        Reply { address: ([127, 0, 0, 1], port).into(), ..Reply::default() }
+        let trust = if port < UNPROVED { Trust::Proved } else { Trust::Unproved };
+        Reply { address: ([127, 0, 0, 1], port).into(), trust, ..Reply::default() }
     }
 
     impl Lab {
         fn new(retain_entries: usize) -> Self {
             let (ask, inquiries) = local_link(INQUIRIES);
             let (sheets_in, sheets) = local_link(SHEETS);
-            let readers = Readers::new(vec![Desk { inquiries, sheets: sheets_in }], PAYLOAD);
+            let readers = Readers::new(vec![Desk { inquiries, sheets: sheets_in }], PAYLOAD, ReadRules::default());
             let ledger = Ledger::new(Limits { retain_entries, ..Limits::laptop() });
             Self { ledger, readers, ask, sheets, now: LocalTime::new(1 << 40), is_member: true }
         }
@@ -588,6 +556,39 @@ mod tests {
     }
 
     #[test]
+    fn unproved_follower_gets_a_page_for_each_follow_until_it_asks_on_from_the_end_of_one() {
+        let mut lab = Lab::new(1_000);
+        // An empty page ends where it begins, so the same FOLLOW again shows nothing.
+        for _ in 0..2 {
+            lab.follow(UNPROVED, 9, 1, 1_000);
+            assert!(only(&lab.turn().0).0.is_empty());
+        }
+        lab.deliver(500);
+        assert!(lab.read(UNPROVED).is_empty());
+        let full = lab.readers.full;
+        for (id, from) in [(9, 1), (9, 1), (9, 100), (10, 100 + full)] {
+            lab.follow(UNPROVED, id, from, 1_000);
+            assert_eq!((lab.read(UNPROVED).len() as u64, lab.readers.followers()), (full, 0));
+        }
+        lab.follow(UNPROVED, 10, 100 + 2 * full, 1_000);
+        assert_eq!((lab.read(UNPROVED), lab.readers.followers()), ((100 + 2 * full..=500).collect(), 1));
+    }
+
+    #[test]
+    fn replayed_follow_takes_no_place() {
+        let mut lab = Lab::new(100);
+        lab.follow(1, 9, 1, 10);
+        for port in UNPROVED..UNPROVED + 500 {
+            lab.follow(port, 9, 1, 10);
+            lab.read(port);
+        }
+        lab.deliver(2);
+        assert_eq!(lab.read(1), [1, 2]);
+        lab.follow(2, 9, 1, 10);
+        assert_eq!((lab.read(2), lab.readers.followers.len()), (vec![1, 2], 2 + UNPROVED_MAX));
+    }
+
+    #[test]
     fn silent_follower_is_dropped_and_counted() {
         let mut lab = Lab::new(100);
         lab.follow(1, 9, 1, 10);
@@ -660,7 +661,7 @@ mod tests {
             let (ask, inquiries) = local_link(INQUIRIES);
             let (sheets_in, sheets) = local_link(SHEETS);
             (lab.ask, lab.sheets) = (ask, sheets);
-            Readers::new(vec![Desk { inquiries, sheets: sheets_in }], PAYLOAD_MIN)
+            Readers::new(vec![Desk { inquiries, sheets: sheets_in }], PAYLOAD_MIN, ReadRules::default())
         };
         let ids: Vec<[u8; 4]> = (0..64_u32).map(u32::to_le_bytes).collect();
         let tx = TxId::new([5; 16]);

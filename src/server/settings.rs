@@ -10,7 +10,9 @@
 
 use std::path::PathBuf;
 
+use super::allowed::Allowed;
 use super::map::Map;
+use super::readers::{FOLLOWERS_MAX, INQUIRIES};
 use super::value::{Field, Kind, Value};
 use super::weights::Weights;
 use crate::types::Span;
@@ -421,6 +423,16 @@ settings! {
         target: Option<Span> = "none", Local, Kind::DurationOrNone { min: 100_000, max: SECOND };
         /// Principals whose share of a full server is larger than the others', like `billing=4, reports=2`; `none`: all alike.
         weights: Weights = "none", Local, Kind::Weights;
+    }
+    /// Who may read the order, and how much of a server one principal's readers may take.
+    read("read."): Read {
+        /// `all`: every principal reads everything. Or the participants whose records each may read, like
+        /// `audit=all, shard-12=12, billing=7+100..199`; a principal that is not named then reads nothing.
+        allowed: Allowed = "all", Local, Kind::Allowed;
+        /// Followers of one principal, of the 64 that a server has places for.
+        followers_per_key: usize = "32", Local, Kind::Count { min: 1, max: FOLLOWERS_MAX as u64, unit: "followers" };
+        /// Queries of one principal, of the 256 that may wait in each client thread.
+        queries_per_key: usize = "64", Local, Kind::Count { min: 1, max: INQUIRIES as u64, unit: "queries" };
     }
     /// What is refused when there is too much of it.
     limits("limits."): Limits {

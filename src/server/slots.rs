@@ -21,6 +21,19 @@ const _: () = assert!(HEAD_LEN + ANSWER_HEAD_LEN + PART_LEN_MAX <= MESSAGE_MAX);
 
 const NOWHERE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
 
+/// How much may be sent to a client's address, from least to most ([`crate::wire::proof`]).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Trust {
+    /// As much as its own datagrams have paid for.
+    Unproved,
+    /// That, and what the reserve of all unproved addresses has left.
+    Reserve,
+    /// Everything: its request has just been ordered, so it was no old datagram.
+    Ordered,
+    /// Everything: the client has shown that it receives there.
+    Proved,
+}
+
 /// Where an answer goes: one client's address, and for whom it is sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reply {
@@ -34,6 +47,8 @@ pub struct Reply {
     pub session: SessionId,
     /// The longest datagram that comes back to it, as far as it says or shows; 0: any.
     pub room: u16,
+    /// How much may be sent there.
+    pub trust: Trust,
 }
 
 impl Default for Reply {
@@ -44,6 +59,7 @@ impl Default for Reply {
             key: KeySlot::Current,
             session: SessionId::default(),
             room: 0,
+            trust: Trust::Unproved,
         }
     }
 }

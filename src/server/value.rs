@@ -11,6 +11,7 @@
 
 use std::path::PathBuf;
 
+use super::allowed::Allowed;
 use super::map::Map;
 use super::quantity::{self, Measure};
 use super::weights;
@@ -102,6 +103,8 @@ pub enum Kind {
     Map,
     /// `none`, or weights of principals (`weights`).
     Weights,
+    /// `all`, or what each principal may read (`allowed`).
+    Allowed,
     /// A host: an address or a name that resolves to one.
     Host,
 }
@@ -147,6 +150,7 @@ impl Kind {
             Self::Path => Ok(word(written)),
             Self::Map => Map::parse(text).map(|map| Value::Word(map.to_string())).ok_or(Wrong::NotAllowed),
             Self::Weights => weights::written(text).map(Value::Word).ok_or(Wrong::NotAllowed),
+            Self::Allowed => Allowed::parse(text).map(|_| word(text)).ok_or(Wrong::NotAllowed),
             Self::Host => host(text).map(word),
         }
     }
@@ -198,6 +202,9 @@ impl Kind {
                 "none, or principals with weights from 1 to 1000, like `billing=4, reports=2`: each name once"
                     .to_owned()
             }
+            Self::Allowed => {
+                "all, or principals with up to 4096 ids and ranges, like `audit=all, billing=7+100..199`".to_owned()
+            }
             Self::Host => "an address that the others can reach, or a name of it".to_owned(),
         }
     }
@@ -217,6 +224,7 @@ impl Kind {
             Self::Path => "path",
             Self::Map => "roles by core",
             Self::Weights => "weights",
+            Self::Allowed => "participants by principal",
             Self::Host => "host",
         }
     }

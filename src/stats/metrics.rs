@@ -415,11 +415,13 @@ blocks! {
         peer_stale: Counter, "";
         /// Questions and answers about freshness that were dropped because too many waited, or no buffer was free.
         checks_dropped: Counter, "";
+        /// Copies of requests under way that were ignored, because they came from another address that is not proved.
+        copies_from_elsewhere: Counter, "";
         /// Readers that follow the order.
         followers: Gauge, "";
         /// Queries answered.
         queries: Counter, "";
-        /// Queries and readers refused: too many follow already, or this server can not tell.
+        /// Queries and readers refused: too many follow already, the principal may not read that, or this server can not tell.
         query_refused: Counter, "";
         /// Pages of records sent to those who follow.
         pages_followed: Counter, "";
@@ -650,6 +652,18 @@ blocks! {
         client_dropped: Counter of DROPS, "";
         /// Requests refused here, before the core saw them, by reason: `overloaded` if the ring to `order` was full.
         turned_away: Counter of REFUSALS, "";
+        /// Times that a client was asked to prove its address.
+        challenges: Counter, "";
+        /// Proofs whose cookie was too old, or made for another address.
+        proofs_refused: Counter, "";
+        /// Datagrams that waited for a proof, and were dropped to make room for others.
+        held_dropped: Counter, "";
+        /// Addresses of clients that were forgotten early to make room for others.
+        addresses_evicted: Counter, "";
+        /// Datagrams that offer no proof of their address: of older clients, of operators' commands, and ends of sessions.
+        unproved_datagrams: Counter, "";
+        /// Datagrams not sent, because an unproved address had got all that it may.
+        unproved_withheld: Counter, "";
         /// Stage: from an entry's delivery until its answer is packed into a datagram, which leaves at the end of the turn.
         answer_wait_ns: Histogram, "ns";
     }

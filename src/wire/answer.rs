@@ -19,6 +19,8 @@
 //!
 //! CORRECTED (the true answer after a provisional one that was wrong) has the same payload.
 //!
+//! **Replay.** Both name instance, session and request, and a client takes them only while it waits for that request.
+//!
 //! **Invariants**: an [`AnswerView`] was validated whole; its parts cannot fail to be read.
 //! **Limits**: a part is at most [`PART_LEN_MAX`] bytes, so one always fits the least datagram.
 //! **Not here**: what a client does with a contradiction (`client`).

@@ -11,6 +11,7 @@
 //! | 0x46 | END | no payload | 0x66 | CREDIT | [`Credit`] |
 //! | | | | 0x67 | RECORDS | [`super::records`] |
 //! | | | | 0x68 | DRAINING | no payload |
+//! | 0x47 | PROOF | [`super::proof`] | 0x69 | CHALLENGE | [`super::proof`] |
 //! | 0x4e | STOP | [`super::stop`] | 0x6e | STOP_WORD | [`super::stop`] |
 //! | 0x4f | LOOK | [`super::state`] | 0x6f | STATE | [`super::state`] |
 //!
@@ -37,6 +38,9 @@
 //!    one. Neither came: send the request again, as in 6; an answer that is not provisional settles it, whoever gives it. Until
 //!    then it is not answered in the sense of 4.
 //! 10. Answers may come twice, late, or from a server that was asked long ago: match them by session and request.
+//!
+//! A client should also prove its address ([`super::proof`]). Then its datagrams are useless to whoever records them and sends
+//! them from elsewhere. Each message says under **Replay** what a copy of it does that the server or the client does read.
 //!
 //! # A first datagram
 //! OPEN with nonce 1 of principal `alpha`, in a cluster with the key `00 01 .. 1f`: 74 bytes.
@@ -66,6 +70,9 @@
 //! END: the session is over, at all servers. Its place is free for another at once; a late copy of one of its requests is
 //! refused and never numbered. Send it only to a server that says it takes it ([`super::speaks`]), and only once no request
 //! of the session is in flight. It is not answered: where it is lost, the session ends by itself after `session_ttl`.
+//!
+//! **Replay.** SESSION and CLOSE change nothing. END ends a session that its client has given up, and no session's id is used
+//! twice. DRAINING makes a client avoid that server until it hears it again.
 //!
 //! **Why a fault is no error.** A REQUEST whose content is not allowed comes from an authentic client with a defect: it is
 //! told which ([`Fault`]). A body that cannot be read at all is dropped whole, and may be answered as
@@ -138,6 +145,8 @@ impl Field for bool {
 /// offset  0            8           9
 ///         | nonce, u64 | length u8 | name, 1..32 bytes of A-Z a-z 0-9 . _ - |
 /// ```
+///
+/// **Replay**: the sender gets the id of a new session. That takes no room until a request uses it, which needs the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Open<'a> {
     /// Random: matches OPENED to it.
@@ -182,6 +191,8 @@ fixed_message! {
     /// offset  0            8         24          26            28          32         33
     ///         | nonce, u64 | session | window u16| payload u16 | credit u32| server u8| servers u8 |
     /// ```
+    ///
+    /// **Replay**: a client takes it only while it waits for this nonce.
     OpenedSession = 0x61, 34 {
         /// That of OPEN.
         nonce: u64,
@@ -207,6 +218,8 @@ fixed_message! {
     /// offset  0
     ///         | request, u64 |
     /// ```
+    ///
+    /// **Replay**: it names one request of one session, and stays true.
     Confirmed = 0x63, 8 {
         /// Which request.
         request: RequestNo,
@@ -234,6 +247,9 @@ fixed_message! {
     /// | 4 | window_exceeded | 8 | request_differs | 12 | version |
     ///
     /// A server answers a client of another version so; the envelope's version says which one it speaks.
+    ///
+    /// **Replay**: it names one request of one session. A final one stays true, and a client that has asked this server
+    /// again concludes nothing from any other. One of request 0 ends no request.
     Refused = 0x65, 15 {
         /// Which request; 0: all of the datagram.
         request: RequestNo,
@@ -251,6 +267,8 @@ fixed_message! {
 impl Refused {
     /// `detail` of `not_member`: the memory of the instance that the envelope names is lost, an operator must decide.
     pub const LOST: u8 = 1;
+    /// `detail` of `malformed`, beside the codes of [`Fault`]: this principal may not read what it asks for.
+    pub const FORBIDDEN: u8 = 9;
 
     /// Whether it says that the memory of the instance its envelope names is lost.
     #[must_use]
@@ -266,6 +284,8 @@ fixed_message! {
     /// offset  0             4
     ///         | amount, u32 | until, ns of cluster time, u64 |
     /// ```
+    ///
+    /// **Replay**: its time has passed, or it says what the client knows.
     Credit = 0x66, 12 {
         /// Requests.
         amount: u32,
@@ -364,6 +384,10 @@ impl Error for RequestFault {}
 ///     27    1 reserved, 0
 ///     28   4n participants, u32, distinct
 /// ```
+///
+/// **Replay**: a request has one place. Its session remembers the answer, or refuses a number that is too old. A session that
+/// is over never begins again, and another instance refuses the one that the envelope names. While the request is under way,
+/// only a copy from a proved address can redirect its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestView<'a> {
     /// Its number in its session.

@@ -31,6 +31,7 @@
 use super::auth::{self, KeyCache, Mac, PeerKey, PrincipalKey, TAG_LEN};
 use super::bytes::{Field, Fields, Reader};
 use super::fresh::Postmark;
+use super::proof::PROVES;
 use super::speaks::{Notice, Speaks};
 use super::{DropReason, ENVELOPE_LEN, MAGIC, OVERHEAD, PAYLOAD_MAX, VERSION};
 use crate::types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
@@ -149,6 +150,22 @@ pub fn seal_client_with(
     key: &PrincipalKey,
 ) -> usize {
     seal_either(buf, Kind::ClientToServer, envelope, u32::from(room), body_len, key)
+}
+
+/// The same, and says that the client answers CHALLENGE ([`super::proof`]).
+///
+/// # Panics
+/// If `buf` is shorter than body and [`OVERHEAD`].
+#[must_use]
+pub fn seal_client_proving(
+    buf: &mut [u8],
+    envelope: &ClientEnvelope,
+    room: u16,
+    body_len: usize,
+    key: &PrincipalKey,
+) -> usize {
+    let [low, high] = room.to_le_bytes();
+    seal_either(buf, Kind::ClientToServer, envelope, u32::from_le_bytes([low, high, PROVES, 0]), body_len, key)
 }
 
 /// Puts a server's envelope and tag around the `body_len` bytes at [`ENVELOPE_LEN`]; returns the datagram's length.

@@ -15,6 +15,7 @@
 //! | [`clock`] | messages of the servers' clocks |
 //! | [`path`] | what a path between servers carries, and what is larger |
 //! | [`client`], [`answer`], [`records`], [`state`] | messages between clients and servers |
+//! | [`proof`] | how a client shows that it receives at its address |
 //! | [`forward`] | responses from a Tx host to a participant |
 //!
 //! **To write a client**, read [`client`] first; it says who sends what when.
@@ -45,6 +46,7 @@ pub mod header;
 pub mod participants;
 pub mod path;
 pub mod peer;
+pub mod proof;
 pub mod records;
 pub mod snapshot;
 pub mod speaks;
@@ -53,8 +55,8 @@ pub mod stop;
 
 pub use bytes::{BodyWriter, Few, Full};
 pub use envelope::{
-    ClientEnvelope, Kind, Opened, PeerEnvelope, open_client, open_peer, open_server, seal_client, seal_client_with,
-    seal_peer, seal_peer_with, seal_server, seal_server_with,
+    ClientEnvelope, Kind, Opened, PeerEnvelope, open_client, open_peer, open_server, seal_client, seal_client_proving,
+    seal_client_with, seal_peer, seal_peer_with, seal_server, seal_server_with,
 };
 pub use error::{DropReason, WireError};
 pub use participants::Participants;

@@ -3,6 +3,8 @@
 //! Any server answers, from what it has delivered by then: another may be ahead, never in contradiction. A session is not
 //! needed. A server that is no member answers REFUSED `not_member` with request 0, one with too many readers `overloaded`,
 //! and one of another instance than the envelope names `wrong_instance`.
+//! A principal that may not read what it asks for gets `malformed` with the detail
+//! [`FORBIDDEN`](super::client::Refused::FORBIDDEN).
 //!
 //! QUERY:
 //!
@@ -37,6 +39,10 @@
 //!
 //! Only a record that no page has room for whole, in datagrams much shorter than the default, is split over two RECORDS,
 //! as an answer is: the first ends in it, with `more` and its own number as `next`; the second begins with the rest of it.
+//!
+//! **Replay.** A QUERY changes nothing, and [`super::proof`] limits its answer. Old RECORDS and refusals name another reader's
+//! session: a reader puts a random one into its envelope, and the server echoes it. Its own old pages name an old id, or numbers
+//! that it has.
 //!
 //! **Invariants**: a [`RecordsView`] was validated whole. **Limits**: one datagram a page.
 //! **Not here**: retention (`protocol::ledger`).
@@ -169,6 +175,11 @@ fixed_message! {
     /// a server forgets who has not repeated it for five seconds. A repetition sends nothing again: what is between is on
     /// its way. If pages were lost, so that one begins above what the client expects, it sends FOLLOW with another id, and
     /// the server begins anew from there. `gone_below` tells a client that has fallen behind retention where it goes on.
+    ///
+    /// Until a client has shown that it receives, it gets one page for each FOLLOW ([`super::proof`]).
+    ///
+    /// **Replay**: from another address it takes no follower's place. With the forged address of a live follower it can end or
+    /// rewind that subscription until the follower's next FOLLOW. The follower loses no record.
     Follow = 0x44, 16 {
         /// Names the answers; the same id goes on with the same subscription.
         id: u32,

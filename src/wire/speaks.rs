@@ -13,6 +13,8 @@
 //!        0: the server says nothing about it; 65,535: as many as the client likes
 //! ```
 //!
+//! A client's bytes 4 and 5 are drawn in [`super::path`], and its byte 6 in [`super::proof`].
+//!
 //! **Why here.** Version 1 sends these bytes as zero and never looks at them, so old and new processes understand each
 //! other. An unknown message or flag is an error in version 1: nobody sends one before the receiver has said that it
 //! speaks it.

@@ -19,6 +19,8 @@
 //!
 //! **Why the question is as long as the answer.** An address in a datagram can be forged. A server never sends more to an
 //! address than came from there, so nobody can use it to flood another host.
+//! **Replay.** An old LOOK changes nothing, but its sender reads today's figures, which are not encrypted. An old STATE has
+//! another nonce, and the operator's command ignores it.
 //! **Compatibility**: a server without LOOK refuses it as [`Fault::Unreadable`](super::client::Fault::Unreadable).
 //! **Not here**: which figures are told and how they are packed (`stats::digest`).
 

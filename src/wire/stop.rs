@@ -17,6 +17,8 @@ fixed_message! {
     /// offset  0
     ///         | word, u64 |
     /// ```
+    ///
+    /// **Replay**: only the process that gave a word takes it. The sender gets a new word, which it cannot seal without the key.
     Stop = 0x4e, 8 {
         /// That of STOP_WORD; zero asks for one.
         word: u64,
@@ -30,6 +32,8 @@ fixed_message! {
     /// offset  0
     ///         | word, u64 |
     /// ```
+    ///
+    /// **Replay**: it echoes the session of STOP, which is random for each run of the operator's command.
     StopWord = 0x6e, 8 {
         /// What STOP must say; zero: the server finishes what it holds, and ends.
         word: u64,

@@ -18,6 +18,7 @@
 //! | 12 | the configuration was edited on one host only | `changes` |
 #![cfg(test)]
 
+mod addresses;
 mod changes;
 mod clock;
 mod crash;
@@ -36,6 +37,7 @@ mod memory;
 mod moved;
 mod overload;
 mod paths;
+mod principals;
 mod queries;
 mod replays;
 mod servers;

@@ -36,6 +36,7 @@ mod flight;
 mod grants;
 mod opening;
 mod peers;
+mod proofs;
 mod provisional;
 mod refusals;
 mod retries;
@@ -63,9 +64,10 @@ use crate::types::{
 use crate::wire::answer::AnswerView;
 use crate::wire::auth::{NameError, principal_id};
 use crate::wire::client::{RequestView, ToClient, parse_to_client, put_session};
+use crate::wire::proof::Challenge;
 use crate::wire::{
     BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, OVERHEAD, Opened, PAYLOAD_MIN, Participants,
-    body_max, open_server, seal_client_with,
+    body_max, open_server, seal_client_proving,
 };
 
 pub use self::types::{
@@ -115,6 +117,8 @@ pub struct Machine {
     peers: [Peer; SERVERS_MAX],
     rooms: [Room; SERVERS_MAX],
     sizes: [Sizes; SERVERS_MAX],
+    /// The CHALLENGE of each server that is still to be answered.
+    challenges: [Option<Challenge>; SERVERS_MAX],
     budget: Budget,
     /// No server had room for the latest request offered; when it is worth trying again at the latest.
     held_back: Option<LocalTime>,
@@ -170,6 +174,7 @@ impl Machine {
             peers: [Peer::default(); SERVERS_MAX],
             rooms: [Room::default(); SERVERS_MAX],
             sizes: [Sizes::default(); SERVERS_MAX],
+            challenges: [None; SERVERS_MAX],
             budget: Budget::default(),
             held_back: None,
             held_until: LocalTime::default(),
@@ -248,6 +253,9 @@ impl Machine {
             Ok(Opened::OtherVersion(_, version)) => return sink(Event::OtherVersion(server, version)),
             Err(reason) => return self.drop(reason),
         };
+        if let Some(challenge) = Challenge::of(body) {
+            return self.challenged(now, server, challenge);
+        }
         let Ok(messages) = parse_to_client(body, envelope.session) else { return self.drop(DropReason::Malformed) };
         let other = envelope.instance != Instance::NONE && envelope.instance != self.instance;
         // Who names an instance to say that it is lost tells of no other.
@@ -262,14 +270,9 @@ impl Machine {
             }
         }
         let (at, notice) = (server.place(), Notice::of(datagram));
-        if self.is_quiet(at, now) {
-            let notice = self.peers[at].notice(&self.config);
-            self.peers[at].come_back(now, notice);
-        }
-        self.peers[at].hear(now);
+        self.heard(now, at);
         self.rooms[at].hear(now, notice);
         self.sizes[at].back.came(datagram.len(), self.config.payload_max);
-        self.held_until = LocalTime::default();
         for (session, message) in messages {
             match message {
                 ToClient::Opened(opened) => self.opened(&opened),
@@ -316,7 +319,9 @@ impl Machine {
     /// A server for which there is something to send.
     #[must_use]
     pub fn output(&self) -> Option<ServerId> {
-        let waiting = |place: &usize| self.out[*place].first().is_some() || !self.opens[*place].is_empty();
+        let waiting = |place: &usize| {
+            self.out[*place].first().is_some() || !self.opens[*place].is_empty() || self.challenges[*place].is_some()
+        };
         (0..self.config.servers).find(waiting).map(server)
     }
 
@@ -324,6 +329,9 @@ impl Machine {
     ///
     /// `now` must have been read before the datagram is sent.
     pub fn fill(&mut self, now: LocalTime, server: ServerId, buf: &mut [u8]) -> usize {
+        if let Some(len) = self.fill_proof(server, buf) {
+            return len;
+        }
         if let Some(last) = self.sessions.rotate()
             && self.config.choice == Choice::Spread
             && self.sessions.open() < self.sessions.len().min(self.config.servers)
@@ -359,7 +367,7 @@ impl Machine {
             return 0;
         }
         self.counters.sent += 1;
-        seal_client_with(buf, &envelope, room, len, &self.config.key)
+        seal_client_proving(buf, &envelope, room, len, &self.config.key)
     }
 
     /// When [`Machine::tick`] has something to do, [`LocalTime::NEVER`] if only a datagram or a request can bring it.
@@ -439,6 +447,16 @@ impl Machine {
     #[must_use]
     pub const fn counters(&self) -> Counters {
         self.counters
+    }
+
+    /// The server at this place has spoken.
+    fn heard(&mut self, now: LocalTime, at: usize) {
+        if self.is_quiet(at, now) {
+            let notice = self.peers[at].notice(&self.config);
+            self.peers[at].come_back(now, notice);
+        }
+        self.peers[at].hear(now);
+        self.held_until = LocalTime::default();
     }
 
     const fn drop(&mut self, reason: DropReason) {

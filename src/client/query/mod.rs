@@ -62,10 +62,11 @@ use crate::engine::clock;
 use crate::types::{Instance, LocalTime, OrderNo, Principal, Refusal, ServerId, SessionId, Span, TxId};
 use crate::wire::auth::{NameError, principal_id};
 use crate::wire::client::{Refused, ToClient, parse_to_client};
+use crate::wire::proof::Challenge;
 use crate::wire::records::{Lookup, Page, Query, RecordsView};
 use crate::wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, OVERHEAD, Opened, PAYLOAD_MAX, PAYLOAD_MIN, open_server,
-    seal_client_with,
+    seal_client_proving,
 };
 
 pub mod pages;
@@ -107,7 +108,7 @@ pub enum QueryError {
         /// Its version.
         version: u8,
     },
-    /// The server does not understand: a defect.
+    /// With [`Refusal::Malformed`]: this principal may not read that; see the servers' `read.allowed`. Otherwise a defect.
     Refused(ServerId, Refusal),
     /// No principal can have this name.
     Name(NameError),
@@ -136,6 +137,10 @@ impl fmt::Display for QueryError {
             Self::Version { server, version } => {
                 write!(f, "server {server} speaks wire version {version}, this client {}", crate::wire::VERSION)
             }
+            Self::Refused(server, Refusal::Malformed) => write!(
+                f,
+                "server {server} does not let this principal read that; an operator can allow it in `read.allowed`"
+            ),
             Self::Refused(server, refusal) => write!(f, "server {server} refuses the query as {refusal}"),
             Self::Name(error) => write!(f, "{error}"),
             Self::Io(error) => write!(f, "socket: {error}"),
@@ -168,6 +173,8 @@ pub struct Reader {
     is_fixed: bool,
     timeout: Span,
     instance: Instance,
+    /// Random, and echoed by the servers, so that a recorded answer to another reader is not believed.
+    session: SessionId,
     id: u32,
     /// Which of [`ROOMS`] it tells the servers.
     room: usize,
@@ -201,6 +208,7 @@ impl Reader {
             is_fixed: server.is_some(),
             timeout,
             instance: Instance::NONE,
+            session: SessionId { nonce: super::seed(), ..SessionId::default() },
             id: u32::from_le_bytes([id[0], id[1], id[2], id[3]]),
             room: 0,
             buffer: vec![0; PAYLOAD_MAX],
@@ -333,9 +341,8 @@ impl Reader {
         let fits = write(&mut body);
         debug_assert!(fits.is_ok(), "a query fits every datagram");
         let len = body.len();
-        let envelope =
-            ClientEnvelope { instance: self.instance, principal: self.principal, session: SessionId::default() };
-        let len = seal_client_with(&mut datagram, &envelope, ROOMS[self.room], len, &self.cluster.key);
+        let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session: self.session };
+        let len = seal_client_proving(&mut datagram, &envelope, ROOMS[self.room], len, &self.cluster.key);
         match self.socket.send_to(&datagram[..len], self.address()) {
             Ok(_) => Ok(()),
             // A server whose name has no address is as good as one that is silent.
@@ -363,6 +370,12 @@ impl Reader {
             }
             Err(_) => return Ok(Heard::Nothing),
         };
+        if envelope.session != self.session {
+            return Ok(Heard::Nothing);
+        }
+        if let Some(challenge) = Challenge::of(body) {
+            return self.send(|body| challenge.proof().put(body)).map(|()| Heard::Nothing);
+        }
         let Ok(messages) = parse_to_client(body, envelope.session) else { return Ok(Heard::Nothing) };
         if envelope.instance != Instance::NONE {
             if self.instance != Instance::NONE && self.instance != envelope.instance {

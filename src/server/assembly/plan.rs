@@ -313,6 +313,7 @@ impl<'a> Plan<'a> {
         let each = self.depth() * (size_of::<Asked>() + size_of::<Outgoing>())
             + readers::INQUIRIES * size_of::<Inquiry>()
             + readers::SHEETS * size_of::<Sheet>()
+            + ingress::PROOF_BYTES
             + ingress::OPEN_MAX * self.payload()
             + ingress::refusals_max(self.payload()) * size_of::<(Reply, Refused)>()
             + size_of::<ClientKeys>();

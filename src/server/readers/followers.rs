@@ -1,0 +1,105 @@
+//! Who follows the order, and who gets one of a server's places for that.
+//!
+//! **Why an unproved follower has no place.** Anybody can replay a recorded FOLLOW from many ports. Such a follower gets one
+//! page for each FOLLOW, and can push out only other unproved ones ([`crate::wire::proof`]).
+//! **Limits**: [`FOLLOWERS_MAX`] places, `read.followers_per_key` of them for one principal; [`UNPROVED_MAX`] followers without a
+//! place. One that is pushed out goes on with its next FOLLOW.
+use super::{FOLLOWERS_MAX, GATHER};
+use crate::server::slots::{Reply, Trust};
+use crate::types::{LocalTime, Refusal, RequestNo};
+use crate::wire::client::Refused;
+use crate::wire::records::Follow;
+
+/// Most followers that have not shown that they receive.
+pub(super) const UNPROVED_MAX: usize = 64;
+
+/// One who follows the order.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Follower {
+    pub(super) desk: usize,
+    pub(super) reply: Reply,
+    pub(super) id: u32,
+    /// The next record to be sent, and its part.
+    pub(super) next: u64,
+    pub(super) part: u8,
+    /// Where the last page with records ended. A follower that asks on from there has received that page.
+    pub(super) page_end: Option<u64>,
+    /// The first record that there is no credit for.
+    pub(super) until: u64,
+    /// It asked since it was last sent anything: it is told where it stands, also if nothing is new.
+    pub(super) asked: bool,
+    pub(super) heard: LocalTime,
+    pub(super) sent: LocalTime,
+}
+
+impl Follower {
+    fn is(&self, desk: usize, reply: &Reply) -> bool {
+        self.desk == desk && self.reply.address == reply.address && self.reply.principal == reply.principal
+    }
+
+    pub(super) fn has_place(&self) -> bool {
+        self.reply.trust == Trust::Proved
+    }
+
+    /// When it is to be sent a page, if ever, with the order at `end`.
+    pub(super) fn due(&self, end: u64, full: u64) -> LocalTime {
+        if !self.asked && !self.has_place() {
+            return LocalTime::NEVER;
+        }
+        let waiting = end.min(self.until).saturating_sub(self.next);
+        if self.asked || self.part > 0 || waiting >= full {
+            return LocalTime::default();
+        }
+        if waiting == 0 { LocalTime::NEVER } else { self.sent.plus(GATHER) }
+    }
+}
+
+/// Takes a FOLLOW: a new reader, one that goes on, one that begins anew, or one that ends.
+pub(super) fn enrol(
+    followers: &mut Vec<Follower>,
+    per_key: usize,
+    desk: usize,
+    mut reply: Reply,
+    follow: &Follow,
+    now: LocalTime,
+) -> Option<Refused> {
+    let Follow { id, credit, from } = *follow;
+    if credit == 0 {
+        followers.retain(|follower| !follower.is(desk, &reply));
+        return None;
+    }
+    let from = from.get().max(1);
+    let at = followers.iter().position(|follower| follower.is(desk, &reply));
+    let known = at.map(|at| followers[at]);
+    let has_place = known.is_some_and(|known| known.has_place());
+    if !has_place && !has_room(followers, per_key, &reply) {
+        let (reason, request) = (Refusal::Overloaded, RequestNo::default());
+        return Some(Refused { request, retry_after_us: 1_000_000, reason, is_final: false, detail: 0 });
+    }
+    let goes_on = known.filter(|known| known.id == id);
+    let (page_end, sent) = goes_on.map(|known| (known.page_end, known.sent)).unwrap_or_default();
+    if has_place || page_end == Some(from) {
+        reply.trust = Trust::Proved;
+    }
+    // What lies between is on its way to it, or lost: then it begins anew, under another id.
+    let (next, part) = goes_on.filter(|known| from <= known.next).map_or((from, 0), |known| (known.next, known.part));
+    let until = from.saturating_add(u64::from(credit));
+    let follower = Follower { desk, reply, id, next, part, page_end, until, asked: true, heard: now, sent };
+    match at.or_else(|| pushed_out(followers).filter(|_| !follower.has_place())) {
+        Some(at) => followers[at] = follower,
+        None => followers.push(follower),
+    }
+    None
+}
+
+fn has_room(followers: &[Follower], per_key: usize, reply: &Reply) -> bool {
+    let placed = followers.iter().filter(|follower| follower.has_place());
+    let own = placed.clone().filter(|follower| follower.reply.principal == reply.principal);
+    placed.count() < FOLLOWERS_MAX && own.count() < per_key
+}
+
+/// The unproved follower that must make room for another, if one must.
+fn pushed_out(followers: &[Follower]) -> Option<usize> {
+    let unproved = (0..followers.len()).filter(|at| !followers[*at].has_place());
+    unproved.clone().min_by_key(|at| followers[*at].heard).filter(|_| unproved.count() >= UNPROVED_MAX)
+}
