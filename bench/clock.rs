@@ -3,10 +3,8 @@
 //!
 //! **Not here**: the measurement (`runs/clock.rs`), what benchmarks share (`support`).
 
-mod support;
-
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    support::main(env!("CARGO_CRATE_NAME"))
+    ordain_bench::clock(env!("CARGO_BIN_EXE_ordain"))
 }

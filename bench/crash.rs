@@ -2,10 +2,8 @@
 //!
 //! **Not here**: the measurement (`runs/crash.rs`), what benchmarks share (`support`).
 
-mod support;
-
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    support::main(env!("CARGO_CRATE_NAME"))
+    ordain_bench::crash(env!("CARGO_BIN_EXE_ordain"))
 }

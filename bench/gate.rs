@@ -2,8 +2,6 @@
 //!
 //! **Not here**: the measurement (`runs/gate.rs`), what benchmarks share (`support`).
 
-mod support;
-
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
@@ -12,9 +10,9 @@ mod counting;
 
 fn count() {
     // Relaxed: a figure, read by the thread that counts.
-    support::ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
+    ordain_bench::ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
 }
 
 fn main() -> ExitCode {
-    support::main(env!("CARGO_CRATE_NAME"))
+    ordain_bench::gate(env!("CARGO_BIN_EXE_ordain"))
 }

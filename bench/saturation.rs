@@ -2,10 +2,8 @@
 //!
 //! **Not here**: the measurement (`runs/saturation.rs`), what benchmarks share (`support`).
 
-mod support;
-
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    support::main(env!("CARGO_CRATE_NAME"))
+    ordain_bench::saturation(env!("CARGO_BIN_EXE_ordain"))
 }

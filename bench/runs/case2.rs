@@ -312,7 +312,7 @@ fn crash(pace: &Pace, variant: &Variant, settle: Span) -> Result<(Figures, Count
     Ok((figures, counted))
 }
 
-pub(in crate::support) fn run(args: &Args) -> Result<Found, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let loads: &[f64] = if args.quick { &LOADS_QUICK } else { &LOADS };
     let bare = Floor::commit(u16::from(SERVERS))?.open(1_000.0, Span::millis(1_000))?;
     let steady_loads: Vec<f64> = loads.iter().copied().filter(|load| *load <= STEADY).collect();

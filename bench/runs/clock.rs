@@ -234,7 +234,7 @@ fn at_most(figures: &Value, path: &str, most: f64) -> Value {
     json!({"of": path, "target_max": most, "found": found, "reached": found.map(|found| found <= most)})
 }
 
-pub(in crate::support) fn run(args: &Args) -> Result<Found, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut engine = String::new();
     let mut figures = Map::new();
     figures.insert("drift_ppm".to_owned(), json!(DRIFT_PPM));

@@ -15,8 +15,8 @@ use crate::support::Failure;
 use crate::support::figures::{Figures, Spread};
 use crate::support::process::{self, Process};
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bench/peers/corosync.sh");
-const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bench/peers/cpg.c");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/corosync.sh");
+const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/cpg.c");
 /// A run that takes longer than its time and this is ended.
 const EXTRA: Span = Span::secs(25);
 

@@ -73,7 +73,7 @@ impl Loss {
     }
 }
 
-pub(in crate::support) fn run(args: &Args) -> Result<Found, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     if let Some(seconds) = args.cut {
         return cut(args, Span::secs(u64::from(seconds)));
     }

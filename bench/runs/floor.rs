@@ -10,9 +10,9 @@ use crate::support::floor::{BYTES, Floor};
 use crate::support::{Args, Failure, Found};
 
 /// Requests in flight of the echo, the best of which counts.
-pub(in crate::support) const WINDOWS: [usize; 2] = [128, 512];
+pub(crate) const WINDOWS: [usize; 2] = [128, 512];
 
-pub(in crate::support) fn run(args: &Args) -> Result<Found, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(3, 7);
     let duration = Span::millis(if args.quick { 1_500 } else { 5_000 });
     let (mut pair, mut commit) = (Floor::pair()?, Floor::commit(3)?);

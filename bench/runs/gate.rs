@@ -88,7 +88,7 @@ fn floor(sequence: &[(OrderNo, TxId)], arrivals: &[usize]) -> Figures {
     Figures::from([("ns_a_response", count(took) / count(RESPONSES))])
 }
 
-pub(in crate::support) fn run(args: &Args) -> Result<Found, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let (sequence, arrivals) = (sequence(), arrivals());
     let mut runs: [Vec<Figures>; DEPTHS.len()] = Default::default();
     let mut floors = Vec::new();

@@ -25,7 +25,7 @@ const DATAGRAMS_MAX: f64 = 6.0;
 /// How much more is still taken for the same: headers of the servers' start are among those counted.
 const SLACK: f64 = 1.02;
 
-pub(in crate::support) fn run(args: &Args) -> Result<Found, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(3, 7);
     let duration = Span::millis(if args.quick { 2_000 } else { 6_000 });
     let mut floor = Floor::commit(u16::from(SERVERS))?;

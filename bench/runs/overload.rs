@@ -56,7 +56,7 @@ fn slowed<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
     slowed.into_iter().chain(more.iter().copied()).collect()
 }
 
-pub(in crate::support) fn run(args: &Args) -> Result<Found, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut samples = Samples::open(args.samples.clone())?;
     let is_wanted = |part| args.parts.is_empty() || args.parts.contains(&part);
     let bare = Floor::commit(u16::from(SERVERS))?.open(1_000.0, Span::millis(500))?;

@@ -40,7 +40,7 @@ impl Runs {
     }
 }
 
-pub(in crate::support) fn run(args: &Args) -> Result<Found, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(1, 7);
     let duration = Span::millis(if args.quick { 1_000 } else { 3_000 });
     let seconds = count(duration.get()) / 1e9;

@@ -99,7 +99,7 @@ fn points(args: &Args) -> Vec<Point> {
     points
 }
 
-pub(in crate::support) fn run(args: &Args) -> Result<Found, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(1, 7);
     let duration = Span::millis(if args.quick { 700 } else { 3_000 });
     let mut engine = String::new();

@@ -50,7 +50,7 @@ use crate::support::process::{self, Process};
 use crate::support::{Args, Failure, Found};
 
 /// First argument of the driver.
-pub(in crate::support) const DRIVER: &str = "stages-driver";
+pub(crate) const DRIVER: &str = "stages-driver";
 /// Requests handed over for each server in a round.
 const BURST: usize = 32;
 /// Forming an instance, opening its sessions and answering what is under way take no longer, also under callgrind.
@@ -445,7 +445,7 @@ fn measured_rounds(driver: &mut Driver) {
 }
 
 /// The driver as a process of its own: entries, servers, requests a datagram, participants, history, and 1 if insured.
-pub(in crate::support) fn driver(arguments: &[String]) -> Result<(), Failure> {
+pub(crate) fn driver(arguments: &[String]) -> Result<(), Failure> {
     let numbers: Vec<usize> = arguments.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
     let [entries, servers, per_datagram, participants, history, insured] = numbers[..] else {
         return Err("six numbers".into());
@@ -546,7 +546,7 @@ pub(super) fn instructions_in(program: &Path, entries: usize) -> Result<Option<f
     Ok(counted.and_then(|counted| counted["total"].as_f64()))
 }
 
-pub(in crate::support) fn run(args: &Args) -> Result<Found, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(3, 7);
     let entries = if args.quick { 50_000 } else { 500_000 };
     let counted = if args.quick { 3_000 } else { 30_000 };

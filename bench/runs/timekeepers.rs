@@ -23,7 +23,7 @@ const LOCK: Span = Span::secs(7);
 const NAMES: [&str; 3] = ["ordain-sw", "ordain-c1", "ordain-c2"];
 
 /// Both, running; other things may be measured while they find their footing. What could not be started says why.
-pub(in crate::support) struct Timekeepers {
+pub(crate) struct Timekeepers {
     ptp4l: Result<Pair, Failure>,
     chrony: Result<Pair, Failure>,
     since: LocalTime,
@@ -45,7 +45,7 @@ impl Pair {
 
 impl Timekeepers {
     /// Starts both.
-    pub(in crate::support) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let hosts = Hosts::new();
         let (ptp4l, chrony) = match &hosts {
             Ok(_) => (ptp4l(), chrony()),
@@ -55,7 +55,7 @@ impl Timekeepers {
     }
 
     /// What they say, the first asked for so many seconds.
-    pub(in crate::support) fn told(self, seconds: u64) -> Value {
+    pub(crate) fn told(self, seconds: u64) -> Value {
         let Self { ptp4l, chrony, since, hosts } = self;
         if let Err(cause) = &hosts {
             return json!({"not_compared": cause.to_string()});

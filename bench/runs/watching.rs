@@ -39,7 +39,7 @@ const WATCHERS: &[(&str, Watcher, f64)] = &[
     ("following_the_stream", follow, 1.10),
 ];
 
-pub(in crate::support) fn run(args: &Args) -> Result<Found, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(3, 8);
     let duration = Span::millis(if args.quick { 1_800 } else { 8_000 });
     let mut floor = Floor::commit(u16::from(SERVERS))?;
@@ -125,7 +125,7 @@ fn beside(cluster: &Cluster, watcher: Watcher, duration: Span) -> Result<Figures
 /// A scrape of every server once a second, and `ordain top` beside it.
 fn scrape_and_top(cluster: &Cluster, done: &AtomicBool) -> Result<u64, String> {
     let words = |error: std::io::Error| error.to_string();
-    let mut top = process::command(env!("CARGO_BIN_EXE_ordain"));
+    let mut top = process::command(crate::support::ordain());
     top.args(["top", "--config"]).arg(cluster.config()).stdin(Stdio::null()).stdout(Stdio::null());
     let mut top = top.spawn().map_err(words)?;
     let mut looks = 0_u64;
@@ -171,7 +171,7 @@ fn status(cluster: &Cluster, done: &AtomicBool) -> Result<u64, String> {
             continue;
         }
         due = due.plus(Span::secs(1));
-        let mut command = process::command(env!("CARGO_BIN_EXE_ordain"));
+        let mut command = process::command(crate::support::ordain());
         command.args(["status", "--json", "--config"]).arg(cluster.config());
         let output = command.stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
         let servers = output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).count();
@@ -186,14 +186,14 @@ fn status(cluster: &Cluster, done: &AtomicBool) -> Result<u64, String> {
 /// `ordain query stream --follow --json` from the end of what is ordered, into a file.
 fn follow(cluster: &Cluster, done: &AtomicBool) -> Result<u64, String> {
     let words = |error: std::io::Error| error.to_string();
-    let mut end = process::command(env!("CARGO_BIN_EXE_ordain"));
+    let mut end = process::command(crate::support::ordain());
     end.args(["status", "--json", "--config"]).arg(cluster.config());
     let output = end.stdin(Stdio::null()).output().map_err(words)?;
     let ordered = output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let ordered = ordered.filter_map(|line| serde_json::from_slice::<Value>(line).ok()?["n_ordered"].as_u64()).max();
     let from = ordered.ok_or("status says nothing of what was ordered")? + 1;
     let path = cluster.config().with_file_name("followed");
-    let mut command = process::command(env!("CARGO_BIN_EXE_ordain"));
+    let mut command = process::command(crate::support::ordain());
     command.args(["query", "stream", "--follow", "--json", "--from", &from.to_string(), "--config"]);
     command.arg(cluster.config()).stdin(Stdio::null()).stdout(File::create(&path).map_err(words)?);
     let mut child = command.spawn().map_err(words)?;

@@ -102,7 +102,7 @@ impl Cluster {
     /// The same, each with settings of its own (`section.key=value`), by place. Ports that were free and are not any more, since
     /// others start servers here too, are given up for others.
     pub(crate) fn start_each(n: u8, settings: &[(&str, &str)], each: &[Vec<String>]) -> Result<Self, Failure> {
-        Self::start_anew(Path::new(env!("CARGO_BIN_EXE_ordain")), n, settings, each)
+        Self::start_anew(super::ordain(), n, settings, each)
     }
 
     fn start_anew(program: &Path, n: u8, settings: &[(&str, &str)], each: &[Vec<String>]) -> Result<Self, Failure> {

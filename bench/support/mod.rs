@@ -12,25 +12,39 @@ pub(crate) mod curves;
 pub(crate) mod figures;
 pub(crate) mod floor;
 pub(crate) mod gauges;
+#[path = "../../tests/shared/links.rs"]
 pub(crate) mod links;
 pub(crate) mod load;
 pub(crate) mod plot;
 pub(crate) mod process;
-#[path = "../runs/mod.rs"]
-mod runs;
 pub(crate) mod settling;
 pub(crate) mod throttle;
 
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 
 use clap::Parser;
 use serde_json::{Map, Value, json};
 
+use crate::runs;
+
 /// Allocations so far, in a program whose allocator counts them; zero in others.
-pub(crate) static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
+pub static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
+
+static ORDAIN: OnceLock<PathBuf> = OnceLock::new();
+
+/// The program that is measured. Cargo names it only to the benchmarks, not to this library.
+pub(crate) fn ordain() -> &'static Path {
+    ORDAIN.get().expect("main sets it first")
+}
+
+/// What one benchmark measures.
+type Measure = fn(&Args) -> Result<Found, Failure>;
+/// A job that a benchmark starts its own program for: the first argument that selects it, and its function.
+type Job = (&'static str, fn(&[String]) -> Result<(), Failure>);
 
 /// Anything that ends a benchmark.
 pub(crate) type Failure = Box<dyn std::error::Error>;
@@ -75,9 +89,6 @@ pub(crate) struct Args {
     /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload)
     #[arg(long, value_name = "FILE")]
     pub(crate) before_stages: Option<PathBuf>,
-    /// Be another of the benchmarks: they are one program
-    #[arg(long, hide = true, value_name = "NAME")]
-    be: Option<String>,
     /// What cargo adds
     #[arg(long, hide = true)]
     bench: bool,
@@ -103,13 +114,14 @@ pub(crate) struct Found {
 }
 
 /// A benchmark from its command line to its object on stdout. The same program also serves as a process of the floor
-/// and of the stages, when its first argument says so.
-pub(crate) fn main(bench: &str) -> ExitCode {
+/// or does its `job`, when its first argument says so.
+pub(crate) fn main(bench: &str, ordain: &str, measure: Measure, job: Option<Job>) -> ExitCode {
+    ORDAIN.get_or_init(|| ordain.into());
     let arguments: Vec<String> = std::env::args().collect();
-    let done = match arguments.get(1).map(String::as_str) {
-        Some(floor::NODE) => floor::node(&arguments[2..]),
-        Some(runs::stages::DRIVER) => runs::stages::driver(&arguments[2..]),
-        _ => run(bench, &Args::parse()),
+    let done = match (arguments.get(1).map(String::as_str), job) {
+        (Some(floor::NODE), _) => floor::node(&arguments[2..]),
+        (Some(first), Some((name, job))) if first == name => job(&arguments[2..]),
+        _ => run(bench, measure, &Args::parse()),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -121,23 +133,9 @@ pub(crate) fn main(bench: &str) -> ExitCode {
     }
 }
 
-fn run(bench: &str, args: &Args) -> Result<(), Failure> {
-    let bench = args.be.as_deref().unwrap_or(bench);
+fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Failure> {
     let machine = process::Machine::now();
-    let found = match bench {
-        "floor" => runs::floor::run(args)?,
-        "light" => runs::light::run(args)?,
-        "saturation" => runs::saturation::run(args)?,
-        "stages" => runs::stages::run(args)?,
-        "peers" => runs::peers::run(args)?,
-        "gate" => runs::gate::run(args)?,
-        "clock" => runs::clock::run(args)?,
-        "crash" => runs::crash::run(args)?,
-        "case2" => runs::case2::run(args)?,
-        "overload" => runs::overload::run(args)?,
-        "watching" => runs::watching::run(args)?,
-        other => return Err(format!("no such benchmark: {other}").into()),
-    };
+    let found = measure(args)?;
     let mut object = json!({
         "schema": 1,
         "bench": bench,

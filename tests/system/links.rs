@@ -9,7 +9,7 @@ use ordain::protocol::Refusal;
 use super::status::of;
 use super::support::{Cluster, RawClient, Said, wait_for};
 
-#[path = "../../bench/support/links.rs"]
+#[path = "../shared/links.rs"]
 mod network;
 
 use network::Links;
