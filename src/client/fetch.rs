@@ -278,6 +278,12 @@ mod tests {
     }
 
     #[test]
+    fn new_gate_knows_no_place() {
+        let gate = Participant::new(ME, WINDOW);
+        assert!(!gate.knows(seq(0)) && !gate.knows(seq(1)));
+    }
+
+    #[test]
     fn restart_catches_up_by_windows() {
         let mut gate = Participant::resume(ME, WINDOW, INSTANCE, seq(10));
         let mut service = Service::has(5, 110);

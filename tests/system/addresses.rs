@@ -8,11 +8,12 @@ use ordain::client::cluster::Cluster as Servers;
 use ordain::client::query::Reader;
 use ordain::client::tx_host::{Client, Options};
 use ordain::keys::Identity;
-use ordain::types::{NodeId, OrderNo, RequestNo, Span};
-use ordain::wire::client::{RequestView, ToClient};
+use ordain::types::{Instance, NodeId, OrderNo, RequestNo, SessionId, Span};
+use ordain::wire::auth::{ClusterKey, KeyCache};
+use ordain::wire::client::{RequestView, ToClient, ToServer, parse_to_server};
 use ordain::wire::proof::Challenge;
-use ordain::wire::records::{Follow, Lookup, Query};
-use ordain::wire::{ENVELOPE_LEN, Participants};
+use ordain::wire::records::{Follow, Lookup, Page, Query, RecordsWriter};
+use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Opened, Participants, open_client, seal_server};
 
 use super::status::of;
 use super::support::{Cluster, PATIENCE, RawClient, Said, tx_id, wait_for};
@@ -163,6 +164,31 @@ fn copy_of_a_request_under_way_does_not_take_its_answer() {
 }
 
 #[test]
+fn reader_ignores_a_recorded_page_of_an_earlier_instance() {
+    let (server, key) = (socket(10), ClusterKey::PUBLIC);
+    let identity = Identity::derive(&key, "audit").unwrap();
+    let mut reader = Reader::new(Servers::new(vec![server.local_addr().unwrap()], &identity), None, TIMEOUT).unwrap();
+    std::thread::scope(|scope| {
+        let asking = scope.spawn(|| reader.tx(tx_id(1)).unwrap());
+        while !asking.is_finished() {
+            let Some((datagram, from)) = receive(&server) else { continue };
+            let Ok(Opened::Body(asked, body)) = open_client(&datagram, &mut KeyCache::new(&key)) else { continue };
+            let Some((_, ToServer::Query(query))) = parse_to_server(body, asked.session).unwrap().next() else {
+                continue;
+            };
+            for (instance, session) in [(1, SessionId::default()), (2, asked.session)] {
+                let mut page = [0; 200];
+                let len = RecordsWriter::message(&mut page[ENVELOPE_LEN..], query.id).finish(&Page::default());
+                let envelope = ClientEnvelope { instance: Instance::new(instance), session, ..asked };
+                let len = seal_server(&mut page, &envelope, len, identity.key());
+                server.send_to(&page[..len], from).unwrap();
+            }
+        }
+    });
+    assert_eq!(reader.instance(), Instance::new(2));
+}
+
+#[test]
 fn older_program_orders_queries_and_follows() {
     let Some(before) = std::env::var_os("ORDAIN_TEST_BEFORE") else {
         println!("ORDAIN_TEST_BEFORE names no older program: nothing was tried");
@@ -183,4 +209,18 @@ fn older_program_orders_queries_and_follows() {
     (0..20).for_each(|_| assert_eq!(lines(&["order", "--participants", &ids, "--history", "16"]), 1));
     assert_eq!(lines(&["query", "stream"]), 20);
     assert_eq!(lines(&["query", "stream", "--follow", "--limit", "20"]), 20);
+}
+
+#[test]
+fn library_reads_at_an_older_server() {
+    let Some(before) = std::env::var_os("ORDAIN_TEST_BEFORE") else {
+        println!("ORDAIN_TEST_BEFORE names no older program: nothing was tried");
+        return;
+    };
+    let mut cluster = Cluster::prepare_by(Command::new(&before), 1, &[]);
+    cluster.spawn_by(Command::new(&before), 1, &[]);
+    cluster.wait_log(1, "ready: instance");
+    let servers = Servers::new(vec![cluster.client_address(1)], &Identity::derive(&cluster.key(), "audit").unwrap());
+    let mut reader = Reader::new(servers, None, TIMEOUT).unwrap();
+    assert_eq!(reader.tx(tx_id(1)).unwrap(), None);
 }

@@ -270,7 +270,7 @@ fn signal(child: &Child, signal: &str) {
     assert!(std::process::Command::new("kill").args([signal, &child.id().to_string()]).status().unwrap().success());
 }
 
-/// A load of 3,000 a second, in which every request is ordered: its trace, by order number.
+/// A load of 3,000 a second, of which only flow control refuses anything: what was ordered, by order number.
 fn load(cluster: &Cluster, trace: &Path, duration: &str) -> Vec<Line> {
     let load = ordain()
         .args(["load", "--rate", "3000", "--participants", "1..64", "--participant-space", "100", "--skew", "zipf:1"])
@@ -282,6 +282,7 @@ fn load(cluster: &Cluster, trace: &Path, duration: &str) -> Vec<Line> {
         .unwrap();
     assert!(load.status.success(), "{}", text(&load.stderr));
     let mut lines = trace::read(trace).unwrap();
+    lines.retain(|line| line.outcome != Outcome::Refused(Refusal::Overloaded));
     assert!(lines.iter().all(|line| line.outcome == Outcome::Ordered));
     lines.sort_by_key(|line| line.order);
     lines

@@ -212,7 +212,8 @@ impl Participant {
     /// Whether it is known who has a place; the gate remembers some released ones too.
     #[must_use]
     pub fn knows(&self, seq: ParticipantSeq) -> bool {
-        self.slot(seq).is_some()
+        // An empty slot has the number zero, which is no place.
+        seq.get() > 0 && self.slot(seq).is_some()
     }
 
     /// The service is of this instance, whatever it told.
