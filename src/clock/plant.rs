@@ -15,38 +15,4 @@ pub enum OmittedTerm {
 }
 
 /// Which part, if any, is left out.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Plant {
-    #[cfg(test)]
-    fault: Option<OmittedTerm>,
-}
-
-impl Plant {
-    /// None: the bound is whole.
-    pub const NONE: Self = Self {
-        #[cfg(test)]
-        fault: None,
-    };
-
-    /// This part is left out.
-    #[cfg(test)]
-    #[must_use]
-    pub fn new(fault: OmittedTerm) -> Self {
-        Self { fault: Some(fault) }
-    }
-
-    /// Whether `fault` is planted here; always false outside test builds.
-    #[cfg(test)]
-    #[must_use]
-    pub fn is(self, fault: OmittedTerm) -> bool {
-        self.fault == Some(fault)
-    }
-
-    /// Whether `fault` is planted here; always false outside test builds.
-    #[cfg(not(test))]
-    #[must_use]
-    #[inline]
-    pub const fn is(self, _: OmittedTerm) -> bool {
-        false
-    }
-}
+pub type Plant = crate::types::Planted<OmittedTerm>;

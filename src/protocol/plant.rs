@@ -87,38 +87,4 @@ pub enum RemovedRule {
 }
 
 /// Which fault, if any, is planted in a server.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Plant {
-    #[cfg(test)]
-    fault: Option<RemovedRule>,
-}
-
-impl Plant {
-    /// None: all rules hold.
-    pub const NONE: Self = Self {
-        #[cfg(test)]
-        fault: None,
-    };
-
-    /// This rule is removed.
-    #[cfg(test)]
-    #[must_use]
-    pub fn new(fault: RemovedRule) -> Self {
-        Self { fault: Some(fault) }
-    }
-
-    /// Whether `fault` is planted here; always false outside test builds.
-    #[cfg(test)]
-    #[must_use]
-    pub fn is(self, fault: RemovedRule) -> bool {
-        self.fault == Some(fault)
-    }
-
-    /// Whether `fault` is planted here; always false outside test builds.
-    #[cfg(not(test))]
-    #[must_use]
-    #[inline]
-    pub const fn is(self, _: RemovedRule) -> bool {
-        false
-    }
-}
+pub type Plant = crate::types::Planted<RemovedRule>;

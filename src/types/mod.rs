@@ -3,6 +3,7 @@
 mod ids;
 mod numbers;
 mod participants;
+mod planted;
 mod refusal;
 
 pub use ids::{Incarnation, Instance, Principal, ServerId, SessionId, StreamId, TxId};
@@ -10,6 +11,7 @@ pub use numbers::{
     Epoch, FrameNo, LocalTime, Look, NodeId, OrderNo, ParticipantSeq, Reading, RequestNo, Span, Timestamp,
 };
 pub use participants::{Participants, ParticipantsError, ParticipantsIter};
+pub use planted::Planted;
 pub use refusal::Refusal;
 
 /// Most servers in a cluster (1, 3, 5 or 7).

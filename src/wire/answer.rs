@@ -285,14 +285,7 @@ pub struct Parts<'a> {
 impl<'a> Iterator for Parts<'a> {
     type Item = PartView<'a>;
     fn next(&mut self) -> Option<Self::Item> {
-        if self.left.is_empty() {
-            return None;
-        }
-        let mut r = Reader::new(ANSWER, self.left);
-        let part = PartView::read(&mut r).ok();
-        debug_assert!(part.is_some(), "validated when parsed");
-        self.left = r.rest();
-        part
+        Reader::next_item(ANSWER, &mut self.left, PartView::read)
     }
 }
 

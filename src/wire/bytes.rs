@@ -167,6 +167,21 @@ impl<'a> Reader<'a> {
     pub(super) const fn rest(&self) -> &'a [u8] {
         self.left
     }
+    /// Takes the first item off `left`, a list in a message of this kind that was validated before.
+    pub(super) fn next_item<T>(
+        kind: u8,
+        left: &mut &'a [u8],
+        read: impl FnOnce(&mut Self) -> Result<T, WireError>,
+    ) -> Option<T> {
+        if left.is_empty() {
+            return None;
+        }
+        let mut r = Self::new(kind, left);
+        let item = read(&mut r).ok();
+        debug_assert!(item.is_some(), "validated when parsed");
+        *left = r.rest();
+        item
+    }
     /// Nothing may be left.
     pub(super) const fn end(&self) -> Result<(), WireError> {
         if self.left.is_empty() {

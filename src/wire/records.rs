@@ -369,14 +369,7 @@ pub struct Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = RecordView<'a>;
     fn next(&mut self) -> Option<Self::Item> {
-        if self.left.is_empty() {
-            return None;
-        }
-        let mut r = Reader::new(RECORDS, self.left);
-        let record = RecordView::read(&mut r).ok();
-        debug_assert!(record.is_some(), "validated when parsed");
-        self.left = r.rest();
-        record
+        Reader::next_item(RECORDS, &mut self.left, RecordView::read)
     }
 }
 

@@ -48,7 +48,7 @@ use std::collections::VecDeque;
 
 use self::answers::Answers;
 use self::budget::Budget;
-use self::flight::{Flight, List, Pool, Queue};
+use self::flight::{Flight, Links, List, Pool, Queue};
 use self::grants::{FRESH, Room};
 use self::peers::Peer;
 use self::provisional::{Store, digest};
@@ -475,19 +475,25 @@ impl Machine {
         self.finish(slot, end, OrderNo::default(), sink);
     }
 
-    /// Puts a request at the end of a queue.
-    fn enqueue(&mut self, slot: u32, queue: Queue) {
-        let flight = self.pool.get_mut(slot);
-        flight.queue = queue;
-        let at = flight.asked.place();
+    /// The list of a queue at the server in place `at`, and the links that all queues share.
+    fn list(&mut self, queue: Queue, at: usize) -> Option<(&mut Links, &mut List)> {
         let list = match queue {
             Queue::Out => &mut self.out[at],
             Queue::Wait(level) => &mut self.wait[at][usize::from(level)],
             Queue::Refused(level) => &mut self.refused[usize::from(level)],
             Queue::Homeless => &mut self.homeless,
-            Queue::Nowhere => return,
+            Queue::Nowhere => return None,
         };
-        self.pool.queues.push_back(list, slot);
+        Some((&mut self.pool.queues, list))
+    }
+
+    /// Puts a request at the end of a queue.
+    fn enqueue(&mut self, slot: u32, queue: Queue) {
+        let flight = self.pool.get_mut(slot);
+        flight.queue = queue;
+        let at = flight.asked.place();
+        let Some((links, list)) = self.list(queue, at) else { return };
+        links.push_back(list, slot);
         if queue.is_at_server() {
             self.rooms[at].enter();
         }
@@ -497,14 +503,8 @@ impl Machine {
     fn dequeue(&mut self, slot: u32) {
         let flight = self.pool.get_mut(slot);
         let (queue, at) = (std::mem::take(&mut flight.queue), flight.asked.place());
-        let list = match queue {
-            Queue::Out => &mut self.out[at],
-            Queue::Wait(level) => &mut self.wait[at][usize::from(level)],
-            Queue::Refused(level) => &mut self.refused[usize::from(level)],
-            Queue::Homeless => &mut self.homeless,
-            Queue::Nowhere => return,
-        };
-        self.pool.queues.remove(list, slot);
+        let Some((links, list)) = self.list(queue, at) else { return };
+        links.remove(list, slot);
         if queue.is_at_server() {
             self.rooms[at].leave();
         }

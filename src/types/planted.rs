@@ -1,0 +1,48 @@
+//! A fault that is planted on purpose, to test the tests. Outside test builds it has no size and is never there.
+
+use core::marker::PhantomData;
+
+/// Which fault of kind `F`, if any, is planted.
+#[derive(Clone, Copy, Debug)]
+pub struct Planted<F> {
+    #[cfg(test)]
+    fault: Option<F>,
+    kind: PhantomData<F>,
+}
+
+impl<F: Copy + PartialEq> Planted<F> {
+    /// No fault.
+    pub const NONE: Self = Self {
+        #[cfg(test)]
+        fault: None,
+        kind: PhantomData,
+    };
+
+    /// Plants this fault.
+    #[cfg(test)]
+    #[must_use]
+    pub fn new(fault: F) -> Self {
+        Self { fault: Some(fault), kind: PhantomData }
+    }
+
+    /// Whether `fault` is planted here; always false outside test builds.
+    #[cfg(test)]
+    #[must_use]
+    pub fn is(self, fault: F) -> bool {
+        self.fault == Some(fault)
+    }
+
+    /// Whether `fault` is planted here; always false outside test builds.
+    #[cfg(not(test))]
+    #[must_use]
+    #[inline]
+    pub const fn is(self, _: F) -> bool {
+        false
+    }
+}
+
+impl<F: Copy + PartialEq> Default for Planted<F> {
+    fn default() -> Self {
+        Self::NONE
+    }
+}
