@@ -408,7 +408,6 @@ fn io_error(path: &Path, source: io::Error) -> KeyError {
     KeyError::Io { path: path.to_owned(), source }
 }
 
-#[cfg(feature = "server")]
 fn hex(bytes: &[u8; KEY_LEN]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
