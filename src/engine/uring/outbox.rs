@@ -27,6 +27,10 @@ pub(super) const SEGMENTS_MAX: u16 = 64;
 pub(super) const BYTES_MAX: usize = 65_507;
 /// Destinations remembered at a time, as a power of two; one that is forgotten begins a new batch.
 const RECENT_BITS: u32 = 6;
+/// Slots of `recent` that a destination may use: enough for all peers of a server, even if their hashes are equal.
+const PROBES: usize = 8;
+/// Marks a free slot of `recent`.
+const NO_BATCH: u16 = u16::MAX;
 const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
 
 /// The control message that names the segments' size.
@@ -142,7 +146,7 @@ impl Outbox {
             batches: (0..count).map(|_| Batch::empty()).collect(),
             begun: 0,
             submitted: 0,
-            recent: [0; 1 << RECENT_BITS],
+            recent: [NO_BATCH; 1 << RECENT_BITS],
             vectors: vec![nothing; count.into()].into_boxed_slice(),
             vectors_used: 0,
         })
@@ -187,7 +191,7 @@ impl Outbox {
         let slot = self.used;
         self.slots[usize::from(slot)] = Slot { start: self.filled, len, next: slot };
         (self.used, self.filled) = (slot + 1, self.filled + len);
-        let place = recent_place(socket, to);
+        let place = self.recent_slot(socket, to);
         let latest = usize::from(self.recent[place]);
         // Port 0 is refused like a batch that cannot be cut: such an address, which anyone can forge, must not look like one.
         let gather = len < gathered && to.port() != 0;
@@ -203,6 +207,16 @@ impl Outbox {
             self.begun += 1;
         }
         Some(len)
+    }
+
+    /// The destination's slot in `recent`: its own, else a free one, else one that another destination loses.
+    fn recent_slot(&self, socket: SocketId, to: SocketAddr) -> usize {
+        let first = recent_place(socket, to);
+        let fits = |slot: &usize| {
+            let batch = self.batches.get(usize::from(self.recent[*slot]));
+            batch.is_none_or(|batch| batch.socket == socket && batch.to == to)
+        };
+        (first..first + PROBES).map(|slot| slot % self.recent.len()).find(fits).unwrap_or(first)
     }
 
     /// Whether something waits to be put into the submission ring.
@@ -251,6 +265,7 @@ impl Outbox {
     /// The kernel is done with all of them.
     pub(super) fn release_all(&mut self) {
         (self.filled, self.used, self.begun, self.submitted, self.vectors_used) = (0, 0, 0, 0, 0);
+        self.recent.fill(NO_BATCH);
     }
 }
 
@@ -293,7 +308,7 @@ impl std::fmt::Debug for Outbox {
 
 #[cfg(test)]
 mod tests {
-    use super::{BYTES_MAX, Outbox};
+    use super::{BYTES_MAX, Outbox, recent_place};
     use crate::engine::backend::SocketId;
     use std::net::SocketAddr;
 
@@ -326,6 +341,14 @@ mod tests {
     fn destinations_in_turn_gather_each_their_own() {
         let queued: Vec<_> = (0..30).map(|n| (1 + n % 3, 500)).collect();
         assert_eq!(batches(32, &queued), [(1, 10, 10), (2, 10, 10), (3, 10, 10)]);
+    }
+
+    #[test]
+    fn destinations_with_equal_hashes_gather_too() {
+        let ports: Vec<u16> =
+            (1..2_000).filter(|port| recent_place(SocketId::new(0), to(*port)) == 63).take(6).collect();
+        let queued: Vec<_> = (0..30).map(|n| (ports[n % 6], 500)).collect();
+        assert_eq!(batches(32, &queued), ports.iter().map(|port| (*port, 5, 5)).collect::<Vec<_>>());
     }
 
     #[test]
