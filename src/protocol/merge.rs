@@ -117,7 +117,7 @@ impl<W: Copy> Core<W> {
         };
         // Without a number nobody waits for an answer.
         let outcome = match entry.purpose() {
-            Purpose::Order => self.ledger.deliver(&entry),
+            Purpose::Order => self.ledger.deliver_with(&entry, self.streams.id_share(row, stream.head_frame())),
             Purpose::End => {
                 self.ledger.end_session(entry.ts, entry.principal, entry.session);
                 Outcome::Refused(Refusal::SessionUnknown)

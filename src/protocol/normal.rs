@@ -79,7 +79,7 @@ impl<W: Copy> Core<W> {
             tx: request.tx,
             participants: request.participants,
         };
-        let is_written = self.streams.write(now.local, &entry);
+        let is_written = self.streams.write(now.local, &entry, self.id_share(now));
         self.counters.stamped += u64::from(is_written);
         is_written
     }

@@ -190,6 +190,10 @@ impl<W: Copy> Core<W> {
 
     /// Tells the sender, and the log, if it is configured so differently that they can not work together.
     pub(super) fn terms_differ(&mut self, now: Now, from: Sender, terms: &Terms, out: &mut impl Outbox<W>) -> bool {
+        if self.lacks_quota(from) {
+            out.event(Event::PeerTooOld { server: from.server });
+            return true;
+        }
         let Some((differs, why)) = self.difference(now, from, terms) else {
             // An older build is told nothing of what was changed, so it waits until there is nothing to be told.
             return self.is_member() && !from.speaks.has(Speaks::SETTINGS) && !self.ledger.is_plain();

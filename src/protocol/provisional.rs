@@ -103,7 +103,8 @@ impl<W: Copy> Core<W> {
                 return LocalTime::NEVER;
             }
             let Some((entry, next)) = self.streams[row].unforeseen_entry() else { return LocalTime::NEVER };
-            let Some(outcome) = overlay.foresee(&self.ledger, &entry, server) else {
+            let share = self.streams.id_share(row, self.streams[row].unforeseen().0);
+            let Some(outcome) = overlay.foresee(&self.ledger, &entry, share, server) else {
                 return LocalTime::NEVER;
             };
             let key = RequestKey { principal: entry.principal, session: entry.session, request: entry.request };

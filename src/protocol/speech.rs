@@ -9,6 +9,7 @@
 use super::machine::{Core, Now, Sender};
 use super::{ServerId, Span};
 use crate::wire::Speaks;
+use crate::wire::frame::IdShare;
 
 /// A process that joins is heard at least so often.
 const HEARD: Span = Span::secs(1);
@@ -38,6 +39,20 @@ impl<W: Copy> Core<W> {
             is_known && peer.spoke_less.is_none_or(|at| now.local.since(at) >= HEARD)
         };
         self.settings.speaks.has(feature) && self.others().all(speaks)
+    }
+
+    /// The share of participant ids that this server writes into its frames. Once a quota is in force, an older build that
+    /// asks to join does not end it.
+    #[inline]
+    pub(super) fn id_share(&self, now: Now) -> IdShare {
+        let share = self.settings.id_share;
+        let applies = share != IdShare::ALL && (self.ledger.has_quota() || self.all_speak(Speaks::QUOTA, now));
+        if applies { share } else { IdShare::ALL }
+    }
+
+    /// Whether a process must stay out because it does not know the quota that is in force.
+    pub(super) fn lacks_quota(&self, from: Sender) -> bool {
+        self.ledger.has_quota() && !from.speaks.has(Speaks::QUOTA)
     }
 
     /// Whether the processes at all places but that of a joiner speak this; none: of some it is not known yet. Who was not heard

@@ -280,7 +280,8 @@ const fn mend(why: Refusal) -> &'static str {
              one principal, ledger.sessions for all"
         }
         Refusal::ParticipantsFull => {
-            "there are too many distinct participants; raise ledger.participants on all servers"
+            "there are too many distinct participants; raise ledger.participants on all servers, or \
+             ledger.participants_share if one principal needs nearly all of them"
         }
         Refusal::WrongInstance => "clients still believe in an earlier order; they must accept the new instance",
         Refusal::Version => "clients speak another version; use the client of this release",

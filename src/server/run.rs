@@ -578,6 +578,13 @@ fn in_force_words(limit: usize, value: u64) -> String {
     format!("{key} = {} is in force from now on, at all servers", as_written(key, value))
 }
 
+fn too_old_words(server: ServerId) -> String {
+    format!(
+        "server {server} is kept out: its version has no quota of participant ids; upgrade it, or first run all servers \
+         with ledger.participants_share = 100"
+    )
+}
+
 /// The ids of the servers whose bits are set.
 pub(super) fn ids(bits: u64) -> Vec<String> {
     (0..8).filter(|k| bits & (1 << k) != 0).map(|k| (k + 1).to_string()).collect()
@@ -676,6 +683,7 @@ fn words(event: Event, shared: &[&'static str]) -> (usize, Loud, String, String)
             let text = differ_words(server, index, [mine, theirs], why, shared);
             (3, Loud::Error, format!("settings_differ.{server}.{index}"), text)
         }
+        Event::PeerTooOld { server } => (3, Loud::Error, format!("too_old.{server}"), too_old_words(server)),
         Event::InForce { limit, value } => (15, Loud::Info, "in_force".to_owned(), in_force_words(limit, value)),
         Event::Suspected { server, waited } => {
             let text = match waited {

@@ -49,6 +49,8 @@ struct Frame {
 /// An entry as its author stamped it.
 #[derive(Debug)]
 struct Stamped {
+    /// The percentage of participant ids that its principal must leave.
+    leaves: u8,
     ts: u64,
     frame: u64,
     key: Key,
@@ -371,6 +373,7 @@ impl Checks {
                     );
                     let participants = entry.participants.bytes().as_chunks::<4>().0;
                     row.entries.push(Stamped {
+                        leaves: crate::wire::frame::id_share(frame.bytes()).byte(),
                         ts,
                         frame: s.get(),
                         key: (entry.principal.get(), entry.session, entry.request.get()),
@@ -665,7 +668,7 @@ impl Checks {
         let holders = self.ever.iter().filter(|ever| ever.get(row).is_some_and(|held| *held >= frame)).count();
         let servers = configuration.servers();
         hold!(holders * 2 > servers, "I5", "frame {frame} of {stream}: delivered, held by {holders} of {servers}");
-        let fate = self.model.deliver(ts, entry.key, &entry.body);
+        let fate = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
         if let Fate::Numbered(order) = fate {
             let floor = desk.floor(&entry.key, entry.body.tx);
             hold!(

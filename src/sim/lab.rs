@@ -10,7 +10,7 @@ use crate::protocol::machine::{
 };
 use crate::protocol::plant::{Plant, RemovedRule};
 use crate::types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
-use crate::wire::frame::FrameView;
+use crate::wire::frame::{FrameView, IdShare};
 use crate::wire::header::Header;
 use crate::wire::peer::{PeerMessage, SETTINGS_MAX, Terms, messages};
 use crate::wire::{Few, Speaks};
@@ -136,6 +136,8 @@ pub(super) struct Lab {
     pub(super) speaks: Speaks,
     /// No host has memory for more than its server took at start.
     pub(super) is_short: bool,
+    /// The share of participant ids for servers that start from now on.
+    pub(super) id_share: IdShare,
     lives: u64,
 }
 
@@ -173,6 +175,7 @@ impl Lab {
             file: None,
             speaks,
             is_short: false,
+            id_share: IdShare::ALL,
             lives: 0,
         };
         for place in 0..servers {
@@ -239,6 +242,7 @@ impl Lab {
             inflight: 16,
             frames: 60_000,
             limits: self.file.unwrap_or(LIMITS),
+            id_share: self.id_share,
             flow: flow::Settings { is_on: false, ..flow::Settings::default() },
             speaks: self.speaks,
             terms: Terms { servers: u8::try_from(servers).unwrap(), settings, ..Terms::default() },

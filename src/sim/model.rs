@@ -59,6 +59,8 @@ pub(super) struct Model {
     /// Order numbers of each participant's records.
     sequences: BTreeMap<u32, Vec<u64>>,
     by_tx: BTreeMap<[u8; 16], u64>,
+    /// The principal that introduced each participant under a quota.
+    introduced: BTreeMap<u32, u64>,
     refusals: BTreeSet<(Key, TxId, Refusal)>,
 }
 
@@ -72,6 +74,7 @@ impl Model {
             records: Vec::new(),
             sequences: BTreeMap::new(),
             by_tx: BTreeMap::new(),
+            introduced: BTreeMap::new(),
             refusals: BTreeSet::new(),
         }
     }
@@ -131,16 +134,19 @@ impl Model {
         retained.filter_map(|other| self.record(*other).map(|record| (*other, record.body.tx))).collect()
     }
 
-    /// Takes the next entry of the order.
-    pub(super) fn deliver(&mut self, ts: u64, key: Key, body: &Body) -> Fate {
-        let fate = self.judge(ts, key, body);
+    /// Takes the next entry of the order. Its principal must leave `leaves` percent of the participant ids to others.
+    pub(super) fn deliver(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Fate {
+        let fate = self.judge(ts, key, body, leaves);
+        if leaves == 0 && fate != Fate::Ended {
+            self.introduced.clear();
+        }
         if let Fate::Refused(why) = fate {
             self.refusals.insert((key, body.tx, why));
         }
         fate
     }
 
-    fn judge(&mut self, ts: u64, key: Key, body: &Body) -> Fate {
+    fn judge(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Fate {
         let (principal, session, request) = key;
         if body.participants.is_empty() && request == 0 {
             let (principal, request, participants) = Default::default();
@@ -181,7 +187,7 @@ impl Model {
             Some(Err((why, refused))) if refused == body => return Fate::Refused(*why),
             _ => {}
         }
-        let fate = self.place(ts, body);
+        let fate = self.place(ts, principal, body, leaves);
         let memory = match fate {
             Fate::Numbered(order) | Fate::Repeated(order) => Ok(order),
             Fate::Refused(why) => Err((why, body.clone())),
@@ -194,20 +200,25 @@ impl Model {
         fate
     }
 
-    fn place(&mut self, ts: u64, body: &Body) -> Fate {
+    fn place(&mut self, ts: u64, principal: u64, body: &Body, leaves: u8) -> Fate {
         let known = self.by_tx.get(&body.tx.bytes()).copied().filter(|order| *order >= self.retained_from());
         if let Some(order) = known {
             let same = self.record(order).is_some_and(|record| record.body == *body);
             return if same { Fate::Repeated(order) } else { Fate::Refused(Refusal::TxDiffers) };
         }
         let new = body.participants.iter().filter(|id| !self.sequences.contains_key(id)).count();
-        if new > 0 && self.sequences.len() + new > self.limits.participants {
+        let own = self.introduced.values().filter(|by| **by == principal).count();
+        let not_of_others = (self.limits.participants + own).saturating_sub(self.sequences.len());
+        if new > 0 && own + new > (not_of_others * usize::from(100 - leaves)).div_ceil(100) {
             return Fate::Refused(Refusal::ParticipantsFull);
         }
         let order = self.last() + 1;
         let mut seqs = Vec::with_capacity(body.participants.len());
         for id in &body.participants {
             let sequence = self.sequences.entry(*id).or_default();
+            if sequence.is_empty() {
+                self.introduced.insert(*id, principal);
+            }
             sequence.push(order);
             seqs.push(sequence.len() as u64);
         }
@@ -226,20 +237,20 @@ mod tests {
         let mut model = Model::new(Limits { participants: 3, retain_entries: 2, ..Limits::default() });
         let session = SessionId { created: Timestamp::new(5), nonce: 1 };
         let body = |tx, ids: &[u32]| Body { tx: TxId::new([tx; 16]), participants: ids.to_vec() };
-        assert_eq!(model.deliver(6, (1, session, 1), &body(1, &[1, 2])), Fate::Numbered(1));
-        assert_eq!(model.deliver(7, (1, session, 1), &body(1, &[1, 2])), Fate::Repeated(1));
-        assert_eq!(model.deliver(8, (1, session, 1), &body(2, &[1, 2])), Fate::Refused(Refusal::RequestDiffers));
-        assert_eq!(model.deliver(9, (1, session, 2), &body(1, &[1, 2])), Fate::Repeated(1));
-        assert_eq!(model.deliver(10, (1, session, 3), &body(1, &[2])), Fate::Refused(Refusal::TxDiffers));
-        assert_eq!(model.deliver(11, (1, session, 4), &body(4, &[4, 5])), Fate::Refused(Refusal::ParticipantsFull));
-        assert_eq!(model.deliver(12, (1, session, 4), &body(5, &[2])), Fate::Numbered(2));
-        assert_eq!(model.deliver(13, (1, session, 5), &body(6, &[2, 3])), Fate::Numbered(3));
+        assert_eq!(model.deliver(6, (1, session, 1), &body(1, &[1, 2]), 0), Fate::Numbered(1));
+        assert_eq!(model.deliver(7, (1, session, 1), &body(1, &[1, 2]), 0), Fate::Repeated(1));
+        assert_eq!(model.deliver(8, (1, session, 1), &body(2, &[1, 2]), 0), Fate::Refused(Refusal::RequestDiffers));
+        assert_eq!(model.deliver(9, (1, session, 2), &body(1, &[1, 2]), 0), Fate::Repeated(1));
+        assert_eq!(model.deliver(10, (1, session, 3), &body(1, &[2]), 0), Fate::Refused(Refusal::TxDiffers));
+        assert_eq!(model.deliver(11, (1, session, 4), &body(4, &[4, 5]), 0), Fate::Refused(Refusal::ParticipantsFull));
+        assert_eq!(model.deliver(12, (1, session, 4), &body(5, &[2]), 0), Fate::Numbered(2));
+        assert_eq!(model.deliver(13, (1, session, 5), &body(6, &[2, 3]), 0), Fate::Numbered(3));
         assert_eq!(
             model.history(2, 3, 16, model.retained_from()),
             [(2, TxId::new([5; 16]))],
             "number 1 is past retention"
         );
-        assert_eq!(model.deliver(14, (1, session, 1), &body(1, &[1, 2])), Fate::Refused(Refusal::WindowExceeded));
+        assert_eq!(model.deliver(14, (1, session, 1), &body(1, &[1, 2]), 0), Fate::Refused(Refusal::WindowExceeded));
         assert_eq!(
             (model.answer(&(1, session, 4)), model.record(2).map(|record| record.seqs.clone())),
             (Some(2), Some(vec![2]))

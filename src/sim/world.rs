@@ -685,6 +685,7 @@ fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
         speaks: Speaks::ALL,
         terms,
         differ: Default::default(),
+        id_share: Default::default(),
         remembered: Instance::NONE,
         plant: schedule.plant,
     }

@@ -8,7 +8,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 
 use super::bytes::{Fields, Full};
-use super::frame::{ENTRY_LEN_MAX, EntryView, FRAME_HEAD_LEN, FrameView, TS_MAX};
+use super::frame::{ENTRY_LEN_MAX, EntryView, FRAME_HEAD_LEN, FrameView, IdShare, TS_MAX};
 use crate::types::{FrameNo, PARTICIPANTS_MAX, StreamId, Timestamp};
 
 /// Builds one frame payload after the other in its own memory, taken at construction.
@@ -81,6 +81,11 @@ impl FrameBuilder {
         f.field(stream.server).field(0_u8).field(0_u16).field(stream.opened).field(s).field(zero).done();
         (self.stream, self.s) = (stream, s);
         (self.len, self.count, self.base, self.last) = (FRAME_HEAD_LEN, 0, zero, zero);
+    }
+
+    /// Sets the share of participant ids for the frame that was started.
+    pub fn set_id_share(&mut self, share: IdShare) {
+        self.buf[1] = share.byte();
     }
 
     /// Appends an entry.

@@ -3,7 +3,7 @@
 //! ```text
 //! offset size field                       entry: offset size field
 //!      0    1 k, place of the writer                  0    4 ts less the frame's base, ns
-//!      1    1 reserved, 0                             4    8 principal
+//!      1    1 quota, 0..99                            4    8 principal
 //!      2    2 entries, from 1                        12   16 session
 //!      4    4 g, epoch that opened it                28    8 request number, from 1
 //!      8    8 s, frame number, from 1                36   16 tx id
@@ -15,6 +15,8 @@
 //!
 //! An entry without participants ends its session; or, with the request number 0, it puts new limits of the ledger in
 //! force, which stand in its session and transaction. Both go only to servers that speak them ([`super::speaks`]).
+//!
+//! `quota` is the [`IdShare`] that applies to the frame's entries. It is 0 unless all servers speak it.
 //!
 //! The first entry's delta is 0, and deltas rise strictly; a frame spans at most 4.29 s, and ends by [`TS_MAX`].
 //!
@@ -31,6 +33,10 @@ use super::participants::Participants;
 use crate::types::{
     Epoch, FrameNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, StreamId, Timestamp, TxId,
 };
+
+mod share;
+
+pub use share::IdShare;
 
 /// Message type of a frame.
 pub const FRAME: u8 = 2;
@@ -208,6 +214,13 @@ fn part<const N: usize>(head: &[u8; ENTRY_HEAD_LEN], at: usize) -> [u8; N] {
     bytes
 }
 
+/// The share of participant ids that applies to the entries of a validated frame.
+#[must_use]
+#[inline]
+pub fn id_share(frame: &[u8]) -> IdShare {
+    frame.get(1).and_then(|byte| IdShare::from_byte(*byte)).unwrap_or(IdShare::ALL)
+}
+
 /// Whether a payload is seen for the first time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Look {
@@ -250,7 +263,10 @@ impl<'a> FrameView<'a> {
     fn read(payload: &'a [u8], look: Look) -> Result<Self, WireError> {
         let mut r = Reader::new(FRAME, payload);
         let server: ServerId = r.field("k")?;
-        r.zeros::<1>()?;
+        let quota: u8 = r.field("quota")?;
+        if IdShare::from_byte(quota).is_none() {
+            return Err(r.range("quota", quota, 0, 99));
+        }
         let count: u16 = r.field("entries")?;
         let opened = r.field("g")?;
         let s: FrameNo = r.field("s")?;

@@ -12,6 +12,7 @@
 //! | 8 | [`StreamRow`]: a stream that is open, or not delivered to its end | 50 |
 //! | 9 | a session that its client ended | 16 |
 //! | 10 | [`LimitsRow`]: the limits in force, and the room that all other rows need | 104 |
+//! | 11 | [`QuotaRow`]: a principal's count of participant ids | 12 |
 //!
 //! **Why rows.** Tables stand otherwise at every server (their seeds differ), so a table is told row by row, each of them
 //! whole. **Invariants**: every row fits the smallest datagram there may be. **Limits**: [`ROW_MAX`] bytes.
@@ -47,6 +48,7 @@ const RECORD_LEN: usize = 8 + TxId::LEN + 3;
 const PART_LEN: usize = 24;
 const MOMENT_LEN: usize = 25;
 const STREAM_LEN: usize = 50;
+const QUOTA_LEN: usize = 12;
 const LIMITS_LEN: usize = 8 + 2 * LIMITS * 8;
 /// How many limits a ledger has.
 pub const LIMITS: usize = 6;
@@ -172,6 +174,15 @@ pub struct LimitsRow {
     pub oldest: Timestamp,
 }
 
+/// How many participant ids a principal has introduced. Only servers that speak the quota get these rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QuotaRow {
+    /// The principal.
+    pub principal: Principal,
+    /// Its count.
+    pub ids: u32,
+}
+
 /// A row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Row {
@@ -195,6 +206,8 @@ pub enum Row {
     Ended(SessionId),
     /// The limits in force.
     Limits(LimitsRow),
+    /// A principal's count of participant ids.
+    Quota(QuotaRow),
 }
 
 impl Row {
@@ -211,6 +224,7 @@ impl Row {
             Self::Stream(_) => STREAM_LEN,
             Self::Ended(_) => SessionId::LEN,
             Self::Limits(_) => LIMITS_LEN,
+            Self::Quota(_) => QUOTA_LEN,
             Self::Record(row) => RECORD_LEN + PART_LEN * row.parts.len(),
         }
     }
@@ -254,6 +268,9 @@ impl Row {
             }
             Self::Limits(row) => {
                 f.field(10_u8).all(&row.limits).all(&row.room).field(row.oldest);
+            }
+            Self::Quota(row) => {
+                f.field(11_u8).field(row.principal).field(row.ids);
             }
             Self::Record(row) => {
                 f.field(4_u8).field(row.ts).field(row.tx).field(row.total).field(row.from).field(row.parts.count());
@@ -400,7 +417,8 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         8 => Row::Stream(read_stream(r)?),
         9 => Row::Ended(r.field("ended session")?),
         10 => Row::Limits(read_limits(r)?),
-        other => return Err(r.range("row tag", other, 1, 10)),
+        11 => Row::Quota(QuotaRow { principal: r.field("principal")?, ids: r.field("ids")? }),
+        other => return Err(r.range("row tag", other, 1, 11)),
     })
 }
 
@@ -438,6 +456,7 @@ mod tests {
             Row::Stream(StreamRow { fin: Some(FrameNo::new(0)), next: FrameNo::new(1), ..StreamRow::default() }),
             Row::Stream(StreamRow { next: FrameNo::new(9), offset: 40, ..StreamRow::default() }),
             Row::Ended(SessionId { created: Timestamp::new(8), nonce: 9 }),
+            Row::Quota(QuotaRow { principal: Principal::new(3), ids: 4 }),
             Row::Limits(LimitsRow { limits: [1, 2, 3, 4, 5, 6], room: [7; LIMITS], oldest: Timestamp::new(8) }),
             Row::Record(RecordRow { ts: Timestamp::new(1), tx: TxId::new([2; 16]), total: 40, from: 8, parts }),
         ]
@@ -470,6 +489,6 @@ mod tests {
             (0..random.usize(1..4)).for_each(|_| spoilt[random.usize(0..len)] = random.u8(..));
             assert!(rows(&spoilt).filter(Result::is_err).count() <= 1);
         }
-        assert!(rows(&[11]).next().unwrap().is_err());
+        assert!(rows(&[12]).next().unwrap().is_err());
     }
 }

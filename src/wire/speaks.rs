@@ -7,6 +7,7 @@
 //! speaks, between servers: 1 the end of a session as an entry of the order
 //!                          2 marks in the envelope, and CHECK ([`super::fresh`])
 //!                          8 settings that differ: OFFER, and new limits as an entry of the order
+//!                          32 the quota of participant ids, in frames and snapshots
 //!                          256 the messages of [`super::path`]
 //! speaks, to a client:     1 END (message 0x46)
 //! grant: how many requests of this client may be under way at this server
@@ -45,10 +46,12 @@ impl Speaks {
     /// Servers may be configured differently where the order allows it: they tell each other what they have (OFFER), and an
     /// entry puts new limits in force.
     pub const SETTINGS: Self = Self(8);
+    /// Frames carry a quota of participant ids, and snapshots carry its counts.
+    pub const QUOTA: Self = Self(32);
     /// Probes of a path, and large datagrams in pieces.
     pub const PATHS: Self = Self(256);
     /// All that this build speaks.
-    pub const ALL: Self = Self(Self::SESSION_END.0 | Self::FRESH.0 | Self::SETTINGS.0 | Self::PATHS.0);
+    pub const ALL: Self = Self(Self::SESSION_END.0 | Self::FRESH.0 | Self::SETTINGS.0 | Self::QUOTA.0 | Self::PATHS.0);
 
     /// Whether all of `other` is spoken.
     #[must_use]

@@ -39,6 +39,7 @@ mod overload;
 mod paths;
 mod principals;
 mod queries;
+mod quota;
 mod replays;
 mod servers;
 mod service;

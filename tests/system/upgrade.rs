@@ -5,14 +5,14 @@ use std::process::{Command, Stdio};
 
 use super::support::{Cluster, ordain, wait_for};
 
-fn is_safe(cluster: &Cluster) -> bool {
+pub(crate) fn is_safe(cluster: &Cluster) -> bool {
     let status = ordain().args(["status", "--json", "--config"]).arg(cluster.config()).output().unwrap();
     String::from_utf8_lossy(&status.stdout).matches("\"safe_to_stop\":true").count() == 3
 }
 
-fn replace(cluster: &mut Cluster, id: u8, by: Command) {
+fn replace(cluster: &mut Cluster, id: u8, by: Command, settings: &[&str]) {
     assert!(cluster.terminate(id).success(), "server {id} did not end in good order:\n{}", cluster.log(id));
-    cluster.spawn_by(by, id, &[]);
+    cluster.spawn_by(by, id, settings);
     wait_for("all to be members again", || is_safe(cluster).then_some(()));
 }
 
@@ -36,9 +36,13 @@ fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back() {
             load.spawn().unwrap()
         })
         .collect();
-    (1..=3).for_each(|id| replace(&mut cluster, id, ordain()));
-    replace(&mut cluster, 2, Command::new(&before));
-    replace(&mut cluster, 2, ordain());
+    (1..=2).for_each(|id| replace(&mut cluster, id, ordain(), &[]));
+    replace(&mut cluster, 2, Command::new(&before), &[]);
+    (2..=3).for_each(|id| replace(&mut cluster, id, ordain(), &[]));
+    // After the last upgrade, a server can go back only if the quota of participant ids is off.
+    (1..=3).for_each(|id| replace(&mut cluster, id, ordain(), &["ledger.participants_share=100"]));
+    replace(&mut cluster, 2, Command::new(&before), &[]);
+    replace(&mut cluster, 2, ordain(), &[]);
     for client in &mut clients {
         let interrupted = Command::new("kill").args(["-INT", &client.id().to_string()]).status().unwrap();
         assert!(interrupted.success());

@@ -163,7 +163,13 @@ impl<W: Copy> Core<W> {
             Row::Stream(stream) if !begun => seek.streams.push(*stream).ok()?,
             Row::Limits(limits) if !begun => self.ledger.prepare(limits).then_some(())?,
             Row::Configuration(_) | Row::Moment(_) | Row::Stream(_) | Row::Limits(_) => return None,
-            Row::Head(_) | Row::Node(_) | Row::Session(_) | Row::Slots(_) | Row::Record(_) | Row::Ended(_) => {
+            Row::Head(_)
+            | Row::Node(_)
+            | Row::Session(_)
+            | Row::Slots(_)
+            | Row::Record(_)
+            | Row::Ended(_)
+            | Row::Quota(_) => {
                 if !begun {
                     self.learn_from(now)?;
                 }

@@ -14,7 +14,7 @@
 //!    body it is looked at afresh. What a slot remembers is the last refusal.
 //! 4. Transaction: a retained record of it answers (`Repeated`), and the request remembers that. With other
 //!    participants or another order of them, `tx_differs`, remembered.
-//! 5. Participants: room for all new ones, else `participants_full`, remembered.
+//! 5. Participants: room for all new ones, within the principal's share (`quota`), else `participants_full`, remembered.
 //! 6. The next order number, and the next sequence number of each participant.
 //!
 //! Before a session exists a refusal can not be remembered, nor need it be: a session that was too old stays too old;
@@ -34,6 +34,7 @@ use super::{OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, SessionId, S
 use crate::types::NodeId;
 /// A request as it is delivered: as it stands in a stream.
 pub use crate::wire::frame::EntryView as Entry;
+use crate::wire::frame::IdShare;
 
 mod ended;
 mod force;
@@ -44,6 +45,7 @@ mod lru;
 mod nodes;
 mod overlay;
 mod pages;
+mod quota;
 mod records;
 mod sessions;
 mod snapshot;
@@ -58,6 +60,7 @@ pub use snapshot::{Overtaken, Snapshot, SnapshotError, Taking};
 
 use hash::Places;
 use nodes::Nodes;
+use quota::Quota;
 use records::{Records, Spare};
 use sessions::{Memory, Sessions};
 
@@ -119,6 +122,7 @@ pub struct Ledger {
     places: Places,
     sessions: Sessions,
     nodes: Nodes,
+    quota: Quota,
     records: Records,
     hash: u64,
     hashes: Vec<u64>,
@@ -165,6 +169,7 @@ impl Ledger {
             places,
             sessions: Sessions::new(&limits, places),
             nodes: Nodes::new(limits.participants, places),
+            quota: Quota::new(),
             records: Records::new(limits.retain_entries, limits.retain_parts, Spare::Eighth, places),
             hash: HASH_OF_NOTHING,
             hashes,
@@ -183,10 +188,19 @@ impl Ledger {
     /// If its stamp is below the last one's: the order is no longer to be trusted, so the server must stop. (Equal
     /// stamps are of different servers; that they come in order of the servers is the merge's to assert.)
     pub fn deliver(&mut self, entry: &Entry<'_>) -> Outcome {
+        self.deliver_with(entry, IdShare::ALL)
+    }
+
+    /// As [`Ledger::deliver`], for an entry whose frame limits its principal to `share` of the participant ids.
+    ///
+    /// # Panics
+    /// As [`Ledger::deliver`].
+    pub fn deliver_with(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
         assert!(entry.ts >= self.time, "delivered {} after {}", entry.ts, self.time);
         self.time = entry.ts;
         self.counters.delivered += 1;
-        let outcome = self.evaluate(entry);
+        self.quota.follow(share);
+        let outcome = self.evaluate(entry, share);
         if let Outcome::Refused(refusal) = outcome {
             self.counters.refused[usize::from(refusal.code()) - 1] += 1;
         }
@@ -343,6 +357,12 @@ impl Ledger {
         self.nodes.len()
     }
 
+    /// Whether a quota of participant ids applied to the last request.
+    #[must_use]
+    pub const fn has_quota(&self) -> bool {
+        self.quota.is_in_force()
+    }
+
     /// How many records are retained.
     #[must_use]
     pub const fn records_len(&self) -> usize {
@@ -379,7 +399,7 @@ impl Ledger {
     }
 
     /// Steps 1 to 3 of the module's list.
-    fn evaluate(&mut self, entry: &Entry<'_>) -> Outcome {
+    fn evaluate(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
         let Entry { principal, session, request, tx, participants, .. } = *entry;
         if request.get() == 0 || participants.check().is_err() {
             return Outcome::Refused(Refusal::Malformed);
@@ -395,7 +415,7 @@ impl Ledger {
             }
             Some(Err(refusal)) => Outcome::Refused(refusal),
             None => {
-                let outcome = self.place(entry);
+                let outcome = self.place(entry, share);
                 let memory = match outcome {
                     Outcome::Numbered(order) | Outcome::Repeated(order) => Memory::Answered(order),
                     Outcome::Refused(refusal) => Memory::Refused(refusal, hash::body(tx, participants)),
@@ -428,7 +448,7 @@ impl Ledger {
     }
 
     /// Steps 4 to 6 of the module's list.
-    fn place(&mut self, entry: &Entry<'_>) -> Outcome {
+    fn place(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
         let known = if self.forgets_duplicates() { None } else { self.records.find(entry.tx) };
         if let Some(order) = known {
             let same = self.records.record(order).is_some_and(|record| record.answers(entry.tx, entry.participants));
@@ -438,7 +458,8 @@ impl Ledger {
             self.counters.txs_repeated += 1;
             return Outcome::Repeated(order);
         }
-        let Some(found) = self.nodes.find_all(entry.participants) else {
+        let within_share = |found: &nodes::Found| self.quota.take(entry.principal, share, found.new, self.nodes.room());
+        let Some(found) = self.nodes.find_all(entry.participants).filter(within_share) else {
             return Outcome::Refused(Refusal::ParticipantsFull);
         };
         let order = self.records.last().next();

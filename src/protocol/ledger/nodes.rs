@@ -89,6 +89,8 @@ pub(super) struct Stand {
 /// Where a list's participants stand: four times the line and the row in it; [`NEW`] for those that have no row yet.
 pub(super) struct Found {
     rows: [u32; PARTICIPANTS_MAX],
+    /// How many have no row yet.
+    pub(super) new: u8,
 }
 
 const NEW: u32 = u32::MAX;
@@ -128,13 +130,12 @@ impl Nodes {
 
     /// Finds the rows of all; `None` if those who have none would not all find room. Changes nothing.
     pub(super) fn find_all(&self, participants: Participants<'_>) -> Option<Found> {
-        let mut found = Found { rows: [NEW; PARTICIPANTS_MAX] };
-        let mut new = 0;
+        let mut found = Found { rows: [NEW; PARTICIPANTS_MAX], new: 0 };
         for (row, id) in found.rows.iter_mut().zip(participants) {
             *row = self.find(id);
-            new += usize::from(*row == NEW);
+            found.new += u8::from(*row == NEW);
         }
-        (new <= self.room()).then_some(found)
+        (usize::from(found.new) <= self.room()).then_some(found)
     }
 
     /// Gives the participant at `place` of the list its next sequence number, for the record `order`.

@@ -18,6 +18,7 @@ use super::records::{self, History, Part, Record, Records, Spare};
 use super::sessions::Memory;
 use super::{Entry, Ledger, Outcome};
 use crate::types::{OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Timestamp, WINDOW};
+use crate::wire::frame::IdShare;
 
 /// Participants an entry has, on average, when all places for them are taken.
 pub(super) const PARTS: usize = 4;
@@ -98,7 +99,7 @@ impl Overlay {
     ///
     /// # Panics
     /// If the ledger has gone another way than foreseen: [`Overlay::clear`] was due.
-    pub fn foresee(&mut self, ledger: &Ledger, entry: &Entry<'_>, server: ServerId) -> Option<Outcome> {
+    pub fn foresee(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare, server: ServerId) -> Option<Outcome> {
         if self.entries.len() == self.most || entry.request.get() == 0 || entry.participants.check().is_err() {
             return None;
         }
@@ -110,7 +111,7 @@ impl Overlay {
         let (answered, opens) = self.recall(ledger, entry).ok()?;
         let (outcome, newcomers) = match answered {
             Some(order) => (Outcome::Repeated(order), 0),
-            None => self.number(ledger, entry)?,
+            None => self.number(ledger, entry, share)?,
         };
         let Entry { principal, session, request, .. } = *entry;
         let place = (entry.ts, server);
@@ -213,7 +214,7 @@ impl Overlay {
     }
 
     /// Gives the next number, if all participants find room here and will in the ledger; and how many of them are new.
-    fn number(&mut self, ledger: &Ledger, entry: &Entry<'_>) -> Option<(Outcome, u8)> {
+    fn number(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare) -> Option<(Outcome, u8)> {
         let participants = entry.participants;
         let mut newcomers = 0;
         for id in participants {
@@ -228,7 +229,10 @@ impl Overlay {
                 None => newcomers += 1,
             }
         }
-        if self.newcomers + usize::from(newcomers) > ledger.nodes.room() || !self.records.has_room(participants.len()) {
+        // All foreseen ids count as this principal's: another principal's id never costs it more than its own.
+        let free = ledger.nodes.room();
+        let room = if newcomers == 0 { free } else { ledger.quota.room(entry.principal, share, free) };
+        if self.newcomers + usize::from(newcomers) > room || !self.records.has_room(participants.len()) {
             return None;
         }
         let found = self.nodes.find_all(participants)?;
@@ -287,7 +291,10 @@ mod tests {
             for at in 0..entries.len() {
                 next = next.max(at);
                 while next < entries.len() && random.u32(0..8) != 0 {
-                    let Some(outcome) = overlay.foresee(&ledger, &entry(next), ServerId::default()) else { break };
+                    let Some(outcome) = overlay.foresee(&ledger, &entry(next), IdShare::ALL, ServerId::default())
+                    else {
+                        break;
+                    };
                     if let Outcome::Numbered(order) = outcome {
                         let record = overlay.record(order).unwrap();
                         for part in record.parts() {
@@ -337,8 +344,13 @@ mod tests {
     fn the_largest_request_numbers_are_foreseen_as_any() {
         let (mut ledger, mut overlay) = (Ledger::new(Limits::laptop()), Overlay::new(8, 1));
         let entries = [entry(1, 1), entry(2, u64::MAX - 1), entry(3, u64::MAX), entry(4, u64::MAX - 63)];
-        let foreseen = entries.map(|entry| overlay.foresee(&ledger, &entry, ServerId::default()).unwrap());
-        assert_eq!(overlay.foresee(&ledger, &entry(5, u64::MAX - 64), ServerId::default()), None, "below the window");
+        let foreseen =
+            entries.map(|entry| overlay.foresee(&ledger, &entry, IdShare::ALL, ServerId::default()).unwrap());
+        assert_eq!(
+            overlay.foresee(&ledger, &entry(5, u64::MAX - 64), IdShare::ALL, ServerId::default()),
+            None,
+            "below the window"
+        );
         assert_eq!(entries.map(|entry| ledger.deliver(&entry)), foreseen);
     }
 
@@ -348,7 +360,7 @@ mod tests {
         let (mut ledger, mut overlay) = (Ledger::new(Limits::laptop()), Overlay::new(4, 1));
         (1..=3).for_each(|at| assert_eq!(ledger.deliver(&entry(at, at)), Outcome::Numbered(OrderNo::new(at))));
         for at in [5, 6] {
-            overlay.foresee(&ledger, &entry(at, at), ServerId::default()).unwrap();
+            overlay.foresee(&ledger, &entry(at, at), IdShare::ALL, ServerId::default()).unwrap();
         }
         let told = |overlay: &Overlay, order| {
             let part = overlay.record(OrderNo::new(order)).unwrap().part_at(0);
@@ -357,7 +369,7 @@ mod tests {
         };
         assert_eq!(told(&overlay, 5), (5, [(4, 5), (3, 3), (2, 2), (1, 1)].to_vec()));
         overlay.clear();
-        overlay.foresee(&ledger, &entry(6, 6), ServerId::default()).unwrap();
+        overlay.foresee(&ledger, &entry(6, 6), IdShare::ALL, ServerId::default()).unwrap();
         assert_eq!(told(&overlay, 4), (4, [(3, 3), (2, 2), (1, 1)].to_vec()));
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! **How it goes.** [`Ledger::begin_snapshot`] fixes the position. [`Ledger::tell`] gives rows from any place on, as often
 //! as asked: places count the head, then pieces of records, the oldest first since they go first, then rows of participants,
-//! then of sessions, which wait, then ids of ended sessions. The taker, [`Taking`], fills an empty ledger in the order of the places and checks that what
+//! then of sessions, which wait, then ids of ended sessions, then the counts of the quota. The taker, [`Taking`], fills an empty ledger in the order of the places and checks that what
 //! has come adds up; then it delivers what followed the position.
 //! **Invariants**: a ledger taken equals one that delivered everything itself, in all that is ever asked of it, but for
 //! prefix hashes older than the snapshot.
@@ -27,6 +27,7 @@ use super::records::{Link, PartRow};
 use super::{Counters, Ledger, hash_place};
 use crate::types::{OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
 use crate::wire::Few;
+use crate::wire::frame::IdShare;
 use crate::wire::snapshot::{COUNTED, Head, NodeRow, PIECE_PARTS, PartFields, RecordRow, Row};
 
 /// Rows of a session: itself with the first half of its window, and the other half.
@@ -43,6 +44,7 @@ pub struct Snapshot {
     records_end: u64,
     nodes_end: u64,
     sessions_end: u64,
+    ended_end: u64,
     end: u64,
     /// The position of the oldest ended session.
     ended: u64,
@@ -108,8 +110,9 @@ impl Ledger {
         let nodes_end = records_end + wide(self.nodes.rows());
         let sessions_end = nodes_end + wide(self.sessions.rows()) * SESSION_ROWS;
         let (ended, next) = self.sessions.ended().held();
-        let end = sessions_end + (next - ended);
-        Snapshot { number: self.snapshots, head, records_end, nodes_end, sessions_end, end, ended }
+        let ended_end = sessions_end + (next - ended);
+        let end = ended_end + wide(self.quota.keep());
+        Snapshot { number: self.snapshots, head, records_end, nodes_end, sessions_end, ended_end, end, ended }
     }
 
     /// No snapshot is wanted any more.
@@ -162,6 +165,9 @@ impl Ledger {
                 Row::Node(NodeRow { id, anchors, seq, last: last.word() })
             }));
         }
+        if at >= snapshot.ended_end {
+            return Ok(self.quota.kept(narrow(at - snapshot.ended_end)).map(Row::Quota));
+        }
         if at >= snapshot.sessions_end {
             let position = snapshot.ended + (at - snapshot.sessions_end);
             return Ok(self.sessions.ended().told(position).map(Row::Ended));
@@ -206,6 +212,7 @@ impl Ledger {
     pub fn clear(&mut self) {
         self.sessions.clear();
         self.nodes.clear();
+        self.quota.follow(IdShare::ALL);
         self.records.clear(OrderNo::new(0));
         self.hash = super::HASH_OF_NOTHING;
         self.hashes_from = OrderNo::new(0);
@@ -286,6 +293,10 @@ impl Taking {
                 let fits = ledger.sessions.restore_ended(*id);
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("ended session"))
             }
+            Row::Quota(row) => {
+                let fits = row.ids as usize <= ledger.nodes.len() && ledger.quota.restore(*row);
+                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("count of ids"))
+            }
         }
     }
 
@@ -364,6 +375,7 @@ const fn stage_of(row: &Row) -> u8 {
         Row::Node(_) => 2,
         Row::Session(_) | Row::Slots(_) => 3,
         Row::Ended(_) => 4,
+        Row::Quota(_) => 5,
     }
 }
 

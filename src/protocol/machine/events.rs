@@ -86,6 +86,11 @@ pub enum Event {
         /// Why it matters.
         why: Apart,
     },
+    /// A peer is kept out: its build does not know the quota of participant ids, which is in force.
+    PeerTooOld {
+        /// Which server.
+        server: ServerId,
+    },
     /// All members offered another limit of the ledger: from this place of the order on it is in force.
     InForce {
         /// Which: its place in [`Limits::words`].

@@ -4,6 +4,7 @@ use crate::flow;
 use crate::protocol::{bound, ledger::Limits, plant::Plant};
 use crate::types::{Instance, ServerId, Span};
 use crate::wire::Speaks;
+use crate::wire::frame::IdShare;
 use crate::wire::peer::{SETTINGS_MAX, Terms};
 
 /// What a core is told at construction.
@@ -42,6 +43,8 @@ pub struct Settings {
     pub frames: usize,
     /// The ledger's sizes.
     pub limits: Limits,
+    /// The share of participant ids that a principal may introduce through this server.
+    pub id_share: IdShare,
     /// How many requests are admitted, and whose.
     pub flow: flow::Settings,
     /// What this server says it speaks beyond wire version 1.

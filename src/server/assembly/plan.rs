@@ -34,6 +34,7 @@ use crate::stats::file::Owner;
 use crate::stats::metrics;
 use crate::types::{SERVERS_MAX, ServerId, Span};
 use crate::wire::client::Refused;
+use crate::wire::frame::IdShare;
 use crate::wire::peer::Terms;
 use crate::wire::{Few, PAYLOAD_MAX, Speaks, body_max};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -169,6 +170,7 @@ impl<'a> Plan<'a> {
             flow: self.flow()?,
             speaks: Speaks::ALL,
             terms: Terms { servers: u8::try_from(servers).unwrap_or(0), vacant: before.vacant, settings },
+            id_share: IdShare::percent(self.config.settings().ledger.participants_share).unwrap_or(IdShare::ALL),
             differ: offers::differences(&compared),
             remembered: before.instance,
             plant: Plant::NONE,

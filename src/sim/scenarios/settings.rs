@@ -4,6 +4,7 @@ use crate::protocol::machine::{Apart, Core, Event, GaveUp};
 use crate::sim::lab::{A, B, C, LIMITS, Lab};
 use crate::types::{OrderNo, Span};
 use crate::wire::Speaks;
+use crate::wire::frame::IdShare;
 
 const WIDER: Limits = Limits { retain_entries: 200, sessions: 20, participants: 40, ..LIMITS };
 
@@ -103,4 +104,31 @@ fn servers_with_other_limits_form_no_instance() {
     (0..20).for_each(|_| lab.settle());
     assert!(lab.cores.iter().all(|core| core.configuration().is_none()));
     assert!(lab.events.iter().any(|(_, event)| matches!(event, Event::SettingsDiffer { why: Apart::Forming, .. })));
+}
+
+/// An older build would number what the quota refuses.
+#[test]
+fn a_quota_waits_for_the_last_upgrade_and_then_keeps_older_builds_out() {
+    let mut lab = Lab::formed_with(3, LIMITS);
+    lab.insure(Span::millis(100));
+    let mut requests = ('a'..).zip(1..);
+    let mut has_quota = |lab: &mut Lab| {
+        (0..50).for_each(|_| lab.settle());
+        let (tx, request) = requests.next().unwrap();
+        lab.ask(A, tx, request);
+        lab.settle();
+        assert_eq!(lab.cores[B].ledger().last_order().get(), request);
+        lab.cores[B].ledger().has_quota()
+    };
+    let (newer, older) = (lab.speaks, lab.speaks.without(Speaks::QUOTA));
+    let start = |lab: &mut Lab, server, speaks, percent| {
+        (lab.speaks, lab.id_share) = (speaks, IdShare::percent(percent).unwrap());
+        restart(lab, server, LIMITS)
+    };
+    assert!(start(&mut lab, C, older, 100) && start(&mut lab, A, newer, 50) && !has_quota(&mut lab));
+    assert!(start(&mut lab, C, newer, 50) && has_quota(&mut lab));
+    assert!(!start(&mut lab, C, older, 100) && has_quota(&mut lab));
+    assert!(lab.events.iter().any(|(_, event)| matches!(event, Event::PeerTooOld { server } if server.place() == C)));
+    assert!(start(&mut lab, C, newer, 100) && start(&mut lab, A, newer, 100) && !has_quota(&mut lab));
+    assert!(start(&mut lab, C, older, 100));
 }

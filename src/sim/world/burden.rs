@@ -8,6 +8,7 @@
 //! None may ever be sent what it does not understand.
 //! **Settings.** An operator edits the file, and restarts one server after the other; sometimes half-way the file is edited once
 //! more. In the end the limits in it must be in force.
+//! **Quota.** In a quarter of the schedules principals have a share of the participant ids; a restart changes it.
 //! **Why by the seed.** These draw from generators of their own, so that schedules which once found a fault stay as they were.
 use super::{Happening, Input, Letter, Server, World};
 use crate::protocol::ledger::Limits;
@@ -15,6 +16,7 @@ use crate::protocol::machine::{Differs, Settings};
 use crate::sim::check::Broken;
 use crate::sim::{Faults, Schedule};
 use crate::types::{ServerId, Span};
+use crate::wire::frame::{IdShare, id_share};
 use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::snapshot::LIMITS;
 use crate::wire::{Few, PAYLOAD_MIN, Speaks, body_max};
@@ -30,6 +32,8 @@ pub(super) struct Burden {
     ends: bool,
     /// Servers begin as an older build.
     is_upgrade: bool,
+    /// Servers limit the participant ids of each principal.
+    has_quota: bool,
     /// What the file says, and who edits it; none: nobody.
     file: Option<File>,
 }
@@ -70,11 +74,14 @@ impl Burden {
         // Sometimes one server alone is slow.
         let (cost, alone) = (random.u64(50_000..2_000_000), random.usize(0..3 * schedule.servers));
         let cost_of = |place| if is_loaded && (alone >= schedule.servers || alone == place) { cost } else { 0 };
+        let has_quota = can_be && fastrand::Rng::with_seed(!schedule.seed).u32(0..4) == 0;
+        settings.id_share = IdShare::percent(20).filter(|_| has_quota).unwrap_or(IdShare::ALL);
         Self {
             cost_ns: (0..schedule.servers).map(cost_of).collect(),
             slice: if can_be { [0, 1, 3, 16][random.usize(0..4)] } else { 0 },
             ends: can_be && random.bool(),
             is_upgrade: can_be && random.u32(0..4) == 0,
+            has_quota,
             file: None,
         }
         .with_settings(can_be && random.u32(0..8) == 0, random, settings)
@@ -97,6 +104,10 @@ impl Burden {
 
     /// A server starts and reads the file.
     pub(super) fn configure(&self, settings: &mut Settings) {
+        if self.has_quota {
+            let percent = [10, 10, 30, 30, 80, 100][fastrand::Rng::with_seed(settings.seed).usize(0..6)];
+            settings.id_share = IdShare::percent(percent).unwrap_or(IdShare::ALL);
+        }
         let Some(File { limits, body_max, .. }) = self.file else { return };
         (settings.limits, settings.body_max) = (limits, body_max);
         settings.terms.settings = Few::from_slice(&limits.words()).unwrap_or_default();
@@ -178,7 +189,7 @@ impl World {
         }
     }
 
-    /// A process is never sent the end of a session that it would not understand.
+    /// A process is never sent a quota or the end of a session that it would not understand.
     pub(super) fn understands(&self, server: usize, input: &Input) -> Result<(), Broken> {
         let Input::Letter(Letter { body, .. }) = input else { return Ok(()) };
         if self.servers[server].core.sender().speaks.has(Speaks::SESSION_END) {
@@ -186,10 +197,14 @@ impl World {
         }
         for message in messages(body) {
             if let Ok(PeerMessage::Frame(frame)) = message
-                && frame.entries().any(|entry| entry.participants.is_empty())
+                && (id_share(frame.bytes()) != IdShare::ALL
+                    || frame.entries().any(|entry| entry.participants.is_empty()))
             {
                 let server = ServerId::from_place(server).unwrap_or_default();
-                return Err(Broken { rule: "speech", what: format!("server {server} is sent the end of a session") });
+                return Err(Broken {
+                    rule: "speech",
+                    what: format!("server {server} is sent a frame of a newer build"),
+                });
             }
         }
         Ok(())

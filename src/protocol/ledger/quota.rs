@@ -1,0 +1,220 @@
+//! The quota of participant ids: how many ids each principal has introduced.
+//!
+//! **How.** An id counts for the principal whose transaction names it first; after that, every principal may use it. Each
+//! frame carries the [`IdShare`] that applies to its entries. So all servers decide alike, however they are configured.
+//! **Older builds** count nothing, and their snapshots have no counts. An entry without a quota therefore clears the counts,
+//! and an older build may join only while there are none.
+//! **Why ids are never freed.** A participant's next number follows its last one, however long ago that was. A ledger that
+//! forgot an id would have to repeat numbers, leave a gap, or refuse a participant that was merely idle.
+//! **Limits**: [`PRINCIPALS_MAX`] principals have a count of their own; further ones have one together.
+//! **Not here**: which share a server writes into its frames (`speech`).
+use alloc::vec::Vec;
+
+use crate::types::Principal;
+use crate::wire::frame::IdShare;
+use crate::wire::snapshot::QuotaRow;
+
+const PRINCIPALS_MAX: usize = 4_096;
+/// Stands for all principals that found no row.
+const OTHERS: Principal = Principal::new(0);
+const ROWS: usize = PRINCIPALS_MAX + 1;
+/// The bytes that the counts allocate.
+pub(super) const BYTES: usize = 2 * ROWS * size_of::<QuotaRow>();
+
+/// The counts.
+#[derive(Debug)]
+pub(super) struct Quota {
+    /// Sorted by principal, so [`OTHERS`] comes first. Empty while no quota is in force.
+    rows: Vec<QuotaRow>,
+    /// The rows as they were when the last snapshot began.
+    kept: Vec<QuotaRow>,
+}
+
+impl Quota {
+    pub(super) fn new() -> Self {
+        Self { rows: Vec::with_capacity(ROWS), kept: Vec::with_capacity(ROWS) }
+    }
+
+    pub(super) const fn is_in_force(&self) -> bool {
+        !self.rows.is_empty()
+    }
+
+    /// Starts or stops counting, as the share of the next entry says.
+    #[inline]
+    pub(super) fn follow(&mut self, share: IdShare) {
+        if share == IdShare::ALL {
+            self.rows.clear();
+        } else if self.rows.is_empty() {
+            self.rows.push(QuotaRow { principal: OTHERS, ids: 0 });
+        }
+    }
+
+    /// How many of the `free` ids this principal may take.
+    pub(super) fn room(&self, principal: Principal, share: IdShare, free: usize) -> usize {
+        share.room(self.find(principal).map_or(0, |at| self.rows[at].ids as usize), free)
+    }
+
+    /// Counts `new` ids for a principal. Returns false, and counts nothing, if they exceed its share.
+    #[inline]
+    pub(super) fn take(&mut self, principal: Principal, share: IdShare, new: u8, free: usize) -> bool {
+        if new == 0 || share == IdShare::ALL {
+            return true;
+        }
+        if usize::from(new) > self.room(principal, share, free) {
+            return false;
+        }
+        match self.find(principal) {
+            Ok(at) => self.rows[at].ids += u32::from(new),
+            Err(at) => self.rows.insert(at, QuotaRow { principal, ids: new.into() }),
+        }
+        true
+    }
+
+    /// The row that counts for a principal, or the place to insert it.
+    fn find(&self, principal: Principal) -> Result<usize, usize> {
+        match self.rows.binary_search_by_key(&principal, |row| row.principal) {
+            Err(_) if self.rows.len() == ROWS => Ok(0),
+            found => found,
+        }
+    }
+
+    /// Copies the rows for a snapshot, and returns their number.
+    pub(super) fn keep(&mut self) -> usize {
+        self.kept.clone_from(&self.rows);
+        self.kept.len()
+    }
+
+    pub(super) fn kept(&self, at: usize) -> Option<QuotaRow> {
+        self.kept.get(at).copied()
+    }
+
+    /// Takes the next row of a snapshot. Returns false if it is out of order, or there is no room.
+    pub(super) fn restore(&mut self, row: QuotaRow) -> bool {
+        let is_next = self.rows.last().map_or(row.principal == OTHERS, |last| last.principal < row.principal);
+        let fits = is_next && self.rows.len() < ROWS;
+        if fits {
+            self.rows.push(row);
+        }
+        fits
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Entry, Ledger, Limits, Outcome, Overlay, Participants, Taking};
+    use super::*;
+    use crate::types::{NodeId, Refusal, RequestNo, ServerId, SessionId, Timestamp, TxId};
+
+    const FULL: Outcome = Outcome::Refused(Refusal::ParticipantsFull);
+
+    fn share(percent: usize) -> IdShare {
+        IdShare::percent(percent).unwrap()
+    }
+
+    fn limits(participants: usize) -> Limits {
+        Limits {
+            retain_entries: 256,
+            retain_parts: 1_024,
+            sessions: 8,
+            sessions_per_key: 1,
+            participants,
+            ..Limits::default()
+        }
+    }
+
+    fn entry(at: u64, principal: u64, ids: &[[u8; 4]]) -> Entry<'_> {
+        Entry {
+            ts: Timestamp::new(at),
+            principal: Principal::new(principal),
+            session: SessionId { created: Timestamp::new(1), nonce: principal },
+            request: RequestNo::new(at),
+            tx: TxId::new(u128::from(at).to_le_bytes()),
+            participants: Participants::held(ids),
+        }
+    }
+
+    fn order(ledger: &mut Ledger, principal: u64, percent: usize, ids: &[u32]) -> Outcome {
+        let ids: Vec<_> = ids.iter().map(|id| id.to_le_bytes()).collect();
+        ledger.deliver_with(&entry(ledger.delivered() + 1, principal, &ids), share(percent))
+    }
+
+    /// Introduces ids until the ledger refuses one, and returns how many it took.
+    fn grab(ledger: &mut Ledger, principal: u64, percent: usize) -> usize {
+        let first = u32::try_from(ledger.participants_len()).unwrap();
+        (first..2_000).take_while(|id| order(ledger, principal, percent, &[*id]) != FULL).count()
+    }
+
+    #[test]
+    fn each_greedy_principal_gets_its_share_of_the_rest_and_known_ids_stay_free_for_all() {
+        let mut ledger = Ledger::new(limits(1_000));
+        assert_eq!([1, 2, 1, 3].map(|principal| grab(&mut ledger, principal, 80)), [800, 160, 0, 32]);
+        assert_eq!(order(&mut ledger, 1, 80, &[900, 5_000]), FULL);
+        assert_ne!(order(&mut ledger, 1, 80, &[900, 0]), FULL);
+        assert_eq!(ledger.participant(NodeId::new(900)).unwrap().0.get(), 2, "the refusal used no number");
+    }
+
+    #[test]
+    fn counts_survive_another_share_and_larger_tables_but_not_the_end_of_the_quota() {
+        let mut ledger = Ledger::new(limits(100));
+        assert_eq!([50, 20, 60].map(|percent| grab(&mut ledger, 1, percent)), [50, 0, 10]);
+        ledger.put_in_force(ledger.time(), Some(limits(200)));
+        assert_eq!((grab(&mut ledger, 1, 60), ledger.has_quota()), (60, true));
+        order(&mut ledger, 1, 100, &[0]);
+        assert!(!ledger.has_quota());
+        assert_eq!(grab(&mut ledger, 1, 50), 40);
+        ledger.clear();
+        assert_eq!(grab(&mut ledger, 1, 50), 50);
+    }
+
+    #[test]
+    fn principals_without_a_row_have_one_share_together() {
+        let mut quota = Quota::new();
+        quota.follow(share(50));
+        assert!((1..=PRINCIPALS_MAX as u64).all(|name| quota.take(Principal::new(name), share(50), 1, 10_000)));
+        assert!(quota.take(Principal::new(5_000), share(50), 50, 100));
+        assert!(!quota.take(Principal::new(5_001), share(50), 1, 50));
+        assert!(quota.take(Principal::new(7), share(50), 1, 50));
+        assert_eq!(quota.rows.len(), ROWS);
+    }
+
+    /// The snapshot is read only after the ledger has gone on, and the overlay runs several entries ahead.
+    #[test]
+    fn a_snapshot_and_the_overlay_decide_as_the_ledger_does() {
+        let (mut refused, mut foreseen) = (0, 0);
+        for seed in 0..200 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let draw = |_| {
+                let percent = if random.u32(0..40) == 0 { 100 } else { random.usize(10..30) };
+                (random.u64(1..5), [random.u32(0..40), random.u32(40..80)].map(u32::to_le_bytes), share(percent))
+            };
+            let asked: Vec<_> = (0..100).map(draw).collect();
+            let asked: Vec<_> =
+                asked.iter().zip(1..).map(|((by, ids, share), at)| (entry(at, *by, ids), *share)).collect();
+            let (mut giver, mut overlay) = (Ledger::new(limits(80)), Overlay::new(8, seed));
+            let mut play = |ledger: &mut Ledger, asked: &[(Entry<'_>, IdShare)]| {
+                let mut outcomes = Vec::new();
+                for batch in asked.chunks(8) {
+                    overlay.clear();
+                    let foresee = |(entry, share): &_| overlay.foresee(ledger, entry, *share, ServerId::default());
+                    let early: Vec<_> = batch.iter().map_while(foresee).collect();
+                    let certain: Vec<_> =
+                        batch.iter().map(|(entry, share)| ledger.deliver_with(entry, *share)).collect();
+                    assert!(certain.starts_with(&early), "seed {seed}");
+                    foreseen += early.len();
+                    outcomes.extend(certain);
+                }
+                outcomes
+            };
+            let (before, after) = asked.split_at(random.usize(0..40));
+            play(&mut giver, before);
+            let snapshot = giver.begin_snapshot();
+            let outcomes = play(&mut giver, after);
+            let (mut taker, mut taking) = (Ledger::seeded(limits(80), seed), Taking::new());
+            let end = giver.tell(&snapshot, 0, u64::MAX, |row| taking.row(&mut taker, row).is_ok());
+            assert_eq!((end, taking.finish(&mut taker)), (Ok(snapshot.end()), Ok(())));
+            assert_eq!(play(&mut taker, after), outcomes, "seed {seed}");
+            refused += outcomes.iter().filter(|outcome| **outcome == FULL).count();
+        }
+        assert!(refused > 1_000 && foreseen > 1_000, "{refused} {foreseen}");
+    }
+}
