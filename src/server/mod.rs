@@ -13,6 +13,7 @@
 //!   datagrams; [`readers`]: those who read the order; [`slots`]: what they say to each other; [`shortage`]: socket buffers that are too small; `slice`: how long `order`
 //!   delivers in one go; [`counts`]: what they count, as [`figures`] keeps it in the stats file;
 //!   `waits`: what ordering waits for; [`stages`]: where requests spend their time, as interval logs;
+//! - `event_log`: what the log says about the events of the core; `key_use`: who still uses an old key;
 //! - [`assembly`]: roles on cores; `patience`: what a start waits for; [`run`]: a server in the foreground, with its log and
 //!   its end; `alarms`: what the log says when something is wrong; [`scrape`]: figures for Prometheus; `manager`: what
 //!   systemd is told; [`local`]: a cluster inside
@@ -24,6 +25,7 @@ pub mod assembly;
 pub mod config;
 pub mod counts;
 mod crowd;
+mod event_log;
 pub mod fault;
 pub mod figures;
 pub mod ingress;

@@ -5,7 +5,6 @@
 //! **Invariants**: SIGTERM and SIGINT drain: no request is admitted any more, what is held is finished; a second signal,
 //! or [`DRAIN_MAX`], ends the server at once: in good order if it held nothing. Whom the others need to remember the order
 //! stays until one that left before is back, for [`STAY_MAX`] at most.
-//! **Limits**: at most [`ALIKE_MAX`] events of one kind are logged in ten seconds; the rest is counted.
 //! **Not here**: what the roles do.
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,8 +16,8 @@ use tracing::{error, info, warn};
 
 use super::alarms::Alarms;
 use super::assembly::Assembly;
-use super::config::as_written;
 use super::counts::Counts;
+use super::event_log::EventLog;
 use super::figures::House;
 use super::manager::Manager;
 use super::order::ENDS_ORDER;
@@ -26,24 +25,17 @@ use super::scrape;
 use crate::engine::clock;
 use crate::engine::cores::CoreReport;
 use crate::engine::place::place;
-use crate::protocol::machine::{Apart, Event, GaveUp, Step, Waited};
-use crate::stats::metrics::{CHANGEABLE, Ended, State};
-use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
-use crate::wire::PAYLOAD_MIN;
-use crate::wire::peer::SettingsMismatch;
+use crate::stats::metrics::{Ended, State};
+use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 
 /// How long a server may take to finish what it holds.
 pub const DRAIN_MAX: Span = Span::secs(5);
 /// How long a server that holds nothing may stay because too few would be left without it.
 pub const STAY_MAX: Span = Span::secs(30);
-/// Most events of one kind logged in ten seconds.
-pub const ALIKE_MAX: u32 = 3;
 /// How often the log is written and signals are looked at.
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
-const REPORT_EVERY: Span = Span::secs(10);
+pub(super) const REPORT_EVERY: Span = Span::secs(10);
 const KEEP_AGAIN: Span = Span::secs(1);
-/// For so long after an instance was lost nothing is said of catching up: a server that tries to is another one each time.
-const LOST_FOR: Span = Span::secs(3);
 
 /// How a server ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,34 +49,6 @@ pub enum End {
     },
     /// A core ended by itself: a defect.
     Died,
-}
-
-/// How many kinds of events [`words`] tells apart.
-const EVENT_KINDS: usize = 17;
-
-/// Limits repeated events of one kind.
-#[derive(Default)]
-struct Alike {
-    since: LocalTime,
-    count: [u32; EVENT_KINDS],
-    /// The instance that was told to be lost: whatever is found later, it is the same trouble.
-    lost: Instance,
-    /// When it was lost last.
-    lost_at: LocalTime,
-}
-
-impl Alike {
-    fn admits(&mut self, kind: usize, now: LocalTime) -> bool {
-        if now.since(self.since) >= REPORT_EVERY {
-            let suppressed: u32 = self.count.iter().map(|count| count.saturating_sub(ALIKE_MAX)).sum();
-            if suppressed > 0 {
-                info!(suppressed, "events like those above");
-            }
-            (self.since, self.count) = (now, [0; EVENT_KINDS]);
-        }
-        self.count[kind] += 1;
-        self.count[kind] <= ALIKE_MAX
-    }
 }
 
 /// Follows a running server until it ends; `signals` counts what asked it to.
@@ -107,7 +71,7 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         server.figures.note("socket_buffers", &shortage.to_string());
     }
     let mut manager = Manager::new(&server.counts);
-    let mut alike = Alike::default();
+    let mut log = EventLog::default();
     let mut asked_at: Option<LocalTime> = None;
     let mut reported = Report::new();
     let mut alarms = Alarms::new(server.id, server.servers);
@@ -117,16 +81,7 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
     while !server.cores.iter().all(crate::engine::cores::Running::is_ended) {
         std::thread::park_timeout(LOOK_EVERY);
         let now = clock::monotonic();
-        let Assembly { events, shared, figures, counts, .. } = &mut server;
-        if counts.order.look(|order| order.state.get() == State::Lost.number()) {
-            alike.lost_at = now;
-        }
-        events.pop_batch(64, |event| {
-            let is_moot = |event: &Event| now.since(alike.lost_at) < LOST_FOR && is_about_catching_up(event);
-            if let Some(event) = event.take().filter(|event| !is_moot(event)) {
-                tell(event, shared, &mut alike, figures, now);
-            }
-        });
+        log.look(&mut server, now);
         reported.look(&mut server, &manager, now);
         manager.look(&server.counts, now);
         alarms.look(&server.counts, &mut server.figures, now);
@@ -437,65 +392,6 @@ fn figures(engine: &CoreReport) -> String {
     engine.named().filter(|(_, value)| *value > 0).map(|(name, value)| format!(" {name}={value}")).collect()
 }
 
-/// How loud an event is.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Loud {
-    Info,
-    /// As [`Self::Info`], and kept among the distinct errors: usual, and worth a look if it happens often.
-    Kept,
-    Warn,
-    Error,
-}
-
-/// Logs an event, unless many like it were; keeps it among the distinct errors, if it is one.
-fn tell(event: Event, shared: &[&'static str], alike: &mut Alike, figures: &mut House, now: LocalTime) {
-    if let Event::Entered { epoch, step: Some(step), .. } = event {
-        figures.changed(epoch, step);
-    }
-    let (kind, loud, key, text) = words(event, shared);
-    if loud != Loud::Info {
-        figures.note(&key, &text);
-    }
-    let is_known =
-        matches!(event, Event::Lost { instance } if std::mem::replace(&mut alike.lost, instance) == instance);
-    if is_known || !alike.admits(kind, now) {
-        return;
-    }
-    match loud {
-        Loud::Info | Loud::Kept => info!("{text}"),
-        Loud::Warn => warn!("{text}"),
-        Loud::Error => error!("{text}"),
-    }
-}
-
-/// Whether an event only says that a server has something to catch up with: in a lost instance there is nothing.
-const fn is_about_catching_up(event: &Event) -> bool {
-    matches!(event, Event::NotNamed { .. } | Event::GaveUp { .. } | Event::PeerNotNamed { is_second: false, .. })
-        && !matches!(event, Event::GaveUp { why: GaveUp::Restored { .. } })
-}
-
-/// How long somebody was waited for, in a message's brackets; nothing if it was not.
-fn of_wait(waited: Option<Waited>) -> String {
-    let us = |span: Span| span.get() / 1_000;
-    waited.map_or_else(String::new, |Waited { waited, bound, silent }| {
-        let what = if silent { "unheard" } else { "not promised" };
-        format!(" ({what} for {} us, allowed are {} us)", us(waited), us(bound))
-    })
-}
-
-/// What is said when a configuration is entered: of a later one than the first, what it was for.
-fn entered_words(epoch: Epoch, instance: Instance, step: Option<Step>) -> String {
-    let why = step.map_or_else(String::new, |Step { reason, blocked }| {
-        format!(" ({}; an entry had waited for {} us)", reason.name(), blocked.get() / 1_000)
-    });
-    format!("entered epoch {epoch} of instance {instance}{why}")
-}
-
-/// What is said when a server was asked to stop, and did.
-fn left_words(server: ServerId, epoch: Epoch) -> String {
-    format!("server {server} has left in good order: epoch {epoch} goes on without it")
-}
-
 /// What is said when a server that was asked to stop is needed.
 fn needed_words(id: ServerId) -> String {
     format!(
@@ -514,216 +410,9 @@ fn unverified_words(id: usize, address: SocketAddr, wrong: &str) -> String {
     )
 }
 
-/// What is said when an instance is lost.
-fn lost_words(instance: Instance) -> String {
-    format!(
-        "instance {instance} is lost: more servers have lost their memory than it can do without, so nothing is ordered any \
-         more. Numbers start again from 1 only when you say so: stop all servers, run \
-         `ordain new-instance --config FILE --id N --yes {instance}` for each, and start them"
-    )
-}
-
-/// What is said when another instance lives than the one this server belongs to.
-fn other_instance_words(remembered: Instance, living: Instance) -> String {
-    format!(
-        "this server belongs to instance {remembered}, and the other servers to {living}: it joins neither. To give the old \
-         one up here: stop this server, run `ordain new-instance --config FILE --id N --yes {remembered}`, start it"
-    )
-}
-
-/// What is said of a peer's process that has no place.
-fn not_named_words(server: ServerId, incarnation: Incarnation, is_second: bool) -> String {
-    if is_second {
-        format!(
-            "a second process ({incarnation}) says that it is server {server}, which is alive: it is kept out. Look for another \
-             host with the id {server}, or with a copy of this cluster's configuration and key"
-        )
-    } else {
-        format!(
-            "server {server} was started anew (as {incarnation}): it takes the order from the other servers, and counts again \
-             after that"
-        )
-    }
-}
-
-/// What is said when a setting that must be the same everywhere is not: here, and there.
-fn differ_words(server: ServerId, index: u8, [mine, theirs]: [u64; 2], why: Apart, shared: &[&'static str]) -> String {
-    let (name, [mine, theirs]) = match index {
-        SettingsMismatch::SERVERS => ("the number of servers", [mine, theirs].map(|count| count.to_string())),
-        SettingsMismatch::VACANT => {
-            let list = |bits| if bits == 0 { "empty".to_owned() } else { ids(bits).join(", ") };
-            ("the list of vacant places", [mine, theirs].map(list))
-        }
-        _ => {
-            let name = shared.get(usize::from(index)).copied().unwrap_or("an unknown setting");
-            (name, [mine, theirs].map(|value| as_written(name, value)))
-        }
-    };
-    let mend = match why {
-        Apart::Always => "use one file",
-        Apart::Forming => {
-            "a cluster begins with one file; once it runs, that setting can be changed on one server after the other"
-        }
-        Apart::Older => {
-            "use one file until every server runs this version; from then on, that setting can be changed on one server \
-             after the other"
-        }
-    };
-    format!("server {server} is configured differently: {name} is {mine} here and {theirs} there; {mend}")
-}
-
-/// What is said when a limit of the ledger has changed.
-fn in_force_words(limit: usize, value: u64) -> String {
-    let key = CHANGEABLE.get(limit).copied().unwrap_or("a limit");
-    format!("{key} = {} is in force from now on, at all servers", as_written(key, value))
-}
-
-fn too_old_words(server: ServerId) -> String {
-    format!(
-        "server {server} is kept out: its version has no quota of participant ids; upgrade it, or first run all servers \
-         with ledger.participants_share = 100"
-    )
-}
-
 /// The ids of the servers whose bits are set.
 pub(super) fn ids(bits: u64) -> Vec<String> {
     (0..8).filter(|k| bits & (1 << k) != 0).map(|k| (k + 1).to_string()).collect()
-}
-
-/// What a second process of a living server says of itself.
-fn kept_out_words(by: ServerId) -> String {
-    format!(
-        "server {by} keeps this process out: another one is the server with this id, and lives. Give this host an id of its own, \
-         or a key and a configuration of its own if it is of another cluster"
-    )
-}
-
-/// What is said when this process could not go on from what it had.
-fn gave_up_words(why: GaveUp) -> String {
-    let why = match why {
-        GaveUp::Replaced => "the others have gone on without it, and closed its place".to_owned(),
-        GaveUp::Gone { stream, frame } => {
-            format!("nobody has frame {frame} of stream {stream} any more, which it lacks")
-        }
-        GaveUp::Outrun { epoch } => format!("the others are at epoch {epoch}, and keep no way there from its own"),
-        GaveUp::NoRoom { epoch } => {
-            format!("the frames it needs for epoch {epoch}, where the others are, find no room")
-        }
-        GaveUp::Overtaken => "the snapshot it took was overtaken by new entries".to_owned(),
-        GaveUp::Unanswered => "the server that gave it a snapshot fell silent".to_owned(),
-        GaveUp::Refused => "the snapshot it took contradicts itself".to_owned(),
-        GaveUp::Restored { witness: None } => {
-            "its virtual machine was restored from a snapshot, as the hypervisor says".to_owned()
-        }
-        GaveUp::Restored { witness: Some(server) } => format!(
-            "server {server} has heard more from this process than it remembers, so its virtual machine was restored or copied"
-        ),
-        GaveUp::Unused => "too few servers are left of an instance in which nothing was ordered".to_owned(),
-        GaveUp::NoMemory { bytes } => format!(
-            "the other servers keep more than it has memory for, by {} MiB: make room on this host, or lower \
-             ledger.retain_entries on all servers",
-            bytes.div_ceil(1 << 20)
-        ),
-    };
-    format!("this process begins anew, with a snapshot: {why}")
-}
-
-/// What is said of a path that carries another size than before.
-fn path_words(server: ServerId, bytes: usize, configured: usize) -> (Loud, String) {
-    if bytes >= configured {
-        let text = format!(
-            "the path to server {server} carries datagrams of {configured} bytes again, as `wire.payload` has them"
-        );
-        return (Loud::Info, text);
-    }
-    let mend = if bytes < PAYLOAD_MIN {
-        format!("raise the MTU of that path, for it carries less than any `wire.payload` ({PAYLOAD_MIN} at least)")
-    } else {
-        format!("raise the MTU of that path, or write payload = {bytes} below [wire] in the servers' ordain.toml")
-    };
-    let text = format!(
-        "the path to server {server} carries datagrams of {bytes} bytes at most, and `wire.payload` is {configured}: larger ones \
-         vanish there. The order goes on with smaller ones, which cost more processor time. To mend it, {mend}"
-    );
-    (Loud::Warn, text)
-}
-
-fn remembers_words(server: ServerId, instance: Instance) -> String {
-    format!(
-        "server {server} belongs to instance {instance} and helps to form no other: if that is lost, stop server {server}, run \
-         `ordain new-instance --config FILE --id {server} --yes {instance}`, and start it"
-    )
-}
-
-/// An event's kind, its weight, what it is without what varies, and its words.
-fn words(event: Event, shared: &[&'static str]) -> (usize, Loud, String, String) {
-    match event {
-        Event::Entered { epoch, instance, step } => {
-            (0, Loud::Info, "entered".to_owned(), entered_words(epoch, instance, step))
-        }
-        Event::NotNamed { instance, standing } => (
-            1,
-            Loud::Kept,
-            "started_anew".to_owned(),
-            format!(
-                "this process remembers nothing of instance {instance}, in which another life of this server ({standing}) had its \
-                 place: it takes the order from the other servers, and answers requests after that"
-            ),
-        ),
-        Event::GaveUp { why } => (13, Loud::Warn, "gave_up".to_owned(), gave_up_words(why)),
-        Event::PeerNotNamed { server, incarnation, is_second } => {
-            let (kind, loud, key) =
-                if is_second { (12, Loud::Error, "second") } else { (2, Loud::Kept, "started_anew") };
-            (kind, loud, format!("peer_{key}.{server}"), not_named_words(server, incarnation, is_second))
-        }
-        Event::SettingsDiffer { server, index: SettingsMismatch::SECOND, .. } => {
-            (14, Loud::Error, "kept_out".to_owned(), kept_out_words(server))
-        }
-        Event::SettingsDiffer { server, index, mine, theirs, why } => {
-            let text = differ_words(server, index, [mine, theirs], why, shared);
-            (3, Loud::Error, format!("settings_differ.{server}.{index}"), text)
-        }
-        Event::PeerTooOld { server } => (3, Loud::Error, format!("too_old.{server}"), too_old_words(server)),
-        Event::InForce { limit, value } => (15, Loud::Info, "in_force".to_owned(), in_force_words(limit, value)),
-        Event::Suspected { server, waited } => {
-            let text = match waited {
-                Some(_) => format!("server {server} keeps the order waiting{}", of_wait(waited)),
-                // It has no open stream: it was stopped, or left behind before.
-                None => format!("server {server} is not heard; the order does not wait for it"),
-            };
-            (5, Loud::Info, format!("suspected.{server}"), text)
-        }
-        Event::Closed { server, epoch, waited } => (
-            6,
-            Loud::Warn,
-            format!("closed.{server}"),
-            format!("server {server} is silent: epoch {epoch} goes on without it{}", of_wait(waited)),
-        ),
-        Event::Left { server, epoch } => (11, Loud::Info, format!("left.{server}"), left_words(server, epoch)),
-        Event::Opened { server, epoch } => {
-            (7, Loud::Info, format!("opened.{server}"), format!("server {server} is back: epoch {epoch} counts on it"))
-        }
-        Event::Lost { instance } => (8, Loud::Error, "lost".to_owned(), lost_words(instance)),
-        Event::OtherInstance { remembered, living } => {
-            (9, Loud::Error, "other_instance".to_owned(), other_instance_words(remembered, living))
-        }
-        Event::PeerRemembers { server, instance } => {
-            (10, Loud::Warn, format!("peer_remembers.{server}"), remembers_words(server, instance))
-        }
-        Event::PathCarries { server, bytes, configured } => {
-            let (loud, text) = path_words(server, bytes, configured);
-            (16, loud, format!("path.{server}"), text)
-        }
-        Event::PeerDefect { server } => (
-            4,
-            Loud::Error,
-            format!("peer_defect.{server}"),
-            format!(
-                "server {server} said what no server following the protocol says: that is left out of account; look at \
-                 its log"
-            ),
-        ),
-    }
 }
 
 #[cfg(test)]
