@@ -174,7 +174,7 @@ impl<W: Copy> Core<W> {
         retry_after: Span,
         out: &mut impl Outbox<W>,
     ) {
-        self.counters.refused[usize::from(why.code())] += 1;
+        self.counters.refused[usize::from(why.code()) - 1] += 1;
         let grant = self.flow.grant_of(key.principal);
         out.refuse(waiter, &Refused { key, why, is_final, retry_after, grant });
     }

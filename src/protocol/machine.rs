@@ -26,7 +26,7 @@ use crate::wire::{BodyWriter, PAYLOAD_MAX, body_max};
 use alloc::boxed::Box;
 use alloc::vec;
 
-mod counters;
+pub(crate) mod counters;
 mod events;
 mod io;
 mod settings;

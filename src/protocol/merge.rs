@@ -181,7 +181,7 @@ impl<W: Copy> Core<W> {
                     && !self.ledger.has_ended(session);
                 let is_final = !matches!(why, Refusal::SessionsFull | Refusal::WindowExceeded) && !early;
                 let retry_after = if why == Refusal::SessionsFull || early { Span::secs(1) } else { Span::default() };
-                self.counters.refused[usize::from(why.code())] += 1;
+                self.counters.refused[usize::from(why.code()) - 1] += 1;
                 let grant = self.flow.grant(waiting.share);
                 out.refuse(waiter, &Refused { key: waiting.key, why, is_final, retry_after, grant });
             }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::protocol::machine::Counters;
 use crate::stats::cells::Kind;
 use crate::stats::file::View;
 use crate::stats::metrics::{Block, Ingress, Order};
@@ -74,59 +73,4 @@ impl fmt::Display for Counts {
         }
         Ok(())
     }
-}
-
-/// Puts what the core counted where others see it. Every field is named: one that is added there must be added here.
-pub fn take_over(from: &Counters, to: &Order) {
-    macro_rules! set {
-        ($($name:ident),* $(,)?) => {{
-            let Counters { $($name,)* refused, case2 } = from;
-            $(to.$name.set(*$name);)*
-            // By code, which begins at 1.
-            to.refused.iter().zip(&refused[1..]).for_each(|(to, from)| to.set(*from));
-            to.case2.iter().zip(case2).for_each(|(to, from)| to.set(*from));
-        }};
-    }
-    set!(
-        stamped,
-        frames_sent,
-        frame_datagrams,
-        headers_alone,
-        headers_beat,
-        frames_accepted,
-        frame_duplicate,
-        frame_early,
-        frame_no_room,
-        frame_defect,
-        headers_taken,
-        frames_again,
-        frames_relayed,
-        pulls_sent,
-        frames_pulled,
-        asks_sent,
-        probes_sent,
-        datagrams_cut,
-        other_instance,
-        messages_refused,
-        answered,
-        retries_joined,
-        frames_unknown,
-        frames_past_cut,
-        epochs,
-        suspicions,
-        completions,
-        over_d,
-        judged,
-        case2_late_ns,
-        clock_steps,
-        ballots,
-        restamped,
-        snapshots_given,
-        snapshots_taken,
-        given_up,
-        provisional,
-        confirmed,
-        corrected,
-        misorders,
-    );
 }

@@ -10,8 +10,8 @@
 //! **Limits**: [`INGRESS_ELEMENTS`] ingresses and as many servers as a cluster can have.
 //! **Not here**: who counts what when (the roles).
 use super::cells::{Cell, Counter, Gauge, Histogram, Kind, Scalar};
-use crate::protocol::case2::Cause;
-use crate::types::{Refusal, SERVERS_MAX};
+use crate::protocol::machine::counters::{CAUSES, Counters, REFUSALS, with_counters};
+use crate::types::SERVERS_MAX;
 use crate::wire::DropReason;
 use crate::wire::snapshot::LIMITS;
 
@@ -69,19 +69,6 @@ pub const OLD_KEY_USERS: usize = 8;
 const USERS: [&str; OLD_KEY_USERS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
 const INGRESSES: [&str; INGRESS_ELEMENTS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
 
-/// The words of refusals, by code less one.
-const REFUSALS: [&str; Refusal::ALL.len()] = {
-    let mut names = [""; Refusal::ALL.len()];
-    let mut at = 0;
-    while at < names.len() {
-        names[at] = Refusal::ALL[at].name();
-        assert!(Refusal::ALL[at].code() as usize == at + 1, "refusals are numbered from 1");
-        at += 1;
-    }
-    names
-};
-
-/// The words of what makes an entry late, by number.
 /// Settings that servers may be changed in one after the other: the limits of the ledger first, as it lists them.
 pub const CHANGEABLE: [&str; LIMITS + 2] = [
     "ledger.retain_entries",
@@ -93,15 +80,6 @@ pub const CHANGEABLE: [&str; LIMITS + 2] = [
     "wire.payload",
     "clock.drift_ppm",
 ];
-const CAUSES: [&str; Cause::ALL.len()] = {
-    let mut names = [""; Cause::ALL.len()];
-    let mut at = 0;
-    while at < names.len() {
-        names[at] = Cause::ALL[at].name();
-        at += 1;
-    }
-    names
-};
 
 /// The words of drops, by index.
 const DROPS: [&str; DropReason::COUNT] = {
@@ -362,7 +340,11 @@ blocks! {
         /// Times the core's waker ended or prevented a sleep.
         rung: Counter, "";
     } as IoFigures
+}
 
+// The core's counters, declared in `protocol/machine/counters.rs`, follow the rows of this block.
+with_counters! {
+    blocks
     /// The role `order`: the protocol and the peer socket.
     Order("order") {
         /// What this server is, as far as it knows itself: [`State`].
@@ -431,72 +413,8 @@ blocks! {
         answer_dropped: Counter, "";
         /// Events that the log did not take in time.
         event_dropped: Counter, "";
-        /// Requests stamped.
-        stamped: Counter, "";
-        /// Own frames broadcast.
-        frames_sent: Counter, "";
-        /// Datagrams that carried own frames.
-        frame_datagrams: Counter, "";
-        /// Headers broadcast with no frame to ride on.
-        headers_alone: Counter, "";
-        /// Headers broadcast at the beat.
-        headers_beat: Counter, "";
-        /// Frames of others accepted.
-        frames_accepted: Counter, "";
-        /// Frames held already.
-        frame_duplicate: Counter, "";
-        /// Frames that came before an earlier one.
-        frame_early: Counter, "";
-        /// Frames there was no room for.
-        frame_no_room: Counter, "";
-        /// Frames of streams not known here: not opened yet, or over.
-        frames_unknown: Counter, "";
-        /// Frames past the end of a closed stream.
-        frames_past_cut: Counter, "";
-        /// Frames no protocol-following server sends.
-        frame_defect: Counter, "";
-        /// Headers taken.
-        headers_taken: Counter, "";
-        /// Own frames sent a second time, to peers that had not acknowledged them in time; counted for every peer.
-        frames_again: Counter, "";
-        /// Frames of others sent in their stead; counted for every peer.
-        frames_relayed: Counter, "";
-        /// PULLs sent.
-        pulls_sent: Counter, "";
-        /// Frames sent because they were pulled.
-        frames_pulled: Counter, "";
-        /// ASKs sent.
-        asks_sent: Counter, "";
-        /// Probes sent, which find out how large a datagram each path carries.
-        probes_sent: Counter, "";
-        /// Datagrams sent in pieces, since they were too large for their path; counted for every peer.
-        datagrams_cut: Counter, "";
         /// The largest datagram that arrives, by server; of the server itself: the largest that is configured (`wire.payload`).
         path_bytes: Gauge of SERVERS, "bytes";
-        /// Datagrams of another instance.
-        other_instance: Counter, "";
-        /// Messages that did not parse, or belong to rules this version has not.
-        messages_refused: Counter, "";
-        /// Answers given.
-        answered: Counter, "";
-        /// Retries that found their request under way.
-        retries_joined: Counter, "";
-        /// Configurations entered.
-        epochs: Counter, "";
-        /// Suspicions raised here: a server kept the order waiting for longer than D.
-        suspicions: Counter, "";
-        /// Entries delivered here.
-        completions: Counter, "";
-        /// ... of them, those that took longer than D: the deadline would have passed them by.
-        over_d: Counter, "";
-        /// ... of them, those delivered while the paper's rule (order at ts + D + eps) could be used: its clock trusted, D known.
-        judged: Counter, "";
-        /// ... of these, those that rule would have ordered before a smaller one was known here (Case 2), by what made that late.
-        case2: Counter of CAUSES, "";
-        /// The latest that such a smaller one ever was known after that.
-        case2_late_ns: Gauge, "ns";
-        /// Times cluster time was seen to step here, while it was not trusted.
-        clock_steps: Counter, "";
         /// D: how long a server's word is waited for at most.
         d_ns: Gauge, "ns";
         /// ... of it, the two hops; 0: no delay is known, so D is the longest allowed.
@@ -549,24 +467,6 @@ blocks! {
         clock_handovers: Counter, "";
         /// Times this host's wall clock was set, or began to run so fast or slow that it might as well have been.
         clock_wall_set: Counter, "";
-        /// Changes of configuration led from here, every attempt counted.
-        ballots: Counter, "";
-        /// Own entries stamped anew, since their stream was closed before them.
-        restamped: Counter, "";
-        /// Snapshots begun for servers that remember nothing.
-        snapshots_given: Counter, "";
-        /// Snapshots taken whole here.
-        snapshots_taken: Counter, "";
-        /// Times this process began anew, since what it lacked nobody had any more.
-        given_up: Counter, "";
-        /// Provisional answers given.
-        provisional: Counter, "";
-        /// ... of them, those that were right, and whose client was told so.
-        confirmed: Counter, "";
-        /// ... those whose client was told another answer, or a refusal.
-        corrected: Counter, "";
-        /// Times the certain order was another than the one foreseen.
-        misorders: Counter, "";
         /// What insures the order against a silent server now: [`InForce`](crate::protocol::machine::InForce).
         insurance: Gauge, "";
         /// Settings in force here: times in ns. Limits of the ledger are the same at every server.
@@ -593,8 +493,6 @@ blocks! {
         share_name: Gauge of NAMES, "";
         /// Datagrams dropped at the peer socket, by reason.
         peer_dropped: Counter of DROPS, "";
-        /// Requests refused by the core, by reason.
-        refused: Counter of REFUSALS, "";
         /// Stage: from a client's datagram being handed to ingress until `order` takes the request from the ring.
         ring_wait_ns: Histogram, "ns";
         /// Stage: from the stamp of an own request until it is answered, provisionally or for certain: the time that ordering takes.
@@ -607,7 +505,9 @@ blocks! {
         /// is off by `eps_ns` at most; what seems to come before it was sent counts as 0.
         delay_ns: Histogram of SERVERS, "ns";
     }
+}
 
+blocks! {
     /// Cluster time as it is shown, at every change: for tests that know the truth; empty unless `clock.test.enabled`.
     Dial("dial") {
         /// Odd while the rest is being written.
@@ -724,6 +624,22 @@ blocks! {
         recent_delay_max_ns: Gauge of SERVERS, "ns";
     }
 }
+
+/// Makes the function that copies each of the core's counters to its metric.
+macro_rules! publish_counters {
+    (and { $($(#[$help:meta])+ $name:ident: $cell:ident $(of $elements:ident)?, $unit:literal;)* }) => {
+        impl Order {
+            /// Puts what the core has counted where readers see it.
+            pub fn publish_counters(&self, from: &Counters) {
+                $(publish_counters!(@copy self.$name, from.$name $(, $elements)?);)*
+            }
+        }
+    };
+    (@copy $to:expr, $from:expr) => { $to.set($from) };
+    (@copy $to:expr, $from:expr, $elements:ident) => { $to.iter().zip($from).for_each(|(to, from)| to.set(from)) };
+}
+
+with_counters!(publish_counters);
 
 #[cfg(test)]
 mod tests {

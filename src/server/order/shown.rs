@@ -4,7 +4,6 @@
 use super::{Core, Order, Waiter, wide};
 use crate::engine::cores::Now as EngineNow;
 use crate::flow::shares::Asker;
-use crate::server::counts::take_over;
 use crate::stats::metrics::{NAME_WORDS, SHARES, State};
 use crate::types::{Instance, LocalTime, ServerId, Span, Timestamp};
 
@@ -24,7 +23,7 @@ impl Order {
         counts.not_named.set(core.not_named().map_or(0, Instance::get));
         counts.remembered.set(core.remembered().get());
         counts.safe_to_stop.set(u64::from(core.is_safe_to_stop()));
-        take_over(core.counters(), counts);
+        counts.publish_counters(core.counters());
         let parts = core.bound_parts();
         counts.d_ns.set(core.bound().unwrap_or(parts.d).get());
         counts.d_hops_ns.set(parts.hops.unwrap_or_default().get());
