@@ -184,6 +184,7 @@ fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Sett
         me,
         servers,
         seed: 7 + u64::from(me.byte()),
+        table_seed: 7 + u64::from(me.byte()),
         body_max: body_max(PAYLOAD_DEFAULT),
         beat: Span::millis(10),
         ack_delay: Span::micros(20),

@@ -232,8 +232,8 @@ impl<W: Copy> Core<W> {
             pace: Pace::default(),
             ledger: planted_ledger(&settings),
             overlay: (settings.provisional_max > 0)
-                .then(|| Box::new(Overlay::new(settings.provisional_max, settings.seed))),
-            inflight: Inflight::new(settings.inflight, settings.seed),
+                .then(|| Box::new(Overlay::new(settings.provisional_max, settings.table_seed))),
+            inflight: Inflight::new(settings.inflight, settings.table_seed),
             flow: Box::new(flow::Control::new(&settings.flow, settings.inflight, settings.me.byte())),
             ask: super::repair::Ask::default(),
             peers: [Peer::default(); SERVERS_MAX],
@@ -372,7 +372,7 @@ impl<W: Copy> Core<W> {
 
 fn planted_ledger(settings: &Settings) -> Ledger {
     // The tables are laid out by a random number, so that no client can choose ids that crowd them.
-    let ledger = Ledger::seeded(settings.limits, settings.seed);
+    let ledger = Ledger::seeded(settings.limits, settings.table_seed);
     #[cfg(test)]
     let ledger = {
         let mut ledger = ledger;

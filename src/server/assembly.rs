@@ -425,7 +425,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
     let mut blocks = blocks(&plan, &keyring)?;
     let (memory, before, kept) = recall(config, id, &keyring)?;
-    let protocol = plan.settings(seed()?, &before)?;
+    let protocol = plan.settings(seed()?, seed()?, &before)?;
     room::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
     let stamped = probe::stamps_come() != Some(false);
     let (rows, bytes) = (rows(&plan, &peer_socket, &clients, stamped), plan.bytes(&protocol));

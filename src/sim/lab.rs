@@ -229,6 +229,7 @@ impl Lab {
             me: ServerId::from_place(place).unwrap(),
             servers,
             seed: self.lives,
+            table_seed: self.lives,
             body_max: 1_400,
             beat: Span::millis(10),
             ack_delay: Span::micros(20),

@@ -650,6 +650,7 @@ fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
         me: ServerId::default(),
         servers,
         seed: 0,
+        table_seed: 0,
         body_max,
         beat: [Span::millis(10), Span::millis(2)][rng.usize(0..2)],
         delays: bound::Limits {

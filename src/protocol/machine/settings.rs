@@ -16,6 +16,8 @@ pub struct Settings {
     pub servers: usize,
     /// Randomness: incarnations and the instance are drawn from it. Never the same twice in production.
     pub seed: u64,
+    /// Lays out the hash tables. It must be independent of `seed`, because clients see numbers that are drawn from that.
+    pub table_seed: u64,
     /// Largest body of a datagram to a peer: the payload less envelope and tag.
     pub body_max: usize,
     /// A header when nothing else was sent for so long.

@@ -118,7 +118,7 @@ impl<'a> Plan<'a> {
         self.config.settings().limits.ring_depth
     }
 
-    pub(super) fn settings(&self, seed: u64, before: &Remembered) -> Result<Settings, StartError> {
+    pub(super) fn settings(&self, seed: u64, table_seed: u64, before: &Remembered) -> Result<Settings, StartError> {
         let held = self.config.settings();
         let compared = self.config.shared();
         let shared: Vec<u64> = compared.pairs().iter().map(|(_, value)| *value).collect();
@@ -128,6 +128,7 @@ impl<'a> Plan<'a> {
             me: self.id,
             servers,
             seed,
+            table_seed,
             body_max: body_max(self.payload()),
             beat: held.broadcast.beat,
             ack_delay: held.broadcast.ack_delay,

@@ -110,7 +110,8 @@ impl World {
 
     pub(super) fn restart(&mut self, server: usize) {
         let Some(me) = ServerId::from_place(server) else { return };
-        let mut settings = Settings { me, seed: self.rng.u64(..), ..self.settings.clone() };
+        let seed = self.rng.u64(..);
+        let mut settings = Settings { me, seed, table_seed: seed, ..self.settings.clone() };
         // A cluster begins with one file.
         if self.checks.ordered() > 0 {
             self.burden.configure(&mut settings);
