@@ -40,6 +40,7 @@ struct Recorder {
 }
 
 impl Recorder {
+    #[expect(clippy::disallowed_methods, reason = "one thread of the test waits at each socket")]
     fn before(cluster: &Cluster) -> Self {
         let recorder = Self { fronts: Arc::new(std::array::from_fn(|_| socket())), tape: Arc::default() };
         for (at, port) in ports(cluster).into_iter().enumerate() {
