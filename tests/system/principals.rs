@@ -48,15 +48,20 @@ fn follow(cluster: &Cluster, name: &str) -> Result<RawClient, Refusal> {
 
 #[test]
 fn greedy_principal_is_refused_and_another_notices_nothing() {
-    let cluster = Cluster::start_with(1, &["ledger.sessions=16", "ledger.sessions_per_key=4", "ledger.session_ttl=1h"]);
+    let small = ["ledger.participants=50", "ledger.sessions=16", "ledger.sessions_per_key=4", "ledger.session_ttl=1h"];
+    let cluster = Cluster::start_with(1, &small);
     let (to, mut greedy) = (cluster.client_address(1), RawClient::new(&cluster, "greedy"));
     greedy.open(to);
     let is_refused = |said: Said, reason| matches!(said, Said::Refused { why, .. } if why == reason);
 
-    // It asks for more sessions than the cluster has.
+    // It asks for more participant ids and more sessions than the cluster has.
+    let refused = (1..=60).filter(|id: &u32| {
+        is_refused(greedy.order(to, u64::from(*id), u64::from(*id), &[*id], 0), Refusal::ParticipantsFull)
+    });
+    assert!(refused.count() > 0);
     let refused = (100..120).filter(|number| {
         greedy.session.nonce = *number;
-        is_refused(greedy.order(to, *number, *number, &[0], 0), Refusal::SessionsFull)
+        is_refused(greedy.order(to, *number, *number, &[1], 0), Refusal::SessionsFull)
     });
     assert!(refused.count() > 0);
     connect(&cluster, "modest").order(tx_id(1_000), &[NodeId::new(1_000_000)], 0).unwrap();
