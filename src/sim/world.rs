@@ -197,9 +197,11 @@ impl World {
         let desk = Desk::draw(&mut rng, schedule.faults);
         let burden = Burden::draw(schedule, &mut settings);
         let servers = (0..schedule.servers).filter_map(ServerId::from_place).map(|me| {
+            let seed = rng.u64(..);
             let settings = Settings {
                 me,
-                seed: rng.u64(..),
+                seed,
+                table_seed: seed,
                 speaks: burden.first_speech().and(holes.speech()),
                 ..settings.clone()
             };

@@ -1,4 +1,4 @@
-//! An operator changes the cluster key and revokes a principal while clients order, as docs/keys.md describes.
+//! An operator changes the cluster key and revokes a principal while clients order.
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
