@@ -95,7 +95,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     let (path, before) = (config.key_path(), config.keyring()?);
     let after = match &args.step {
-        Step::Add(_) => before.clone().add(generate()?),
+        Step::Add(_) => before.clone().add_key(generate()?),
         Step::Switch(_) => before.clone().switch(),
         Step::End(_) => before.clone().end(),
         Step::Revoke { name, .. } => before.clone().revoke(name),

@@ -91,7 +91,7 @@ mod tests {
     /// The keyring before a change, and after each of its steps.
     fn steps() -> [Keyring; 4] {
         let before = Keyring::new(ClusterKey::from_bytes([1; 32]));
-        let added = before.clone().add(ClusterKey::from_bytes([2; 32])).unwrap();
+        let added = before.clone().add_key(ClusterKey::from_bytes([2; 32])).unwrap();
         let switched = added.clone().switch().unwrap();
         [before, added, switched.clone(), switched.end().unwrap()]
     }

@@ -231,7 +231,7 @@ impl Keyring {
     ///
     /// # Errors
     /// If a change is under way.
-    pub fn add(mut self, key: ClusterKey) -> Result<Self, StepError> {
+    pub fn add_key(mut self, key: ClusterKey) -> Result<Self, StepError> {
         self.expect_second(None)?;
         self.second = Some((KeySlot::Next, Entry::new(key)));
         Ok(self)
@@ -288,11 +288,12 @@ mod tests {
     #[test]
     fn every_step_reads_back_and_refuses_the_steps_that_are_out_of_turn() {
         let plain = Keyring::new(OLD).revoke("a").unwrap();
-        let added = plain.clone().add(NEW).unwrap();
+        let added = plain.clone().add_key(NEW).unwrap();
         let switched = added.clone().switch().unwrap();
         for (step, ring) in [&plain, &added, &switched].into_iter().enumerate() {
             assert_eq!(&parse(&ring.expose()).unwrap(), ring);
-            let allowed = [ring.clone().add(NEW), ring.clone().switch(), ring.clone().end()].map(|next| next.is_ok());
+            let allowed =
+                [ring.clone().add_key(NEW), ring.clone().switch(), ring.clone().end()].map(|next| next.is_ok());
             assert_eq!(allowed, [step == 0, step == 1, step == 2]);
         }
         assert_eq!(switched.end().unwrap().expose(), "02".repeat(32) + "\n", "every version reads this file");

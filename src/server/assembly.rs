@@ -467,13 +467,12 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let pages = pages::advise();
     let cores = run(&plan, bells, Some(Cast { role, socket: peer_socket }), ingresses, blocks.cores, &stop)?;
     blocks.house.publish(&plan.labels(&cores))?;
-    let mut figures = blocks.house;
-    figures.watch(drops, Stages::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
+    blocks.house.watch(drops, Stages::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
     Ok(Assembly {
         id,
         cores,
         counts,
-        figures,
+        figures: blocks.house,
         done,
         events,
         stop,

@@ -395,8 +395,7 @@ impl Order {
             slice,
             whereabouts,
         } = parts;
-        let key = keys.current();
-        let clock = Timekeeper::new(clock, peers, key);
+        let clock = Timekeeper::new(clock, peers, keys.current());
         let (mut asked, mut told, mut desks) = (Vec::new(), Vec::new(), Vec::new());
         for gate in gates {
             asked.push(gate.asked);
@@ -406,7 +405,7 @@ impl Order {
         let out = Out {
             waiting: Vec::with_capacity(OUT_MAX),
             bytes: vec![0; out_bytes(payload_max)].into_boxed_slice(),
-            key,
+            key: keys.current(),
             peers,
             told,
             events,
