@@ -204,10 +204,11 @@ pub(crate) fn latencies(report: &Report) -> Figures {
 pub(crate) fn per_entry(counts: &Counts, n: u8) -> Figures {
     let entries = counts.of("stamped").max(1.0);
     let (riding, alone) = (counts.of("frame_datagrams"), counts.of("headers_alone"));
+    let single = counts.of("headers_to_author");
     let receivers = f64::from(n) - 1.0;
     BTreeMap::from([
-        ("peer_datagrams", (riding + alone) * receivers / entries),
-        ("headers_alone", alone / entries),
+        ("peer_datagrams", ((riding + alone) * receivers + single) / entries),
+        ("headers_alone", (alone + single) / entries),
         ("acks_riding", if riding + alone > 0.0 { riding / (riding + alone) } else { 0.0 }),
         ("entries_a_frame", entries / counts.of("frames_sent").max(1.0)),
         ("server_syscalls", counts.of("enters") / entries),

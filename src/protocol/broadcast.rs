@@ -22,6 +22,7 @@ pub(super) struct Stance {
     pub(super) suspects: u8,
     pub(super) wants_open: bool,
     pub(super) leaves: bool,
+    pub(super) can_wait: bool,
 }
 
 /// The record of the last broadcast.
@@ -60,6 +61,16 @@ impl Broadcast {
         let acks_changed = streams.open().iter().zip(&self.acks).any(|(stream, acked)| stream.len() != *acked);
         let unpromised = |stream: &Stream| stream.head().is_some() && stream.last_ts() > self.promise;
         (acks_changed && !stance.fenced) || stance != self.stance || streams.live().iter().any(unpromised)
+    }
+
+    pub(super) fn has_told(&self, stance: Stance) -> bool {
+        stance == self.stance
+    }
+
+    /// The header that was due went to the only peer that needs it now.
+    pub(super) fn note_answered(&mut self, author: ServerId) {
+        self.waiting = None;
+        self.owed_to &= !(1 << author.place());
     }
 
     /// Records that a header is due, and returns since when.

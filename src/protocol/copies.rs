@@ -72,6 +72,11 @@ impl Copies {
         self.due = LocalTime::default();
     }
 
+    /// The waits have changed.
+    pub(super) fn look_again(&mut self) {
+        self.due = LocalTime::default();
+    }
+
     /// How far the stream of `writer` has gone to all peers a second time.
     pub(super) fn least(&self, writer: ServerId, servers: usize) -> FrameNo {
         let through = self.through[writer.place()].iter().enumerate().take(servers);
@@ -87,6 +92,11 @@ impl<W: Copy> Core<W> {
         acks.entered() & self.everybody_else() & !self.suspects()
     }
 
+    /// R-QUIET: in a quiet cluster, only the author knows who lacks a frame.
+    fn is_copied(&self, row: usize) -> bool {
+        !self.quiet.is_on() || Some(row) == self.streams.own_row()
+    }
+
     /// Whether somebody has yet to acknowledge something.
     fn is_owed_acks(&self) -> bool {
         let (Some(acks), live) = (&self.acks, self.copies.live) else { return false };
@@ -96,7 +106,7 @@ impl<W: Copy> Core<W> {
             let twice = Some(row) == self.streams.own_row() && always;
             let through =
                 if twice { self.copies.least(stream.id.server, self.settings.servers) } else { acks.among(row, live) };
-            through < stream.len()
+            through < stream.len() && self.is_copied(row)
         };
         live != 0 && self.streams.open_rows().any(behind)
     }
@@ -119,7 +129,7 @@ impl<W: Copy> Core<W> {
             let eta = self.eta_of(peer);
             least = least.min(eta);
             for row in self.streams.open_rows() {
-                if self.streams[row].id.server != peer {
+                if self.streams[row].id.server != peer && self.is_copied(row) {
                     next = next.min(self.copy(now, row, peer, eta, out));
                 }
             }
@@ -153,12 +163,13 @@ impl<W: Copy> Core<W> {
         let first = known.next().max(stream.store.first());
         let last = if is_own { self.broadcast.sent_through() } else { stream.len() };
         let wait = self.copy_wait(writer, eta);
+        let since = if is_own { self.watch.since() } else { self.watch.since().max(self.quiet.waits_from()) };
         let (mut through, mut next) = (None, LocalTime::NEVER);
         let mut s = first;
         while s <= last && s.get() - first.get() < FRAMES_MAX {
             let Some(held) = stream.store.held(s) else { break };
             // In an epoch that was entered later, nothing could be acknowledged before.
-            let due = held.accepted.max(self.watch.since()).plus(wait);
+            let due = held.accepted.max(since).plus(wait);
             if due > now.local {
                 next = due;
                 break;

@@ -22,7 +22,7 @@ use super::{Incarnation, Instance, LocalTime, SERVERS_MAX, Timestamp, genesis};
 use crate::flow;
 use crate::wire::path::PathMessage;
 use crate::wire::peer::{PeerMessage, messages};
-use crate::wire::{BodyWriter, PAYLOAD_MAX, body_max};
+use crate::wire::{BodyWriter, PAYLOAD_MAX, Speaks, body_max};
 use alloc::boxed::Box;
 use alloc::vec;
 
@@ -64,6 +64,7 @@ pub struct Core<W> {
     pub(super) configuration: Option<Configuration>,
     pub(super) streams: Streams,
     pub(super) broadcast: Broadcast,
+    pub(super) quiet: super::quiet::Quiet,
     pub(super) change: Box<super::epoch::Change>,
     pub(super) chain: Box<super::epoch::Chain>,
     pub(super) watch: super::epoch::Watch,
@@ -181,6 +182,7 @@ impl<W: Copy> Core<W> {
         self.streams.close_frame(now.local);
         let measure_at = self.measure_turn(now, out);
         self.set_rule(now);
+        self.quiet_turn(now);
         let change_at = self.change_turn(now, out);
         if self.configuration.is_none() {
             return now.local;
@@ -194,12 +196,17 @@ impl<W: Copy> Core<W> {
         self.pay_headers(now, out);
         // What earlier rounds delivered: so whoever looks at a core between rounds sees every frame at least once.
         self.discard();
-        let deliver_at = if self.deliver(now, out) { LocalTime::NEVER } else { now.local };
+        let deliver_at = if self.deliver(now, out) {
+            LocalTime::NEVER
+        } else {
+            self.quiet.note_backlog(now.local);
+            now.local
+        };
         self.control_flow(now);
         let answer_at = self.answer_early(now, out);
         let repair_at = self.repair(now, out).min(self.copy_turn(now, out));
         let again = speak_at.min(repair_at).min(change_at).min(join_at).min(measure_at).min(answer_at).min(deliver_at);
-        let again = again.min(offers_at);
+        let again = again.min(offers_at).min(self.quiet_until());
         self.watch.expect(again.max(now.local));
         again
     }
@@ -217,6 +224,7 @@ impl<W: Copy> Core<W> {
             configuration: None,
             streams: Streams::new(&settings, Self::frame_room(settings.body_max)),
             broadcast: Broadcast::default(),
+            quiet: super::quiet::Quiet::default(),
             change: Box::default(),
             chain: Box::default(),
             watch: super::epoch::Watch::default(),
@@ -262,7 +270,7 @@ impl<W: Copy> Core<W> {
     /// What this server says of itself in every envelope.
     #[must_use]
     pub fn sender(&self) -> Sender {
-        let speaks = self.settings.speaks;
+        let speaks = self.settings.speaks.without(if self.quiet.consents() { Speaks::NOTHING } else { Speaks::QUIET });
         Sender { server: self.settings.me, incarnation: self.incarnation, instance: self.instance(), speaks }
     }
 

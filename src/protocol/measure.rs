@@ -414,14 +414,20 @@ impl<W: Copy> Core<W> {
 
     /// An entry is delivered: whether it took longer than D, by the clock that stamped it and by this host's own; and whether
     /// the paper's rule would have ordered it too early.
-    pub(super) fn count_completion(&mut self, now: Now, ts: Timestamp, came: Option<Came>) {
+    pub(super) fn count_completion(&mut self, now: Now, ts: Timestamp, came: Option<Came>, is_own: bool) {
         let bound = self.bound().unwrap_or(self.measure.parts.d);
         let patience = bound.get().saturating_add(self.settings.eps.get());
         let here = came.map_or(0, |came| now.local.since(came.at).get());
         let there = if self.trusts_clock(now) { now.clock.since(ts).get() } else { 0 };
-        self.flow.delivered(now.local, Span::new(here.max(there)));
+        let mut took = Span::new(here.max(there));
+        if !is_own && came.is_some_and(|came| self.quiet.covers(came.at)) {
+            // R-QUIET: it has waited on purpose, which says nothing about load or D.
+            took = took.min(self.quiet.waited(now.local));
+        } else {
+            self.flow.delivered(now.local, took);
+        }
         self.counters.completions += 1;
-        self.counters.over_d += u64::from(here.max(there) > patience);
+        self.counters.over_d += u64::from(took.get() > patience);
         self.counters.judged += u64::from(self.measure.case2.is_in_force());
         if let Some(came) = came.filter(|_| self.measure.case2.is_late(Span::new(there))) {
             let shown = LocalTime::new(now.local.get().saturating_sub(there));

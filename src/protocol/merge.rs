@@ -135,7 +135,7 @@ impl<W: Copy> Core<W> {
         let id = stream.id;
         self.streams.note_merged(place);
         let foreseen = self.was_foreseen(place, outcome);
-        self.count_completion(now, place.0, came);
+        self.count_completion(now, place.0, came, place.1 == self.settings.me);
         self.streams[row].advance(next);
         out.merged(id, place.0);
         if let Outcome::Numbered(order) = outcome {

@@ -18,6 +18,7 @@
 //! | R-PROMISE | A header promises, for the own stream up to its last frame, the larger of the clock and all that was stamped or promised before; whoever promised stamps above it. | `speak` |
 //! | R-ACCEPT | A frame is held only if its stream is open, or closed with the frame not past the cut; if it is the next one (what comes early waits); and if its time stamps rise above what is held. The own clock is raised to it. | `normal`, [`stream`] |
 //! | R-ACK | A member acknowledges what it holds without a gap; once it has promised a ballot it acknowledges nothing more in that epoch, and only repeats what it had. | `normal`, [`acks`] |
+//! | R-QUIET | While all servers consent, a member acknowledges a frame at once only to its author, and to the others within a beat. An author whose entry is late withdraws its consent. | `quiet` |
 //! | R-TAKE | Acknowledgements count only in the epoch, and of the incarnations, of the receiver's configuration. A promise counts only for the very stream it was made for, and once that stream is held up to the frame it names. | `normal`, [`stream`] |
 //! | R-DELIVER | The smallest undelivered entry by (time stamp, server) is delivered once every open stream has promised past it and it is decided; never while a closed stream lacks a frame below its cut. What the decided next configuration builds on is decided. | [`merge`] |
 //! | R-PROVISIONAL | Only with `insurance.mode = "deadline"`: when the clock shows an entry's time stamp + D and the clocks' error, it is decided, and all smaller ones known here have their places, then it is answered provisionally, as if nothing smaller could come any more. | `provisional` |
@@ -52,6 +53,7 @@
 //! | `streams`, `peer` | all streams of a server, by row, and the frame that it writes; what it knows of each peer |
 //! | `speak`, `broadcast` | when a server broadcasts, and what it last broadcast |
 //! | [`fresh`], [`addresses`] | in front of the core: which datagrams reach it, and where its peers are |
+//! | `quiet` | when a header goes to the author of a frame alone |
 //! | [`merge`] | delivery |
 //! | `provisional`, `answer` | answers before delivery, and what becomes of them; what an answer is read from |
 //! | [`path`], `paths`, `pieces` | how large a datagram each path carries; what is larger goes in pieces |
@@ -94,6 +96,7 @@ mod peer;
 mod pieces;
 pub mod plant;
 mod provisional;
+mod quiet;
 pub mod repair;
 mod speak;
 mod speech;

@@ -26,6 +26,7 @@ impl<W: Copy> Core<W> {
             return false;
         }
         peer.heard_of = (header.inc, header.sent);
+        self.quiet.note_peer(from);
         let before = peer.heard.replace(now.local).unwrap_or_default();
         if self.watch.suspects_now() & (1 << from.server.place()) != 0 {
             peer.back = now.local;
@@ -118,6 +119,8 @@ impl<W: Copy> Core<W> {
             return None;
         }
         let came = self.measure.came(now, from, stamps, frame, stream);
+        // R-QUIET: whoever relays a frame waits for it, and so does the author of a later entry.
+        let concerns_all = from != id.server || frame.first_ts() <= self.streams.max_ts();
         let accepted = self.streams.accept(row, frame, came, self.settings.delays.omega);
         let stream = &mut self.streams[row];
         match accepted {
@@ -125,6 +128,7 @@ impl<W: Copy> Core<W> {
                 if !self.settings.plant.is(RemovedRule::StampAnywhere) {
                     self.hlc.raise(stream.last_ts());
                 }
+                self.quiet.note_frame(id.server, concerns_all);
                 self.counters.frames_accepted += 1;
             }
             Acceptance::Duplicate => {

@@ -126,13 +126,17 @@ impl<W: Copy> Core<W> {
     /// everybody who may have heard it; a missing acknowledgement of those who owe it.
     fn ask(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Blocked::Head { row, ts, unpromised, undecided } = self.blocked() else { return LocalTime::NEVER };
-        if unpromised == 0 && !undecided {
+        if (unpromised == 0 && !undecided) || self.quiet.is_on() {
             return LocalTime::NEVER;
         }
-        let first = self.eta().get() + self.settings.delays.omega.get();
+        let accepted = self.streams[row].head_accepted().unwrap_or(now.local);
+        // R-QUIET: all peers must learn that such an entry is late, because they have not watched it.
+        let was_quiet = self.quiet.covers(accepted);
         if self.ask.head != (ts, row) {
-            let accepted = self.streams[row].head_accepted().unwrap_or(now.local);
-            self.ask = Ask { head: (ts, row), due: accepted.plus(Span::new(first)), tries: 0 };
+            let eta = self.eta();
+            let first =
+                if was_quiet { self.late_after(eta) } else { Span::new(eta.get() + self.settings.delays.omega.get()) };
+            self.ask = Ask { head: (ts, row), due: accepted.max(self.quiet.waits_from()).plus(first), tries: 0 };
         }
         if now.local < self.ask.due {
             return self.ask.due;
@@ -146,9 +150,8 @@ impl<W: Copy> Core<W> {
             }
             let id = self.streams[at].id;
             // At first only the owner is asked, if it was heard since; later everybody, since it may not be heard here.
-            let accepted = self.streams[row].head_accepted();
-            let heard = self.peers[id.server.place()].heard >= accepted;
-            let alone = ((self.ask.tries == 0 && heard) || !missing) && id.server != self.settings.me;
+            let heard = self.peers[id.server.place()].heard >= Some(accepted);
+            let alone = ((self.ask.tries == 0 && heard && !was_quiet) || !missing) && id.server != self.settings.me;
             let to = if alone { To::One(id.server) } else { To::Others };
             self.counters.asks_sent += 1;
             self.send(to, out, |body, _| {
@@ -274,6 +277,7 @@ impl<W: Copy> Core<W> {
 
     /// An ASK of the own stream is answered with a header, of another with the newest own-part held.
     fn answer_ask(&mut self, now: Now, to: ServerId, stream: StreamId, out: &mut impl Outbox<W>) {
+        self.quiet.note_ask();
         self.streams.close_frame(now.local);
         let Some(held) = self.streams.open().iter().find(|held| held.id == stream) else { return };
         if self.streams.writes(stream) {

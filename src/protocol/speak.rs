@@ -5,6 +5,7 @@
 //! **Not here**: the record of the last broadcast (`broadcast`).
 use super::broadcast::Stance;
 use super::machine::{Core, Now, Outbox, To};
+use super::quiet::Audience;
 use super::stream::Stream;
 use super::{FrameNo, LocalTime, OrderNo, ServerId, Span};
 use crate::wire::Few;
@@ -21,6 +22,8 @@ impl<W: Copy> Core<W> {
     /// A server that a peer's header woke speaks in that same turn if more than half its beat is over: so the beats of a
     /// cluster at rest fall together, and one wake-up serves several of them. Each still speaks at most once in half a
     /// beat and at least once in a whole one.
+    ///
+    /// In a quiet cluster, a header that is due goes only to the author that waits for it (R-QUIET).
     pub(super) fn speak(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         let beat = self.present_beat(now);
         let (beat_at, is_beat_due) = self.broadcast.next_beat(now.local, beat);
@@ -36,10 +39,21 @@ impl<W: Copy> Core<W> {
             let all = self.broadcast_frames(now, out);
             return if all { now.local.plus(beat) } else { now.local };
         }
-        if self.broadcast.is_outdated(self.stance(), &self.streams) {
+        let stance = self.stance();
+        let audience = if self.broadcast.has_told(stance) { self.quiet.audience() } else { Audience::All };
+        if audience != Audience::Nobody && self.broadcast.is_outdated(stance, &self.streams) {
             let until = self.broadcast.waiting_since(now.local).plus(self.settings.ack_delay);
             if more_input && now.local < until.min(beat_at) {
                 return until.min(beat_at);
+            }
+            if let Audience::Author(author) = audience
+                && now.local < beat_at
+            {
+                self.counters.headers_to_author += 1;
+                self.send_header(now, To::One(author), out);
+                self.broadcast.note_answered(author);
+                self.quiet.note_answered();
+                return beat_at;
             }
             self.counters.headers_alone += 1;
         } else if is_beat_due {
@@ -183,6 +197,7 @@ impl<W: Copy> Core<W> {
     pub(super) fn note_spoken(&mut self, now: Now, header: &Header) {
         let stance = Stance { leaves: header.flags.draining, ..self.stance() };
         self.broadcast.note_header(now.local, stance, self.hlc.last(), header.acks.as_slice());
+        self.quiet.note_broadcast();
     }
 
     fn stance(&self) -> Stance {
@@ -192,6 +207,7 @@ impl<W: Copy> Core<W> {
             suspects: self.suspects(),
             wants_open: self.wants_open(),
             leaves: self.leaves(),
+            can_wait: self.quiet.consents(),
         }
     }
 }

@@ -18,7 +18,8 @@ impl<W: Copy> Core<W> {
     /// Notes what the sender of an authentic datagram speaks.
     #[inline]
     pub(super) fn note_speech(&mut self, now: Now, from: Sender) {
-        let mine = self.settings.speaks;
+        // A process that withholds its consent to R-QUIET is no older for that.
+        let mine = self.settings.speaks.without(Speaks::QUIET);
         if let Some(peer) = self.peers.get_mut(from.server.place()) {
             peer.speaks = (from.incarnation, from.speaks);
             if !from.speaks.has(mine) {

@@ -717,6 +717,10 @@ impl Role for Order {
         let taken = self.take_requests(now);
         let more = more_input || self.gates.iter().any(|gate| !gate.is_empty());
         self.out.waits.look(now.clock, &self.core);
+        let has_readers = !self.readers.is_idle();
+        if has_readers {
+            self.core.note_reader(now.local);
+        }
         self.out.delivering = Some(now.clock);
         let wake = self.core.turn(now, more, &mut self.out);
         self.out.narrow = self.core.narrow_paths();
@@ -729,7 +733,12 @@ impl Role for Order {
         // After the protocol, so that no reader delays a frame that is ready.
         let core = &self.core;
         let source = Source { ledger: core.ledger(), instance: core.instance(), is_member: core.is_member() };
-        let (read, wake_readers) = self.readers.turn(source, now.local);
+        let (read, wake_readers) = match has_readers.then(|| core.catches_up_until(now.local)) {
+            Some(None) => self.readers.turn(source, now.local),
+            Some(Some(until)) => (0, until),
+            // The core must hear of a reader first, also of one that came during this turn.
+            None => (0, if self.readers.is_idle() { LocalTime::NEVER } else { now.local }),
+        };
         let wake = wake.min(self.keep_time(began));
         self.out.counts.insurance.set(self.core.in_force(now) as u64);
         self.publish(began);

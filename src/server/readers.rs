@@ -148,6 +148,11 @@ impl Readers {
         self.followers.iter().filter(|follower| follower.has_place()).count()
     }
 
+    /// Whether nobody follows or asks.
+    pub(super) fn is_idle(&self) -> bool {
+        self.followers.is_empty() && self.desks.iter().all(|desk| desk.inquiries.is_empty())
+    }
+
     /// What was done so far.
     pub(super) const fn tally(&self) -> Tally {
         self.tally
@@ -155,7 +160,7 @@ impl Readers {
 
     /// Answers a few; returns how many inquiries and pages that were, and when there is more to do.
     pub(super) fn turn(&mut self, source: Source<'_>, now: LocalTime) -> (usize, LocalTime) {
-        if self.followers.is_empty() && self.desks.iter().all(|desk| desk.inquiries.is_empty()) {
+        if self.is_idle() {
             return (0, LocalTime::NEVER);
         }
         let taken = self.take(source, now);

@@ -154,7 +154,7 @@ pub(super) const LIMITS: Limits = Limits {
 impl Lab {
     /// Fresh servers before genesis, with a rule removed or none.
     pub(super) fn fresh(servers: usize, fault: Option<RemovedRule>) -> Self {
-        Self::fresh_with(servers, fault, 0, Speaks::ALL.without(Speaks::PATHS))
+        Self::fresh_with(servers, fault, 0, Speaks::ALL.without(Speaks::PATHS).without(Speaks::QUIET))
     }
 
     fn fresh_with(servers: usize, fault: Option<RemovedRule>, provisional_max: usize, speaks: Speaks) -> Self {
@@ -210,7 +210,7 @@ impl Lab {
         Self::fresh_with(servers, None, 0, Speaks::ALL).form()
     }
 
-    fn form(mut self) -> Self {
+    pub(super) fn form(mut self) -> Self {
         let servers = self.cores.len();
         let lab = &mut self;
         (0..servers).for_each(|server| lab.turn(server));

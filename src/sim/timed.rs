@@ -8,6 +8,7 @@ use crate::types::{Span, TxId};
 
 mod holes;
 mod losses;
+mod quiet;
 
 const MS: u64 = 1_000_000;
 const US: u64 = 1_000;

@@ -8,6 +8,7 @@
 //!                          2 marks in the envelope, and CHECK ([`super::fresh`])
 //!                          8 settings that differ: OFFER, and new limits as an entry of the order
 //!                          32 the quota of participant ids, in frames and snapshots
+//!                          128 the sender can wait for acknowledgements of frames that are not its own
 //!                          256 the messages of [`super::path`]
 //! speaks, to a client:     1 END (message 0x46)
 //! grant: how many requests of this client may be under way at this server
@@ -48,10 +49,13 @@ impl Speaks {
     pub const SETTINGS: Self = Self(8);
     /// Frames carry a quota of participant ids, and snapshots carry its counts.
     pub const QUOTA: Self = Self(32);
+    /// The sender consents to R-QUIET. Unlike the other bits, this one comes and goes while a process runs.
+    pub const QUIET: Self = Self(128);
     /// Probes of a path, and large datagrams in pieces.
     pub const PATHS: Self = Self(256);
     /// All that this build speaks.
-    pub const ALL: Self = Self(Self::SESSION_END.0 | Self::FRESH.0 | Self::SETTINGS.0 | Self::QUOTA.0 | Self::PATHS.0);
+    pub const ALL: Self =
+        Self(Self::SESSION_END.0 | Self::FRESH.0 | Self::SETTINGS.0 | Self::QUOTA.0 | Self::QUIET.0 | Self::PATHS.0);
 
     /// Whether all of `other` is spoken.
     #[must_use]

@@ -66,6 +66,11 @@ impl Watch {
         self.since
     }
 
+    /// The deadlines have changed.
+    pub(in super::super) fn look_again(&mut self) {
+        self.check_at = LocalTime::default();
+    }
+
     /// When the core asked to be called again.
     pub(in super::super) fn expect(&mut self, at: LocalTime) {
         self.expected = Some(at);
@@ -212,7 +217,7 @@ impl<W: Copy> Core<W> {
     /// When to look at the deadlines again: while no entry waits, only somebody's silence has one, and a server at rest
     /// is not woken for what may never be accepted.
     fn watch_again_at(&self) -> LocalTime {
-        let waits = self.streams.has_undelivered();
+        let waits = self.streams.has_undelivered() && !self.quiet.is_on();
         if waits { self.watch.check_at } else { self.watch.silent_at }
     }
 
@@ -242,6 +247,9 @@ impl<W: Copy> Core<W> {
     /// When the first entry that waits for the promise of `row` has waited too long. Any entry, not only the smallest: a
     /// second crash must not hide behind the first.
     fn promise_due(&self, now: Now, row: usize, bound: Span) -> LocalTime {
+        if self.quiet.is_on() {
+            return LocalTime::NEVER;
+        }
         let promise = self.streams[row].promise();
         let mut due = LocalTime::NEVER;
         for stream in self.streams.live() {
@@ -253,7 +261,7 @@ impl<W: Copy> Core<W> {
             let ahead = accepted.plus(Span::new(most));
             let shown = now.local.plus(ts.since(now.clock)).get().saturating_sub(now.clock.since(ts).get());
             let begins = accepted.max(LocalTime::new(shown).min(ahead)).max(self.watch.since);
-            due = due.min(begins.plus(self.patience(bound)));
+            due = due.min(begins.max(self.quiet.waits_from()).plus(self.patience(bound)));
         }
         due
     }

@@ -17,6 +17,8 @@ macro_rules! with_counters {
         frame_datagrams: Counter, "";
         /// Headers broadcast with no frame to ride on.
         headers_alone: Counter, "";
+        /// Headers sent only to the author of the frame that they acknowledge, at light load.
+        headers_to_author: Counter, "";
         /// Headers broadcast at the beat.
         headers_beat: Counter, "";
         /// Frames of others accepted.
