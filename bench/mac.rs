@@ -4,14 +4,19 @@
 //! moment hits all of them; a run is short (a hundred tags), so that most runs are not interrupted; the figure is the
 //! median of the runs, beside the spread from the first to the third quartile.
 //!
-//! **Why.** `wire::auth` chooses by these figures. **Not here**: MACs that need C or special instructions.
+//! **Why.** `wire::auth` and `keys::aes_tag` choose by these figures. **Not here**: MACs that need C.
 
 use std::hint::black_box;
 use std::io::Write as _;
+use std::sync::LazyLock;
 use std::time::Instant;
 
-/// A datagram's length: a bare header, a small batch, a large one, a full Ethernet packet.
-const SIZES: [usize; 4] = [64, 256, 1024, 1472];
+use ordain::keys::aes_tag::AesKey;
+use ordain::wire::{auth::ClusterKey, envelope::PeerMac as _};
+
+/// A datagram's length: a bare header, a small batch, the shortest with the AES tag, a large batch, a full Ethernet
+/// packet, a jumbo packet.
+const SIZES: [usize; 6] = [64, 256, 424, 1024, 1472, 8972];
 const KEY: [u8; 32] = [7; 32];
 
 /// One way to make a tag, folded to a word so that all are used alike.
@@ -20,12 +25,13 @@ struct Candidate {
     tag: fn(&[u8]) -> u64,
 }
 
-const CANDIDATES: [Candidate; 5] = [
+const CANDIDATES: [Candidate; 6] = [
     Candidate { name: "floor_xor", tag: xor },
     Candidate { name: "siphash_2_4_128", tag: siphash_2_4 },
     Candidate { name: "siphash_1_3_128", tag: siphash_1_3 },
     Candidate { name: "blake3_keyed", tag: blake3_keyed },
     Candidate { name: "wire_auth", tag: wire_auth },
+    Candidate { name: "aes_tag", tag: aes_tag },
 ];
 
 /// The floor: reading every byte once.
@@ -58,6 +64,12 @@ fn blake3_keyed(bytes: &[u8]) -> u64 {
 /// What the wire really calls, to see that nothing is lost on the way.
 fn wire_auth(bytes: &[u8]) -> u64 {
     xor(&ordain::wire::auth::tag(&ordain::wire::auth::PeerKey::from_bytes(KEY), bytes))
+}
+
+/// What servers put on long datagrams.
+fn aes_tag(bytes: &[u8]) -> u64 {
+    static AES: LazyLock<AesKey> = LazyLock::new(|| AesKey::new(&ClusterKey::from_bytes(KEY)));
+    xor(&AES.tag(bytes))
 }
 
 /// First quartile, median, third quartile of one candidate at one size, in ns a tag.

@@ -5,29 +5,57 @@
 //! **Invariants**: a server seals with its current key for other servers, and with the client's own key for a client.
 //! **Not here**: the steps of a change ([`super::keyring`]).
 
+use super::aes_tag::AesKey;
 use super::keyring::{KeySlot, Keyring};
 use crate::types::Principal;
-use crate::wire::auth::{KeyCache, PeerKey, PrincipalKey};
-use crate::wire::{DropReason, Opened, PeerEnvelope, open_client, open_peer};
+use crate::wire::auth::{ClusterKey, KeyCache, PeerKey, PrincipalKey};
+use crate::wire::envelope::{PeerMac, open_peer_with};
+use crate::wire::{DropReason, Opened, PeerEnvelope, open_client};
 
 /// The keys between servers.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct PeerKeys {
-    current: PeerKey,
-    second: Option<PeerKey>,
+    sip: Pair<PeerKey>,
+    aes: Pair<AesKey>,
+}
+
+/// The keys of one kind of tag.
+#[derive(Clone, Debug)]
+struct Pair<M> {
+    current: M,
+    second: Option<M>,
+}
+
+impl<M: PeerMac> Pair<M> {
+    fn new(ring: &Keyring, derive: fn(&ClusterKey) -> M) -> Self {
+        Self { current: derive(&ring.current.key), second: ring.second.as_ref().map(|(_, entry)| derive(&entry.key)) }
+    }
+
+    fn open<'a>(&self, datagram: &'a [u8]) -> Result<(PeerEnvelope, &'a [u8]), DropReason> {
+        match (open_peer_with(datagram, &self.current), &self.second) {
+            (Err(DropReason::Tag), Some(second)) => open_peer_with(datagram, second),
+            (opened, _) => opened,
+        }
+    }
 }
 
 impl PeerKeys {
     /// Derives them from `ring`.
     #[must_use]
     pub fn new(ring: &Keyring) -> Self {
-        Self { current: ring.current().peer(), second: ring.second.as_ref().map(|(_, entry)| entry.key.peer()) }
+        Self { sip: Pair::new(ring, ClusterKey::peer), aes: Pair::new(ring, AesKey::new) }
     }
 
     /// The key that this server seals with.
     #[must_use]
     pub const fn current(&self) -> PeerKey {
-        self.current
+        self.sip.current
+    }
+
+    /// The same for the AES tag.
+    #[must_use]
+    pub fn current_aes(&self) -> AesKey {
+        self.aes.current.clone()
     }
 
     /// Opens another server's datagram.
@@ -36,9 +64,9 @@ impl PeerKeys {
     /// The reason to drop it.
     #[inline]
     pub fn open<'a>(&self, datagram: &'a [u8]) -> Result<(PeerEnvelope, &'a [u8]), DropReason> {
-        match (open_peer(datagram, &self.current), &self.second) {
-            (Err(DropReason::Tag), Some(second)) => open_peer(datagram, second),
-            (opened, _) => opened,
+        match self.sip.open(datagram) {
+            Err(DropReason::Kind) => self.aes.open(datagram),
+            opened => opened,
         }
     }
 }
@@ -85,8 +113,8 @@ mod tests {
     use super::*;
     use crate::keys::Identity;
     use crate::types::{Incarnation, Instance, ServerId, SessionId, Timestamp};
-    use crate::wire::auth::ClusterKey;
     use crate::wire::{ClientEnvelope, OVERHEAD, seal_client, seal_peer};
+    use crate::wire::{Speaks, envelope::seal_marked, fresh::Postmark};
 
     /// The keyring before a change, and after each of its steps.
     fn steps() -> [Keyring; 4] {
@@ -101,7 +129,16 @@ mod tests {
         let envelope = PeerEnvelope { from, instance: Instance::NONE, inc, sent, eps_ns: 0 };
         let mut datagram = [0; OVERHEAD];
         let len = seal_peer(&mut datagram, &envelope, 0, &PeerKeys::new(sender).current());
-        PeerKeys::new(receiver).open(&datagram[..len]).is_ok()
+        let (keys, aes) = (PeerKeys::new(receiver), PeerKeys::new(sender).current_aes());
+        let hears = keys.open(&datagram[..len]).is_ok();
+        let len = seal_marked(&mut datagram, &envelope, Speaks::ALL, Postmark::default(), 0, &aes);
+        assert_eq!(keys.open(&datagram[..len]).is_ok(), hears, "both tags follow the keyring");
+        for bit in 0..len * 8 {
+            let mut changed = datagram;
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert!(keys.open(&changed).is_err(), "bit {bit} is not under the tag");
+        }
+        hears
     }
 
     fn serves(ring: &Keyring, client: &Identity) -> Option<KeySlot> {

@@ -21,7 +21,10 @@ use std::path::{Path, PathBuf};
 use crate::types::{NodeId, Principal};
 use crate::wire::auth::{self, ClusterKey, ForwardKey, KEY_LEN, NameError, PrincipalKey};
 
+#[cfg(feature = "server")]
 pub mod accepted;
+#[cfg(feature = "server")]
+pub mod aes_tag;
 pub mod keyring;
 pub mod regular;
 

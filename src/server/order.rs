@@ -25,6 +25,7 @@ use crate::engine::link::Outlet;
 use crate::engine::ring::{Consumer, Producer};
 use crate::engine::stop::Stop;
 use crate::keys::accepted::PeerKeys;
+use crate::keys::aes_tag::{self, TagChoice};
 use crate::protocol::epoch::Stays;
 use crate::protocol::fresh::{Arrival, Freshness};
 use crate::protocol::inflight::RequestKey;
@@ -155,6 +156,7 @@ struct Out {
     waiting: Vec<(To, usize, usize)>,
     bytes: Box<[u8]>,
     key: PeerKey,
+    tags: TagChoice,
     peers: [Option<SocketAddr>; SERVERS_MAX],
     told: Vec<Outlet<Outgoing>>,
     events: Producer<Option<Event>>,
@@ -196,7 +198,13 @@ impl Outbox<Waiter> for Out {
             return;
         };
         slot[ENVELOPE_LEN..ENVELOPE_LEN + body.len()].copy_from_slice(body);
-        let len = self.dial.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), &self.key);
+        let sender = Sender { speaks: sender.speaks.with(self.tags.offer()), ..sender };
+        let len = if let Some(key) = self.tags.key(to.one(), body.len()) {
+            self.counts.peer_aes_tags.add(1);
+            self.dial.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), key)
+        } else {
+            self.dial.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), &self.key)
+        };
         self.waiting.push((to, start, start + len));
     }
 
@@ -396,16 +404,12 @@ impl Order {
             whereabouts,
         } = parts;
         let clock = Timekeeper::new(clock, peers, keys.current());
-        let (mut asked, mut told, mut desks) = (Vec::new(), Vec::new(), Vec::new());
-        for gate in gates {
-            asked.push(gate.asked);
-            told.push(gate.told);
-            desks.push(gate.desk);
-        }
+        let (asked, told, desks) = gates.into_iter().map(|gate| (gate.asked, gate.told, gate.desk)).collect();
         let out = Out {
             waiting: Vec::with_capacity(OUT_MAX),
             bytes: vec![0; out_bytes(payload_max)].into_boxed_slice(),
             key: keys.current(),
+            tags: TagChoice::new(aes_tag::is_accelerated().then(|| keys.current_aes()), settings.me, settings.servers),
             peers,
             told,
             events,
@@ -669,6 +673,7 @@ impl Role for Order {
             return;
         }
         self.received = arrival.came;
+        self.out.tags.note(now.local, from.server, speaks);
         let at = envelope.from.place();
         let dial = self.clock.dial();
         let received = dial.ago(now.oscillator, age);

@@ -26,7 +26,7 @@ use crate::stats::metrics;
 use crate::types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::auth::PeerKey;
 use crate::wire::clock::{ClockMessage, DelayRequest, FollowUp};
-use crate::wire::envelope::seal_marked;
+use crate::wire::envelope::{PeerMac, seal_marked};
 use crate::wire::fresh::Postmark;
 use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope};
@@ -74,7 +74,7 @@ impl Dial {
         sender: Sender,
         to: Option<ServerId>,
         body_len: usize,
-        key: &PeerKey,
+        key: &impl PeerMac,
     ) -> usize {
         let now = clock::oscillator();
         let (mark, eps_ns) = (marker.mark(self.at(now), self.is_trusted()), self.eps_at(now));

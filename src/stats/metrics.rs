@@ -395,6 +395,8 @@ with_counters! {
         peer_out_full: Counter, "";
         /// Authentic datagrams of peers that were dropped as not fresh: copies, recordings, and the first few of a new process.
         peer_stale: Counter, "";
+        /// Datagrams to peers that were sealed with the AES tag.
+        peer_aes_tags: Counter, "";
         /// Questions and answers about freshness that were dropped because too many waited, or no buffer was free.
         checks_dropped: Counter, "";
         /// Copies of requests under way that were ignored, because they came from another address that is not proved.

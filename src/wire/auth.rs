@@ -39,6 +39,8 @@
 //! long datagrams, but only in C with AES instructions (its portable Rust is more than ten times slower than SipHash), and
 //! HMAC-SHA256 takes a microsecond for 64 bytes. The choice stands in two functions, [`tag`] and [`verify`]; another one is another wire version.
 //!
+//! Long datagrams between servers may have a quicker tag instead (`keys::aes_tag`).
+//!
 //! **Invariants**: a principal's key says nothing about another's or about the peers' (one-way derivation); the `kind`
 //! byte is under the tag, so that nothing sent to a client verifies as sent by one. Debug output of a key has no secret.
 //!
@@ -261,8 +263,12 @@ pub fn tag(key: &impl Mac, bytes: &[u8]) -> [u8; TAG_LEN] {
 /// Whether `claimed` is the tag of `bytes` under `key`, in a time that does not depend on where they differ.
 #[must_use]
 pub fn verify(key: &impl Mac, bytes: &[u8], claimed: &[u8; TAG_LEN]) -> bool {
-    let real = u128::from_le_bytes(tag(key, bytes));
-    black_box(real ^ u128::from_le_bytes(*claimed)) == 0
+    is_same(tag(key, bytes), claimed)
+}
+
+/// Compares two tags in constant time.
+pub(super) fn is_same(real: [u8; TAG_LEN], claimed: &[u8; TAG_LEN]) -> bool {
+    black_box(u128::from_le_bytes(real) ^ u128::from_le_bytes(*claimed)) == 0
 }
 
 /// The keys of the principals heard last: direct-mapped, filled only after a tag has verified, so that garbage under

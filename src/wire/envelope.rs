@@ -1,6 +1,6 @@
 //! The first 40 and the last 16 bytes of a datagram: envelopes, sealing, opening.
 //!
-//! Between servers ([`PeerEnvelope`], kind 1):
+//! Between servers ([`PeerEnvelope`], kind 1; kind 5 with the AES tag):
 //!
 //! ```text
 //! byte  0   1   2   3     4     5   6   7     8 .. 15      16 .. 23      24 .. 31     32 .. 35   36 .. 39    40 ..
@@ -28,7 +28,7 @@
 //! which only a defect of ours can cause.
 //! **Limits**: [`PAYLOAD_MAX`] bytes. **Not here**: instance, incarnation and own reflection are judged by the receiver.
 
-use super::auth::{self, KeyCache, Mac, PeerKey, PrincipalKey, TAG_LEN};
+use super::auth::{self, KeyCache, PeerKey, PrincipalKey, TAG_LEN};
 use super::bytes::{Field, Fields, Reader};
 use super::fresh::Postmark;
 use super::proof::PROVES;
@@ -48,6 +48,26 @@ pub enum Kind {
     ServerToClient = 3,
     /// Tx host to participant: drawn in [`super::forward`].
     TxHostToParticipant = 4,
+}
+
+/// Byte 3 of a datagram between servers that has the AES tag. It is no [`Kind`], because programs match on all of those.
+pub const KIND_PEER_AES: u8 = 5;
+
+/// A key for datagrams between servers, with its function.
+pub trait PeerMac {
+    /// Byte 3 of the datagrams that have this tag.
+    const KIND: u8;
+
+    /// The tag of `bytes`.
+    fn tag(&self, bytes: &[u8]) -> [u8; TAG_LEN];
+}
+
+impl PeerMac for PeerKey {
+    const KIND: u8 = Kind::Peer as u8;
+
+    fn tag(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
+        auth::tag(self, bytes)
+    }
 }
 
 /// Who sent a datagram among servers, and when. It speaks of this datagram alone and is never relayed.
@@ -114,18 +134,18 @@ pub fn seal_peer_with(
 /// # Panics
 /// If `buf` is shorter than body and [`OVERHEAD`].
 #[must_use]
-pub fn seal_marked(
+pub fn seal_marked<M: PeerMac>(
     buf: &mut [u8],
     envelope: &PeerEnvelope,
     speaks: Speaks,
     postmark: Postmark,
     body_len: usize,
-    key: &PeerKey,
+    key: &M,
 ) -> usize {
-    let mut fields = head(buf, Kind::Peer);
+    let mut fields = head(buf, M::KIND);
     fields.field(envelope.from).bytes(&postmark.bytes(speaks)).field(envelope.instance).field(envelope.inc);
     fields.field(envelope.sent).field(envelope.eps_ns).field(speaks.word()).done();
-    put_tag(buf, body_len, key)
+    put_tag(buf, body_len, |covered| key.tag(covered))
 }
 
 /// Puts a client's envelope and tag around the `body_len` bytes at [`ENVELOPE_LEN`]; returns the datagram's length.
@@ -200,21 +220,21 @@ fn seal_either(
     body_len: usize,
     key: &PrincipalKey,
 ) -> usize {
-    let mut fields = head(buf, kind);
+    let mut fields = head(buf, kind as u8);
     fields.field(word).field(envelope.instance).field(envelope.principal).field(envelope.session).done();
-    put_tag(buf, body_len, key)
+    put_tag(buf, body_len, |covered| auth::tag(key, covered))
 }
 
-fn head(buf: &mut [u8], kind: Kind) -> Fields<'_> {
+fn head(buf: &mut [u8], kind: u8) -> Fields<'_> {
     let mut fields = Fields::new(&mut buf[..ENVELOPE_LEN]);
-    fields.field(MAGIC).field(VERSION).field(kind as u8);
+    fields.field(MAGIC).field(VERSION).field(kind);
     fields
 }
 
-fn put_tag(buf: &mut [u8], body_len: usize, key: &impl Mac) -> usize {
+fn put_tag(buf: &mut [u8], body_len: usize, tag: impl FnOnce(&[u8]) -> [u8; TAG_LEN]) -> usize {
     let end = ENVELOPE_LEN + body_len;
     let (covered, rest) = buf.split_at_mut(end);
-    rest[..TAG_LEN].copy_from_slice(&auth::tag(key, covered));
+    rest[..TAG_LEN].copy_from_slice(&tag(covered));
     end + TAG_LEN
 }
 
@@ -228,7 +248,7 @@ struct Sealed<'a> {
     tag: &'a [u8; TAG_LEN],
 }
 
-fn split(datagram: &[u8], kind: Kind) -> Result<Sealed<'_>, DropReason> {
+fn split(datagram: &[u8], kind: u8) -> Result<Sealed<'_>, DropReason> {
     if datagram.len() > PAYLOAD_MAX {
         return Err(DropReason::TooLong);
     }
@@ -243,7 +263,7 @@ fn split(datagram: &[u8], kind: Kind) -> Result<Sealed<'_>, DropReason> {
     if u16::from_le_bytes([low, high]) != MAGIC {
         return Err(DropReason::Magic);
     }
-    if claimed != kind as u8 {
+    if claimed != kind {
         return Err(DropReason::Kind);
     }
     Ok(Sealed { version, envelope: *envelope, covered, body, tag })
@@ -254,12 +274,20 @@ fn split(datagram: &[u8], kind: Kind) -> Result<Sealed<'_>, DropReason> {
 /// # Errors
 /// Why it is dropped. Never [`DropReason::Own`] or [`DropReason::Instance`]: those the receiver judges.
 pub fn open_peer<'a>(datagram: &'a [u8], key: &PeerKey) -> Result<(PeerEnvelope, &'a [u8]), DropReason> {
-    let sealed = split(datagram, Kind::Peer)?;
+    open_peer_with(datagram, key)
+}
+
+/// The same for either tag.
+///
+/// # Errors
+/// Why it is dropped; [`DropReason::Kind`] if it has the other tag.
+pub fn open_peer_with<'a, M: PeerMac>(datagram: &'a [u8], key: &M) -> Result<(PeerEnvelope, &'a [u8]), DropReason> {
+    let sealed = split(datagram, M::KIND)?;
     if sealed.version != VERSION {
         return Err(DropReason::Version);
     }
     let envelope = read_peer(&sealed.envelope).ok_or(DropReason::Place)?;
-    if !auth::verify(key, sealed.covered, sealed.tag) {
+    if !auth::is_same(key.tag(sealed.covered), sealed.tag) {
         return Err(DropReason::Tag);
     }
     Ok((envelope, sealed.body))
@@ -270,7 +298,7 @@ pub fn open_peer<'a>(datagram: &'a [u8], key: &PeerKey) -> Result<(PeerEnvelope,
 /// # Errors
 /// Why it is dropped.
 pub fn open_client<'a>(datagram: &'a [u8], keys: &mut KeyCache) -> Result<Opened<'a>, DropReason> {
-    let sealed = split(datagram, Kind::ClientToServer)?;
+    let sealed = split(datagram, Kind::ClientToServer as u8)?;
     let envelope = read_client(&sealed.envelope).ok_or(DropReason::TooShort)?;
     if !keys.verify(envelope.principal, sealed.covered, sealed.tag) {
         return Err(DropReason::Tag);
@@ -283,7 +311,7 @@ pub fn open_client<'a>(datagram: &'a [u8], keys: &mut KeyCache) -> Result<Opened
 /// # Errors
 /// Why it is dropped.
 pub fn open_server<'a>(datagram: &'a [u8], principal: Principal, key: &PrincipalKey) -> Result<Opened<'a>, DropReason> {
-    let sealed = split(datagram, Kind::ServerToClient)?;
+    let sealed = split(datagram, Kind::ServerToClient as u8)?;
     let envelope = read_client(&sealed.envelope).ok_or(DropReason::TooShort)?;
     if envelope.principal != principal {
         return Err(DropReason::Principal);

@@ -8,6 +8,7 @@
 //!                          2 marks in the envelope, and CHECK ([`super::fresh`])
 //!                          8 settings that differ: OFFER, and new limits as an entry of the order
 //!                          32 the quota of participant ids, in frames and snapshots
+//!                          64 the sender wants the AES tag on long datagrams
 //!                          128 the sender can wait for acknowledgements of frames that are not its own
 //!                          256 the messages of [`super::path`]
 //! speaks, to a client:     1 END (message 0x46)
@@ -44,6 +45,8 @@ impl Speaks {
     pub const SESSION_END: Self = Self(1);
     /// Every datagram has a mark, and CHECK is answered. It is in force between any two processes that speak it.
     pub const FRESH: Self = Self(2);
+    /// The sender wants the AES tag on long datagrams. That depends on its processor, so it is no part of [`Self::ALL`].
+    pub const AES_TAG: Self = Self(64);
     /// Servers may be configured differently where the order allows it: they tell each other what they have (OFFER), and an
     /// entry puts new limits in force.
     pub const SETTINGS: Self = Self(8);
@@ -67,6 +70,12 @@ impl Speaks {
     #[must_use]
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 & other.0)
+    }
+
+    /// All of this and `other`.
+    #[must_use]
+    pub const fn with(self, other: Self) -> Self {
+        Self(self.0 | other.0)
     }
 
     /// All of this but `other`.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ordain::protocol::Span;
 use ordain::wire::clock::{ClockMessage, DelayRequest};
+use ordain::wire::envelope::KIND_PEER_AES;
 use ordain::wire::fresh::Check;
 use ordain::wire::peer::{Exists, Hello, Join, PeerMessage, Pledge, Prepare, Snap, messages};
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, Kind, Speaks, open_peer, seal_peer_with};
@@ -54,7 +55,7 @@ impl Recorder {
         let (mut buf, mut client) = ([0; 2_048], port);
         while tape.strong_count() > 0 {
             let (Ok((len, from)), Some(tape)) = (fronts[at].recv_from(&mut buf), tape.upgrade()) else { continue };
-            let (by, to) = match buf[KIND] {
+            let (by, to) = match kind_of(&buf) {
                 kind if kind == Kind::Peer as u8 => (usize::from(buf[FROM]), port),
                 _ if from == port => (at, client),
                 _ => {
@@ -91,8 +92,13 @@ fn all_members(cluster: &Cluster) {
     wait_for("all to be members", || (1..=3).all(|id| of(cluster, id)["safe_to_stop"] == true).then_some(()));
 }
 
-fn metric(cluster: &Cluster, id: u8, name: &str) -> u64 {
+pub(crate) fn metric(cluster: &Cluster, id: u8, name: &str) -> u64 {
     of(cluster, id)["metrics"]["order"][name].as_u64().unwrap()
+}
+
+/// Between whom a datagram travels, whichever tag it has.
+fn kind_of(datagram: &[u8]) -> u8 {
+    if datagram[KIND] == KIND_PEER_AES { Kind::Peer as u8 } else { datagram[KIND] }
 }
 
 /// Orders a transaction in a session of its own, and returns its number.
@@ -145,12 +151,12 @@ impl Stranger {
 
     fn send(&mut self, datagram: &[u8], ports: &[SocketAddr]) {
         ports.iter().for_each(|port| drop(self.socket.send_to(datagram, port)));
-        if let Some((count, bytes)) = self.sent.get_mut(usize::from(datagram[KIND] - 1)) {
+        if let Some((count, bytes)) = self.sent.get_mut(usize::from(kind_of(datagram) - 1)) {
             (*count, *bytes) = (*count + 3, *bytes + 3 * datagram.len());
         }
         let mut buf = [0; 2_048];
         while let Ok(len) = self.socket.recv(&mut buf) {
-            let is_peer = buf[KIND] == Kind::Peer as u8;
+            let is_peer = kind_of(&buf) == Kind::Peer as u8;
             assert!(!is_peer || buf[ENVELOPE_LEN] == Check::KIND, "a stranger is sent message {}", buf[ENVELOPE_LEN]);
             let (count, bytes) = &mut self.got[usize::from(!is_peer)];
             (*count, *bytes) = (*count + 1, *bytes + len);
@@ -162,7 +168,7 @@ impl Stranger {
 fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
     let mut cluster = Cluster::prepare(3, &SMALL);
     let (tape, earlier) = record_an_instance(&mut cluster);
-    let first = |kind: u8| tape.iter().find(|(_, it)| it[KIND] == Kind::Peer as u8 && it[ENVELOPE_LEN] == kind);
+    let first = |kind: u8| tape.iter().find(|(_, it)| kind_of(it) == Kind::Peer as u8 && it[ENVELOPE_LEN] == kind);
     let rare = [Hello::KIND, Pledge::KIND, Exists::KIND, Join::KIND, Snap::KIND, Check::KIND, DelayRequest::KIND];
     let rare: Vec<_> =
         rare.map(|kind| first(kind).expect("every type was said")).into_iter().chain(first(Prepare::KIND)).collect();
@@ -221,7 +227,7 @@ fn clock_answers_each_question_of_this_instance_once() {
         (metric(&cluster, 1, "peer_stale") > before + 300).then_some(())
     });
     let mut answered = BTreeSet::new();
-    for (_, datagram) in recorder.tape() {
+    for (_, datagram) in recorder.tape().into_iter().filter(|(_, it)| it[KIND] != KIND_PEER_AES) {
         let (envelope, body) = open_peer(&datagram, &key).unwrap();
         if let Some(Ok(PeerMessage::Clock(ClockMessage::Sync(sync)))) = messages(body).next() {
             assert!(answered.insert((envelope.inc, sync.asker, sync.asked)), "{sync:?} again");

@@ -10,7 +10,7 @@ pub(crate) fn is_safe(cluster: &Cluster) -> bool {
     String::from_utf8_lossy(&status.stdout).matches("\"safe_to_stop\":true").count() == 3
 }
 
-fn replace(cluster: &mut Cluster, id: u8, by: Command, settings: &[&str]) {
+pub(crate) fn replace(cluster: &mut Cluster, id: u8, by: Command, settings: &[&str]) {
     assert!(cluster.terminate(id).success(), "server {id} did not end in good order:\n{}", cluster.log(id));
     cluster.spawn_by(by, id, settings);
     wait_for("all to be members again", || is_safe(cluster).then_some(()));

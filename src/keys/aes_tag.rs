@@ -1,0 +1,179 @@
+//! The tag of long datagrams between servers, made with the processor's AES and carry-less multiplication.
+//!
+//! ```text
+//! key = first 16 bytes of derive_key("ordain 2026 peer datagrams, AES-GCM-SIV", cluster key)
+//! tag = that of AEAD_AES_128_GCM_SIV (RFC 8452): nonce of 12 zeros, no plaintext, envelope and body as associated data
+//!     = AES(POLYVAL(bytes, their length) without its top bit)
+//! ```
+//!
+//! **Why a fixed nonce.** A restored virtual machine would repeat any other. The page on security says why this one is safe.
+//! **Why not the crate `aes-gcm-siv`.** It derives the two inner keys for every tag, which takes away most of the gain.
+//! **Negotiation.** A server that has the instructions says [`Speaks::AES_TAG`]. Short datagrams always have the SipHash tag,
+//! so servers of any two builds hear each other, whatever they believe of each other. Every server of this build opens both.
+//! **Not here**: the envelope ([`crate::wire::envelope`]).
+use std::fmt;
+
+use aes::Aes128Enc;
+use aes::cipher::{BlockCipherEncrypt as _, KeyInit as _};
+use polyval::Polyval;
+use polyval::universal_hash::UniversalHash as _;
+
+use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span};
+use crate::wire::Speaks;
+use crate::wire::auth::{ClusterKey, TAG_LEN};
+use crate::wire::envelope::{KIND_PEER_AES, PeerMac};
+
+const CONTEXT: &str = "ordain 2026 peer datagrams, AES-GCM-SIV";
+/// On shorter bodies this tag gains little or nothing over SipHash (`cargo bench --bench mac`).
+const BODY_MIN: usize = 384;
+/// A place gets SipHash for so long after a process there did not offer this tag: two processes may claim one place.
+const HOLD: Span = Span::secs(1);
+
+/// The key of these tags.
+#[derive(Clone)]
+pub struct AesKey {
+    hash: Polyval,
+    cipher: Aes128Enc,
+}
+
+impl AesKey {
+    /// Derives it from a cluster key.
+    #[must_use]
+    pub fn new(key: &ClusterKey) -> Self {
+        let derived = blake3::derive_key(CONTEXT, key.expose());
+        Self::expand(std::array::from_fn(|at| derived[at]))
+    }
+
+    /// `derive_keys` of RFC 8452, section 4.
+    fn expand(key: [u8; 16]) -> Self {
+        let mut blocks = [0_u128, 1, 2, 3].map(|counter| counter.to_le_bytes().into());
+        Aes128Enc::new(&key.into()).encrypt_blocks(&mut blocks);
+        let halves = |first: usize| -> [u8; 16] { std::array::from_fn(|at| blocks[first + at / 8][at % 8]) };
+        Self { hash: Polyval::new(&halves(0).into()), cipher: Aes128Enc::new(&halves(2).into()) }
+    }
+}
+
+impl PeerMac for AesKey {
+    const KIND: u8 = KIND_PEER_AES;
+
+    fn tag(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
+        let mut hash = self.hash.clone();
+        hash.update_padded(bytes);
+        hash.update(&[(bytes.len() as u128 * 8).to_le_bytes().into()]);
+        let mut block = hash.finalize();
+        block[15] &= 0x7f;
+        self.cipher.encrypt_block(&mut block);
+        block.into()
+    }
+}
+
+impl fmt::Debug for AesKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AesKey(..)")
+    }
+}
+
+/// Whether this processor has the instructions that `aes` and `polyval` use.
+#[must_use]
+pub fn is_accelerated() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    if !(is_x86_feature_detected!("pclmulqdq") && is_x86_feature_detected!("avx")) {
+        return false;
+    }
+    aes::hardware_accelerated()
+}
+
+/// Decides which datagrams get this tag.
+#[derive(Debug)]
+pub struct TagChoice {
+    /// None: this processor is quicker with SipHash.
+    key: Option<AesKey>,
+    /// Bit k: place k is a peer that is not known to want this tag.
+    plain: u8,
+    plain_until: [LocalTime; SERVERS_MAX],
+    peers: u8,
+}
+
+impl TagChoice {
+    /// For server `me` of so many, which has heard nobody yet.
+    #[must_use]
+    pub fn new(key: Option<AesKey>, me: ServerId, servers: usize) -> Self {
+        let peers = (0..servers).filter(|place| *place != me.place()).fold(0, |peers, place| peers | 1 << place);
+        Self { key, plain: u8::MAX, plain_until: Default::default(), peers }
+    }
+
+    /// What this server adds to the features that it speaks.
+    #[must_use]
+    pub const fn offer(&self) -> Speaks {
+        if self.key.is_some() { Speaks::AES_TAG } else { Speaks::NOTHING }
+    }
+
+    /// Takes a peer's offer from a fresh datagram.
+    #[inline]
+    pub fn note(&mut self, now: LocalTime, from: ServerId, speaks: Speaks) {
+        let place = from.place();
+        if !speaks.has(Speaks::AES_TAG) {
+            self.plain |= 1 << place;
+            self.plain_until[place] = now.plus(HOLD);
+        } else if now >= self.plain_until[place] {
+            self.plain &= !(1 << place);
+        }
+    }
+
+    /// The key for a datagram to one peer or to all, unless it gets the SipHash tag.
+    #[inline]
+    #[must_use]
+    pub fn key(&self, to: Option<ServerId>, body_len: usize) -> Option<&AesKey> {
+        let addressees = to.map_or(self.peers, |to| 1 << to.place());
+        self.key.as_ref().filter(|_| body_len >= BODY_MIN && addressees & self.plain == 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected tags are those of OpenSSL's AES-128-GCM-SIV.
+    #[test]
+    fn tag_is_that_of_rfc_8452() {
+        let key = AesKey::expand([7; 16]);
+        for (len, tag) in [
+            (0, "6b110d8662232132e518bb7e7efe9e08"),
+            (1, "ebe639094903c60888e073b8117ea66e"),
+            (40, "62a99e617366441a7801e3f86bde8358"),
+            (424, "2b05ad7f9cc3b113e2e5fc8d23c0926b"),
+            (447, "d421df19abee10ae7c555c7b89b6fb9e"),
+            (448, "732e8f89f7a74b463ecfa50c5fd5e141"),
+            (1456, "b1ee781fc82badc63cec12648058c16d"),
+            (8956, "9015a60bcafc7b73784368259a756813"),
+        ] {
+            let bytes: Vec<u8> = (0..=250).cycle().take(len).collect();
+            assert_eq!(format!("{:032x}", u128::from_be_bytes(key.tag(&bytes))), tag, "{len} bytes");
+        }
+    }
+
+    #[test]
+    fn derivation_from_the_cluster_key_never_changes() {
+        let derived = blake3::derive_key("ordain 2026 peer datagrams, AES-GCM-SIV", &[3; 32]);
+        let expected = AesKey::expand(*derived.first_chunk().unwrap());
+        assert_eq!(AesKey::new(&ClusterKey::from_bytes([3; 32])).tag(b"a"), expected.tag(b"a"));
+    }
+
+    #[test]
+    fn only_long_datagrams_get_it_and_only_if_every_addressee_offers_it() {
+        let [me, b, c] = [0, 1, 2].map(|place| ServerId::from_place(place).unwrap());
+        let (mut choice, now) = (TagChoice::new(Some(AesKey::expand([7; 16])), me, 3), LocalTime::new(1));
+        let chosen = |choice: &TagChoice| [Some(b), Some(c), None].map(|to| choice.key(to, BODY_MIN).is_some());
+        assert_eq!(chosen(&choice), [false; 3]);
+        choice.note(now, b, Speaks::AES_TAG);
+        assert_eq!(chosen(&choice), [true, false, false]);
+        choice.note(now, c, Speaks::AES_TAG);
+        assert!(chosen(&choice) == [true; 3] && choice.key(None, BODY_MIN - 1).is_none());
+        choice.note(now, b, Speaks::NOTHING);
+        choice.note(now, b, Speaks::AES_TAG);
+        assert_eq!(chosen(&choice), [false, true, false]);
+        choice.note(now.plus(HOLD), b, Speaks::AES_TAG);
+        assert_eq!(chosen(&choice), [true; 3]);
+        assert_eq!(TagChoice::new(None, me, 3).offer(), Speaks::NOTHING);
+    }
+}
