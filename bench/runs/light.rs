@@ -20,7 +20,7 @@ const SERVERS: u8 = 3;
 /// Requests asked one at a time.
 const SINGLY: u64 = 2_000;
 /// Datagrams among three servers that an entry may cost with one request in flight: a frame and two acknowledgements,
-/// each to two others.
+/// each to two others. It is four while the load counts as light, which a quick host exceeds even so.
 const DATAGRAMS_MAX: f64 = 6.0;
 /// How much more is still taken for the same: headers of the servers' start are among those counted.
 const SLACK: f64 = 1.02;
