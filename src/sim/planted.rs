@@ -162,8 +162,8 @@ fn s18_predecessors_streams_written_on_are_seen_within_500_schedules() {
 }
 
 #[test]
-fn s20_gone_not_listened_to_are_seen_within_4000_schedules() {
-    within_of(RemovedRule::IgnoreGone, Faults::All, 4000);
+fn s20_gone_not_listened_to_are_seen_within_500_schedules() {
+    within_of(RemovedRule::IgnoreGone, Faults::Long, 500);
 }
 
 #[test]
