@@ -104,6 +104,7 @@ impl Control {
     /// Up to how many requests under way this principal is admitted, and how many it may ask for at once in any case. Who was
     /// admitted more than its share of late leaves the last places of the window to the others, and these may take some more.
     /// Who asks for little always finds room: a window that has just become smaller is full of what others were admitted before.
+    #[inline(always)]
     fn limit(&self, share: Share) -> (u32, u32) {
         let size = self.window.size();
         if !self.shares.is_below(share) {
@@ -121,6 +122,7 @@ impl Control {
         share
     }
 
+    #[inline]
     fn enter(&mut self, share: Share) {
         self.under_way += 1;
         self.shares.enter(share);

@@ -173,6 +173,7 @@ impl Shares {
     }
 
     /// A principal's part of this.
+    #[inline]
     fn part(&self, row: &Row, of: u32) -> u32 {
         // All who found no row count as one more.
         let weights = self.weights + u32::from(self.free.is_empty());
@@ -181,6 +182,7 @@ impl Shares {
     }
 
     /// Whether a principal was admitted less than its share of late, or little more.
+    #[inline]
     pub(super) fn is_below(&self, share: Share) -> bool {
         let row = &self.rows[usize::from(share.0)];
         row.late < self.part(row, self.late) + AHEAD * ONE
@@ -188,6 +190,7 @@ impl Shares {
 
     /// Whether a principal was admitted less than half its share of late, and has less than its part of a window of this size
     /// under way.
+    #[inline]
     pub(super) fn is_far_below(&self, share: Share, size: u32) -> bool {
         let row = &self.rows[usize::from(share.0)];
         row.late + ONE <= self.part(row, self.late) / 2 && row.under_way < self.part(row, size)

@@ -115,6 +115,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// Stamps a request and notes who waits for it; false if there is no room for its frame.
+    #[inline(always)]
     fn put_under_way(&mut self, now: Now, request: &Request<'_>, waiting: Waiting<W>) -> bool {
         if !self.stamp(now, request) {
             self.flow.leave(waiting.share);

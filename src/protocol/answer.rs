@@ -42,12 +42,14 @@ pub struct Answer<'a> {
 impl<'a> Answer<'a> {
     /// The record it tells of, while it is retained.
     #[must_use]
+    #[inline]
     pub fn record(&self) -> Option<Record<'a>> {
         self.overlay.map_or_else(|| self.ledger.record(self.order), |overlay| overlay.record(self.order))
     }
 
     /// What a participant did before it, to the depth asked for.
     #[must_use]
+    #[inline]
     pub fn history(&self, part: Part) -> History<'a> {
         let depth = usize::from(self.depth);
         match self.overlay {

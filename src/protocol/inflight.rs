@@ -6,7 +6,7 @@
 //! **Invariants**: an entry of the own stream and its waiter leave together, first in, first out.
 //! **Limits**: the number of requests under way given at construction; full means refused (`overloaded`).
 //! **Not here**: whether a request was answered before (the ledger knows).
-use super::ledger::hash::fold;
+use super::ledger::hash::Places;
 use super::{Principal, RequestNo, SessionId, TxId};
 use crate::flow::shares::Share;
 use alloc::boxed::Box;
@@ -21,16 +21,6 @@ pub struct RequestKey {
     pub session: SessionId,
     /// The request's number in it.
     pub request: RequestNo,
-}
-
-impl RequestKey {
-    /// Folded word by word into a seed: a client names its sessions and numbers its requests as it likes, and must not
-    /// be able to make them meet in one bucket.
-    fn hash(&self, seed: u64) -> u64 {
-        let Self { principal, session, request } = *self;
-        let words = [principal.get(), session.created.get(), session.nonce, request.get(), seed];
-        words.into_iter().fold(seed, fold)
-    }
 }
 
 /// What who waits has been told, and may be.
@@ -79,7 +69,8 @@ pub struct Inflight<W> {
     index: Box<[u32]>,
     head: usize,
     len: usize,
-    seed: u64,
+    /// Seeded: a client names its sessions and numbers its requests, and must not be able to make them meet in one bucket.
+    places: Places,
 }
 
 impl<W: Copy> Inflight<W> {
@@ -95,7 +86,7 @@ impl<W: Copy> Inflight<W> {
             index: vec![NONE; (most * 2).next_power_of_two()].into_boxed_slice(),
             head: 0,
             len: 0,
-            seed,
+            places: Places::new(seed),
         }
     }
 
@@ -123,13 +114,19 @@ impl<W: Copy> Inflight<W> {
         self.len == self.slots.len()
     }
 
+    /// The place in the queue so many behind its head, without a division.
+    fn after_head(&self, steps: usize) -> usize {
+        let at = self.head + steps;
+        at.checked_sub(self.queue.len()).unwrap_or(at)
+    }
+
     fn mask(&self) -> usize {
         self.index.len() - 1
     }
 
+    #[inline(always)]
     fn bucket(&self, key: &RequestKey) -> usize {
-        // The upper half, since a product's low bits are its weakest.
-        usize::try_from((key.hash(self.seed) >> 32) & self.mask() as u64).unwrap_or(0)
+        self.places.request(key.principal, key.session, key.request) as usize & self.mask()
     }
 
     fn at(&self, bucket: usize) -> Option<&Waiting<W>> {
@@ -137,6 +134,7 @@ impl<W: Copy> Inflight<W> {
         if place == NONE { None } else { self.slots[place as usize].as_ref() }
     }
 
+    #[inline(always)]
     fn find_bucket(&self, key: &RequestKey) -> Option<usize> {
         let mut bucket = self.bucket(key);
         while let Some(waiting) = self.at(bucket) {
@@ -149,6 +147,7 @@ impl<W: Copy> Inflight<W> {
     }
 
     /// The request under way by this name.
+    #[inline(always)]
     pub fn find(&mut self, key: &RequestKey) -> Option<&mut Waiting<W>> {
         let bucket = self.find_bucket(key)?;
         let place = self.index[bucket];
@@ -156,6 +155,7 @@ impl<W: Copy> Inflight<W> {
     }
 
     /// Adds a request just stamped, the last of the queue. False if there is no room; its name must not be under way.
+    #[inline(always)]
     pub fn push(&mut self, waiting: Waiting<W>) -> bool {
         if self.is_full() {
             return false;
@@ -168,30 +168,30 @@ impl<W: Copy> Inflight<W> {
         }
         self.index[bucket] = place;
         self.slots[place as usize] = Some(waiting);
-        let tail = (self.head + self.len) % self.queue.len();
+        let tail = self.after_head(self.len);
         self.queue[tail] = place;
         self.len += 1;
         true
     }
 
     /// Removes the oldest, when its entry is delivered.
+    #[inline(always)]
     pub fn pop(&mut self) -> Option<Waiting<W>> {
         if self.len == 0 {
             return None;
         }
         let place = self.queue[self.head];
-        let waiting = self.slots[place as usize].take()?;
-        self.forget(&waiting.key, place);
+        let home = self.bucket(&self.slots[place as usize].as_ref()?.key);
+        self.forget(home, place);
         self.free[self.free_len] = place;
         self.free_len += 1;
-        self.head = (self.head + 1) % self.queue.len();
+        self.head = self.after_head(1);
         self.len -= 1;
-        Some(waiting)
+        self.slots[place as usize].take()
     }
 
-    /// Takes a place out of the index; its slot is empty already.
-    fn forget(&mut self, key: &RequestKey, place: u32) {
-        let mut bucket = self.bucket(key);
+    /// Takes a place out of the index; the search begins at `bucket`.
+    fn forget(&mut self, mut bucket: usize, place: u32) {
         while self.index[bucket] != place {
             if self.index[bucket] == NONE {
                 return;

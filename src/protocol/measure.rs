@@ -206,6 +206,19 @@ impl Measure {
     }
 }
 
+/// What the entries of one frame share when their delivery is counted.
+pub(super) struct Timing {
+    came: Came,
+    /// D and eps, in nanoseconds.
+    patience: u64,
+    /// For how many nanoseconds the frame has been here.
+    here: u64,
+    /// Cluster time, or zero if it is not trusted.
+    clock: Timestamp,
+    /// The frame has waited on purpose (R-QUIET).
+    is_quiet: bool,
+}
+
 impl<W: Copy> Core<W> {
     /// D: how long a promise takes at most, but for one time in ten thousand. None: nobody is ever suspected.
     #[must_use]
@@ -412,15 +425,26 @@ impl<W: Copy> Core<W> {
         }
     }
 
+    /// Works out what the entries of one frame share, if they are delivered now.
+    pub(super) fn timing(&self, now: Now, came: Came, is_own: bool) -> Timing {
+        let bound = self.bound().unwrap_or(self.measure.parts.d);
+        Timing {
+            came,
+            patience: bound.get().saturating_add(self.settings.eps.get()),
+            here: now.local.since(came.at).get(),
+            clock: if self.trusts_clock(now) { now.clock } else { Timestamp::default() },
+            is_quiet: !is_own && self.quiet.covers(came.at),
+        }
+    }
+
     /// An entry is delivered: whether it took longer than D, by the clock that stamped it and by this host's own; and whether
     /// the paper's rule would have ordered it too early.
-    pub(super) fn count_completion(&mut self, now: Now, ts: Timestamp, came: Option<Came>, is_own: bool) {
-        let bound = self.bound().unwrap_or(self.measure.parts.d);
-        let patience = bound.get().saturating_add(self.settings.eps.get());
-        let here = came.map_or(0, |came| now.local.since(came.at).get());
-        let there = if self.trusts_clock(now) { now.clock.since(ts).get() } else { 0 };
+    #[inline]
+    pub(super) fn count_completion(&mut self, now: Now, ts: Timestamp, timing: &Timing) {
+        let Timing { patience, here, clock, .. } = *timing;
+        let there = clock.since(ts).get();
         let mut took = Span::new(here.max(there));
-        if !is_own && came.is_some_and(|came| self.quiet.covers(came.at)) {
+        if timing.is_quiet {
             // R-QUIET: it has waited on purpose, which says nothing about load or D.
             took = took.min(self.quiet.waited(now.local));
         } else {
@@ -429,9 +453,9 @@ impl<W: Copy> Core<W> {
         self.counters.completions += 1;
         self.counters.over_d += u64::from(took.get() > patience);
         self.counters.judged += u64::from(self.measure.case2.is_in_force());
-        if let Some(came) = came.filter(|_| self.measure.case2.is_late(Span::new(there))) {
+        if self.measure.case2.is_late(Span::new(there)) {
             let shown = LocalTime::new(now.local.get().saturating_sub(there));
-            if let Some(miss) = self.measure.case2.delivered(shown, came) {
+            if let Some(miss) = self.measure.case2.delivered(shown, timing.came) {
                 self.counters.case2[miss.cause as usize] += 1;
                 self.counters.case2_late_ns = self.counters.case2_late_ns.max(miss.late.get());
             }

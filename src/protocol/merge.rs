@@ -2,16 +2,18 @@
 //!
 //! **Why it is right.** An entry is delivered when every open stream has promised past it, so nothing smaller can
 //! follow, and when it is decided, so no crash of a minority can lose it. Both together are one round trip.
+//! **Why in runs.** Neither promises nor acknowledgements change during delivery. So the rule is applied in full to one
+//! entry, and those behind it in its frame need one comparison each (`run_end`).
 //! **Invariants**, asserted in release: delivered time stamps rise strictly by (ts, server).
 //! **Limits**: none of its own; it stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
 //! **Not here**: which streams there are, and where a closed one ends (`epoch`).
 use super::answer::{Answer, Standing};
 use super::inflight::{AnswerState, Waiting};
-use super::ledger::{Limits, Outcome};
+use super::ledger::{Ledger, Limits, Outcome};
 use super::machine::{Core, Event, Now, Outbox, Refused};
 use super::plant::RemovedRule;
-use super::{FrameNo, Refusal, Span, Timestamp};
-use crate::wire::frame::Purpose;
+use super::{FrameNo, Refusal, RequestNo, Span, Timestamp};
+use crate::wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, id_share};
 
 /// What holds back the first undelivered entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +46,20 @@ impl<W: Copy> Core<W> {
         closed.filter(|_| !plain).find(|row| self.streams[*row].is_lacking())
     }
 
+    /// What each open stream has promised, by row.
+    fn promises(&self) -> impl Iterator<Item = Timestamp> {
+        let open = self.streams.open().iter().enumerate();
+        open.map(|(at, stream)| if Some(at) == self.streams.own_row() { self.hlc.last() } else { stream.promise() })
+    }
+
+    /// Up to this time stamp, the entries of `row` are promised by every open stream and precede those of all other streams.
+    fn run_end(&self, row: usize) -> Timestamp {
+        let others = self.streams.live().iter().enumerate().filter(|(at, _)| *at != row);
+        let before_heads =
+            others.filter_map(|(_, stream)| Some(Timestamp::new(stream.head()?.get().saturating_sub(1))));
+        self.promises().chain(before_heads).fold(Timestamp::new(u64::MAX), Timestamp::min)
+    }
+
     /// R-DELIVER's two conditions for the entry `ts` at the head of `row`.
     fn hindrance(&self, row: usize, ts: Timestamp) -> Blocked {
         let plant = self.settings.plant;
@@ -54,8 +70,7 @@ impl<W: Copy> Core<W> {
         };
         let mut unpromised = 0_u16;
         if !plant.is(RemovedRule::DeliverWithoutPromise) {
-            for (at, stream) in self.streams.open().iter().enumerate() {
-                let promise = if Some(at) == self.streams.own_row() { self.hlc.last() } else { stream.promise() };
+            for (at, promise) in self.promises().enumerate() {
                 if promise < needed {
                     unpromised |= 1 << at;
                 }
@@ -93,11 +108,9 @@ impl<W: Copy> Core<W> {
         let mut delivered = 0;
         while let Some((row, ts)) = self.streams.smallest() {
             let Blocked::Head { unpromised: 0, undecided: false, .. } = self.hindrance(row, ts) else { return true };
-            if !out.goes_on(delivered) {
+            if !out.goes_on(delivered) || !self.deliver_run(now, row, &mut delivered, out) {
                 return false;
             }
-            delivered += 1;
-            self.deliver_head(now, row, out);
             // What was delivered may have been the last that is held of a closed stream, and not its last (S39).
             if !self.streams.is_open(row) && self.lacking() == Some(row) {
                 return true;
@@ -106,50 +119,75 @@ impl<W: Copy> Core<W> {
         true
     }
 
-    fn deliver_head(&mut self, now: Now, row: usize, out: &mut impl Outbox<W>) {
-        let came = self.streams[row].head_came();
-        if let Some(ahead) = self.streams[row].read_ahead() {
-            self.ledger.warm(ahead);
-        }
-        let stream = &self.streams[row];
-        let Some((entry, next)) = stream.head_entry() else {
+    /// Delivers the head of `row`, which R-DELIVER allows, and the entries that follow it in its frame up to the end of the run.
+    /// Returns false if the caller wants its turn before that.
+    #[inline(never)]
+    fn deliver_run(&mut self, now: Now, row: usize, delivered: &mut u32, out: &mut impl Outbox<W>) -> bool {
+        let (stream, end) = (&self.streams[row], self.run_end(row));
+        let Some((held, mut offset)) = stream.head_place() else {
             panic!("stream {} lost its undelivered frame {}", stream.id, stream.head_frame());
         };
-        // Without a number nobody waits for an answer.
-        let outcome = match entry.purpose() {
-            Purpose::Order => self.ledger.deliver_with(&entry, self.streams.id_share(row, stream.head_frame())),
-            Purpose::End => {
-                self.ledger.end_session(entry.ts, entry.principal, entry.session);
-                Outcome::Refused(Refusal::SessionUnknown)
+        let (id, range, is_own) = (stream.id, held.range(), self.streams.writes(stream.id));
+        let frame = stream.store.bytes_at(range.clone()).unwrap_or_default();
+        if offset == FRAME_HEAD_LEN {
+            self.ledger.warm(Entries::of(frame));
+        }
+        let share = id_share(frame);
+        let timing = self.timing(now, held.came(), id.server == self.settings.me);
+        let first = offset;
+        let goes_on = loop {
+            let frame = self.streams[row].store.bytes_at(range.clone());
+            let Some((entry, next)) = frame.and_then(|frame| EntryView::at(frame, offset)) else {
+                assert!(offset > first && offset == range.len(), "stream {id} lost an undelivered entry");
+                break true;
+            };
+            if offset > first {
+                if entry.ts > end {
+                    break true;
+                }
+                if !out.goes_on(*delivered) {
+                    break false;
+                }
             }
-            Purpose::Limits => {
-                let before = self.ledger.limits().words();
-                self.ledger.put_in_force(entry.ts, Limits::of_entry(&entry));
-                let now = self.ledger.limits().words();
-                let changed = before.iter().zip(now).enumerate().filter(|(_, (before, now))| *before != now);
-                changed.for_each(|(limit, (_, value))| out.event(Event::InForce { limit, value }));
-                Outcome::Refused(Refusal::Malformed)
+            (*delivered, offset) = (*delivered + 1, next);
+            // Without a number nobody waits for an answer.
+            let outcome = match entry.purpose() {
+                Purpose::Order => self.ledger.deliver_with(&entry, share),
+                Purpose::End => {
+                    self.ledger.end_session(entry.ts, entry.principal, entry.session);
+                    Outcome::Refused(Refusal::SessionUnknown)
+                }
+                Purpose::Limits => {
+                    put_in_force(&mut self.ledger, &entry, out);
+                    Outcome::Refused(Refusal::Malformed)
+                }
+            };
+            let (request, place) = (entry.request, (entry.ts, id.server));
+            self.streams.note_merged(place);
+            let foreseen = self.was_foreseen(place, outcome);
+            self.count_completion(now, place.0, &timing);
+            out.merged(id, place.0);
+            if let Outcome::Numbered(order) = outcome {
+                out.delivered(order, &self.ledger);
+            }
+            if is_own {
+                self.finish_own(request, outcome, foreseen, out);
             }
         };
-        let (request, place) = (entry.request, (entry.ts, stream.id.server));
-        let id = stream.id;
-        self.streams.note_merged(place);
-        let foreseen = self.was_foreseen(place, outcome);
-        self.count_completion(now, place.0, came, place.1 == self.settings.me);
-        self.streams[row].advance(next);
-        out.merged(id, place.0);
-        if let Outcome::Numbered(order) = outcome {
-            out.delivered(order, &self.ledger);
-        }
-        if self.streams.writes(id) {
-            let Some(waiting) = self.inflight.pop() else {
-                panic!("own entry of request {request} has no place among those under way");
-            };
-            assert_eq!(waiting.key.request, request, "own entries and those under way are out of step");
-            self.flow.leave(waiting.share);
-            if let Some(waiter) = waiting.waiter {
-                self.answer(&waiting, waiter, outcome, foreseen, out);
-            }
+        self.streams[row].advance(offset);
+        goes_on
+    }
+
+    /// Ends the oldest request under way, whose entry has just been delivered.
+    #[inline(never)]
+    fn finish_own(&mut self, request: RequestNo, outcome: Outcome, foreseen: bool, out: &mut impl Outbox<W>) {
+        let Some(waiting) = self.inflight.pop() else {
+            panic!("own entry of request {request} has no place among those under way");
+        };
+        assert_eq!(waiting.key.request, request, "own entries and those under way are out of step");
+        self.flow.leave(waiting.share);
+        if let Some(waiter) = waiting.waiter {
+            self.answer(&waiting, waiter, outcome, foreseen, out);
         }
     }
 
@@ -187,4 +225,14 @@ impl<W: Copy> Core<W> {
             }
         }
     }
+}
+
+/// Delivers an entry that brings new limits, and reports those that change.
+#[cold]
+fn put_in_force<W>(ledger: &mut Ledger, entry: &EntryView<'_>, out: &mut impl Outbox<W>) {
+    let before = ledger.limits().words();
+    ledger.put_in_force(entry.ts, Limits::of_entry(entry));
+    let now = ledger.limits().words();
+    let changed = before.iter().zip(now).enumerate().filter(|(_, (before, now))| *before != now);
+    changed.for_each(|(limit, (_, value))| out.event(Event::InForce { limit, value }));
 }

@@ -9,6 +9,7 @@ use super::case2::{Came, Cause};
 use super::{FrameNo, LocalTime, Timestamp};
 use alloc::boxed::Box;
 use alloc::vec;
+use core::ops::Range;
 
 /// Least bytes a frame is reckoned with when the number of frames is derived from the bytes.
 pub const FRAME_BYTES_MIN: usize = 96;
@@ -30,6 +31,13 @@ pub struct Held {
 const _: () = assert!(size_of::<Held>() == 32);
 
 impl Held {
+    /// Where its bytes lie in the store.
+    #[must_use]
+    #[inline]
+    pub fn range(&self) -> Range<usize> {
+        self.start..self.start + usize::from(self.len)
+    }
+
     /// How it came.
     #[must_use]
     pub const fn came(&self) -> Came {
@@ -105,8 +113,14 @@ impl Store {
     /// The bytes of frame `s`, if it is held.
     #[must_use]
     pub fn bytes(&self, s: FrameNo) -> Option<&[u8]> {
-        let held = self.held(s)?;
-        self.bytes.get(held.start..held.start + usize::from(held.len))
+        self.bytes_at(self.held(s)?.range())
+    }
+
+    /// The bytes of a frame that is still held, by its [`Held::range`].
+    #[must_use]
+    #[inline]
+    pub fn bytes_at(&self, range: Range<usize>) -> Option<&[u8]> {
+        self.bytes.get(range)
     }
 
     /// Where the next `len` bytes would lie, if there is room: after the newest frame, else from the start again.

@@ -8,7 +8,7 @@
 //! **Not here**: which streams there are (`config`), when an entry may be delivered (`merge`).
 use super::case2::Came;
 use super::plant::{Plant, RemovedRule};
-use super::store::Store;
+use super::store::{Held, Store};
 use super::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
 use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
 use crate::wire::snapshot::StreamRow;
@@ -23,12 +23,6 @@ const _: () = assert!(PULL_FRAMES <= REORDER_MAX as u64);
 /// Shortest and longest wait for what was pulled.
 const PULL_WAIT_MIN: Span = Span::micros(200);
 const PULL_WAIT_MAX: Span = Span::secs(1);
-
-/// Most entries of a stream that are read ahead of their delivery.
-pub const AHEAD: usize = 16;
-/// Reading ahead goes on, up to [`AHEAD`] at once, when only so many are left: a processor overlaps the misses of
-/// entries read one right after the other, and waits for each of those that have a delivery's work between them.
-pub const AHEAD_LEAST: usize = 4;
 
 /// What became of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,9 +165,6 @@ pub struct Stream {
     next: FrameNo,
     offset: usize,
     head: Option<Timestamp>,
-    /// The entry that is read ahead next, and how many are ahead of the head.
-    ahead: (FrameNo, usize),
-    ahead_count: usize,
     /// Up to here entries have a provisional place, if that is past the head.
     foreseen: (FrameNo, usize),
     early: Early,
@@ -202,8 +193,6 @@ impl Stream {
             next: FrameNo::new(1),
             offset: 0,
             head: None,
-            ahead: (FrameNo::new(1), FRAME_HEAD_LEN),
-            ahead_count: 0,
             foreseen: (FrameNo::default(), 0),
             early: Early::new(frame_max),
             longest: frame_max,
@@ -238,8 +227,6 @@ impl Stream {
         self.next = FrameNo::new(1);
         self.offset = 0;
         self.head = None;
-        self.ahead = (FrameNo::new(1), FRAME_HEAD_LEN);
-        self.ahead_count = 0;
         self.forget_foreseen();
     }
 
@@ -255,7 +242,6 @@ impl Stream {
         self.ts0 = ts0;
         self.store.skip_to(next);
         (self.next, self.offset, self.done_ts, self.fin) = (next, offset, done_ts, fin);
-        self.ahead = (next, FRAME_HEAD_LEN);
         Some(())
     }
 
@@ -322,7 +308,6 @@ impl Stream {
         self.early.clear();
         self.claim = None;
         self.gap = Gap::default();
-        self.ahead_count = 0;
         self.find_head();
     }
 
@@ -415,33 +400,15 @@ impl Stream {
     #[must_use]
     pub fn head_came(&self) -> Option<Came> {
         self.head?;
-        self.store.held(self.next).map(super::store::Held::came)
+        self.store.held(self.next).map(Held::came)
     }
 
-    /// The first entry not delivered, and where the next begins.
+    /// The frame of the first undelivered entry, and where that entry begins in it.
     #[must_use]
-    pub fn head_entry(&self) -> Option<(EntryView<'_>, usize)> {
+    #[inline]
+    pub fn head_place(&self) -> Option<(Held, usize)> {
         self.head?;
-        EntryView::at(self.store.bytes(self.next)?, self.offset)
-    }
-
-    /// The entries to be read ahead, up to [`AHEAD`] from the head on, when it is time to: what the ledger will look at
-    /// is fetched early.
-    pub fn read_ahead(&mut self) -> Option<ReadAhead<'_>> {
-        if self.ahead_count >= AHEAD_LEAST {
-            return None;
-        }
-        if self.ahead_count == 0 {
-            // Never behind the head.
-            self.ahead = (self.next, self.offset.max(FRAME_HEAD_LEN));
-        }
-        let ahead = ReadAhead { store: &self.store, at: self.ahead, left: AHEAD - self.ahead_count };
-        let mut through = ahead.clone();
-        while through.skip_one().is_some() {
-            self.ahead_count += 1;
-        }
-        self.ahead = through.at;
-        Some(ahead)
+        Some((*self.store.held(self.next)?, self.offset))
     }
 
     /// Where the first entry is that is neither delivered nor foreseen.
@@ -487,9 +454,8 @@ impl Stream {
         Some((entry, if next >= bytes.len() { (s.next(), FRAME_HEAD_LEN) } else { (s, next) }))
     }
 
-    /// Steps past the first undelivered entry; `offset` is where the next begins, as [`Stream::head_entry`] told.
+    /// Steps past delivered entries of the head frame; `offset` is where the next begins.
     pub fn advance(&mut self, offset: usize) {
-        self.ahead_count = self.ahead_count.saturating_sub(1);
         let end = self.store.bytes(self.next).map_or(0, <[u8]>::len);
         if offset >= end {
             self.done_ts = self.store.held(self.next).map_or(self.done_ts, |held| held.last_ts);
@@ -752,44 +718,6 @@ impl Stream {
         if !self.store.has_room(self.longest) {
             self.store.drop_through(oldest(4).min(delivered).min(enough()));
         }
-    }
-}
-
-/// Entries of a stream from some place on, as far as they are held.
-#[derive(Clone, Debug)]
-pub struct ReadAhead<'a> {
-    store: &'a Store,
-    at: (FrameNo, usize),
-    left: usize,
-}
-
-impl ReadAhead<'_> {
-    /// Steps past an entry without reading it.
-    #[inline]
-    fn skip_one(&mut self) -> Option<()> {
-        let left = self.left.checked_sub(1)?;
-        let bytes = self.store.bytes(self.at.0)?;
-        self.go_to(EntryView::after(bytes, self.at.1)?, bytes.len(), left);
-        Some(())
-    }
-
-    #[inline]
-    fn go_to(&mut self, next: usize, end: usize, left: usize) {
-        self.at = if next >= end { (self.at.0.next(), FRAME_HEAD_LEN) } else { (self.at.0, next) };
-        self.left = left;
-    }
-}
-
-impl<'a> Iterator for ReadAhead<'a> {
-    type Item = EntryView<'a>;
-
-    #[inline]
-    fn next(&mut self) -> Option<EntryView<'a>> {
-        let left = self.left.checked_sub(1)?;
-        let bytes = self.store.bytes(self.at.0)?;
-        let (entry, next) = EntryView::at(bytes, self.at.1)?;
-        self.go_to(next, bytes.len(), left);
-        Some(entry)
     }
 }
 

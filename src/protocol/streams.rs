@@ -195,7 +195,7 @@ impl Streams {
     /// If the order does not rise.
     #[inline]
     pub(super) fn note_merged(&mut self, place: (Timestamp, ServerId)) {
-        assert!(place > self.merged, "delivered {place:?} after {:?}", self.merged);
+        assert!(place > self.merged, "delivered {:?} after {:?}", (place.0, place.1), self.merged);
         self.merged = place;
     }
 
@@ -271,7 +271,8 @@ impl Streams {
     /// Whether an entry may be stamped. It needs room for a whole frame, so that its frame can always be closed.
     #[inline]
     pub(super) fn can_write(&self) -> bool {
-        self.written().is_some_and(|row| self.has_room(row))
+        // A frame that is begun has its room: nothing else is put into its stream meanwhile.
+        (self.own.is_some() && !self.building.is_empty()) || self.written().is_some_and(|row| self.has_room(row))
     }
 
     /// Appends an entry to the frame of this round. If that frame is full, closes it and begins the next. Returns false if

@@ -39,7 +39,6 @@ pub mod order;
 mod patience;
 pub mod quantity;
 pub mod readers;
-mod reading;
 pub mod room;
 pub mod run;
 pub mod scrape;

@@ -9,7 +9,6 @@
 use std::net::SocketAddr;
 
 use super::readers::{Desk, ReadRules, Readers, Source};
-use super::reading::Reading;
 use super::room;
 use super::slice::{LONGEST_ANSWER, Slice, slots};
 use super::slots::{Asked, Done, Kept, Outgoing, Reply, Trust, Want};
@@ -37,7 +36,7 @@ use crate::protocol::merge::Blocked;
 use crate::stats::file::Owner;
 use crate::stats::metrics;
 use crate::types::{Instance, LocalTime, Refusal, RequestNo, SERVERS_MAX, ServerId, Span, StreamId, Timestamp, WINDOW};
-use crate::wire::answer::{AnswerHead, AnswerKind, AnswerSource as _, put_answer};
+use crate::wire::answer::{AnswerHead, AnswerKind, put_parts};
 use crate::wire::auth::PeerKey;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::{Confirmed, OpenedSession, Refused as RefusedMessage};
@@ -169,7 +168,6 @@ struct Out {
     /// The peer heard last in this turn: it is sent to first. At light load it is the author of the frame that is being
     /// acknowledged, whose client waits; the others' wake-ups come after its own.
     heard: usize,
-    reading: Reading,
     /// The turn's time.
     now: LocalTime,
     /// Cluster time.
@@ -208,14 +206,9 @@ impl Outbox<Waiter> for Out {
         self.waiting.push((to, start, start + len));
     }
 
+    #[inline(always)]
     fn goes_on(&mut self, delivered: u32) -> bool {
-        if delivered == 0 {
-            self.slice.begin(self.now);
-        }
-        let has_room = self.told.iter_mut().all(|told| told.has_room(LONGEST_ANSWER));
-        let goes_on = if has_room { self.slice.has_time(delivered) } else { self.slice.is_stuck(self.now) };
-        self.slice.delivered = delivered + u32::from(goes_on);
-        goes_on
+        self.slice.goes_on(delivered, self.now, &mut self.told)
     }
 
     fn answer(&mut self, mut waiter: Waiter, answer: &Answer<'_>) {
@@ -227,8 +220,6 @@ impl Outbox<Waiter> for Out {
             self.counts.answer_dropped.add(1);
             return;
         };
-        let mut reading = core::mem::take(&mut self.reading);
-        reading.read(answer, &record);
         if let Some(clock) = self.delivering.filter(|_| answer.standing != Standing::Corrected) {
             self.counts.order_ns.record(clock.since(record.ts()).get());
             if answer.standing == Standing::Certain {
@@ -244,21 +235,22 @@ impl Outbox<Waiter> for Out {
         };
         let kind = if answer.standing == Standing::Corrected { AnswerKind::Corrected } else { AnswerKind::Answer };
         // All of it or nothing: an answer in part is asked for again as a whole.
-        let needs = slots(usize::from(reading.total()), usize::from(answer.depth));
+        let needs = slots(usize::from(record.total()), usize::from(answer.depth));
         if !self.told.get_mut(usize::from(waiter.ingress)).is_some_and(|told| told.has_room(needs)) {
             self.counts.answer_dropped.add(1);
-            self.reading = reading;
             return;
         }
         let mut first = 0;
-        while first < reading.total() {
-            let mut next = reading.total();
+        while first < record.total() {
+            let mut next = record.total();
             self.tell(waiter, answer.instance, answer.grant, |body| {
-                next = put_answer(body, kind, &head, &reading, first).unwrap_or(next);
+                let left = first..record.total();
+                let parts = left.clone().map(|place| record.part_at(place));
+                let parts = parts.map(|part| (part.id, part.seq, answer.history(part)));
+                next = put_parts(body, kind, &head, left, parts).unwrap_or(next);
             });
             first = next;
         }
-        self.reading = reading;
     }
 
     fn confirm(&mut self, waiter: Waiter, key: &RequestKey) {
@@ -284,6 +276,7 @@ impl Outbox<Waiter> for Out {
         });
     }
 
+    #[inline]
     fn merged(&mut self, _: StreamId, _: Timestamp) {
         if self.slow > Span::default() {
             let until = clock::monotonic().plus(self.slow);
@@ -418,7 +411,6 @@ impl Order {
             instance: Instance::NONE,
             lost: Instance::NONE,
             heard: 0,
-            reading: Reading::new(),
             now: LocalTime::default(),
             dial: clock.dial(),
             second: false,

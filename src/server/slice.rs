@@ -6,11 +6,12 @@
 //! **Limits**: so long a round as it is given, in a server [`SLICE`]. If the ring stays full for [`PATIENCE`], whoever reads it does not come back: entries are
 //! delivered all the same, and answers without room are dropped and counted.
 use crate::engine::clock;
+use crate::engine::link::Outlet;
 use crate::types::{HISTORY_MAX, LocalTime, PARTICIPANTS_MAX, Span};
 use crate::wire::answer::{ANSWER_HEAD_LEN, part_len};
 use crate::wire::bytes::HEAD_LEN;
 
-use super::slots::MESSAGE_MAX;
+use super::slots::{MESSAGE_MAX, Outgoing};
 
 /// How long a round may deliver, in a server.
 pub(super) const SLICE: Span = Span::micros(250);
@@ -23,8 +24,12 @@ pub(super) const LONGEST_ANSWER: usize = slots(PARTICIPANTS_MAX, HISTORY_MAX);
 
 /// Most slots that an answer of so many parts, with histories so deep, is cut into.
 #[must_use]
+#[inline]
 pub(super) const fn slots(parts: usize, depth: usize) -> usize {
     let room = MESSAGE_MAX - HEAD_LEN - ANSWER_HEAD_LEN;
+    if parts * part_len(depth) <= room {
+        return 1;
+    }
     let each = room / part_len(depth);
     parts.div_ceil(if each == 0 { 1 } else { each })
 }
@@ -35,7 +40,9 @@ pub(super) struct Slice {
     /// How long a round may deliver.
     most: Span,
     /// Entries delivered in it.
-    pub(super) delivered: u32,
+    delivered: u32,
+    /// So many may be delivered without another look at the clock and the rings.
+    allowed: u32,
     began: LocalTime,
     /// Since when the ring has been full.
     full_since: Option<LocalTime>,
@@ -43,11 +50,36 @@ pub(super) struct Slice {
 
 impl Slice {
     pub(super) const fn new(most: Span) -> Self {
-        Self { most, delivered: 0, began: LocalTime::new(0), full_since: None }
+        Self { most, delivered: 0, allowed: 0, began: LocalTime::new(0), full_since: None }
+    }
+
+    /// Whether the next entry may be delivered after so many: there is time for it, and room for its answer in every ring.
+    #[inline]
+    pub(super) fn goes_on(&mut self, delivered: u32, now: LocalTime, rings: &mut [Outlet<Outgoing>]) -> bool {
+        if delivered == 0 || delivered >= self.allowed {
+            return self.look(delivered, now, rings);
+        }
+        self.delivered = delivered + 1;
+        true
+    }
+
+    #[inline(never)]
+    fn look(&mut self, delivered: u32, now: LocalTime, rings: &mut [Outlet<Outgoing>]) -> bool {
+        if delivered == 0 {
+            self.begin(now);
+        }
+        let has_room = |entries: &u32| rings.iter_mut().all(|ring| ring.has_room(*entries as usize * LONGEST_ANSWER));
+        let more = match [LOOK - delivered % LOOK, 1].into_iter().find(has_room) {
+            Some(entries) if self.has_time(delivered) => entries,
+            Some(_) => 0,
+            None => u32::from(self.is_stuck(now)),
+        };
+        (self.delivered, self.allowed) = (delivered + more.min(1), delivered + more);
+        more > 0
     }
 
     /// The first entry of a round may be delivered.
-    pub(super) fn begin(&mut self, now: LocalTime) {
+    fn begin(&mut self, now: LocalTime) {
         (self.delivered, self.began) = (0, clock::monotonic());
         if self.full_since.is_some_and(|since| now < since) {
             self.full_since = None;
@@ -56,13 +88,13 @@ impl Slice {
 
     /// Whether there is time for another entry after so many.
     #[inline]
-    pub(super) fn has_time(&mut self, delivered: u32) -> bool {
+    fn has_time(&mut self, delivered: u32) -> bool {
         self.full_since = None;
         !delivered.is_multiple_of(LOOK) || delivered == 0 || clock::monotonic().since(self.began) < self.most
     }
 
     /// The ring has no room: whether it has had none for so long that nobody will make any.
-    pub(super) fn is_stuck(&mut self, now: LocalTime) -> bool {
+    fn is_stuck(&mut self, now: LocalTime) -> bool {
         now.since(*self.full_since.get_or_insert(now)) >= PATIENCE
     }
 
@@ -81,6 +113,20 @@ mod tests {
     fn the_longest_answer_fits_the_smallest_ring() {
         const { assert!(LONGEST_ANSWER <= 64) };
         assert_eq!((slots(1, 0), slots(2, 1)), (1, 1));
+    }
+
+    #[test]
+    fn entries_are_delivered_exactly_while_the_longest_answer_has_room() {
+        for used in (0..1_024).step_by(31) {
+            let (ring, _reader) = crate::engine::link::local_link(1_024);
+            let (mut rings, mut slice, mut delivered) = ([ring], Slice::new(Span::secs(3_600)), 0);
+            (0..used).for_each(|_| rings[0].push_with(|_| ()).unwrap());
+            while slice.goes_on(delivered, LocalTime::new(1), &mut rings) {
+                (0..LONGEST_ANSWER).for_each(|_| rings[0].push_with(|_| ()).unwrap());
+                delivered += 1;
+            }
+            assert_eq!((delivered as usize, slice.delivered), ((1_024 - used) / LONGEST_ANSWER, delivered));
+        }
     }
 
     #[test]

@@ -92,6 +92,7 @@ impl Waits {
     }
 
     /// The own entry of `ts` is answered at `now`: counts what it had waited for.
+    #[inline]
     pub(super) fn answered(&mut self, ts: Timestamp, now: Timestamp, counts: &Order) {
         let (majority, promise) = self.of(ts, now);
         counts.majority_wait_ns.record(majority.get());

@@ -104,15 +104,16 @@ pub struct SessionId {
 impl SessionId {
     /// The 16 bytes that travel.
     #[must_use]
+    #[inline]
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.created.get()) | (u128::from(self.nonce) << 64)).to_le_bytes()
     }
     /// From the 16 bytes that travel.
     #[must_use]
+    #[inline]
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
-        let (low, high) = bytes.split_at(8);
-        let word = |half: &[u8]| half.iter().rev().fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
-        Self { created: Timestamp::new(word(low)), nonce: word(high) }
+        let words = bytes.as_chunks().0;
+        Self { created: Timestamp::new(u64::from_le_bytes(words[0])), nonce: u64::from_le_bytes(words[1]) }
     }
 }
 

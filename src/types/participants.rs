@@ -82,6 +82,7 @@ impl<'a> Participants<'a> {
 
     /// The first id that is named twice.
     #[must_use]
+    #[inline]
     pub fn repeated(self) -> Option<NodeId> {
         match self.check() {
             Err(ParticipantsError::Twice(id)) => Some(id),
@@ -93,7 +94,18 @@ impl<'a> Participants<'a> {
     ///
     /// # Errors
     /// What is wrong: [`ParticipantsError`], never `Ragged`.
+    #[inline]
     pub fn check(self) -> Result<(), ParticipantsError> {
+        match self.0 {
+            [_] => Ok(()),
+            [a, b] if a != b => Ok(()),
+            [a, b, c] if a != b && a != c && b != c => Ok(()),
+            _ => self.check_any(),
+        }
+    }
+
+    #[inline(never)]
+    fn check_any(self) -> Result<(), ParticipantsError> {
         match self.0.len() {
             0 => return Err(ParticipantsError::Empty),
             1..=PARTICIPANTS_MAX => {}
@@ -166,6 +178,7 @@ pub struct ParticipantsIter<'a>(core::slice::Iter<'a, [u8; 4]>);
 impl Iterator for ParticipantsIter<'_> {
     type Item = NodeId;
 
+    #[inline]
     fn next(&mut self) -> Option<NodeId> {
         self.0.next().map(|id| NodeId::new(u32::from_le_bytes(*id)))
     }

@@ -27,9 +27,10 @@
 
 use core::error::Error;
 use core::fmt;
+use core::ops::Range;
 
 use super::WireError;
-use super::bytes::{BodyWriter, Field, Full, HEAD_LEN, Reader};
+use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Reader};
 use crate::types::{
     HISTORY_MAX, Instance, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, RequestNo, SessionId, Timestamp, TxId,
 };
@@ -116,32 +117,66 @@ pub fn put_answer(
 ) -> Result<u8, Full> {
     let total = source.total();
     assert!(first < total && usize::from(total) <= PARTICIPANTS_MAX, "part {first} of {total}");
-    let room = body.room();
-    let mut len = ANSWER_HEAD_LEN;
-    let mut end = first;
-    while end < total {
-        let depth = usize::from(source.part(end).depth);
-        assert!(depth <= HISTORY_MAX, "history of {depth}");
-        // The first part is always counted, so that an answer that cannot begin is told what it needs.
-        if end > first && len + part_len(depth) > room {
-            break;
-        }
-        len += part_len(depth);
-        end += 1;
-    }
-    let mut f = body.message(kind as u8, 0, len)?;
-    f.field(head.request).field(head.order).field(head.ts).field(head.instance);
-    f.field(u8::from(head.provisional) * PROVISIONAL).field(total).field(first).field(end - first);
-    for index in first..end {
+    let parts = (first..total).map(|index| {
         let part = source.part(index);
-        f.field(part.id).field(part.seq).field(part.depth);
-        for back in 0..part.depth {
-            let (order, tx) = source.step(index, back);
-            f.field(order).field(tx);
-        }
+        assert!(usize::from(part.depth) <= HISTORY_MAX, "history of {}", part.depth);
+        (part.id, part.seq, (0..part.depth).map(move |back| source.step(index, back)))
+    });
+    body.length_of(ANSWER_HEAD_LEN + part_len(usize::from(source.part(first).depth)))?;
+    Ok(put_parts(body, kind, head, first..total, parts).expect("the first part fits"))
+}
+
+/// As [`put_answer`], in one pass over `parts`, each with its history. `left` runs from the first of them to the total.
+/// Returns `None`, and appends nothing, if not even one part fits.
+///
+/// # Panics
+/// As [`put_answer`].
+#[inline]
+pub fn put_parts(
+    body: &mut BodyWriter<'_>,
+    kind: AnswerKind,
+    head: &AnswerHead,
+    left: Range<u8>,
+    parts: impl Iterator<Item = (NodeId, ParticipantSeq, impl Iterator<Item = (OrderNo, TxId)>)>,
+) -> Option<u8> {
+    let Range { start: first, end: total } = left;
+    assert!(first < total && usize::from(total) <= PARTICIPANTS_MAX, "part {first} of {total}");
+    let room = body.spare().len();
+    let (fixed, mut rest) = body.spare().split_first_chunk_mut::<ANSWER_HEAD_LEN>()?;
+    let (mut count, mut unused) = (0, 0);
+    for (id, seq, history) in parts {
+        let Some(after) = put_part(rest, id, seq, history) else { break };
+        (count, unused) = (count + 1, after.len());
+        rest = after;
     }
-    f.done();
-    Ok(end)
+    if count == 0 {
+        return None;
+    }
+    let mut f = Fields::new(fixed);
+    f.field(head.request).field(head.order).field(head.ts).field(head.instance);
+    f.field(u8::from(head.provisional) * PROVISIONAL).field(total).field(first).field(count).done();
+    body.message(kind as u8, 0, room - unused).ok()?;
+    Some(first + count)
+}
+
+/// Writes one part, and returns the room behind it; `None` if it does not fit.
+#[inline(always)]
+fn put_part(
+    room: &mut [u8],
+    id: NodeId,
+    seq: ParticipantSeq,
+    history: impl Iterator<Item = (OrderNo, TxId)>,
+) -> Option<&mut [u8]> {
+    let (fixed, mut rest) = room.split_first_chunk_mut::<PART_HEAD_LEN>()?;
+    let mut depth = 0_u8;
+    for (order, tx) in history {
+        assert!(usize::from(depth) < HISTORY_MAX, "history of more than {HISTORY_MAX}");
+        let (step, after) = rest.split_first_chunk_mut::<STEP_LEN>()?;
+        Fields::new(step).field(order).field(tx).done();
+        (depth, rest) = (depth + 1, after);
+    }
+    Fields::new(fixed).field(id).field(seq).field(depth).done();
+    Some(rest)
 }
 
 /// Which of the two messages that carry an answer.
@@ -170,6 +205,7 @@ impl<'a> AnswerView<'a> {
     ///
     /// # Errors
     /// What is wrong with it.
+    #[inline(always)]
     pub fn parse(kind: AnswerKind, payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(kind as u8, payload);
         let (request, order, ts) = (r.field("request")?, r.field::<OrderNo>("order")?, r.field("ts")?);
@@ -200,6 +236,22 @@ impl<'a> AnswerView<'a> {
         r.end()?;
         let head = AnswerHead { request, order, ts, instance, provisional: flags & PROVISIONAL != 0 };
         Ok(Self { head, total, first, count, parts, payload })
+    }
+
+    /// The view of a payload that [`AnswerView::parse`] has validated.
+    #[inline(always)]
+    pub(super) fn again(payload: &'a [u8]) -> Option<Self> {
+        let (fixed, parts) = payload.split_first_chunk::<ANSWER_HEAD_LEN>()?;
+        let word = |at: usize| u64::from_le_bytes(fixed.as_chunks().0[at]);
+        let [.., flags, total, first, count] = *fixed;
+        let head = AnswerHead {
+            request: RequestNo::new(word(0)),
+            order: OrderNo::new(word(1)),
+            ts: Timestamp::new(word(2)),
+            instance: Instance::new(word(3)),
+            provisional: flags & PROVISIONAL != 0,
+        };
+        Some(Self { head, total, first, count, parts, payload })
     }
 
     /// What all parts share.
@@ -266,6 +318,7 @@ pub struct PartView<'a> {
 }
 
 impl<'a> PartView<'a> {
+    #[inline(always)]
     fn read(r: &mut Reader<'a>) -> Result<Self, WireError> {
         let (id, seq) = (r.field("id")?, r.field("seq")?);
         let depth: u8 = r.field("depth")?;
@@ -284,6 +337,7 @@ pub struct Parts<'a> {
 
 impl<'a> Iterator for Parts<'a> {
     type Item = PartView<'a>;
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         Reader::next_item(ANSWER, &mut self.left, PartView::read)
     }

@@ -96,6 +96,7 @@ impl FrameBuilder {
     /// # Panics
     /// If the entry has too many participants, or its time stamp does not rise above the one before or is past
     /// [`TS_MAX`]: a defect of the caller.
+    #[inline]
     pub fn push(&mut self, entry: &EntryView<'_>) -> Result<(), Full> {
         let n = entry.participants.len();
         assert!(n <= PARTICIPANTS_MAX, "entry of {n} participants");

@@ -127,22 +127,31 @@ impl<'a> Reader<'a> {
     pub(super) const fn new(kind: u8, payload: &'a [u8]) -> Self {
         Self { kind, len: payload.len(), left: payload }
     }
+    #[inline]
     fn short(&self, wanted: usize) -> WireError {
         WireError::Short { kind: self.kind, need: self.len - self.left.len() + wanted, got: self.len }
     }
     /// The next `N` bytes.
+    #[inline]
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
+        self.chunk().copied()
+    }
+    /// The next `N` bytes, borrowed.
+    #[inline(always)]
+    pub(super) fn chunk<const N: usize>(&mut self) -> Result<&'a [u8; N], WireError> {
         let Some((head, rest)) = self.left.split_first_chunk::<N>() else { return Err(self.short(N)) };
         self.left = rest;
-        Ok(*head)
+        Ok(head)
     }
     /// The next `n` bytes, borrowed.
+    #[inline(always)]
     pub(super) fn slice(&mut self, n: usize) -> Result<&'a [u8], WireError> {
         let Some((head, rest)) = self.left.split_at_checked(n) else { return Err(self.short(n)) };
         self.left = rest;
         Ok(head)
     }
     /// A field of its type; `name` is for errors.
+    #[inline]
     pub(super) fn field<T: Field>(&mut self, name: &'static str) -> Result<T, WireError> {
         T::read(self, name)
     }
@@ -190,6 +199,7 @@ impl<'a> Reader<'a> {
         Err(WireError::Long { kind: self.kind, want: self.len - self.left.len(), got: self.len })
     }
     /// The error of a field outside its range.
+    #[inline]
     pub(super) fn range(&self, field: &'static str, value: impl Into<u64>, low: u64, high: usize) -> WireError {
         let high = u64::try_from(high).unwrap_or(u64::MAX);
         WireError::Range { kind: self.kind, field, value: value.into(), low, high }
@@ -212,6 +222,7 @@ impl<'b> Fields<'b> {
         Self { left: bytes }
     }
     /// Appends bytes.
+    #[inline]
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         let (head, rest) = core::mem::take(&mut self.left).split_at_mut(bytes.len());
         head.copy_from_slice(bytes);
@@ -219,6 +230,7 @@ impl<'b> Fields<'b> {
         self
     }
     /// Appends a field.
+    #[inline]
     pub(super) fn field<T: Field>(&mut self, value: T) -> &mut Self {
         value.write(self);
         self
@@ -282,19 +294,30 @@ impl<'b> BodyWriter<'b> {
     ///
     /// # Errors
     /// [`Full`] if it does not fit; nothing is written then.
+    #[inline]
     pub fn put_payload(&mut self, kind: u8, aux: u8, payload: &[u8]) -> Result<(), Full> {
         self.message(kind, aux, payload.len())?.bytes(payload);
         Ok(())
     }
+    /// The room for the payload of the next message. What is written there counts once [`BodyWriter::message`] claims it.
+    #[inline]
+    pub(super) fn spare(&mut self) -> &mut [u8] {
+        self.buf.get_mut(self.len + HEAD_LEN..).unwrap_or_default()
+    }
+    /// Checks that a payload of this length fits, and returns the length as it travels.
+    #[inline]
+    pub(super) fn length_of(&self, payload_len: usize) -> Result<u16, Full> {
+        let (room, need) = (self.buf.len() - self.len, HEAD_LEN + payload_len);
+        u16::try_from(payload_len).ok().filter(|_| need <= room).ok_or(Full { need, room })
+    }
     /// Writes the head of a message and hands out its payload to fill.
+    #[inline]
     pub(super) fn message(&mut self, kind: u8, aux: u8, payload_len: usize) -> Result<Fields<'_>, Full> {
-        let room = self.buf.len() - self.len;
-        let need = HEAD_LEN + payload_len;
-        let (Ok(length), true) = (u16::try_from(payload_len), need <= room) else { return Err(Full { need, room }) };
-        let mut fields = Fields::new(&mut self.buf[self.len..self.len + need]);
+        let (length, need) = (self.length_of(payload_len)?, HEAD_LEN + payload_len);
+        let (head, payload) = self.buf[self.len..][..need].split_at_mut(HEAD_LEN);
         self.len += need;
-        fields.field(kind).field(aux).field(length);
-        Ok(fields)
+        Fields::new(head).field(kind).field(aux).field(length);
+        Ok(Fields::new(payload))
     }
 }
 
@@ -316,6 +339,7 @@ impl<'a> RawMessages<'a> {
     pub(super) const fn new(body: &'a [u8]) -> Self {
         Self { left: body }
     }
+    #[inline]
     fn split(&mut self) -> Result<Raw<'a>, WireError> {
         let left = core::mem::take(&mut self.left);
         let Some((&[kind, aux, low, high], rest)) = left.split_first_chunk::<HEAD_LEN>() else {
@@ -332,6 +356,7 @@ impl<'a> RawMessages<'a> {
 
 impl<'a> Iterator for RawMessages<'a> {
     type Item = Result<Raw<'a>, WireError>;
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.left.is_empty() { None } else { Some(self.split()) }
     }
@@ -351,9 +376,11 @@ macro_rules! plain {
     ($($int:ty),*) => {$(
         impl Field for $int {
             const LEN: usize = size_of::<$int>();
+            #[inline]
             fn read(r: &mut Reader<'_>, _: &'static str) -> Result<Self, WireError> {
                 r.array().map(<$int>::from_le_bytes)
             }
+            #[inline]
             fn write(self, f: &mut Fields<'_>) {
                 f.bytes(&self.to_le_bytes());
             }
@@ -366,9 +393,11 @@ macro_rules! wrapped {
     ($($name:ident($inner:ty)),* $(,)?) => {$(
         impl Field for $name {
             const LEN: usize = <$inner>::LEN;
+            #[inline]
             fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
                 <$inner>::read(r, name).map($name::new)
             }
+            #[inline]
             fn write(self, f: &mut Fields<'_>) {
                 self.get().write(f);
             }
@@ -391,10 +420,12 @@ wrapped!(
 
 impl Field for ServerId {
     const LEN: usize = 1;
+    #[inline]
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let place: u8 = r.field(name)?;
         Self::from_place(usize::from(place)).ok_or_else(|| r.range(name, place, 0, crate::types::SERVERS_MAX - 1))
     }
+    #[inline]
     fn write(self, f: &mut Fields<'_>) {
         self.byte().write(f);
     }
@@ -402,11 +433,13 @@ impl Field for ServerId {
 
 impl Field for StreamId {
     const LEN: usize = 8;
+    #[inline]
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let server = r.field(name)?;
         r.zeros::<3>()?;
         Ok(Self { server, opened: r.field(name)? })
     }
+    #[inline]
     fn write(self, f: &mut Fields<'_>) {
         f.field(self.server).bytes(&[0; 3]).field(self.opened);
     }
@@ -414,9 +447,11 @@ impl Field for StreamId {
 
 impl Field for SessionId {
     const LEN: usize = 16;
+    #[inline]
     fn read(r: &mut Reader<'_>, _: &'static str) -> Result<Self, WireError> {
         r.array().map(Self::from_bytes)
     }
+    #[inline]
     fn write(self, f: &mut Fields<'_>) {
         f.bytes(&self.to_bytes());
     }
@@ -424,9 +459,11 @@ impl Field for SessionId {
 
 impl Field for TxId {
     const LEN: usize = 16;
+    #[inline]
     fn read(r: &mut Reader<'_>, _: &'static str) -> Result<Self, WireError> {
         r.array().map(Self::new)
     }
+    #[inline]
     fn write(self, f: &mut Fields<'_>) {
         f.bytes(&self.bytes());
     }
@@ -461,6 +498,7 @@ macro_rules! fixed_message {
                 Ok(())
             }
 
+            #[inline]
             pub(super) fn read(payload: &[u8]) -> Result<Self, $crate::wire::WireError> {
                 let mut reader = $crate::wire::bytes::Reader::new($kind, payload);
                 let message = Self { $($field: reader.field(stringify!($field))?,)* };

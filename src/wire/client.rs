@@ -422,6 +422,7 @@ impl<'a> RequestView<'a> {
     ///
     /// # Errors
     /// [`Full`] if it does not fit; nothing is written then.
+    #[inline]
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
         let n = self.participants.len();
         let mut f = body.message(Self::KIND, 0, self.len())?;
@@ -430,6 +431,7 @@ impl<'a> RequestView<'a> {
         Ok(())
     }
 
+    #[inline(always)]
     fn read(payload: &'a [u8]) -> Result<Self, RequestFault> {
         let request = payload.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
         let request = RequestNo::new(request);
@@ -533,6 +535,18 @@ const fn no_aux(raw: Raw<'_>) -> Result<Raw<'_>, WireError> {
 }
 
 impl<'a> ToServer<'a> {
+    /// Whether this is a REQUEST, the usual message. No content of it makes a body unreadable.
+    #[inline(always)]
+    fn is_usual(raw: Raw<'a>) -> bool {
+        raw.kind == RequestView::KIND && raw.aux == 0
+    }
+
+    /// Reads a message of a validated body, if it is the usual one.
+    #[inline(always)]
+    fn usual(raw: Raw<'a>) -> Option<Self> {
+        if raw.kind == RequestView::KIND { RequestView::read(raw.payload).ok().map(Self::Request) } else { None }
+    }
+
     fn read(raw: Raw<'a>) -> Result<Step<Self>, WireError> {
         let Raw { kind, payload, .. } = no_aux(raw)?;
         let message = match kind {
@@ -552,6 +566,18 @@ impl<'a> ToServer<'a> {
 }
 
 impl<'a> ToClient<'a> {
+    /// Whether this is a valid ANSWER, the usual message.
+    #[inline(always)]
+    fn is_usual(raw: Raw<'a>) -> bool {
+        raw.kind == ANSWER && raw.aux == 0 && AnswerView::parse(AnswerKind::Answer, raw.payload).is_ok()
+    }
+
+    /// Reads a message of a validated body, if it is the usual one.
+    #[inline(always)]
+    fn usual(raw: Raw<'a>) -> Option<Self> {
+        if raw.kind == ANSWER { AnswerView::again(raw.payload).map(Self::Answer) } else { None }
+    }
+
     fn read(raw: Raw<'a>) -> Result<Step<Self>, WireError> {
         let Raw { kind, payload, .. } = no_aux(raw)?;
         let message = match kind {
@@ -580,7 +606,10 @@ macro_rules! direction {
         /// The first thing that is wrong with it.
         pub fn $parse(body: &[u8], session: SessionId) -> Result<$messages<'_>, WireError> {
             for raw in RawMessages::new(body) {
-                $message::read(raw?)?;
+                let raw = raw?;
+                if !$message::is_usual(raw) {
+                    $message::read(raw)?;
+                }
             }
             Ok($messages { left: RawMessages::new(body), session })
         }
@@ -594,9 +623,14 @@ macro_rules! direction {
 
         impl<'a> Iterator for $messages<'a> {
             type Item = (SessionId, $message<'a>);
+            #[inline(always)]
             fn next(&mut self) -> Option<Self::Item> {
                 loop {
-                    let step = $message::read(self.left.next()?.ok()?);
+                    let raw = self.left.next()?.ok()?;
+                    if let Some(message) = $message::usual(raw) {
+                        return Some((self.session, message));
+                    }
+                    let step = $message::read(raw);
                     debug_assert!(step.is_ok(), "validated when parsed");
                     match step.ok()? {
                         Step::Switch(session) => self.session = session,
@@ -622,6 +656,7 @@ direction! {
 ///
 /// # Errors
 /// [`Full`] if it does not fit; nothing is written or noted then.
+#[inline]
 pub fn put_session(body: &mut BodyWriter<'_>, in_force: &mut SessionId, session: SessionId) -> Result<(), Full> {
     if *in_force != session {
         body.message(SESSION, 0, SessionId::LEN)?.field(session).done();

@@ -126,13 +126,13 @@ impl<'a> EntryView<'a> {
     /// The frame must have been validated ([`FrameView::parse`]) and `offset` come from here: of other bytes this reads
     /// nonsense or gives `None`, but does not panic.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn at(frame: &'a [u8], offset: usize) -> Option<(Self, usize)> {
         let base = u64::from_le_bytes(*frame.get(16..FRAME_HEAD_LEN)?.first_chunk()?);
         let offset = offset.max(FRAME_HEAD_LEN);
-        let head: &[u8; ENTRY_HEAD_LEN] = frame.get(offset..)?.first_chunk()?;
-        let next = offset + entry_len(usize::from(head[52]));
-        let participants = Participants::new(frame.get(offset + ENTRY_HEAD_LEN..next)?);
+        let (head, rest) = frame.get(offset..)?.split_first_chunk::<ENTRY_HEAD_LEN>()?;
+        let participants = Participants::new(rest.get(..4 * usize::from(head[52]))?);
+        let next = offset + entry_len(participants.len());
         Some((entry(head, base.wrapping_add(delta(head).into()), participants), next))
     }
 
@@ -146,6 +146,7 @@ impl<'a> EntryView<'a> {
 
     /// The time stamp of the entry at `offset`, as [`EntryView::at`] gives it.
     #[must_use]
+    #[inline]
     pub fn ts_at(frame: &[u8], offset: usize) -> Option<Timestamp> {
         let base = u64::from_le_bytes(*frame.get(16..FRAME_HEAD_LEN)?.first_chunk()?);
         let delta = u32::from_le_bytes(*frame.get(offset.max(FRAME_HEAD_LEN)..)?.first_chunk()?);
@@ -166,6 +167,7 @@ impl<'a> EntryView<'a> {
 }
 
 /// An entry's place in its frame's time.
+#[inline]
 fn delta(head: &[u8; ENTRY_HEAD_LEN]) -> u32 {
     u32::from_le_bytes(part(head, 0))
 }
@@ -184,11 +186,11 @@ fn entry<'a>(head: &[u8; ENTRY_HEAD_LEN], ts: u64, participants: Participants<'a
 }
 
 /// The next entry of a frame that nobody has validated yet.
-#[inline]
+#[inline(always)]
 fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>), WireError> {
-    let head: [u8; ENTRY_HEAD_LEN] = r.array()?;
-    let delta = delta(&head);
-    let (n, flags) = (head[52], part::<3>(&head, 53));
+    let head: &[u8; ENTRY_HEAD_LEN] = r.chunk()?;
+    let delta = delta(head);
+    let (n, flags) = (head[52], part::<3>(head, 53));
     let [flag, zeros @ ..] = flags;
     if flag > LIMITS || zeros != [0; 2] {
         return Err(r.not_zero("reserved"));
@@ -200,7 +202,7 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
     let Some(ts) = base.checked_add(u64::from(delta)).filter(|ts| *ts <= TS_MAX) else {
         return Err(r.range("base ts", base, 0, usize::try_from(TS_MAX).unwrap_or(usize::MAX)));
     };
-    let entry = entry(&head, ts, participants);
+    let entry = entry(head, ts, participants);
     if (entry.request.get() == 0) != (flag == LIMITS) {
         return Err(r.range("request", entry.request.get(), u64::from(flag != LIMITS), usize::MAX));
     }
@@ -208,6 +210,7 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
 }
 
 /// `N` bytes of an entry's fixed part, at a constant offset.
+#[inline]
 fn part<const N: usize>(head: &[u8; ENTRY_HEAD_LEN], at: usize) -> [u8; N] {
     let mut bytes = [0; N];
     bytes.copy_from_slice(&head[at..at + N]);
@@ -347,8 +350,17 @@ pub struct Entries<'a> {
     offset: usize,
 }
 
+impl<'a> Entries<'a> {
+    /// The entries of a payload that [`FrameView::parse`] has validated.
+    #[must_use]
+    pub const fn of(frame: &'a [u8]) -> Self {
+        Self { frame, offset: FRAME_HEAD_LEN }
+    }
+}
+
 impl<'a> Iterator for Entries<'a> {
     type Item = EntryView<'a>;
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         let (entry, next) = EntryView::at(self.frame, self.offset)?;
         self.offset = next;

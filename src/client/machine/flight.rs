@@ -37,10 +37,12 @@ impl Links {
         Self((0..capacity).map(|_| (NONE, NONE)).collect())
     }
 
+    #[inline]
     fn of(&mut self, slot: u32) -> &mut (u32, u32) {
         &mut self.0[place(slot)]
     }
 
+    #[inline]
     pub(super) fn push_back(&mut self, list: &mut List, slot: u32) {
         *self.of(slot) = (list.tail, NONE);
         if list.tail == NONE {
@@ -51,6 +53,7 @@ impl Links {
         list.tail = slot;
     }
 
+    #[inline]
     pub(super) fn remove(&mut self, list: &mut List, slot: u32) {
         let (before, after) = *self.of(slot);
         if before == NONE {
@@ -220,6 +223,7 @@ impl Pool {
     }
 
     /// A slot with this request in it, in no list.
+    #[inline(always)]
     pub(super) fn take(&mut self, flight: &Flight, participants: &[NodeId]) -> Option<u32> {
         let slot = self.free.pop()?;
         let generation = self.flights[place(slot)].generation;
@@ -231,21 +235,25 @@ impl Pool {
         Some(slot)
     }
 
+    #[inline]
     pub(super) fn give_back(&mut self, slot: u32) {
         let flight = &mut self.flights[place(slot)];
         flight.generation = flight.generation.wrapping_add(1);
         self.free.push(slot);
     }
 
+    #[inline]
     pub(super) fn get(&self, slot: u32) -> &Flight {
         &self.flights[place(slot)]
     }
 
+    #[inline]
     pub(super) fn get_mut(&mut self, slot: u32) -> &mut Flight {
         &mut self.flights[place(slot)]
     }
 
     /// The participants' bytes.
+    #[inline]
     pub(super) fn participants(&self, slot: u32) -> &[u8] {
         let at = place(slot) * self.stride;
         &self.participants[at..at + 4 * usize::from(self.get(slot).participants)]

@@ -488,6 +488,7 @@ impl Machine {
     }
 
     /// Puts a request at the end of a queue.
+    #[inline(always)]
     fn enqueue(&mut self, slot: u32, queue: Queue) {
         let flight = self.pool.get_mut(slot);
         flight.queue = queue;
@@ -500,6 +501,7 @@ impl Machine {
     }
 
     /// Takes a request out of the queue it is in.
+    #[inline(always)]
     fn dequeue(&mut self, slot: u32) {
         let flight = self.pool.get_mut(slot);
         let (queue, at) = (std::mem::take(&mut flight.queue), flight.asked.place());
@@ -567,7 +569,7 @@ impl Machine {
         sink: &mut impl FnMut(Event<'_>),
     ) {
         let head = view.head();
-        let Some(known) = self.sessions.find(session).filter(|_| head.instance == self.instance) else {
+        let Some(known) = self.sessions.find_again(session).filter(|_| head.instance == self.instance) else {
             self.counters.late += 1;
             return;
         };
@@ -608,6 +610,7 @@ impl Machine {
         self.answers = answers;
     }
 
+    #[inline(always)]
     fn take_answer(
         &mut self,
         now: LocalTime,
@@ -624,8 +627,9 @@ impl Machine {
     }
 
     /// How long the server took for its first answer to a request, and those that it outran at least.
+    #[inline]
     fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
-        let flight = *self.pool.get(slot);
+        let flight = self.pool.get(slot);
         if let Some(sent) = flight.asked_at(server) {
             self.peers[server.place()].measure(now, now.since(sent));
         }
@@ -683,6 +687,7 @@ impl Machine {
     }
 
     /// What is known of a request that ends so, or is told so.
+    #[inline(always)]
     fn completion<'a>(&'a self, slot: u32, end: End<'a>) -> Completion<'a> {
         let flight = self.pool.get(slot);
         let early = flight.early.map(|early| {

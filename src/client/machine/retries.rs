@@ -42,8 +42,9 @@ impl Machine {
     ///
     /// # Errors
     /// From when on one has room if nothing is heard until then.
+    #[inline]
     pub(super) fn pick(&mut self, home: ServerId, now: LocalTime) -> Result<ServerId, LocalTime> {
-        self.rooms.iter_mut().for_each(|room| room.refresh(now));
+        self.rooms[..self.config.servers].iter_mut().for_each(|room| room.refresh(now));
         let home_opens = self.rooms[home.place()].opens_at();
         let is_choice = self.config.choice != Choice::Spread;
         if home_opens <= now && (is_choice || self.peers[home.place()].probe(now)) {

@@ -47,6 +47,8 @@ pub(super) struct Session {
 pub(super) struct Sessions {
     all: Vec<Session>,
     by_id: HashMap<SessionId, u32>,
+    /// What was found there last.
+    found: Option<(SessionId, u32)>,
     /// Slots of requests in flight, by session and request number modulo [`WINDOW`].
     slots: Box<[u32]>,
     /// Order numbers of finished requests, likewise; zero: none was told.
@@ -75,6 +77,7 @@ impl Sessions {
         Self {
             all: all.collect(),
             by_id: HashMap::with_capacity(2 * count),
+            found: None,
             slots: (0..count * WINDOW).map(|_| NONE).collect(),
             told: (0..count * WINDOW).map(|_| 0).collect(),
             ready: VecDeque::with_capacity(count),
@@ -101,14 +104,24 @@ impl Sessions {
         self.get_mut(session).state = State::Wanted;
         Some(session)
     }
+    #[inline]
     pub(super) fn get(&self, session: u32) -> &Session {
         &self.all[place(session)]
     }
+    #[inline]
     pub(super) fn get_mut(&mut self, session: u32) -> &mut Session {
         &mut self.all[place(session)]
     }
     pub(super) fn find(&self, id: SessionId) -> Option<u32> {
         self.by_id.get(&id).copied()
+    }
+    /// As [`Sessions::find`], without a search if it is the same as last time: answers of one session follow each other.
+    #[inline]
+    pub(super) fn find_again(&mut self, id: SessionId) -> Option<u32> {
+        if self.found.is_none_or(|(last, _)| last != id) {
+            self.found = self.find(id).map(|session| (id, session));
+        }
+        self.found.map(|(_, session)| session)
     }
 
     fn at(session: u32, request: u64) -> usize {
@@ -116,6 +129,7 @@ impl Sessions {
     }
 
     /// Whether the session's next number may be used.
+    #[inline]
     fn has_room(&self, session: u32) -> bool {
         let it = self.get(session);
         let below = it.next.saturating_sub(it.window);
@@ -124,6 +138,7 @@ impl Sessions {
 
     /// A session with room and its next request number. The same one again until [`Sessions::rotate`], so that requests
     /// of one turn share a datagram.
+    #[inline]
     pub(super) fn next(&mut self) -> Option<(u32, RequestNo)> {
         loop {
             let session = self.current.or_else(|| self.ready.pop_front())?;
@@ -137,6 +152,7 @@ impl Sessions {
     }
 
     /// Notes that the request of [`Sessions::next`] is in flight in this slot.
+    #[inline]
     pub(super) fn depart(&mut self, session: u32, request: RequestNo, flight: u32) {
         let at = Self::at(session, request.get());
         (self.slots[at], self.told[at]) = (flight, 0);
@@ -153,6 +169,7 @@ impl Sessions {
     }
 
     /// Notes that a request is finished, with the number it was told, if any.
+    #[inline]
     pub(super) fn arrive(&mut self, session: u32, request: RequestNo, order: OrderNo) {
         let at = Self::at(session, request.get());
         (self.slots[at], self.told[at]) = (NONE, order.get());
@@ -160,6 +177,7 @@ impl Sessions {
         self.offer(session);
     }
 
+    #[inline]
     fn offer(&mut self, session: u32) {
         if !self.get(session).is_ready && self.has_room(session) {
             self.get_mut(session).is_ready = true;
@@ -168,6 +186,7 @@ impl Sessions {
     }
 
     /// The slot of a request in flight.
+    #[inline]
     pub(super) fn flight(&self, session: u32, request: RequestNo) -> Option<u32> {
         if !self.is_recent(session, request) {
             return None;
@@ -176,6 +195,7 @@ impl Sessions {
     }
 
     /// Whether the number is the newest of its slot.
+    #[inline]
     fn is_recent(&self, session: u32, request: RequestNo) -> bool {
         let next = self.get(session).next;
         request.get() > 0 && request.get() < next && request.get() + wide(WINDOW) >= next
@@ -196,6 +216,7 @@ impl Sessions {
     /// A server has opened it.
     pub(super) fn opened(&mut self, session: u32, id: SessionId, window: u16) {
         self.by_id.insert(id, session);
+        self.found = None;
         self.open += 1;
         let at = place(session) * WINDOW;
         self.told[at..at + WINDOW].fill(0);
@@ -220,6 +241,7 @@ impl Sessions {
     }
 
     /// Whether a lost session has no request left, and forgets its id if so.
+    #[inline]
     pub(super) fn renewable(&mut self, session: u32) -> bool {
         let it = self.get_mut(session);
         if it.state != State::Lost || it.in_flight > 0 {
@@ -228,6 +250,7 @@ impl Sessions {
         it.state = State::Wanted;
         let id = it.id;
         self.by_id.remove(&id);
+        self.found = None;
         true
     }
 

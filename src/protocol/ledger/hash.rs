@@ -6,16 +6,23 @@
 //! no result depends on it. **Not here**: authentication; nothing of this withstands one who knows the seed.
 
 use super::Participants;
-use crate::types::{NodeId, SessionId, TxId};
+use crate::types::{NodeId, Principal, RequestNo, SessionId, TxId};
 
 const ODD_A: u64 = 0x2D35_8DCC_AA6C_78A5;
 const ODD_B: u64 = 0x8BB8_4B93_962E_ACC9;
 
 /// Takes one more word into a running digest.
+#[inline]
 pub(in crate::protocol) const fn fold(digest: u64, word: u64) -> u64 {
-    let product = ((digest ^ ODD_A) as u128) * ((word ^ ODD_B) as u128);
     // The rotated digest keeps a zero factor from wiping out all that came before it.
-    low(product) ^ low(product >> 64) ^ digest.rotate_left(23)
+    mix(digest ^ ODD_A, word ^ ODD_B) ^ digest.rotate_left(23)
+}
+
+/// Both halves of a product, folded into one word.
+#[inline]
+const fn mix(one: u64, two: u64) -> u64 {
+    let product = (one as u128) * (two as u128);
+    low(product) ^ low(product >> 64)
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "the low half is what is asked for")]
@@ -24,12 +31,14 @@ const fn low(wide: u128) -> u64 {
 }
 
 /// The two halves of a transaction id.
+#[inline]
 pub(super) const fn tx_words(tx: TxId) -> [u64; 2] {
     let whole = u128::from_le_bytes(tx.bytes());
     [low(whole), low(whole >> 64)]
 }
 
 /// What a request asks for, in 56 bits: its transaction and its participants in their order. The same at all servers.
+#[inline]
 pub(in crate::protocol) fn body(tx: TxId, participants: Participants<'_>) -> u64 {
     let [one, two] = tx_words(tx);
     let digest = participants.iter().fold(fold(fold(0, one), two), |digest, id| fold(digest, u64::from(id.get())));
@@ -38,34 +47,75 @@ pub(in crate::protocol) fn body(tx: TxId, participants: Participants<'_>) -> u64
 
 /// Where keys stand in tables: seeded.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Places {
-    seed: u64,
+pub(in crate::protocol) struct Places {
+    /// One for each factor of a product, so that nobody can make a factor zero.
+    seeds: [u64; 2],
 }
 
 impl Places {
-    pub(super) const fn new(seed: u64) -> Self {
-        Self { seed: fold(seed, ODD_A) }
+    pub(in crate::protocol) const fn new(seed: u64) -> Self {
+        let first = fold(seed, ODD_A);
+        Self { seeds: [first, fold(first, ODD_A)] }
     }
 
+    #[inline]
     pub(super) const fn tx(self, tx: TxId) -> u32 {
         let [one, two] = tx_words(tx);
-        top(fold(fold(self.seed, one), two))
+        top(self.pair(one, two))
     }
 
+    #[inline]
     pub(super) const fn session(self, session: SessionId) -> u32 {
-        top(fold(fold(self.seed, session.created.get()), session.nonce))
+        top(self.pair(session.created.get(), session.nonce))
     }
 
+    #[inline]
+    pub(in crate::protocol) const fn request(
+        self,
+        principal: Principal,
+        session: SessionId,
+        request: RequestNo,
+    ) -> u32 {
+        let session = self.pair(session.created.get(), session.nonce);
+        top(self.pair(session ^ principal.get(), request.get()))
+    }
+
+    #[inline]
     pub(super) const fn word(self, word: u64) -> u32 {
-        top(fold(self.seed, word))
+        top(self.pair(word, 0))
     }
 
+    /// This also decides the order of participants in a snapshot, on which kept seeds of the simulator depend.
+    #[inline]
     pub(super) const fn node(self, id: NodeId) -> u32 {
-        self.word(id.get() as u64)
+        (fold(fold(self.seeds[0], id.get() as u64), ODD_B) >> 32) as u32
+    }
+
+    #[inline]
+    const fn pair(self, one: u64, two: u64) -> u64 {
+        mix(one ^ self.seeds[0], two ^ self.seeds[1])
     }
 }
 
-/// The upper half, folded once more, since a product's low bits are its weakest.
+/// The upper half of one more product, since a product's low bits are its weakest.
+#[inline]
 const fn top(digest: u64) -> u32 {
-    (fold(digest, ODD_B) >> 32) as u32
+    (digest.wrapping_mul(ODD_B) >> 32) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Clients count their ids up, in any of the bytes. By chance alone a place gets more than 24 once in 10^11 times.
+    #[test]
+    fn ids_that_count_up_spread_over_a_table() {
+        for (seed, shift) in (0..8).flat_map(|seed| (0..116).map(move |shift| (seed, shift))) {
+            let mut counts = [0_u16; 1_024];
+            for id in 0..4_096_u128 {
+                counts[Places::new(seed).tx(TxId::new((id << shift).to_le_bytes())) as usize % 1_024] += 1;
+            }
+            assert!(counts.iter().all(|count| *count <= 24), "seed {seed}, shift {shift}");
+        }
+    }
 }

@@ -33,6 +33,11 @@ impl List {
         self.oldest
     }
 
+    /// The row used last, or [`NONE`].
+    pub(super) const fn newest(&self) -> u32 {
+        self.newest
+    }
+
     /// Adds a row as the one used last.
     pub(super) fn push(&mut self, links: &mut [Link], row: u32) {
         links[row as usize] = Link { older: self.newest, newer: NONE };

@@ -69,6 +69,9 @@ pub const CREATED_AHEAD_MAX: Span = Span::secs(1);
 /// How many of the last prefix hashes are kept for comparison with other servers.
 pub const HASHES_KEPT: usize = 1024;
 
+/// So many participants and sessions stay in a cache of half a megabyte: reading them ahead gains nothing.
+const CACHED_PARTICIPANTS: usize = 4_096;
+const CACHED_SESSIONS: usize = 256;
 const HASHES_MASK: u64 = HASHES_KEPT as u64 - 1;
 const HASH_OF_NOTHING: u64 = 0x6F72_6461_696E;
 const _: () = assert!(HASHES_KEPT.is_power_of_two());
@@ -228,6 +231,9 @@ impl Ledger {
     pub fn warm<'a>(&self, entries: impl Iterator<Item = Entry<'a>> + Clone) {
         let txs = entries.clone().fold(0, |read, entry| read ^ self.records.warm(entry.tx));
         core::hint::black_box(txs);
+        if self.nodes.len() <= CACHED_PARTICIPANTS && self.sessions.len() <= CACHED_SESSIONS {
+            return;
+        }
         let rest = entries.fold(0, |read, entry| {
             read ^ self.nodes.warm(entry.participants) ^ self.sessions.warm(entry.session, entry.request)
         });
@@ -240,6 +246,7 @@ impl Ledger {
     /// request is [`Lookup::Unknown`] here: it must be ordered, or this request would not remember its answer, and
     /// could be numbered once the record is past retention.
     #[must_use]
+    #[inline]
     pub fn lookup(
         &self,
         principal: Principal,
@@ -279,6 +286,7 @@ impl Ledger {
 
     /// The record of an order number: `None` if there is none yet, or none any more.
     #[must_use]
+    #[inline]
     pub fn record(&self, order: OrderNo) -> Option<Record<'_>> {
         self.records.record(order)
     }
@@ -286,6 +294,7 @@ impl Ledger {
     /// What a participant did before the record that `part` is of: at most `depth` records back, newest first, to the
     /// end of retention.
     #[must_use]
+    #[inline]
     pub fn history(&self, part: Part, depth: usize) -> History<'_> {
         History::new(&self.records, part, depth)
     }
@@ -427,7 +436,19 @@ impl Ledger {
     }
 
     /// What the session says of a request; `None` if it is to be looked at afresh. Changes nothing.
+    #[inline(always)]
     fn recall(
+        &self,
+        row: u32,
+        request: RequestNo,
+        tx: TxId,
+        participants: Participants<'_>,
+    ) -> Option<Result<OrderNo, Refusal>> {
+        if self.sessions.is_new(row, request) { None } else { self.recall_earlier(row, request, tx, participants) }
+    }
+
+    #[inline(never)]
+    fn recall_earlier(
         &self,
         row: u32,
         request: RequestNo,

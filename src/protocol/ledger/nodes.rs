@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use super::Participants;
 use super::hash::Places;
 use super::records::{Link, PartRow};
-use crate::types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq};
+use crate::types::{NodeId, OrderNo, ParticipantSeq};
 
 /// Bytes a table of so many participants takes.
 pub(super) const fn bytes(participants: usize) -> usize {
@@ -88,11 +88,13 @@ pub(super) struct Stand {
 
 /// Where a list's participants stand: four times the line and the row in it; [`NEW`] for those that have no row yet.
 pub(super) struct Found {
-    rows: [u32; PARTICIPANTS_MAX],
+    /// Only of the first [`NOTED`]: room for all would cost short lists more than a second search costs long ones.
+    noted: [u32; NOTED],
     /// How many have no row yet.
     pub(super) new: u8,
 }
 
+const NOTED: usize = 8;
 const NEW: u32 = u32::MAX;
 
 /// All participants ever numbered. A row's `last` names the order number that last touched it.
@@ -129,24 +131,29 @@ impl Nodes {
     }
 
     /// Finds the rows of all; `None` if those who have none would not all find room. Changes nothing.
+    #[inline(always)]
     pub(super) fn find_all(&self, participants: Participants<'_>) -> Option<Found> {
-        let mut found = Found { rows: [NEW; PARTICIPANTS_MAX], new: 0 };
-        for (row, id) in found.rows.iter_mut().zip(participants) {
-            *row = self.find(id);
-            found.new += u8::from(*row == NEW);
+        let mut found = Found { noted: [NEW; NOTED], new: 0 };
+        for (place, id) in participants.iter().enumerate() {
+            let row = self.find(id);
+            if let Some(noted) = found.noted.get_mut(place) {
+                *noted = row;
+            }
+            found.new += u8::from(row == NEW);
         }
         (usize::from(found.new) <= self.room()).then_some(found)
     }
 
     /// Gives the participant at `place` of the list its next sequence number, for the record `order`.
+    #[inline(always)]
     pub(super) fn advance(&mut self, found: &Found, place: u8, id: NodeId, order: OrderNo) -> PartRow {
-        let row = match found.rows[usize::from(place)] {
-            NEW => self.add(id),
-            row => row,
+        let row = match found.noted.get(usize::from(place)) {
+            None | Some(&NEW) => self.find_or_add(id),
+            Some(row) => *row,
         };
         let (line, at) = (&mut self.lines[row as usize >> 2], row as usize & 3);
         let before = line.lasts[at];
-        assert!(before.order() < order, "participant {id} twice in {order}");
+        assert!(before.order() < order, "participant {} twice in {}", id.get(), order.get());
         line.seqs[at] = line.seqs[at].next();
         line.lasts[at] = Link::new(order, place);
         let seq = line.seqs[at];
@@ -210,7 +217,7 @@ impl Nodes {
         self.len = 0;
     }
 
-    #[inline]
+    #[inline(always)]
     fn find(&self, id: NodeId) -> u32 {
         let mut at = self.places.node(id) as usize & self.mask;
         loop {
@@ -227,7 +234,16 @@ impl Nodes {
         }
     }
 
+    #[inline(never)]
+    fn find_or_add(&mut self, id: NodeId) -> u32 {
+        match self.find(id) {
+            NEW => self.add(id),
+            row => row,
+        }
+    }
+
     /// A row for a new participant. Its sequence number is zero until [`Nodes::advance`] raises it, at once.
+    #[cold]
     fn add(&mut self, id: NodeId) -> u32 {
         assert!(self.len < self.most, "participant {id} over the {} there may be", self.most);
         self.len += 1;

@@ -52,8 +52,9 @@ impl Link {
 
     /// # Panics
     /// At the 2^56th order number, some two thousand years from now at a million a second.
+    #[inline]
     pub(super) fn new(order: OrderNo, place: u8) -> Self {
-        assert!(order.get() >> Self::ORDER_BITS == 0, "order number {order} is past the last one");
+        assert!(order.get() >> Self::ORDER_BITS == 0, "order number {} is past the last one", order.get());
         Self((u64::from(place) << Self::ORDER_BITS) | order.get())
     }
     /// As it travels.
@@ -154,7 +155,7 @@ impl Records {
     }
 
     /// The record of a transaction.
-    #[inline]
+    #[inline(always)]
     pub(super) fn find(&self, tx: TxId) -> Option<OrderNo> {
         let is = |order| self.record(order).is_some_and(|record| record.row.tx == tx);
         self.by_tx.find(self.places.tx(tx), self.retained(), is)
@@ -169,10 +170,7 @@ impl Records {
     /// The record of a number, while it is retained.
     #[inline]
     pub(super) fn record(&self, order: OrderNo) -> Option<Record<'_>> {
-        if order > self.last || order < self.first() {
-            return None;
-        }
-        let back = usize::try_from(self.last.get() - order.get()).expect("retained, so within the ring");
+        let back = usize::try_from(self.last.get().checked_sub(order.get())?).ok().filter(|back| *back < self.len)?;
         Some(Record { records: self, row: &self.rows[self.row(back)], order })
     }
 
@@ -191,6 +189,7 @@ impl Records {
 
     /// Adds the record of the next number, after making room by dropping the oldest: returns how many went.
     /// `next_part` gives each participant's part, in the order of the request.
+    #[inline(always)]
     pub(super) fn append(
         &mut self,
         ts: Timestamp,
@@ -198,12 +197,12 @@ impl Records {
         participants: Participants<'_>,
         mut next_part: impl FnMut(u8, NodeId) -> PartRow,
     ) -> u64 {
-        let parts = (0_u8..).zip(participants).map(|(place, id)| next_part(place, id));
+        let parts = participants.iter().zip(0..u8::MAX).map(|(id, place)| next_part(place, id));
         self.put(ts, tx, participants.len(), parts)
     }
 
     /// As [`Records::append`], with `wanted` parts that are made already: a snapshot's.
-    #[inline]
+    #[inline(always)]
     pub(super) fn put(&mut self, ts: Timestamp, tx: TxId, wanted: usize, parts: impl Iterator<Item = PartRow>) -> u64 {
         let mut dropped = 0;
         while self.len == self.most || self.parts_most - self.parts_len < wanted {
@@ -295,6 +294,7 @@ impl Records {
         }
     }
 
+    #[inline]
     fn drop_oldest(&mut self) {
         self.parts_len -= usize::from(self.rows[self.row(self.len - 1)].parts);
         self.len -= 1;
@@ -318,6 +318,7 @@ impl Records {
         Some((order, part))
     }
 
+    #[inline]
     fn part(&self, row: &Row, place: usize) -> Part {
         let at = row.first_part as usize + place;
         let row = self.parts[if at < self.parts.len() { at } else { at - self.parts.len() }];
@@ -355,6 +356,7 @@ impl<'a> Record<'a> {
 
     /// Its participants' parts, in the order of the request.
     #[must_use]
+    #[inline]
     pub fn parts(&self) -> RecordParts<'a> {
         RecordParts { record: *self, place: 0 }
     }
@@ -370,6 +372,7 @@ impl<'a> Record<'a> {
     /// # Panics
     /// If there are not so many.
     #[must_use]
+    #[inline]
     pub fn part_at(&self, place: u8) -> Part {
         assert!(place < self.row.parts, "part {place} of {}", self.row.parts);
         self.records.part(self.row, usize::from(place))
@@ -377,6 +380,7 @@ impl<'a> Record<'a> {
 
     /// The part of one participant, if it is one.
     #[must_use]
+    #[inline]
     pub fn part(&self, id: NodeId) -> Option<Part> {
         self.parts().find(|part| part.id == id)
     }
@@ -419,6 +423,7 @@ pub struct RecordParts<'a> {
 impl Iterator for RecordParts<'_> {
     type Item = Part;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Part> {
         if self.place == self.record.row.parts {
             return None;
@@ -462,6 +467,7 @@ impl<'a> History<'a> {
 impl Iterator for History<'_> {
     type Item = (OrderNo, TxId);
 
+    #[inline(always)]
     fn next(&mut self) -> Option<(OrderNo, TxId)> {
         if self.left == 0 {
             return None;

@@ -172,7 +172,29 @@ impl Sessions {
     }
 
     /// The session for delivery `pos`, at `now`: found, or created. Either way it is now the one used last.
+    #[inline(always)]
     pub(super) fn enter(
+        &mut self,
+        principal: Principal,
+        id: SessionId,
+        now: Timestamp,
+        pos: u64,
+    ) -> Result<u32, Refusal> {
+        // Requests of one session mostly follow each other. The one used last of all is also its principal's last.
+        let newest = self.by_use.newest();
+        if self.keeping == 0
+            && let Some(row) = self.rows.get_mut(newest as usize)
+            && row.id == id
+            && row.principal == principal
+        {
+            (row.last_used, row.touched) = (now, pos);
+            return Ok(newest);
+        }
+        self.find_or_create(principal, id, now, pos)
+    }
+
+    #[inline(never)]
+    fn find_or_create(
         &mut self,
         principal: Principal,
         id: SessionId,
@@ -194,7 +216,7 @@ impl Sessions {
     }
 
     /// The session, if there is one: `session_unknown` if it is another principal's. Changes nothing.
-    #[inline]
+    #[inline(always)]
     pub(super) fn find(&self, principal: Principal, id: SessionId) -> Option<Result<u32, Refusal>> {
         let row = self.index.find(self.places.session(id), |row| self.rows[row as usize].id == id)?;
         Some(if self.rows[row as usize].principal == principal { Ok(row) } else { Err(Refusal::SessionUnknown) })
@@ -347,6 +369,12 @@ impl Sessions {
         is_timely && !self.has_ended(id) && own + others < self.per_key && self.len() + others < self.most
     }
 
+    /// Whether a request number is above all that the session has seen.
+    #[inline]
+    pub(super) fn is_new(&self, row: u32, request: RequestNo) -> bool {
+        request > self.rows[row as usize].highest
+    }
+
     /// What is remembered of a request number.
     #[inline]
     pub(super) fn recall(&self, row: u32, request: RequestNo) -> Memory {
@@ -370,7 +398,7 @@ impl Sessions {
     }
 
     /// Remembers how a request was answered. The caller has seen that it is within the window or above it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn remember(&mut self, row: u32, request: RequestNo, memory: Memory) {
         let slot = match memory {
             Memory::Answered(order) => order.get(),
@@ -391,6 +419,7 @@ impl Sessions {
         window[place(request)] = slot;
     }
 
+    #[cold]
     fn create(&mut self, principal: Principal, id: SessionId, now: Timestamp, pos: u64) -> Result<u32, Refusal> {
         if self.too_old(id.created, now) || id.created.since(now) > CREATED_AHEAD_MAX || self.has_ended(id) {
             return Err(Refusal::SessionUnknown);

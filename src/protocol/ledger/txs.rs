@@ -30,12 +30,18 @@ const fn lines(records: usize) -> usize {
     records.div_ceil(4).next_power_of_two()
 }
 
-/// One cache line: slots of 32 bits of hash above the low 32 bits of an order number, and the last order number for
-/// which there was no room in it.
+/// The hash of a transaction, and the low half of its order number.
+#[derive(Clone, Copy, Debug, Default)]
+struct Slot {
+    hash: u32,
+    order: u32,
+}
+
+/// One cache line: slots, the newest first, and the last order number for which there was no room in it.
 #[derive(Clone, Copy, Debug)]
 #[repr(align(64))]
 struct Line {
-    slots: [u64; SLOTS],
+    slots: [Slot; SLOTS],
     passed_on: u64,
 }
 
@@ -51,14 +57,14 @@ pub(super) struct Retained {
 impl Retained {
     /// How far before the last one the number in a slot is, if it is retained.
     #[inline]
-    const fn back(self, slot: u64) -> Option<u64> {
-        let back = low(self.last).wrapping_sub(low(slot)) as u64;
+    const fn back(self, slot: Slot) -> Option<u64> {
+        let back = low(self.last).wrapping_sub(slot.order) as u64;
         if back < self.len { Some(back) } else { None }
     }
 
     /// A slot of the last number that left.
-    const fn stale(self) -> u64 {
-        low(self.last - self.len) as u64
+    const fn stale(self) -> Slot {
+        Slot { hash: 0, order: low(self.last - self.len) }
     }
 }
 
@@ -67,12 +73,18 @@ impl Retained {
 pub(super) struct Txs {
     lines: Vec<Line>,
     mask: usize,
+    /// How many numbers pass between two sweeps: a power of two.
+    apart: u64,
 }
 
 impl Txs {
     pub(super) fn new(records: usize) -> Self {
         let lines = lines(records);
-        Self { lines: vec![Line { slots: [0; SLOTS], passed_on: 0 }; lines], mask: lines - 1 }
+        Self {
+            lines: vec![Line { slots: [Slot::default(); SLOTS], passed_on: 0 }; lines],
+            mask: lines - 1,
+            apart: SWEPT_WITHIN / lines as u64,
+        }
     }
 
     /// Forgets all of them; the next number is the one after `last`.
@@ -82,26 +94,25 @@ impl Txs {
     }
 
     /// The retained number of this hash for which `is` says that it is the one.
-    #[inline]
+    #[inline(always)]
     pub(super) fn find(&self, hash: u32, retained: Retained, is: impl Fn(OrderNo) -> bool) -> Option<OrderNo> {
+        let line = &self.lines[self.home(hash)];
+        // Nearly every transaction is new, and its own line says so.
+        if line.passed_on <= retained.last - retained.len && line.slots.iter().all(|slot| slot.hash != hash) {
+            return None;
+        }
+        self.search(hash, retained, is)
+    }
+
+    #[inline(never)]
+    fn search(&self, hash: u32, retained: Retained, is: impl Fn(OrderNo) -> bool) -> Option<OrderNo> {
         let mut at = self.home(hash);
         // In a small table all lines may be marked at once: it is searched once around, no further.
         for _ in 0..self.lines.len() {
             let line = &self.lines[at];
-            // All slots first, then one branch: nearly always there is none.
-            let mut hits = 0_u32;
-            for (place, slot) in line.slots.iter().enumerate() {
-                hits |= u32::from(high(*slot) == hash) << place;
-            }
-            while hits != 0 {
-                let slot = line.slots[hits.trailing_zeros() as usize];
-                if let Some(back) = retained.back(slot) {
-                    let order = OrderNo::new(retained.last - back);
-                    if is(order) {
-                        return Some(order);
-                    }
-                }
-                hits &= hits - 1;
+            let backs = line.slots.iter().filter(|slot| slot.hash == hash).filter_map(|slot| retained.back(*slot));
+            if let Some(order) = backs.map(|back| OrderNo::new(retained.last - back)).find(|order| is(*order)) {
+                return Some(order);
             }
             if line.passed_on + retained.len <= retained.last {
                 return None;
@@ -118,19 +129,19 @@ impl Txs {
     }
 
     /// Adds a number, the one after the last of `retained`, in place of one that is not retained.
-    #[inline]
+    #[inline(always)]
     pub(super) fn insert(&mut self, hash: u32, retained: Retained) {
         let order = retained.last + 1;
-        self.sweep(order, retained);
+        if order & (self.apart - 1) == 0 {
+            self.sweep(order, retained);
+        }
         let mut at = self.home(hash);
         for _ in 0..self.lines.len() {
             let line = &mut self.lines[at];
-            let mut free = 0_u32;
-            for (place, slot) in line.slots.iter().enumerate() {
-                free |= u32::from(retained.back(*slot).is_none()) << place;
-            }
-            if free != 0 {
-                line.slots[free.trailing_zeros() as usize] = ((hash as u64) << 32) | low(order) as u64;
+            // Records leave in the order they came: if any slot is stale, the last one is.
+            if retained.back(line.slots[SLOTS - 1]).is_none() {
+                line.slots.copy_within(..SLOTS - 1, 1);
+                line.slots[0] = Slot { hash, order: low(order) };
                 return;
             }
             line.passed_on = order;
@@ -140,14 +151,10 @@ impl Txs {
     }
 
     /// Marks stale slots anew, in one line for each so many numbers that all have their turn within 2^31.
-    #[inline]
+    #[cold]
     fn sweep(&mut self, order: u64, retained: Retained) {
         let lines = self.lines.len() as u64;
-        let apart = SWEPT_WITHIN / lines;
-        if order & (apart - 1) != 0 {
-            return;
-        }
-        let at = usize::try_from(order / apart % lines).expect("below the number of lines");
+        let at = usize::try_from(order / self.apart % lines).expect("below the number of lines");
         for slot in &mut self.lines[at].slots {
             if retained.back(*slot).is_none() {
                 *slot = retained.stale();
@@ -163,10 +170,6 @@ impl Txs {
 #[expect(clippy::cast_possible_truncation, reason = "the low half is what is kept")]
 const fn low(word: u64) -> u32 {
     word as u32
-}
-
-const fn high(word: u64) -> u32 {
-    (word >> 32) as u32
 }
 
 #[cfg(test)]
