@@ -22,11 +22,13 @@ macro_rules! benchmarks {
 
 // Each with the job that it starts its own program for, if any.
 benchmarks! {
+    budget: Some((DRIVER, driver)),
     case2: None,
     clock: None,
     crash: None,
     floor: None,
     gate: None,
+    growth: None,
     light: None,
     overload: Some((DRIVER, driver)),
     peers: None,

@@ -2,6 +2,7 @@
 //!
 //! **Not here**: processes, the floor, figures (`support`).
 
+pub(super) mod budget;
 pub(super) mod callgrind;
 pub(super) mod case2;
 pub(super) mod clock;
@@ -9,6 +10,7 @@ pub(super) mod corosync;
 pub(super) mod crash;
 pub(super) mod floor;
 pub(super) mod gate;
+pub(super) mod growth;
 pub(super) mod light;
 pub(super) mod overload;
 pub(super) mod peers;

@@ -46,7 +46,7 @@ use serde_json::{Map, Value, json};
 
 use super::callgrind;
 use crate::support::figures::{Figures, count, round, spreads};
-use crate::support::process::{self, Process};
+use crate::support::process;
 use crate::support::{Args, Failure, Found};
 
 /// First argument of the driver.
@@ -57,7 +57,6 @@ const BURST: usize = 32;
 const SETTLING_MAX: Span = Span::secs(120);
 /// What an entry may cost in instructions with insurance, beside what it costs without.
 const INSURED: f64 = 1.10;
-const VALGRIND_MAX: Span = Span::secs(120);
 const PEERS: SocketId = SocketId::new(0);
 const CLIENTS: SocketId = SocketId::new(1);
 const CLIENT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(10, 0, 0, 100)), 9);
@@ -68,7 +67,8 @@ const STAGES: [&str; 6] =
 
 /// What part of the source belongs to what part of the work.
 const PARTS: [(&str, &[&str]); 9] = [
-    ("seal_and_open", &["siphasher", "src/wire/auth.rs", "src/wire/envelope.rs"]),
+    // All other crates on the way of an entry work on its tags.
+    ("seal_and_open", &["/registry/", "src/keys/", "src/wire/auth.rs", "src/wire/envelope.rs"]),
     (
         "parse_request",
         &["src/wire/client.rs", "src/wire/participants.rs", "src/server/ingress.rs", "src/server/slots.rs"],
@@ -310,6 +310,9 @@ impl Driver {
         }
         let goal = self.answered + 2_000;
         while self.answered < goal {
+            if clock::monotonic() > end {
+                return Err("the servers do not answer".into());
+            }
             self.round(BURST * self.plan.servers);
         }
         self.drain();
@@ -441,7 +444,8 @@ fn client_answer(driver: &mut Driver, now: LocalTime) {
 /// What callgrind collects.
 #[inline(never)]
 fn measured_rounds(driver: &mut Driver) {
-    while driver.answered < driver.plan.entries {
+    let end = clock::monotonic().plus(SETTLING_MAX);
+    while driver.answered < driver.plan.entries && clock::monotonic() <= end {
         driver.round(BURST * driver.plan.servers);
     }
 }
@@ -499,17 +503,14 @@ impl Plan {
             return Ok(None);
         }
         let dir = tempfile::tempdir()?;
-        let (out, log) = (dir.path().join("callgrind.out"), dir.path().join("log"));
+        let out = dir.path().join("callgrind.out");
         let mut command = process::command("valgrind");
         command.args(["--tool=callgrind", "--toggle-collect=*measured_rounds*", "--compress-pos=no"]);
         command.arg(format!("--callgrind-out-file={}", out.display()));
         command.arg(program).args(self.arguments());
-        let mut run = Process::start(&mut command, &log)?;
-        if !process::wait_for(VALGRIND_MAX, || run.ended().is_some()) {
-            return Err("callgrind did not end in time".into());
-        }
-        drop(run);
-        let said = std::fs::read_to_string(&log)?;
+        // The driver ends by itself.
+        let output = command.output()?;
+        let said = String::from_utf8([output.stdout, output.stderr].concat())?;
         let entries = said
             .lines()
             .find_map(|line| serde_json::from_str::<Value>(line.get(line.find('{')?..)?).ok()?["entries"].as_f64());
@@ -544,8 +545,12 @@ const PACKED: Plan =
 
 /// Instructions that an entry costs in a benchmark program, of this commit or an older one; `None` without valgrind.
 pub(super) fn instructions_in(program: &Path, entries: usize) -> Result<Option<f64>, Failure> {
-    let counted = Plan { entries, ..PACKED }.instructions_of(program)?;
-    Ok(counted.and_then(|counted| counted["total"].as_f64()))
+    Ok(counted_in(program, entries)?.and_then(|counted| counted["total"].as_f64()))
+}
+
+/// The same, also by stage and by part.
+pub(super) fn counted_in(program: &Path, entries: usize) -> Result<Option<Value>, Failure> {
+    Plan { entries, ..PACKED }.instructions_of(program)
 }
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
@@ -592,6 +597,11 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         let against = json!({"instructions_ratio": ratio, "target_max": INSURED, "reached": ratio <= INSURED});
         figures.insert("insured_against_off".to_owned(), against);
     }
+    Ok(found(figures))
+}
+
+/// Figures of the driver, with their conditions.
+pub(super) fn found(figures: Map<String, Value>) -> Found {
     let floor = json!("none: no sockets, no sleep");
-    Ok(Found { engine: "memory: the roles without sockets".to_owned(), waiting: "none", floor, figures })
+    Found { engine: "memory: the roles without sockets".to_owned(), waiting: "none", floor, figures }
 }

@@ -7,6 +7,8 @@
 //! **Invariants**, asserted in release: delivered time stamps rise strictly by (ts, server).
 //! **Limits**: none of its own; it stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
 //! **Not here**: which streams there are, and where a closed one ends (`epoch`).
+//!
+//! **Budget**: 3,000 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use super::answer::{Answer, Standing};
 use super::inflight::{AnswerState, Waiting};
 use super::ledger::{Ledger, Limits, Outcome};

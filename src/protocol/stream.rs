@@ -6,6 +6,8 @@
 //! a frame that is not delivered is never dropped (R-DISCARD).
 //! **Limits**: the bytes of the store; [`REORDER_MAX`] frames that came too early.
 //! **Not here**: which streams there are (`config`), when an entry may be delivered (`merge`).
+//!
+//! **Budget**: 450 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
 use super::case2::Came;
 use super::plant::{Plant, RemovedRule};
 use super::store::{Held, Store};

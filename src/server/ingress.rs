@@ -8,6 +8,8 @@
 //! the oldest datagram leaves early. What finds no room in the ring to `order` is refused as `overloaded`; there is room for a
 //! refusal of every request that a core reads between two turns.
 //! **Not here**: what a request means, and who is admitted (`order`).
+//!
+//! **Budget**: 400 instructions an entry to read its request and pack its answer (`bench/budget.rs`).
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 

@@ -18,6 +18,8 @@
 //!   its end; `alarms`: what the log says when something is wrong; [`scrape`]: figures for Prometheus; `manager`: what
 //!   systemd is told; [`local`]: a cluster inside
 //!   a process, for tests and examples.
+//!
+//! **Budget**: 7,400 instructions an entry at three servers and the client, without tags and copying (`bench/budget.rs`).
 
 mod alarms;
 pub mod allowed;

@@ -24,6 +24,8 @@
 //! **Invariants**: an [`AnswerView`] was validated whole; its parts cannot fail to be read.
 //! **Limits**: a part is at most [`PART_LEN_MAX`] bytes, so one always fits the least datagram.
 //! **Not here**: what a client does with a contradiction (`client`).
+//!
+//! **Budget**: 600 instructions an entry to write and read its answer (`bench/budget.rs`).
 
 use core::error::Error;
 use core::fmt;

@@ -3,6 +3,8 @@
 //! **Why.** Entries are written into the frame as they are stamped; nothing is copied again before the frame is stored.
 //! **Invariants**: a finished frame parses; the builder is empty then.
 //! **Limits**: the capacity given at construction. **Not here**: the layout ([`super::frame`]).
+//!
+//! **Budget**: 400 instructions an entry to stamp it and keep it under way (`bench/budget.rs`).
 
 use alloc::boxed::Box;
 use alloc::vec;

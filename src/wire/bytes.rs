@@ -14,6 +14,8 @@
 //! **Why no serialisation crate.** The layout is the contract with clients in other languages: it is drawn, not derived.
 //! **Invariants**: reading never panics, whatever the bytes; a writer writes a message whole or not at all.
 //! **Limits**: one payload, 65,535 bytes by its length field, [`super::PAYLOAD_MAX`] by the datagram.
+//!
+//! **Budget**: 400 instructions an entry for fields and rings (`bench/budget.rs`).
 
 use core::error::Error;
 use core::fmt;

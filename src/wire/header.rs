@@ -24,6 +24,8 @@
 //!
 //! **Why echoes of all places.** The header is broadcast; each receiver finds its own echo by its place.
 //! **Limits**: [`HEADER_LEN_MAX`] bytes. **Not here**: what a receiver may conclude (R-TAKE, `protocol`).
+//!
+//! **Budget**: 300 instructions an entry to make and take headers at three servers (`bench/budget.rs`).
 
 use super::bytes::{BodyWriter, Few, Full, Reader};
 use super::{PAYLOAD_MIN, WireError, body_max};

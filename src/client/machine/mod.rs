@@ -29,6 +29,8 @@
 //! allocated, but for sessions' ids and answers that come in parts (bounded, and kept).
 //!
 //! **Limits** are in [`Config`]. **Not here**: queries, sockets.
+//!
+//! **Budget**: 1,200 instructions an entry in the client (`bench/budget.rs`).
 
 mod answers;
 mod budget;

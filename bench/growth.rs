@@ -1,0 +1,10 @@
+//! `cargo bench --bench growth -- --json [--quick] [--plot FILE.svg]`: how an entry's cost grows with rate, servers,
+//! participants and the size of the ledger. A table goes to stderr.
+//!
+//! **Not here**: the measurement (`runs/growth.rs`), what benchmarks share (`support`).
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    ordain_bench::growth(env!("CARGO_BIN_EXE_ordain"))
+}
