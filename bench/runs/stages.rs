@@ -199,6 +199,7 @@ fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Sett
         frames: 16 << 20,
         limits: Limits::laptop(),
         id_share: Default::default(),
+        participant_ttl: None,
         // Under callgrind everything takes some fifty times as long: that would be overload, and smaller batches cost more an entry.
         flow: flow::Settings { target: Some(Span::secs(1)), ..flow::Settings::default() },
         speaks: Speaks::ALL,

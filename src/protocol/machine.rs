@@ -75,6 +75,7 @@ pub struct Core<W> {
     pub(super) reopening: super::epoch::Reopening,
     pub(super) join: Box<super::join::Join>,
     pub(super) offers: Box<super::offers::Offers>,
+    pub(super) idle: super::idle::Idle,
     pub(super) acks: Option<Acks>,
     pub(super) hlc: Hlc,
     pub(super) pace: Pace,
@@ -178,7 +179,7 @@ impl<W: Copy> Core<W> {
             // It has given itself up.
             return now.local;
         }
-        let offers_at = self.offers_turn(now, out);
+        let offers_at = self.offers_turn(now, out).min(self.idle_turn(now));
         self.streams.close_frame(now.local);
         let measure_at = self.measure_turn(now, out);
         self.set_rule(now);
@@ -235,6 +236,7 @@ impl<W: Copy> Core<W> {
             reopening: super::epoch::Reopening::default(),
             join: Box::new(super::join::Join::new(settings.body_max)),
             offers: Box::default(),
+            idle: super::idle::Idle::default(),
             acks: None,
             hlc: Hlc::new(settings.plant),
             pace: Pace::default(),

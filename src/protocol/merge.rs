@@ -153,11 +153,20 @@ impl<W: Copy> Core<W> {
             }
             (*delivered, offset) = (*delivered + 1, next);
             // Without a number nobody waits for an answer.
-            let outcome = match entry.purpose() {
+            let purpose = entry.purpose();
+            let outcome = match purpose {
                 Purpose::Order => self.ledger.deliver_with(&entry, share),
                 Purpose::End => {
                     self.ledger.end_session(entry.ts, entry.principal, entry.session);
                     Outcome::Refused(Refusal::SessionUnknown)
+                }
+                Purpose::Forget => {
+                    let count = self.ledger.forget_idle(entry.ts, super::OrderNo::new(entry.session.nonce));
+                    self.counters.ids_forgotten += count;
+                    if count > 0 {
+                        out.event(Event::IdsForgotten { count });
+                    }
+                    Outcome::Refused(Refusal::Malformed)
                 }
                 Purpose::Limits => {
                     put_in_force(&mut self.ledger, &entry, out);
@@ -167,6 +176,10 @@ impl<W: Copy> Core<W> {
             let (request, place) = (entry.request, (entry.ts, id.server));
             self.streams.note_merged(place);
             let foreseen = self.was_foreseen(place, outcome);
+            if purpose == Purpose::Forget {
+                // The overlay may have continued a sequence that is now forgotten.
+                self.forget_foreseen();
+            }
             self.count_completion(now, place.0, &timing);
             out.merged(id, place.0);
             if let Outcome::Numbered(order) = outcome {
@@ -213,6 +226,7 @@ impl<W: Copy> Core<W> {
                 self.counters.answered += u64::from(!was_told);
             }
             Outcome::Refused(why) => {
+                self.idle.note_refusal(why);
                 // A full table of sessions may have room later, a session from the future comes of age, and what has left
                 // the window may have been numbered; all else stays.
                 let session = waiting.key.session;

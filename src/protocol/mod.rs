@@ -49,6 +49,7 @@
 //! | [`machine`] | one server's core: what goes in, what comes out, its counters |
 //! | `admit`, `speech` | which requests are taken; what the members speak beyond wire version 1 |
 //! | `offers` | settings that servers tell each other, and how the limits in force change |
+//! | `idle` | when idle participants are forgotten, if that is switched on |
 //! | `normal`, [`stream`], [`store`], [`acks`], [`hlc`], [`inflight`] | the normal path: streams, what is held of them and by whom, the clock, who waits for an answer |
 //! | `streams`, `peer` | all streams of a server, by row, and the frame that it writes; what it knows of each peer |
 //! | `speak`, `broadcast` | when a server broadcasts, and what it last broadcast |
@@ -81,6 +82,7 @@ pub mod epoch;
 pub mod fresh;
 pub mod genesis;
 pub mod hlc;
+mod idle;
 pub mod inflight;
 mod join;
 pub mod ledger;

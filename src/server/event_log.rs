@@ -98,6 +98,7 @@ impl LogLine {
                 let (loud, text) = path_words(server, bytes, configured);
                 Self::new(loud, "path", text).about(server)
             }
+            Event::IdsForgotten { count } => Self::new(Warn, "ids_forgotten", forgotten_words(count)),
             Event::PeerTooOld { server } => Self::new(Error, "too_old", too_old_words(server)).about(server),
             Event::PeerDefect { server } => Self::new(Error, "peer_defect", defect_words(server)).about(server),
         }
@@ -255,6 +256,10 @@ fn differ_words(server: ServerId, index: u8, [mine, theirs]: [u64; 2], why: Apar
 fn in_force_words(limit: usize, value: u64) -> String {
     let key = CHANGEABLE.get(limit).copied().unwrap_or("a limit");
     format!("{key} = {} is in force from now on, at all servers", as_written(key, value))
+}
+
+fn forgotten_words(count: u64) -> String {
+    format!("{count} idle participants were forgotten (ledger.participant_ttl): their sequences begin at 1 again")
 }
 
 fn too_old_words(server: ServerId) -> String {

@@ -355,7 +355,7 @@ settings! {
         /// until it is set right, so long after the start of the server.
         wall_set_at: Option<Span> = "none", Local, Kind::DurationOrNone { min: 0, max: 86_400 * SECOND };
     }
-    /// What is kept, all of it allocated at start. Limits other than `frames` and `participants_share` are in force once all servers have them.
+    /// What is kept, all of it allocated at start. Sizes other than `frames` are in force once all servers have them.
     ledger("ledger."): Ledger {
         /// Defaults for sizes, here and below: `standard`, or `laptop` for small and shared machines (64 MB a server, besides its program).
         profile: Profile = "standard", Local, Kind::Choice(Profile::WORDS);
@@ -375,6 +375,8 @@ settings! {
         participants: usize = "262144" / "65536", Agreed, Kind::Count { min: 1, max: 1 << 28, unit: "ids" };
         /// How many percent of the participant ids that others have not taken one principal may introduce. `100`: no quota.
         participants_share: usize = "80", Local, Kind::Count { min: 1, max: 100, unit: "percent" };
+        /// When ids run short, forget participants that were idle for this long. Their sequences begin at 1 again.
+        participant_ttl: Option<Span> = "none", Local, Kind::DurationOrNone { min: SECOND, max: 365 * 86_400 * SECOND };
     }
     /// Interval logs: where requests spend their time on a server, second by second, in `state_dir` (`ordain hist show`).
     hist("hist."): Hist {

@@ -244,6 +244,7 @@ impl Lab {
             frames: 60_000,
             limits: self.file.unwrap_or(LIMITS),
             id_share: self.id_share,
+            participant_ttl: None,
             flow: flow::Settings { is_on: false, ..flow::Settings::default() },
             speaks: self.speaks,
             terms: Terms { servers: u8::try_from(servers).unwrap(), settings, ..Terms::default() },

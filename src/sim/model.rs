@@ -61,6 +61,8 @@ pub(super) struct Model {
     by_tx: BTreeMap<[u8; 16], u64>,
     /// The principal that introduced each participant under a quota.
     introduced: BTreeMap<u32, u64>,
+    /// The last sequence number of each participant that is not forgotten.
+    known: BTreeMap<u32, u64>,
     refusals: BTreeSet<(Key, TxId, Refusal)>,
 }
 
@@ -75,6 +77,7 @@ impl Model {
             sequences: BTreeMap::new(),
             by_tx: BTreeMap::new(),
             introduced: BTreeMap::new(),
+            known: BTreeMap::new(),
             refusals: BTreeSet::new(),
         }
     }
@@ -148,6 +151,12 @@ impl Model {
 
     fn judge(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Fate {
         let (principal, session, request) = key;
+        if body.participants.is_empty() && request == 0 && session.created.get() == 0 {
+            let through = session.nonce.min(self.retained_from() - 1);
+            self.known.retain(|id, _| self.sequences[id].last() > Some(&through));
+            self.introduced.retain(|id, _| self.known.contains_key(id));
+            return Fate::Ended;
+        }
         if body.participants.is_empty() && request == 0 {
             let (principal, request, participants) = Default::default();
             let entry = Entry { ts: Timestamp::new(ts), principal, session, request, tx: body.tx, participants };
@@ -206,21 +215,22 @@ impl Model {
             let same = self.record(order).is_some_and(|record| record.body == *body);
             return if same { Fate::Repeated(order) } else { Fate::Refused(Refusal::TxDiffers) };
         }
-        let new = body.participants.iter().filter(|id| !self.sequences.contains_key(id)).count();
+        let new = body.participants.iter().filter(|id| !self.known.contains_key(id)).count();
         let own = self.introduced.values().filter(|by| **by == principal).count();
-        let not_of_others = (self.limits.participants + own).saturating_sub(self.sequences.len());
+        let not_of_others = (self.limits.participants + own).saturating_sub(self.known.len());
         if new > 0 && own + new > (not_of_others * usize::from(100 - leaves)).div_ceil(100) {
             return Fate::Refused(Refusal::ParticipantsFull);
         }
         let order = self.last() + 1;
         let mut seqs = Vec::with_capacity(body.participants.len());
         for id in &body.participants {
-            let sequence = self.sequences.entry(*id).or_default();
-            if sequence.is_empty() {
+            self.sequences.entry(*id).or_default().push(order);
+            let seq = self.known.entry(*id).or_default();
+            if *seq == 0 {
                 self.introduced.insert(*id, principal);
             }
-            sequence.push(order);
-            seqs.push(sequence.len() as u64);
+            *seq += 1;
+            seqs.push(*seq);
         }
         self.by_tx.insert(body.tx.bytes(), order);
         self.records.push(Record { ts, body: body.clone(), seqs });

@@ -689,6 +689,7 @@ fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
         terms,
         differ: Default::default(),
         id_share: Default::default(),
+        participant_ttl: None,
         remembered: Instance::NONE,
         plant: schedule.plant,
     }

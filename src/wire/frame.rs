@@ -16,6 +16,9 @@
 //! An entry without participants ends its session; or, with the request number 0, it puts new limits of the ledger in
 //! force, which stand in its session and transaction. Both go only to servers that speak them ([`super::speaks`]).
 //!
+//! Flag 3 is like flag 2, but the first half of the session is 0 and the second is an order number: the ledger forgets the
+//! participants that no later record names. It goes only to servers that speak the quota.
+//!
 //! `quota` is the [`IdShare`] that applies to the frame's entries. It is 0 unless all servers speak it.
 //!
 //! The first entry's delta is 0, and deltas rise strictly; a frame spans at most 4.29 s, and ends by [`TS_MAX`].
@@ -46,6 +49,8 @@ pub const FRAME_HEAD_LEN: usize = 24;
 const SESSION_END: u8 = 1;
 /// Flag of an entry: it puts new limits in force.
 const LIMITS: u8 = 2;
+/// Flag of an entry: the ledger forgets idle participants.
+const FORGET: u8 = 3;
 /// Bytes of an entry before its participants.
 pub const ENTRY_HEAD_LEN: usize = 56;
 /// Latest time stamp, in the year 2262: however wrong a peer's clock, a server that has taken its frame can stamp on
@@ -95,6 +100,8 @@ pub enum Purpose {
     End,
     /// New limits of the ledger.
     Limits,
+    /// The ledger forgets idle participants.
+    Forget,
 }
 
 impl Purpose {
@@ -104,6 +111,7 @@ impl Purpose {
             Self::Order => 0,
             Self::End => SESSION_END,
             Self::Limits => LIMITS,
+            Self::Forget => FORGET,
         }
     }
 }
@@ -115,6 +123,7 @@ impl<'a> EntryView<'a> {
     pub const fn purpose(&self) -> Purpose {
         match (self.participants.is_empty(), self.request.get()) {
             (false, _) => Purpose::Order,
+            (true, 0) if self.session.created.get() == 0 => Purpose::Forget,
             (true, 0) => Purpose::Limits,
             (true, _) => Purpose::End,
         }
@@ -192,7 +201,7 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
     let delta = delta(head);
     let (n, flags) = (head[52], part::<3>(head, 53));
     let [flag, zeros @ ..] = flags;
-    if flag > LIMITS || zeros != [0; 2] {
+    if flag > FORGET || zeros != [0; 2] {
         return Err(r.not_zero("reserved"));
     }
     if (n == 0) != (flag != 0) || usize::from(n) > PARTICIPANTS_MAX {
@@ -203,8 +212,11 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
         return Err(r.range("base ts", base, 0, usize::try_from(TS_MAX).unwrap_or(usize::MAX)));
     };
     let entry = entry(head, ts, participants);
-    if (entry.request.get() == 0) != (flag == LIMITS) {
-        return Err(r.range("request", entry.request.get(), u64::from(flag != LIMITS), usize::MAX));
+    if (entry.request.get() == 0) != (flag >= LIMITS) {
+        return Err(r.range("request", entry.request.get(), u64::from(flag < LIMITS), usize::MAX));
+    }
+    if flag >= LIMITS && flag != entry.purpose().flag() {
+        return Err(r.not_zero("reserved"));
     }
     Ok((delta, entry))
 }

@@ -12,7 +12,8 @@
 //! | 8 | [`StreamRow`]: a stream that is open, or not delivered to its end | 50 |
 //! | 9 | a session that its client ended | 16 |
 //! | 10 | [`LimitsRow`]: the limits in force, and the room that all other rows need | 104 |
-//! | 11 | [`QuotaRow`]: a principal's count of participant ids | 12 |
+//! | 11 | [`QuotaRow`]: a principal's count of participant ids | 14 |
+//! | 12 | [`NodeRow`], then the [`QuotaRow::owner`] that the participant counts for | 30 |
 //!
 //! **Why rows.** Tables stand otherwise at every server (their seeds differ), so a table is told row by row, each of them
 //! whole. **Invariants**: every row fits the smallest datagram there may be. **Limits**: [`ROW_MAX`] bytes.
@@ -48,7 +49,7 @@ const RECORD_LEN: usize = 8 + TxId::LEN + 3;
 const PART_LEN: usize = 24;
 const MOMENT_LEN: usize = 25;
 const STREAM_LEN: usize = 50;
-const QUOTA_LEN: usize = 12;
+const QUOTA_LEN: usize = 14;
 const LIMITS_LEN: usize = 8 + 2 * LIMITS * 8;
 /// How many limits a ledger has.
 pub const LIMITS: usize = 6;
@@ -181,6 +182,8 @@ pub struct QuotaRow {
     pub principal: Principal,
     /// Its count.
     pub ids: u32,
+    /// The short number by which participants refer to it, from 1.
+    pub owner: u16,
 }
 
 /// A row.
@@ -208,6 +211,8 @@ pub enum Row {
     Limits(LimitsRow),
     /// A principal's count of participant ids.
     Quota(QuotaRow),
+    /// A participant, and the [`QuotaRow::owner`] that it counts for.
+    OwnedNode(NodeRow, u16),
 }
 
 impl Row {
@@ -225,6 +230,7 @@ impl Row {
             Self::Ended(_) => SessionId::LEN,
             Self::Limits(_) => LIMITS_LEN,
             Self::Quota(_) => QUOTA_LEN,
+            Self::OwnedNode(..) => NODE_LEN + 2,
             Self::Record(row) => RECORD_LEN + PART_LEN * row.parts.len(),
         }
     }
@@ -270,7 +276,10 @@ impl Row {
                 f.field(10_u8).all(&row.limits).all(&row.room).field(row.oldest);
             }
             Self::Quota(row) => {
-                f.field(11_u8).field(row.principal).field(row.ids);
+                f.field(11_u8).field(row.principal).field(row.ids).field(row.owner);
+            }
+            Self::OwnedNode(row, owner) => {
+                f.field(12_u8).field(row.id).all(&row.anchors).field(row.seq).field(row.last).field(*owner);
             }
             Self::Record(row) => {
                 f.field(4_u8).field(row.ts).field(row.tx).field(row.total).field(row.from).field(row.parts.count());
@@ -345,6 +354,15 @@ fn read_stream(r: &mut Reader<'_>) -> Result<StreamRow, WireError> {
     })
 }
 
+fn read_node(r: &mut Reader<'_>) -> Result<NodeRow, WireError> {
+    Ok(NodeRow {
+        id: r.field("node")?,
+        anchors: [r.field("anchors")?, r.field("anchors")?],
+        seq: r.field("node seq")?,
+        last: r.field("node last")?,
+    })
+}
+
 fn read_limits(r: &mut Reader<'_>) -> Result<LimitsRow, WireError> {
     let mut row = LimitsRow::default();
     for limit in row.limits.iter_mut().chain(&mut row.room) {
@@ -372,12 +390,7 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
             }
             Row::Head(head)
         }
-        2 => Row::Node(NodeRow {
-            id: r.field("node")?,
-            anchors: [r.field("anchors")?, r.field("anchors")?],
-            seq: r.field("node seq")?,
-            last: r.field("node last")?,
-        }),
+        2 => Row::Node(read_node(r)?),
         3 => Row::Session(SessionRow {
             id: r.field("session")?,
             principal: r.field("principal")?,
@@ -417,8 +430,9 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         8 => Row::Stream(read_stream(r)?),
         9 => Row::Ended(r.field("ended session")?),
         10 => Row::Limits(read_limits(r)?),
-        11 => Row::Quota(QuotaRow { principal: r.field("principal")?, ids: r.field("ids")? }),
-        other => return Err(r.range("row tag", other, 1, 11)),
+        11 => Row::Quota(QuotaRow { principal: r.field("principal")?, ids: r.field("ids")?, owner: r.field("owner")? }),
+        12 => Row::OwnedNode(read_node(r)?, r.field("owner")?),
+        other => return Err(r.range("row tag", other, 1, 12)),
     })
 }
 
@@ -456,7 +470,8 @@ mod tests {
             Row::Stream(StreamRow { fin: Some(FrameNo::new(0)), next: FrameNo::new(1), ..StreamRow::default() }),
             Row::Stream(StreamRow { next: FrameNo::new(9), offset: 40, ..StreamRow::default() }),
             Row::Ended(SessionId { created: Timestamp::new(8), nonce: 9 }),
-            Row::Quota(QuotaRow { principal: Principal::new(3), ids: 4 }),
+            Row::Quota(QuotaRow { principal: Principal::new(3), ids: 4, owner: 5 }),
+            Row::OwnedNode(NodeRow { id: NodeId::new(1), last: 5, ..NodeRow::default() }, 6),
             Row::Limits(LimitsRow { limits: [1, 2, 3, 4, 5, 6], room: [7; LIMITS], oldest: Timestamp::new(8) }),
             Row::Record(RecordRow { ts: Timestamp::new(1), tx: TxId::new([2; 16]), total: 40, from: 8, parts }),
         ]
@@ -489,6 +504,6 @@ mod tests {
             (0..random.usize(1..4)).for_each(|_| spoilt[random.usize(0..len)] = random.u8(..));
             assert!(rows(&spoilt).filter(Result::is_err).count() <= 1);
         }
-        assert!(rows(&[12]).next().unwrap().is_err());
+        assert!(rows(&[13]).next().unwrap().is_err());
     }
 }

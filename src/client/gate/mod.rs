@@ -179,6 +179,16 @@ impl Participant {
         }
     }
 
+    /// As [`Participant::resume`], from the whole last place. This gate also notices if the servers have forgotten the
+    /// participant (`ledger.participant_ttl`) and its sequence has begun again.
+    #[must_use]
+    pub fn resume_after(me: NodeId, window: usize, instance: Instance, applied: Place) -> Self {
+        let mut gate = Self::resume(me, window, instance, applied.seq);
+        let at = gate.index(applied.seq);
+        gate.ring[at].place = applied;
+        gate
+    }
+
     /// The last place released.
     #[must_use]
     pub fn released(&self) -> ParticipantSeq {
@@ -414,7 +424,9 @@ impl Participant {
         {
             return Some(GateError::TwoPlaces { me, tx: told.tx, held, told: told.seq });
         }
-        for held in self.neighbours(told.seq).into_iter().flatten() {
+        // An old place with a later order number is no duplicate: the sequence has begun again.
+        let last = self.slot(self.released).filter(|_| told.seq < self.released).map(|slot| slot.place);
+        for held in self.neighbours(told.seq).into_iter().flatten().chain(last) {
             let (earlier, later) = if held.seq < told.seq { (held, told) } else { (told, held) };
             if earlier.order >= later.order {
                 return Some(GateError::NotRising { me, earlier, later });

@@ -162,6 +162,7 @@ impl<W: Copy> Core<W> {
         *self.copies = Default::default();
         self.peers = Default::default();
         *self.offers = Default::default();
+        self.idle = Default::default();
         self.join.seek = None;
         self.join.taking.clear();
         self.join.giving = None;

@@ -169,7 +169,8 @@ impl<W: Copy> Core<W> {
             | Row::Slots(_)
             | Row::Record(_)
             | Row::Ended(_)
-            | Row::Quota(_) => {
+            | Row::Quota(_)
+            | Row::OwnedNode(..) => {
                 if !begun {
                     self.learn_from(now)?;
                 }

@@ -202,7 +202,9 @@ impl Ledger {
         assert!(entry.ts >= self.time, "delivered {} after {}", entry.ts, self.time);
         self.time = entry.ts;
         self.counters.delivered += 1;
-        self.quota.follow(share);
+        if self.quota.follow(share) {
+            self.nodes.disown_all();
+        }
         let outcome = self.evaluate(entry, share);
         if let Outcome::Refused(refusal) = outcome {
             self.counters.refused[usize::from(refusal.code()) - 1] += 1;
@@ -220,6 +222,23 @@ impl Ledger {
         self.time = ts;
         self.counters.delivered += 1;
         self.sessions.end(principal, session, ts);
+    }
+
+    /// Takes the next entry of the total order, which forgets the participants that no record after `through` and no retained
+    /// record names. Their sequences would begin at 1 again. Returns how many they were.
+    ///
+    /// # Panics
+    /// As [`Ledger::deliver`].
+    pub fn forget_idle(&mut self, ts: Timestamp, through: OrderNo) -> u64 {
+        assert!(ts >= self.time, "delivered {ts} after {}", self.time);
+        self.time = ts;
+        self.counters.delivered += 1;
+        let (before, through) = (self.nodes.len(), through.min(OrderNo::new(self.retained_from().get() - 1)));
+        self.quota.forget(&mut self.nodes, through);
+        let forgotten = before - self.nodes.len();
+        // Rows have moved, so a snapshot that is being given is overtaken.
+        self.snapshots += u64::from(forgotten > 0);
+        forgotten as u64
     }
 
     /// Brings what [`Ledger::deliver`] will read of an entry near: changes nothing, and nothing depends on it.
@@ -491,6 +510,9 @@ impl Ledger {
             digest = hash::fold(hash::fold(digest, u64::from(id.get())), part.seq.get());
             part
         });
+        if found.new > 0 {
+            self.nodes.own_new(entry.participants, self.quota.owner(entry.principal));
+        }
         self.hash = digest;
         self.hashes[hash_place(order)] = digest;
         self.counters.records_dropped += dropped;

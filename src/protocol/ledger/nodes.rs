@@ -6,7 +6,7 @@
 //! them. So every 128th part of a participant also names the one 128 before it, and every 16,384th the one as far before;
 //! where the newest of each stands is kept beside the lines, touched by these parts alone. Delivery pays next to nothing,
 //! and any number of a million is found in some three hundred steps.
-//! **Invariants**: never shrinks, since a participant's numbers are dense for ever; a list of participants is counted
+//! **Invariants**: never shrinks, except by [`Nodes::forget`], since a participant's numbers are dense for ever; a list of participants is counted
 //! whole or not at all. **Limits**: [`Limits::participants`](super::Limits), then `participants_full`. If that is lowered below
 //! how many there are, all of these stay.
 //! **Not here**: the parts themselves (`records`).
@@ -21,7 +21,7 @@ use crate::types::{NodeId, OrderNo, ParticipantSeq};
 
 /// Bytes a table of so many participants takes.
 pub(super) const fn bytes(participants: usize) -> usize {
-    lines(participants) * (size_of::<Line>() + ROWS * size_of::<Anchors>())
+    lines(participants) * (size_of::<Line>() + ROWS * (size_of::<Anchors>() + size_of::<u16>()))
 }
 
 const fn lines(participants: usize) -> usize {
@@ -103,6 +103,8 @@ pub(super) struct Nodes {
     lines: Vec<Line>,
     /// Three to each line, as its rows.
     anchors: Vec<Anchors>,
+    /// For each row, the owner in `quota` that it counts for; 0: none.
+    owners: Vec<u16>,
     mask: usize,
     len: usize,
     /// How many there may be, and how many find room.
@@ -115,7 +117,16 @@ impl Nodes {
     pub(super) fn new(most: usize, places: Places) -> Self {
         let lines = lines(most);
         let anchors = vec![[0; LEVELS]; lines * ROWS];
-        Self { lines: vec![Line::EMPTY; lines], anchors, mask: lines - 1, len: 0, limit: most, most, places }
+        Self {
+            lines: vec![Line::EMPTY; lines],
+            anchors,
+            owners: vec![0; lines * ROWS],
+            mask: lines - 1,
+            len: 0,
+            limit: most,
+            most,
+            places,
+        }
     }
 
     /// How many there may be from now on; those that are there stay.
@@ -210,10 +221,63 @@ impl Nodes {
         true
     }
 
+    pub(super) fn owner(&self, at: usize) -> u16 {
+        self.owners[at]
+    }
+
+    /// Sets the owner of a participant that has a row.
+    pub(super) fn set_owner(&mut self, id: NodeId, owner: u16) {
+        let at = beside(self.find(id));
+        self.owners[at] = owner;
+    }
+
+    /// Sets the owner of the participants that have just got their first number.
+    #[cold]
+    pub(super) fn own_new(&mut self, participants: Participants<'_>, owner: u16) {
+        for id in participants {
+            if self.stand(id).is_some_and(|stand| stand.seq.get() == 1) {
+                self.set_owner(id, owner);
+            }
+        }
+    }
+
+    pub(super) fn disown_all(&mut self) {
+        self.owners.fill(0);
+    }
+
+    /// Forgets the participants that no record after `through` names, and gives their owners to `freed`.
+    ///
+    /// The others are put in again, line by line, because a search stops at the first line that is not full. No search
+    /// leads past the line before the first one, so each participant moves back or stays.
+    pub(super) fn forget(&mut self, through: OrderNo, mut freed: impl FnMut(u16)) {
+        let last = self.lines.iter().position(|line| line.seqs[ROWS - 1].get() == 0).expect("a third is always free");
+        for step in 1..=self.lines.len() {
+            let line = (last + step) & self.mask;
+            let rows: [_; ROWS] = core::array::from_fn(|row| {
+                let at = line * ROWS + row;
+                let (id, stand) = self.row(at)?;
+                self.anchors[at] = [0; LEVELS];
+                Some((id, stand, core::mem::take(&mut self.owners[at])))
+            });
+            self.lines[line] = Line::EMPTY;
+            for (id, stand, owner) in rows.into_iter().flatten() {
+                self.len -= 1;
+                if stand.last.order() <= through {
+                    freed(owner);
+                    continue;
+                }
+                let fits = self.set(id, stand);
+                assert!(fits, "participant {id} had a row");
+                self.set_owner(id, owner);
+            }
+        }
+    }
+
     /// Forgets all participants.
     pub(super) fn clear(&mut self) {
         self.lines.fill(Line::EMPTY);
         self.anchors.fill([0; LEVELS]);
+        self.disown_all();
         self.len = 0;
     }
 

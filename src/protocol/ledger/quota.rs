@@ -4,13 +4,13 @@
 //! frame carries the [`IdShare`] that applies to its entries. So all servers decide alike, however they are configured.
 //! **Older builds** count nothing, and their snapshots have no counts. An entry without a quota therefore clears the counts,
 //! and an older build may join only while there are none.
-//! **Why ids are never freed.** A participant's next number follows its last one, however long ago that was. A ledger that
-//! forgot an id would have to repeat numbers, leave a gap, or refuse a participant that was merely idle.
+//! **Forgetting.** An id that the ledger forgets (`protocol::idle`) no longer counts for its principal.
 //! **Limits**: [`PRINCIPALS_MAX`] principals have a count of their own; further ones have one together.
 //! **Not here**: which share a server writes into its frames (`speech`).
 use alloc::vec::Vec;
 
-use crate::types::Principal;
+use super::nodes::Nodes;
+use crate::types::{OrderNo, Principal};
 use crate::wire::frame::IdShare;
 use crate::wire::snapshot::QuotaRow;
 
@@ -39,14 +39,16 @@ impl Quota {
         !self.rows.is_empty()
     }
 
-    /// Starts or stops counting, as the share of the next entry says.
+    /// Starts or stops counting, as the share of the next entry says. Returns true if it dropped counts.
     #[inline]
-    pub(super) fn follow(&mut self, share: IdShare) {
+    pub(super) fn follow(&mut self, share: IdShare) -> bool {
+        let drops = share == IdShare::ALL && self.rows.iter().any(|row| row.ids > 0);
         if share == IdShare::ALL {
             self.rows.clear();
         } else if self.rows.is_empty() {
-            self.rows.push(QuotaRow { principal: OTHERS, ids: 0 });
+            self.rows.push(QuotaRow { principal: OTHERS, ids: 0, owner: 1 });
         }
+        drops
     }
 
     /// How many of the `free` ids this principal may take.
@@ -65,9 +67,28 @@ impl Quota {
         }
         match self.find(principal) {
             Ok(at) => self.rows[at].ids += u32::from(new),
-            Err(at) => self.rows.insert(at, QuotaRow { principal, ids: new.into() }),
+            Err(at) => {
+                let owner = u16::try_from(self.rows.len() + 1).expect("ROWS fits 16 bits");
+                self.rows.insert(at, QuotaRow { principal, ids: new.into(), owner });
+            }
         }
         true
+    }
+
+    /// The short number of the row that counts for a principal; 0 if there is none.
+    pub(super) fn owner(&self, principal: Principal) -> u16 {
+        self.find(principal).map_or(0, |at| self.rows[at].owner)
+    }
+
+    /// Forgets the participants that no record after `through` names, and takes them off their owners' counts.
+    pub(super) fn forget(&mut self, nodes: &mut Nodes, through: OrderNo) {
+        self.rows.sort_unstable_by_key(|row| row.owner);
+        nodes.forget(through, |owner| {
+            if let Some(row) = usize::from(owner).checked_sub(1).and_then(|at| self.rows.get_mut(at)) {
+                row.ids -= 1;
+            }
+        });
+        self.rows.sort_unstable_by_key(|row| row.principal);
     }
 
     /// The row that counts for a principal, or the place to insert it.
@@ -164,6 +185,57 @@ mod tests {
         assert_eq!(grab(&mut ledger, 1, 50), 40);
         ledger.clear();
         assert_eq!(grab(&mut ledger, 1, 50), 50);
+    }
+
+    /// Tables of all layouts, some moved into larger ones by their own snapshot, against a plain map.
+    #[test]
+    fn forgetting_frees_exactly_the_idle_ids_and_their_owners_shares() {
+        let mut forgotten = 0;
+        for seed in 0..200 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let mut ledger = Ledger::seeded(Limits { retain_entries: 4, ..limits(31) }, seed);
+            // Owner, sequence number and last order number of each id.
+            let mut model = alloc::collections::BTreeMap::<u32, (u64, u64, u64)>::new();
+            for _ in 0..400 {
+                let (by, id, last) = (random.u64(1..5), random.u32(0..60), ledger.last_order().get());
+                match random.u32(0..100) {
+                    0 => ledger.put_in_force(
+                        ledger.time(),
+                        Some(Limits { sessions: ledger.limits().sessions + 1, ..*ledger.limits() }),
+                    ),
+                    1..5 => {
+                        let (through, snapshot) = (last.saturating_sub(random.u64(0..60)), ledger.begin_snapshot());
+                        let rows = |ledger: &Ledger| {
+                            (0..48).map(|at| ledger.nodes.row(at).map(|row| row.0)).collect::<Vec<_>>()
+                        };
+                        let before = rows(&ledger);
+                        forgotten += ledger.forget_idle(ledger.time(), OrderNo::new(through));
+                        model.retain(|_, (.., used)| *used > through || *used + 4 > last);
+                        assert_eq!(
+                            ledger.tell(&snapshot, 0, 1, |_| true).is_ok(),
+                            rows(&ledger) == before,
+                            "seed {seed}"
+                        );
+                    }
+                    5 => {
+                        order(&mut ledger, by, 100, &[]);
+                        model.values_mut().for_each(|(owner, ..)| *owner = 0);
+                    }
+                    _ => {
+                        let own = model.values().filter(|(owner, ..)| *owner == by).count();
+                        let fits = model.contains_key(&id) || own < 31 - model.len();
+                        assert_eq!(order(&mut ledger, by, 50, &[id]) != FULL, fits, "seed {seed}");
+                        if fits {
+                            let (_, seq, used) = model.entry(id).or_insert((by, 0, 0));
+                            (*seq, *used) = (*seq + 1, last + 1);
+                            assert_eq!(ledger.participant(NodeId::new(id)).unwrap().0.get(), *seq, "seed {seed}");
+                        }
+                    }
+                }
+                assert_eq!(ledger.participants_len(), model.len(), "seed {seed}");
+            }
+        }
+        assert!(forgotten > 10_000, "{forgotten}");
     }
 
     #[test]

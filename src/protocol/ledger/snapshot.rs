@@ -162,7 +162,12 @@ impl Ledger {
             let Some((id, stand)) = self.nodes.row(narrow(at - snapshot.records_end)) else { return Ok(None) };
             return Ok(self.as_it_was(stand, snapshot.head.last)?.map(|stand| {
                 let Stand { seq, last, anchors } = stand;
-                Row::Node(NodeRow { id, anchors, seq, last: last.word() })
+                let row = NodeRow { id, anchors, seq, last: last.word() };
+                // Owners may have been cleared since. The taker delivers that entry, too, before it needs any.
+                match self.nodes.owner(narrow(at - snapshot.records_end)) {
+                    0 => Row::Node(row),
+                    owner => Row::OwnedNode(row, owner),
+                }
             }));
         }
         if at >= snapshot.ended_end {
@@ -280,6 +285,11 @@ impl Taking {
                 let fits = last.order() <= head.last && ledger.nodes.restore(row.id, Stand { seq, last, anchors });
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("participant"))
             }
+            Row::OwnedNode(row, owner) => {
+                self.row(ledger, &Row::Node(*row))?;
+                ledger.nodes.set_owner(row.id, *owner);
+                Ok(())
+            }
             Row::Session(row) => {
                 self.session = ledger.sessions.restore(row);
                 self.session.map(drop).ok_or(SnapshotError::DoesNotFit("session"))
@@ -372,7 +382,7 @@ const fn stage_of(row: &Row) -> u8 {
     match row {
         Row::Head(_) | Row::Configuration(_) | Row::Moment(_) | Row::Stream(_) | Row::Limits(_) => 0,
         Row::Record(_) => 1,
-        Row::Node(_) => 2,
+        Row::Node(_) | Row::OwnedNode(..) => 2,
         Row::Session(_) | Row::Slots(_) => 3,
         Row::Ended(_) => 4,
         Row::Quota(_) => 5,

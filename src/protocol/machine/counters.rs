@@ -79,6 +79,8 @@ macro_rules! with_counters {
         ballots: Counter, "";
         /// Own entries stamped anew, since their stream was closed before them.
         restamped: Counter, "";
+        /// Idle participants that the ledger forgot because ids ran short.
+        ids_forgotten: Counter, "";
         /// Snapshots begun for servers that remember nothing.
         snapshots_given: Counter, "";
         /// Snapshots taken whole here.

@@ -86,6 +86,11 @@ pub enum Event {
         /// Why it matters.
         why: Apart,
     },
+    /// Participant ids ran short, and the ledger forgot idle ones.
+    IdsForgotten {
+        /// How many.
+        count: u64,
+    },
     /// A peer is kept out: its build does not know the quota of participant ids, which is in force.
     PeerTooOld {
         /// Which server.

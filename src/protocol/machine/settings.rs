@@ -47,6 +47,8 @@ pub struct Settings {
     pub limits: Limits,
     /// The share of participant ids that a principal may introduce through this server.
     pub id_share: IdShare,
+    /// How long a participant must be idle before it may be forgotten; `None`: never.
+    pub participant_ttl: Option<Span>,
     /// How many requests are admitted, and whose.
     pub flow: flow::Settings,
     /// What this server says it speaks beyond wire version 1.

@@ -172,6 +172,7 @@ impl<'a> Plan<'a> {
             speaks: Speaks::ALL,
             terms: Terms { servers: u8::try_from(servers).unwrap_or(0), vacant: before.vacant, settings },
             id_share: IdShare::percent(self.config.settings().ledger.participants_share).unwrap_or(IdShare::ALL),
+            participant_ttl: self.config.settings().ledger.participant_ttl,
             differ: offers::differences(&compared),
             remembered: before.instance,
             plant: Plant::NONE,

@@ -9,6 +9,7 @@
 //! **Settings.** An operator edits the file, and restarts one server after the other; sometimes half-way the file is edited once
 //! more. In the end the limits in it must be in force.
 //! **Quota.** In a quarter of the schedules principals have a share of the participant ids; a restart changes it.
+//! Idle participants are forgotten there.
 //! **Why by the seed.** These draw from generators of their own, so that schedules which once found a fault stay as they were.
 use super::{Happening, Input, Letter, Server, World};
 use crate::protocol::ledger::Limits;
@@ -76,6 +77,7 @@ impl Burden {
         let cost_of = |place| if is_loaded && (alone >= schedule.servers || alone == place) { cost } else { 0 };
         let has_quota = can_be && fastrand::Rng::with_seed(!schedule.seed).u32(0..4) == 0;
         settings.id_share = IdShare::percent(20).filter(|_| has_quota).unwrap_or(IdShare::ALL);
+        settings.participant_ttl = has_quota.then_some(Span::millis(20));
         Self {
             cost_ns: (0..schedule.servers).map(cost_of).collect(),
             slice: if can_be { [0, 1, 3, 16][random.usize(0..4)] } else { 0 },
