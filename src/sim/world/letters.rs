@@ -2,8 +2,6 @@
 //!
 //! **Holes.** In some schedules some links lose every datagram above a length and say nothing of it, from some time on. Usually
 //! they stay so when the other faults cease: the order must go on all the same.
-//! **Limits**: none in [`Faults::Long`]. With memory for a few frames only, one of some thousand schedules stood still there: a
-//! server behind a hole never got the frames that a change of configuration built on.
 //! **Why only in some, and by the seed.** Only there do servers look for such paths, which draws on what all else is drawn from;
 //! schedules which once found a fault stay as they were.
 use std::rc::Rc;
@@ -46,7 +44,7 @@ pub(super) struct Holes {
 impl Holes {
     pub(super) fn draw(schedule: &Schedule) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x686f_6c65);
-        let can_be = schedule.faults == Faults::All && schedule.restarts == 0;
+        let can_be = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
         let (is_on, stays, often) = (can_be && random.u32(0..4) == 0, random.u32(0..4) > 0, random.u32(1..5));
         let mut of = [[None; SERVERS_MAX]; SERVERS_MAX];
         for link in of.iter_mut().flatten().filter(|_| is_on) {

@@ -1,5 +1,6 @@
 //! When a schedule gets no further: what each server waits for, in words, and the one case in which it may.
 use super::{Broken, Faults, World};
+use crate::protocol::stream::Stream;
 
 impl World {
     /// Where memory is short, who lacks what others have dropped begins anew, as if it had been killed; beside servers that were,
@@ -13,6 +14,11 @@ impl World {
     pub(super) fn stuck(&self, why: &str) -> Broken {
         let open = self.desk.asks.iter().filter(|ask| ask.done.is_none()).map(|ask| (ask.client, ask.request));
         let open: Vec<_> = open.collect();
+        let held = |stream: &Stream| {
+            let (first, last, next) = (stream.store.first(), stream.len(), stream.head_frame());
+            let has_room = stream.store.has_room(self.settings.body_max);
+            format!("{} holds {first}..={last} next {next} lacks {:?} room {has_room}", stream.id, stream.missing())
+        };
         let blocked: Vec<_> = self
             .servers
             .iter()
@@ -22,13 +28,14 @@ impl World {
                     server.core.blocked(),
                     server.core.under_way(),
                     server.core.changing(),
+                    server.core.streams().iter().map(held).collect::<Vec<_>>(),
                 )
             })
             .collect();
         Broken {
             rule: "stuck",
             what: format!(
-                "{why}, yet of {} entries delivered somewhere, servers have (delivered, blocked, under way, change) {blocked:?}; \
+                "{why}, yet of {} entries delivered somewhere, servers have (delivered, blocked, under way, change, streams) {blocked:?}; \
                  {} requests are open: {open:?}",
                 self.checks.ordered(),
                 self.desk.open,
