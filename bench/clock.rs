@@ -1,5 +1,5 @@
-//! `cargo bench --bench clock -- --json [--quick]`: cluster time of three servers whose oscillators are wrong in a known way,
-//! against the truth; and what ptp4l and chrony make of the same host, where they are installed.
+//! `cargo bench --bench clock -- --json [--quick]`: compares the cluster time of three servers with known oscillator
+//! errors against the true time. Also measures ptp4l and chrony on the same host, if they are installed.
 //!
 //! **Not here**: the measurement (`runs/clock.rs`), what benchmarks share (`support`).
 

@@ -1,4 +1,5 @@
-//! `cargo bench --bench crash -- --json [--quick]`: what the loss of a server costs the clients of the others, and its own.
+//! `cargo bench --bench crash -- --json [--quick]`: how the loss of a server delays its own clients and those of the
+//! other servers.
 //!
 //! **Not here**: the measurement (`runs/crash.rs`), what benchmarks share (`support`).
 

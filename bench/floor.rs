@@ -1,4 +1,5 @@
-//! `cargo bench --bench floor -- --json [--quick]`: bare sockets, as processes of their own: what a request costs on this host when nothing is ordered, only carried.
+//! `cargo bench --bench floor -- --json [--quick]`: the baseline cost of a request on this host, with separate
+//! processes that only pass datagrams and order nothing.
 //!
 //! **Not here**: the measurement (`runs/floor.rs`), what benchmarks share (`support`).
 

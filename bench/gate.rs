@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 mod counting;
 
 fn count() {
-    // Relaxed: a figure, read by the thread that counts.
+    // Relaxed: only a counter, read by the thread that increments it.
     ordain_bench::ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
 }
 

@@ -1,4 +1,5 @@
-//! `cargo bench --bench light -- --json [--quick]`: 1,000 requests a second, beside the bare floor in the same run: latency, processor time, datagrams.
+//! `cargo bench --bench light -- --json [--quick]`: latency, processor time and datagrams at 1,000 requests a second,
+//! compared with bare sockets (the floor) in the same run.
 //!
 //! **Not here**: the measurement (`runs/light.rs`), what benchmarks share (`support`).
 

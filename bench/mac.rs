@@ -1,8 +1,8 @@
 //! What a tag costs: candidates for the MAC of a datagram, at the sizes datagrams have.
 //!
-//! `cargo bench --bench mac -- [--json] [--quick]`. Every candidate is run in turn, again and again, so that a disturbed
-//! moment hits all of them; a run is short (a hundred tags), so that most runs are not interrupted; the figure is the
-//! median of the runs, beside the spread from the first to the third quartile.
+//! `cargo bench --bench mac -- [--json] [--quick]`. The candidates run in turn, repeatedly, so that a disturbance hits
+//! all of them. A run is short (a hundred tags), so that most runs are not interrupted. The result is the median of the
+//! runs, with the first and third quartiles.
 //!
 //! **Why.** `wire::auth` and `keys::aes_tag` choose by these figures. **Not here**: MACs that need C.
 
@@ -61,7 +61,7 @@ fn blake3_keyed(bytes: &[u8]) -> u64 {
     xor(&blake3::keyed_hash(&KEY, bytes).as_bytes()[..16])
 }
 
-/// What the wire really calls, to see that nothing is lost on the way.
+/// The function that the wire really calls, to check that it adds no overhead.
 fn wire_auth(bytes: &[u8]) -> u64 {
     xor(&ordain::wire::auth::tag(&ordain::wire::auth::PeerKey::from_bytes(KEY), bytes))
 }

@@ -1,5 +1,6 @@
-//! `cargo bench --bench overload -- --json [--quick] [--rounds N] [--plot FILE.svg]`: what clients get when they ask for more than
-//! the servers carry, with flow control and without; and what flow control costs below that (`--before FILE`).
+//! `cargo bench --bench overload -- --json [--quick] [--rounds N] [--plot FILE.svg]`: what clients get when the load
+//! exceeds the servers' capacity, with and without flow control; and what flow control costs below capacity (`--before
+//! FILE`).
 //!
 //! **Not here**: the measurement (`runs/overload.rs`), what benchmarks share (`support`).
 

@@ -1,4 +1,5 @@
-//! `cargo bench --bench saturation -- --json [--quick]`: what a cluster carries at most: rates, windows, packing, three to seven servers; and what an entry costs.
+//! `cargo bench --bench saturation -- --json [--quick]`: a cluster's maximum throughput by window, packing and size
+//! (three to seven servers), and the cost per entry.
 //!
 //! **Not here**: the measurement (`runs/saturation.rs`), what benchmarks share (`support`).
 

@@ -1,4 +1,5 @@
-//! `cargo bench --bench watching -- --json [--quick]`: what it costs to be looked at: processor time an ordered entry, with and without a watcher.
+//! `cargo bench --bench watching -- --json [--quick]`: the cost of monitoring, as processor time per ordered entry with
+//! and without a watcher.
 //!
 //! **Not here**: the measurement (`runs/watching.rs`), what benchmarks share (`support`).
 

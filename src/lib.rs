@@ -1,9 +1,9 @@
 //! Ordain: a crash-proof transaction-ordering appliance.
 //!
-//! A few dedicated hosts (1, 3, 5 or 7 servers) give distributed transactions one global order. A *Tx host* sends any
-//! server a transaction id and the participants; it gets back a dense order number and, for each participant, the place
-//! in that participant's own dense sequence with a short history of what precedes it. No server leads; what was answered
-//! is held by a majority.
+//! A few dedicated hosts (1, 3, 5 or 7 servers) give distributed transactions one global order. A *Tx host* sends a
+//! transaction id and the participants to any server. It gets back a dense (gap-free) order number and, for each
+//! participant, the transaction's number in that participant's own dense sequence, with a short history of the
+//! preceding transactions. There is no leader, and a majority holds every answered transaction.
 //!
 //! # Using the library
 //! | to do this | use |
@@ -18,12 +18,12 @@
 //! The feature `server` is on by default. It adds the server, `LocalCluster`, the simulator, the commands, and the
 //! writing of key files. Tx hosts and participants can leave it out with `default-features = false`.
 //!
-//! # The map of the house
-//! | room | what is there | may use |
+//! # Modules
+//! | module | contents | may use |
 //! |---|---|---|
 //! | [`types`] | times, numbers, ids, limits and refusals that all modules share | |
-//! | [`wire`] | datagrams drawn byte by byte, parsed in place, authenticated; how to write a client | `types` |
-//! | [`flow`] | how many requests a server has under way, and whose: the lag that governs, the window, the shares | `types`, `wire` |
+//! | [`wire`] | byte layout, in-place parsing and authentication of datagrams; how to write a client | `types` |
+//! | [`flow`] | flow control: the governing lag, the window of requests in flight, each principal's share | `types`, `wire` |
 //! | [`protocol`] | the pure core: time stamps, streams, merge, genesis, repair; [`protocol::ledger`] gives the numbers | `flow`, `types`, `wire` |
 //! | [`clock`] | cluster time and the bound on its error: readings, servo, trust | `types`, `wire` |
 //! | [`keys`] | key files of the cluster, of principals and of participants | `types`, `wire` |
@@ -31,32 +31,33 @@
 //! | [`hist`] | interval logs of latencies: written, read, merged, compared, drawn | `types` |
 //! | [`engine`] | cores, roles, rings, io_uring; the only reader of clocks | `stats`, `types` |
 //! | [`sim`] | the same core under a seeded network and clock, with checkers | `flow`, `protocol`, `types`, `wire` |
-//! | [`client`] | for Tx hosts: sessions, retries, packing; traces and their judge | `engine`, `hist`, `keys`, `types`, `wire` |
+//! | [`client`] | for Tx hosts: sessions, retries, packing; traces and their verification | `engine`, `hist`, `keys`, `types`, `wire` |
 //! | [`server`] | configuration, the roles of a server and their assembly | `clock`, `engine`, `flow`, `hist`, `keys`, `protocol`, `stats`, `types`, `wire` |
-//! | [`tune`] | tuning of the host: profiles, what is there, the way there and back | |
+//! | [`tune`] | host tuning: profiles; inspecting, applying and reverting settings | |
 //! | [`cli`] | the commands, one file each | all |
 //!
-//! The arrows point inwards, and `tests/tidy.rs` says so. `protocol`, `flow`, `wire` and `clock` compile without std
-//! (`tests/pure/lib.rs`), so no socket, clock, thread or random source can hide in them.
+//! `tests/tidy.rs` enforces these dependencies. `protocol`, `flow`, `wire` and `clock` compile without std
+//! (`tests/pure/lib.rs`), so they cannot use a socket, clock, thread or random source.
 //!
-//! # One entry's way
+//! # The path of an entry
 //! 1. A client's datagram reaches [`server::ingress`], is authenticated and parsed, and its requests cross a ring.
 //! 2. [`server::order`] hands them to [`protocol::machine`], which stamps them (R-STAMP) into the frame of this turn and
 //!    broadcasts it with a header on top.
-//! 3. Each peer accepts the frame (R-ACCEPT) and answers with a header: its acknowledgements and its promise (R-ACK,
-//!    R-PROMISE). At light load at once, under load on its next frame.
+//! 3. Each peer accepts the frame (R-ACCEPT) and replies with a header that carries its acknowledgements and its
+//!    promise (R-ACK, R-PROMISE). At light load it replies at once; under load the header travels with its next frame.
 //! 4. When every open stream has promised past an entry and a majority holds it, the entry is delivered (R-DELIVER) at
 //!    every server: the ledger numbers it, and the server that was asked answers.
 //!
-//! # What may be relied on, and what not yet
-//! Numbers are dense from 1, one per request and per transaction within retention, the same at every server; an answered
-//! request is held by a majority. Clocks only affect speed. A server that falls silent is left behind by a change of
-//! configuration, and one that was started anew takes a snapshot and is admitted in its predecessor's place
-//! (`protocol::epoch`, `protocol::join`). Nothing new is answered without a majority that remembers.
+//! # Guarantees and their limits
+//! Numbers are dense from 1 and the same at every server. Within retention, each request and each transaction gets one
+//! number. A majority holds every answered request. Clocks only affect speed. If a server falls silent, the others
+//! change the configuration and continue without it. A restarted server fetches a snapshot and is admitted in its
+//! predecessor's place (`protocol::epoch`, `protocol::join`). New requests are answered only while a majority of the
+//! servers have their state.
 
 extern crate alloc;
 
-/// Prints errors for programs as their text, also by `Debug`: that is how Rust prints what `main` returns.
+/// Implements `Debug` as `Display` for public errors, because Rust prints an error returned from `main` with `Debug`.
 macro_rules! debug_as_text {
     ($($error:ty),+) => {
         $(impl core::fmt::Debug for $error {
@@ -123,17 +124,17 @@ pub use wire::records::Lookup;
 #[doc = include_str!("../README.md")]
 mod readme {}
 
-/// So do those of the pages on clients,
+/// The programs of the page on clients compile.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/clients.md")]
 mod readme_clients {}
 
-/// on participants,
+/// The programs of the page on participants compile.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/participants.md")]
 mod readme_participants {}
 
-/// and on reading the order.
+/// The programs of the page on reading the order compile.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/reading.md")]
 mod readme_reading {}

@@ -1,7 +1,7 @@
 #![cfg(test)]
 #![expect(unsafe_code, reason = "one call of prctl")]
-//! No allocation after start: three servers in this process that may answer provisionally, a load and readers from outside, and
-//! an allocator that counts what the threads of `order` and `ingress` ask of it.
+//! Checks that servers do not allocate after start. Three servers in this process, which may answer provisionally,
+//! serve an outside load and readers while the allocator counts calls from the `order` and `ingress` threads.
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -20,7 +20,7 @@ mod counting;
 /// Whether the calling thread is a core's, by the name the kernel has for it. Allocates nothing.
 fn on_a_core() -> bool {
     let mut name = [0_u8; 16];
-    // SAFETY: the kernel writes at most 16 bytes, with their end.
+    // SAFETY: the kernel writes at most 16 bytes, including the terminating zero.
     unsafe { libc::prctl(libc::PR_GET_NAME, name.as_mut_ptr()) };
     name.starts_with(b"order") || name.starts_with(b"ingress")
 }
@@ -58,8 +58,7 @@ fn load(config: &Path, duration: &str) {
     assert!(load.status.success(), "{}", String::from_utf8_lossy(&load.stdout));
 }
 
-/// Reads what was ordered at every server: pages of the stream, of a participant, a transaction that is unknown. And says
-/// that 100 records came.
+/// Queries every server for the stream, a participant and an unknown transaction, and asserts that 100 records came.
 fn read(config: &Path) {
     let unknown = "00".repeat(16);
     for server in ["1", "2", "3"] {
@@ -87,7 +86,7 @@ fn ordered(servers: &[Assembly]) -> u64 {
     servers.iter().map(|server| server.counts.ordered()).min().unwrap()
 }
 
-/// Tests the test: what a thread with a core's name allocates is counted. Starts the count anew.
+/// Checks the test itself: an allocation on a thread with a core's name must be counted. Resets the count.
 fn canary_is_counted() -> bool {
     let canary = || drop(std::hint::black_box(vec![1_u8; 100]));
     std::thread::Builder::new().name("order-canary".to_owned()).spawn(canary).unwrap().join().unwrap();
@@ -104,7 +103,7 @@ fn cores_allocate_nothing_over_a_hundred_thousand_requests() {
     let config = Config::load(&path, &set).unwrap();
     let servers: Vec<Assembly> =
         (0..3).map(|place| start(&config, ServerId::from_place(place).unwrap()).unwrap()).collect();
-    // What a server's house thread does: it admits nothing before it has written down which instance it belongs to.
+    // Do the house thread's job: a server admits nothing before it has stored which instance it belongs to.
     while !servers.iter().map(Assembly::keep).all(Result::unwrap) {
         std::thread::yield_now();
     }

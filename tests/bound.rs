@@ -47,8 +47,8 @@ fn point_of(beyond: fn(f64) -> f64, share: f64) -> f64 {
 type Draw = fn(&mut fastrand::Rng) -> f64;
 type Beyond = fn(f64) -> f64;
 
-/// Few samples or many: the bounded 99.99 % point is rarely below the true one and never far above it. With slices the
-/// tail bends just where it is begun, so that a few thousand samples may show half of it.
+/// With few samples or many, the bound on the 99.99th percentile is rarely below the true value and never far above it.
+/// With slices, the tail bends just where its estimate begins, so a few thousand samples may give half the true value.
 #[test]
 fn bounded_point_is_rarely_too_short_and_never_far_too_long() {
     let cases: [(&str, Draw, Beyond, f64); 2] =
@@ -69,7 +69,7 @@ fn bounded_point_is_rarely_too_short_and_never_far_too_long() {
     }
 }
 
-/// Of two exponential hops the sum beyond which 1e-4 lies is known: 11.756 means.
+/// The sum of two exponential hops exceeds 11.756 times the mean with probability 1e-4.
 #[test]
 fn convolution_of_two_hops_is_above_the_truth_and_below_twice_it() {
     for seed in 0..5 {
@@ -83,7 +83,7 @@ fn convolution_of_two_hops_is_above_the_truth_and_below_twice_it() {
     }
 }
 
-/// The quick convolution is the plain one: every pair of points with the product of their shares.
+/// The fast convolution equals the plain one, which weights every pair of points by the product of their shares.
 #[test]
 fn convolution_equals_the_sum_over_all_pairs() {
     let mut rng = fastrand::Rng::with_seed(7);
@@ -121,7 +121,7 @@ fn ninety_nine_samples_say_nothing_and_points_never_fall() {
     }
 }
 
-/// In deadline mode one long delay is not explained away; in quorum mode it must not cost a minute of slow suspicion.
+/// One long delay must count in deadline mode. In quorum mode it must not slow down suspicion for a minute.
 #[test]
 fn one_spike_counts_in_deadline_mode_only() {
     let mut delays = Delays::new(Span::secs(30));

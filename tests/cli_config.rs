@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// What a run of the binary left.
+/// The result of one run of the binary.
 struct Run {
     status: i32,
     out: String,
@@ -23,7 +23,7 @@ fn run_of(command: &mut Command) -> Run {
     Run { status: output.status.code().unwrap(), out: text(output.stdout), err: text(output.stderr) }
 }
 
-/// Runs what must fail: nothing on stdout, `status`, and one line that has all of `parts`.
+/// Runs a command that must fail with `status`, an empty stdout, and one line that contains all of `parts`.
 #[track_caller]
 fn refused(dir: &Path, args: &[&str], status: i32, parts: &[&str]) {
     let run = ordain(dir, args);
@@ -123,7 +123,7 @@ fn check_tells_every_fault_with_file_line_range_and_mend() {
     );
 }
 
-/// What people type is read where its meaning is clear; else the form is named, not the range.
+/// Any unambiguous spelling of a value is accepted; otherwise the error explains the format, not the range.
 #[test]
 fn values_are_read_as_people_write_them() {
     let dir = cluster();
@@ -161,7 +161,7 @@ fn values_are_read_as_people_write_them() {
     refused(dir.path(), &["init", "f", "--hosts", "a,", "b,", "c"], 2, &["a list is one word: a,b,c"]);
 }
 
-/// Neither names nor files nor arguments bring a terminal control characters.
+/// Control characters in names, files or arguments never reach the terminal.
 #[test]
 fn control_characters_are_shown_and_not_sent() {
     let dir = cluster();
@@ -182,13 +182,13 @@ fn control_characters_are_shown_and_not_sent() {
         let run = ordain(dir.path(), args);
         let both = run.out + &run.err;
         assert!(!both.contains(|c: char| c.is_control() && c != '\n'), "{args:?}: {both:?}");
-        // The parser of the command line leaves them out; all else spells them out.
+        // The command-line parser strips them; everything else escapes them.
         let is_parsers = args.len() == 1 || args[args.len() - 1].starts_with("--\u{1b}");
         assert!(is_parsers || both.contains("\\u001b[31m"), "{args:?}: {both:?}");
     }
 }
 
-/// What `config check` calls right and this host cannot have is refused by the name of the setting.
+/// A size that passes `config check` but is too large for this host is refused with the setting's name.
 #[test]
 fn sizes_that_a_host_cannot_have_are_refused_by_their_settings() {
     let dir = scratch();
@@ -400,7 +400,7 @@ fn participants_get_a_key_with_each_principal() {
     refused(dir.path(), &target, 2, &["opens forwards and asks no server"]);
 }
 
-/// Nobody writes to it: whoever opens it for reading as usual waits for ever.
+/// Makes a named pipe without a writer, so that an ordinary open for reading blocks for ever.
 fn pipe(path: &Path) {
     assert!(Command::new("mkfifo").arg(path).status().unwrap().success());
 }

@@ -32,7 +32,7 @@ impl Demo {
             unsafe { libc::signal(libc::SIGHUP, libc::SIG_DFL) };
             Ok(())
         };
-        // A test run that nobody's terminal ends, as under nohup, has SIGHUP ignored, and a child would inherit that.
+        // Under nohup and the like, the test run ignores SIGHUP, and a child would inherit that.
         // SAFETY: `heed` allocates nothing and takes no lock.
         unsafe { demo.pre_exec(heed) };
         let mut process = demo.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
@@ -71,7 +71,7 @@ fn stat(pid: u32) -> Option<(String, u32)> {
     Some((fields.next()?.to_owned(), fields.next()?.parse().ok()?))
 }
 
-/// One that ended and waits for somebody to ask how is not running.
+/// A zombie does not count as running.
 fn is_running(pid: u32) -> bool {
     stat(pid).is_some_and(|(state, _)| !matches!(state.as_str(), "Z" | "X"))
 }
@@ -102,7 +102,7 @@ fn crash_is_shown_with_its_stall_and_the_order_is_verified() {
     assert_eq!(crash("quorum")["provisional"], 0);
 }
 
-/// Places told before they are certain become so, every one.
+/// Every provisional place becomes certain.
 #[test]
 fn crash_with_answers_in_time_is_verified_too() {
     let report = crash("deadline");
@@ -127,7 +127,7 @@ fn crash(mode: &str) -> Value {
     report
 }
 
-/// Runs what must be refused as usage, with one line that has `part`.
+/// Runs a command that must fail as a usage error, with one line that contains `part`.
 #[track_caller]
 fn refused(args: &[&str], part: &str) {
     let output = Command::new(env!("CARGO_BIN_EXE_ordain")).args(args).output().unwrap();

@@ -32,13 +32,13 @@ const INSTANCE: Instance = Instance::new(0x0123_4567_89ab_cdef);
 struct Manners {
     /// Datagrams lost, of a hundred, in each direction.
     lost_percent: u8,
-    /// Refuse every so-manieth request.
+    /// Refuse every n-th request.
     refuse_every: u64,
-    /// Fall silent for this long, this long after the first request.
+    /// When to fall silent, counted from the first request, and for how long.
     stall: Option<(Span, Span)>,
     /// Open no session: no server is a member.
     no_members: bool,
-    /// Answer provisionally first, every third time wrongly; and say this much later what is true.
+    /// Answer provisionally first, wrongly every third time, and settle after this delay.
     guess: Option<Span>,
 }
 
@@ -51,7 +51,7 @@ struct Guessed<'a> {
     asked: Asked,
 }
 
-/// What an answer is to.
+/// The request that an answer belongs to.
 #[derive(Clone, Copy)]
 struct Asked {
     session: SessionId,
@@ -152,7 +152,7 @@ impl StandIn {
         })
     }
 
-    /// Runs `ordain` with the flags that lead here.
+    /// Runs `ordain` against the stand-in.
     fn ordain(&self, args: &[&str]) -> Output {
         let dir = tempfile::tempdir().unwrap();
         let key = dir.path().join("tester.key");
@@ -417,7 +417,7 @@ fn guessing() -> StandIn {
     StandIn::new(Manners { guess: Some(Span::millis(30)), ..Manners::default() })
 }
 
-/// Has 300 transactions ordered; all that was told of them, by the caller's mark.
+/// Orders 300 transactions; returns all their results, by the caller's mark.
 fn three_hundred(client: &mut Client) -> Vec<Vec<Done>> {
     let mut told: Vec<Vec<Done>> = (0..300).map(|_| Vec::new()).collect();
     let (mut submitted, deadline) = (0, clock::monotonic().plus(Span::secs(20)));
@@ -466,7 +466,7 @@ fn places_that_are_not_certain_are_passed_on_if_asked_for_and_settled_once() {
             let line = last.line(&[]);
             assert!(line.told_ns == Some(early.ended.get()) && !line.provisional && line.order == truth.order);
         }
-        // Who waits for one transaction wants to know.
+        // The blocking call returns only a certain place.
         let place = client.order(TxId::new([9; 16]), &[NodeId::new(2)], 0).unwrap();
         assert_eq!((place.order.get(), place.provisional, client.next().is_none()), (301, false, true));
     });
@@ -490,7 +490,7 @@ fn order_prints_a_place_early_only_if_asked_to() {
     });
 }
 
-/// Latency is until a place is told; everything else is about the certain one.
+/// Latency is measured up to the provisional answer; everything else uses the certain one.
 #[test]
 fn load_counts_provisional_answers_and_its_trace_has_the_certain_ones() {
     let dir = tempfile::tempdir().unwrap();
@@ -570,7 +570,7 @@ fn order_without_servers_is_unreachable() {
     assert!(stderr(&output).contains("no server answered in time"));
 }
 
-/// Scripts that ask for JSON read one object, also of what came to nothing.
+/// Scripts that ask for JSON get one object even if the command fails.
 #[test]
 fn json_is_printed_without_servers_too() {
     let silent = StandIn::new(Manners::default());

@@ -17,7 +17,7 @@ use ordain::engine::uring::{Uring, UringConfig};
 use ordain::engine::wake::Bell;
 use ordain::protocol::{LocalTime, Span};
 
-/// Sends numbers up to `last` one at a time to the other, which adds one; or is that other.
+/// One of two ping-pong roles: one sends numbers up to `last`, one at a time, and the other adds one.
 struct Player {
     inbox: Consumer<u64>,
     outbox: Outlet<u64>,

@@ -1,4 +1,4 @@
-//! The participant's gate: recorded cases, the plain reference, hostile tellings, memory.
+//! The participant's gate: recorded cases, a reference model, false responses, memory.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -142,7 +142,7 @@ fn recorded_cases_come_out_right() {
     assert_eq!((recorded.cases.len(), steps), (11, 51), "is the file whole?");
 }
 
-/// Whatever key is taken out of the recorded cases, they are no longer read as cases.
+/// Removing any key from the recorded cases makes them fail to parse.
 #[test]
 fn key_deleted_from_the_recorded_cases_is_noticed() {
     let whole: Value = serde_json::from_str(RECORDED).expect("JSON");
@@ -175,7 +175,7 @@ fn keys_of(value: &Value, at: &str, keys: &mut Vec<(String, String)>) {
     }
 }
 
-/// What a gate is, plainly: a map of all that was told, released from its beginning.
+/// A reference gate: a map of all reported places, released from the beginning.
 #[derive(Default)]
 struct Plain {
     known: BTreeMap<u64, TxId>,
@@ -202,7 +202,7 @@ impl Plain {
 
 #[derive(Clone, Debug)]
 enum Move {
-    /// The place this far after the last released one, or before it, with a history so deep.
+    /// Offers the place at this offset from the last released one, with a history of this depth.
     Offer(i64, u64),
     /// All that is missing is fetched.
     Fetch,
@@ -221,8 +221,8 @@ fn step() -> impl Strategy<Value = Move> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
-    /// In whatever order, however often and with whatever histories places are told: released are exactly those that the
-    /// reference releases, each once, in order; missing are exactly the others below the highest.
+    /// For any order, repetition and history depth of offers, the gate releases exactly what the reference does, once
+    /// and in order. All other places below the highest are missing.
     #[test]
     fn gate_releases_what_the_plain_reference_does(steps in prop::collection::vec(step(), 1..120)) {
         let mut gate = Participant::new(ME, WINDOW);
@@ -252,8 +252,8 @@ proptest! {
         }
     }
 
-    /// One false telling among true ones, about anything the gate remembers, stops it, whether it comes before or after the
-    /// true one; and nothing is released after that.
+    /// One false response about any remembered place stops the gate, whether it comes before or after the true one.
+    /// Nothing is released after that.
     #[test]
     fn every_false_telling_is_noticed(at in 1_u64..=40, kind in 0..4, order in prop::collection::vec(0_u64..1_000, 40)) {
         let mut gate = Participant::new(ME, WINDOW);
@@ -337,7 +337,7 @@ fn order_number_that_falls_across_a_gap_stops_the_gate_before_the_release() {
     let mut gate = Participant::new(ME, WINDOW);
     gate.offer(&Response { provisional: true, ..told(40, 400) }).unwrap();
     gate.offer(&told(2, 500)).unwrap();
-    // Confirmed, it does.
+    // Once confirmed, it is a contradiction.
     let error = gate.offer(&told(40, 400)).unwrap_err();
     assert!(matches!(error, GateError::NotRising { .. }), "{error}");
 }
@@ -412,8 +412,8 @@ fn correction_is_in_time_before_the_release_only() {
     assert!(gate.offer(&firm(1, 104)).is_err_and(|error| error.stops()));
 }
 
-/// Two servers foresee the order, and one of them lacks more: what is not released can be told otherwise yet, so it contradicts
-/// nothing that is confirmed.
+/// Two servers answer provisionally, and one lacks more entries. An unreleased provisional place can still be
+/// corrected, so it contradicts no confirmed one.
 #[test]
 fn place_released_provisionally_is_confirmed_whatever_the_next_one_is_taken_for() {
     let told = |number, order, provisional| {
@@ -429,8 +429,8 @@ fn place_released_provisionally_is_confirmed_whatever_the_next_one_is_taken_for(
     assert_eq!(gate.next().map(|second| second.place.order), Some(OrderNo::new(16)));
 }
 
-/// A server that did not know transaction 102 in time told 103 as the participant's second, after 101. What its history says
-/// is no more certain: nobody contradicts himself by telling the truth later.
+/// A server that did not know transaction 102 in time reported 103 as the participant's second, after 101. That history
+/// is provisional too, so its later correction is no contradiction.
 #[test]
 fn history_of_a_provisional_response_is_provisional() {
     let step = |number: u64, of| (place(number).order, tx(of));

@@ -69,7 +69,7 @@ struct Asked {
 
 const RECORDED: &str = include_str!("cases/ledger.json");
 
-/// Plays a case against a new ledger; the first step that comes out otherwise.
+/// Runs a case against a new ledger; fails at the first step with a different result.
 fn play(case: &Case) -> Result<(), String> {
     let tables = Limits { sessions: 64, sessions_per_key: 64, participants: 1_000, ..Limits::laptop() };
     let mut ledger = Ledger::new(Limits { retain_entries: 1000, retain_parts: 3000, ..tables });
@@ -92,7 +92,7 @@ fn play(case: &Case) -> Result<(), String> {
             return Err(format!("case {}, step {number}: {got}, not {wanted}", case.name));
         }
 
-        // Whoever is asked again finds the same, without ordering it again.
+        // A repeated lookup gives the same result without ordering again.
         let known = match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => Lookup::Answered(order),
             Outcome::Refused(refusal) => Lookup::Refused(refusal),
@@ -111,8 +111,7 @@ fn recorded_cases_come_out_right() {
     assert_eq!((recorded.cases.len(), steps), (10, 347), "is the file whole?");
 }
 
-/// Whatever key is taken out of a recorded case, it is no longer read as one, or comes out wrong. Of the keys of one kind
-/// the last of each case is tried.
+/// Removing any key from a recorded case makes it fail to parse or to pass. Each case tries the last key of each kind.
 #[test]
 fn key_deleted_from_the_recorded_cases_is_noticed() {
     let whole: Value = serde_json::from_str(RECORDED).unwrap();

@@ -53,7 +53,7 @@ struct Record {
     parts: Vec<(u32, u64)>,
 }
 
-/// Section 11 in the most obvious code: keeps everything for ever, and only asks whether it still counts.
+/// The ledger's rules in the most obvious code: keeps everything for ever, and only checks whether it still counts.
 #[derive(Debug)]
 struct Model {
     limits: Limits,
@@ -173,7 +173,7 @@ impl Model {
         while self.ended.front().is_some_and(|(created, _)| created + ttl <= self.time) {
             self.ended.pop_front();
         }
-        // Where there is no room to remember it, it goes on.
+        // If there is no room to remember its end, the session continues.
         if self.ended.len() < 4 * self.limits.sessions {
             self.sessions.remove(&ask.session);
             self.ended.push_back(ask.session);
@@ -329,7 +329,7 @@ impl Handing {
     }
 }
 
-/// Raw material of one step.
+/// The random input of one step.
 type Draw = (u8, u8, u16, u8, u8);
 
 impl Bench {
@@ -340,7 +340,7 @@ impl Bench {
         Self { model, ledger: ledgers.0, other: ledgers.1, asked: Vec::new(), next_tx: 0, numbered, refused }
     }
 
-    /// Makes an entry out of raw material: mostly something that was asked before, slightly changed.
+    /// Makes an entry from random input: mostly an earlier request, slightly changed.
     fn ask(&mut self, (step, kind, pick, more, ids): Draw) -> Ask {
         let ttl = self.model.limits.session_ttl.get();
         let steps = [1, 1, 1, 1, 1, 1, 1_000_000, SECOND / 8, SECOND / 2, SECOND, ttl, ttl + SECOND];
@@ -413,7 +413,8 @@ impl Bench {
         Some(outcome)
     }
 
-    /// What a lookup says, delivery does; one number a request; and no number after a refusal.
+    /// Checks that delivery agrees with the lookup, that a request gets one number, and that it gets none after a
+    /// refusal.
     fn check_promises(&mut self, ask: &Ask, known: Lookup, outcome: Outcome) {
         match known {
             Lookup::Unknown => {}
@@ -479,7 +480,7 @@ fn tiny() -> Limits {
     }
 }
 
-/// Records go because their parts do not fit, long before there are too many of them; everybody else has room.
+/// Limits at which records are evicted because their parts do not fit, long before any other limit is reached.
 fn few_parts() -> Limits {
     Limits { retain_entries: 1000, sessions: 40, sessions_per_key: 30, participants: 8, ..tiny() }
 }
@@ -504,8 +505,8 @@ proptest! {
     }
 }
 
-/// Section 9: a snapshot is the ledger as it was, told while the order goes on; with what followed, it answers as if it had
-/// seen everything. After it is whole the taken ledger stands for the one it was taken from, and is asked all that is.
+/// A snapshot captures the ledger at one moment, and is transferred while ordering continues. With the later entries
+/// applied, the copy answers as if it had seen everything. It then replaces the original in all further checks.
 #[test]
 fn ledger_taken_in_a_snapshot_goes_on_as_the_one_it_was_taken_from() {
     let mut random = fastrand::Rng::with_seed(17);
@@ -531,7 +532,7 @@ fn ledger_taken_in_a_snapshot_goes_on_as_the_one_it_was_taken_from() {
             if random.u8(..) < 100 {
                 continue;
             }
-            // Some take more slowly than the order goes on.
+            // Some transfers are slower than the ordering.
             if !under_way.go_on(&bench.ledger, random.u64(1..if round % 2 == 0 { 3 } else { 40 })) {
                 overtaken += 1;
                 handing = None;
@@ -555,7 +556,7 @@ fn ledger_taken_in_a_snapshot_goes_on_as_the_one_it_was_taken_from() {
     );
 }
 
-/// What is no snapshot is refused, whatever it is; the ledger that was to take it is cleared, and takes a good one.
+/// Invalid rows are refused; the receiving ledger is cleared, and then accepts a valid snapshot.
 #[test]
 fn rows_that_are_no_snapshot_are_refused_and_do_no_harm() {
     let mut bench = Bench::new(few_parts());

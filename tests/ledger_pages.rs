@@ -21,7 +21,7 @@ struct Record {
     parts: Vec<(u32, u64)>,
 }
 
-/// What a page says of a record: its number and transaction, how many parts in all, the first here, those here.
+/// A record on a page: its number, transaction, total parts, the index of the first part here, and the parts here.
 type Told = (u64, u64, usize, usize, Vec<(u32, u64)>);
 
 /// A ledger, and all its records in a list, from the first ever.
@@ -65,7 +65,7 @@ impl Both {
         self.records.iter().rev().find_map(part).unwrap_or(0)
     }
 
-    /// The records looked for by the numbers they are counted with, retained or not.
+    /// All records that match the lookup, retained or not, each with its number.
     fn all(&self, lookup: Lookup) -> Vec<(u64, &Record)> {
         match lookup {
             Lookup::Tx(tx) => {
@@ -140,7 +140,7 @@ impl Both {
         (told, filled)
     }
 
-    /// Pages until there is no more, put together: what is told, and from where.
+    /// Reads and joins all pages; returns the first number and the records.
     fn read(&self, mut lookup: Lookup, limit: u16, room: usize) -> (u64, Vec<Record>) {
         let (mut part, mut whole, mut from) = (0, Vec::<Record>::new(), None);
         loop {
@@ -164,7 +164,7 @@ impl Both {
         }
     }
 
-    /// Everything that can be looked for, from every number on.
+    /// Checks every lookup, from every starting number.
     fn check(&self, limit: u16, room: usize) {
         let last = self.records.len() as u64;
         let retained = self.ledger.retained_from().get();
@@ -217,8 +217,8 @@ proptest! {
     }
 }
 
-/// A participant that is in every record, one in every second, one in bursts: any number of theirs is found in a bounded
-/// number of steps, among tens of thousands, and what follows on it is right.
+/// Three participants appear in every record, in every second one, and in bursts. Among tens of thousands of records,
+/// any of their numbers is found in a bounded number of steps, with the right records after it.
 #[test]
 fn a_number_of_a_long_sequence_is_found_in_few_steps() {
     let mut both = Both::new(45_000, 200_000);
@@ -297,7 +297,7 @@ fn a_record_wider_than_a_page_is_cut_and_goes_on() {
     assert_eq!(third.page, Page { more: false, gone_below: false, from: 2, next: 4 });
 }
 
-/// Past the end: no records, and where it will go on; past retention: where it can be answered from.
+/// A page past the end is empty and gives the next number; a page past retention gives the first retained one.
 #[test]
 fn pages_say_where_the_end_and_retention_are() {
     let mut both = Both::new(3, 64);

@@ -102,7 +102,8 @@ fn session_of_another_principal_is_unknown_and_stays_its_owners() {
 fn full_table_evicts_the_longest_unused_when_it_could_not_come_back() {
     let mut ledger = Ledger::new(Limits { sessions: 2, sessions_per_key: 2, ..limits() });
     let session = |nonce, ts| Ask { ts, created: ts, nonce, tx: nonce, ..Ask::default() };
-    // Ahead of ledger time by all it may be: the one that would come back if it were evicted a moment too early.
+    // Created as far ahead of ledger time as allowed: this session could come back if it were evicted a moment too
+    // early.
     let first = Ask { created: START + SECOND, ..session(1, START) };
     assert_eq!(first.to(&mut ledger), numbered(1));
     assert_eq!(session(2, START + SECOND).to(&mut ledger), numbered(2));

@@ -25,7 +25,7 @@ mod ring;
 
 /// Two slots, four items: `write` puts items from its value on into the ring and returns how many went in.
 fn four_items_arrive_whole_and_in_order(write: fn(&mut ring::Producer<u32>, u32) -> u32) {
-    // Two preemptions: what more would find is not worth the hours (a relaxed `publish` is found with one).
+    // Allow two preemptions: more would take hours (one is enough to catch a relaxed `publish`).
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(2);
     model.check(move || {

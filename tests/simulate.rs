@@ -1,5 +1,5 @@
 #![cfg(test)]
-//! Thousands of schedules of the real core and ledger under faults, and the seeds that once found one.
+//! Thousands of schedules of the real core and ledger under faults, and the seeds that once found a bug.
 //!
 //! The seed is `ORDAIN_SEED`, else made from the test's name, so that the same source gives the same result everywhere. New
 //! schedules are tried with `ordain sim`.
@@ -9,7 +9,7 @@ use std::path::Path;
 use ordain::protocol::plant::Plant;
 use ordain::sim::{Campaign, Faults, Mode, Schedule, Tally, run, run_all};
 
-/// Tells, when a test fails, the command that fails again.
+/// Prints the command that reproduces a failed test.
 struct Reproduce {
     test: &'static str,
     seed: u64,
@@ -93,8 +93,8 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     assert!(tally.partitions >= tally.schedules / 20, "{tally:?}");
 }
 
-/// Memory for frames that is full again and again, in changes too, keeps nobody from getting on, and loses nothing. That too few
-/// members are left is rare: one schedule in some thousands.
+/// Frame memory fills up repeatedly, also during configuration changes, yet no server gets stuck and nothing is lost.
+/// Only one schedule in some thousands ends with too few members.
 #[test]
 fn full_memory_stops_nobody() {
     let seed = seed("full_memory_stops_nobody");
@@ -152,7 +152,7 @@ fn restarts_while_the_cluster_forms_and_later_misorder_nothing() {
         if let Some(violation) = report.violation {
             panic!("{violation} (with {restarts} restarts)");
         }
-        // One restart asked for may come after the schedule's end: half of them do.
+        // A planned restart may fall after the schedule's end; half of them do.
         assert!(report.tally.restarts > report.tally.schedules / 4, "{:?}", report.tally);
         assert!(report.tally.instances > report.tally.schedules / 2, "{:?}", report.tally);
     }

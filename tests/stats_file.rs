@@ -1,5 +1,5 @@
 #![cfg(test)]
-//! The stats file: what is written is read; what is torn, truncated, foreign, altered or being replaced is told.
+//! The stats file reads back as written; a torn, truncated, foreign, altered or just replaced file is reported as such.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -135,8 +135,8 @@ fn every_declared_metric_stands_in_the_file_with_its_help() {
     assert_eq!(directory["blocks"][0]["at"].as_u64().unwrap() % 128, 0);
 }
 
-/// A thread counts as fast as it can, words whose halves are equal and figures that only grow; another copies them to the
-/// file; a third reads it.
+/// One thread rapidly writes words with equal halves and figures that only grow; another copies them to the file; a
+/// third reads it.
 #[test]
 fn a_reader_sees_no_torn_word_and_nothing_going_back() {
     const HALVES: u64 = 0x1_0000_0001;
@@ -307,7 +307,7 @@ fn a_file_being_replaced_is_read_whole() {
                     assert!(number >= last, "{number} after {last}");
                     (last, seen) = (number, seen + 1);
                 }
-                // Quicker than five looks: told as what it is.
+                // The file was replaced during all five attempts, and the error says so.
                 Err(ReadError::Replaced { .. }) => {}
                 Err(other) => panic!("{other}"),
             }
@@ -333,7 +333,7 @@ fn the_file_of_an_earlier_life_is_left_as_it_was() {
     assert_eq!(Snapshot::read(&second.path).unwrap().block("order").unwrap().value("ordered"), Some(0));
 }
 
-/// Who writes a truncated file goes on, and knows it; the owners of blocks count on.
+/// The writer notices that the file was truncated and continues; the owners of blocks keep counting.
 #[test]
 fn truncation_ends_neither_writer_nor_reader() {
     let dir = tempfile::tempdir().unwrap();

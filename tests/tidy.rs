@@ -1,5 +1,6 @@
 #![cfg(test)]
-//! House rules that lints cannot check: file sizes, the opening of every file, arrows between rooms, atomics, documentation.
+//! Project rules that lints cannot check: file sizes, module heads, dependencies between modules, atomics,
+//! documentation.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -113,7 +114,7 @@ fn arrows_between_rooms_point_inwards() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// The map of the house, which a reader sees, says the same as [`ARROWS`], which are checked.
+/// The module map in `src/lib.rs` matches [`ARROWS`], which the tests enforce.
 #[test]
 fn map_of_the_house_shows_the_arrows() {
     let map = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lib.rs")).unwrap();
@@ -127,8 +128,8 @@ fn map_of_the_house_shows_the_arrows() {
     }
 }
 
-/// Who reads the code finds every rule, scenario and invariant that it names in a table of its documentation, and is sent to
-/// no document that is not there.
+/// Every rule, scenario and invariant that the code names is in a table of its documentation, and every document that
+/// it refers to exists.
 #[test]
 fn names_of_rules_scenarios_and_invariants_are_explained() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -154,7 +154,7 @@ fn loop_of_poll_2_drives_two_clients() {
     assert_dense(&done);
 }
 
-/// A Tx host died with requests in flight, and asks again in its next life with the same ids.
+/// A Tx host died with requests in flight, and asks again with the same ids after its restart.
 #[test]
 fn restarted_tx_host_gets_the_same_places_for_the_same_ids() {
     let local = LocalCluster::start(3).unwrap();
@@ -183,7 +183,7 @@ fn restarted_tx_host_gets_the_same_places_for_the_same_ids() {
     assert_eq!((next.order.get(), next.parts().len()), (301, 2), "none was numbered twice");
 }
 
-/// The life of the order that a Tx host knows is part of its options; another is an error until it is accepted.
+/// The options name the instance that a Tx host knows; another is an error until it is accepted.
 #[test]
 fn another_instance_is_an_explicit_error_until_it_is_accepted() {
     let local = LocalCluster::start(1).unwrap();
@@ -231,15 +231,15 @@ fn impossible_clients_are_refused_by_name() {
     assert!(matches!(error, OrderError::Submit(SubmitError::Participants { got: 3, most: 2 })), "{error}");
 }
 
-/// A network between client and servers: a relay a server, each with manners of its own.
+/// A network between client and servers: one relay for each server, each with its own behaviour.
 struct Network {
     relays: Vec<Relay>,
 }
 
 struct Relay {
-    /// What the client takes for the server.
+    /// The socket that faces the client.
     face: UdpSocket,
-    /// What the server takes for the client.
+    /// The socket that faces the server.
     back: UdpSocket,
     server: SocketAddr,
     manners: AtomicU8,
@@ -249,7 +249,7 @@ struct Relay {
 const HONEST: u8 = 0;
 /// Nothing passes.
 const SILENT: u8 = 1;
-/// Answers pass, and beside each: altered, shortened, lengthened, repeated ones; some are lost.
+/// Answers pass along with altered, shortened, lengthened and repeated copies; some are lost.
 const HOSTILE: u8 = 2;
 
 impl Network {
@@ -406,8 +406,7 @@ fn silent_server_is_noticed_and_its_requests_ask_another_with_the_same_number() 
     });
 }
 
-/// After the deadline the transaction may have its place; asking again with the same id tells, once somebody can be asked.
-/// The address given leads to nobody, as after a host has moved; by its name the server is found.
+/// Nothing listens at the given address, as after a host has moved; the client finds the server by its name.
 #[test]
 fn server_that_moved_is_found_by_its_name() {
     let local = LocalCluster::start(1).unwrap();
@@ -428,7 +427,7 @@ fn deadline_is_undecided_and_asking_again_decides() {
         network.behave(0, SILENT);
         let error = client.order(tx(1), &nodes(&[1]), 0).unwrap_err();
         assert!(matches!(error, OrderError::Deadline(None)) && error.is_undecided() && error.may_mend(), "{error}");
-        // One's own deadline, before the client's.
+        // The caller's own deadline, before the client's.
         let ids = nodes(&[2]);
         let handle = client.try_submit(&Ask { tx: tx(2), participants: &ids, depth: 0, user: 9 }).unwrap();
         client.drive().unwrap();

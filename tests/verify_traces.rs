@@ -100,7 +100,7 @@ fn judge(lines: Vec<Line>) -> Report {
     check(&[Trace::of("trace", &lines)], Options::default()).unwrap()
 }
 
-/// The model's run without losses, one line per transaction, changed by `change`; what it is rejected for.
+/// Applies `change` to the model's lossless run, one line a transaction, and returns the kinds of contradiction found.
 fn kinds(change: impl FnOnce(&mut Vec<Line>)) -> Vec<Kind> {
     let mut lines = model(7, 0);
     change(&mut lines);
@@ -128,8 +128,8 @@ fn traces_of_the_model_pass_with_losses_refusals_retries_and_earlier_runs() {
     }
 }
 
-/// `insurance.mode = deadline`: what was told early and never became certain may be wrong, and proves nothing; the same told as
-/// certain is a contradiction.
+/// `insurance.mode = deadline`: a wrong place that stayed provisional proves nothing; the same place marked as certain
+/// is a contradiction.
 #[test]
 fn provisional_places_are_not_judged() {
     let told_wrongly = |provisional| {
@@ -276,7 +276,7 @@ fn participant_named_twice_is_rejected() {
     assert!(changed.contains(&Kind::Participants), "{changed:?}");
 }
 
-/// Answered lines do not say who was asked for, unless somebody adds it.
+/// Answered lines list the requested participants only if another program adds them.
 #[test]
 fn answer_for_others_than_asked_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
@@ -468,7 +468,8 @@ fn command_says_verified_or_shows_both_lines() {
     assert_eq!(json["contradiction_counts"]["history_wrong"], 2);
 }
 
-/// Half of the lines are in a trace that was not given: that is said first, and the rest is not told line by line.
+/// Half of the lines are in a trace that was not given. The report says so first, and omits the resulting
+/// contradictions.
 #[test]
 fn command_says_first_that_a_trace_seems_to_be_missing() {
     let lines: Vec<Line> = model(3, 0).into_iter().filter(|line| line.session.nonce % 2 == 0).collect();
@@ -478,7 +479,7 @@ fn command_says_first_that_a_trace_seems_to_be_missing() {
     assert!(text.starts_with("a trace seems to be missing: ") && !text.contains("run.trace:"), "{text}");
 }
 
-/// Numbers began anew between two traces: that is said in one line, in place of all that follows from it.
+/// The numbering restarted between two traces. The report says so in one line, instead of the resulting contradictions.
 #[test]
 fn command_says_in_one_line_that_there_are_two_orders() {
     let (before, mut after) = (model(7, 0), model(3, 0));
@@ -493,10 +494,10 @@ fn command_says_in_one_line_that_there_are_two_orders() {
     assert!(text.ends_with("; `grep 000000000000004d run.trace` prints the lines of one\n"), "{text}");
 }
 
-/// What `jq` 1.6 and JavaScript make of timestamps, which are greater than 2^53; in binary, and as they print them.
+/// `jq` 1.6 and JavaScript round time stamps, which exceed 2^53: in binary, and again when they print them.
 #[test]
 fn trace_whose_timestamps_were_rounded_is_verified_and_a_falling_one_is_still_found() {
-    // Ten numbers within the 256 ns that become one.
+    // Ten transactions fall within the 256 ns that round to one value.
     let stamp = |line: &mut Line| line.ts = Timestamp::new(1_798_117_146_673_257_000 + 20 * line.order.get());
     let mut lines = model(7, 0);
     lines.iter_mut().filter(|line| line.outcome == Outcome::Ordered).for_each(stamp);

@@ -54,7 +54,7 @@ fn sealed(told: &[Told]) -> Vec<u8> {
     buf
 }
 
-/// The forward as it would be had its Tx host written these responses' bytes.
+/// Gives these bytes a valid tag, as if the Tx host had written them.
 fn tagged(mut bytes: Vec<u8>) -> Vec<u8> {
     let end = bytes.len() - TAG_LEN;
     let new = tag(&key(), &bytes[..end]);
@@ -162,7 +162,7 @@ fn full_forward_takes_nothing_more_and_stays_good() {
     assert_eq!(open(&buf[..len]), Ok(vec![long, told(101, 1_001, &[1])]));
     let mut short = [0; FORWARD_HEAD_LEN + TAG_LEN - 1];
     assert_eq!(ForwardWriter::new(&mut short, &head()).unwrap_err(), Full { need: 40, room: 39 });
-    // However large the buffer, no forward is longer than what is read.
+    // However large the buffer, no forward exceeds the length that a reader accepts.
     let mut buf = vec![0; 4 * PAYLOAD_MAX];
     let mut forward = ForwardWriter::new(&mut buf, &head()).unwrap();
     while forward.put(&told(1, 1, &[])).is_ok() {}
@@ -248,7 +248,7 @@ fn forwards_of_others_are_refused_before_they_are_parsed() {
     assert_eq!(open(&good[..39]), Err(ForwardError::Length(39)));
 }
 
-/// A key between Tx host and participant is none of the Tx host's own: its tags verify nowhere else.
+/// A forward key differs from the Tx host's own key, so its tags verify nowhere else.
 #[test]
 fn key_to_a_participant_is_not_the_principals() {
     let own = cluster().principal(principal());
@@ -330,7 +330,7 @@ proptest! {
     }
 }
 
-/// From bytes to the gate, in whatever order; an altered forward costs nothing but its repetition.
+/// Forwards reach the gate in any order; an altered one only has to be sent again.
 #[test]
 fn forwards_feed_the_gate() {
     let mut gate = Participant::new(ME, 64);

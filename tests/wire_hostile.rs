@@ -100,7 +100,7 @@ fn read_to_server(body: &[u8]) -> Result<usize, WireError> {
         .sum())
 }
 
-/// Every kind of body with a reader that must stand anything.
+/// A parser for one kind of body, which must survive any input.
 type Read = fn(&[u8]) -> Result<usize, WireError>;
 fn all() -> Vec<(Read, Vec<u8>)> {
     let peers = peer_bodies().into_iter().map(|body| (read_peer as Read, body));
@@ -131,7 +131,7 @@ fn payload_cut_or_grown_with_its_length_is_refused() {
             let fault = matches!(cut[0], 0x42);
             // What follows a SNAP's head is read row by row, and each row is refused by itself.
             let snap = cut[0] == 0x17 && length >= 32;
-            // A LOOK is as long as the answer may be, a PROBE as long as is tried; a STATE's figures end where it ends.
+            // LOOK and PROBE have padding of any length, and a STATE's figures run to its end.
             let long = [(0x4f, 4), (0x28, 8), (0x6f, 28)];
             let open = long.into_iter().any(|(kind, least)| cut[0] == kind && length >= least);
             assert_eq!(read(&cut).is_ok(), fault || snap || open, "{length} of {body:02x?}");
@@ -270,7 +270,7 @@ fn unknown_messages_are_named() {
     assert_eq!(read_peer(&[5, 0, 9, 0, 1]), Err(WireError::Overrun { kind: 5, length: 9, left: 1 }));
 }
 
-/// A time stamp near the end of time would leave whoever takes it none to stamp with.
+/// A server that accepted a time stamp near the maximum would run out of time stamps.
 #[test]
 fn time_stamps_near_the_end_of_time_are_refused() {
     let mut payload = frame();

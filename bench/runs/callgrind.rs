@@ -1,35 +1,34 @@
-//! Reads what callgrind counted: instructions by function, with what it called, and by source file.
+//! Parses callgrind's output: instructions by function (including callees) and by source file.
 //!
-//! **Why by file too.** The compiler inlines; a line keeps the file it was written in, so what a part of the source costs
-//! is known even where its functions have vanished into others. A line of the standard library inlined into a function
-//! counts for the file of the line before it there.
+//! **Why by file too.** An inlined line keeps its source file, so the cost of a part of the source is known even if its
+//! functions were inlined away. An inlined line of the standard library counts for the file of the preceding line.
 //! **Limits**: one thread, one kind of event. Source: valgrind's "Callgrind format specification".
 
 use std::collections::{BTreeMap, HashMap};
 
-/// In place of a file: the functions that copy, fill and compare memory.
+/// A pseudo file name for the functions that copy, fill and compare memory.
 pub(super) const COPYING: &str = "copying";
 
 /// Instructions by function and by file.
 #[derive(Debug, Default)]
 pub(super) struct Counted {
-    /// All.
+    /// The total number of instructions.
     pub(super) total: u64,
-    /// With everything it called, by name. A recursive function counts again and again.
+    /// Instructions by function name, including callees. A recursive function counts repeatedly.
     pub(super) inclusive: HashMap<String, u64>,
-    /// Its lines alone, by file.
+    /// Instructions by file, excluding callees.
     pub(super) by_file: BTreeMap<String, u64>,
 }
 
 impl Counted {
-    /// Of the function whose path ends so, inclusive; 0 if there is none.
+    /// The inclusive count of the function whose path ends with `end`; 0 if there is none.
     pub(super) fn of(&self, end: &str) -> u64 {
         let matching = self.inclusive.iter().filter(|(name, _)| name.ends_with(end));
         matching.map(|(_, count)| *count).sum()
     }
 }
 
-/// Names are given once and then by number.
+/// Resolves names, which callgrind writes once and then refers to by number.
 #[derive(Default)]
 struct Names(HashMap<String, String>);
 

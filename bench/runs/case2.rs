@@ -1,15 +1,16 @@
-//! `case2`: how often the paper's rule (order at ts + D + eps) would have been wrong, from light load to past saturation; with D
-//! at several points of the delays and fixed, with and without second copies; and what a crash costs with each.
+//! `case2`: how often the paper's rule (order at ts + D + eps) would have been wrong, from light load to past
+//! saturation. The variants have D at several delay quantiles or fixed, with and without resent frames. Also measures
+//! what a crash costs with each.
 //!
 //! **What is counted.** The servers' own counter (`protocol::case2`): for each entry delivered at each server, would that rule
 //! have ordered it there before a smaller one was known? Nothing is answered by that rule here.
-//! **Two sweeps.** The servers as they are, up to 80 % of what they carry: millions of entries, since a rate of one in a million
-//! wants as many. And servers that each entry keeps busy (`--slow-us`), which saturate at a rate that the generator, beside them
-//! on this host, can go far past: there the variants are told apart. Loads are shares of what either kind carries at most.
-//! **How.** Each variant has a cluster of its own, whose load rises point by point; each point begins with a moment that is not
-//! counted.
-//! **Limits**: D rests on the last 30 to 60 s, so on the points before, too. Past saturation the generator's window (4,096
-//! requests) bounds the queue. **Not here**: the simulation (`replay`), the plot ([`crate::support::plot`]).
+//! **Two sweeps.** The first runs normal servers at up to 80 % of their capacity, for the millions of entries needed to
+//! measure a rate of one in a million. The second compares the variants on slowed servers (`--slow-us`), which a
+//! generator on the same host can push far past saturation. Loads are fractions of each kind's capacity.
+//! **How.** Each variant has its own cluster, whose load rises point by point. Each point begins with a warm-up that is
+//! not counted.
+//! **Limits**: D depends on the last 30 to 60 s, and so on earlier points. Past saturation the generator's window
+//! (4,096 requests) bounds the queue. **Not here**: the simulation (`replay`), the plot ([`crate::support::plot`]).
 
 use std::fs;
 use std::sync::OnceLock;
@@ -41,29 +42,29 @@ const SHAPE: Shape = Shape { sessions: 64, ..PLAIN };
 /// Loads, as shares of saturation.
 const LOADS: [f64; 7] = [0.1, 0.3, 0.5, 0.65, 0.8, 0.95, 1.2];
 const LOADS_QUICK: [f64; 3] = [0.3, 0.8, 1.2];
-/// Up to here the figures have targets.
+/// The highest load at which results have targets.
 const STEADY: f64 = 0.8;
-/// Up to here delays are recorded for the simulation.
+/// The highest load at which delays are recorded for the simulation.
 const RECORDED: f64 = 0.5;
-/// Entries of the servers as they are, up to [`STEADY`].
+/// The number of entries to order with normal servers, at loads up to [`STEADY`].
 const ENTRIES: f64 = 4_000_000.0;
-/// What the rate of wrong orders may be there.
+/// The maximum allowed rate of wrong orders at those loads.
 const TARGET: f64 = 1e-6;
 /// The server that is killed.
 const VICTIM: u8 = 1;
 
-/// One way to set a cluster.
+/// One set of cluster settings.
 struct Variant {
     name: &'static str,
     settings: &'static [(&'static str, &'static str)],
-    /// Crashes are measured with it, too.
+    /// Whether crashes are also measured with this variant.
     crashes: bool,
 }
 
-/// The servers as they are, with the usual settings.
+/// Normal servers with the default settings.
 const PLAIN_SERVERS: Variant = Variant { name: "as they are", settings: &[], crashes: false };
 
-/// Servers that are kept busy; the usual settings come first.
+/// The variants for slowed servers. The default settings come first.
 const VARIANTS: [Variant; 6] = [
     Variant { name: "D at 99.99 %", settings: &[], crashes: true },
     Variant { name: "D at 99.9 %", settings: &[("bound.quantile", "99.9%")], crashes: false },
@@ -73,7 +74,7 @@ const VARIANTS: [Variant; 6] = [
     Variant { name: "no second copies", settings: &[("broadcast.redundancy", "off")], crashes: true },
 ];
 
-/// What the servers had counted at some moment, all together.
+/// The counters of all servers at one moment, added up.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counted {
     judged: u64,
@@ -81,10 +82,10 @@ struct Counted {
     completions: u64,
     over_d: u64,
     epochs: u64,
-    /// Answers given at the deadline, and of them those that were wrong.
+    /// The number of provisional answers, and how many of them were wrong.
     provisional: u64,
     corrected: u64,
-    /// Of one server, the largest.
+    /// The maximum over all servers.
     d_ns: u64,
     eps_ns: u64,
     eta_ns: u64,
@@ -115,7 +116,7 @@ impl Counted {
         Ok(sum)
     }
 
-    /// What was counted since, and the gauges of now.
+    /// The increase of the counters since `before`, with the current gauges.
     fn since(mut self, before: &Self) -> Self {
         self.found.iter_mut().zip(before.found).for_each(|(now, then)| *now -= then);
         self.judged -= before.judged;
@@ -166,7 +167,7 @@ impl Counted {
     }
 }
 
-/// A server's figures as they are now: its file is a moment behind.
+/// Waits for a server's stats file to be refreshed, since it lags slightly, and reads it.
 fn fresh(cluster: &Cluster, id: u8) -> Result<Snapshot, Failure> {
     let (file, now) = (cluster.stats(id), clock::monotonic().get());
     let mut read = None;
@@ -180,7 +181,7 @@ fn fresh(cluster: &Cluster, id: u8) -> Result<Snapshot, Failure> {
 
 /// One load of one variant.
 struct Point {
-    /// Of saturation.
+    /// The load, as a fraction of saturation.
     load: f64,
     offered: f64,
     report: Report,
@@ -207,9 +208,9 @@ impl Point {
 
 /// Servers of one kind, and how they are loaded.
 struct Pace {
-    /// How long an entry keeps each server busy beside ordering it, as a setting.
+    /// The extra busy time per entry at each server, as a setting's value.
     slow: String,
-    /// What a cluster with the usual settings carries, a second.
+    /// The capacity of a cluster with the default settings, per second.
     saturation: f64,
     loads: Vec<f64>,
     /// How long a point is measured.
@@ -217,12 +218,12 @@ struct Pace {
 }
 
 impl Pace {
-    /// Finds out what these servers carry. Also how they move datagrams.
+    /// Measures the capacity of these servers. Also returns the description of their engine.
     fn of(slow_us: u32, loads: Vec<f64>, args: &Args) -> Result<(Self, String), Failure> {
         let duration = Span::millis(if args.quick { 800 } else { 3_000 });
         let mut pace = Self { slow: format!("{slow_us}us"), saturation: 0.0, loads, duration };
         let cluster = pace.cluster(&PLAIN_SERVERS)?;
-        // The best of several: a neighbour's moment must not make light of what follows.
+        // Take the best of several runs, so that a noisy neighbour does not make the later loads too light.
         for _ in 0..if args.quick { 1 } else { 3 } {
             let found = load::closed(&cluster, SHAPE, Span::millis(if args.quick { 700 } else { 1_500 }))?;
             pace.saturation = pace.saturation.max(found["ordered_per_s"]);
@@ -248,7 +249,7 @@ impl Pace {
             let before = Counted::now(&cluster, 1..=SERVERS)?;
             let report = offer(&mut generator, rate, duration)?;
             let counted = Counted::now(&cluster, 1..=SERVERS)?;
-            // What was recorded before a moment of the host's own trouble stands.
+            // If the host has a hiccup, keep the delays recorded before it.
             steady &= report.ordered_per_s > rate * 0.95;
             if *load <= RECORDED && (steady || recorded.is_none()) {
                 recorded = Some(record(&cluster, &counted)?);
@@ -263,7 +264,7 @@ fn offer(generator: &mut Generator, rate: f64, duration: Span) -> Result<Report,
     load::run(generator, Phase { rate, warmup: Span::default(), duration })
 }
 
-/// What datagrams took on every link since the cluster began.
+/// The datagram delays on every link since the cluster started.
 fn record(cluster: &Cluster, counted: &Counted) -> Result<Recorded, Failure> {
     let mut delays = Vec::new();
     for id in 1..=SERVERS {
@@ -276,7 +277,7 @@ fn record(cluster: &Cluster, counted: &Counted) -> Result<Recorded, Failure> {
     Ok(Recorded { delays, eta: Span::new(counted.eta_ns), eps: Span::new(counted.eps_ns) })
 }
 
-/// One cluster at half its load, one server killed: how long nobody was answered, and what the rule would have done.
+/// Kills one server of a cluster at half load. Measures the gap in answers, and what the rule would have done.
 fn crash(pace: &Pace, variant: &Variant, settle: Span) -> Result<(Figures, Counted), Failure> {
     let cluster = pace.cluster(variant)?;
     let path = cluster.config().with_file_name("trace");
@@ -380,7 +381,7 @@ fn crashed(pace: &Pace, variant: &Variant, args: &Args) -> Result<Value, Failure
     Ok(value)
 }
 
-/// The servers as they are, up to [`STEADY`], beside their targets.
+/// Compares the results of normal servers, up to [`STEADY`], with their targets.
 fn steady(points: &[Point]) -> Value {
     let points = || points.iter().filter(|point| point.load <= STEADY);
     let all = points().fold(Counted::default(), |sum, point| sum.plus(&point.counted));

@@ -1,12 +1,13 @@
 //! `clock`: three servers with offsets of up to 10 s and drifts of up to 200 ppm, idle and under load, and with their
 //! reference lost.
 //!
-//! **The truth.** All processes share this host's monotonic clock. Each server shows its cluster time in its stats file at
-//! every change, as a line over that clock, so that what any of them shows at one instant is known exactly.
-//! **A sample** is one comparison at one instant: two servers that both trust their clocks must be no further apart than the
-//! sum of their bounds, and a follower no further from the reference than its own. A violation is one that is.
-//! **Limits**: a sleeping sampler sees a server some 10,000 times a second; bounds are taken as they were last shown, grown
-//! by their age.
+//! **The true time.** All processes share this host's monotonic clock. At every change, each server publishes its
+//! cluster time in its stats file as a linear function of that clock, so every server's time is known exactly at any
+//! instant.
+//! **A sample** is one comparison at one instant. Two servers that trust their clocks must differ by no more than the
+//! sum of their bounds, and a follower from the reference by no more than its own bound. Anything else is a violation.
+//! **Limits**: the sampler sleeps between samples and sees a server about 10,000 times a second. It uses the last
+//! published bounds, increased for their age.
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -24,15 +25,15 @@ use crate::support::process::wait_for;
 use crate::support::{Args, Failure, Found};
 
 const SERVERS: u8 = 3;
-/// Of each server: how far ahead its oscillator is, and how much too fast, in ppm.
+/// For each server: its oscillator's offset, and its drift in ppm.
 const FAULTS: [(&str, &str); 3] = [("0ns", "200"), ("10s", "-200"), ("-7s", "120")];
 const DRIFT_PPM: &str = "250";
 const LOAD: f64 = 20_000.0;
-/// What a step is: cluster time and the host's clock part by more than two drifts and a slew, and a little.
+/// It is a step if cluster time and the host's clock diverge by more than two drifts, a slew and a small margin.
 const STEP_PPM: u64 = 2_000;
 const STEP_NS: u64 = 3_000;
 
-/// What was seen in a while.
+/// The observations of one period.
 #[derive(Default)]
 struct Seen {
     samples: u64,
@@ -73,7 +74,7 @@ impl Seen {
     }
 }
 
-/// Looks at servers as long as it is told to.
+/// Samples the servers' clocks.
 struct Watch {
     lives: Vec<Live>,
     before: Vec<Option<(u64, u64)>>,
@@ -90,7 +91,7 @@ impl Watch {
         self.lives.iter().map(Shown::read).collect()
     }
 
-    /// One look; `gone`: a server that does not run. Returns whom the others take cluster time from.
+    /// Takes one sample, skipping the stopped server `gone`. Returns the other servers' reference servers.
     fn look(&mut self, gone: Option<usize>) -> Vec<u64> {
         let shown = self.shown();
         let now = clock::oscillator().get();
@@ -125,7 +126,7 @@ impl Watch {
         shown.iter().map(|shown| shown.map_or(0, |shown| shown.reference)).collect()
     }
 
-    /// Looks until it is over.
+    /// Samples until `over` returns true.
     fn until(&mut self, over: &dyn Fn() -> bool) -> Value {
         self.seen = Seen::default();
         while !over() {
@@ -175,7 +176,7 @@ fn steady(waiting: &str, args: &Args, engine: &mut String) -> Result<Value, Fail
         let loading = scope.spawn(|| {
             let shape = Shape { sessions: 64, ..PLAIN };
             let carried = load::open(&cluster, shape, LOAD, span).map_err(|error| error.to_string());
-            // Release: the sampler sees that it is over after all of it; its partner is the sampler's load.
+            // Release: the sampler sees the flag only after the load has ended; its partner is the sampler's load.
             over.store(true, Ordering::Release);
             carried
         });
@@ -193,7 +194,7 @@ fn steady(waiting: &str, args: &Args, engine: &mut String) -> Result<Value, Fail
     }))
 }
 
-/// The reference is lost: how long until another is, and whether all stays within bounds meanwhile.
+/// Stops the reference server. Measures how long until another takes over, and whether all bounds hold meanwhile.
 fn lose(signal: &str) -> Result<Value, Failure> {
     let (cluster, mut watch, _) = start("park")?;
     let settle = clock::monotonic().plus(Span::secs(1));
@@ -213,7 +214,7 @@ fn lose(signal: &str) -> Result<Value, Failure> {
     if signal == "-STOP" {
         cluster.signal(1, "-CONT")?;
         let until = clock::monotonic().plus(Span::secs(2));
-        // What it showed while it was stopped is not what it says now: it is looked at once it was heard.
+        // The state it published before it was stopped is stale, so sample it only after it was heard again.
         while clock::monotonic() < until {
             watch.look(Some(0));
             std::thread::park_timeout(Duration::from_micros(30));
@@ -242,7 +243,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     for waiting in ["park", "hybrid"] {
         figures.insert(waiting.to_owned(), steady(waiting, args, &mut engine)?);
     }
-    // They find their footing meanwhile, at sixteen datagrams a second.
+    // The daemons converge meanwhile, at sixteen datagrams a second.
     let beside = Timekeepers::start();
     for (name, signal) in [("reference_killed", "-KILL"), ("reference_stopped", "-STOP")] {
         figures.insert(name.to_owned(), lose(signal)?);

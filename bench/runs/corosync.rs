@@ -2,8 +2,8 @@
 //!
 //! **What is compared.** A message of 64 bytes is answered when the sender's own daemon has placed it (agreed delivery):
 //! it may be held by one node only. The order is the delivered sequence; there are no numbers, no query, no exactly-once.
-//! Daemons are in the real-time class by themselves; their clients are given it too. The token never rests: processor
-//! time at low rates is the token's.
+//! The daemons put themselves in the real-time class, so their clients are given it too. The token circulates all the
+//! time, and accounts for the processor time at low rates.
 //! **How.** `bench/peers/corosync.sh` makes the namespaces, `bench/peers/cpg.c` is the client, built here.
 
 use std::path::Path;
@@ -17,14 +17,14 @@ use crate::support::process::{self, Process};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/corosync.sh");
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/cpg.c");
-/// A run that takes longer than its time and this is ended.
+/// A run that overruns its duration by this much is killed.
 const EXTRA: Span = Span::secs(25);
 
 /// A built client.
 pub(super) struct Corosync(tempfile::TempDir);
 
 impl Corosync {
-    /// Builds the client and tries a short run, or says why it cannot be.
+    /// Builds the client and tries a short run, or returns why that failed.
     pub(super) fn start() -> Result<Self, Failure> {
         let missing = |program: &str| {
             Command::new(program).arg("-v").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err()
@@ -50,7 +50,7 @@ impl Corosync {
         said.split('\'').nth(1).unwrap_or("unknown").to_owned()
     }
 
-    /// One run of three nodes: `window` outstanding at each, or, if it is not 0, `rate` a second at each.
+    /// One run of three nodes. Each sends `rate` messages a second, or keeps `window` outstanding if `rate` is 0.
     pub(super) fn run(&self, window: u32, rate: u32, seconds: f64) -> Result<Figures, Failure> {
         let dir = self.0.path();
         let mut command = process::command("unshare");

@@ -1,13 +1,15 @@
-//! `crash`: 2,000 a second (`--rate`) at three servers; the first is killed, stopped for good, or stopped for 20 ms, in turn, each in a
-//! cluster of its own, with the bare floor before it.
+//! `crash`: sends 2,000 requests a second (`--rate`) to three servers. The first server is killed, stopped for good, or
+//! paused for 20 ms. Each case has its own cluster, and is preceded by a run of the floor.
 //!
-//! **What is compared.** The longest gap without an answer for clients of the survivors, and for those of the server lost, with
-//! what it may be: D + eps + one way + two round trips, all as the survivors saw them just before, + the longest gap of
-//! the floor. Every trace is verified: an order broken ends the benchmark.
-//! **Why the first server.** It leads the change that closes the place of any other; its loss is the dearest.
-//! **`--cut SECONDS`** instead cuts a server off for so long, at 20,000 a second unless told otherwise, and says how long after
-//! that all were members again: meanwhile the others dropped what it lacks, so it begins anew.
-//! **Limits**: a gap counts if it ended after the signal and began within a second of it; D rests on [`SETTLE`] of delays.
+//! **What is compared.** The longest gap without an answer, for clients of the survivors and of the lost server,
+//! against the allowed gap: D + eps + one way + two round trips (all as the survivors saw them just before) + the
+//! floor's longest gap. Every trace is verified, and a broken order ends the benchmark.
+//! **Why the first server.** It leads the change that excludes any other server, so its loss costs the most.
+//! **`--cut SECONDS`** instead isolates a server for that long, by default at 20,000 requests a second, and reports how
+//! long it then takes until all are members again. The others have discarded the frames it lacks, so it discards its
+//! state and rejoins.
+//! **Limits**: a gap counts if it ended after the signal and began within a second of it; D is based on [`SETTLE`] of
+//! delays.
 use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -30,21 +32,21 @@ use crate::support::process;
 use crate::support::{Args, Failure, Found};
 
 const RATE: u32 = 2_000;
-/// ... while a server is cut off.
+/// The default request rate while a server is cut off.
 const CUT_RATE: u32 = 20_000;
-/// How soon after a cut all are to be members again.
+/// The target time from the end of a cut until all servers are members again.
 const BACK_MS: f64 = 2_000.0;
 const SERVERS: u8 = 3;
 const SHAPE: Shape = Shape { sessions: 64, ..PLAIN };
 /// The server that is lost.
 const VICTIM: u8 = 1;
-/// Delays are measured for so long before.
+/// How long delays are measured before the loss.
 const SETTLE: Span = Span::secs(4);
-/// The load goes on for so long after.
+/// How long the load continues after the loss.
 const AFTER: Span = Span::millis(1_500);
-/// What no loss may cost on a host like this, in ms.
+/// The longest gap that any loss may cause on a host like this, in ms.
 const CAP_MS: f64 = 60.0;
-/// How much more it may be for clients of the server lost.
+/// The factor by which the gap may be longer for clients of the lost server.
 const OWN: f64 = 3.0;
 const PAUSE_MS: u32 = 20;
 
@@ -67,7 +69,7 @@ impl Loss {
         }
     }
 
-    /// By how much longer others may wait, since nobody is lost but only late.
+    /// The extra wait that is allowed when the server is only paused.
     fn allowed_ms(self) -> f64 {
         if self == Self::Pause { f64::from(PAUSE_MS) } else { 0.0 }
     }
@@ -114,7 +116,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), figures })
 }
 
-/// The runs of one kind beside their targets.
+/// Compares the runs of one kind with their targets.
 fn judge(loss: Loss, runs: &[Figures]) -> Value {
     let at_most = |figure: &str, most: f64| {
         let found: Spread = spread(runs, figure);
@@ -137,7 +139,7 @@ fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> Result<Figu
     *engine = cluster.engine();
     let path = cluster.config().with_file_name("trace");
     let begun = OnceLock::new();
-    // The load has a thread of its own; its report is what is left of its phase.
+    // The load runs in its own thread, which returns the report of its phase.
     let (done, seen) = std::thread::scope(|scope| {
         let loading = scope.spawn(|| {
             let trace = Output::plan("trace", &path, Kind::Trace).map_err(|error| error.to_string())?;
@@ -174,7 +176,7 @@ fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> Result<Figu
     Ok(figures)
 }
 
-/// A server is cut off under load, in a network of this thread's own, and comes back.
+/// Isolates a server under load, in this thread's own network namespace, and lets it come back.
 fn cut(args: &Args, long: Span) -> Result<Found, Failure> {
     let rate = f64::from(args.rate.unwrap_or(CUT_RATE));
     let mut runs: Vec<Figures> = Vec::new();
@@ -203,7 +205,7 @@ fn cut(args: &Args, long: Span) -> Result<Found, Failure> {
     Ok(Found { engine, waiting: "park", floor: Value::Null, figures })
 }
 
-/// Cuts all links of the server, waits, and sees how long it takes from then on until nobody need wait for it.
+/// Cuts all links of the server for `long`, then measures how long it takes until all servers are safe to stop.
 fn cut_off(cluster: &Cluster, links: &Links, long: Span) -> Result<Figures, Failure> {
     let safe = |id: u8| {
         let snapshot = Snapshot::read(&cluster.stats(id)).ok();
@@ -234,7 +236,7 @@ fn cut_off(cluster: &Cluster, links: &Links, long: Span) -> Result<Figures, Fail
     Ok(Figures::from([("cut_s", count(long.get()) / 1e9), ("back_after_ms", count(back.get()) / 1e6)]))
 }
 
-/// Reads what the survivors wait with, then loses the server. Also when: a moment before.
+/// Reads the survivors' timeouts, then signals the server. Also returns the time just before the signal.
 fn strike(cluster: &Cluster, loss: Loss) -> Result<(LocalTime, Figures), Failure> {
     let mut figures = Figures::new();
     for id in (1..=SERVERS).filter(|id| *id != VICTIM) {
@@ -256,7 +258,7 @@ fn strike(cluster: &Cluster, loss: Loss) -> Result<(LocalTime, Figures), Failure
     Ok((struck, figures))
 }
 
-/// What one server waits with, by its stats.
+/// One server's timeouts and delays, from its stats file.
 fn waits(stats: &Path) -> Result<Figures, Failure> {
     let snapshot = Snapshot::read(stats)?;
     let order = snapshot.block("order").ok_or("no figures of the order")?;

@@ -1,6 +1,6 @@
-//! `floor`: pair and commit at 1,000 a second with intended starts, and an echo server at full rate.
+//! `floor`: runs *pair* and *commit* at 1,000 scheduled requests a second, and an echo server at full rate.
 //!
-//! **Not here**: how ([`crate::support::floor`]).
+//! **Not here**: the implementation ([`crate::support::floor`]).
 
 use ordain::protocol::Span;
 use serde_json::{Map, Value, json};
@@ -9,7 +9,7 @@ use crate::support::figures::{Figures, spreads};
 use crate::support::floor::{BYTES, Floor};
 use crate::support::{Args, Failure, Found};
 
-/// Requests in flight of the echo, the best of which counts.
+/// The numbers of requests in flight that are tried with the echo server. The best result counts.
 pub(crate) const WINDOWS: [usize; 2] = [128, 512];
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {

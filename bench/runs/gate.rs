@@ -1,8 +1,9 @@
 //! `gate`: a million responses for one participant, shuffled within windows of a thousand, through its gate.
 //!
-//! **Why these.** Responses come nearly in order, disturbed by what Tx hosts and networks differ in; a thousand is far more
-//! than a millisecond of that. Each depth of history is run in turn, again and again, beside the floor: every place written
-//! once into a plain ring, its predecessors read, nothing compared.
+//! **Why these numbers.** Responses arrive nearly in order, reordered only by differences between Tx hosts and
+//! networks; a window of a thousand is far more than a millisecond of that. The history depths run in turn, repeatedly,
+//! along with a baseline that writes every place once into a plain ring and reads its predecessors, but compares
+//! nothing.
 //! **Limits**: one thread. **Not here**: reading responses from datagrams.
 
 use std::hint::black_box;
@@ -20,17 +21,17 @@ const RESPONSES: u64 = 1_000_000;
 const SHUFFLED: usize = 1_000;
 const WINDOW: usize = 1_024;
 const DEPTHS: [usize; 4] = [0, 1, 4, 16];
-/// The depth that is held against the target.
+/// The depth that is compared with the target.
 const JUDGED: usize = 4;
 const WARM: usize = 10_000;
 
-/// A sequence: by place less one, the transaction and its order number.
+/// A participant's sequence: the order number and transaction of each place, indexed from zero.
 fn sequence() -> Vec<(OrderNo, TxId)> {
     let mut rng = fastrand::Rng::with_seed(1);
     (1..=RESPONSES).map(|place| (OrderNo::new(3 * place), TxId::new(rng.u128(..).to_be_bytes()))).collect()
 }
 
-/// The places, less one, in the order in which their responses come.
+/// The zero-based places, in the order in which their responses arrive.
 fn arrivals() -> Vec<usize> {
     let mut rng = fastrand::Rng::with_seed(2);
     let mut places: Vec<usize> = (0..usize::try_from(RESPONSES).unwrap_or(0)).collect();
@@ -75,7 +76,7 @@ fn through(sequence: &[(OrderNo, TxId)], arrivals: &[usize], depth: usize) -> Re
     ]))
 }
 
-/// Every place written once, its predecessors read.
+/// The baseline: writes every place once and reads its predecessors.
 fn floor(sequence: &[(OrderNo, TxId)], arrivals: &[usize]) -> Figures {
     let mut ring = vec![(OrderNo::default(), TxId::new([0; 16])); 2 * WINDOW];
     let begun = clock::monotonic();
@@ -98,7 +99,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             runs.push(through(&sequence, &arrivals, *depth)?);
         }
     }
-    // Relaxed: a figure; zero means that this program does not count.
+    // Relaxed: only a counter; zero means that this program does not count.
     let counts = ALLOCATIONS.load(Ordering::Relaxed) > 0;
     let by_depth = DEPTHS.iter().zip(&runs).map(|(depth, runs)| (depth.to_string(), spreads(runs)));
     let figures = Map::from_iter([

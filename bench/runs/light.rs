@@ -1,8 +1,8 @@
-//! `light`: 1,000 a second, pairs of floor and Ordain, one after the other, in changing order; then one request at a
+//! `light`: paired runs of the floor and Ordain at 1,000 requests a second, in alternating order; then one request at a
 //! time, to count datagrams.
 //!
-//! **Why both peers awaited in the floor.** The merge waits for every stream's promise, so nothing that orders so can be
-//! below that. **Not here**: what the floor is ([`crate::support::floor`]).
+//! **Why the floor waits for both peers.** The merge waits for every stream's promise, so no system that orders this
+//! way can be faster. **Not here**: what the floor is ([`crate::support::floor`]).
 
 use ordain::client::seed;
 use ordain::client::tx_host::{Client, Options};
@@ -22,7 +22,7 @@ const SINGLY: u64 = 2_000;
 /// Datagrams among three servers that an entry may cost with one request in flight: a frame and two acknowledgements,
 /// each to two others. It is four while the load counts as light, which a quick host exceeds even so.
 const DATAGRAMS_MAX: f64 = 6.0;
-/// How much more is still taken for the same: headers of the servers' start are among those counted.
+/// The tolerance factor. The count includes headers from the servers' start.
 const SLACK: f64 = 1.02;
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), figures })
 }
 
-/// A figure beside the most it may be.
+/// A result together with its allowed maximum.
 fn against(spread: Spread, target: Option<f64>) -> Value {
     let mut value = json!(spread);
     if let (Some(object), Some(target)) = (value.as_object_mut(), target) {
@@ -93,7 +93,7 @@ fn singly() -> Result<Value, Failure> {
     }
     let figures = load::per_entry(&cluster.end()?, SERVERS);
     let (datagrams, alone) = (figures["peer_datagrams"], figures["headers_alone"]);
-    // Each of the others owes an entry one acknowledgement. More would answer acknowledgements.
+    // Each peer sends one acknowledgement per entry. More would mean that acknowledgements are acknowledged.
     let owed = f64::from(SERVERS) - 1.0;
     Ok(json!({
         "requests": SINGLY,

@@ -1,7 +1,8 @@
-//! `overload`: what clients get when they ask for more than the servers carry.
+//! `overload`: what clients get when the load exceeds the servers' capacity.
 //!
-//! **Slow servers.** Each entry keeps each server busy for [`SLOW`] more, so that the generator, beside them on this host, can
-//! offer many times what they carry. Loads are parts of what they carry at most in a closed loop, measured anew in each round.
+//! **Slow servers.** Each entry keeps each server busy for an extra [`SLOW`], so that a generator on the same host can
+//! offer many times their capacity. Loads are fractions of the closed-loop capacity, which is measured again in each
+//! round.
 //! **Parts** are independent of each other; `--samples` keeps the rounds of all, so that a long run can be made in pieces.
 //! **Limits**: one host. **Not here**: each part (`sweep`, `step`, `principals`, `slow_server`, `cost`).
 
@@ -27,18 +28,18 @@ use crate::support::floor::Floor;
 use crate::support::{Args, Failure, Found, load};
 
 const SERVERS: u8 = 3;
-/// How long an entry keeps a server busy, beside ordering it.
+/// The extra busy time per entry.
 const SLOW: &str = "20us";
-/// Sessions of the closed loop. More requests in flight share more datagrams, and are late: what is carried so is no measure.
+/// Sessions of the closed loop. More would share more datagrams at high latency, and give a misleading capacity.
 const WINDOW: usize = 6;
 const CAPACITY: &str = "capacity";
 
-/// What can be measured by itself.
+/// The parts that can be measured separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Part {
-    /// From half of what the servers carry to ten times as much
+    /// From half the servers' capacity to ten times their capacity
     Sweep,
-    /// The same without flow control
+    /// The sweep without flow control
     Off,
     /// A load that jumps up, and down again
     Step,
@@ -50,7 +51,7 @@ pub(crate) enum Part {
     Cost,
 }
 
-/// The settings of slow servers, with some more.
+/// The settings of slow servers, plus `more`.
 fn slowed<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
     let slowed = [("engine.waiting", "park"), ("engine.test.enabled", "true"), ("engine.test.slow", SLOW)];
     slowed.into_iter().chain(more.iter().copied()).collect()
@@ -93,7 +94,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&[bare])}), figures })
 }
 
-/// One round of everything that is wanted.
+/// Runs one round of all selected parts.
 fn round(args: &Args, is_wanted: &dyn Fn(Part) -> bool, samples: &mut Samples) -> Result<(), Failure> {
     let capacity = load::capacity(SERVERS, &slowed(&[]), WINDOW, (if args.quick { 1 } else { 3 }, Span::millis(500)))?;
     samples.add(CAPACITY, [("per_s", capacity)])?;

@@ -1,7 +1,7 @@
 //! `peers`: Redis, corosync and Ordain, round after round in one run, at saturation and at 1,000 a second.
 //!
-//! **Equal questions.** Ordain answers with the order number and two participants' numbers, held by a majority of three
-//! servers. What a peer answers less is said in its `answers`, and its figures are not adjusted.
+//! **Comparability.** Ordain answers with the order number and two participants' numbers, held by a majority of three
+//! servers. If another system provides less, its `answers` field says so, and its figures are not adjusted.
 //! **Not here**: the peers themselves (`redis`, `corosync`), the floor ([`crate::support::floor`]).
 
 use ordain::protocol::Span;
@@ -112,7 +112,7 @@ fn ordain(runs: &mut Runs, duration: Span, engine: &mut String) -> Result<(), Fa
     Ok(())
 }
 
-/// Ordain's figures by each peer's, round by round.
+/// The ratios of Ordain's figures to each other system's, round by round.
 fn ratios(ordain: &Runs, redis: &Runs, corosync: &Runs) -> Value {
     let ratio = |ours: (&str, &str), theirs: (&Runs, &str, &str)| {
         let pairs = ordain.of(ours.0).iter().zip(theirs.0.of(theirs.1));

@@ -1,4 +1,5 @@
-//! Redis, by its own server and its own load generator: INCR, and a script that gives a number and two participants'.
+//! Measures Redis with its own load generator: INCR, and a script that returns a global number and two participants'
+//! numbers.
 //!
 //! **What is compared.** One process in memory, without disk: a number is held by one copy. INCR answers less than an
 //! entry's place; the script answers the same question without histories. Its clients are closed loops.
@@ -22,7 +23,7 @@ const FIRST: u64 = 8_000;
 /// A run that takes longer is ended.
 const RUN_MAX: Span = Span::secs(60);
 
-/// A server of its own, on a port nobody uses.
+/// A dedicated Redis server on a free port.
 pub(super) struct Redis {
     server: Process,
     port: u16,
@@ -38,7 +39,7 @@ pub(super) enum Asked {
 }
 
 impl Redis {
-    /// Starts it, or says why it cannot be.
+    /// Starts the server, or returns why that failed.
     pub(super) fn start() -> Result<Self, Failure> {
         for program in ["redis-server", "redis-benchmark", "redis-cli"] {
             if Command::new(program).arg("--version").stdout(Stdio::null()).status().is_err() {
@@ -75,8 +76,8 @@ impl Redis {
         crate::support::output_of("redis-cli", &all)
     }
 
-    /// For about so many seconds over fifty connections, `pipelined` on each at once; a short run before tells how many
-    /// requests that is.
+    /// Runs for about `seconds` over fifty connections, with `pipelined` requests in flight on each. A short run first
+    /// determines how many requests that takes.
     pub(super) fn run(&self, asked: Asked, pipelined: u32, seconds: f64) -> Result<Figures, Failure> {
         let first = self.requests(asked, pipelined, FIRST)?;
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "requests of some seconds")]

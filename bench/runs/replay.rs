@@ -1,11 +1,13 @@
-//! The paper's rule over as many entries as it takes to see one in a million go wrong: real delays, drawn again.
+//! Simulates the paper's rule with resampled real delays, over enough entries to measure one error in a million.
 //!
-//! **Why.** Real sockets carry millions of entries in a minute; a rate of 1e-6 wants hundreds of millions. Delays of real links,
-//! as the servers recorded them, are drawn at random for each entry and link; D is worked out by the servers' own estimator from
-//! what is drawn, and judged by their own counter. So all that is not real is that a delay does not depend on those before.
-//! **Copies.** What is on its way for longer than eta is sent again by its sender, and by the others when they have waited
-//! theirs; the first to arrive counts. A stream is read in its order: what overtakes another waits for it.
-//! **Here the truth is known**: the 99.99 % point of the schedule that D bounds follows from the distributions drawn from.
+//! **Why.** Real sockets carry millions of entries a minute, but a rate of 1e-6 needs hundreds of millions. So each
+//! entry's delay on each link is drawn at random from delays that real servers recorded. The servers' own estimator
+//! computes D from them, and their own counter judges it. The only unrealistic part is that delays are independent.
+//! **Copies.** An entry in flight for longer than eta is resent by its sender, and relayed by the others after their
+//! own wait; the first copy to arrive counts. A stream is read in order, so an entry that overtakes another waits for
+//! it.
+//! **The true value is known**: the 99.99th percentile of the schedule that D bounds follows from the sampled
+//! distributions.
 //! **Limits**: three servers; no delay is longer than the longest recorded. **Not here**: recording (`case2`).
 
 use ordain::protocol::bound::{Bound, Hops, Limits, PUBLISH_EVERY};
@@ -20,22 +22,22 @@ use crate::support::figures::{count, round};
 use crate::support::process::thread_ns;
 
 const SERVERS: usize = 3;
-/// Entries a second, all servers together: the more there are, the more are in the shadow of one that is late.
+/// Entries per second, over all servers. At a higher rate, one late entry affects more others.
 const RATE: f64 = 100_000.0;
-/// Slots of one level of a table: each level is the last slot of the one before, in as many parts.
+/// Slots per level of a table. Each level subdivides the last slot of the previous level.
 const SLOTS: usize = 1_024;
 const LEVELS: usize = 4;
-/// The share of cases that D is to cover all but.
+/// The fraction of cases that D may fail to cover.
 const MISSED: f64 = 1e-4;
 
-/// What was recorded: by receiver, by sender, how long datagrams took; and what the servers waited with.
+/// The recorded datagram delays by receiver and sender, and the servers' eta and eps.
 pub(super) struct Recorded {
     pub(super) delays: Vec<Vec<Option<Distribution>>>,
     pub(super) eta: Span,
     pub(super) eps: Span,
 }
 
-/// A distribution to draw from with one look, and a thousandth of the time with more: its inverse, finer towards the end.
+/// An inverse distribution function, finer in the tail. A draw needs one lookup, or more in one case in a thousand.
 struct Table([Box<[u32]>; LEVELS]);
 
 impl Table {
@@ -72,7 +74,7 @@ impl Table {
         let slots = count(SLOTS as u64);
         let mut masses = Vec::new();
         for (level, values) in (1..).zip(&self.0) {
-            // The last slot of a level is the next one.
+            // The last slot of a level stands for the next level.
             let own = if level == LEVELS { SLOTS } else { SLOTS - 1 };
             let mass = slots.powi(-i32::try_from(level).unwrap_or(0));
             masses.extend(values[..own].iter().map(|value| (u64::from(*value), mass)));
@@ -81,7 +83,7 @@ impl Table {
     }
 }
 
-/// The sum of two independent delays that [`MISSED`] of all exceed.
+/// The value that the sum of two independent delays exceeds with probability [`MISSED`].
 fn sum_point(first: &Table, second: &Table) -> u64 {
     let (first, second) = (first.masses(), second.masses());
     let beyond = |limit: u64| {
@@ -121,7 +123,7 @@ struct Server {
     d: Span,
     /// By sender: when its last entry was read here.
     read: [u64; SERVERS],
-    /// When all that was stamped so far was there.
+    /// When all entries stamped so far had arrived.
     complete: u64,
 }
 
@@ -130,14 +132,14 @@ struct Tally {
     judged: u64,
     found: u64,
     late_max: u64,
-    /// Entries, and of them those that some server lacked D + eps after their time stamp.
+    /// The number of entries, and how many of them some server still lacked D + eps after their time stamp.
     entries: u64,
     over_d: u64,
     /// Processor time it took.
     cpu_ns: u64,
     /// How long it took until all servers had an entry.
     completions: Vec<u64>,
-    /// Sum, count, greatest of D by receiver, where it was worked out.
+    /// The sum, count and maximum of the computed values of D, by receiver.
     d: [(u64, u64, u64); SERVERS],
 }
 
@@ -162,7 +164,7 @@ impl Tally {
         self
     }
 
-    /// What all but [`MISSED`] of the entries took.
+    /// The completion time that only the fraction [`MISSED`] of the entries exceeded.
     fn completion_point(&self) -> u64 {
         let mut left = MISSED * count(self.completions.iter().sum());
         let beyond = |at: &usize| {
@@ -174,7 +176,7 @@ impl Tally {
 }
 
 impl World {
-    /// When an entry is there whose first copy is late: the earliest of all copies.
+    /// The arrival time of an entry whose first copy is late: the earliest of all copies.
     #[cold]
     fn with_copies(&self, rng: &mut fastrand::Rng, from: usize, to: usize, first: u64) -> u64 {
         let eta = self.eta.get();
@@ -189,7 +191,7 @@ impl World {
         earliest
     }
 
-    /// Each server works out D anew, from its own links and what the others tell of theirs.
+    /// Recomputes each server's D, from its own links and from the others' reports of theirs.
     fn refresh(&self, servers: &mut [Server; SERVERS], now: u64, tally: &mut Tally) {
         let now = LocalTime::new(now);
         servers.iter_mut().for_each(|server| server.bound.refresh(now));
@@ -280,7 +282,7 @@ fn place(at: usize) -> ServerId {
     ServerId::from_place(at).expect("there are three servers")
 }
 
-/// So many entries, on all processors.
+/// Simulates `entries` entries, using all processors.
 pub(super) fn run(recorded: &Recorded, entries: u64, copies: bool) -> Result<Value, Failure> {
     let mut links = Vec::new();
     for from in 0..SERVERS {

@@ -1,9 +1,9 @@
-//! `saturation`: what a cluster carries at most, by window, packing and number of servers, and what an entry costs there
-//! and below.
+//! `saturation`: a cluster's maximum throughput by window, packing and number of servers, and the cost per entry at and
+//! below that rate.
 //!
-//! **Why each point has a cluster of its own.** Its servers' counters are then of that point alone. Points are run in
-//! rounds, one after the other, so that no point has the quiet minutes for itself.
-//! **Limits**: generator and servers share this host's processors; a closed window, so latencies there are service times.
+//! **Why each point has its own cluster.** The servers' counters then cover only that point. Points are interleaved in
+//! rounds, so that quiet periods of the host favour none of them.
+//! **Limits**: generator and servers share this host's processors. The loop is closed, so latencies are service times.
 //! **Not here**: how a window is kept full ([`crate::support::load`]).
 
 use ordain::engine::clock;
@@ -21,13 +21,13 @@ use crate::support::{Args, Failure, Found};
 /// How much is offered.
 #[derive(Clone, Copy, Debug)]
 enum Offer {
-    /// So many sessions of 64 requests, always full.
+    /// This number of sessions, each always with 64 requests in flight.
     Closed(usize),
-    /// So many a second.
+    /// This number of requests per second.
     Rate(f64),
 }
 
-/// One point: its name, the cluster, what is asked, how much of it.
+/// One point: its name, cluster size, request shape and offered load.
 struct Point {
     name: String,
     servers: u8,
@@ -74,10 +74,10 @@ impl Point {
 /// One request a datagram, and no datagrams moved together: what a stack without offloads would carry.
 const SINGLE: Shape = Shape { per_datagram: 1, offload: Coalesce::Off, ..PLAIN };
 const THREE_FOUR: Shape = Shape { participants: 3, history: 4, ..PLAIN };
-/// Sessions of the windows that vary nothing else.
+/// The number of sessions at points that do not vary the window.
 const WINDOW: usize = 256;
-/// A quick run of no stated number of rounds begins no point later than this, but for those below the peak, which cost is
-/// held against: on a busy host some are left out, and named.
+/// A quick run without an explicit number of rounds starts no point after this time, except the points below the peak
+/// that cost is compared with. On a busy host some points are skipped, and listed.
 const QUICK_STARTS: Span = Span::secs(26);
 /// The rate at which system calls are counted.
 const COUNTED_RATE: f64 = 100_000.0;
@@ -112,7 +112,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             if clock::monotonic() >= no_more {
                 break;
             }
-            // One request a datagram is held against the echo run just before it.
+            // A point with one request per datagram is compared with an echo run just before it.
             let best = match echoes.iter_mut().find(|echo| echo.point == point.name) {
                 Some(echo) => Some((best_echo(&mut echo.floor, duration)?, echo)),
                 None => None,
@@ -149,7 +149,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     Ok(Found { engine, waiting: "park", floor: echo_json(&echoes), figures })
 }
 
-/// An echo server, the point it is the floor of, and their runs in pairs: the echo's, the cluster's.
+/// An echo server, the point that it is the baseline for, and their runs as (echo, cluster) pairs.
 struct Echo {
     floor: Floor,
     point: &'static str,
@@ -191,7 +191,7 @@ fn named<'a>(points: &'a [Point], name: &str) -> Option<&'a Point> {
     points.iter().find(|point| point.name == name)
 }
 
-/// The figures that have a target, beside it.
+/// The results that have a target, with their targets.
 fn summary(points: &[Point], below: &[Point], [together, singly]: &[Echo; 2]) -> Map<String, Value> {
     let least = |point: Option<&Point>, name: &str, target: f64| {
         let spread = point.map_or_else(|| Spread::of([]), |point| spread(&point.runs, name));

@@ -1,10 +1,12 @@
 //! `stages`: the roles of a cluster's servers and its client, in one thread, exchanging datagrams in memory.
 //!
-//! **Why.** Without sockets and sleep, what is left is the work of an entry. The roles are those that servers run; a step
-//! gives one host what has come for it, then its roles their turns, as a core does.
-//! **How.** Natively for time, by stage; under callgrind for instructions, if valgrind is installed: by stage, and by the
-//! part of the source, which tells more. Per entry, all servers together; once more with insurance, whose cost is the ratio.
-//! **Limits**: one memory, warm caches, no contention; times hold the clock reads around stages (some nanoseconds).
+//! **Why.** Without sockets and sleep, only the work per entry remains. The roles are the real ones. A step passes a
+//! host its datagrams and then runs its roles' turns, as a worker does.
+//! **How.** A native run measures time by stage. If valgrind is installed, a callgrind run counts instructions by stage
+//! and, more usefully, by part of the source. Results are per entry, summed over all servers. A second run with
+//! insurance gives its cost as a ratio.
+//! **Limits**: one address space, warm caches, no contention; times include the clock reads around stages (some
+//! nanoseconds).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -53,9 +55,9 @@ use crate::support::{Args, Failure, Found};
 pub(crate) const DRIVER: &str = "stages-driver";
 /// Requests handed over for each server in a round.
 const BURST: usize = 32;
-/// Forming an instance, opening its sessions and answering what is under way take no longer, also under callgrind.
+/// Timeout for forming an instance, opening sessions and finishing open requests, even under callgrind.
 const SETTLING_MAX: Span = Span::secs(120);
-/// What an entry may cost in instructions with insurance, beside what it costs without.
+/// The maximum allowed ratio of instructions per entry with insurance to those without.
 const INSURED: f64 = 1.10;
 const PEERS: SocketId = SocketId::new(0);
 const CLIENTS: SocketId = SocketId::new(1);
@@ -112,7 +114,7 @@ struct Plan {
 struct Net {
     sent: VecDeque<(SocketId, SocketAddr, Vec<u8>)>,
     spare: Vec<Vec<u8>>,
-    /// What the roles say they did.
+    /// The amount of work that the roles reported.
     work: usize,
 }
 
@@ -136,7 +138,7 @@ impl Io for Net {
     }
 }
 
-/// A server: its roles, what has come for it, what it counts.
+/// A server: its roles, its received datagrams and its metrics.
 struct Host {
     ingress: Box<dyn Role>,
     order: Box<dyn Role>,
@@ -163,7 +165,7 @@ fn peer_address(place: usize) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(10, 0, 0, u8::try_from(place + 1).unwrap_or(0)), 1))
 }
 
-/// Cluster time of one host: nobody's clock has to be read.
+/// A timekeeper for a single host, which needs to read no other clock.
 fn clock_alone(me: ServerId) -> timekeeper::TimekeeperSetup {
     let plant = ordain::clock::plant::Plant::NONE;
     let settings = ordain::clock::Settings {
@@ -200,7 +202,8 @@ fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Sett
         limits: Limits::laptop(),
         id_share: Default::default(),
         participant_ttl: None,
-        // Under callgrind everything takes some fifty times as long: that would be overload, and smaller batches cost more an entry.
+        // Callgrind is about fifty times slower. That would look like overload, and smaller batches cost more per
+        // entry.
         flow: flow::Settings { target: Some(Span::secs(1)), ..flow::Settings::default() },
         speaks: Speaks::ALL,
         terms: Terms { servers: u8::try_from(servers)?, vacant: 0, settings: Few::new() },
@@ -278,7 +281,7 @@ impl Driver {
         config.sessions = 16 * plan.servers;
         config.in_flight_max = 16 * 64 * plan.servers;
         config.requests_per_datagram = plan.per_datagram;
-        // Nothing is lost here, and under callgrind servers are slow: what is asked again would count for the entry.
+        // Nothing is lost here, and servers are slow under callgrind, so retries would only inflate the cost per entry.
         (config.retry_after, config.notice_min, config.notice_max) = (Span::secs(2), Span::secs(2), Span::secs(2));
         Ok(Self {
             hosts: hosts?,
@@ -298,7 +301,7 @@ impl Driver {
         let end = clock::monotonic().plus(SETTLING_MAX);
         while self.client.sessions_open() < self.client.sessions() {
             self.round(0);
-            // These hosts have no disk: what they are to remember is taken for written down.
+            // These hosts have no disk, so treat the instance as saved.
             for host in &self.hosts {
                 host.kept.set(Instance::new(host.counts.look(|order| order.remembered.get())));
             }
@@ -328,7 +331,7 @@ impl Driver {
         }
     }
 
-    /// Hands over requests, then lets every host have a step, then the client its answers.
+    /// Submits requests, runs one step of every host, then passes the client its answers.
     fn round(&mut self, requests: usize) {
         let start = clock::monotonic();
         client_ask(self, start, requests);
@@ -361,7 +364,7 @@ impl Driver {
         now
     }
 
-    /// Carries what was sent to whom it is for; answers come from the server whose turn it was.
+    /// Routes sent datagrams to their recipients. Answers are attributed to `sender`.
     fn route(&mut self, sender: usize) {
         while let Some((socket, to, datagram)) = self.net.sent.pop_front() {
             self.datagrams += 1;
@@ -420,7 +423,7 @@ fn order_datagram(host: &mut Host, now: Now, net: &mut Net) {
 
 #[inline(never)]
 fn ingress_turn(host: &mut Host, now: Now, net: &mut Net) {
-    // Added up, so that the call is no jump, which callgrind would count for the caller.
+    // Use the result to prevent a tail call, which callgrind would attribute to the caller.
     let done = host.ingress.turn(now, false, net);
     net.work += done.work;
 }
@@ -442,7 +445,7 @@ fn client_answer(driver: &mut Driver, now: LocalTime) {
     client.tick(now, &mut |_| ());
 }
 
-/// What callgrind collects.
+/// The function that callgrind measures.
 #[inline(never)]
 fn measured_rounds(driver: &mut Driver) {
     let end = clock::monotonic().plus(SETTLING_MAX);
@@ -451,7 +454,7 @@ fn measured_rounds(driver: &mut Driver) {
     }
 }
 
-/// The driver as a process of its own: entries, servers, requests a datagram, participants, history, and 1 if insured.
+/// Runs the driver process. Arguments: entries, servers, requests per datagram, participants, history, 1 if insured.
 pub(crate) fn driver(arguments: &[String]) -> Result<(), Failure> {
     let numbers: Vec<usize> = arguments.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
     let [entries, servers, per_datagram, participants, history, insured] = numbers[..] else {
@@ -480,7 +483,7 @@ impl Plan {
         std::iter::once(DRIVER.to_owned()).chain(numbers.map(|number| number.to_string())).collect()
     }
 
-    /// Nanoseconds an entry by stage, and datagrams.
+    /// Nanoseconds per entry by stage, and datagrams.
     fn times(self) -> Result<Figures, Failure> {
         let output = Command::new(std::env::current_exe()?).args(self.arguments()).output()?;
         let said = String::from_utf8_lossy(&output.stdout);
@@ -494,7 +497,7 @@ impl Plan {
         Ok(figures)
     }
 
-    /// Instructions an entry, by stage and by part; `None` without valgrind.
+    /// Instructions per entry, by stage and by part; `None` without valgrind.
     fn instructions(self) -> Result<Option<Value>, Failure> {
         self.instructions_of(&std::env::current_exe()?)
     }

@@ -1,8 +1,9 @@
-//! Other people's clocks on the same host: ptp4l with software stamps and chrony, each between two namespaces of one bridge.
+//! Measures other time daemons on this host: ptp4l with software stamps and chrony, each between two bridged
+//! namespaces.
 //!
-//! **What is compared, and what not.** Both ends share one clock, so the true offset is zero and what each says of it is its
-//! error. Neither adjusts the system's clock (`free_running`, `-x`): their filters and their stamps are measured, not their
-//! servos; Ordain's own figures are with its servo, against oscillators that drift.
+//! **What is compared.** Both ends share one clock, so the true offset is zero and any reported offset is an error.
+//! Neither daemon adjusts the system's clock (`free_running`, `-x`), so their filters and stamps are measured, but not
+//! their servos. Ordain's own figures include its servo, with drifting oscillators.
 //! **Limits**: needs root, `ip netns`, and Debian's linuxptp and chrony; says plainly what is missing.
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -18,11 +19,11 @@ use crate::support::figures::{count, round};
 use crate::support::output_of;
 use crate::support::process::{self, Process};
 
-/// What both need to find their filters' footing.
+/// How long both daemons' filters need to converge.
 const LOCK: Span = Span::secs(7);
 const NAMES: [&str; 3] = ["ordain-sw", "ordain-c1", "ordain-c2"];
 
-/// Both, running; other things may be measured while they find their footing. What could not be started says why.
+/// The running daemons, or why they did not start. Other measurements may run while they converge.
 pub(crate) struct Timekeepers {
     ptp4l: Result<Pair, Failure>,
     chrony: Result<Pair, Failure>,
@@ -54,7 +55,7 @@ impl Timekeepers {
         Self { ptp4l, chrony, since: clock::monotonic(), hosts }
     }
 
-    /// What they say, the first asked for so many seconds.
+    /// The daemons' results. ptp4l is polled for `seconds`.
     pub(crate) fn told(self, seconds: u64) -> Value {
         let Self { ptp4l, chrony, since, hosts } = self;
         if let Err(cause) = &hosts {
@@ -106,7 +107,7 @@ fn remove() {
     }
 }
 
-/// A directory for its owner alone: chronyd wants that.
+/// A directory that only its owner can access, as chronyd requires.
 fn private() -> Result<tempfile::TempDir, Failure> {
     let dir = tempfile::tempdir()?;
     std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o700))?;
@@ -146,7 +147,7 @@ fn ptp4l() -> Result<Pair, Failure> {
 }
 
 fn offsets(pair: &Pair, seconds: u64) -> Result<Value, Failure> {
-    // Asked again and again: its own log is too seldom.
+    // Poll the daemon, because it logs too rarely.
     let until = clock::monotonic().plus(Span::secs(seconds));
     let config = pair.path("ptp2.conf").display().to_string();
     let mut errors: Vec<u64> = Vec::new();

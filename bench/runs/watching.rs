@@ -1,10 +1,10 @@
-//! `watching`: a load at 50,000 a second, by itself and while somebody looks, in pairs, one after the other, in changing
-//! order: processor time an ordered entry.
+//! `watching`: processor time per ordered entry at 50,000 requests a second, in paired runs with and without a watcher,
+//! in alternating order.
 //!
-//! **Why with the watcher's own time.** Who watches a system that is busy takes its processors: what counts is all of it.
-//! **A watcher** is a row of [`WATCHERS`]: a name, and what it does beside the load until it is told to end.
-//! **Limits**: a watcher's own time, where it is other processes, is known to 10 ms; the sessions of a cluster are for
-//! 16 rounds, since none is given up before its time.
+//! **Why the watcher's own time counts.** A watcher takes processor time from the busy system, so the total matters.
+//! **A watcher** is a row of [`WATCHERS`]: a name, and a function that runs during the load until it is told to end.
+//! **Limits**: the time of a watcher's child processes has a resolution of 10 ms. A cluster has enough sessions for 16
+//! rounds, since none is released before it expires.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -26,13 +26,13 @@ use crate::support::{Args, Failure, Found};
 
 const RATE: f64 = 50_000.0;
 const SERVERS: u8 = 3;
-/// Where the first server's figures are for Prometheus; the others take the next ports.
+/// The first server's Prometheus port. The others use the following ports.
 const METRICS_PORT: u16 = 9_480;
 
 /// Watches a cluster until told to end; returns how often it looked.
 type Watcher = fn(&Cluster, &AtomicBool) -> Result<u64, String>;
 
-/// Who watches, and what an entry may cost meanwhile, beside what it costs otherwise.
+/// The watchers, each with the maximum allowed ratio of cost per entry with it to that without.
 const WATCHERS: &[(&str, Watcher, f64)] = &[
     ("prometheus_and_top_every_second", scrape_and_top, 1.01),
     ("status_every_second", status, 1.10),
@@ -98,7 +98,7 @@ fn watched(
     }))
 }
 
-/// A run with the watcher beside it: its processes' time counts as the entries'.
+/// A run with the watcher, whose processor time is added to the cost of the entries.
 fn beside(cluster: &Cluster, watcher: Watcher, duration: Span) -> Result<Figures, Failure> {
     let before = children_us();
     let done = AtomicBool::new(false);
@@ -111,7 +111,7 @@ fn beside(cluster: &Cluster, watcher: Watcher, duration: Span) -> Result<Figures
     });
     let mut figures = figures?;
     let looks = looks.map_err(|_| "the watcher panicked")??;
-    // It also watched the load's first, short phase: a fourth of the measured one.
+    // The watcher also ran during the warm-up, which is a quarter as long as the measured phase.
     let entries = figures["ordered_per_s"] * seconds(duration) * 1.25;
     let own = (children_us() - before) / entries;
     figures.insert("watcher_cpu_us", own);
@@ -206,7 +206,7 @@ fn follow(cluster: &Cluster, done: &AtomicBool) -> Result<u64, String> {
     if let Some(ended) = by_itself {
         return Err(format!("the follower ended by itself, with {ended}"));
     }
-    // Which it takes as the end of its work.
+    // The follower treats SIGINT as a normal end.
     let interrupted = Command::new("kill").args(["-INT", &child.id().to_string()]).status().map_err(words)?;
     let ended = child.wait().map_err(words)?;
     let records = std::fs::read(&path).map_err(words)?.iter().filter(|byte| **byte == b'\n').count();

@@ -1,7 +1,7 @@
 //! A cluster of real server processes on the loopback, and what they counted when they ended.
 //!
-//! **Why fresh ones.** Servers tell their counters when they end; a cluster a measurement gives counters of that
-//! measurement alone. Starting one takes a few tenths of a second.
+//! **Why fresh clusters.** Servers report their counters when they end, so one cluster per measurement gives counters
+//! for that measurement alone. Starting one takes a few tenths of a second.
 //! **Not here**: loading it (`load`).
 
 use std::collections::BTreeMap;
@@ -24,10 +24,10 @@ use super::process::{self, Process};
 /// How long servers may take to get ready, and to end.
 pub(crate) const PATIENCE: Span = Span::secs(10);
 
-/// How often a cluster is started anew whose ports somebody took first.
+/// Maximum number of attempts to start a cluster, since another process may take its ports first.
 const STARTS: u32 = 3;
 
-/// Ports nobody uses now, as many in a row as wanted, on the loopback.
+/// Finds `wanted` consecutive free ports on the loopback, and returns the first.
 pub(crate) fn free_ports(wanted: u16) -> Result<u16, Failure> {
     let start = u16::try_from(std::process::id() % 600)? * 20;
     let bases = (0..500_u16).map(|at| 18_000 + (start + at * 24) % 12_000);
@@ -36,7 +36,7 @@ pub(crate) fn free_ports(wanted: u16) -> Result<u16, Failure> {
     bases.next().ok_or_else(|| "no free UDP ports in a row on 127.0.0.1".into())
 }
 
-/// A configuration without what it does not set: an older program knows fewer sections.
+/// Strips comments and empty sections from a configuration, because an older build knows fewer sections.
 fn bare(text: &str) -> String {
     let (mut out, mut section) = (String::new(), "");
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -89,18 +89,18 @@ impl Counts {
 }
 
 impl Cluster {
-    /// `n` servers, ready, with these settings other than the default.
+    /// Starts `n` servers with these non-default settings, and waits until they are ready.
     pub(crate) fn start(n: u8, settings: &[(&str, &str)]) -> Result<Self, Failure> {
         Self::start_each(n, settings, &[])
     }
 
-    /// The same with another `ordain` than the one that was built with this benchmark.
+    /// Like `start`, but with a different `ordain` binary than the one built with this benchmark.
     pub(crate) fn start_program(program: &Path, n: u8, settings: &[(&str, &str)]) -> Result<Self, Failure> {
         Self::start_anew(program, n, settings, &[])
     }
 
-    /// The same, each with settings of its own (`section.key=value`), by place. Ports that were free and are not any more, since
-    /// others start servers here too, are given up for others.
+    /// Like `start`, with extra settings for each server (`section.key=value`), by place. If another process takes the
+    /// chosen ports first, it retries with others.
     pub(crate) fn start_each(n: u8, settings: &[(&str, &str)], each: &[Vec<String>]) -> Result<Self, Failure> {
         Self::start_anew(super::ordain(), n, settings, each)
     }
@@ -164,7 +164,7 @@ impl Cluster {
         let is_ready = |log: &PathBuf| fs::read_to_string(log).is_ok_and(|text| text.contains("ready: instance"));
         let mut ended = None;
         process::wait_for(PATIENCE, || {
-            // One that ended keeps the others waiting: it has the reason.
+            // A server that ended keeps the others waiting, and its log has the reason.
             ended = self.servers.iter_mut().position(|server| server.ended().is_some());
             ended.is_some() || logs.iter().all(is_ready)
         });
@@ -173,7 +173,7 @@ impl Cluster {
         late.map_or(Ok(()), |at| Err(told(at).into()))
     }
 
-    /// Where its clients find it.
+    /// The addresses for clients.
     pub(crate) fn addresses(&self) -> &Addresses {
         &self.addresses
     }
@@ -183,7 +183,7 @@ impl Cluster {
         self.servers.iter().map(Process::pid).collect()
     }
 
-    /// The figures a server keeps.
+    /// The path of a server's stats file.
     pub(crate) fn stats(&self, id: u8) -> PathBuf {
         self.dir.path().join(format!("state-{id}")).join(file_name(id))
     }
@@ -200,7 +200,7 @@ impl Cluster {
         self.base + template::PORTS * (u16::from(id) - 1)
     }
 
-    /// How the servers move datagrams and wait, in their own words.
+    /// The servers' engine and waiting mode, from the log.
     pub(crate) fn engine(&self) -> String {
         let said = self.said(1);
         let line = said.lines().find_map(|line| Some(line[line.find("uring")?..].to_owned()));

@@ -2,9 +2,9 @@
 //!
 //! **Why not a [`Generator`](ordain::client::load::Generator) each.** A hundred of them would be a hundred threads and rings on
 //! the processors that they measure. Here all share one ring and one socket; a datagram names the principal that it is for.
-//! **Why every request is kept.** How quickly a cluster settles is seen in the order of its answers, not in their median.
-//! **What a request that is held back becomes.** Its client drops it, as a program does that is told to wait.
-//! **Limits**: retries are looked at every [`TICK`]. **Not here**: what the requests tell (`settling`, the benchmark).
+//! **Why every request is recorded.** The settling time shows in the sequence of answers, not in their median.
+//! **Requests that are held back** are dropped by their client, as a program would do when told to wait.
+//! **Limits**: retries are checked every [`TICK`]. **Not here**: evaluating the requests (`settling`, the benchmark).
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -28,11 +28,11 @@ use super::cluster::{Cluster, PATIENCE};
 
 /// How often retries and timeouts are looked at.
 const TICK: Span = Span::millis(1);
-/// Requests that are due within so short a time share a turn.
+/// Requests that are due within this interval share a turn.
 const PACE: Span = Span::micros(64);
-/// When a request without an answer is given up.
+/// The request timeout.
 const TIMEOUT: Span = Span::secs(2);
-/// Datagrams taken before requests that are due are looked at again.
+/// Number of datagrams read before checking again for due requests.
 const BATCH: usize = 64;
 /// Where the principal stands in a datagram between a client and a server: the same in all versions (`wire::envelope`).
 const PRINCIPAL: std::ops::Range<usize> = 16..24;
@@ -58,11 +58,11 @@ pub(crate) enum Fate {
 /// A request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asked {
-    /// The place of its client.
+    /// The index of its client.
     pub(crate) client: usize,
     /// When it was due, from the beginning of the run.
     pub(crate) due: Span,
-    /// From then until its end.
+    /// The time from `due` until the request ended.
     pub(crate) took: Span,
     pub(crate) fate: Fate,
 }
@@ -70,7 +70,7 @@ pub(crate) struct Asked {
 /// The clients.
 pub(crate) struct Crowd {
     clients: Vec<Machine>,
-    /// Their places, by principal.
+    /// The clients' indices, by principal.
     places: HashMap<u64, usize>,
     servers: Vec<SocketAddr>,
     ring: Uring,
@@ -80,7 +80,7 @@ pub(crate) struct Crowd {
     transactions: u64,
 }
 
-/// What a client has before it.
+/// A client's remaining schedule.
 struct Plan<'a> {
     stretches: &'a [Stretch],
     start: LocalTime,
@@ -105,7 +105,7 @@ impl<'a> Plan<'a> {
         self.go_on();
     }
 
-    /// Leaves the stretches that are over.
+    /// Skips the stretches that are over.
     fn go_on(&mut self) {
         while let Some((first, rest)) = self.stretches.split_first() {
             let end = self.start.plus(first.until);
@@ -120,13 +120,13 @@ impl<'a> Plan<'a> {
 }
 
 fn schedule(seed: u64, stretch: Option<&Stretch>, start: LocalTime) -> Schedule {
-    // Of no requests the next one is due in a quarter of an hour, when every stretch is over.
+    // At a rate of zero, the next request is due in a quarter of an hour, after every stretch is over.
     let rate = stretch.map_or(0.0, |stretch| stretch.rate).max(0.001);
     Schedule::new(seed, Arrival::Poisson, rate, start)
 }
 
 impl Crowd {
-    /// A client for each of these principals, with so many sessions each, all open.
+    /// Connects a client for each of these principals, and opens `sessions` sessions for each.
     pub(crate) fn connect(cluster: &Cluster, principals: &[String], sessions: usize) -> Result<Self, Failure> {
         let Addresses { servers, payload_max, .. } = cluster.addresses().clone();
         let key = Configuration::load(&cluster.config(), &[])?.cluster_key()?;
@@ -138,7 +138,7 @@ impl Crowd {
             let mut config = Config::new(servers.len(), name.clone(), *identity.key(), own);
             config.sessions = sessions;
             if sessions == 1 {
-                // As a Tx host's client begins: not all with the same server.
+                // Like real Tx hosts, the clients do not all start with the same server.
                 config.sessions_at_once = 1;
             }
             config.in_flight_max = IN_FLIGHT_MAX / principals.len();
@@ -178,7 +178,7 @@ impl Crowd {
         Ok(())
     }
 
-    /// Lets every client ask as planned, its plan at its place, and waits for the last end.
+    /// Runs each client with the plan at its index, and waits until the last request has ended.
     pub(crate) fn run(&mut self, plans: &[Vec<Stretch>]) -> Vec<Asked> {
         let start = clock::monotonic();
         let mut plans: Vec<Plan<'_>> =

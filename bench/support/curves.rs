@@ -23,12 +23,12 @@ pub(crate) struct Panel {
 const WIDTH: f64 = 900.0;
 const LEFT: f64 = 60.0;
 const RIGHT: f64 = 610.0;
-/// Of a panel, with its title above it.
+/// The height of a panel, including its title.
 const HEIGHT: f64 = 250.0;
 const TITLE: f64 = 40.0;
-/// Below the last panel.
+/// The space below the last panel.
 const FOOT: f64 = 56.0;
-/// Told apart by those who see few colours, too.
+/// Colours that colour-blind people can distinguish.
 const COLOURS: [&str; 3] = ["#000000", "#0072b2", "#d55e00"];
 
 /// The text of a drawing under construction.
@@ -46,7 +46,7 @@ impl Drawing {
     }
 }
 
-/// How values become places of the vertical axis, from 0 at its foot to 1, and what is written at it.
+/// Maps values to positions on the vertical axis, from 0 at the bottom to 1, and chooses its labels.
 struct Scale {
     is_logarithmic: bool,
     least: f64,
@@ -136,7 +136,7 @@ fn draw(out: &mut Drawing, panel: &Panel, top: f64, places: &[f64], x: &dyn Fn(f
     }
     out.put(&format!("<path d=\"M{LEFT} {top}V{bottom}H{RIGHT}\" fill=\"none\" stroke=\"black\"/>"));
     for curve in panel.curves.iter().filter(|curve| !curve.points.is_empty()) {
-        // Nothing has no place on a logarithmic axis.
+        // Zero cannot be shown on a logarithmic axis.
         let shown = curve.points.iter().filter(|(_, value)| *value > 0.0 || !scale.is_logarithmic);
         let points: Vec<(f64, f64)> = shown.map(|(at, value)| (x(*at), y(*value))).collect();
         let path: Vec<String> = points.iter().map(|(x, y)| format!("{x:.1} {y:.1}")).collect();

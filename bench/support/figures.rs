@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 /// Figures of one run, by name.
 pub(crate) type Figures = BTreeMap<&'static str, f64>;
 
-/// The median of several runs, and between what they lay.
+/// The median and range of several runs.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Spread {
     pub(crate) median: f64,
@@ -21,7 +21,7 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
-    /// Of these; all zero if there are none.
+    /// The spread of these values; all zero if there are none.
     pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Self {
         let mut sorted: Vec<f64> = values.into_iter().filter(|value| value.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);
@@ -40,14 +40,14 @@ pub(crate) fn judged(found: Spread, reached: bool) -> Value {
     if found.runs == 0 { Value::Null } else { json!(reached) }
 }
 
-/// Four digits: more would be noise.
+/// Rounds to four significant digits. More would be noise.
 pub(crate) fn round(value: f64) -> f64 {
     if value == 0.0 || !value.is_finite() {
         return 0.0;
     }
     let digits = value.abs().log10().floor().clamp(-9.0, 9.0);
     let unit = 10_f64.powf(digits - 3.0);
-    // Through text, so that no digits of the binary fraction come back.
+    // Convert through text, so that binary rounding adds no digits.
     let text = format!("{:.*}", if digits < 3.0 { 12 } else { 0 }, (value / unit).round() * unit);
     text.parse().unwrap_or(value)
 }
@@ -66,7 +66,7 @@ pub(crate) fn spread(runs: &[Figures], name: &str) -> Spread {
     Spread::of(runs.iter().filter_map(|run| run.get(name).copied()))
 }
 
-/// How often the figure of the second is that of the first, pair by pair.
+/// The spread of the ratios of each pair's second figure to its first.
 pub(crate) fn ratios(pairs: &[(Figures, Figures)], name: &str) -> Spread {
     let ratio = |(base, run): &(Figures, Figures)| Some(run.get(name)? / base.get(name).filter(|base| **base > 0.0)?);
     Spread::of(pairs.iter().filter_map(ratio))

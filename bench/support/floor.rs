@@ -1,15 +1,15 @@
-//! The bare floor: the least that any server with the same datagrams and the same waiting can do on this host.
+//! The floor: the lowest cost possible on this host for any server with the same datagrams and the same waiting mode.
 //!
-//! Each node is a process of its own, on the product's own rings, parked, and does no work but to copy:
+//! Each node is a separate process that uses the product's rings, sleeps when idle, and only copies:
 //!
 //! ```text
 //! pair     client -> server -> client
 //! commit   client -> server -> every peer -> server -> client, all peers awaited
 //! ```
 //!
-//! **Why these.** *commit* is one exchange between servers, as ordering needs; its client has intended starts, wakes and
-//! spins as the generator does, so that a ratio to it is about servers. *pair* with many in flight is an echo server: what
-//! the stack carries with one request a datagram.
+//! **Why these.** *commit* is the one exchange between servers that ordering needs. Its client schedules requests,
+//! wakes and spins like the generator, so a ratio to it reflects only the servers. *pair* with many requests in flight
+//! is an echo server, which shows the stack's throughput with one request per datagram.
 //! **Invariants**: a node ends when its time is up, or with its parent.
 //! **Limits**: [`SLOTS`] requests in flight. **Not here**: authentication, loss (what is lost is counted as unanswered).
 
@@ -39,9 +39,9 @@ pub(crate) const SLOTS: usize = 4_096;
 pub(crate) const BYTES: usize = 104;
 /// Nodes live no longer than this, whatever happens.
 const LIFE: Span = Span::secs(600);
-/// How early the client wakes for a start, then to spin, as the generator does at low rates.
+/// How long before a scheduled request the client wakes and starts to spin, like the generator at low rates.
 const SPIN: Span = Span::micros(40);
-/// Answers that have not come so long after the last request are lost.
+/// Answers that have not arrived this long after the last request count as lost.
 const LAST_ANSWERS: Span = Span::millis(200);
 const BUFFER_BYTES: usize = 4 << 20;
 const BATCH: usize = 64;
@@ -52,7 +52,7 @@ const FRAME: u8 = 2;
 const ACK: u8 = 3;
 const RESPONSE: u8 = 4;
 
-/// What a datagram says: its kind, its slot, its number there.
+/// The content of a datagram: its kind, slot and request number.
 #[derive(Clone, Copy)]
 struct Message {
     kind: u8,
@@ -96,7 +96,7 @@ fn ring(address: SocketAddr, coalesce: Coalesce) -> Result<Uring, Failure> {
 /// The first argument of a node that is to move every datagram singly.
 const SINGLY: &str = "singly";
 
-/// A node: perhaps [`SINGLY`], its own address, then those of its peers.
+/// Runs a node. Arguments: optionally [`SINGLY`], its own address, then its peers' addresses.
 pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
     let (coalesce, arguments) = match arguments.split_first() {
         Some((first, rest)) if first == SINGLY => (Coalesce::Off, rest),
@@ -120,7 +120,7 @@ pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
         }) > 0
         {
             for (to, message) in out.drain(..) {
-                // What finds no buffer is lost, and counted by the client.
+                // A datagram without a free buffer is lost, and the client counts that.
                 let _refused = ring.send(ONE, to, &mut |buffer| message.write(buffer)).is_err();
             }
         }
@@ -176,12 +176,12 @@ impl Floor {
         Self::start(1, Coalesce::Both)
     }
 
-    /// The same, whose datagrams pass the stack one by one.
+    /// An echo server whose datagrams pass the stack one by one.
     pub(crate) fn pair_singly() -> Result<Self, Failure> {
         Self::start(1, Coalesce::Off)
     }
 
-    /// `n` servers; whichever is asked awaits all others.
+    /// `n` servers. The one that gets a request waits for all others.
     pub(crate) fn commit(n: u16) -> Result<Self, Failure> {
         Self::start(n, Coalesce::Both)
     }
@@ -226,7 +226,7 @@ impl Floor {
         Meter::start(self.nodes.iter().map(Process::pid).collect())
     }
 
-    /// Takes answers that have come; `taken` is told the slots that are free again.
+    /// Reads the answers that have arrived, and adds their freed slots to `taken`.
     fn take(&mut self, taken: &mut Vec<usize>) {
         let Self { ring, recorder, awaited, addresses, .. } = self;
         ring.fetch();
@@ -300,7 +300,7 @@ impl Floor {
         }
     }
 
-    /// `window` requests in flight for `duration`, after a quarter of that as a warm-up: the rate it carries.
+    /// Measures throughput with `window` requests in flight for `duration`, after a warm-up of a quarter of that.
     pub(crate) fn closed(&mut self, window: usize, duration: Span) -> Result<Figures, Failure> {
         self.run_closed(window, Span::new(duration.get() / 4))?;
         let meter = self.meter();
@@ -322,7 +322,7 @@ impl Floor {
             if free.len() > before {
                 progress = now;
             } else if now.since(progress) > LAST_ANSWERS && now < end {
-                // Everything in flight is lost: begin anew, so that loss shows as a low rate and not as a hang.
+                // All requests in flight are lost. Start over, so that loss shows as a low rate and not as a hang.
                 self.awaited.fill(None);
                 free = (0..window.min(SLOTS)).rev().collect();
                 progress = now;

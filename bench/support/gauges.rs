@@ -1,4 +1,4 @@
-//! What running servers say of themselves, read from their stats files without asking them anything.
+//! Reads the metrics of running servers from their stats files, without sending them anything.
 //!
 //! **Not here**: what they counted when they ended (`cluster`).
 
@@ -24,19 +24,19 @@ pub(crate) struct Gauges {
     peer_ports: Vec<u16>,
 }
 
-/// What must not happen because clients ask too much: counted by all servers together since their start.
+/// Events that overload must not cause, counted over all servers since their start.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Troubles {
     /// Changes of configuration, counted once each.
     pub(crate) epochs: f64,
-    /// Servers that others took for dead.
+    /// Times a server was suspected by another.
     pub(crate) suspicions: f64,
-    /// Datagrams between servers that were dropped for want of room: in the kernel, or in a server.
+    /// Datagrams between servers that were dropped at a full queue, in the kernel or in a server.
     pub(crate) peer_drops: f64,
 }
 
 impl Troubles {
-    /// What has come since.
+    /// The increase since `before`.
     pub(crate) fn since(self, before: Self) -> Self {
         Self {
             epochs: self.epochs - before.epochs,
@@ -49,9 +49,9 @@ impl Troubles {
 /// Flow control at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Flow {
-    /// The lag that is aimed at, in microseconds: the greatest of all servers'.
+    /// The target lag in microseconds: the maximum over all servers.
     pub(crate) target_us: f64,
-    /// The lag that governs, likewise.
+    /// The governing lag in microseconds: the maximum over all servers.
     pub(crate) governing_us: f64,
     /// The server that governs, as most servers see it.
     pub(crate) slowest: u64,
@@ -100,13 +100,13 @@ impl Gauges {
     }
 }
 
-/// Does some work, and notes meanwhile how flow control is: so long after the beginning, it was so.
+/// Runs `work` while sampling flow control. Each sample comes with its time since the start.
 pub(crate) fn watched<T>(gauges: &Gauges, work: impl FnOnce() -> T) -> (T, Vec<(Span, Flow)>) {
     let (start, is_over) = (clock::monotonic(), AtomicBool::new(false));
     thread::scope(|scope| {
         let watching = scope.spawn(|| {
             let mut seen = Vec::new();
-            // Relaxed: nothing else hangs on it.
+            // Relaxed: the flag guards no other data.
             while !is_over.load(Ordering::Relaxed) {
                 seen.push((clock::monotonic().since(start), gauges.flow()));
                 thread::park_timeout(EVERY);

@@ -1,8 +1,9 @@
-//! Loading a cluster from this process, and what an entry cost.
+//! Generates load on a cluster from this process, and measures the cost per entry.
 //!
-//! **Why in this process.** The generator is the library that `ordain load` is; its processor time is part of what an
-//! entry costs, and is measured by itself.
-//! **Why two phases.** A first short one warms sessions, tables and branch predictors, and tells the rate to plan with.
+//! **Why in this process.** The generator is the library behind `ordain load`. Its processor time is part of an entry's
+//! cost, and is measured separately.
+//! **Why two phases.** A short first phase warms up sessions, tables and branch predictors, and gives the rate for
+//! planning the second.
 //! **Limits**: sessions carry 64 requests each, so windows are multiples of 64.
 
 use std::collections::BTreeMap;
@@ -22,12 +23,12 @@ use super::process::{Meter, resident_mb};
 
 /// Requests of the first phase of a closed run.
 const FIRST: f64 = 40_000.0;
-/// The same where servers may be slow.
+/// Requests of the first phase when servers may be slow.
 const FEW: f64 = 8_000.0;
-/// How much faster than it is worked off a closed run's backlog is offered.
+/// A closed run offers requests this many times faster than they are served.
 const OFFER: f64 = 3.0;
 
-/// What is asked, and how.
+/// The shape of the requests, and how they are sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     /// Participants of a transaction.
@@ -40,7 +41,7 @@ pub(crate) struct Shape {
     pub(crate) sessions: usize,
     /// Whether datagrams to one destination pass the stack as one, at the generator and at the servers.
     pub(crate) offload: Coalesce,
-    /// When a request without an answer is given up.
+    /// The request timeout.
     pub(crate) timeout: Span,
 }
 
@@ -87,7 +88,7 @@ pub(crate) fn open(cluster: &Cluster, shape: Shape, rate: f64, duration: Span) -
     measured(cluster, &mut generator, Phase { rate, warmup: Span::default(), duration })
 }
 
-/// A rate, a warm-up and the time measured after it, every request of both in the trace; `begin` is told when it begins.
+/// Runs a warm-up and a measured period at `rate`, and traces every request of both. Calls `begin` at the start.
 pub(crate) fn traced(
     cluster: &Cluster,
     shape: Shape,
@@ -100,8 +101,8 @@ pub(crate) fn traced(
     run(&mut generator, Phase { rate, warmup, duration })
 }
 
-/// As much as a window of `sessions` times 64 carries, or as the servers take, for about `duration`: more than that is due at
-/// once, and worked off. Latency is the service time, since nothing had to be due when it was.
+/// Runs for about `duration`, as fast as a window of `sessions` times 64 or the servers allow, by working off a
+/// backlog. Latency is the service time, since the requests' due times are arbitrary.
 pub(crate) fn closed(cluster: &Cluster, shape: Shape, duration: Span) -> Result<Figures, Failure> {
     let mut generator = generator(cluster, shape)?;
     let moment = Span::millis(20);
@@ -118,8 +119,9 @@ pub(crate) fn closed(cluster: &Cluster, shape: Shape, duration: Span) -> Result<
     Ok(figures)
 }
 
-/// What fresh servers with these settings carry at most: the best of several runs, since a neighbour's moment must not make light
-/// of what is measured in parts of it. Flow control is off, so that the window of `sessions` times 64 stays full.
+/// The capacity of fresh servers with these settings. It is the best of several runs, so that a noisy neighbour does
+/// not make the loads derived from it too light. Flow control is off, so that the window of `sessions` times 64 stays
+/// full.
 pub(crate) fn capacity(
     servers: u8,
     settings: &[(&str, &str)],
@@ -148,7 +150,7 @@ fn scaled(span: Span, by: f64) -> Span {
     Span::new((count(span.get()) * by) as u64)
 }
 
-/// One phase; two numbers for one request are a failure.
+/// Runs one phase. Fails if a request got two numbers.
 pub(crate) fn run(generator: &mut Generator, phase: Phase) -> Result<Report, Failure> {
     let report = generator.run(phase, &|| false, &mut |_| ())?;
     if report.duplicates + report.contradictions > 0 {
@@ -198,9 +200,9 @@ pub(crate) fn latencies(report: &Report) -> Figures {
     ])
 }
 
-/// What the servers' own counters say an entry took: datagrams among them, acknowledgements, system calls.
+/// The cost per entry by the servers' own counters: datagrams between them, acknowledgements and system calls.
 ///
-/// Beats are counted apart: they belong to time, not to entries.
+/// Heartbeats are counted separately, because they depend on time, not on entries.
 pub(crate) fn per_entry(counts: &Counts, n: u8) -> Figures {
     let entries = counts.of("stamped").max(1.0);
     let (riding, alone) = (counts.of("frame_datagrams"), counts.of("headers_alone"));

@@ -1,8 +1,8 @@
 //! What the benchmarks share: command line, header, rounds, processes and the bare floor.
 //!
-//! **Why.** A figure without its conditions means nothing: every object printed says commit, kernel, cores, engine,
-//! waiting, and what bare sockets do on the same host in the same minutes. What is compared is interleaved, so that a
-//! disturbed moment hits both sides; what is printed is a median beside the least and the greatest.
+//! **Why.** A figure means nothing without its conditions, so every printed object states the commit, kernel, cores,
+//! engine, waiting mode, and the results of bare sockets on the same host at the same time. Compared runs are
+//! interleaved, so that a disturbance hits both sides. Each result is a median with its minimum and maximum.
 //! **Invariants**: every process started ends with its owner, and with this program even if that is killed.
 //! **Limits**: one host, loopback. **Not here**: what each benchmark measures (`runs`).
 
@@ -49,7 +49,7 @@ type Job = (&'static str, fn(&[String]) -> Result<(), Failure>);
 /// Anything that ends a benchmark.
 pub(crate) type Failure = Box<dyn std::error::Error>;
 
-/// What every benchmark takes. Text for people is not printed: the object is, on one line or indented.
+/// The arguments of every benchmark. The only output is a JSON object, on one line or indented.
 #[derive(Clone, Debug, Parser)]
 #[command(about = "Prints one JSON object", bin_name = "cargo bench --bench NAME --")]
 pub(crate) struct Args {
@@ -74,13 +74,13 @@ pub(crate) struct Args {
     /// Requests a second (crash)
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
     pub(crate) rate: Option<u32>,
-    /// Cut a server off for so many seconds instead, and see when it is a member again: takes root and nftables (crash)
+    /// Cut a server off for this long instead, and time its return as a member; needs root and nftables (crash)
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=600))]
     pub(crate) cut: Option<u32>,
     /// Measure these parts alone (overload) [default: all]
     #[arg(long, value_name = "PART,..", value_enum, value_delimiter = ',')]
     pub(crate) parts: Vec<runs::overload::Part>,
-    /// Keep the figures of every round here, and add to those there are: a long run in pieces (overload)
+    /// Append each round's figures to this file, to split a long run into pieces (overload)
     #[arg(long, value_name = "FILE")]
     pub(crate) samples: Option<PathBuf>,
     /// An older `ordain`, whose servers are compared below saturation (overload)
@@ -89,13 +89,13 @@ pub(crate) struct Args {
     /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload)
     #[arg(long, value_name = "FILE")]
     pub(crate) before_stages: Option<PathBuf>,
-    /// What cargo adds
+    /// Added by cargo
     #[arg(long, hide = true)]
     bench: bool,
 }
 
 impl Args {
-    /// Rounds to make: as asked, else by whether it is to be quick.
+    /// The number of rounds: as requested, or else the default for a quick or a full run.
     pub(crate) fn rounds(&self, quick: u32, full: u32) -> u32 {
         self.rounds.unwrap_or(if self.quick { quick } else { full })
     }
@@ -126,7 +126,7 @@ pub(crate) fn main(bench: &str, ordain: &str, measure: Measure, job: Option<Job>
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // Nobody is left to tell if stderr is closed.
+            // If stderr is closed, the error cannot be reported.
             drop(writeln!(io::stderr(), "{bench}: {failure}"));
             ExitCode::FAILURE
         }

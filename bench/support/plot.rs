@@ -1,8 +1,9 @@
-//! A plot of rare events: their rate on a logarithmic scale, with what it may be for all that was seen.
+//! Plots the rates of rare events on a logarithmic scale, with their confidence bounds.
 //!
-//! **Why drawn here.** One kind of plot, of a few lines of SVG; a library for it would be built by everybody who runs a test.
-//! **What is shown.** A dot is a rate that was found, its bar reaches from bound to bound (95 % each way). Where none was found
-//! there is no rate: an open triangle stands at its upper bound, and points down.
+//! **Why drawn here.** This one kind of plot takes a few lines of SVG, and everybody who runs a test would have to
+//! build a library for it.
+//! **What is shown.** A dot is an observed rate, and its bar spans the bounds (95 % each way). If no event was
+//! observed, an open triangle at the upper bound points down.
 
 use std::fmt::Write as _;
 
@@ -26,9 +27,9 @@ const LEFT: f64 = 70.0;
 const RIGHT: f64 = 610.0;
 const TOP: f64 = 20.0;
 const BOTTOM: f64 = 400.0;
-/// The vertical axis reaches from here to 1.
+/// The number of decades that the vertical axis covers below 1.
 const DECADES: i32 = 8;
-/// Told apart by those who see few colours, too.
+/// Colours that colour-blind people can distinguish.
 const COLOURS: [&str; 7] = ["#000000", "#0072b2", "#56b4e9", "#009e73", "#d55e00", "#cc79a7", "#e69f00"];
 
 /// The drawing, as a file's text.

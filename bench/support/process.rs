@@ -22,7 +22,7 @@ const TICKS_PER_S: f64 = 100.0;
 /// A process that ends with its owner.
 pub(crate) struct Process(Child);
 
-/// A command whose process the kernel kills when this program ends, where util-linux is there to arrange it.
+/// A command whose process the kernel kills when this program ends, if util-linux is installed.
 pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     if !Path::new("/usr/bin/setpriv").exists() {
         return Command::new(program);
@@ -33,14 +33,14 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
 }
 
 impl Process {
-    /// Starts it, with what it prints in a file.
+    /// Starts the process, with its output redirected to `log`.
     pub(crate) fn start(command: &mut Command, log: &Path) -> io::Result<Self> {
         let file = File::create(log)?;
         let errors = file.try_clone()?;
         Ok(Self(command.stdin(Stdio::null()).stdout(file).stderr(errors).spawn()?))
     }
 
-    /// Its number.
+    /// Its process id.
     pub(crate) fn pid(&self) -> u32 {
         self.0.id()
     }
@@ -50,7 +50,7 @@ impl Process {
         self.0.try_wait().ok().flatten()
     }
 
-    /// Waits until it has ended; killed if it does not.
+    /// Waits for the process to end, and kills it after `patience`.
     pub(crate) fn wait(mut self, patience: Span) -> Option<ExitStatus> {
         let until = clock::monotonic().plus(patience);
         while clock::monotonic() < until {
@@ -62,7 +62,7 @@ impl Process {
         None
     }
 
-    /// SIGTERM; once, since a second one tells a server to end at once.
+    /// Sends SIGTERM. Call this only once: a second signal ends a server at once.
     pub(crate) fn ask(&self) {
         // A process that has ended already needs no asking.
         drop(Command::new("kill").arg("-TERM").arg(self.pid().to_string()).stderr(Stdio::null()).status());
@@ -76,7 +76,7 @@ impl Drop for Process {
     }
 }
 
-/// Waits until `done`, for so long at most.
+/// Waits until `done` returns true, for at most `patience`.
 pub(crate) fn wait_for(patience: Span, mut done: impl FnMut() -> bool) -> bool {
     let until = clock::monotonic().plus(patience);
     while !done() {
@@ -106,7 +106,7 @@ pub(crate) fn thread_ns() -> u64 {
     text.split_ascii_whitespace().next().and_then(|ns| ns.parse().ok()).unwrap_or(0)
 }
 
-/// Resident memory of a process in MB, the most it ever had.
+/// The peak resident memory of a process, in MB.
 pub(crate) fn resident_mb(pid: u32) -> Option<f64> {
     let text = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
@@ -122,7 +122,7 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// Begins.
+    /// Starts measuring.
     pub(crate) fn start(pids: Vec<u32>) -> Self {
         let mut meter = Self { pids, own_ns: 0, others_ns: 0 };
         (meter.own_ns, meter.others_ns) = meter.read();
@@ -134,7 +134,7 @@ impl Meter {
         (own, self.pids.iter().filter_map(|pid| cpu_ns(&pid.to_string())).sum())
     }
 
-    /// Microseconds used since: by this process, by the others.
+    /// Microseconds used since the start, by this process and by the others.
     pub(crate) fn used_us(&self) -> (f64, f64) {
         let (own, others) = self.read();
         (count(own.saturating_sub(self.own_ns)) / 1e3, count(others.saturating_sub(self.others_ns)) / 1e3)
@@ -149,12 +149,12 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// As it is.
+    /// Takes a sample now.
     pub(crate) fn now() -> Self {
         Self { at_ns: clock::monotonic().get(), busy_s: busy_s(), own_s: own_s() }
     }
 
-    /// Processors that neither this program nor anything it started has used since, on average.
+    /// The average number of processors that unrelated processes have used since this sample.
     pub(crate) fn others(&self) -> Option<f64> {
         let now = Self::now();
         let seconds = count(now.at_ns - self.at_ns) / 1e9;

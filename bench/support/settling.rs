@@ -1,9 +1,9 @@
-//! How a cluster serves at a level load, and how long it takes to get there after the load has changed.
+//! Measures a cluster's service at a steady load, and how long it takes to settle after the load has changed.
 //!
-//! **What settled means.** Requests are put in windows of [`WINDOW`] by when they were due. The cluster has settled with the first
-//! of [`IN_A_ROW`] windows in a row that are as the level is: as quick, give or take half, and with half as many answers at
-//! least. One quick window may be luck; one slow window later may be the host's.
-//! **Not here**: who asks (`crowd`).
+//! **What settled means.** Requests are grouped into windows of [`WINDOW`] by their due time. The cluster has settled
+//! at the first of [`IN_A_ROW`] consecutive windows that match the steady state: latency within 50 %, and at least half
+//! as many answers. One fast window may be luck, and a later slow one may be caused by the host.
+//! **Not here**: the clients (`crowd`).
 
 use ordain::protocol::Span;
 
@@ -12,7 +12,7 @@ use super::figures::count;
 
 /// The width of a window.
 const WINDOW: Span = Span::millis(5);
-/// So many windows must be as the level is.
+/// The number of consecutive windows that must match the steady state.
 const IN_A_ROW: usize = 5;
 
 /// What clients got during some time.
@@ -27,7 +27,7 @@ pub(crate) struct Level {
     pub(crate) unanswered: f64,
 }
 
-/// What became of the requests that were due from then until then.
+/// Summarises the requests that were due between `from` and `to`.
 pub(crate) fn level<'a>(asked: impl IntoIterator<Item = &'a Asked>, from: Span, to: Span) -> Level {
     let (mut took, mut offered, mut unanswered) = (Vec::new(), 0_u32, 0_u32);
     for asked in asked.into_iter().filter(|asked| asked.due >= from && asked.due < to) {

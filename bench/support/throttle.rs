@@ -1,6 +1,6 @@
 //! A process that gets a part of its processor time only, as a container over its quota does.
 //!
-//! **How.** It is stopped and let go on in turn. Both are short, so that it is slow and not silent.
+//! **How.** The process is stopped and continued in turn. Both periods are short, so it appears slow but not silent.
 #![expect(unsafe_code, reason = "kill, which has no safe name")]
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use ordain::protocol::Span;
 /// How long it runs at a time.
 const RUN: Duration = Duration::from_micros(700);
 
-/// For so long the process runs one part of the time in `parts`. It runs freely afterwards.
+/// Lets the process run only 1/`parts` of the time, for `span`. It runs freely afterwards.
 pub(crate) fn throttle(pid: u32, parts: u32, span: Span) {
     let until = clock::monotonic().plus(span);
     while clock::monotonic() < until {
@@ -23,7 +23,7 @@ pub(crate) fn throttle(pid: u32, parts: u32, span: Span) {
 
 fn signal(pid: u32, signal: libc::c_int) {
     let Some(pid) = libc::pid_t::try_from(pid).ok().filter(|pid| *pid > 1) else { return };
-    // SAFETY: it takes no pointers. The process is a child of this one that was not waited for, so its number is its own.
+    // SAFETY: it takes no pointers. The process is an unreaped child of this one, so its id has not been reused.
     let sent = unsafe { libc::kill(pid, signal) };
     debug_assert!(sent == 0, "a child takes signals");
 }

@@ -71,7 +71,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
 }
 
-/// Reads a configuration; what is no text file at all is told as such.
+/// Reads a configuration, with a specific error if the path is not a text file.
 ///
 /// # Errors
 /// What is wrong with it.
@@ -79,7 +79,7 @@ pub(super) fn load(path: &Path, set: &[String]) -> Result<Config, Error> {
     Config::load(path, set).map_err(|faults| no_text(path).unwrap_or_else(|| faults.into()))
 }
 
-/// Why a file that cannot be read as a configuration never could be: a directory, or no text.
+/// The error for a path that is a directory or a binary file, if it is one.
 fn no_text(path: &Path) -> Option<Error> {
     let say = |why: &str| Error::usage(format!("{}: cannot be read: {why}", path.display()));
     if path.is_dir() {
@@ -90,12 +90,12 @@ fn no_text(path: &Path) -> Option<Error> {
     }
     let mut bytes = Vec::new();
     Open::open(path).ok()?.take(BYTES_LOOKED_AT).read_to_end(&mut bytes).ok()?;
-    // A character cut off at the end has no length.
+    // Accept a character that is cut off at the end: its error has no length.
     let is_text = std::str::from_utf8(&bytes).map_or_else(|error| error.error_len().is_none(), |_| true);
     (!is_text).then(|| say("it is not text (UTF-8); give a configuration such as `ordain init DIR` writes"))
 }
 
-/// How far a file is looked at for whether it is text.
+/// Number of bytes read to decide whether a file is text.
 const BYTES_LOOKED_AT: u64 = 1 << 20;
 
 /// A configuration with faults: wrong usage, or no permission.
@@ -126,7 +126,7 @@ fn check(file: &File) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says aloud, on stderr, that nothing is authenticated.
+/// Warns on stderr if authentication is off.
 pub(super) fn warn_if_open(config: &Config) {
     if config.settings().cluster.auth == Auth::None {
         out::note(format_args!(
@@ -147,7 +147,7 @@ fn show(file: &File, json: bool) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// As a file that says the same: what is shown can be checked, or run.
+/// Formats the configuration as an equivalent TOML file, which can be checked or run.
 fn as_toml(config: &Config) -> String {
     let line = |setting: String, note: String| format!("{setting:<44} # {note}\n");
     let mut text = String::new();
@@ -171,7 +171,7 @@ fn as_toml(config: &Config) -> String {
     text
 }
 
-/// What users may want to know and cannot set.
+/// Limits that users may want to know but cannot set.
 const CONSTANTS: [(&str, usize, &str); 3] = [
     ("window", WINDOW, "requests in flight in a session"),
     ("participants_max", PARTICIPANTS_MAX, "participants of a transaction"),

@@ -55,7 +55,7 @@ pub struct Args {
     /// The measured time
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     duration: Span,
-    /// Kill one server half-way, start it again later, and tell how long nobody was answered
+    /// Kill one server half-way, restart it later, and report how long answers paused
     #[arg(long)]
     crash: bool,
     /// Override a setting of the servers; may be given several times
@@ -94,10 +94,10 @@ struct Json<'a> {
 /// If servers do not start, or the trace cannot be written.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if args.crash && args.servers == 1 {
-        return Err(Error::usage("--crash: without a second server nothing goes on; give --servers 3"));
+        return Err(Error::usage("--crash: a single server cannot survive a crash; give --servers 3"));
     }
     let stop = Interrupt::catch()?;
-    // Before any server is started: nobody should wait for a file that cannot be.
+    // Check the trace file before starting any server, so that a bad path fails at once.
     let output = args.trace.as_deref().map(|path| Output::plan("--trace", path, Kind::Trace)).transpose()?;
     let mut servers = Servers::start(args.servers, &args.set, &stop)?;
     out::note(format_args!(
@@ -115,7 +115,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let cost = crash.map(|crash| Ok::<_, Error>(crash.cost(&trace::read(&trace_path)?))).transpose()?;
     let traces = [Trace::open(&trace_path)?];
     let judged = check(&traces, Options { from: Some(OrderNo::new(1)), ..Options::default() })?;
-    // An order of nothing proves nothing, and neither does one of servers that did not end well.
+    // The run proves nothing if no request was ordered or a server did not exit cleanly.
     let verified = judged.verified() && judged.ordered > 0 && ended_well;
     if args.json {
         let json = Json { report: &report, verified, crash: cost, interrupted };
@@ -148,7 +148,7 @@ fn seconds(span: Span) -> String {
     format!("{} s", crate::client::stats::seconds(span))
 }
 
-/// The load, and beside it the crash if one is wanted.
+/// Runs the load, and the crash alongside it if requested.
 fn load(
     args: &Args,
     servers: &mut Servers,
@@ -185,7 +185,7 @@ fn load(
     if !args.crash {
         return Ok((load()?, None));
     }
-    // The load has a thread of its own, and not the crash: a server must not be started by one that ends before it.
+    // The crash stays on this thread, because the thread that starts a server must outlive it.
     thread::scope(|scope| {
         let loading = scope.spawn(load);
         let ended = || loading.is_finished() || stop.is_set();

@@ -22,7 +22,7 @@ pub enum Status {
     Usage = 2,
     /// No quorum, or not reachable in time.
     Unreachable = 69,
-    /// The system does not permit it.
+    /// Permission denied.
     Permission = 77,
 }
 
@@ -36,7 +36,7 @@ impl From<Status> for ExitCode {
 #[derive(Debug)]
 pub struct Error {
     status: Status,
-    /// `None`: nothing to say (the reader of our output has gone).
+    /// `None`: print no message (stdout was closed by its reader).
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
@@ -117,7 +117,8 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Output that cannot be written ends the command: in silence and well if the reader has gone, else as a failure.
+/// A failed write to stdout ends the command: silently and successfully if the reader closed it, otherwise as a
+/// failure.
 impl From<Broken> for Error {
     fn from(broken: Broken) -> Self {
         match broken {

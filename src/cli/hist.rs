@@ -1,4 +1,4 @@
-//! `ordain hist`: interval logs, as `ordain load --hist` and servers write them and other HdrHistogram readers read them.
+//! `ordain hist`: tools for interval logs, which `ordain load --hist` and servers write in the HdrHistogram format.
 //!
 //! **Not here**: the format, and what is done with it ([`crate::hist`]).
 
@@ -70,7 +70,7 @@ struct Plot {
     output: Option<PathBuf>,
 }
 
-/// Does what is asked with logs.
+/// Runs the subcommand.
 ///
 /// # Errors
 /// If a log cannot be read, or the result cannot be written.
@@ -127,7 +127,7 @@ fn plotted(args: &Plot) -> Result<ExitCode, Error> {
     Ok(Status::Done.into())
 }
 
-/// The format of pictures that a name promises and that is not SVG.
+/// The image format that a file's extension implies, unless it is SVG or unknown.
 fn foreign_ending(path: &Path) -> Option<&'static str> {
     let ending = path.extension()?.to_str()?.to_ascii_lowercase();
     [("png", "PNG"), ("jpg", "JPEG"), ("jpeg", "JPEG"), ("gif", "GIF"), ("webp", "WebP"), ("pdf", "PDF")]
@@ -135,7 +135,7 @@ fn foreign_ending(path: &Path) -> Option<&'static str> {
         .find_map(|(known, format)| (known == ending).then_some(format))
 }
 
-/// Reads a log, and says so if its last row is missing, or there is none.
+/// Reads a log; warns if its last row is cut short or it has no rows.
 fn read(path: &Path) -> Result<Log, Error> {
     let log = Log::read(path)?;
     if log.is_cut {
@@ -150,7 +150,7 @@ fn tell_cut(path: &Path) {
     out::note(format_args!("ordain: {}: the last row is cut short, and left out", path.display()));
 }
 
-/// A log that cannot be read is a mistake in usage, or forbidden.
+/// An unreadable log is a usage or permission error.
 impl From<ReadError> for Error {
     fn from(error: ReadError) -> Self {
         match &error {

@@ -37,7 +37,7 @@ pub struct Args {
     base_port: u16,
 }
 
-/// Why there is no new cluster.
+/// Why the cluster's files were not created.
 #[derive(Debug, thiserror::Error)]
 enum InitError {
     #[error("{got} servers: allowed is 1, 3, 5 or 7; a cluster of n goes on while more than half are up")]
@@ -58,7 +58,7 @@ enum InitError {
 /// Writes the files.
 ///
 /// # Errors
-/// If one is there already, cannot be written, or the cluster asked for cannot be.
+/// If a file exists already or cannot be written, or the requested cluster is invalid.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let loopback = || vec!["127.0.0.1".to_owned(); usize::from(args.servers)];
     let hosts = args.hosts.as_deref().map_or_else(loopback, hosts);
@@ -67,10 +67,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         set.push(("ledger.profile", "laptop"));
     }
     if hosts.iter().any(|host| host.parse::<Ipv6Addr>().is_ok()) {
-        // Its headers are 20 bytes longer.
+        // IPv6 headers are 20 bytes longer.
         set.push(("wire.payload", "1452"));
     }
-    // What a program writes does not belong in /etc, where the unit's servers could not write either.
+    // State does not belong in /etc, and servers run by the systemd unit cannot write there.
     if std::path::absolute(&args.dir).is_ok_and(|dir| dir.starts_with("/etc")) {
         set.push(("state_dir", "/var/lib/ordain/state-{id}"));
     }
@@ -85,7 +85,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         .and_then(|new| keys::create_cluster(&key, &new))
         .map_err(|error| keygen::created("DIR", &key, error))?;
     if let Err(error) = regular::create(&config, &text, 0o666) {
-        // A key alone would keep the next try from making both.
+        // A leftover key would make the next attempt fail.
         let _not_there_either_way = fs::remove_file(&key);
         return Err(Error::file("DIR", &config, &error));
     }
@@ -104,7 +104,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The hosts as listed. An empty place between two commas stays one, so that it is refused: a variable may have been empty.
+/// Splits the list of hosts. Keeps an empty item so that it is refused: a shell variable may have been empty.
 fn hosts(list: &[String]) -> Vec<String> {
     let mut hosts = Vec::new();
     for text in list {

@@ -1,4 +1,4 @@
-//! `ordain keygen`: a new cluster key, or the key of one principal derived from it, or one between it and a participant.
+//! `ordain keygen`: makes a cluster key, or derives the key of a principal, or of a principal and a participant.
 //!
 //! **Invariants.** No key is ever printed; a key file is created with mode 600 and never overwritten.
 

@@ -46,13 +46,13 @@ Exit status 1: a number was given twice, all was refused, the target was missed,
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// Requests a second, or `max`: search for the highest whose 99 % point stays under the target
+    /// Requests a second, or `max`: search for the highest rate whose p99 stays under the target
     #[arg(long, value_name = "R|max")]
     rate: Rate,
     /// The measured time; with `max`, of the whole search
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = span)]
     duration: Span,
-    /// Time at the same rate before it, which is in no figure
+    /// Unmeasured time at the same rate before the measured time
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span)]
     warmup: Span,
     /// Sessions; each has up to 64 requests in flight, and those of earlier runs count until ledger.session_ttl
@@ -76,13 +76,13 @@ pub struct Args {
     /// Requests in one datagram at most; `auto`: what fits
     #[arg(long, value_name = "K|auto", default_value = "auto", value_parser = per_datagram)]
     per_datagram: PerDatagram,
-    /// Whether datagrams to one server pass the network stack as one: both ways, when sent only, or never
+    /// Coalesce datagrams to one server in the network stack: both ways, only when sending, or never
     #[arg(long, value_name = "both|send|off", default_value = "both", value_parser = offload)]
     offload: Coalesce,
-    /// How starts are spread
+    /// How the start times of requests are spread
     #[arg(long, value_name = "poisson|uniform", default_value = "poisson", value_parser = arrival)]
     arrival: Arrival,
-    /// When a request without an answer is given up
+    /// How long to wait for a request's answer
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     timeout: Span,
     /// Write latencies second by second, in the HdrHistogram log format
@@ -94,7 +94,7 @@ pub struct Args {
     /// Write one page with figures, pictures, settings and machine, to send to a colleague
     #[arg(long, value_name = "FILE.html")]
     report: Option<PathBuf>,
-    /// The 99 % point that must not be exceeded [with `max`: 10ms]
+    /// The p99 latency that must not be exceeded [with `max`: 10ms]
     #[arg(long, value_name = "TIME", value_parser = span)]
     target_p99: Option<Span>,
     /// Repeats starts and participants of an earlier run; sessions and transactions are new in every run
@@ -179,7 +179,7 @@ fn arrival(text: &str) -> Result<Arrival, String> {
     }
 }
 
-/// Loads, and reports.
+/// Runs the load and prints the report.
 ///
 /// # Errors
 /// Wrong usage, no servers, or files that cannot be written.
@@ -193,7 +193,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Ok(generator) => generator,
         Err(error) => {
             if args.json {
-                // Scripts read one object, whatever became of the run.
+                // Scripts expect one JSON object even if the run fails.
                 out::text(show::outcome(&Outcome::default(), stop.is_set(), true))?;
             }
             return Err(error.into());
@@ -229,7 +229,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(status(&result, failed, interrupted).into())
 }
 
-/// What there is to report.
+/// The result of a run or a search.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// The run, or the best step of a search (the last one, if none passed).
@@ -283,7 +283,7 @@ fn plan(args: &Args) -> Result<(Plan, Option<Config>), Error> {
     Ok((plan, config))
 }
 
-/// Changes of configuration that servers of this host know, by the wall clock: what a picture of the latencies explains itself by.
+/// The configuration changes known to this host's servers, with wall-clock times, for annotating the latency plot.
 fn changes(config: &Config) -> Vec<(Timestamp, String)> {
     let ids = config.servers().iter().map(|server| server.id);
     let read = ids.filter_map(|id| Snapshot::read(&config.state_dir(id).join(file_name(id.id()))).ok());
@@ -299,7 +299,7 @@ fn changes(config: &Config) -> Vec<(Timestamp, String)> {
     found
 }
 
-/// The files that the flags name, looked at, and opened when the run begins.
+/// Checks the output files that the flags name; they are opened when the run begins.
 fn files(args: &Args) -> Result<(Files, Option<Output>), Error> {
     let plan =
         |flag, path: &Option<PathBuf>, kind| path.as_deref().map(|path| Output::plan(flag, path, kind)).transpose();
@@ -309,7 +309,7 @@ fn files(args: &Args) -> Result<(Files, Option<Output>), Error> {
     Ok((Files::default().trace(trace).log(log).keep(page.is_some()), page))
 }
 
-/// A file that cannot be written is a mistake in usage, or forbidden.
+/// An unwritable file is a usage or permission error.
 impl From<OutputError> for Error {
     fn from(error: OutputError) -> Self {
         match &error {
@@ -319,12 +319,12 @@ impl From<OutputError> for Error {
     }
 }
 
-/// Whether a signal that ends a process came ([`count_signals`]).
+/// Detects termination signals ([`count_signals`]).
 #[derive(Clone, Debug)]
 pub struct Interrupt(Arc<AtomicUsize>);
 
 impl Interrupt {
-    /// Catches them from now on.
+    /// Installs the signal handlers.
     ///
     /// # Errors
     /// If the system refuses.
@@ -332,7 +332,7 @@ impl Interrupt {
         count_signals().map(Self)
     }
 
-    /// Whether one came.
+    /// Whether a signal has arrived.
     #[must_use]
     pub fn is_set(&self) -> bool {
         // Relaxed: counted by the signal handler, orders nothing else.
@@ -379,7 +379,7 @@ fn search(
         let report = one(generator, phase, processes, stop)?;
         let missed =
             if stop.is_set() { Some("interrupted".to_owned()) } else { missed(&report, phase.duration, target) };
-        // A rate at which some are refused is not one the cluster holds.
+        // A step with any refusals fails.
         let missed = missed.or_else(|| show::refused_counts(&report));
         let passed = missed.is_none();
         search.took(passed);
@@ -397,8 +397,8 @@ fn target(args: &Args) -> Span {
     args.target_p99.unwrap_or(Span::millis(10))
 }
 
-/// Why a run did not keep the target, if it did not: fast enough, nearly everything ordered, and hardly later than it was
-/// due.
+/// Why a run missed the target, if it did. To pass, it must meet the latency target, order nearly all requests, and
+/// finish close to its planned end.
 fn missed(report: &Report, duration: Span, target: Span) -> Option<String> {
     if report.ordered == 0 || report.ordered < report.offered - report.offered / 100 {
         if let Some(refused) = show::refused_counts(report) {
@@ -445,7 +445,7 @@ fn status(outcome: &Outcome, missed: bool, interrupted: bool) -> Status {
     if nothing || broken || missed || interrupted { Status::No } else { Status::Done }
 }
 
-/// No load: the host's fault, the cluster's, or the user's.
+/// Chooses the exit status for a load that could not run.
 impl From<LoadError> for Error {
     fn from(error: LoadError) -> Self {
         if let LoadError::File(error) = error {

@@ -1,9 +1,10 @@
-//! The log of a server: lines that leave by a thread of their own.
+//! A server's log, written by a dedicated thread.
 //!
-//! **Why.** Stderr may be a pipe whose reader is gone, a file on a full disk, a terminal that is halted. Whoever writes there
-//! waits or fails; the thread that keeps a server's figures, its instance file and its ear for signals must do neither.
-//! **Invariants**: handing over a line never waits and never fails. Lines lost are counted, and told once others pass again.
-//! **Limits**: [`LINES_MAX`] lines wait. **Not here**: what is logged (`server::run`).
+//! **Why.** Stderr may be a closed pipe, a file on a full disk or a paused terminal, so a write may block or fail. The
+//! thread that handles a server's figures, instance file and signals must do neither.
+//! **Invariants**: queueing a line never blocks and never fails. Lost lines are counted, and the count is logged once
+//! writing works again.
+//! **Limits**: at most [`LINES_MAX`] queued lines. **Not here**: what is logged (`server::run`).
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -14,18 +15,18 @@ use std::time::Duration;
 
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Lines that wait to be written.
+/// Maximum number of queued lines.
 pub const LINES_MAX: usize = 1_024;
 /// How long the last lines are waited for at the end.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 enum Message {
     Line(Vec<u8>),
-    /// All before it is written: say so there.
+    /// Reply on this channel once all earlier lines are written.
     Written(Sender<()>),
 }
 
-/// Takes lines.
+/// A handle that queues lines for the log thread.
 #[derive(Clone, Debug)]
 pub struct Lines {
     to: SyncSender<Message>,
@@ -33,10 +34,10 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// Has what is handed over written to `out`, from a new thread.
+    /// Starts a thread that writes the queued lines to `out`.
     ///
     /// # Errors
-    /// If there is no thread to be had.
+    /// If the thread cannot be started.
     pub fn to(out: impl Write + Send + 'static) -> io::Result<Self> {
         let (to, from) = mpsc::sync_channel(LINES_MAX);
         let lost = Arc::new(AtomicU64::new(0));
@@ -54,7 +55,7 @@ impl Lines {
     }
 
     fn lose(&self) {
-        // Relaxed: a count alone; its partner is the swap in `write`.
+        // Relaxed: only a counter; pairs with the swap in `write`.
         self.lost.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -84,7 +85,7 @@ fn write(from: &Receiver<Message>, lost: &AtomicU64, mut out: impl Write) {
     for message in from {
         match message {
             Message::Line(line) => {
-                // Relaxed: a count alone; its partner is the add in `lose`.
+                // Relaxed: only a counter; pairs with the add in `lose`.
                 let mut untold = lost.swap(0, Ordering::Relaxed);
                 if untold > 0 && writeln!(out, "{untold} lines of the log were lost: nobody took them").is_ok() {
                     untold = 0;
@@ -109,7 +110,7 @@ mod tests {
     use crate::types::Span;
     use std::sync::Mutex;
 
-    /// Takes what it is given while it is open; else it fails, as a full disk does.
+    /// A writer that works while it is open, and otherwise fails like a full disk.
     #[derive(Clone, Default)]
     struct Disk(Arc<Mutex<(bool, Vec<u8>)>>);
 
@@ -140,7 +141,7 @@ mod tests {
         assert_eq!(held, "one\n2 lines of the log were lost: nobody took them\nfour\n");
     }
 
-    /// As a terminal that is halted: what it is given is never written.
+    /// The writer blocks, like a paused terminal.
     #[test]
     fn who_logs_never_waits_for_a_reader_that_takes_nothing() {
         let disk = Disk::default();

@@ -1,7 +1,7 @@
 //! The commands: one file a subcommand, and this table of them.
 //!
 //! A command is a file with `pub struct Args` (a [`clap::Args`]) and `pub fn run(args: &Args) -> Result<ExitCode, Error>`.
-//! It joins the house with two lines here: its `pub mod`, and its row in the table, whose comment is its help.
+//! To add one, write two lines here: its `pub mod`, and its row in the table, whose comment is its help.
 //!
 //! **Why a table.** Help, dispatch and the list of commands follow from it, so none can be forgotten.
 //! **Invariants.** Results go to stdout, all else to stderr, both through [`out`]; a closed pipe is no error. The exit
@@ -77,9 +77,9 @@ commands! {
     NewInstance(new_instance),
     /// Show whether the cluster orders, and what each server does, or did before it died
     Status(status),
-    /// The same, live
+    /// Show the status live
     Top(top),
-    /// Have one transaction ordered
+    /// Order one transaction
     Order(order),
     /// Read what was ordered: a transaction, a participant's sequence, the stream
     Query(query),
@@ -105,14 +105,14 @@ struct Cli {
     command: Command,
 }
 
-/// All commands, for whoever writes about them.
+/// The definition of all commands, for generating documentation.
 fn definition() -> clap::Command {
     Cli::command()
 }
 
 /// What `ordain --version` says after the name: product, wire and stats-file versions.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (wire 1, stats file 1)");
-// A string constant cannot be made of a number; this one must follow them.
+// `concat!` cannot use numeric constants, so check that the text matches them.
 const _: () = assert!(crate::wire::VERSION == 1, "VERSION must name the wire version");
 const _: () = assert!(crate::stats::LAYOUT_VERSION == 1, "VERSION must name the stats file's version");
 
@@ -140,7 +140,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Names the command that runs a server to whoever tries `start` or `run`: by their letters the parser finds others, or none.
+/// Suggests `serve` to a user who tries `start` or `run`; the parser's own suggestions go by spelling and miss it.
 fn guided(mut error: clap::Error) -> clap::Error {
     let tried = error.get(ContextKind::InvalidSubcommand);
     if matches!(tried, Some(ContextValue::String(word)) if word == "start" || word == "run") {
@@ -149,7 +149,7 @@ fn guided(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// What the parser answers itself: help and version to stdout; a mistake as one line on stderr.
+/// Prints the parser's own output: help and version to stdout; an error as one line on stderr.
 fn refused(error: &clap::Error, command: &str) -> ExitCode {
     let text = error.render().to_string();
     match error.kind() {
@@ -169,10 +169,10 @@ fn refused(error: &clap::Error, command: &str) -> ExitCode {
     }
 }
 
-/// What is said beside a mistake where a word ends with a comma: `--hosts a, b, c` are four words to a shell.
+/// Hint added to an error if an argument ends with a comma: a shell splits `--hosts a, b, c` into four words.
 const LIST: &str = "; a list is one word: a,b,c without spaces, or with quotes around it";
 
-/// The command that the words begin with, as far as there is one: `ordain config show`.
+/// The longest command that the arguments begin with, such as `ordain config show`.
 fn command(words: impl Iterator<Item = String>) -> String {
     let mut all = Cli::command();
     all.build();

@@ -1,6 +1,6 @@
 //! `ordain new-instance`: after the loss of all memory, on every host: forget the instance this server belonged to.
 //!
-//! **Invariants.** Nothing is forgotten while the server runs, nor without the instance's id, typed by whoever decides; a
+//! **Invariants.** The instance is forgotten only while the server is stopped, and only if the operator gives its id. A
 //! file of another cluster or server is left alone.
 //! **Not here**: the file ([`crate::server::memory`]), what servers do about it (`protocol`).
 use std::io::{self, BufRead as _, IsTerminal as _};
@@ -92,7 +92,7 @@ fn vacant(places: &[u32], config: &Config, id: ServerId) -> Result<u8, Refused> 
     Ok(bits)
 }
 
-/// What is to be forgotten, typed by whoever sits there.
+/// Asks the user on the terminal for the id of the instance to forget.
 fn asked(id: ServerId, held: Instance) -> Option<Instance> {
     if !io::stdin().is_terminal() {
         return None;
@@ -105,7 +105,7 @@ fn asked(id: ServerId, held: Instance) -> Option<Instance> {
     instance(line.trim()).ok()
 }
 
-/// Forgets.
+/// Makes the server forget its instance.
 ///
 /// # Errors
 /// If the server runs, it is not confirmed, or the file is not this server's.
@@ -117,7 +117,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let memory = Memory::open(&config.state_dir(id), id, &config.keyring()?)?;
     let held = match memory.read() {
         Ok(remembered) => remembered.instance,
-        // Which one it was is the operator's word then.
+        // The file is damaged, so trust the instance id that the operator gave.
         Err(MemoryError::Damaged { .. }) if args.yes.is_some() => args.yes.unwrap_or_default(),
         Err(error) => return Err(error.into()),
     };

@@ -29,29 +29,29 @@ pub struct Args {
     /// The transaction's id; a random one if not given
     #[arg(long, value_name = "HEX32", value_parser = tx_id)]
     tx: Option<TxId>,
-    /// Who takes part: ids from 0 to 4294967295, up to 64 of them, such as 1,2,3 or 1-3
+    /// The participants: ids from 0 to 4294967295, up to 64 of them, such as 1,2,3 or 1-3
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
     participants: Vec<Ids>,
-    /// How many earlier transactions to tell each participant
+    /// How many earlier transactions to list for each participant
     #[arg(long, value_name = "DEPTH", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
     history: u8,
     /// How long to try
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     timeout: Span,
-    /// Print the place as soon as it is told, provisionally if need be (insurance.mode = deadline), and again once it is certain
+    /// Print a provisional place at once (insurance.mode = deadline), and the place again once it is certain
     #[arg(long)]
     provisional: bool,
-    /// Print one trace line; with --provisional, one more before it if the place was told early
+    /// Print one trace line; with --provisional, one more before it for a provisional place
     #[arg(long)]
     json: bool,
 }
 
 fn participants_of(text: &str) -> Result<Ids, String> {
-    // A few too many are counted where that is told.
+    // Accept more than the limit here, so that the later error can state the count.
     ids(text, &(0..=u32::MAX), 16 * PARTICIPANTS_MAX)
 }
 
-/// The participants, if a transaction can have them.
+/// Validates the list of participants.
 fn participants(ids: &[u32]) -> Result<Vec<NodeId>, Error> {
     if ids.len() > PARTICIPANTS_MAX {
         let count = ids.len();
@@ -64,7 +64,7 @@ fn participants(ids: &[u32]) -> Result<Vec<NodeId>, Error> {
     Ok(ids.iter().copied().map(NodeId::new).collect())
 }
 
-/// Orders.
+/// Orders the transaction and prints its place.
 ///
 /// # Errors
 /// Wrong usage, no answer in time (exit 69), or a refusal (exit 1).
@@ -72,7 +72,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let ids = participants(&Ids::all(&args.participants))?;
     let (cluster, config) = args.target.cluster_and_config()?;
     let tx = args.tx.unwrap_or_else(|| TxId::new(((u128::from(seed()) << 64) | u128::from(seed())).to_be_bytes()));
-    // Refusals are told at once: who types a command sees for himself whether to try again.
+    // Report refusals at once: the user can decide whether to try again.
     let provisional = if args.provisional { Provisional::PassOn } else { Provisional::Hold };
     let (timeout, confirm_wait) = (args.timeout, confirm_wait(config.as_ref()));
     let options = Options { in_flight_max: 1, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
@@ -86,7 +86,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Ok(client) => client,
         Err(error) => {
             if args.json {
-                // Scripts read one line, whatever became of the request.
+                // Scripts expect one line even if the request fails.
                 let (sent_ns, done_ns) = (begun.get(), clock::monotonic().get());
                 let line = Line { tx, sent_ns, done_ns, asked: ids, h: args.history, ..Line::default() };
                 text_line(&line)?;
@@ -118,7 +118,7 @@ fn print(done: Done, ids: &[NodeId], args: &Args) -> Result<(), Error> {
     Ok(())
 }
 
-/// An error, and the flag that asks again where the transaction may have its place: its id may be known to nobody else.
+/// Adds `--tx ID` to an error after which the transaction may have a place, because the user needs the id to ask again.
 fn failed(error: OrderError, tx: TxId) -> Error {
     if !matches!(error, OrderError::Deadline(_) | OrderError::Io(_)) {
         return error.into();
@@ -133,7 +133,7 @@ fn text_line(line: &Line) -> Result<(), Error> {
     Ok(out::text(String::from_utf8_lossy(&text))?)
 }
 
-/// No answer in time is no quorum; a refusal is a no; the rest is usage.
+/// A timeout exits with 69, a refusal with 1, and the rest as usage errors.
 impl From<OrderError> for Error {
     fn from(error: OrderError) -> Self {
         let status = match &error {

@@ -1,7 +1,8 @@
 //! Printing: results to stdout, everything else to stderr, and a reader that goes away is no error.
 //!
-//! **Why not `println!`.** It panics when the pipe is closed (`ordain config show .. | head -1`); here the caller gets
-//! [`Broken`], which `?` turns into a silent, successful end, so that destructors still run (a demo's children go).
+//! **Why not `println!`.** It panics when the pipe is closed (`ordain config show .. | head -1`). Here the caller gets
+//! [`Broken`], which `?` turns into a silent, successful exit, so that destructors still run (and stop a demo's
+//! servers).
 //! **Invariants.** A line is written whole, with its newline, in one call. No control character of a name, an argument or a
 //! file reaches a terminal: it is written as JSON writes it, `\u001b`, so that JSON stays JSON.
 
@@ -9,7 +10,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, Write as _};
 
-/// Why stdout takes no more.
+/// Why a write to stdout failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Broken {
     /// The reader has gone: nothing more to do, and no fault.
@@ -29,7 +30,7 @@ impl From<io::Error> for Broken {
 /// Writes one line of results to stdout.
 ///
 /// # Errors
-/// If stdout takes no more; `?` in a command does what is right.
+/// If the write fails; a command should propagate it with `?`.
 pub fn line(text: impl fmt::Display) -> Result<(), Broken> {
     write(&format!("{}\n", plain(&text.to_string(), &['\t'])))
 }
@@ -37,7 +38,7 @@ pub fn line(text: impl fmt::Display) -> Result<(), Broken> {
 /// Writes text of any number of lines to stdout.
 ///
 /// # Errors
-/// If stdout takes no more; `?` in a command does what is right.
+/// If the write fails; a command should propagate it with `?`.
 pub fn text(text: impl fmt::Display) -> Result<(), Broken> {
     write(&plain(&text.to_string(), &['\t', '\n']))
 }
@@ -62,7 +63,7 @@ fn write(text: &str) -> Result<(), Broken> {
     Ok(stdout.flush()?)
 }
 
-/// The text with every control character spelled out, but for those `kept`.
+/// Escapes every control character except those in `kept`.
 fn plain<'t>(text: &'t str, kept: &[char]) -> Cow<'t, str> {
     let is_loud = |c: char| c.is_control() && !kept.contains(&c);
     if !text.contains(is_loud) {
@@ -88,7 +89,7 @@ mod tests {
         assert_eq!(plain("\x1b[31mred\r\n", &['\n']), "\\u001b[31mred\\u000d\n");
         assert_eq!(plain("two\nlines\u{9b}0m\x7f\t", &['\t']), "two\\nlines\\u009b0m\\u007f\t");
         assert_eq!(plain("Zürich, 5 µs, 日本", &[]), "Zürich, 5 µs, 日本");
-        // Within a JSON string it is the same character still.
+        // Inside a JSON string the escape decodes to the same character.
         let json = serde_json::to_string("a\u{9b}\x7fb").unwrap();
         assert_eq!(serde_json::from_str::<String>(&plain(&json, &[])).unwrap(), "a\u{9b}\x7fb");
     }

@@ -12,7 +12,7 @@ use crate::protocol::ledger::ROWS_MAX;
 use crate::types::{NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, TxId};
 use crate::wire::records::{Lookup, Page};
 
-/// Most records of one command: more than any server can be told to retain.
+/// The largest `--limit`: more than any server can be configured to retain.
 const LIMIT_MAX: u64 = ROWS_MAX as u64;
 
 const EXAMPLES: &str = "Examples:
@@ -79,7 +79,7 @@ enum What {
 
 #[derive(Debug, clap::Args)]
 struct Limit {
-    /// Most records wanted; all there are if not given
+    /// Maximum number of records; all if not given
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=LIMIT_MAX))]
     limit: Option<u64>,
 }
@@ -109,7 +109,7 @@ fn server(text: &str) -> Result<ServerId, String> {
     id.ok_or_else(|| "allowed: a server's id from 1".to_owned())
 }
 
-/// Asks, and prints.
+/// Runs the query and prints the records.
 ///
 /// # Errors
 /// Wrong usage, no answer in time (exit 69), or nothing that answers the question (exit 1).
@@ -157,7 +157,7 @@ fn one(tx: TxId, at: &At) -> Result<(), Error> {
     print(&[record], at.json)
 }
 
-/// Page by page, until there is no more.
+/// Reads and prints pages until there are no more.
 fn many(
     reader: &mut Reader,
     lookup: &dyn Fn(u64) -> Lookup,
@@ -173,7 +173,7 @@ fn many(
         if next == from.unwrap_or(1) {
             judge(looked, from, &page, records.len())?;
         } else if page.gone_below {
-            // Between two pages retention has passed the first.
+            // The next record left retention between two pages.
             return Err(QueryError::Gone { from: page.from }.into());
         }
         print(&records, json)?;
@@ -186,7 +186,7 @@ fn many(
     }
 }
 
-/// Whether the first page answers the question; if not, what is the matter with it.
+/// Checks that the first page answers the query, and explains why if it does not.
 fn judge(lookup: Lookup, from: Option<u64>, page: &Page, records: usize) -> Result<(), Error> {
     let (what, of) = match lookup {
         Lookup::Participant(id, _) => ("sequence number", format!("participant {id}")),
@@ -248,14 +248,14 @@ fn follow(from: Option<u64>, limit: u64, at: &At) -> Result<(), Error> {
     Ok(())
 }
 
-/// Says so if the oldest that can be had is not the first there was.
+/// Warns if earlier records are past retention.
 fn note_begin(from: u64, what: &str) {
     if from > 1 {
         out::note(format_args!("ordain: {what}s below {from} are past retention"));
     }
 }
 
-/// All lines in one piece: a reader at the other end of a pipe wakes once.
+/// Prints all records in one write, so that the reader of a pipe wakes only once.
 fn print(records: &[Record], json: bool) -> Result<(), Error> {
     if records.is_empty() {
         return Ok(());
@@ -273,7 +273,7 @@ fn print(records: &[Record], json: bool) -> Result<(), Error> {
     Ok(out::text(String::from_utf8_lossy(&text))?)
 }
 
-/// No answer in time, and nobody who can tell, is exit 69; a refusal is a no; the rest is usage.
+/// Exits with 69 if no server can answer in time, with 1 for a refusal, and otherwise as a usage error.
 impl From<QueryError> for Error {
     fn from(error: QueryError) -> Self {
         let status = match &error {

@@ -68,7 +68,7 @@ fn is_ignored(signal: i32) -> bool {
 
 #[expect(unsafe_code, reason = "installing a signal handler")]
 fn register(signal: i32, count: Arc<AtomicUsize>) -> io::Result<()> {
-    // Relaxed: a count alone; its partner is the load of who looks at it.
+    // Relaxed: only a counter; pairs with the loads of its readers.
     let add = move || {
         count.fetch_add(1, Ordering::Relaxed);
     };
@@ -76,8 +76,8 @@ fn register(signal: i32, count: Arc<AtomicUsize>) -> io::Result<()> {
     unsafe { signal_hook::low_level::register(signal, add) }.map(|_| ())
 }
 
-/// Whether stderr goes to the journal, which adds the time itself. The variable is inherited by whatever a service starts, also
-/// with its stderr led elsewhere, so the device and inode that it names are compared.
+/// Whether stderr goes to the journal, which adds the time itself. A service's children inherit the variable even if
+/// their stderr is redirected, so this compares the device and inode that it names.
 fn is_journal(stream: Option<&OsStr>, stderr: &impl AsFd) -> bool {
     let Some((device, inode)) = stream.and_then(OsStr::to_str).and_then(|text| text.split_once(':')) else {
         return false;
@@ -86,30 +86,30 @@ fn is_journal(stream: Option<&OsStr>, stderr: &impl AsFd) -> bool {
     file.is_ok_and(|file| device.parse() == Ok(file.dev()) && inode.parse() == Ok(file.ino()))
 }
 
-/// Logs go to stderr: with the time, unless the journal adds it. What stderr does not take is lost, and harms nothing.
+/// Sets up logging to stderr, with time stamps unless the journal adds them. Lines that cannot be written are dropped.
 fn log() -> io::Result<Lines> {
     let under_manager = is_journal(std::env::var_os("JOURNAL_STREAM").as_deref(), &io::stderr());
     let to = Lines::to(io::stderr())?;
     let lines = tracing_subscriber::fmt().with_writer(to.clone()).with_target(false).log_internal_errors(false);
-    // Its default depends on what other crates ask of that library.
+    // The default depends on which features other crates enable.
     let lines = lines.with_ansi(false);
     let installed = if under_manager { lines.without_time().try_init() } else { lines.try_init() };
-    // Only a second log in one process fails, and then the first one serves.
+    // This fails only if a logger is installed already, and then that one is used.
     drop(installed);
     Ok(to)
 }
 
 /// Has the system send SIGTERM to this process when its parent ends, whatever ended that.
 ///
-/// **Why here.** The system forgets the wish when a program that has file capabilities is executed, so a parent cannot express
-/// it for its child.
+/// **Why here.** The kernel clears this setting when a program with file capabilities is executed, so a parent cannot
+/// set it for its child.
 #[expect(unsafe_code, reason = "one system call")]
 fn end_with(parent: u32) -> Result<(), Error> {
     // SAFETY: takes numbers only, and changes nothing but this process's own death signal.
     if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, SIGTERM) } != 0 {
         return Err(Error::io("prctl", &io::Error::last_os_error()));
     }
-    // It may have ended before: nobody would send the signal any more.
+    // The parent may have exited already, and then no signal would come.
     if std::os::unix::process::parent_id() == parent {
         Ok(())
     } else {
@@ -130,7 +130,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     let log = log().map_err(|cause| Error::io("the log's thread", &cause))?;
     let signals = count_signals()?;
-    // Relaxed: a count of signals, nothing hangs on its order; its partner is the handler's add.
+    // Relaxed: only a count of signals; pairs with the handler's add.
     let server = match start_unless(&config, id, &|| signals.load(Ordering::Relaxed) > 0) {
         Err(StartError::Stopped) => {
             tracing::info!("asked to stop before it had started");

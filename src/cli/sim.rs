@@ -1,6 +1,6 @@
 //! `ordain sim`: schedules of the real core and ledger under a simulated network, clocks and clients.
 //!
-//! **Why a command.** Whoever is to trust the order can try to break it, without a network and without a cluster.
+//! **Why a command.** Users can try to break the order before they trust it, without a network or a cluster.
 //! **Invariants**: a violation, or an assertion of a core, exits with 1 and says which command shows it again.
 //! **Not here**: the simulator ([`crate::sim`]).
 
@@ -37,7 +37,7 @@ pub struct Args {
     /// How many schedules [default: 1000; with --mode deadline 20000, so that enough answers are wrong to tell]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     schedules: Option<u64>,
-    /// What all schedules are drawn from; the first has this very seed [default: the environment's ORDAIN_SEED, else new]
+    /// Seed of all schedules; the first uses it unchanged [default: the environment's ORDAIN_SEED, else new]
     #[arg(long, value_name = "S", value_parser = |text: &str| number(text, 0..=u64::MAX))]
     seed: Option<u64>,
     /// What goes wrong. loss: datagrams are lost, doubled, late, out of order; links are cut one way, or all between some servers
@@ -49,7 +49,7 @@ pub struct Args {
     /// deadline all]
     #[arg(long, value_enum)]
     faults: Option<Faults>,
-    /// How silent servers are dealt with: certainly, by a change of configuration, or in time, provisionally
+    /// How to handle a silent server: change the configuration (quorum), or answer provisionally in time (deadline)
     #[arg(long, value_enum, default_value_t = Mode::Quorum)]
     mode: Mode,
     /// Print one JSON object
@@ -64,7 +64,7 @@ fn servers(text: &str) -> Result<usize, String> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Faults {
-    // Nothing is lost; clocks are off.
+    // Nothing is lost; clocks are inaccurate.
     None,
     // Datagrams are lost, doubled, late, out of order; links are cut, servers pause, clocks step back.
     Loss,
@@ -78,20 +78,20 @@ enum Faults {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Mode {
-    // Certain, by a change of configuration.
+    // Certain answers, after a change of configuration.
     Quorum,
-    // In time, provisionally.
+    // Timely but provisional answers.
     Deadline,
 }
 
-/// A run of so many schedules with all faults has at least so many provisional answers, and wrong ones among them: else it has
-/// shown nothing. Shorter ones have as much less; of fewer than [`SCHEDULES_TELLING`] nothing is expected.
+/// To prove anything, a run of `SCHEDULES_FULL` schedules with all faults needs these numbers of provisional and
+/// corrected answers. Shorter runs need proportionally fewer; runs below [`SCHEDULES_TELLING`] need none.
 const SCHEDULES_FULL: u64 = 20_000;
 const PROVISIONAL_LEAST: u64 = 10_000;
 const CORRECTED_LEAST: u64 = 100;
 const SCHEDULES_TELLING: u64 = 1_000;
 
-/// Whether a run tried provisional answers often enough to tell anything; else what it lacks.
+/// A message if the run had too few provisional or corrected answers to prove anything.
 fn lacks(campaign: &Campaign, tally: &Tally) -> Option<String> {
     if campaign.mode != sim::Mode::Deadline || campaign.faults != sim::Faults::All {
         return None;
@@ -110,7 +110,7 @@ fn lacks(campaign: &Campaign, tally: &Tally) -> Option<String> {
 /// Plays the schedules and prints what happened.
 ///
 /// # Errors
-/// If the seed is none, or stdout takes no more.
+/// If the seed is invalid, or writing to stdout fails.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let (mode, faults, schedules) = match args.mode {
         Mode::Quorum => (sim::Mode::Quorum, Faults::Loss, SCHEDULES_TELLING),
@@ -167,7 +167,7 @@ fn seed_of_environment() -> Result<Option<u64>, Error> {
     Ok(Some(seed))
 }
 
-/// An assertion of a core is a violation. It ends the process where it stands, so the hook says what there is to say.
+/// A failed assertion in a core is a violation. It ends the process at once, so the panic hook prints the report.
 fn tell_of_assertions(as_json: bool) {
     std::panic::set_hook(Box::new(move |panic| {
         if as_json {
@@ -185,7 +185,7 @@ fn tell_of_assertions(as_json: bool) {
     }));
 }
 
-/// The fields of the JSON object, as they are fixed for scripts; what this version has not stays zero.
+/// The fields of the JSON object, which are fixed for scripts; those that this version lacks stay zero.
 #[derive(Debug, Serialize)]
 struct Outcome {
     schema: u32,

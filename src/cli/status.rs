@@ -1,7 +1,7 @@
-//! `ordain status`: how a cluster is, or what single servers do, or did before they died.
+//! `ordain status`: shows the health of a cluster, or the state of single servers, running or dead.
 //!
 //! **Invariants**: JSON is one line a server, each one object, with every field that is documented: what is not known is null.
-//! A file that cannot be read is told on stderr and makes the exit status; the others are shown all the same.
+//! An unreadable file is reported on stderr and sets the exit status; the other servers are still shown.
 //! **Not here**: how servers are looked at (`look`), what the fields are made of ([`report`]), what is concluded
 //! ([`verdict`]), the tables (`line`, `table`).
 use std::process::ExitCode;
@@ -59,16 +59,16 @@ not known:
   d_ns           D: how long a silent server is waited for; d_parts: both hops,
                  the wait for an acknowledgement (which counts twice), omega,
                  relaying, and this server's own worst delay; over_d: entries
-                 that took longer, of so many completions
+                 that took longer, out of `completions`
   insurance      what is done about a silent server now: off, quorum, deadline;
                  deadline_without_clock, deadline_without_bound: no provisional
                  answers while cluster time is not trusted, or D is not known or
                  at bound.ceil
   provisional    answers given before they were certain; corrected: those that
-                 were wrong; misorders: how often the order they were told from
-                 was another than the certain one
+                 were wrong; misorders: how often the order they were based on
+                 differed from the certain one
   case2          what an order by time alone (each entry at its time stamp + D +
-                 eps) would have got wrong here, in any mode: found, of so many
+                 eps) would have got wrong here, in any mode: found, out of
                  judged, as a rate with its bounds at 95 % confidence (rate_min,
                  rate_max), and by what made the smaller entry late
   epoch_changes  the last 32 configurations that this process entered after its
@@ -87,7 +87,7 @@ not known:
                  server's can be from it; offset_ns: how far this host's wall
                  clock is ahead of cluster time, which harms nothing; drift_ppb:
                  how much faster its oscillator runs; stamps, sent_stamps: who
-                 dates datagrams; hardware_stamps: whether the network device
+                 stamps datagrams; hardware_stamps: whether the network device
                  does, and why not
   eps_ns         of a peer: the sum of both servers' errors, null if one is not
                  trusted; of the server: the largest of them, added to D once,
@@ -95,11 +95,11 @@ not known:
   peers          heard: how many ms ago, null if never; one_way_fault: it is
                  heard, and has not heard this server for a second; delay_us: by
                  cluster time, where both servers trust it; loss: the share of
-                 what its clock was asked, or of its answers, that was lost in
+                 clock requests to it, or of its replies, that was lost in
                  the last half minute (0.01: one of a hundred)
   rates          of the last full second
   told_by        file: everything; server: it was asked, and what it does not tell
-                 is null; null: nobody tells, and not_told says why
+                 is null; null: no status, and not_told says why
   recent_us      stages_us of the last full second
   stages_us      ring_wait: from ingress to order; order: from stamp to delivery;
                  of it majority_wait: until a majority held the request, and
@@ -112,7 +112,7 @@ not known:
                  in than a turn takes, or something found no room to leave;
                  longest_turn_us is of the busy ones";
 
-/// How long a state that is not well must last before `--check` reports it: a change of configuration takes less.
+/// How long an unhealthy state must last before `--check` reports it: a change of configuration takes less.
 const CHECK_PATIENCE: Span = Span::millis(1_500);
 
 /// What `ordain status` takes.
@@ -156,12 +156,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     last.map_or(Ok(ExitCode::SUCCESS), Err)
 }
 
-/// What every server of a cluster says of itself, when asked.
+/// Asks every server of a cluster for its status.
 pub(super) fn ask_all(cluster: &Cluster) -> Vec<Report> {
     ask::all(cluster, &(0..cluster.servers.len()).collect::<Vec<_>>())
 }
 
-/// What was seen, for people: a cluster at a glance, and with `details`, or of files alone, a page a server.
+/// Formats the status as text: a cluster overview, and a page for each server with `details` or if files were named.
 pub(super) fn plain(seen: &Seen, details: bool) -> String {
     let mut pages =
         if seen.is_cluster { vec![line::cluster(&seen.servers) + &keys::lines(&seen.servers)] } else { Vec::new() };
@@ -177,7 +177,7 @@ fn object(report: &Report) -> Result<(), Error> {
     Ok(out::line(text)?)
 }
 
-/// The health of the cluster. What is not well at first sight is looked at until it is, or has lasted.
+/// Checks the cluster's health. Polls an unhealthy cluster until it recovers or `CHECK_PATIENCE` has passed.
 fn check(source: &Source, json: bool) -> Result<ExitCode, Error> {
     let until = clock::monotonic().plus(CHECK_PATIENCE);
     let verdict = loop {

@@ -36,7 +36,7 @@ pub struct Args {
     set: Vec<String>,
 }
 
-/// Stops them.
+/// Stops all servers.
 ///
 /// # Errors
 /// What is wrong with the configuration; or which servers have not stopped.
@@ -48,7 +48,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let target = Target { config: Some(args.config.clone()), set: args.set.clone(), servers: Vec::new(), key: None };
     let cluster = target.cluster()?;
     let seen = ask_all(&cluster);
-    // One of an older version answers, too, and is stopped or says why not.
+    // A server of an older version also replies, and is either stopped or says why not.
     if seen.iter().all(|server| matches!(server.not_told, Some("port_closed" | "no_answer"))) {
         let words = |(id, (server, address))| format!("server {id} ({address}) {}", Absence::of(server).words());
         let servers: Vec<String> = (1..).zip(seen.iter().zip(&cluster.servers)).map(words).collect();

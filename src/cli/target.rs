@@ -1,7 +1,7 @@
 //! Whom a client command talks to: `--config FILE`, or `--servers HOST:PORT,.. --key FILE`; and which server of this host a
 //! command is about.
 //!
-//! **Not here**: what is said ([`crate::client`]).
+//! **Not here**: talking to the servers ([`crate::client`]).
 
 use std::fmt::Display;
 use std::io;
@@ -23,7 +23,7 @@ use crate::server::value::{Kind, Value};
 use crate::types::{SERVERS_MAX, ServerId, Span, TxId};
 use crate::wire::PAYLOAD_DEFAULT;
 
-/// The flags.
+/// The flags that select a cluster.
 #[derive(Debug, clap::Args)]
 pub struct Target {
     /// The cluster's configuration; speaks as principal `local`, whose key follows from the cluster key
@@ -63,7 +63,7 @@ impl OneServer {
         load(&self.config, &self.set)
     }
 
-    /// Which server of it.
+    /// The id of the selected server.
     ///
     /// # Errors
     /// If there is no such server, or no address or more than one is this host's.
@@ -115,7 +115,7 @@ pub fn confirm_wait(config: Option<&Config>) -> Span {
     config.map_or(Span::secs(1), |config| config.settings().insurance.confirm_wait)
 }
 
-/// The words of a list, whatever parts them: `a,b`, `a, b`, `a b`.
+/// Splits a list at any separator: `a,b`, `a, b`, `a b`.
 pub fn words(list: &[String]) -> impl Iterator<Item = &str> {
     list.iter().flat_map(|text| text.split([',', ';', ' ', '\t', '\n'])).filter(|word| !word.is_empty())
 }
@@ -133,7 +133,8 @@ fn host_and_port(text: &str) -> Result<(String, u16), Error> {
     }
 }
 
-/// The servers' addresses. One whose name has none is told and done without: it gets an address at which nobody is.
+/// The servers' addresses. A name that does not resolve causes a warning, and gets a placeholder address that reaches
+/// nobody.
 fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String) -> Result<Vec<SocketAddr>, Error> {
     let known = found.iter().flatten().next().copied();
     let nobody = known.map(|known| match known {
@@ -180,7 +181,7 @@ pub fn number<T: FromStr + PartialOrd + Display>(text: &str, allowed: RangeInclu
     let allowed_words = || format!("allowed: a whole number from {} to {}", allowed.start(), allowed.end());
     let plain = match quantity::read(text, Measure::Count) {
         Err(flaw @ (Flaw::Comma | Flaw::Unit(_))) => return Err(format!("{flaw}; {}", allowed_words())),
-        // One of another type than a count: its own reader says whether it is one.
+        // Not a count: let the type's own parser decide.
         Err(_) => text.to_owned(),
         Ok(number) => number.to_string(),
     };
@@ -190,7 +191,7 @@ pub fn number<T: FromStr + PartialOrd + Display>(text: &str, allowed: RangeInclu
 /// Reads a rate of requests a second: `5000`, `0.5`, `20k`, `20k/s`.
 ///
 /// # Errors
-/// What is allowed.
+/// A message that says what is allowed.
 pub fn rate(text: &str, least: f64, most: f64) -> Result<f64, String> {
     let lower = text.trim().replace('_', "").to_lowercase();
     let number = lower.strip_suffix("/s").unwrap_or(&lower).trim_end();
@@ -204,7 +205,7 @@ pub fn rate(text: &str, least: f64, most: f64) -> Result<f64, String> {
     rate.ok_or_else(|| format!("allowed: {least} to {most} requests a second, such as 5000 or 20k"))
 }
 
-/// Ids as people list them: `1,2,3`, `1 2 3`, `1-3`, `1..3`; a range has both its ends.
+/// A list of ids: `1,2,3`, `1 2 3`, `1-3`, `1..3`; ranges include both ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ids(pub Vec<u32>);
 
@@ -250,7 +251,7 @@ pub fn ids(text: &str, allowed: &RangeInclusive<u32>, most: usize) -> Result<Ids
 /// Reads a transaction's id: 32 hexadecimal digits, or a UUID with its hyphens.
 ///
 /// # Errors
-/// What is allowed.
+/// A message that says what is allowed.
 pub fn tx_id(text: &str) -> Result<TxId, String> {
     let digits = text.trim();
     let parts: Vec<usize> = digits.split('-').map(str::len).collect();

@@ -1,7 +1,8 @@
 //! `ordain top`: a cluster, live.
 //!
-//! **Why a thread that looks.** A server that is down is waited for, up to a second; keys are answered meanwhile.
-//! **Invariants**: the terminal is as it was however this ends. Where there is none, pages of plain text follow one another.
+//! **Why a polling thread.** Polling a server that is down takes up to a second, and keys must work meanwhile.
+//! **Invariants**: the terminal is restored however the command ends. Without a terminal, it prints pages of plain
+//! text.
 //! **Not here**: how servers are looked at ([`super::status`]), what is drawn where (`screen`), what a pane says (`panes`).
 use std::io::{self, IsTerminal as _};
 use std::mem::ManuallyDrop;
@@ -38,9 +39,9 @@ Keys: up and down, or 1 to 7, choose a server; left and right, or Tab, choose wh
 is shown of it; q ends. Where there is no terminal, a page follows the other.
 What the figures mean: `ordain status --help`.";
 
-/// Shortest time between two looks.
+/// Minimum time between updates.
 const EVERY_MIN: Span = Span::millis(50);
-/// How long a key waits at most to be seen, and a page to be drawn.
+/// Longest delay before a key is handled or a page is drawn.
 const KEY_PATIENCE: Span = Span::millis(50);
 
 /// What `ordain top` takes.
@@ -49,10 +50,10 @@ const KEY_PATIENCE: Span = Span::millis(50);
 pub struct Args {
     #[command(flatten)]
     files: Files,
-    /// Time between two looks; less than 50ms counts as 50ms
+    /// Time between updates; less than 50ms counts as 50ms
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span)]
     every: Span,
-    /// End after so many looks
+    /// Exit after N updates
     #[arg(long, value_name = "N")]
     pages: Option<u64>,
 }
@@ -77,19 +78,19 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Looks again and again from a thread of its own, `pages` times; the first look says whether there is anything to see.
+/// Polls the servers `pages` times on a separate thread; the first result says whether there is anything to show.
 fn look(source: Source, every: Span, pages: u64) -> Result<Receiver<Result<Seen, Error>>, Error> {
-    // One waits to be drawn: what is older than that interests nobody.
+    // Queue only one result: older ones would be stale.
     let (to, from) = mpsc::sync_channel(1);
     let looking = move || {
-        // Servers may run on this host, and have better things to do.
+        // Yield the processor to servers on this host.
         give_way();
         let mut due = clock::monotonic();
         for _ in 0..pages {
             while clock::monotonic() < due {
                 std::thread::park_timeout(Duration::from_nanos(due.since(clock::monotonic()).get()));
             }
-            // Looks that were missed are not made up for.
+            // Missed updates are skipped.
             due = due.plus(every).max(clock::monotonic());
             let seen = source.look();
             let found = source.nobody(&seen).map_or(Ok(seen), Err);
@@ -108,15 +109,15 @@ fn look(source: Source, every: Span, pages: u64) -> Result<Receiver<Result<Seen,
 
 /// Draws on the terminal and takes keys.
 fn live(looks: &Receiver<Result<Seen, Error>>, name: String) -> Result<(), Error> {
-    // Before the terminal is taken: a mistake is told on an ordinary one.
+    // Wait for the first result before taking over the terminal, so that an error prints normally.
     let Ok(first) = looks.recv() else { return Ok(()) };
     let mut screen = Screen::new(name, first?);
     let (signals, stdin) = (count_signals()?, io::stdin());
     end_without_terminal(&signals)?;
     let failed = |cause: io::Error| Error::io("the terminal", &cause);
-    // Where the terminal has gone nothing can be put right there, and what would try panics for want of a place to say so.
+    // If the terminal is gone, its destructor cannot restore it and panics when it tries to report that.
     let mut terminal = ManuallyDrop::new(ratatui::try_init().map_err(failed)?);
-    // Drawn when there is something new: the servers of this host have better uses for the time.
+    // Redraw only after a change, to leave processor time to this host's servers.
     let mut is_new = true;
     let ended = (|| {
         loop {
@@ -126,12 +127,12 @@ fn live(looks: &Receiver<Result<Seen, Error>>, name: String) -> Result<(), Error
                     drawn => drawn.map_err(failed)?,
                 };
             }
-            // Relaxed: a count of signals, nothing hangs on its order; its partner is the handler's add.
+            // Relaxed: only a count of signals; pairs with the handler's add.
             if signals.load(Ordering::Relaxed) > 0 {
                 return Ok(());
             }
             readable(stdin.as_fd(), clock::monotonic().plus(KEY_PATIENCE)).map_err(failed)?;
-            // The reader of keys would wait for ever on a terminal that has gone. What it has read already comes all at once.
+            // The key reader would block for ever on a terminal that is gone. Handle all keys that it has buffered.
             while !has_gone(stdin.as_fd()) && event::poll(Duration::ZERO).map_err(failed)? {
                 if !takes(&event::read().map_err(failed)?, &mut screen) {
                     return Ok(());
@@ -159,7 +160,7 @@ fn live(looks: &Receiver<Result<Seen, Error>>, name: String) -> Result<(), Error
     ended.and(restored)
 }
 
-/// Hands on a key; false: it was the last.
+/// Passes a key to the screen; returns false to quit.
 fn takes(event: &Event, screen: &mut Screen) -> bool {
     let Event::Key(key) = event else { return true };
     if key.kind == KeyEventKind::Release {
@@ -169,8 +170,8 @@ fn takes(event: &Event, screen: &mut Screen) -> bool {
     !is_interrupt && screen.take(key.code)
 }
 
-/// Ends the process a second after it was asked to, or its terminal has gone, whatever it does then: a terminal can go in the
-/// very moment in which a key is read, and that reader does not come back.
+/// Forces the process to exit a second after a signal or the loss of its terminal. The key reader never returns if the
+/// terminal disappears just as it reads a key.
 #[expect(clippy::disallowed_methods, reason = "the thread that should return an exit status may be the one that hangs")]
 fn end_without_terminal(signals: &Arc<AtomicUsize>) -> Result<(), Error> {
     let signals = Arc::clone(signals);

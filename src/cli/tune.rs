@@ -158,7 +158,7 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
     Ok(if short == 0 { Status::Done } else { Status::No }.into())
 }
 
-/// A finding for people; nothing where all is well.
+/// A finding as text; empty if the setting is good.
 fn words(finding: &Finding) -> String {
     let Finding { stage, subject, is, want, effect, mend, .. } = finding;
     match &finding.verdict {
@@ -196,7 +196,7 @@ fn apply(host: &Host, args: &Apply) -> Result<ExitCode, Error> {
     let before = Record::load(host)?;
     let name = args.profile.clone().or(before.as_ref().map(|record| record.profile.clone()));
     let name = name.ok_or_else(|| Error::usage("no profile was applied yet: name one: ordain tune apply dedicated"))?;
-    // Found again by the unit that applies it after a boot, wherever that runs.
+    // Make the path absolute, so that the unit that applies the profile at boot finds it.
     let name = if name.contains('/') {
         std::fs::canonicalize(&name).map_or(name, |path| path.display().to_string())
     } else {
@@ -205,7 +205,7 @@ fn apply(host: &Host, args: &Apply) -> Result<ExitCode, Error> {
     let profile = Profile::find(&name)?;
     let mut record = match before {
         Some(mut other) if other.profile != name => {
-            // What only the old profile wanted must not stay.
+            // Undo the old profile first, so that none of its settings remain.
             other.revert(host, |_| true, |_, _| ())?;
             other.profile = name;
             other
@@ -215,7 +215,7 @@ fn apply(host: &Host, args: &Apply) -> Result<ExitCode, Error> {
     };
     let wanted: BTreeSet<String> = match &args.profile {
         Some(_) => STAGES.iter().filter(|stage| args.stages.has(stage)).map(ToString::to_string).collect(),
-        // As it was chosen then.
+        // Use the stages that were chosen last time.
         None => record.stages.iter().filter(|stage| args.stages.has(stage)).cloned().collect(),
     };
     record.stages.extend(wanted.iter().cloned());
@@ -246,7 +246,7 @@ fn apply(host: &Host, args: &Apply) -> Result<ExitCode, Error> {
         profile.name
     ))?;
     if set > 0 {
-        out::note("A server takes over what its unit gives it when it is restarted; `ordain tune revert` undoes all.");
+        out::note("A server picks up its unit's new settings when it is restarted; `ordain tune revert` undoes all.");
     }
     let has_unit =
         ["/usr/lib", "/etc"].iter().any(|dir| host.has(&format!("{dir}/systemd/system/ordain-tune.service")));

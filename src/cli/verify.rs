@@ -44,7 +44,7 @@ pub struct Args {
 /// Reads the traces, judges them, prints what contradicts.
 ///
 /// # Errors
-/// If a trace cannot be read, or stdout takes no more.
+/// If a trace cannot be read, or writing to stdout fails.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let whole: Vec<PathBuf> = args.traces.iter().filter_map(|path| path.canonicalize().ok()).collect();
     if let Some(at) = (1..whole.len()).find(|at| whole[..*at].contains(&whole[*at])) {
@@ -70,7 +70,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(if is_proved(&report) { Status::Done } else { Status::No }.into())
 }
 
-/// A trace that cannot be read is a mistake in usage, or forbidden.
+/// An unreadable trace is a usage or permission error.
 impl From<trace::ReadError> for Error {
     fn from(error: trace::ReadError) -> Self {
         match &error {
@@ -80,7 +80,7 @@ impl From<trace::ReadError> for Error {
     }
 }
 
-/// An order of nothing proves nothing.
+/// Whether the traces have no contradiction and at least one ordered request.
 fn is_proved(report: &Report) -> bool {
     report.verified() && report.ordered > 0
 }
@@ -138,7 +138,7 @@ pub fn text(report: &Report) -> String {
              far as they are known\n"
         );
     }
-    // What follows from the missing trace says nothing of the order.
+    // Hide contradictions that the missing trace explains.
     let is_told = |kind: Kind| !(report.seems_incomplete && FOLLOWS.contains(&kind));
     for contradiction in report.contradictions.iter().filter(|contradiction| is_told(contradiction.kind)) {
         text += &format!("{}: {}\n", word(contradiction.kind), contradiction.what);
@@ -154,7 +154,8 @@ pub fn text(report: &Report) -> String {
     text + &verdict(report)
 }
 
-/// Numbers of two instances have nothing to do with each other: whatever else contradicts would only hide that.
+/// The report for traces of several instances. Their numbers are unrelated, so other contradictions would only hide the
+/// cause.
 fn several_orders(report: &Report) -> String {
     let mut traces: Vec<(Instance, Vec<&str>)> = Vec::new();
     for (instance, trace) in &report.instances {
@@ -180,7 +181,7 @@ fn several_orders(report: &Report) -> String {
     text + "\n"
 }
 
-/// Kinds that a missing trace makes.
+/// The kinds of contradiction that a missing trace causes.
 const FOLLOWS: [Kind; 3] = [Kind::NumberHole, Kind::SequenceHole, Kind::HistoryUnknown];
 
 fn verdict(report: &Report) -> String {

@@ -23,10 +23,10 @@ pub struct Cluster {
     pub payload_max: usize,
 }
 
-/// How a server refused a session, and the instance that it said is lost.
+/// Why a server refused a session, and the instance that it reported as lost, if any.
 pub type RefusedSession = (Refusal, Option<Instance>);
 
-/// What each server asked for a session said.
+/// Each server's reply to the request for a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Said(Vec<(SocketAddr, Option<RefusedSession>)>);
 
@@ -42,20 +42,20 @@ impl fmt::Display for Said {
             }
         }
         if self.0.iter().any(|(_, said)| said.is_none()) {
-            write!(f, " (whoever says nothing is down, not reached, or has another key)")?;
+            write!(f, " (a silent server is down, not reached, or has another key)")?;
         }
         Ok(())
     }
 }
 
 impl Cluster {
-    /// These servers, asked by `identity`, in datagrams that pass every Ethernet.
+    /// A cluster of these servers, used as `identity`, with a datagram size that every Ethernet carries.
     #[must_use]
     pub fn new(servers: Vec<SocketAddr>, identity: &Identity) -> Self {
         Self { servers, name: identity.name().to_owned(), key: *identity.key(), payload_max: PAYLOAD_DEFAULT }
     }
 
-    /// What the servers said, server 1 first.
+    /// Pairs each server's address with its refusal, server 1 first.
     #[must_use]
     pub fn said(&self, refusals: &[Option<RefusedSession>]) -> Said {
         Said(self.servers.iter().copied().zip(refusals.iter().copied()).collect())
@@ -67,7 +67,7 @@ impl Cluster {
         self.servers.iter().position(|server| *server == address).and_then(ServerId::from_place)
     }
 
-    /// The address to bind for talking to `server`: of the same family, on the loopback if it is there.
+    /// The local address to bind for talking to `server`: of the same family, and loopback if the server's is.
     #[must_use]
     pub const fn local_for(server: SocketAddr) -> SocketAddr {
         let host = match server.ip() {

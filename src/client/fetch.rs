@@ -1,4 +1,4 @@
-//! What a gate misses, asked of the service.
+//! Fetches a gate's missing places from the servers.
 //!
 //! ```
 //! use ordain::client::cluster::Cluster;
@@ -50,13 +50,14 @@
 //! # }
 //! ```
 //!
-//! **When.** A gap is not yet a loss: forwards overtake each other. Fetch what has been missing for longer than forwarding
-//! usually takes, and after a restart. What is fetched and what is forwarded late are two tellings of the same.
-//! **Freshness.** A server tells what it has delivered and may be a moment behind the one that answered: what it does not
-//! have yet stays missing, and can be fetched again.
-//! **Limits**: as many places ahead as the window has; one page of records in memory.
-//! **Not here**: what a transaction does, if its Tx host died before the participant heard of it: that is for the Tx host's
-//! own recovery.
+//! **When.** A gap does not always mean a loss, because forwards overtake each other. Fetch after a restart, and when a
+//! place has been missing for longer than forwarding usually takes. A fetched record and a late forward report the same
+//! place.
+//! **Freshness.** A server reports what it has delivered, and may lag a moment behind the server that answered the Tx
+//! host. Places that it does not have yet stay missing, and can be fetched again.
+//! **Limits**: fetches no further ahead than the window; holds one page of records in memory.
+//! **Not here**: the contents of a transaction whose Tx host died before the participant heard of it. The Tx host's own
+//! recovery must supply them.
 
 use std::error::Error;
 use std::fmt;
@@ -66,12 +67,12 @@ use super::query::{QueryError, Reader, Record};
 use crate::types::{Instance, ParticipantSeq};
 use crate::wire::records::{Lookup, Page};
 
-/// Why what is missing was not fetched.
+/// Why a fetch failed.
 #[derive(Debug)]
 pub enum FetchError {
-    /// No answer. What was fetched before is kept; fetch again.
+    /// The query failed. Records fetched so far are kept; fetch again.
     Query(QueryError),
-    /// The records do not fit what the gate knows, which [stops it](GateError::stops); or they are past retention.
+    /// The records contradict what the gate knows, which [stops it](GateError::stops), or they are past retention.
     Gate(GateError),
 }
 
@@ -95,7 +96,7 @@ impl Error for FetchError {
 
 error_from!(FetchError: Query(QueryError), Gate(GateError));
 
-/// What was fetched.
+/// The result of a fetch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fetched {
     /// Records fed to the gate.
@@ -104,11 +105,11 @@ pub struct Fetched {
     pub more: bool,
 }
 
-/// Asks for a page: where it stands, and of which instance it is.
+/// Queries one page of records; returns the page's position and its instance.
 type Ask<'a> = &'a mut dyn FnMut(Lookup, u16, &mut Vec<Record>) -> Result<(Page, Instance), QueryError>;
 
 impl Participant {
-    /// Fetches what [`Participant::missing`] names. What the server does not have yet stays missing.
+    /// Fetches the places in [`Participant::missing`]. Those that the server does not have yet stay missing.
     ///
     /// # Errors
     /// [`FetchError`].
@@ -119,7 +120,7 @@ impl Participant {
         })
     }
 
-    /// Fetches what follows the last place released, as far as the service goes or the window allows: after a restart.
+    /// Fetches all places after the last released one, up to the end of the window. Use it after a restart.
     ///
     /// # Errors
     /// [`FetchError`].
@@ -132,7 +133,7 @@ impl Participant {
 
     fn fetch_by(&mut self, ask: Ask<'_>) -> Result<Fetched, FetchError> {
         let (mut fetched, mut done) = (Fetched::default(), self.released());
-        // Each range once: one that the server does not have is not asked for again and again.
+        // Query each range only once, so that a range which the server lacks does not cause an endless loop.
         loop {
             let range = self.missing().find(|range| *range.end() > done);
             let Some(range) = range else { return Ok(fetched) };
@@ -150,7 +151,7 @@ impl Participant {
         self.pages(ask, from, ParticipantSeq::new(u64::MAX))
     }
 
-    /// Feeds records from one place to another, both included.
+    /// Feeds the records of places `from..=to` to the gate.
     fn pages(&mut self, ask: Ask<'_>, from: ParticipantSeq, to: ParticipantSeq) -> Result<Fetched, FetchError> {
         let me = self.me();
         let window = u64::try_from(self.window()).unwrap_or(u64::MAX);
@@ -160,7 +161,7 @@ impl Participant {
             records.clear();
             let limit = u16::try_from(last - at + 1).unwrap_or(u16::MAX);
             let (page, told) = ask(Lookup::Participant(me, ParticipantSeq::new(at)), limit, &mut records)?;
-            // Also if there are no records: that may be because numbers began anew.
+            // Check the instance even if the page is empty: it may be empty because a new instance began.
             self.heard_from(told)?;
             if page.gone_below && page.from > at {
                 let (needed, from) = (ParticipantSeq::new(at), ParticipantSeq::new(page.from));
@@ -199,7 +200,7 @@ mod tests {
         Place { seq: seq(number), order: OrderNo::new(10 * number), tx }
     }
 
-    /// A service that has these places, tells at most `page` at once, and counts how often it was asked.
+    /// A mock service that has these places, returns at most `page` at once, and counts the queries.
     struct Service {
         from: u64,
         to: u64,
@@ -310,7 +311,7 @@ mod tests {
         let mut service = Service::has(13, 20);
         let want = GateError::PastRetention { me: ME, needed: seq(11), from: seq(13) };
         assert!(matches!(service.catch_up(&mut gate), Err(FetchError::Gate(error)) if error == want));
-        // Also of a gap behind places that are known and not released yet.
+        // The same holds for a gap after places that are known but not released yet.
         told(&mut gate, 11);
         told(&mut gate, 14);
         let want = GateError::PastRetention { me: ME, needed: seq(12), from: seq(13) };
@@ -320,7 +321,7 @@ mod tests {
         assert_eq!(released(&mut gate), [11, 12, 13, 14]);
     }
 
-    /// A new order has no place for this participant yet: no records, and still it is another.
+    /// A new instance has no records for this participant yet. The gate must still notice the change.
     #[test]
     fn another_instance_stops_the_gate_even_without_records() {
         let mut gate = Participant::resume(ME, WINDOW, INSTANCE, seq(10));

@@ -1,14 +1,14 @@
-//! Users of the library: asking for a transaction's place, and judging what was answered.
+//! The client side: asks for a transaction's place, and verifies the answers.
 //!
 //! * [`machine`]: a client without I/O; everything else here that asks for places drives it.
 //! * [`tx_host`]: the client of a Tx host, for programs that wait, that poll, and that have an event loop.
-//! * [`load`]: an open-loop load generator over it; [`cluster`]: whom both talk to.
+//! * [`load`]: an open-loop load generator; [`cluster`]: the servers that it and a Tx host talk to.
 //! * [`query`]: reading the order: a transaction's record, a participant's sequence, the stream as it grows.
-//! * [`gate`]: a participant's gate, which releases its transactions in its sequence's order; [`fetch`]: what it misses, asked
-//!   of the service.
+//! * [`gate`]: a participant's gate, which releases its transactions in sequence order.
+//! * [`fetch`]: fetches a gate's missing places from the servers.
 //! * [`trace`]: one line a request, written by `load` and `order`, read by `verify`.
 //! * [`verify`]: what a set of traces must satisfy, checked without knowing anything of the servers.
-//! * [`stall`]: how long nobody was answered when something was done to the servers, from a trace.
+//! * [`stall`]: finds in a trace how long answers paused when the servers were disturbed.
 //! * [`stats`]: what a load run reports; [`output`]: the files that a run writes.
 //!
 //! **Not here**: the bytes on the wire (`wire`), the servers' side (`server`).
@@ -36,7 +36,7 @@ use std::hash::{BuildHasher as _, Hasher as _};
 
 use crate::types::Span;
 
-/// A duration for people, in the largest unit that has it whole: 5 s, 1500 ms, 3 ns.
+/// Formats a duration in the largest unit that gives a whole number: 5 s, 1500 ms, 3 ns.
 #[must_use]
 pub fn human(span: Span) -> String {
     let ns = span.get();

@@ -1,10 +1,10 @@
-//! Files that a command was told to write: none of the user's is emptied or replaced unasked.
+//! Output files of commands, with checks that keep the user's other files from being overwritten.
 //!
-//! **Rules.** A file is looked at when the command begins, and opened only when there is something to write, so that a command
-//! that fails leaves what was there. It is replaced only if it is empty or of the same kind as what is to be written: a trace by
-//! a trace. Two runs that write at once must not share one, and neither must two results of one run.
-//! **Limits.** What is no regular file, such as `/dev/null` or a pipe, is written as it is. File systems without locks let two
-//! runs share a file.
+//! **Rules.** A command checks its output file at the start, and opens it only when there is something to write, so
+//! that a failed command leaves the old content. A file is replaced only if it is empty or of the same kind as the
+//! output: a trace by a trace. Two concurrent runs must not share a file, and neither must two outputs of one run.
+//! **Limits.** Special files, such as `/dev/null` or a pipe, are written without these checks. File systems without
+//! locks let two runs share a file.
 //! **Not here**: what is written.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 
 use crate::hist::plot;
 
-/// Bytes at the beginning of a file by which its kind is known.
+/// Number of leading bytes read to recognise a file's kind.
 const HEAD: usize = 4_096;
 
-/// What a file is.
+/// The kind of an output file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Lines of [`super::trace`].
@@ -30,7 +30,7 @@ pub enum Kind {
     Report,
 }
 
-/// What every report says of itself.
+/// The marker that every report contains.
 pub const REPORT_MARK: &str = "<meta name=\"generator\" content=\"ordain\">";
 
 impl Kind {
@@ -43,7 +43,7 @@ impl Kind {
         }
     }
 
-    /// Whether a file that begins so is of this kind.
+    /// Whether a file that begins with `head` is of this kind.
     fn is_that_of(self, head: &[u8]) -> bool {
         let text = String::from_utf8_lossy(head);
         let text = text.trim_start_matches('\u{feff}').trim_start();
@@ -59,14 +59,14 @@ impl Kind {
 /// Why a file is not written.
 #[derive(Debug, thiserror::Error)]
 pub enum OutputError {
-    /// There is something else in it.
+    /// The file has content of another kind.
     #[error("{flag} {}: this file is not {}, and is not overwritten; choose another name, or remove it first", path.display(), kind.words())]
     Foreign {
         /// The flag that names it.
         flag: &'static str,
         /// The file.
         path: PathBuf,
-        /// What it would have to be.
+        /// The expected kind.
         kind: Kind,
     },
     /// Another run writes it.
@@ -77,24 +77,24 @@ pub enum OutputError {
         /// The file.
         path: PathBuf,
     },
-    /// Two results in one file.
+    /// Two outputs name the same file.
     #[error("{one} and {other} name the same file, {}; give each its own", path.display())]
     Shared {
-        /// A flag.
+        /// The first output's flag.
         one: &'static str,
-        /// Another.
+        /// The second output's flag.
         other: &'static str,
         /// The file.
         path: PathBuf,
     },
-    /// The system refuses.
+    /// An I/O error.
     #[error("{flag} {}: {source}", path.display())]
     Io {
         /// The flag that names it.
         flag: &'static str,
         /// The file.
         path: PathBuf,
-        /// What it said.
+        /// The system's error.
         source: io::Error,
     },
 }
@@ -108,7 +108,7 @@ pub struct Output {
 }
 
 impl Output {
-    /// Looks whether the file can be written, and leaves it as it is; `flag` is what named it.
+    /// Checks that the file can be written, without changing it. `flag` is the option that named it.
     ///
     /// # Errors
     /// [`OutputError`].
@@ -126,7 +126,7 @@ impl Output {
         Ok(output)
     }
 
-    /// Refuses two results of one run in one file.
+    /// Checks that no two outputs of one run name the same file.
     ///
     /// # Errors
     /// [`OutputError::Shared`].
@@ -147,7 +147,7 @@ impl Output {
         }
     }
 
-    /// Where a file that is not there yet will be.
+    /// The canonical directory and the name of a file that does not exist yet.
     fn place(&self) -> (Option<PathBuf>, Option<&std::ffi::OsStr>) {
         (self.directory().canonicalize().ok(), self.path.file_name())
     }
@@ -156,7 +156,7 @@ impl Output {
         self.path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
     }
 
-    /// What to call it.
+    /// The file's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -166,13 +166,13 @@ impl Output {
         OutputError::Io { flag: self.flag, path: self.path.clone(), source }
     }
 
-    /// The error of a file that took no more.
+    /// The error for a failed write to this file.
     #[must_use]
     pub fn failed(&self, source: io::Error) -> OutputError {
         self.io(source)
     }
 
-    /// Opens a regular file as it is, for this process alone, if it is of the kind.
+    /// Opens and locks a regular file without truncating it, and checks its kind.
     fn lock(&self, create: bool) -> Result<File, OutputError> {
         let open = OpenOptions::new().read(true).write(true).create(create).truncate(false).open(&self.path);
         let file = open.map_err(|source| self.io(source))?;
@@ -189,7 +189,7 @@ impl Output {
         }
     }
 
-    /// Opens it, empty, for this process alone.
+    /// Opens, locks and truncates the file.
     ///
     /// # Errors
     /// [`OutputError`].
@@ -203,15 +203,15 @@ impl Output {
         Ok(file)
     }
 
-    /// Has `write` write all of it into a file beside it, which then takes its place: whole, or not at all.
+    /// Replaces the file atomically: `write` fills a temporary file beside it, which is then renamed.
     ///
     /// # Errors
-    /// [`OutputError`], or what `write` says.
+    /// [`OutputError`], or the error of `write`.
     pub fn whole<T, E: From<OutputError>>(&self, write: impl FnOnce(File) -> Result<T, E>) -> Result<T, E> {
         if fs::metadata(&self.path).is_ok_and(|found| !found.is_file()) {
             return write(self.open()?);
         }
-        // Where a link leads to is replaced, not the link.
+        // Replace the target of a symbolic link, not the link.
         let path = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mode = fs::metadata(&path).map_or(0o666, |found| found.permissions().mode() & 0o777);

@@ -1,9 +1,10 @@
-//! How long nobody was answered: the longest gap in a trace, around a moment at which something was done to the servers.
+//! Finds the longest gap between answers in a trace, around the moment at which the servers were disturbed.
 //!
-//! **Why from the trace.** A report's longest gap is of the whole run; what a crash cost is the gap at the crash.
-//! **Invariants**: a gap counts only while some request is under way, as in a report. A place told before it is certain is an
-//! answer: its user waits no longer.
-//! **Not here**: what is judged of it (`cli`, the benchmarks).
+//! **Why from the trace.** A report's longest gap covers the whole run, but the cost of a crash is the gap at the
+//! crash.
+//! **Invariants**: a gap counts only while some request is in flight, as in a report. A provisional answer ends a gap,
+//! because its user stops waiting.
+//! **Not here**: judging the result (`cli`, the benchmarks).
 use super::trace::Line;
 use crate::types::{LocalTime, Span};
 
@@ -13,13 +14,13 @@ const COST: Span = Span::secs(1);
 /// The longest gaps that the loss of a server cost, for clients of the others and for its own.
 #[derive(Clone, Copy, Debug)]
 pub struct Stalls {
-    /// Of those that were asking others.
+    /// For clients of the other servers.
     pub others: Span,
-    /// Of those that were asking it, and had to ask elsewhere.
+    /// For clients of the lost server, which had to ask another.
     pub own: Span,
 }
 
-/// What the loss of `server` at a moment cost: gaps that ended after it, and began within a second of it.
+/// The gaps caused by the loss of `server` at `at`: those that ended after it, and began at most a second later.
 #[must_use]
 pub fn of_loss(lines: &[Line], server: u8, at: LocalTime) -> Stalls {
     let gap = |own: bool| {
@@ -29,18 +30,18 @@ pub fn of_loss(lines: &[Line], server: u8, at: LocalTime) -> Stalls {
     Stalls { others: gap(false), own: gap(true) }
 }
 
-/// The longest time without an ordered answer to any of `lines`, while some waited for one, of those that ended after
+/// The longest time during which some of `lines` waited and none got a place. Counts only gaps that ended after
 /// `from_ns` and began before `until_ns`. Times are those of the lines: `CLOCK_MONOTONIC`.
 #[must_use]
 fn longest_gap<'a>(lines: impl IntoIterator<Item = &'a Line>, from_ns: u64, until_ns: u64) -> Span {
-    // When each was sent, when its user waited no longer, and whether that was for an answer.
+    // For each line: when it was sent, when its wait ended, and whether an answer ended it.
     let wait = |line: &Line| {
         let answered = line.answered_ns();
         (line.sent_ns, answered.unwrap_or(line.done_ns), answered.is_some())
     };
     let mut lines: Vec<_> = lines.into_iter().map(wait).filter(|(sent, ended, _)| sent <= ended).collect();
     lines.sort_unstable_by_key(|(_, ended, _)| *ended);
-    // By place: since when the earliest waits of those that are not done before this one.
+    // For each index: the earliest send time of this line and all that end later.
     let mut waits: Vec<u64> = lines.iter().map(|(sent, ..)| *sent).collect();
     for at in (1..waits.len()).rev() {
         waits[at - 1] = waits[at - 1].min(waits[at]);

@@ -24,7 +24,7 @@ use crate::types::{LocalTime, OrderNo, Refusal, SERVERS_MAX, ServerId, Span};
 /// In [`Report::refused`]: requests that were due when the servers took no more, and that were never sent.
 pub const HELD_BACK: &str = "held_back";
 
-/// Times a request passed through.
+/// The times of one request.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
     /// When it was due.
@@ -35,9 +35,10 @@ pub struct Times {
     pub done: LocalTime,
 }
 
-/// Records a run. Every request is told [`Recorder::due`], then [`Recorder::never_asked`], or [`Recorder::asked`]
-/// and one of [`Recorder::ordered`], [`Recorder::refused`], [`Recorder::unanswered`], with [`Recorder::sent`] before; or, in place
-/// of these three, [`Recorder::provisional`] and later [`Recorder::settled`].
+/// Records a run. For every request, call [`Recorder::due`], then [`Recorder::never_asked`] or [`Recorder::asked`]. For
+/// an asked request, call [`Recorder::sent`], then [`Recorder::ordered`], [`Recorder::refused`] or
+/// [`Recorder::unanswered`]. For a provisional answer, call [`Recorder::provisional`] and later [`Recorder::settled`]
+/// instead of those three.
 #[derive(Debug)]
 pub struct Recorder {
     latency: Histogram<u64>,
@@ -48,7 +49,7 @@ pub struct Recorder {
     ordered: u64,
     unanswered: u64,
     refused: [u64; Refusal::ALL.len()],
-    /// Of those without an answer: what a server last said.
+    /// Unanswered requests, by the last refusal that they got.
     said: [u64; Refusal::ALL.len()],
     held_back: u64,
     provisional: u64,
@@ -67,7 +68,7 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// Nothing recorded yet.
+    /// An empty recorder.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -97,36 +98,36 @@ impl Recorder {
         self.gap.due(due);
     }
 
-    /// It was handed over, to be asked of `server` first.
+    /// A request was submitted, and goes to `server` first.
     pub fn asked(&mut self, server: ServerId, due: LocalTime) {
         self.gap_by_server[server.place()].due(due);
     }
 
-    /// It was due for so long that nobody waits for it any more, and was never handed over.
+    /// A request timed out before it could be submitted.
     pub fn never_asked(&mut self, now: LocalTime) {
         self.unanswered += 1;
         self.gap.ended(now);
     }
 
-    /// The servers took no more when it was due, and it was dropped.
+    /// A request was dropped because the servers accepted no more when it was due.
     pub fn held_back(&mut self, now: LocalTime) {
         self.held_back += 1;
         self.gap.ended(now);
     }
 
-    /// It was sent.
+    /// A request was sent.
     pub fn sent(&mut self, due: LocalTime, sent: LocalTime) {
         self.sent += 1;
         self.lag.saturating_record(sent.since(due).get());
     }
 
-    /// It was answered.
+    /// A request was answered with its place.
     pub fn ordered(&mut self, server: ServerId, times: Times) {
         self.ordered += 1;
         self.answered(server, times);
     }
 
-    /// Its user waits no longer: that is what latency and gaps are about.
+    /// Records the end of a user's wait, which is what latency and gaps measure.
     fn answered(&mut self, server: ServerId, times: Times) {
         self.latency.saturating_record(times.done.since(times.due).get());
         self.service.saturating_record(times.done.since(times.sent).get());
@@ -134,37 +135,37 @@ impl Recorder {
         self.gap_by_server[server.place()].answered(times.done);
     }
 
-    /// It will get no number.
+    /// A request got a final refusal.
     pub fn refused(&mut self, server: ServerId, refusal: Refusal, now: LocalTime) {
         self.refused[usize::from(refusal.code()) - 1] += 1;
         self.gap.ended(now);
         self.gap_by_server[server.place()].ended(now);
     }
 
-    /// Nobody answered in time.
+    /// A request timed out.
     pub fn unanswered(&mut self, server: ServerId, now: LocalTime) {
         self.unanswered += 1;
         self.gap.ended(now);
         self.gap_by_server[server.place()].ended(now);
     }
 
-    /// A server refused it for the moment, and no other answered in time.
+    /// A request got a temporary refusal, and then timed out.
     pub fn said(&mut self, refusal: Refusal) {
         self.said[usize::from(refusal.code()) - 1] += 1;
     }
 
-    /// A number was told, in the warm-up too: has another request got it?
+    /// Records an order number, also in the warm-up, and counts a contradiction if another request had it.
     pub fn number(&mut self, order: OrderNo) {
         self.contradictions += u64::from(self.numbers.seen_before(order));
     }
 
-    /// It was told its place before that was certain.
+    /// A request got a provisional answer.
     pub fn provisional(&mut self, server: ServerId, times: Times) {
         self.provisional += 1;
         self.answered(server, times);
     }
 
-    /// A request told so has ended.
+    /// A request with a provisional answer has ended.
     pub fn settled(&mut self, outcome: Outcome, proof: Proof) {
         match outcome {
             Outcome::Ordered => self.ordered += 1,
@@ -190,7 +191,7 @@ impl Recorder {
         self.offered
     }
 
-    /// The 99 % point of latency so far.
+    /// The 99th percentile of the latency so far.
     #[must_use]
     pub fn latency_p99(&self) -> Span {
         Span::new(self.latency.value_at_quantile(0.99))
@@ -229,7 +230,7 @@ impl Recorder {
     }
 }
 
-/// The version of a report's names; also of a report that holds nothing.
+/// The version of a report's field names; set in an empty report too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Schema(u32);
 
@@ -246,22 +247,22 @@ pub struct Report {
     pub schema: Schema,
     /// Requests due in the measured time.
     pub offered: u64,
-    /// Of them, sent.
+    /// Offered requests that were sent.
     pub sent: u64,
-    /// Of them, answered with a number.
+    /// Offered requests that got a number.
     pub ordered: u64,
-    /// Of them, refused for good, by reason; [`HELD_BACK`] is one more.
+    /// Offered requests that got a final refusal, by reason; [`HELD_BACK`] counts as a reason.
     pub refused: BTreeMap<&'static str, u64>,
-    /// Of them, without an answer in time.
+    /// Offered requests that got no answer in time.
     pub unanswered: u64,
-    /// Of those without an answer, the ones that a server had refused for the moment, by the last reason.
+    /// Unanswered requests that had got a temporary refusal, by the last reason.
     #[serde(skip)]
     pub said: BTreeMap<&'static str, u64>,
-    /// Requests that were told a place before it was certain (`insurance.mode = deadline`): their latency is until then.
+    /// Requests that got a provisional answer (`insurance.mode = deadline`); their latency is measured up to it.
     pub provisional: u64,
-    /// Of them, those that had been told right.
+    /// Provisional answers that were right.
     pub confirmed: u64,
-    /// Of them, those that had been told wrong. The others ended without a certain answer.
+    /// Provisional answers that were wrong. Those neither confirmed nor corrected never became certain.
     pub corrected: u64,
     /// Ordered a second.
     pub ordered_per_s: f64,
@@ -273,11 +274,11 @@ pub struct Report {
     pub service_us: Service,
     /// From the intended start to the first send.
     pub send_lag_us: Lag,
-    /// Longest time without a place told, certain or not, while some were due.
+    /// Longest time without an answer, certain or provisional, while requests were due.
     pub longest_gap_ms: LongestGap,
-    /// Requests that were told two numbers.
+    /// Requests that got two different numbers.
     pub duplicates: u64,
-    /// Numbers that were told of two requests.
+    /// Numbers that were given to two requests.
     pub contradictions: u64,
     /// Sends beyond the first of a request.
     pub retries: u64,
@@ -287,20 +288,20 @@ pub struct Report {
     pub datagrams: Datagrams,
     /// Processor time in the measured time, by process, where known.
     pub cpu_seconds: BTreeMap<String, f64>,
-    /// How datagrams were moved.
+    /// The I/O backend.
     pub engine: String,
 }
 
 /// Servers found silent by the generator, and how long it took to notice, warm-up included.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Silent {
-    /// How often.
+    /// How often a server was found silent.
     pub noticed: u64,
-    /// How long it took at most, since the generator's start.
+    /// The longest time it took to notice, since the generator's start.
     pub notice_max_ms: f64,
 }
 
-/// How the generator moved its requests.
+/// The generator's datagram and system call counts.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Datagrams {
     /// Sent.
@@ -311,7 +312,7 @@ pub struct Datagrams {
     pub syscalls: u64,
 }
 
-/// Points of the latency from the intended start, in microseconds.
+/// Percentiles of the latency from the intended start, in microseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 #[expect(missing_docs, reason = "each field is the quantile its name says")]
 pub struct Latency {
@@ -324,7 +325,7 @@ pub struct Latency {
 }
 
 impl Report {
-    /// Whether anybody was told a place: else there is no latency, and its zeros mean nothing.
+    /// Whether any request got a place. If not, the latency fields are zero and meaningless.
     #[must_use]
     pub const fn has_latency(&self) -> bool {
         self.ordered + self.provisional > 0
@@ -341,7 +342,7 @@ impl Latency {
     }
 }
 
-/// Points of the service time, in microseconds.
+/// Percentiles of the service time, in microseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 #[expect(missing_docs, reason = "each field is the quantile its name says")]
 pub struct Service {
@@ -358,7 +359,7 @@ impl Service {
     }
 }
 
-/// Points of the generator's own lateness, in microseconds.
+/// Percentiles of the generator's own lateness, in microseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 #[expect(missing_docs, reason = "each field is the quantile its name says")]
 pub struct Lag {
@@ -379,7 +380,7 @@ impl Lag {
 pub struct LongestGap {
     /// Of all requests.
     pub overall: f64,
-    /// Of those asked of one server first, by its id.
+    /// By the id of the server that was asked first.
     pub by_server: BTreeMap<String, f64>,
 }
 
@@ -387,7 +388,7 @@ pub struct LongestGap {
 #[derive(Clone, Copy, Debug, Default)]
 struct Gap {
     outstanding: u64,
-    /// When the gap in the making began; means something while requests are outstanding.
+    /// When the current gap began; valid only while requests are outstanding.
     since: LocalTime,
     longest: Span,
 }
@@ -425,7 +426,7 @@ pub struct Numbers {
 }
 
 impl Numbers {
-    /// How many numbers back one is remembered.
+    /// How many of the most recent numbers are remembered.
     pub const SPAN: u64 = 1 << 23;
     const WORDS: u64 = Self::SPAN / 64;
 

@@ -1,9 +1,9 @@
-//! Stopping servers from afar, all at once.
+//! Stops all servers together over the network.
 //!
-//! **Why all words before the first stop.** Servers that are told together end together; one that is told alone stays while
-//! the others still need it.
-//! **Limits**: a server that answers nothing is given up after [`PATIENCE`]; one that finishes what it holds, after
-//! [`END_MAX`]. **Not here**: what is lost by it (`cli::stop`).
+//! **Why collect first.** The client collects every server's token (`word`) before it sends the first stop. Servers
+//! that are stopped together exit together; one that is stopped alone stays while the others still need it.
+//! **Limits**: waits [`PATIENCE`] for a silent server, and [`END_MAX`] for one that is finishing its work. **Not
+//! here**: what a stop loses (`cli::stop`).
 
 use std::io;
 use std::net::UdpSocket;
@@ -19,13 +19,13 @@ use crate::wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, OVERHEAD, Opened, PAYLOAD_MAX, PAYLOAD_MIN, open_server, seal_client,
 };
 
-/// How long a server is asked that answers nothing.
+/// How long to keep asking a silent server.
 pub const PATIENCE: Span = Span::secs(2);
 /// How long a server may take to end once it has said that it will.
 pub const END_MAX: Span = Span::secs(40);
-/// How often each is asked.
+/// Interval between requests to each server.
 const ASK_EVERY: Span = Span::millis(50);
-/// Who was about to end and says nothing for so long has ended.
+/// A stopping server that is silent for this long counts as stopped.
 const ENDED_AFTER: Span = Span::millis(400);
 
 /// What became of a server.
@@ -33,9 +33,9 @@ const ENDED_AFTER: Span = Span::millis(400);
 pub enum Outcome {
     /// It has ended.
     Stopped,
-    /// It said that it would end, and still speaks.
+    /// It announced that it would stop, but still replies.
     StillThere,
-    /// It said nothing: it does not run, is not reached, or has another key.
+    /// It never replied: it is not running, is unreachable, or has another key.
     Silent,
 }
 
@@ -46,10 +46,10 @@ struct StopReplies {
     heard: LocalTime,
 }
 
-/// Stops all servers of a cluster; tells what became of each, server 1 first.
+/// Stops all servers of a cluster, and returns the outcome for each, server 1 first.
 ///
 /// # Errors
-/// If there is no socket, or the cluster's principal has no name that can be.
+/// If no socket can be created, or the principal's name is invalid.
 pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
     let principal = principal_id(&cluster.name).map_err(|error: NameError| io::Error::other(error.to_string()))?;
     let locals = cluster.servers.iter().map(|server| Cluster::local_for(*server));
@@ -64,7 +64,7 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
     loop {
         let now = clock::monotonic();
         let waited = now.since(begun);
-        // The first stop is said once all have given their words, or had time to.
+        // Send the first stop only when all servers have sent their tokens, or have had time to.
         let may_stop = waited >= PATIENCE || told.iter().all(|server| server.word.is_some() || server.ends);
         let is_over = |server: &StopReplies| match (server.ends, server.word) {
             (true, _) => now.since(server.heard) >= ENDED_AFTER,
@@ -85,7 +85,7 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
                 let len = body.len();
                 let envelope = ClientEnvelope { instance: Instance::NONE, principal, session };
                 let len = seal_client(&mut datagram, &envelope, len, &cluster.key);
-                // Whoever cannot be sent to shows in silence.
+                // A failed send makes the server appear silent.
                 let _lost = socket.send_to(&datagram[..len], address);
             }
         }

@@ -9,10 +9,10 @@
 //! A request without an answer has no `order`, `ts` and `parts` but `"asked":[ids]`; one of the warm-up has
 //! `"warmup":true`. `instance` is absent while the client knows none.
 //!
-//! A request that was told its place before that was certain (`insurance.mode = deadline`) has `"told_ns":N` after `done_ns`:
-//! then its user stopped waiting. The line is written once it ended, so its numbers and its `done_ns` are the certain ones.
-//! `"provisional":true` says that it never became certain: `unanswered`, or, where what was told is written too, `ordered`,
-//! with numbers that prove nothing.
+//! A request that got a provisional answer (`insurance.mode = deadline`) has `"told_ns":N` after `done_ns`: the time at
+//! which its user stopped waiting. The line is written when the request ends, so its numbers and its `done_ns` are
+//! those of the certain answer. `"provisional":true` means that the answer never became certain. The status is then
+//! `unanswered`, or `ordered` if the provisional answer was written too; its numbers prove nothing.
 //!
 //! **Why by hand.** Hundreds of thousands of lines a second leave the load generator, which shares its processor with
 //! what it measures; so [`Line::write_to`] appends digits to a buffer the caller reuses.
@@ -36,7 +36,7 @@ use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo
 pub enum Outcome {
     /// It has a number.
     Ordered,
-    /// Nobody said anything final in time: it may have a number.
+    /// No final reply came in time; it may have a number.
     #[default]
     Unanswered,
     /// It has no number and will get none.
@@ -84,7 +84,7 @@ pub struct Earlier {
     pub tx: TxId,
 }
 
-/// One request and its end.
+/// One request and its outcome.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Line {
     /// The session it was asked in.
@@ -99,13 +99,13 @@ pub struct Line {
     pub instance: Instance,
     /// First send, `CLOCK_MONOTONIC`.
     pub sent_ns: u64,
-    /// The end of it, `CLOCK_MONOTONIC`.
+    /// When the request ended, `CLOCK_MONOTONIC`.
     pub done_ns: u64,
-    /// When its place was told before it was certain, if it was; `CLOCK_MONOTONIC`.
+    /// When it got a provisional answer, if it did; `CLOCK_MONOTONIC`.
     pub told_ns: Option<u64>,
     /// How it ended.
     pub outcome: Outcome,
-    /// Told its place before that was certain, and neither confirmed nor corrected since.
+    /// It got a provisional answer that was neither confirmed nor corrected.
     pub provisional: bool,
     /// Its place in the order; zero unless ordered.
     pub order: OrderNo,
@@ -115,7 +115,7 @@ pub struct Line {
     pub parts: Vec<Part>,
     /// All histories, one after the other in the order of `parts`, each newest first.
     pub history: Vec<Earlier>,
-    /// Participants asked for, where there is no answer that says so.
+    /// The requested participants, if there is no answer that lists them.
     pub asked: Vec<NodeId>,
     /// The history depth asked for.
     pub h: u8,
@@ -124,13 +124,13 @@ pub struct Line {
 }
 
 impl Line {
-    /// How it ended, as far as that is certain: a provisional place is no more than a request that may have one.
+    /// The certain outcome: a place that stayed provisional counts as unanswered.
     #[must_use]
     pub const fn certain(&self) -> Outcome {
         if self.provisional && matches!(self.outcome, Outcome::Ordered) { Outcome::Unanswered } else { self.outcome }
     }
 
-    /// When its user was told a place, certain or not; `None`: never.
+    /// When its user first got a place, certain or provisional; `None` if never.
     #[must_use]
     pub fn answered_ns(&self) -> Option<u64> {
         self.told_ns.or((self.outcome == Outcome::Ordered).then_some(self.done_ns))
@@ -202,7 +202,8 @@ impl Line {
 
 /// Writes trace lines to a file through one buffer.
 ///
-/// **Invariants.** The file always ends with a whole line: a buffer holds whole ones, and a file that takes only a part is cut back.
+/// **Invariants.** The file always ends with a whole line: the buffer holds whole lines, and a partial write is
+/// truncated.
 #[derive(Debug)]
 pub struct Writer {
     file: File,
@@ -224,7 +225,7 @@ impl Writer {
     /// Adds a line; it is in the file after [`Writer::flush`] at the latest.
     ///
     /// # Errors
-    /// If the file takes no more.
+    /// If a write fails.
     pub fn push(&mut self, line: &Line) -> io::Result<()> {
         line.write_to(&mut self.buffer);
         if self.buffer.len() >= Self::BUFFER_BYTES { self.flush() } else { Ok(()) }
@@ -233,7 +234,7 @@ impl Writer {
     /// Hands all lines to the kernel.
     ///
     /// # Errors
-    /// If the file takes no more.
+    /// If a write fails.
     pub fn flush(&mut self) -> io::Result<()> {
         if let Err(error) = self.file.write_all(&self.buffer) {
             self.keep_whole_lines();
@@ -244,9 +245,9 @@ impl Writer {
         Ok(())
     }
 
-    /// After a write that failed: what came into the file of it stays as far as its last whole line.
+    /// Truncates the file to its last whole line after a failed write.
     fn keep_whole_lines(&mut self) {
-        // What is no file has no length, and cannot be cut.
+        // Only a regular file has a length and can be truncated.
         let Ok(len) = self.file.metadata().map(|found| found.len()) else { return };
         let came = usize::try_from(len.saturating_sub(self.whole)).unwrap_or(0).min(self.buffer.len());
         let lines = self.buffer[..came].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);

@@ -1,37 +1,38 @@
-//! Another clock of the same host, the wall clock or that of a network device: what its stamps are by the own oscillator.
+//! Converts time stamps of another clock on this host (the wall clock, or a network device's) to oscillator readings.
 //!
-//! **Why.** The kernel dates datagrams by the wall clock, a device by its own. Others steer both while we look: they are set,
-//! and run faster or slower to be set right. So neither is believed to go on as it did: it is looked at between two readings
-//! of the oscillator, again and again, and a stamp is dated by a line through the looks before and after it, with a bound that
-//! holds how far any of them was off that line. A clock that was set in between makes that bound as wide as it was set.
-//! **Invariants**: a stamp's true time lies in the bound, unless its clock was steered twice between two looks.
-//! **Limits**: what was stamped before the last two stretches of 50 ms is not dated.
-//! **Not here**: who reads the clocks (`engine`), what a stamp is of (`server`).
+//! **Why.** The kernel stamps datagrams with the wall clock, and a device with its own clock. Other programs step and
+//! slew both, so neither can be assumed steady. Each is therefore sampled repeatedly, between two readings of the
+//! oscillator. A time stamp is converted by a line through the surrounding samples, with an error bound that covers
+//! their largest deviation from the line. A step between samples widens the bound by the size of the step.
+//! **Invariants**: a time stamp's true time lies within the bound, unless its clock was adjusted twice between two
+//! samples.
+//! **Limits**: time stamps older than the last two stretches of 50 ms are not converted.
+//! **Not here**: reading the clocks (`engine`), which events are stamped (`server`).
 
 use super::line::{BILLION, part};
 use crate::types::{Look, Reading, Span, Timestamp};
 
-/// A line is laid anew after so long.
+/// A new line is started after this time.
 const STRETCH: Span = Span::millis(50);
-/// Clocks that are kept right run faster or slower by no more, in 1e-9; one that does is not followed.
+/// The maximum rate error of a disciplined clock, in 1e-9. A larger measured rate is not adopted.
 const RATE_MAX_PPB: i64 = 1_000_000;
-/// How far off the rate of one may be that is not: more than the kernel lets anybody slew.
+/// The rate error assumed for any other clock. It is more than the kernel lets a program slew.
 const WILD_PPB: i64 = 200_000_000;
-/// So far off its line, and what such a rate makes, it was set.
+/// A clock counts as stepped if it deviates from its line by this much more than `RATE_MAX_PPB` explains.
 const SET: i64 = 2_000;
 
-/// The own oscillator over the other clock, and how far looks were off that.
+/// A line that maps the other clock to the oscillator, and the samples' deviations from it.
 #[derive(Clone, Copy, Debug)]
 struct Stretch {
     own: Reading,
     shown: Timestamp,
-    /// How much faster the own one runs, in 1e-9.
+    /// How much faster the oscillator runs, in 1e-9.
     rate_ppb: i64,
-    /// How far off that may be.
+    /// The maximum error of `rate_ppb`.
     error_ppb: i64,
     low: i64,
     high: i64,
-    /// How far apart the readings were that it begins between.
+    /// The time between the two oscillator readings of its first sample.
     width: i64,
 }
 
@@ -62,7 +63,8 @@ impl Stretch {
         (at(self.low.saturating_sub(off)), at(self.high.saturating_add(off)))
     }
 
-    /// The rate from its beginning until a look, and how far off that may be; as it was if it cannot be one.
+    /// The rate from the start of the stretch to a sample, and its maximum error. Keeps the old rate if the new one is
+    /// implausible.
     fn rate(&self, until: &Look) -> (i64, i64) {
         let shown = i128::from(until.shown.get()) - i128::from(self.shown.get());
         let own = i128::from(until.middle().less(self.own));
@@ -85,7 +87,7 @@ pub struct Beside {
 }
 
 impl Beside {
-    /// Takes a look.
+    /// Adds a sample.
     pub fn look(&mut self, look: &Look) {
         self.last = Some(*look);
         let Some(now) = &mut self.now else {
@@ -99,7 +101,7 @@ impl Beside {
         let most = part(gone.get().min(i64::MAX.unsigned_abs()).cast_signed(), RATE_MAX_PPB);
         let was_set = now.error_ppb < WILD_PPB && off > SET.saturating_add(width).saturating_add(most);
         self.set += u64::from(was_set);
-        // A line through a bad look would be off: one as close as the last is waited for, but not for long.
+        // A line through an imprecise sample would be off, so wait a little for one about as precise as the last.
         let is_close = width <= now.width.saturating_mul(2) || gone.get() >= 4 * STRETCH.get();
         if was_set || (gone >= STRETCH && is_close) {
             let rate = now.rate(look);
@@ -107,20 +109,20 @@ impl Beside {
         }
     }
 
-    /// When it was looked at last.
+    /// When the clock was last sampled.
     #[must_use]
     pub fn looked(&self) -> Option<Reading> {
         self.last.map(|look| look.after)
     }
 
-    /// How often it was set, or began to run so fast or slow that it might as well have been.
+    /// How often the clock was stepped, or changed its rate so much that it counts as a step.
     #[must_use]
     pub fn set(&self) -> u64 {
         self.set
     }
 
-    /// Not before and not after what reading it showed `stamp`; none if that cannot be told. The look taken last must be later
-    /// than the stamp.
+    /// The earliest and latest oscillator reading at which the clock showed `stamp`; `None` if unknown. The last sample
+    /// must be later than the time stamp.
     #[must_use]
     pub fn date(&self, stamp: Timestamp) -> Option<(Reading, Reading)> {
         let now = self.now?;
@@ -131,7 +133,7 @@ impl Beside {
         (early >= self.before.unwrap_or(now).own).then_some((early, late))
     }
 
-    /// What it shows at a reading soon after the last look.
+    /// The other clock's time at an oscillator reading soon after the last sample.
     #[must_use]
     pub fn shows(&self, own: Reading) -> Timestamp {
         let shown = |look: Look| look.shown.get().wrapping_add_signed(own.less(look.middle()));
@@ -160,8 +162,9 @@ mod tests {
         }
     }
 
-    /// How wide stamps of up to `age` ago were dated, sorted, and how many could not be, while a clock is steered in `steps` of
-    /// up to so many ns and at rates of up to `ppb`, and is read badly at times. The truth is inside every one.
+    /// Converts time stamps up to `age` old while the clock is stepped by up to `steps` ns, slewed by up to `ppb`, and
+    /// sometimes sampled slowly. Asserts that every bound contains the truth. Returns the sorted widths of the bounds,
+    /// and the number of failed conversions.
     fn dated(seed: u64, steps: i64, ppb: i64, age: u64) -> (Vec<u64>, u64) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut clock = Steered { since: 0, ahead: 1_000_000_000_000, ppb: ppb / 2 };
@@ -172,7 +175,7 @@ mod tests {
             let stamped = now - rng.u64(0..age.min(now - steered_at));
             let stamp = Timestamp::new(clock.shows(stamped));
             if rng.u32(0..20) == 0 && now - steered_at > 300 * MS {
-                // Steered between the stamp and the look.
+                // Adjust the clock between the time stamp and the sample.
                 let ahead = clock.shows(now).wrapping_sub(now).cast_signed() + rng.i64(-steps..=steps);
                 clock = Steered { since: now, ahead, ppb: rng.i64(-ppb..=ppb) };
                 steered_at = now;
@@ -196,7 +199,7 @@ mod tests {
     #[test]
     fn a_stamp_lies_in_its_bound_though_the_clock_is_set_and_steered() {
         for seed in 0..8 {
-            // Set, now and then, by a little and by much; or run faster and slower, as daemons do to set it right unseen.
+            // Small and large steps, and slews such as time daemons use.
             for (steps, ppb) in [(3_000, 0), (20_000_000, 30_000), (0, 50_000), (0, 500_000), (0, 80_000_000)] {
                 let (widths, _) = dated(seed, steps, ppb, 5 * MS);
                 assert!(widths.len() > 1_000, "steps {steps} ppb {ppb}: {}", widths.len());
@@ -204,7 +207,7 @@ mod tests {
         }
     }
 
-    /// One that is only steady is dated as closely as it is read, however far off its rate is.
+    /// A steady clock is converted as precisely as it is sampled, whatever its rate error.
     #[test]
     fn a_steady_clock_is_dated_closely() {
         let (widths, none) = dated(1, 0, 50_000, MS);

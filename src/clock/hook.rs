@@ -1,8 +1,8 @@
-//! Faults of an oscillator, for tests: what it shows is shifted, by a rule that is known.
+//! Injects oscillator faults for tests: readings are shifted by a known rule.
 //!
-//! **Why.** On one host all servers share one clock, so with its own rule for each the true difference of any two is known
-//! at every instant. **Invariants**: the rule is a function of the host's oscillator alone; without faults it is a
-//! constant away from that. **Not here**: who asks for it (`server`).
+//! **Why.** All servers on one host share one clock. So if each has a known rule, the true offset between any two is
+//! known at every instant. **Invariants**: the rule depends only on the host's oscillator; without faults it adds a
+//! constant. **Not here**: enabling the faults (`server`).
 
 use crate::types::Reading;
 
@@ -12,20 +12,20 @@ const BASE: u64 = 1 << 60;
 /// The faults of one oscillator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hook {
-    /// It is ahead by so many ns,
+    /// The constant offset, in ns.
     pub offset_ns: i64,
-    /// runs too fast by so many parts in 1e9 from `since` on,
+    /// How much too fast the oscillator runs from `since` on, in parts per 1e9.
     pub drift_ppb: i64,
-    /// which is what the host's oscillator shows then,
+    /// The host's oscillator reading at which the drift starts.
     pub since: Reading,
-    /// and jumps, once, then,
+    /// When the oscillator jumps, once.
     pub jump_at: Option<Reading>,
-    /// by so many ns.
+    /// The size of the jump, in ns.
     pub jump_ns: i64,
 }
 
 impl Hook {
-    /// What it shows when the host's shows `host`.
+    /// The faulty reading for the host's reading `host`.
     #[inline]
     #[must_use]
     pub fn reading(&self, host: Reading) -> Reading {

@@ -1,16 +1,16 @@
-//! Cluster time as a function of the own oscillator: a straight line that bends, and steps only while nobody relies on it.
+//! Cluster time as a piecewise linear function of this server's oscillator. It steps only while nothing relies on it.
 //!
 //! **Why.** Reading it costs two multiplications, so every datagram can be dated.
-//! **Invariants**: a bend is continuous; a slew ends by itself, though nothing be heard any more.
+//! **Invariants**: the line is continuous at a bend; a slew ends by itself, even if no further message arrives.
 //! **Limits**: a slew of [`SLEW_MAX_PPB`]. **Not here**: where the line shall go (`machine`).
 
 use crate::types::{Reading, Span, Timestamp};
 
-/// Billion: what rates are parts of.
+/// Rates are in parts per billion.
 pub(super) const BILLION: i128 = 1_000_000_000;
-/// The most by which cluster time is run faster or slower to take an error away.
+/// The maximum rate at which cluster time is slewed to correct an error.
 pub const SLEW_MAX_PPB: i64 = 200_000;
-/// An error is taken away in so long, if that is not too fast.
+/// An error is corrected over this time, if the maximum slew rate allows.
 const SLEW_FOR: Span = Span::millis(100);
 
 /// The line from one bend on.
@@ -18,17 +18,17 @@ const SLEW_FOR: Span = Span::millis(100);
 pub struct Line {
     here: Reading,
     cluster: Timestamp,
-    /// How much faster than the oscillator it runs, in 1e-9,
+    /// How much faster than the oscillator the line runs, in 1e-9.
     rate_ppb: i64,
-    /// and by how much more for how long, to take an error away.
+    /// The additional rate that corrects an error, and how long it applies.
     slew_ppb: i64,
     slew_for: Span,
 }
 
-/// What so many parts in 1e9 of a length of time are; towards zero.
+/// `ppb` billionths of `length`, rounded towards zero.
 #[inline]
 pub(super) fn part(length: i64, ppb: i64) -> i64 {
-    // What is dated is seldom far from the last bend, and then one multiplication of words does.
+    // Fast path: readings are usually close to the last bend, so a 64-bit multiplication is enough.
     if let Some(product) = length.checked_mul(ppb) {
         return product / 1_000_000_000;
     }
@@ -55,7 +55,7 @@ impl Line {
         Timestamp::new(self.cluster.get().saturating_add_signed(gone.saturating_add(more)))
     }
 
-    /// Bends here: goes on from where it is at this rate, and takes `error`, by which it is ahead, away.
+    /// Continues from `here` at a new rate, and slews away `error`, the amount by which the line is ahead.
     pub(super) fn bend(&mut self, here: Reading, rate_ppb: i64, error: i64) {
         let wanted = i128::from(error) * -BILLION / i128::from(SLEW_FOR.get());
         let most = i128::from(SLEW_MAX_PPB);
@@ -68,20 +68,20 @@ impl Line {
         *self = Self::through(here, self.at(here), self.rate_ppb);
     }
 
-    /// From a reading on: by how much faster still it runs to take an error away, in 1e-9, and for how long.
+    /// The slew rate at a reading, in 1e-9, and its remaining duration.
     #[must_use]
     pub fn slew(&self, here: Reading) -> (i64, Span) {
         let left = self.here.plus(self.slew_for).since(here);
         (if left.get() > 0 { self.slew_ppb } else { 0 }, left)
     }
 
-    /// How much faster than the oscillator it runs, in 1e-9, but for slewing.
+    /// How much faster than the oscillator the line runs, in 1e-9, excluding slew.
     #[must_use]
     pub fn rate_ppb(&self) -> i64 {
         self.rate_ppb
     }
 
-    /// The same at a reading, slewing included.
+    /// The rate at a reading, including slew.
     #[must_use]
     pub fn rate_at(&self, here: Reading) -> i64 {
         let slews = here.less(self.here) < self.slew_for.get().cast_signed();

@@ -1,18 +1,18 @@
-//! How often a question to a peer stays without its answer: what the link loses.
+//! Estimates a link's loss rate from unanswered clock requests.
 //!
-//! **Why here.** The clock asks every peer all the time, loaded or not, so a link that begins to lose shows before an entry
-//! has to wait for a second copy.
-//! **How.** An average that newer questions count more in: after [`OVER`] of them little is left of one. Asked ten times a
-//! second, that is half a minute.
-//! **Limits**: which of the two ways lost it cannot be told; an answer later than the next question counts as lost.
+//! **Why here.** The clock polls every peer continuously, with or without load. So a lossy link shows up before an
+//! entry has to wait for a second copy.
+//! **How.** An exponential moving average over about [`OVER`] requests. At ten requests a second, that is half a
+//! minute.
+//! **Limits**: the direction of a loss is unknown. A reply that arrives after the next request counts as lost.
 
-/// How many questions the average is over.
+/// The number of requests that the average spans.
 const OVER: i64 = 256;
-/// Fewer say nothing.
+/// Minimum number of requests for an estimate.
 const LEAST: i64 = 16;
 const ALL_PPB: i64 = 1_000_000_000;
 
-/// What is lost of the questions to one peer, and of their answers.
+/// The combined loss rate of the requests to one peer and their replies.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Loss {
     asked: i64,
@@ -20,13 +20,13 @@ pub(super) struct Loss {
 }
 
 impl Loss {
-    /// One more question was answered, or was not.
+    /// Records whether a request went unanswered.
     pub(super) fn note(&mut self, is_lost: bool) {
         self.asked = (self.asked + 1).min(OVER);
         self.ppb += (if is_lost { ALL_PPB } else { 0 } - self.ppb) / self.asked;
     }
 
-    /// Of a million, how many; none: too few were asked to tell.
+    /// Losses per million requests; `None` if there were too few requests.
     pub(super) fn ppm(self) -> Option<u32> {
         u32::try_from(self.ppb / 1_000).ok().filter(|_| self.asked >= LEAST)
     }

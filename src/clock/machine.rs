@@ -1,10 +1,11 @@
-//! One server's clock: who is followed, how cluster time is steered, what its error can be, whether it is trusted.
+//! One server's clock: picks the peer to follow, steers cluster time, bounds its error, and decides whether it is
+//! trusted.
 //!
-//! The caller asks ([`Clock::turn`] says when), answers others ([`Clock::answer`]), hands in what comes back with readings as
-//! exact as it has them, and reads cluster time whenever it likes. Readings that are too early when sent, or too late when
-//! received, only widen the bound.
-//! **Invariants**: no step while trusted; the rate does not change while this server is the reference; who is trusted
-//! follows only lower places, who is not trusted is followed by nobody, so nobody follows itself in a circle.
+//! The caller sends requests when [`Clock::turn`] says so, replies to peers with [`Clock::answer`], and passes in their
+//! replies with the most exact readings it has. It may read cluster time at any moment. A send reading that is too
+//! early, or a receive reading that is too late, only widens the bound.
+//! **Invariants**: cluster time never steps while trusted; the rate does not change while this server is the reference.
+//! A trusted server follows only lower places and no server follows an untrusted one, so there are no cycles.
 //! **Limits**: a peer is answered once in [`ANSWER_EVERY`]. **Not here**: the arithmetic of readings (`pair`).
 
 use super::line::{Line, SLEW_MAX_PPB, part};
@@ -15,13 +16,13 @@ pub use super::words::{Counters, Now, Reason, Role, Settings, Standing};
 use crate::types::{Incarnation, Reading, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::clock::{DelayRequest, FollowUp, Sync};
 
-/// Questions follow each other so fast while the clock is not trusted.
+/// The interval between requests while the clock is not trusted.
 const HURRY: Span = Span::millis(10);
 /// A peer that asks more often is not answered.
 pub const ANSWER_EVERY: Span = Span::millis(2);
-/// Who was read as cannot be explained is not followed for so long, while others can be.
+/// After an inconsistent reading, a peer is not followed for this long, if there are alternatives.
 const DOUBT: Span = Span::secs(2);
-/// What rounding may take from a bound.
+/// The allowance for rounding errors in a bound.
 const ROUNDING: u64 = 8;
 
 /// What a peer said of its cluster time.
@@ -34,7 +35,7 @@ struct PeerTime {
     eps: Option<Span>,
     reference: Option<ServerId>,
     is_member: bool,
-    /// By the own oscillator: not before this.
+    /// The earliest time at which the peer can have reported this, by this server's oscillator.
     since: Reading,
 }
 
@@ -42,14 +43,14 @@ struct PeerTime {
 struct Peer {
     inc: Incarnation,
     pair: Pair,
-    /// What was asked last and not answered: as it was written, and as it left.
+    /// The outstanding request: when it was written, and when it actually left.
     asked: Option<(Reading, Reading)>,
     /// The exchange taken last, and its `asked`.
     taken: Option<(Exchange, Reading)>,
     told: Option<PeerTime>,
     heard: Option<Reading>,
     answered: Option<Reading>,
-    /// When it was last read as cannot be explained.
+    /// When the peer's last inconsistent reading arrived.
     odd_at: Option<Reading>,
     loss: Loss,
 }
@@ -65,13 +66,13 @@ pub struct Clock {
     role: Role,
     distrust: Option<Reason>,
     is_member: bool,
-    /// Since when it could have begun cluster time, had it heard nobody.
+    /// Since when this server has been eligible to start cluster time.
     able_since: Option<Reading>,
-    /// Follows nobody: what its error was at most, and when.
+    /// While it follows no peer: its last error bound, and the time of that bound.
     carried: (Span, Reading),
-    /// When all that are heard followed this server last, and who they were.
+    /// When all live peers last followed this server, and a bit mask of those peers.
     sure: Option<(Reading, u8)>,
-    /// Another was followed until then, within that error.
+    /// The error bound against the previously followed peer, and when following it ended.
     left: Option<(Span, Reading)>,
     /// When trust was lost last.
     lost_at: Option<Reading>,
@@ -85,7 +86,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that knows nothing; `inc` is its server's life.
+    /// Creates a clock that has no readings yet.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         let drift = Drift::of(settings.drift_ppm, settings.plant);
@@ -122,7 +123,7 @@ impl Clock {
         }
     }
 
-    /// This server is this life, and a member or not.
+    /// Sets this server's incarnation, and whether it is a member.
     pub fn set_member(&mut self, inc: Incarnation, is_member: bool) {
         if self.inc != inc {
             self.inc = inc;
@@ -131,14 +132,14 @@ impl Clock {
         self.is_member = is_member;
     }
 
-    /// What is counted.
+    /// The counters.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// A datagram of a peer came, written at `sent` by its cluster time, if it trusts that. A life of it that was not read
-    /// yet does not show that the one followed lives.
+    /// Records a peer's datagram. `sent` is its send stamp in cluster time, if the peer trusts its clock. A datagram
+    /// from a new, unmeasured incarnation does not prove that the followed one is alive.
     pub fn heard(&mut self, now: Reading, from: ServerId, inc: Incarnation, sent: Option<Timestamp>) {
         let Some(peer) = self.peers.get_mut(from.place()) else { return };
         if peer.told.is_some() && peer.inc != inc {
@@ -181,8 +182,8 @@ impl Clock {
         self.line.map(|line| line.at(here))
     }
 
-    /// Cluster time that may be relied on not to be ahead: the line's if it is trusted; else what was last heard from
-    /// a server that trusts its own, and the time since. None before anything was.
+    /// A cluster time that is certain not to be ahead. If the clock is trusted, this is the line's value. Otherwise it
+    /// is the last time heard from a trusted server plus the time since, or `None` if there was none.
     #[inline]
     #[must_use]
     pub fn safe(&self, here: Reading) -> Option<Timestamp> {
@@ -193,13 +194,13 @@ impl Clock {
         }
     }
 
-    /// The line, for who would know cluster time at any reading.
+    /// The line that maps any reading to cluster time.
     #[must_use]
     pub fn line(&self) -> Option<Line> {
         self.line
     }
 
-    /// How fast a reading ages, in 1e-9: two oscillators drift apart by no more.
+    /// The maximum rate at which two oscillators drift apart, in 1e-9. A reading loses accuracy at this rate.
     #[must_use]
     pub fn aging_ppb(&self) -> i64 {
         self.drift.pair_ppb
@@ -211,19 +212,19 @@ impl Clock {
         self.floor
     }
 
-    /// Bounds on own less a peer's oscillator.
+    /// Bounds on this server's oscillator minus a peer's.
     #[must_use]
     pub fn apart(&self, now: Reading, server: ServerId) -> Option<(i64, i64)> {
         self.peers.get(server.place())?.pair.bounds(now)
     }
 
-    /// Of a million questions to a peer of late, how many stayed without their answer; none: too few were asked.
+    /// Unanswered requests per million recent requests to a peer; `None` if there were too few.
     #[must_use]
     pub fn loss_ppm(&self, server: ServerId) -> Option<u32> {
         self.peers.get(server.place())?.loss.ppm()
     }
 
-    /// How the clock stands at a reading.
+    /// The clock's status at a reading.
     #[must_use]
     pub fn standing(&self, now: Reading) -> Standing {
         Standing {
@@ -251,20 +252,20 @@ impl Clock {
         Some(if halved { Span::new(whole.get() / 2) } else { whole })
     }
 
-    /// How far it can be from the one that it followed before: whoever hears that may still rely on it for a while.
+    /// The error bound against the previously followed peer. Servers that hear that peer may rely on it for a while.
     fn as_before(&self, now: Reading) -> Span {
         let left = self.left.filter(|(_, at)| now.since(*at) < self.fresh_for());
         left.map_or(Span::default(), |(eps, at)| Span::new(eps.get().saturating_add(self.bent(now.since(at)))))
     }
 
-    /// Whether nobody who is heard may follow another.
+    /// Whether it is certain that no live peer follows another server.
     fn is_sure(&self, now: Reading) -> bool {
         let Some((at, who)) = self.sure else { return false };
         now.since(at) < self.live_for()
             && self.others().filter(|place| self.is_live(now, *place)).all(|place| who & (1 << place) != 0)
     }
 
-    /// Bounds on a peer's cluster time at an own reading, by its line as it told that.
+    /// Bounds on a peer's cluster time at a local reading, according to the line that the peer reported.
     fn cluster_of(&self, now: Reading, place: usize) -> Option<(u64, u64)> {
         let peer = &self.peers[place];
         let (told, (low, high)) = (peer.told?, peer.pair.bounds(now)?);
@@ -276,24 +277,26 @@ impl Clock {
         Some((at(high), at(low)))
     }
 
-    /// Bound on the own cluster time less that of the server at `place`, if that is a reference.
+    /// Bounds the difference between this server's cluster time and that of the server at `place`, if that is a
+    /// reference.
     fn reading_of(&self, now: Reading, place: usize) -> Option<u64> {
         let (mine, (low, high)) = (self.line?.at(now).get(), self.cluster_of(now, place)?);
         Some(mine.saturating_sub(low).max(high.saturating_sub(mine)))
     }
 
-    /// The same if it follows: its line may have bent since it told it.
+    /// Like `reading_of`, for a peer that follows another, so its line may have bent since its report.
     fn distance(&self, now: Reading, place: usize) -> Option<u64> {
         let told = self.peers[place].told?;
         Some(self.reading_of(now, place)?.saturating_add(self.bent(now.since(told.since))))
     }
 
-    /// How far a line can bend from where it went meanwhile: from as fast as can be to as slow as can be.
+    /// How far a line can deviate within `span`, if it changes from the fastest rate to the slowest.
     fn bent(&self, span: Span) -> u64 {
         part(span.get().min(i64::MAX.unsigned_abs()).cast_signed(), self.bend_ppb()).unsigned_abs()
     }
 
-    /// Bound on the own cluster time less that of the reference, if the server at `place` is followed.
+    /// Bounds the difference between this server's cluster time and the reference's, when following the server at
+    /// `place`.
     fn error_against(&self, now: Reading, place: usize) -> Option<Span> {
         let told = self.peers[place].told?;
         let (stated, age) = (told.eps?, now.since(told.since));
@@ -306,8 +309,8 @@ impl Clock {
         Some(Span::new(reading.saturating_add(more).saturating_add(ROUNDING)))
     }
 
-    /// How far two cluster times that nobody steers run apart meanwhile: their oscillators may drift as far as they can, each
-    /// in the direction that was corrected for before.
+    /// How far two unsteered cluster times can diverge within `span`. In the worst case each oscillator drifts at the
+    /// maximum rate, in the same direction as its earlier rate correction.
     fn apart_after(&self, span: Span) -> u64 {
         let told = |place: usize| self.peers[place].told.map_or(0, |told| told.rate_ppb.abs());
         let theirs = self.others().map(told).max().unwrap_or(0).min(self.rate_max());
@@ -324,7 +327,7 @@ impl Clock {
         2 * (self.rate_max() + SLEW_MAX_PPB)
     }
 
-    /// Looks after everything that time alone changes. True: ask all peers now.
+    /// Handles timeouts. Returns true if the caller must send a request to every peer now.
     pub fn turn(&mut self, now: Now) -> bool {
         let here = now.here;
         if here < self.last {
@@ -349,7 +352,7 @@ impl Clock {
         true
     }
 
-    /// When to look again; at once after what was read.
+    /// When to call `turn` again. That is immediately after a new reading.
     #[must_use]
     pub fn due(&self) -> Reading {
         if self.stirred {
@@ -369,7 +372,7 @@ impl Clock {
         let Some(told) = peer.told else { return false };
         let (me, tied) = (self.settings.me, self.is_trusted() && self.is_member);
         let lower = place < me.place() && told.is_member;
-        // What it said before it fell silent is no reason to begin to follow it.
+        // Do not start following a peer because of a report from before it fell silent.
         let followed = self.role == ServerId::from_place(place).map_or(Role::Free, Role::Follows);
         let recent = if followed { self.fresh_for() } else { self.settings.interval.max(self.live_for()) };
         self.is_live(now, place)
@@ -382,7 +385,7 @@ impl Clock {
             && peer.pair.bounds(now).is_some_and(|bounds| half(bounds) <= self.settings.limit.get())
     }
 
-    /// Whether it was read of late as cannot be explained. Once that is most of those who live, it says nothing of them.
+    /// Whether a peer recently gave an inconsistent reading. If most live peers did, that is no evidence against them.
     fn doubts(&self, now: Reading, place: usize) -> bool {
         let odd = |place: usize| self.peers[place].odd_at.is_some_and(|at| now.since(at) < DOUBT);
         let live = self.others().filter(|place| self.is_live(now, *place));
@@ -417,7 +420,7 @@ impl Clock {
         }
     }
 
-    /// Nobody is followed any more: on from here, with the error it has.
+    /// Stops following, and continues from the current cluster time and error bound.
     fn leave(&mut self, here: Reading, eps: Option<Span>) {
         let eps = eps.unwrap_or(Span::new(u64::from(u32::MAX)));
         (self.carried, self.sure, self.role) = ((eps, here), None, Role::Free);
@@ -435,17 +438,18 @@ impl Clock {
         })
     }
 
-    /// What was told longer ago says nothing of now.
+    /// How long a peer's report stays valid.
     fn fresh_for(&self) -> Span {
         Span::new((3 * self.settings.interval.get()).max(2 * self.settings.silence.get()))
     }
 
-    /// Trusted, and nobody to follow: the reference, if enough are heard.
+    /// For a trusted clock with no peer to follow: becomes the reference if enough peers are heard.
     fn lead(&mut self, here: Reading, able: bool) {
         self.counters.handovers += u64::from(self.role != Role::Reference && able);
         self.role = if able { Role::Reference } else { Role::Free };
         if able && self.is_followed_by_all(here) {
-            // Should they follow another from now on, it is one of them: no further from here than it can get until then.
+            // Any next reference is one of these peers, so bound how far they can get from this clock before a switch
+            // shows.
             let until = Span::new(self.settings.silence.get() + self.settings.interval.get());
             let live = self.others().filter(|place| self.is_live(here, *place));
             let far = live
@@ -458,7 +462,7 @@ impl Clock {
         }
     }
 
-    /// Whether a majority said of late that it follows this server, and of the others who live nobody follows another.
+    /// Whether a majority recently reported following this server, and no other live peer follows a different one.
     fn is_followed_by_all(&self, here: Reading) -> bool {
         let (mut following, mut all) = (1, true);
         for place in self.others().filter(|place| self.is_live(here, *place)) {
@@ -471,7 +475,8 @@ impl Clock {
         all && following > self.settings.servers / 2
     }
 
-    /// Not trusted, and nobody to follow: it begins cluster time if nobody lower does, after having listened.
+    /// For an untrusted clock with no peer to follow: listens for a while, then starts cluster time unless a lower
+    /// place does.
     fn begin(&mut self, now: Now, able: bool) {
         let here = now.here;
         let lowest = (0..self.settings.me.place()).all(|place| !self.is_live(here, place));
@@ -489,13 +494,14 @@ impl Clock {
             unknown += usize::from(!none);
             ever |= told.cluster.get() > 0;
         }
-        // Who is not trusted now may be as soon as it reads what another, who was, told it: no longer ago than that counts.
+        // An untrusted peer may still become trusted through a formerly trusted server's report. Wait until such
+        // reports have expired.
         let unheard = if ever || self.settings.me.place() > 0 { self.fresh_for() } else { Span::default() };
         let settled = self
             .others()
             .filter(|place| self.is_live(here, *place))
             .all(|place| self.peers[place].told.is_none_or(|told| told.since >= since.plus(unheard)));
-        // A majority says that it has none: whoever has is not among them, and is lost to a majority.
+        // A majority must report having no cluster time. Any server that has it is then cut off from a majority.
         if unknown > 0 || without <= self.settings.servers / 2 || !settled {
             return;
         }
@@ -511,12 +517,12 @@ impl Clock {
         if self.distrust.is_none() {
             self.counters.losses += 1;
             (self.ask_at, self.lost_at) = (here, Some(here));
-            // What was read before says nothing of a clock that is not what it was.
+            // Earlier readings say nothing about a clock that has changed.
             self.peers.iter_mut().for_each(|peer| peer.pair.prove_again());
         }
         self.distrust = Some(why);
         self.able_since = None;
-        // Time goes on as it did, unless it is the oscillator that cannot be relied on.
+        // Keep the current time as the floor, unless the oscillator itself is unreliable.
         let goes_on = !matches!(why, Reason::Jumped | Reason::Backwards);
         self.floor = self.line.filter(|_| goes_on).map(|line| (line.at(here), here));
         if self.role == Role::Reference {
@@ -524,9 +530,9 @@ impl Clock {
         }
     }
 
-    /// What to ask a peer now.
+    /// Builds the next request to a peer.
     pub fn ask(&mut self, now: Reading, server: ServerId) -> DelayRequest {
-        // Before it is trusted it asks faster than busy servers answer; and whoever is silent loses nothing.
+        // Count no loss while untrusted, when requests go out faster than busy servers reply, or if the peer is silent.
         let counts = self.is_trusted() && self.is_live(now, server.place());
         if let Some(peer) = self.peers.get_mut(server.place()) {
             if counts && peer.asked.is_some() {
@@ -537,7 +543,7 @@ impl Clock {
         DelayRequest { sent: now }
     }
 
-    /// When the kernel says that a request left.
+    /// Records the kernel's send stamp of a request.
     pub fn left(&mut self, server: ServerId, request: DelayRequest, left: Reading) {
         let Some(peer) = self.peers.get_mut(server.place()) else { return };
         if let Some((_, as_left)) = peer.asked.as_mut().filter(|(asked, _)| *asked == request.sent && *asked <= left) {
@@ -545,7 +551,7 @@ impl Clock {
         }
     }
 
-    /// The answer to a peer's request that came at `received`, if it is due one.
+    /// Builds the reply to a request that arrived at `received`; `None` if no reply is due.
     pub fn answer(
         &mut self,
         now: Reading,
@@ -579,7 +585,7 @@ impl Clock {
         })
     }
 
-    /// An answer came at `received`.
+    /// Handles a reply that arrived at `received`.
     pub fn take(&mut self, now: Reading, from: ServerId, inc: Incarnation, sync: &Sync, received: Reading) {
         let mine = self.inc;
         let Some(peer) = self.peers.get_mut(from.place()) else { return };
@@ -608,12 +614,12 @@ impl Clock {
             return;
         }
         if is_false {
-            // What it told before stands until it is too old; meanwhile others are preferred.
+            // The peer's previous report stays valid until it expires. Meanwhile other peers are preferred.
             (self.peers[from.place()].odd_at, self.counters.odd) = (Some(now), self.counters.odd + 1);
             return;
         }
         if self.role == Role::Follows(from) && (sync.eps_ns.is_none() || sync.reference.is_none()) {
-            // It says no more what its cluster time was worth: on from here with what it was worth before.
+            // The followed peer no longer states an error bound. Continue with the last known bound.
             self.leave(now, before);
         }
         let peer = &mut self.peers[from.place()];
@@ -632,14 +638,14 @@ impl Clock {
         self.read(now, from.place(), outcome);
     }
 
-    /// Whether what a server says of its cluster time cannot be: who trusts its own neither steps it nor runs it so fast.
+    /// Whether a peer's report is impossible: a trusted clock neither steps nor exceeds the maximum rate.
     fn is_false(&self, place: usize, sync: &Sync) -> bool {
         if sync.eps_ns.is_none() {
             return false;
         }
         let is_too_fast = i64::from(sync.rate_ppb).abs() > self.rate_max() + SLEW_MAX_PPB;
         let told = self.peers[place].told.filter(|told| told.eps.is_some());
-        // Trust is not regained sooner, and with it a step may come.
+        // After this time the peer may have lost and regained trust, which allows a step.
         let recent = |gone: &(PeerTime, i64)| gone.1.unsigned_abs() < self.fresh_for().get();
         let stepped = told.map(|told| (told, sync.sent.less(told.at))).filter(recent).is_some_and(|(told, gone)| {
             let ran = gone.saturating_add(part(gone, told.rate_ppb));
@@ -649,7 +655,7 @@ impl Clock {
         is_too_fast || stepped
     }
 
-    /// The answer taken last left then, its sender's kernel says.
+    /// Refines the last exchange with the send stamp that the peer's kernel took for the reply.
     pub fn follow_up(&mut self, now: Reading, from: ServerId, inc: Incarnation, got: &FollowUp) {
         let mine = self.inc;
         let Some(peer) = self.peers.get_mut(from.place()).filter(|peer| peer.inc == inc) else { return };
@@ -676,7 +682,7 @@ impl Clock {
         }
     }
 
-    /// A reading was taken: what follows.
+    /// Updates trust and steering after a reading.
     fn read(&mut self, now: Reading, place: usize, outcome: Outcome) {
         let odd = matches!(outcome, Outcome::Odd | Outcome::Jumped(_));
         if odd {
@@ -690,7 +696,7 @@ impl Clock {
         }
     }
 
-    /// Whether readings of more than half of the live peers are off by more than can be lived with.
+    /// Whether more than half of the live peers have inconsistent readings that exceed the error limit.
     fn most_are_odd(&self, now: Reading) -> bool {
         let (mut live, mut odd) = (0, 0);
         for place in self.others().filter(|place| self.is_live(now, *place)) {
@@ -702,7 +708,8 @@ impl Clock {
         2 * odd > live
     }
 
-    /// Bends cluster time towards that of the server at `place`; steps there if it is not trusted; trusts it if it may.
+    /// Slews cluster time towards that of the server at `place`. An untrusted clock steps instead, and becomes trusted
+    /// if it qualifies.
     fn steer(&mut self, now: Reading, place: usize) {
         let peer = &self.peers[place];
         let (Some(told), Some((apart, slope))) = (peer.told, peer.pair.estimate(now)) else { return };
@@ -715,7 +722,7 @@ impl Clock {
             line.bend(now, rate, error);
             return;
         }
-        // Who follows this server by what it said before it lost trust has heard that by then: only now may it step.
+        // Wait until former followers have heard that trust was lost. Only then is a step safe.
         let known = self.lost_at.is_none_or(|at| now.since(at) >= self.fresh_for());
         let usable = peer.pair.is_usable() && known;
         self.counters.steps += u64::from(self.line.is_some() && self.distrust != Some(Reason::Gathering));

@@ -1,16 +1,17 @@
-//! What is known of how far one other server's oscillator is from the own one.
+//! Bounds and estimates the offset between this server's oscillator and one peer's (own minus peer).
 //!
-//! **Bounds.** No datagram arrives before it was sent. A request that left at t1 by the own oscillator and came at t2 by the
-//! other's shows that own less other is at least t1 - t2; the answer, t3 to t4, that it is at most t4 - t3. (That is
-//! Cristian's reading, *Probabilistic clock synchronization*, 1989: the width is the round trip, wherever in it the truth
-//! lies, so no asymmetry can mislead.) Each side is kept as it was shown best and widens with its age by as much as two
-//! oscillators can drift apart; a newer reading replaces it when it is tighter than that.
-//! **A reading that cannot be explained** shares no point with what was known: a clock jumped, an oscillator runs faster than
-//! it may, or somebody lies. Both are held possible at once, so that the bound contains the truth whichever it is; after
-//! [`CONFIRM`] readings that agree with the new one, the old is given up. A few more are wanted before one that was off by
-//! a lot is followed again.
-//! **Estimate**: a line fitted through the middles of the last [`SAMPLES`] readings, those of short round trips counting
-//! most (the minimum-delay filter), kept inside the bounds. It is what cluster time steers by; nothing relies on it.
+//! **Bounds.** No datagram arrives before it was sent. A request that left at t1 by this oscillator and arrived at t2
+//! by the peer's shows that the offset is at least t1 - t2. The reply, from t3 to t4, shows that it is at most t4 - t3.
+//! (This is Cristian's method, *Probabilistic clock synchronization*, 1989. The interval is as wide as the round trip,
+//! so it holds under any asymmetry.) The tightest bound on each side is kept, and widens with age at the maximum drift
+//! rate. A newer reading replaces it if it is tighter.
+//! **An inconsistent reading** does not overlap the known interval: a clock jumped, an oscillator exceeds the drift
+//! limit, or a peer lies. The bound then covers both intervals, so it contains the truth either way. After [`CONFIRM`]
+//! readings that agree with the new interval, the old one is discarded. A peer that was far off is followed again only
+//! after a few more.
+//! **Estimate**: a line fitted through the midpoints of the last [`SAMPLES`] readings and clamped to the bounds. Short
+//! round trips get the most weight (the minimum-delay filter). The estimate steers cluster time; no guarantee depends
+//! on it.
 //! **Not here**: who is followed, what time it is (`machine`).
 
 use super::line::BILLION;
@@ -19,13 +20,13 @@ use crate::types::{Reading, Span};
 
 /// Readings through which the line is fitted.
 pub(super) const SAMPLES: usize = 32;
-/// Readings that agree with one that could not be explained, itself included, before it is believed.
+/// An inconsistent reading is believed once this many readings, including itself, agree with it.
 const CONFIRM: u8 = 3;
 /// Readings after a jump before the pair is used again.
 const PROBATION: u8 = 4;
 /// Readings before an estimate is made.
 pub(super) const ENOUGH: usize = 4;
-/// A slope is fitted to no shorter a stretch than this.
+/// The minimum time span over which a slope is fitted.
 const STRETCH: Span = Span::millis(25);
 /// Samples older than this are left out.
 const OLD: Span = Span::secs(10);
@@ -38,14 +39,14 @@ pub(super) struct Drift {
 }
 
 impl Drift {
-    /// Of two oscillators that are each within `ppm` of the truth: one runs at most (1 + r) / (1 - r) times as fast as the
-    /// other. Above by less than 1 ppm.
+    /// The drift of two oscillators that are each within r = `ppm` of the true rate: one runs at most (1 + r) / (1 - r)
+    /// times as fast as the other. Rounded up by less than 1 ppm.
     pub(super) fn of(ppm: u32, plant: Plant) -> Self {
         let one = i64::from(ppm) * 1_000;
         Self { pair_ppb: 2 * one + 2 * one * one / (BILLION_PPB - one) + 1, plant }
     }
 
-    /// By how much they drift apart meanwhile.
+    /// How far two oscillators can drift apart within `span`.
     pub(super) fn over(self, span: Span) -> i64 {
         if self.plant.is(OmittedTerm::NoDrift) {
             return 0;
@@ -57,7 +58,7 @@ impl Drift {
 
 const BILLION_PPB: i64 = 1_000_000_000;
 
-/// Bounds on own less other, each with the own reading at which it was shown.
+/// Bounds on the offset, each with the local reading at which it was measured.
 #[derive(Clone, Copy, Debug)]
 struct Interval {
     low: i64,
@@ -73,7 +74,7 @@ impl Interval {
         (low, self.high.saturating_add(drift.over(age(self.high_at))))
     }
 
-    /// What both allow; none if nothing.
+    /// The intersection; `None` if it is empty.
     fn and(&self, other: &Self, now: Reading, drift: Drift) -> Option<Self> {
         let ((low, high), (other_low, other_high)) = (self.at(now, drift), other.at(now, drift));
         if low > other_high || other_low > high {
@@ -84,7 +85,7 @@ impl Interval {
         Some(Self { low, low_at, high, high_at })
     }
 
-    /// What either allows, and what lies between.
+    /// The smallest interval that contains both.
     fn or(&self, other: &Self, now: Reading, drift: Drift) -> Self {
         let ((low, high), (other_low, other_high)) = (self.at(now, drift), other.at(now, drift));
         Self { low: low.min(other_low), low_at: now, high: high.max(other_high), high_at: now }
@@ -122,7 +123,7 @@ impl Exchange {
         Sample { at, offset: middle, half }
     }
 
-    /// As bounds; the plant takes the way there to be as long as the way back.
+    /// The bounds that this exchange gives. The planted fault assumes symmetric delays.
     fn interval(&self, plant: Plant) -> Interval {
         if plant.is(OmittedTerm::Symmetric) {
             let middle = self.sample().offset;
@@ -131,7 +132,8 @@ impl Exchange {
         Interval { low: self.low(), low_at: self.t1, high: self.high(), high_at: self.t4 }
     }
 
-    /// Whether such readings can be: each clock goes forwards, and the other did not hold it for longer than it was away.
+    /// Whether the readings are possible: both clocks go forwards, and the peer's processing time fits within the round
+    /// trip.
     fn is_possible(&self, drift: Drift) -> bool {
         let (away, held) = (self.t4.since(self.t1), self.t3.since(self.t2));
         let forwards = self.t4 >= self.t1 && self.t3 >= self.t2;
@@ -146,14 +148,14 @@ struct Sample {
     half: u64,
 }
 
-/// What a reading was.
+/// How a reading compares with earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// It agrees with what was known.
     Fits,
-    /// It cannot be explained.
+    /// It is inconsistent with the known bounds.
     Odd,
-    /// The last ones cannot be explained but by a jump of this much, of either clock.
+    /// The latest readings show that one of the two clocks jumped by this much.
     Jumped(i64),
     /// It is impossible in itself.
     Impossible,
@@ -164,7 +166,7 @@ pub(super) enum Outcome {
 pub(super) struct Pair {
     drift: Drift,
     known: Option<Interval>,
-    /// What the last readings show that do not agree with `known`, and how many they are.
+    /// The interval of the latest readings that contradict `known`, and their number.
     odd: Option<(Interval, u8)>,
     probation: u8,
     samples: [Sample; SAMPLES],
@@ -177,7 +179,7 @@ impl Pair {
         Self { drift, known: None, odd: None, probation: 0, samples: [Sample::default(); SAMPLES], len: 0, next: 0 }
     }
 
-    /// Forgets all: another process, or an own clock that cannot be what it was.
+    /// Discards all readings, because the peer restarted or this server's clock has changed.
     pub(super) fn forget(&mut self) {
         *self = Self::new(self.drift);
     }
@@ -187,7 +189,7 @@ impl Pair {
         self.probation = PROBATION;
     }
 
-    /// Takes an exchange; `again`: the one taken last, its readings better known.
+    /// Adds an exchange. `again` means that it is the previous exchange, with more exact readings.
     pub(super) fn take(&mut self, exchange: &Exchange, again: bool) -> Outcome {
         if !exchange.is_possible(self.drift) {
             return Outcome::Impossible;
@@ -223,7 +225,7 @@ impl Pair {
             return Outcome::Fits;
         };
         match (both, odd.and(&fresh, now, drift)) {
-            // It agrees with either, so it decides nothing.
+            // The reading agrees with both intervals, so it decides nothing.
             (Some(known), Some(odd)) => {
                 (self.known, self.odd) = (Some(known), Some((odd, count)));
                 Outcome::Fits
@@ -252,14 +254,14 @@ impl Pair {
         Outcome::Jumped((to_low / 2 + to_high / 2).saturating_sub(low / 2 + high / 2))
     }
 
-    /// Bounds on own less other now.
+    /// The current bounds on the offset.
     pub(super) fn bounds(&self, now: Reading) -> Option<(i64, i64)> {
         let known = self.known?;
         let all = self.odd.map_or(known, |(odd, _)| known.or(&odd, now, self.drift));
         Some(all.at(now, self.drift))
     }
 
-    /// Whether something is held possible that could not be explained.
+    /// Whether the bounds currently include an inconsistent reading.
     pub(super) fn is_odd(&self) -> bool {
         self.odd.is_some()
     }
@@ -269,7 +271,8 @@ impl Pair {
         self.probation == 0 && self.len >= ENOUGH
     }
 
-    /// Own less other now, as the readings' middles show it, and how much faster the own oscillator runs, in 1e-9.
+    /// The current offset, estimated from the readings' midpoints, and how much faster this server's oscillator runs,
+    /// in 1e-9.
     pub(super) fn estimate(&self, now: Reading) -> Option<(i64, i64)> {
         let (low, high) = self.bounds(now)?;
         let (offset, slope) = self.fit(now).unwrap_or((low / 2 + high / 2, 0));
@@ -323,7 +326,8 @@ impl Sums {
 
     /// ns per us, in 1e-9: parts in 1e12.
     fn slope_ppt(&self) -> i128 {
-        // Weights are below 2^23, so that 32 of them with 10 s and 17 s leave room for a factor of a thousand.
+        // No overflow: weights are below 2^23, so 32 samples with times up to 10 s and offsets up to 17 s leave room
+        // for a factor of a thousand.
         let spread = (self.weight * self.xx - self.x * self.x) / 1_000_000;
         (self.weight * self.xy - self.x * self.y) * 1_000 / spread.max(1)
     }
@@ -333,7 +337,7 @@ impl Sums {
 mod tests {
     use super::*;
 
-    /// The own oscillator shows `own`; the other's is 5 s behind and loses `ppm`.
+    /// An exchange with a peer whose oscillator is 5 s behind and runs slow by `ppm`.
     fn exchange(at_us: u64, there_us: u64, back_us: u64, ppm: i64) -> Exchange {
         let other = |us: u64| {
             Reading::new(
@@ -371,7 +375,7 @@ mod tests {
         }
     }
 
-    /// What cannot be explained widens the bounds at once to contain both; three that agree are believed.
+    /// An inconsistent reading widens the bounds at once to cover both intervals. Three that agree are believed.
     #[test]
     fn a_jump_is_held_possible_and_then_believed() {
         let mut pair = Pair::new(Drift::of(50, Plant::NONE));

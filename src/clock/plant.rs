@@ -1,16 +1,16 @@
-//! Planted overconfidence: one part of the error bound left out at a time, to test the tests. Outside test builds there is
-//! none, and the compiler removes the question.
+//! Planted faults: each omits one term of the error bound, to test the tests. Outside test builds there are none, and
+//! the compiler removes the checks.
 //!
-//! **Not here**: faults of the world (delays, oscillators, liars), which are the trial's.
+//! **Not here**: faults of the environment (delays, oscillators, lying peers), which `trial` injects.
 
 /// What is left out of the bound in test builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OmittedTerm {
     /// Half the bound is stated.
     HalvedBound,
-    /// A reading does not age: oscillators are taken to run alike.
+    /// Bounds do not widen with age: oscillators are assumed not to drift.
     NoDrift,
-    /// The way there is taken to be as long as the way back.
+    /// Delays are assumed to be symmetric.
     Symmetric,
 }
 

@@ -1,10 +1,11 @@
-//! The clock under a simulated network and simulated oscillators: is the truth within what is stated, at every instant?
+//! Tests, with a simulated network and oscillators, that the clock's true error is always within its stated bound.
 //!
-//! Delays are asymmetric, have heavy tails and change with time; datagrams are lost and overtake each other; stamps of
-//! the kernel are missing at times; oscillators wander within the bound; servers are stopped, killed and started anew, or
-//! their virtual machine is, and its oscillator with it; one jumps, or lies. What is checked, at random instants: of any two servers that hear each other and trust their clocks, the
-//! cluster times are no further apart than both eps; none is further from the reference it follows than its eps; cluster
-//! time never steps while it is trusted.
+//! Delays are asymmetric, heavy-tailed and change over time. Datagrams are lost and reordered, and kernel time stamps
+//! are sometimes missing. Oscillators wander within the drift limit. Servers are paused, killed and restarted, or
+//! suspended together with their oscillators. A clock jumps, or a server lies.
+//!
+//! The checks run at random instants. Two connected servers with trusted clocks differ by at most the sum of their eps.
+//! Each server is within its eps of the reference it follows. Cluster time never steps while it is trusted.
 //! **Not checked**: the clock that jumped, until it noticed; a liar's.
 
 use super::hook::Hook;
@@ -93,7 +94,7 @@ struct Server {
     asleep: Option<u64>,
     /// Its oscillator stands still while it sleeps.
     frozen: bool,
-    /// What it shows is not what it believes: it jumped, and has not noticed.
+    /// Its oscillator has jumped, and it has not noticed yet.
     deceived: bool,
     lost: u64,
     /// Cluster time and losses of trust when last looked at while trusted.
@@ -101,7 +102,7 @@ struct Server {
     turn_at: u64,
 }
 
-/// What troubles a run.
+/// The fault injected in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Trouble {
     None,
@@ -110,7 +111,7 @@ enum Trouble {
     Suspends,
     Jumps,
     Noise,
-    /// The last server's oscillator is three times as far off as any may be.
+    /// The last server's oscillator drifts at three times the limit.
     Runaway,
 }
 
@@ -140,7 +141,7 @@ struct World {
     routes: Vec<(u64, u32)>,
     trouble: Trouble,
     liar: Option<usize>,
-    /// When the reference fell silent, until another is.
+    /// When the reference fell silent; cleared when another takes over.
     vacant: Option<u64>,
     found: Found,
 }
@@ -163,7 +164,7 @@ impl World {
             found: Found::default(),
         };
         if let Some(server) = world.servers.last_mut().filter(|_| trouble == Trouble::Runaway) {
-            // Nobody holds it to its word.
+            // Its stated bound is never checked.
             (server.deceived, server.lost) = (true, u64::MAX);
         }
         world.reroute();
@@ -192,7 +193,7 @@ impl World {
         }
     }
 
-    /// Sends; when it really leaves is told to the sender by its kernel, mostly.
+    /// Sends a datagram. Usually returns the kernel's send stamp.
     fn send(&mut self, from: usize, to: usize, letter: Letter) -> Option<u64> {
         let leaves = self.now + self.rng.u64(200..20 * US);
         let (least, late) = self.routes[from * self.servers.len() + to];
@@ -323,13 +324,13 @@ impl World {
             Letter::Request(request) => {
                 let Some(mut sync) = clock.answer(here, peer, inc, request, received) else { return };
                 if self.liar == Some(to) && self.rng.u32(0..4) == 0 {
-                    // A lie that the width of a reading could hide would be believed.
+                    // The lie is large, because one within a reading's uncertainty would be believed.
                     let off = self.rng.i64(6_000_000..50_000_000) * [1, -1][self.rng.usize(0..2)];
                     sync.received = Reading::new(sync.received.get().saturating_add_signed(off));
                     sync.sent =
                         Reading::new(sync.sent.get().saturating_add_signed(self.rng.i64(-100_000..100_000) + off));
                 } else if self.liar == Some(to) && self.rng.u32(0..4) == 0 {
-                    // Its oscillator is right, and what it makes of it is not.
+                    // Report correct oscillator readings but a wrong cluster time.
                     let off = self.rng.i64(6_000_000..50_000_000_000) * [1, -1][self.rng.usize(0..2)];
                     sync.cluster = Timestamp::new(sync.cluster.get().saturating_add_signed(off));
                     sync.rate_ppb = if self.rng.bool() { self.rng.i32(..) } else { sync.rate_ppb };
@@ -418,7 +419,7 @@ impl World {
         self.plan(now, What::Turn(place));
     }
 
-    /// Cluster time and its bound, of who can be held to it.
+    /// A server's cluster time and error bound, if that bound is required to hold.
     fn claim(&self, place: usize) -> Option<(u64, u64)> {
         let server = &self.servers[place];
         let here = self.here(place, self.now);
@@ -606,7 +607,7 @@ fn truth_is_within_eps_among_the_honest_though_one_lies() {
     assert!(holds(Trouble::Noise, 0..12).samples > 100_000);
 }
 
-/// What all bounds rest on is wrong for one: the others' hold, and readings that cannot be explained are counted.
+/// One oscillator exceeds the drift limit. The other servers' bounds still hold, and inconsistent readings are counted.
 #[test]
 fn an_oscillator_further_off_than_any_may_be_is_noticed() {
     let found = holds(Trouble::Runaway, 0..12);

@@ -1,11 +1,11 @@
-//! What a clock is told and tells: its settings, how it stands, why it is not trusted, what it counts.
+//! A clock's input and output types: settings, status, reasons for distrust, and counters.
 //!
 //! **Not here**: what it does (`machine`).
 
 use super::plant::Plant;
 use crate::types::{Reading, ServerId, Span, Timestamp};
 
-/// What a clock is told at construction.
+/// The settings that a clock is constructed with.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// This server's place.
@@ -14,9 +14,10 @@ pub struct Settings {
     pub servers: usize,
     /// How far any server's oscillator may be off the true second, in 1e-6.
     pub drift_ppm: u32,
-    /// Time between two questions to the same peer.
+    /// The interval between requests to the same peer.
     pub interval: Span,
-    /// Who is not heard for so long does not live. All are heard many times in it, by whatever datagram.
+    /// A peer that is silent for this long counts as down. A live peer sends many datagrams in this time, and any kind
+    /// counts.
     pub silence: Span,
     /// Past this eps the clock is not trusted.
     pub limit: Span,
@@ -33,10 +34,10 @@ pub struct Now {
     pub wall: Timestamp,
 }
 
-/// What a server is to cluster time.
+/// A server's role in keeping cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It follows nobody, and is no reference: it runs on as it did.
+    /// It neither follows a peer nor is the reference, and keeps its last rate.
     Free,
     /// It is the reference.
     Reference,
@@ -54,11 +55,11 @@ pub enum Reason {
     Gathering = 2,
     /// The bound is past the limit.
     Uncertain = 3,
-    /// The own clock jumped: readings of most others cannot be explained.
+    /// This server's clock jumped: the readings of most peers are inconsistent.
     Jumped = 4,
     /// The own clock went backwards.
     Backwards = 5,
-    /// Nobody who has cluster time is heard, and this server is in no position to begin it.
+    /// No server with cluster time is heard, and this server is not eligible to start it.
     Alone = 6,
 }
 
@@ -73,12 +74,12 @@ impl Reason {
         match self {
             Self::Starting => "just started",
             Self::Gathering => "too few readings agree yet",
-            Self::Uncertain => "its error may be past the limit: the others are not read, or not closely enough",
+            Self::Uncertain => "its error may exceed the limit: readings of the other clocks are missing or imprecise",
             Self::Jumped => {
                 "this host's oscillator jumped against most others, or runs faster or slower than drift_ppm says"
             }
             Self::Backwards => "this host's oscillator went backwards",
-            Self::Alone => "nobody who has cluster time is heard",
+            Self::Alone => "no server with cluster time is reachable",
         }
     }
 
@@ -89,12 +90,12 @@ impl Reason {
     }
 }
 
-/// How the clock stands.
+/// The clock's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// What it is to cluster time.
+    /// Its role in keeping cluster time.
     pub role: Role,
-    /// Why it is not trusted; none: it is.
+    /// Why it is not trusted; `None` if it is.
     pub distrust: Option<Reason>,
     /// Bound on the error of the own cluster time; none: not known.
     pub eps: Option<Span>,
@@ -102,16 +103,16 @@ pub struct Standing {
     pub drift_ppb: i64,
 }
 
-/// What is counted. All only ever grow.
+/// The clock's counters. They never decrease.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counters {
     /// Exchanges taken.
     pub exchanges: u64,
-    /// Readings that could not be explained.
+    /// Readings that were inconsistent with earlier ones.
     pub odd: u64,
     /// Jumps of one of two clocks.
     pub jumps: u64,
-    /// Readings impossible in themselves, or answers to nothing asked.
+    /// Impossible readings, and replies that match no request.
     pub refused: u64,
     /// Times cluster time stepped after it was known, while not trusted.
     pub steps: u64,

@@ -1,25 +1,25 @@
-//! What a core asks of the kernel: datagrams in, datagrams out, sleep. One small trait, so that engines can be swapped.
+//! A worker's interface to the kernel: receive, send, sleep. It is one small trait, so that engines can be swapped.
 //!
-//! **Why.** io_uring is one way to move datagrams, AF_XDP another. Roles see only [`Io`] (sending), the driver of a core
-//! only [`Backend`]; neither names an engine. Both can be made into trait objects: a virtual call is a thousandth of what
-//! a datagram costs.
+//! **Why.** io_uring is one way to move datagrams, AF_XDP another. Roles see only [`Io`] (sending), and a worker sees
+//! only [`Backend`]; neither names an engine. Both can be trait objects: a virtual call costs a thousandth of a
+//! datagram.
 //!
 //! **Invariants.** [`Io::send`] makes no system call as long as there is room; what it queued leaves with the next
 //! [`Backend::flush`] or [`Backend::wait`]. Data handed to a receiver's closure is valid during the call only. No failure
 //! of the network is fatal or blocks: it is counted.
 //!
 //! **Limits**: sockets are given at construction; payloads are at most [`Io::payload_max`].
-//! **Not here**: making sockets (`net`), who gets which datagram (`cores`).
+//! **Not here**: creating sockets (`net`), routing datagrams to roles (`cores`).
 
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 
-/// What a backend did and what went wrong, since its start.
+/// A backend's counters of work and errors since its start.
 pub use crate::stats::metrics::IoFigures as Counters;
 use crate::types::{LocalTime, Timestamp};
 
-/// A socket of a core: its place in the list the backend was made with.
+/// Identifies a worker's socket by its index in the list that the backend was created with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SocketId(u16);
 
@@ -50,13 +50,13 @@ impl fmt::Display for SocketId {
 /// A datagram that came in.
 #[derive(Clone, Copy, Debug)]
 pub struct Received<'a> {
-    /// On which of the core's sockets.
+    /// The socket that it arrived on.
     pub socket: SocketId,
-    /// Who sent it, as far as an unauthenticated address tells.
+    /// The source address, which is not authenticated.
     pub from: SocketAddr,
-    /// When the kernel received it (`CLOCK_REALTIME`), where it says so.
+    /// When the kernel received it (`CLOCK_REALTIME`), if reported.
     pub stamp: Option<Timestamp>,
-    /// When the device received it, by the device's own clock, where it says so.
+    /// When the device received it, by the device's own clock, if reported.
     pub device_stamp: Option<Timestamp>,
     /// The payload, whole: a datagram longer than the buffers is counted and not handed on.
     pub data: &'a [u8],
@@ -68,15 +68,15 @@ pub enum SendRefused {
     /// Every send buffer is in use and the kernel took none of them.
     #[error("no send buffer is free")]
     Full,
-    /// The core has no such socket.
+    /// The worker has no such socket.
     #[error("{0} is not one of this core's")]
     NoSocket(SocketId),
 }
 
-/// What roles may do: send.
+/// The interface through which roles send.
 pub trait Io {
-    /// Queues one datagram. `fill` writes the payload into a buffer of [`Io::payload_max`] bytes and returns its length;
-    /// 0 means: nothing after all. It leaves at the end of the turn. `fill` is called at most once.
+    /// Queues one datagram, which leaves at the end of the turn. `fill` writes the payload into a buffer of
+    /// [`Io::payload_max`] bytes and returns its length, or 0 to send nothing. `fill` is called at most once.
     ///
     /// # Errors
     /// [`SendRefused`]; counted, and `fill` was not called.
@@ -87,8 +87,8 @@ pub trait Io {
         fill: &mut dyn FnMut(&mut [u8]) -> usize,
     ) -> Result<(), SendRefused>;
 
-    /// As [`Io::send`], and the datagram takes its way by itself: never gathered with others to the same destination. For a path
-    /// on which long ones vanish, which many that pass the stack as one would be.
+    /// Like [`Io::send`], but never batches the datagram with others to the same destination. Use it for a path that
+    /// drops long datagrams, because a batch passes the stack as one long datagram.
     ///
     /// # Errors
     /// As [`Io::send`].
@@ -119,23 +119,23 @@ pub trait Io {
     fn payload_max(&self) -> usize;
 }
 
-/// What a core's driver needs.
+/// The interface that a worker's loop uses.
 ///
-/// A turn is: [`Backend::fetch`], [`Backend::receive`], the roles' turns, then [`Backend::flush`] when there is more to do
-/// or [`Backend::wait`] when there is not. Messages pushed to a role before its core's waker rang are seen by the turns
-/// that follow the next `receive`.
+/// A turn is: [`Backend::fetch`], [`Backend::receive`], the roles' turns, then [`Backend::flush`] when there is more to
+/// do or [`Backend::wait`] when there is not. The turns after the next `receive` see all messages that were pushed to a
+/// role before its worker's waker rang.
 pub trait Backend: Io + Send {
-    /// Begins work on the thread that will do all of it; called once, first.
+    /// Initialises the backend on the thread that will use it. Called once, before any other method.
     ///
     /// # Errors
-    /// [`io::Error`] of the kernel, with its cause and mend in the text.
+    /// The kernel's [`io::Error`], with the cause and the remedy in its text.
     fn start(&mut self) -> io::Result<()>;
 
-    /// Makes visible what has come in, with a system call only if nothing is visible and the kernel says there is something.
+    /// Makes received datagrams visible. Makes a system call only if none is visible and the kernel has some pending.
     fn fetch(&mut self);
 
-    /// Hands up to `max` visible datagrams to `take`; returns how many. Those that came merged as one are handed on together,
-    /// so that there may be a few dozen more. No system call.
+    /// Passes up to `max` visible datagrams to `take` and returns their number. Coalesced datagrams are passed
+    /// together, so there may be a few dozen more. No system call.
     fn receive(&mut self, max: usize, take: &mut dyn FnMut(Received<'_>)) -> usize;
 
     /// Whether more has come in than the last `receive` took. No system call.
@@ -144,13 +144,13 @@ pub trait Backend: Io + Send {
     /// Sends what is queued and fetches what has come in; at most one system call, none if there is nothing of either.
     fn flush(&mut self);
 
-    /// Sends what is queued and sleeps, in one system call, until something comes in, the core's waker rings, or the
-    /// monotonic clock reaches `until` (`None` or [`LocalTime::NEVER`]: no end). May return early.
+    /// Sends what is queued and sleeps, in one system call, until something arrives, the worker's waker rings, or the
+    /// monotonic clock reaches `until` (`None` or [`LocalTime::NEVER`]: no timeout). May return early.
     fn wait(&mut self, until: Option<LocalTime>);
 
-    /// What was done and what went wrong so far.
+    /// The counters of work and errors so far.
     fn counters(&self) -> &Counters;
 
-    /// The engine really in use, for people: "io_uring multishot defer-taskrun".
+    /// Describes the engine actually in use, such as "io_uring multishot defer-taskrun".
     fn describe(&self) -> String;
 }

@@ -1,10 +1,11 @@
 #![expect(unsafe_code, reason = "two calls of clock_gettime")]
 //! The only place that reads time.
 //!
-//! **Why.** Time is an input: everything else is given it. All reads go through the vDSO, some 25 ns and no system call.
-//! **Why three clocks.** Timers and traces are by the monotonic one. But whoever keeps the system's time right makes that run
-//! faster or slower, by up to a tenth, so the bounds of cluster time rest on the bare oscillator. The kernel's stamps are by
-//! the wall clock.
+//! **Why.** All other code gets time as an input. All reads go through the vDSO, in about 25 ns and with no system
+//! call.
+//! **Why three clocks.** Timers and traces use the monotonic clock. But time synchronisation speeds it up or slows it
+//! down by up to a tenth, so the bounds of cluster time rely on the raw oscillator. The kernel's time stamps use the
+//! wall clock.
 //! **Invariants**: [`monotonic`] and [`oscillator`] never go back; [`realtime`] may, whenever somebody sets the clock.
 //! **Not here**: cluster time, which the clock role derives from these and from its peers.
 
@@ -24,14 +25,14 @@ pub fn realtime() -> Timestamp {
     Timestamp::new(read(libc::CLOCK_REALTIME))
 }
 
-/// This host's oscillator as it runs, steered by nobody (`CLOCK_MONOTONIC_RAW`).
+/// This host's raw, unsteered oscillator (`CLOCK_MONOTONIC_RAW`).
 #[inline]
 #[must_use]
 pub fn oscillator() -> Reading {
     Reading::new(read(libc::CLOCK_MONOTONIC_RAW))
 }
 
-/// What the wall clock shows between two readings of the oscillator, the closest of a few.
+/// Samples the wall clock between two oscillator readings. Returns the tightest of a few samples.
 #[must_use]
 pub fn wall() -> Look {
     const CLOSE: u64 = 200;
@@ -42,7 +43,7 @@ pub fn wall() -> Look {
     })
 }
 
-/// What another clock shows, likewise; two readings so close are close enough.
+/// Samples any clock between two oscillator readings. Stops early if they are at most `close` apart.
 pub(super) fn closest(close: u64, mut shows: impl FnMut() -> Option<Timestamp>) -> Option<Look> {
     const TRIES: u32 = 8;
     let mut best: Option<Look> = None;
@@ -68,7 +69,7 @@ fn read(clock: libc::clockid_t) -> u64 {
     nanoseconds(time.tv_sec, time.tv_nsec)
 }
 
-/// A `timespec` in nanoseconds; what lies before 1970 is 0.
+/// Converts a `timespec` to nanoseconds. Times before 1970 become 0.
 #[inline]
 pub(crate) fn nanoseconds(seconds: i64, nanoseconds: i64) -> u64 {
     let whole = u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000_000_000);

@@ -1,11 +1,12 @@
-//! Roles and cores: polled state machines and the threads that poll them.
+//! Roles and workers: polled state machines, and the threads (also called cores) that poll them.
 //!
-//! **Why.** One loop per thread, run to completion: datagrams in, roles' turns, datagrams out, then sleep or go on. Any
-//! mapping of roles to cores works, down to all on one, because roles only know their sockets and their links. A core polls
-//! its roles again while they do work, so that a message that passes through two roles of one core costs no sleep between.
+//! **Why.** Each thread runs one loop to completion: it receives datagrams, runs the roles' turns, sends, then sleeps
+//! or continues. Any mapping of roles to workers works, even all on one, because roles know only their sockets and
+//! links. A worker polls its roles again while they do work, so a message passes through two of its roles without a
+//! sleep in between.
 //!
-//! **Invariants.** A core sleeps only when its roles reported no work in their last turn, nothing more had come in, and
-//! nobody rang. A role is called by one thread only. Every turn ends with one `flush` or one `wait`.
+//! **Invariants.** A worker sleeps only if its roles reported no work in their last turn, no input is pending, and no
+//! waker rang. A role is called by one thread only. Every turn ends with one `flush` or one `wait`.
 //!
 //! **Limits**: [`ROUNDS_MAX`] rounds of role turns before datagrams leave; [`CoreConfig::batch`] datagrams a turn.
 //! **Not here**: which roles there are and where (`server`).
@@ -23,19 +24,19 @@ use crate::stats::file::{Owner, View};
 use crate::stats::{self, metrics::CoreFigures};
 use crate::types::{LocalTime, Reading, Span};
 
-/// Most rounds of role turns before what they sent leaves.
+/// Maximum number of rounds of role turns before queued datagrams are sent.
 pub const ROUNDS_MAX: usize = 4;
-/// Spinning before parking when [`Waiting::Auto`] finds processors to spare.
+/// How long to spin before sleeping when [`Waiting::Auto`] finds spare processors.
 pub const AUTO_SPIN: Span = Span::micros(50);
 
 /// Both clocks, read together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// The bare oscillator, which cluster time is over.
+    /// The raw oscillator, on which cluster time is based.
     pub oscillator: Reading,
-    /// The monotonic clock, which timers are in.
+    /// The monotonic clock, which timers use.
     pub local: LocalTime,
-    /// The same when what had come in was last taken: this very moment, or that of an earlier round of the turn.
+    /// The monotonic time when input was last read: now, or in an earlier round of this turn.
     pub read: LocalTime,
 }
 
@@ -52,7 +53,7 @@ impl Now {
 /// What a role did in its turn and what it wants next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Turn {
-    /// Messages taken, timers fired, datagrams made: real work. 0 lets the core sleep.
+    /// The amount of real work: messages taken, timers fired, datagrams built. 0 lets the worker sleep.
     pub work: usize,
     /// When it wants a turn even if nothing comes in; [`LocalTime::NEVER`] if it does not.
     pub wake: LocalTime,
@@ -73,35 +74,35 @@ impl Turn {
     }
 }
 
-/// A polled state machine that owns some sockets of its core.
+/// A polled state machine that owns some of its worker's sockets.
 ///
-/// Duties: never block; report only real work (work reported and not done keeps the core from sleeping); take everything
-/// that is in its links before reporting none; flush its outlets before the turn ends.
+/// A role must never block. It must report only real work, because reported work keeps the worker awake. It must empty
+/// its links before reporting no work, and flush its outlets before the turn ends.
 pub trait Role: Send {
     /// Its name, for tables and logs.
     fn name(&self) -> &'static str;
 
-    /// A datagram on one of its sockets. A turn follows once the batch is through.
+    /// Handles a datagram from one of the role's sockets. A turn follows after the batch.
     fn datagram(&mut self, now: Now, got: Received<'_>);
 
-    /// Its turn. `more_input`: more datagrams have come in than were handed on, so another turn follows at once.
+    /// Runs the role's turn. `more_input` means that more datagrams are pending, so another turn follows at once.
     fn turn(&mut self, now: Now, more_input: bool, io: &mut dyn Io) -> Turn;
 }
 
-/// How a core waits when there is nothing to do.
+/// How a worker waits when there is nothing to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// Never sleep. For a processor of its own: on a shared one it stalls everybody there for milliseconds.
+    /// Never sleep. Needs a dedicated processor: on a shared one it stalls other threads for milliseconds.
     Spin,
-    /// Look again for this long, then sleep.
+    /// Spin for a while, then sleep.
     Hybrid {
-        /// How long to look.
+        /// How long to spin.
         spin: Span,
     },
     /// Sleep at once.
     Park,
     /// `Hybrid` with [`AUTO_SPIN`] if the machine has at least four processors and more than two for each thread, else
-    /// `Park`: a spinner is welcome only where nobody else wants its processor, and other processes are not seen here.
+    /// `Park`. Spinning helps only if no other thread needs the processor, and other processes are not counted here.
     Auto,
 }
 
@@ -132,7 +133,7 @@ impl fmt::Display for Waiting {
     }
 }
 
-/// What a core is to be.
+/// The configuration of a worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CoreConfig {
     /// The thread's name (the kernel keeps 15 bytes).
@@ -141,53 +142,53 @@ pub struct CoreConfig {
     pub cpu: Option<usize>,
     /// The SCHED_FIFO priority to run with.
     pub fifo: Option<u8>,
-    /// How to wait. [`Waiting::Auto`] here counts as for one thread: resolve it first if there are several.
+    /// How to wait. [`Waiting::Auto`] assumes a single thread here, so resolve it first if there are several.
     pub waiting: Waiting,
-    /// Most datagrams handed on before the roles have their turns.
+    /// Maximum number of datagrams passed to the roles before their turns.
     pub batch: usize,
 }
 
 impl CoreConfig {
-    /// Unpinned, normal priority, waiting as the machine suggests, 256 datagrams a turn.
+    /// The defaults: unpinned, normal priority, automatic waiting, 256 datagrams per turn.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), cpu: None, fifo: None, waiting: Waiting::Auto, batch: 256 }
     }
 }
 
-/// What a core did since its start.
+/// A worker's counters since its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CoreReport {
-    /// Its loop.
+    /// The counters of its loop.
     pub core: CoreFigures,
-    /// What its backend did.
+    /// The counters of its backend.
     pub io: Counters,
 }
 
 impl CoreReport {
-    /// Every figure by name, the core's own before its backend's.
+    /// Every counter by name: first the worker's own, then its backend's.
     pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         self.core.named().chain(self.io.named())
     }
 
-    /// Both together: sums, and the longer of the longest turns.
+    /// Adds two reports. For the longest turn it takes the maximum.
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
         Self { core: self.core.plus(&other.core), io: self.io.plus(&other.io) }
     }
 }
 
-/// A core's blocks of a stats file: it alone writes them.
+/// A worker's blocks in a stats file. Only that worker writes them.
 #[derive(Debug)]
 pub struct CoreStats {
-    /// Its loop.
+    /// The metrics of its loop.
     pub core: Owner<stats::metrics::WorkerFigures>,
-    /// What its backend did.
+    /// The metrics of its backend.
     pub io: Owner<stats::metrics::Io>,
 }
 
 impl CoreStats {
-    /// Blocks that no file has: of a core that belongs to no server.
+    /// Blocks without a file, for a worker that belongs to no server.
     fn in_memory() -> Self {
         Self { core: Owner::in_memory(), io: Owner::in_memory() }
     }
@@ -197,7 +198,7 @@ impl CoreStats {
     }
 }
 
-/// The same, for others to read while the core runs: each figure is exact, not the moment of all of them.
+/// Views of a running worker's blocks, for other threads. Each value is exact, but they are not read at one instant.
 #[derive(Clone, Debug)]
 struct CoreViews {
     core: View<stats::metrics::WorkerFigures>,
@@ -210,7 +211,7 @@ impl CoreViews {
     }
 }
 
-/// A core: one backend and the roles it polls. Runs on the calling thread ([`Worker::run`]) or its own ([`Worker::spawn`]).
+/// One backend and the roles that use it. Runs on the calling thread ([`Worker::run`]) or its own ([`Worker::spawn`]).
 pub struct Worker<B> {
     config: CoreConfig,
     backend: B,
@@ -220,7 +221,7 @@ pub struct Worker<B> {
     figures: CoreFigures,
     stats: CoreStats,
     last_busy: LocalTime,
-    /// Sends that had been refused when the last turn under pressure ended.
+    /// The count of refused sends at the end of the last turn under pressure.
     refused: u64,
 }
 
@@ -237,7 +238,7 @@ struct Round {
 }
 
 impl<B: Backend> Worker<B> {
-    /// A core without roles yet.
+    /// A worker without roles yet.
     #[must_use]
     pub fn new(mut config: CoreConfig, backend: B) -> Self {
         config.waiting = config.waiting.resolve(1);
@@ -271,13 +272,13 @@ impl<B: Backend> Worker<B> {
         self
     }
 
-    /// Has it keep its figures there.
+    /// Makes the worker keep its metrics in `stats`.
     #[must_use]
     pub fn counting(self, stats: CoreStats) -> Self {
         Self { stats, ..self }
     }
 
-    /// Polls on the calling thread until every role has finished or `stop` is forced. A core without roles ends at once.
+    /// Polls on the calling thread until every role has finished or `stop` is forced. Without roles it returns at once.
     ///
     /// # Errors
     /// If the backend cannot start.
@@ -315,8 +316,8 @@ impl<B: Backend> Worker<B> {
             self.last_busy = now.local;
             self.publish();
         }
-        // Looked at after `receive` heard the bell and before sleep: a stop that rang before that is seen here, and one that
-        // rings later ends the sleep. Anywhere else the core could sleep through it.
+        // Check `stop` after `receive` has reset the bell and before sleeping. An earlier stop is seen here, and a
+        // later one ends the sleep. With the check anywhere else, the worker could sleep through a stop.
         let ended = round.finished || stop.is_forced();
         if ended || round.work > 0 || more {
             self.backend.flush();
@@ -343,7 +344,7 @@ impl<B: Backend> Worker<B> {
             (seat.wake, seat.finished) = (turn.wake, turn.finished);
             round.work += turn.work;
             if turn.finished {
-                // Another role may have waited for this end: it must see it before the core sleeps.
+                // Another role may be waiting for this one to end, and must see that before the worker sleeps.
                 round.work += 1;
             } else {
                 round.wake = round.wake.min(turn.wake);
@@ -354,7 +355,7 @@ impl<B: Backend> Worker<B> {
         round
     }
 
-    /// Which regime the turn belongs to. `more`: what had come in was more than a turn takes.
+    /// Counts the turn as idle, busy or under pressure. `more` means that there was more input than one turn takes.
     fn account(&mut self, begun: LocalTime, work: usize, more: bool) {
         let figures = &mut self.figures;
         figures.turns += 1;
@@ -398,21 +399,21 @@ impl<B: Backend> Worker<B> {
     }
 }
 
-/// Why a core did not start.
+/// Why a worker did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum CoreError {
-    /// No thread.
+    /// The thread could not be created.
     #[error("cannot start the thread of core {core}: {cause}; see `ulimit -u` and TasksMax=")]
     Thread {
-        /// The core's name.
+        /// The worker's name.
         core: String,
         /// What the system said.
         cause: io::Error,
     },
-    /// The backend.
+    /// The backend failed to start.
     #[error("cannot start core {core}: {cause}")]
     Backend {
-        /// The core's name.
+        /// The worker's name.
         core: String,
         /// What the backend said.
         cause: io::Error,
@@ -420,12 +421,12 @@ pub enum CoreError {
     /// The thread panicked (where panics do not end the process at once).
     #[error("core {core} panicked")]
     Panicked {
-        /// The core's name.
+        /// The worker's name.
         core: String,
     },
 }
 
-/// A running core.
+/// A handle to a running worker.
 #[derive(Debug)]
 pub struct Running {
     name: String,
@@ -441,7 +442,7 @@ impl<B: Backend + 'static> Worker<B> {
     /// the backend has started there.
     ///
     /// # Errors
-    /// [`CoreError`], if there is no thread to be had or the backend cannot start.
+    /// [`CoreError`], if the thread cannot be created or the backend cannot start.
     pub fn spawn(mut self, stop: &Stop) -> Result<Running, CoreError> {
         let (name, waiting, stats) = (self.config.name.clone(), self.config.waiting, self.stats.views());
         let (tell, told) = mpsc::sync_channel(1);

@@ -1,10 +1,10 @@
 #![expect(unsafe_code, reason = "one ioctl, the list of devices and the clock of one, for what std does not offer")]
-//! The device that has an address: whether it dates datagrams itself, and what its own clock shows (a PTP hardware clock).
+//! Finds out whether the network device of an address time-stamps datagrams, and reads its PTP hardware clock.
 //!
-//! **Why nothing is switched on here.** Whether a device dates what it receives is one setting for the whole host, and a daemon
-//! that keeps the system's time may depend on it. So it is the operator's (`hwstamp_ctl -i DEVICE -t 1 -r 1`); what comes is
-//! used.
-//! **Invariants**: the clock is open for reading only. **Not here**: whether its stamps are believed (`server`).
+//! **Why nothing is enabled here.** A device's receive stamping is one setting for the whole host, and a time daemon
+//! may depend on it. So it is left to the operator (`hwstamp_ctl -i DEVICE -t 1 -r 1`), and stamps are used if they
+//! arrive.
+//! **Invariants**: the clock is opened read-only. **Not here**: whether its stamps are trusted (`server`).
 //! Sources: Documentation/networking/timestamping.rst, clock_getres(2) on dynamic clocks, Documentation/driver-api/ptp.rst.
 
 use std::fs::File;
@@ -18,12 +18,12 @@ use crate::types::{Look, Timestamp};
 /// ETHTOOL_GET_TS_INFO, and the ioctl that asks it.
 const GET_TS_INFO: u32 = 0x41;
 const SIOCETHTOOL: libc::c_ulong = 0x8946;
-/// What a device must say to date what it receives, by its own clock.
+/// The capabilities that a device needs to stamp received datagrams with its own clock.
 const RECEIVES: u32 = libc::SOF_TIMESTAMPING_RX_HARDWARE | libc::SOF_TIMESTAMPING_RAW_HARDWARE;
-/// Two readings of the oscillator about one of the device are seldom closer.
+/// Two oscillator readings around a reading of the device's clock are seldom closer than this.
 const CLOSE: u64 = 1_500;
 
-/// The number of the clock by which the device that has this address can date what it receives; none: it cannot.
+/// The number of the clock of the device with this address; `None` if the device cannot stamp received datagrams.
 #[must_use]
 pub fn clock_of(address: IpAddr) -> Option<u32> {
     let socket = UdpSocket::bind((address, 0)).ok()?;
@@ -34,7 +34,7 @@ pub fn clock_of(address: IpAddr) -> Option<u32> {
 /// A device's clock.
 #[derive(Debug)]
 pub struct DeviceClock {
-    /// What keeps the number below valid.
+    /// Keeps `id` valid.
     _file: Option<File>,
     id: libc::clockid_t,
 }
@@ -43,19 +43,20 @@ impl DeviceClock {
     /// Opens the clock of this number.
     ///
     /// # Errors
-    /// What the system said: most often that only root may.
+    /// If the clock cannot be opened, usually because that needs root.
     pub fn open(number: u32) -> io::Result<Self> {
         let file = File::open(format!("/dev/ptp{number}"))?;
         Ok(Self { id: id(file.as_raw_fd()), _file: Some(file) })
     }
 
-    /// A clock of the system in its place, for tests.
+    /// Uses a system clock instead of a device's, for tests.
     #[cfg(test)]
     pub(crate) fn played_by(id: libc::clockid_t) -> Self {
         Self { _file: None, id }
     }
 
-    /// What it shows between two readings of the oscillator, the closest of a few; none if it cannot be read.
+    /// Samples the clock between two oscillator readings, and returns the tightest of a few; `None` if it is
+    /// unreadable.
     #[must_use]
     pub fn look(&self) -> Option<Look> {
         clock::closest(CLOSE, || self.shows())
@@ -101,14 +102,14 @@ fn ts_info(fd: RawFd, name: &[libc::c_char; libc::IFNAMSIZ]) -> Option<TsInfo> {
 /// The name of the device that has this address.
 fn device(address: IpAddr) -> Option<[libc::c_char; libc::IFNAMSIZ]> {
     let mut list: *mut libc::ifaddrs = std::ptr::null_mut();
-    // SAFETY: a place for the list, which is given back below.
+    // SAFETY: `list` is a valid place for the result, which is freed below.
     if unsafe { libc::getifaddrs(&raw mut list) } != 0 {
         return None;
     }
     let mut found = None;
     let mut at = list;
     while !at.is_null() && found.is_none() {
-        // SAFETY: an entry of the list, not given back yet.
+        // SAFETY: `at` points to an entry of the list, which is not freed yet.
         let entry = unsafe { &*at };
         if host(entry.ifa_addr) == Some(address) {
             let mut name = [0; libc::IFNAMSIZ];
@@ -132,12 +133,12 @@ fn host(place: *const libc::sockaddr) -> Option<IpAddr> {
     let family = i32::from(unsafe { (*place).sa_family });
     match family {
         libc::AF_INET => {
-            // SAFETY: of this family it is such an address, of whatever alignment.
+            // SAFETY: an address of this family is a `sockaddr_in`, and the read needs no alignment.
             let v4 = unsafe { place.cast::<libc::sockaddr_in>().read_unaligned() };
             Some(IpAddr::from(v4.sin_addr.s_addr.to_ne_bytes()))
         }
         libc::AF_INET6 => {
-            // SAFETY: of this family it is such an address, of whatever alignment.
+            // SAFETY: an address of this family is a `sockaddr_in6`, and the read needs no alignment.
             let v6 = unsafe { place.cast::<libc::sockaddr_in6>().read_unaligned() };
             Some(IpAddr::from(v6.sin6_addr.s6_addr))
         }
@@ -149,7 +150,7 @@ fn host(place: *const libc::sockaddr) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    /// No device here has a clock: the kernel's own plays one, and is read by the same call.
+    /// No device here has a clock, so a kernel clock, which is read by the same call, stands in.
     #[test]
     fn a_device_clock_is_read_between_two_readings() {
         let device = DeviceClock::played_by(libc::CLOCK_TAI);

@@ -1,16 +1,16 @@
-//! When a thread may sleep and who must wake it: one byte of state.
+//! One byte of state that decides when a thread may sleep and which waker must signal it.
 //!
-//! **Why.** A core that parks must not miss a message pushed just before it fell asleep, and a core that is awake must not
-//! be sent an event for every message. One byte of state decides both: `AWAKE`, `RUNG`, `ASLEEP`.
+//! **Why.** A worker must not miss a message pushed just before it sleeps, and must not be sent an event for every
+//! message while it is awake. One byte of state decides both: `AWAKE`, `RUNG`, `ASLEEP`.
 //!
 //! **Why no fence.** The usual shape (the sleeper stores "asleep", then looks at the queue; the waker stores the message,
 //! then looks at "asleep") needs a store-load fence on both sides (Dekker). Here every step on the state is a
 //! read-modify-write of one location, and those are totally ordered:
 //! - the waker, after its push, swaps in `RUNG` (Release); if it finds `ASLEEP` it signals;
-//! - the sleeper begins each turn with `Doze::hear`: a ring found is taken by a swap (Acquire), so that what was pushed
-//!   before it is seen by this turn's polls;
-//! - it falls asleep only by exchanging `AWAKE` for `ASLEEP`. A ring since the turn began makes the exchange fail, and there
-//!   is another turn; a ring after it finds `ASLEEP` and signals. There is no third case.
+//! - the sleeper begins each turn with `Doze::hear`, which clears `RUNG` with a swap (Acquire), so this turn's polls
+//!   see everything pushed before;
+//! - it sleeps only after exchanging `AWAKE` for `ASLEEP`. A wake-up since the turn began makes the exchange fail, and
+//!   another turn follows. A later wake-up finds `ASLEEP` and signals. There is no third case.
 //!
 //! Several wakers ring in turn: each swap continues the release sequence of those before it, so the sleeper's Acquire sees
 //! all their pushes.
@@ -33,24 +33,24 @@ impl Doze {
         Self(AtomicU8::new(AWAKE))
     }
 
-    /// The waker's half. `true`: the sleeper sleeps, and this caller is the one to signal it.
+    /// Called by a waker. Returns `true` if the thread is asleep and this caller must signal it.
     #[inline]
     pub(crate) fn ring(&self) -> bool {
         // Release: pairs with the Acquire swap in `hear`; what was pushed before is seen after it.
         self.0.swap(RUNG, Ordering::Release) == ASLEEP
     }
 
-    /// The sleeper's: a turn begins, and sees all that was pushed before the rings heard here.
+    /// Called by the sleeper at the start of a turn. The turn sees everything pushed before the wake-ups consumed here.
     #[inline]
     pub(crate) fn hear(&self) {
-        // Relaxed: an old AWAKE read here only leaves the ring for `fall_asleep` to find.
+        // Relaxed: a stale AWAKE here only leaves the wake-up for `fall_asleep` to find.
         if self.0.load(Ordering::Relaxed) != AWAKE {
             // Acquire: pairs with the Release swap in `ring`.
             self.0.swap(AWAKE, Ordering::Acquire);
         }
     }
 
-    /// The sleeper's: `true` if nobody rang since `hear`; from then on a ring signals.
+    /// Called by the sleeper. Returns `true` if no waker rang since `hear`; from then on a waker must signal.
     #[inline]
     pub(crate) fn fall_asleep(&self) -> bool {
         // Relaxed: only the place in this location's order counts; data is ordered by `ring` and `hear`.

@@ -1,10 +1,10 @@
-//! A ring together with the waker of its reader's core: what roles hand messages over with.
+//! A link passes messages between roles: it is a ring plus the waker of the reader's worker.
 //!
-//! **Why.** A role that pushes ten messages in a turn must ring once, not ten times, and must not forget to. The outlet
-//! remembers that something was pushed; [`Outlet::flush`] at the end of the turn rings if so.
-//! Between two roles of one core there is nobody to wake: [`local_link`] has no waker, and costs no extra turn.
-//! **Invariants**: after `flush` the reader's core begins a turn that sees everything pushed before. The reader of a local
-//! link has its turns after the writer's, in the same round.
+//! **Why.** A role that pushes ten messages in a turn must wake the reader exactly once. The outlet remembers that
+//! something was pushed, and [`Outlet::flush`] wakes the reader at the end of the turn.
+//! Two roles on one worker need no wake-up: [`local_link`] has no waker and costs no extra turn.
+//! **Invariants**: after `flush`, the reader's worker begins a turn that sees everything pushed before. The reader of a
+//! local link has its turns after the writer's, in the same round.
 //! **Limits**: the ring's. **Not here**: the ring and the bell themselves.
 
 use super::ring::{Consumer, Full, Producer, ring};
@@ -18,7 +18,7 @@ pub struct Outlet<T> {
     unrung: bool,
 }
 
-/// Makes a ring of `capacity` slots (a power of two) to a role on the core that `waker` wakes.
+/// Creates a ring of `capacity` slots (a power of two) to a role on the worker that `waker` wakes.
 ///
 /// # Panics
 /// If `capacity` is not a power of two.
@@ -28,7 +28,7 @@ pub fn link<T: Default + Send>(capacity: usize, waker: Waker) -> (Outlet<T>, Con
     (Outlet { ring: tx, waker: Some(waker), unrung: false }, rx)
 }
 
-/// The same to a role that has its turns on the writer's core, after the writer: nobody has to be woken.
+/// Creates a link to a role that runs after the writer on the same worker, and so needs no wake-up.
 ///
 /// # Panics
 /// If `capacity` is not a power of two.
@@ -53,7 +53,7 @@ impl<T> Outlet<T> {
     /// Puts `value` into the next slot; the reader may see it at once, and is woken at [`Outlet::flush`].
     ///
     /// # Errors
-    /// The value back when the ring is full; counted.
+    /// Returns the value if the ring is full, and counts that.
     #[inline]
     pub fn push(&mut self, value: T) -> Result<(), T> {
         self.ring.push(value)?;
@@ -76,7 +76,7 @@ impl<T> Outlet<T> {
         }
     }
 
-    /// Wakes the reader, whether something was pushed or not: for news that do not travel in the ring.
+    /// Wakes the reader even if nothing was pushed, for changes that are signalled outside the ring.
     #[inline]
     pub fn wake(&self) {
         if let Some(waker) = &self.waker {

@@ -1,4 +1,4 @@
-//! The engine: pinned cores that poll roles, rings between roles, datagrams by io_uring.
+//! The engine: pinned worker threads that poll roles, rings between roles, and datagram I/O through io_uring.
 //!
 //! **Map.** [`sync`] atomics (loom's in models); [`ring`] bounded single-producer single-consumer rings;
 //! [`wake`] how a thread ends another's sleep ([`doze`] its protocol); [`link`] a ring and a waker in one; [`clock`] the only reader of time;
@@ -9,8 +9,8 @@
 //! **Why.** A datagram costs microseconds whatever its size and waking an idle processor ten times that, so the engine
 //! spends one `io_uring_enter` a turn, which both sends what is queued and, when there is nothing to do, sleeps.
 //!
-//! **Invariants.** After start nothing here allocates, locks or makes a system call per message. What is full is refused
-//! and counted. No wake-up is lost (`wake`, modelled with loom).
+//! **Invariants.** After start nothing here allocates, locks or makes a system call per message. A full queue refuses
+//! and counts the message. No wake-up is lost (`wake`, modelled with loom).
 //!
 //! **Limits** are arguments of constructors; memory is taken at construction ([`uring::UringConfig::bytes`]).
 //!

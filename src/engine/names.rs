@@ -1,9 +1,9 @@
-//! Names of hosts, looked up by threads of their own.
+//! Looks up host names in background threads.
 //!
-//! **Why.** A name service that does not answer holds up whoever asks it for half a minute. So each name is asked for by a
-//! thread that does nothing else, and whoever wants to know looks in when it suits him.
-//! **Invariants.** Of several addresses all hosts choose alike: no loopback if there is another, IPv4 before IPv6.
-//! **Limits**: one lookup of a name at a time. **Not here**: who uses which address (`server::whereabouts`, `client`).
+//! **Why.** A name service that does not answer blocks its caller for half a minute. So each lookup has its own thread,
+//! and the caller polls for the result.
+//! **Invariants.** All hosts choose among several addresses by the same rule: loopback last, IPv4 before IPv6.
+//! **Limits**: one lookup per name at a time. **Not here**: using the addresses (`server::whereabouts`, `client`).
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::clock;
 use crate::types::Span;
 
-/// What became of a lookup: of which name, and its address.
+/// The result of a lookup: the index of the name, and its address.
 pub type Found = (usize, io::Result<SocketAddr>);
 
 /// Names, each with a port, and the lookups that are under way.
@@ -28,7 +28,7 @@ pub struct Names {
 }
 
 impl Names {
-    /// Names that nobody has looked up yet; an address stands for itself.
+    /// Creates the list without starting a lookup. An IP address resolves to itself.
     #[must_use]
     pub fn new(hosts: impl IntoIterator<Item = (String, u16)>) -> Self {
         let hosts: Vec<_> = hosts.into_iter().map(Arc::new).collect();
@@ -57,7 +57,7 @@ impl Names {
         }
     }
 
-    /// The next lookup that has ended; waits for it so long at most.
+    /// Returns the next finished lookup, waiting at most `wait`.
     pub fn next(&mut self, wait: Duration) -> Option<Found> {
         match self.told.recv_timeout(wait) {
             Ok(found) => {
@@ -68,7 +68,7 @@ impl Names {
         }
     }
 
-    /// Looks up all names, for so long at most; whoever has not answered by then is an error of [`ErrorKind::TimedOut`].
+    /// Looks up all names. Lookups that take longer than `patience` fail with [`ErrorKind::TimedOut`].
     pub fn all(&mut self, patience: Span) -> Vec<io::Result<SocketAddr>> {
         let until = clock::monotonic().plus(patience);
         let mut found: Vec<Option<io::Result<SocketAddr>>> = self.hosts.iter().map(|_| None).collect();
@@ -83,7 +83,7 @@ impl Names {
     }
 }
 
-/// The address of a host, by the rule that all choose by. Waits for the name service.
+/// Resolves a host, choosing an address by the rule that all hosts share. Blocks on the name service.
 ///
 /// # Errors
 /// If the name has no address.

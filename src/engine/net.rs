@@ -1,8 +1,8 @@
 #![expect(unsafe_code, reason = "socket options that std does not offer")]
-//! UDP sockets: made, bound, given their buffers and asked for receive stamps, with errors that say what to do.
+//! Creates and binds UDP sockets, sizes their buffers and enables receive time stamps. Errors say what to do.
 //!
-//! **Why.** A server that cannot have its port must say which one, why, and what helps, in one line. A socket buffer that
-//! the kernel silently cut must be noticed before datagrams are lost.
+//! **Why.** A server that cannot bind its port must name the port, the cause and the remedy in one line. A socket
+//! buffer that the kernel silently capped must be noticed before datagrams are lost.
 //!
 //! **Invariants.** Sockets are nonblocking and close-on-exec. IPv6 sockets take IPv6 only, so that both families can have
 //! the same port. `IP_MTU_DISCOVER` is left as the system has it.
@@ -14,7 +14,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-/// What a socket is to have.
+/// The options for a new socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SocketOptions {
     /// Receive buffer to ask for, in bytes of payload and overhead; `None`: the system's default.
@@ -32,16 +32,17 @@ pub struct SocketOptions {
 pub enum Coalesce {
     /// Never.
     Off,
-    /// When sent: what a turn queues for one destination. For a receiver that has no 4 MiB to spare.
+    /// Only when sending: a turn's datagrams to one destination are batched. For a receiver without 4 MiB to spare.
     Send,
-    /// When sent, and what one sender sent so is received as one and cut here. Takes receive buffers of 64 KiB. The default:
-    /// on a loopback, two vCPUs under foreign load, 22 datagrams of 1400 bytes a turn cost 6.8 us each to send and receive
-    /// without, 3.5 gathered, 0.9 gathered and merged; pairs 9.7, 8.7 and 6.8; datagrams that are never gathered cost the same.
+    /// When sending and receiving: a sender's batch is received as one and split here. Needs receive buffers of 64 KiB.
+    /// This is the default. On a loopback with two vCPUs under other load, with 22 datagrams of 1400 bytes per turn,
+    /// each costs 6.8 us to send and receive with `Off`, 3.5 with `Send` and 0.9 with `Both`. In pairs they cost 9.7,
+    /// 8.7 and 6.8 us. Datagrams that are never batched cost the same in all modes.
     #[default]
     Both,
 }
 
-/// What was asked of the kernel for a buffer and what it gave.
+/// The requested and the granted size of a socket buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Granted {
     /// Bytes asked for, if any.
@@ -58,7 +59,7 @@ impl Granted {
     }
 }
 
-/// A buffer smaller than asked for: a warning for the log, with its mend.
+/// A log warning, with its remedy, about a buffer that is smaller than requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
     local: SocketAddr,
@@ -81,7 +82,7 @@ impl fmt::Display for Shortage {
 /// Why a socket could not be made.
 #[derive(Debug)]
 pub enum SocketError {
-    /// Somebody has the port.
+    /// The port is in use.
     InUse {
         /// The address asked for.
         address: SocketAddr,
@@ -101,7 +102,7 @@ pub enum SocketError {
         /// The address asked for.
         address: SocketAddr,
     },
-    /// The family is switched off.
+    /// The address family is disabled.
     NoFamily {
         /// The address asked for.
         address: SocketAddr,
@@ -182,12 +183,12 @@ impl Socket {
         let send = buffer(&fd, options.send_bytes, [libc::SO_SNDBUFFORCE, libc::SO_SNDBUF])
             .map_err(other("size the send buffer of"))?;
         set(&fd, libc::SOL_SOCKET, libc::SO_RXQ_OVFL, 1).map_err(other("count drops of"))?;
-        // The device's own stamp comes beside the kernel's where the device was told to give one.
+        // The device's stamp comes in addition to the kernel's, if stamping is enabled on the device.
         let device = libc::SOF_TIMESTAMPING_RX_HARDWARE | libc::SOF_TIMESTAMPING_RAW_HARDWARE;
         let stamping = libc::SOF_TIMESTAMPING_RX_SOFTWARE | libc::SOF_TIMESTAMPING_SOFTWARE | device;
         let stamping = libc::c_int::try_from(stamping).unwrap_or(0);
         let stamps = set(&fd, libc::SOL_SOCKET, libc::SO_TIMESTAMPING, stamping).is_ok();
-        // No segment size for all sends: asked only to learn whether this kernel (Linux 4.18) takes one with a send.
+        // Setting a segment size of 0 only probes whether the kernel supports a size per send (Linux 4.18).
         let gathers = options.coalesce != Coalesce::Off && set(&fd, libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok();
         let merges = options.coalesce == Coalesce::Both && set(&fd, libc::SOL_UDP, libc::UDP_GRO, 1).is_ok();
         bind(&fd, address).map_err(|cause| refusal("bind", address, cause))?;
@@ -220,7 +221,7 @@ impl Socket {
         self.stamps
     }
 
-    /// Whether several datagrams can be sent as one, as far as the kernel knows before a device was asked.
+    /// Whether the kernel supports sending several datagrams as one. The device may still refuse.
     #[must_use]
     pub fn gathers(&self) -> bool {
         self.gathers
@@ -254,17 +255,17 @@ impl AsRawFd for Socket {
     }
 }
 
-/// The kernel's count of what it dropped at some sockets, for a thread that may wait. A datagram tells only what was
-/// dropped before it was queued (SO_RXQ_OVFL), so where none follows the roles never learn of the rest.
+/// Reads the kernel's drop counters of some sockets, for a thread that may block. A datagram reports only the drops
+/// before it was queued (SO_RXQ_OVFL), so the roles never see drops after the last datagram.
 #[derive(Debug)]
 pub struct Drops {
-    /// Each with the count last seen, which wraps.
+    /// Each socket with its last seen count, which wraps.
     sockets: Vec<(UdpSocket, u32)>,
     total: u64,
 }
 
 impl Drops {
-    /// Of these sockets, which it keeps open.
+    /// Watches these sockets, and keeps them open.
     ///
     /// # Errors
     /// If there are too many descriptors.
@@ -273,8 +274,8 @@ impl Drops {
         Ok(Self { sockets, total: 0 })
     }
 
-    /// Datagrams dropped at all of them since they were made: a system call each. A kernel that does not say (before
-    /// Linux 4.12) has dropped none.
+    /// Datagrams dropped at all the sockets since they were created. Costs one system call per socket. Returns 0 on a
+    /// kernel that does not report drops (before Linux 4.12).
     pub fn total(&mut self) -> u64 {
         for (socket, seen) in &mut self.sockets {
             let dropped = dropped(socket).unwrap_or(*seen);
@@ -290,7 +291,7 @@ fn dropped(socket: &UdpSocket) -> Option<u32> {
     const DROPS: usize = 8;
     let (mut values, mut length) = ([0_u32; DROPS + 1], length_of::<[u32; DROPS + 1]>());
     let place = (&raw mut values).cast();
-    // SAFETY: the place is so many numbers and their length is given.
+    // SAFETY: `place` points to an array of `length` bytes.
     let status =
         unsafe { libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_MEMINFO, place, &raw mut length) };
     (status == 0 && length == length_of::<[u32; DROPS + 1]>()).then_some(values[DROPS])
@@ -337,7 +338,7 @@ fn ask(fd: &OwnedFd, option: libc::c_int) -> io::Result<libc::c_int> {
     if status == 0 { Ok(value) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Asks for a buffer, past the system's limit first (needs CAP_NET_ADMIN), and reads what was given.
+/// Requests a buffer size, first trying to exceed the system's limit (needs CAP_NET_ADMIN). Returns what was granted.
 fn buffer(fd: &OwnedFd, asked: Option<usize>, [force, plain]: [libc::c_int; 2]) -> io::Result<Granted> {
     if let Some(bytes) = asked {
         let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX / 2).min(libc::c_int::MAX / 2);

@@ -1,14 +1,14 @@
 #![expect(unsafe_code, reason = "two calls about memory that is already ours")]
-//! Large pages for large tables, and all of it present before the first request.
+//! Backs large tables with huge pages, and faults them in before the first request.
 //!
 //! **Why.** The ledger's tables are read at random places, and with pages of 4 KiB nearly each read misses the
 //! processor's translation cache as well as its data caches; under a hypervisor such a miss walks two page tables. Pages
 //! of 2 MiB make that rare. And a page that is first touched while an entry is delivered costs that entry a fault.
-//! **How.** The kernel is *advised* (madvise(2): `MADV_HUGEPAGE`, `MADV_POPULATE_WRITE`, `MADV_COLLAPSE`) about every private,
-//! anonymous mapping of [`LEAST`] or more that exists when [`advise`] is called: a server calls it when its
-//! tables stand and no thread has been started. What the kernel refuses changes nothing but speed.
+//! **How.** [`advise`] calls madvise(2) (`MADV_HUGEPAGE`, `MADV_POPULATE_WRITE`, `MADV_COLLAPSE`) on every existing
+//! private, anonymous mapping of [`LEAST`] or more. A server calls it after allocating its tables and before starting
+//! any thread. If the kernel refuses, only speed suffers.
 //! **Limits**: nothing is allocated; `/sys/kernel/mm/transparent_hugepage/enabled` set to `never` leaves small pages.
-//! **Not here**: locking memory (the unit has no swap to fear when `tuning` is applied).
+//! **Not here**: locking memory (with `tuning` applied, the service is not swapped).
 
 use std::fmt;
 use std::io::BufRead as _;
@@ -17,12 +17,12 @@ use std::ops::Range;
 /// The smallest mapping worth advising about, in bytes: two large pages.
 pub const LEAST: usize = 4 << 20;
 
-/// What became of the tables.
+/// How much of the tables is resident, and how much is in huge pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Advised {
-    /// Bytes of the mappings that are now present.
+    /// Bytes of the mappings that are now resident.
     pub present: usize,
-    /// Bytes of them that the kernel backs with large pages; less by what lies beside 2 MiB boundaries.
+    /// Bytes that the kernel backs with huge pages. Parts outside whole 2 MiB pages are not included.
     pub large: usize,
 }
 
@@ -37,7 +37,7 @@ impl fmt::Display for Advised {
     }
 }
 
-/// Asks for large pages under every large mapping of this process, and has all of them present.
+/// Requests huge pages for every large mapping of this process, and faults them all in.
 #[must_use]
 pub fn advise() -> Advised {
     let mut present = 0;
@@ -52,13 +52,13 @@ pub fn advise() -> Advised {
         if advise(libc::MADV_POPULATE_WRITE) {
             present += range.end - range.start;
         }
-        // What had been touched before is in small pages still.
+        // Memory that was touched earlier is still in small pages.
         advise(libc::MADV_COLLAPSE);
     }
     Advised { present, large: large_bytes() }
 }
 
-/// The large private anonymous mappings, as proc(5) tells them. Stacks and the heap proper have names.
+/// The large private anonymous mappings listed by proc(5). Stacks and the heap have names, and are skipped.
 fn mappings() -> Vec<Range<usize>> {
     let Ok(maps) = std::fs::File::open("/proc/self/maps") else { return Vec::new() };
     let lines = std::io::BufReader::new(maps).lines().map_while(Result::ok);

@@ -1,16 +1,16 @@
 #![expect(unsafe_code, reason = "one call of the scheduler")]
 //! Where a thread runs: its processor and its scheduling class.
 //!
-//! **Why.** A pinned core keeps its caches, and SCHED_FIFO keeps foreign work from delaying it; neither is always allowed,
-//! and a wish not granted must be said aloud, not hidden. **Invariants**: asking never fails the start; the answer is a
-//! [`Placed`] to be logged. **Limits**: one processor a thread. **Not here**: isolating processors (tuning).
+//! **Why.** A pinned thread keeps its caches, and SCHED_FIFO keeps other work from delaying it. Neither is always
+//! allowed, and a refusal must be reported. **Invariants**: a refusal never fails the start; the result is a [`Placed`]
+//! to be logged. **Limits**: one processor per thread. **Not here**: isolating processors (tuning).
 
 use std::fmt;
 use std::io;
 
 use core_affinity::CoreId;
 
-/// What was wished for a thread and whether it was granted.
+/// The processor and priority requested for a thread, and whether they were granted.
 #[derive(Debug, Default)]
 pub struct Placed {
     /// The processor asked for, and whether the thread is there.
@@ -71,7 +71,7 @@ pub fn place(cpu: Option<usize>, fifo: Option<u8>) -> Placed {
     }
 }
 
-/// Lets the calling thread run only with what others leave, as far as that is allowed: it is nice by 19.
+/// Gives the calling thread the lowest priority (nice 19), if that is allowed.
 pub fn give_way() {
     // SAFETY: process 0 is, on Linux, the calling thread alone.
     let _it_runs_all_the_same = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };

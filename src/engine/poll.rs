@@ -10,13 +10,13 @@ use std::os::fd::{AsRawFd as _, BorrowedFd};
 use super::clock;
 use crate::types::{LocalTime, Span};
 
-/// Longest wait: what is due later is looked at again.
+/// Maximum length of one wait. For a later deadline the caller waits again.
 const WAIT_MAX: Span = Span::secs(3_600);
 
 /// Waits until something can be read from `fd`, or until `until`; true if it can. A signal may end the wait early.
 ///
 /// # Errors
-/// What the system says of the descriptor.
+/// If polling the descriptor fails.
 pub fn readable(fd: BorrowedFd<'_>, until: LocalTime) -> io::Result<bool> {
     any_readable([fd], until)
 }

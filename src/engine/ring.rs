@@ -1,10 +1,10 @@
 #![expect(unsafe_code, reason = "the slots of a ring are shared by two threads, each touching only its own side")]
 //! Bounded lock-free ring from one producer to one consumer, its slots filled and read in place.
 //!
-//! **Why.** Roles on different cores exchange messages without locks, allocation or copies of large values: the slots are
-//! allocated once, and both sides work on them where they lie. Each side keeps a copy of the other's index and looks at the
-//! shared one only when the copy says full or empty, so that a cache line moves once a batch and not once a message
-//! (Lamport 1983; the cached indices are FastForward's and MCRingBuffer's idea).
+//! **Why.** Roles on different threads exchange messages without locks, allocation or copies of large values: the slots
+//! are allocated once, and both sides use them in place. Each side caches the other's index and reads the shared one
+//! only when the cached one says full or empty, so a cache line moves once per batch, not once per message (Lamport
+//! 1983; the cached indices come from FastForward and MCRingBuffer).
 //!
 //! **Invariants.** `head <= tail <= head + capacity` (wrapping counters). Slots in `head..tail` belong to the consumer, the
 //! others to the producer. A message is seen after it was written whole, in order, once.
@@ -39,7 +39,7 @@ struct Shared<T> {
 // SAFETY: a slot is touched by one side at a time (the indices say whose it is), and moves between threads: `T: Send`.
 unsafe impl<T: Send> Sync for Shared<T> {}
 
-/// The writing end. One thread's at a time: it can be sent, not shared or cloned.
+/// The writing end. It belongs to one thread at a time: it can be sent, but not shared or cloned.
 ///
 /// Two writers do not compile:
 /// ```compile_fail,E0599
@@ -51,7 +51,7 @@ unsafe impl<T: Send> Sync for Shared<T> {}
 /// let (tx, _rx) = ordain::engine::ring::ring::<u64>(2);
 /// let shared: &(dyn Sync) = &tx;
 /// ```
-/// nor a push without the right to it:
+/// nor a push without mutable access:
 /// ```compile_fail,E0596
 /// let (tx, _rx) = ordain::engine::ring::ring::<u64>(2);
 /// tx.push(1);
@@ -64,7 +64,7 @@ pub struct Producer<T> {
     one_thread: PhantomData<Cell<()>>,
 }
 
-/// The reading end. One thread's at a time: it can be sent, not shared or cloned.
+/// The reading end. It belongs to one thread at a time: it can be sent, but not shared or cloned.
 ///
 /// Two readers do not compile:
 /// ```compile_fail,E0599
@@ -129,7 +129,7 @@ impl<T> Producer<T> {
     /// Puts `value` into the next slot and publishes it.
     ///
     /// # Errors
-    /// The value back when the ring is full; counted.
+    /// Returns the value if the ring is full, and counts that.
     #[inline]
     pub fn push(&mut self, value: T) -> Result<(), T> {
         if self.free() == 0 {
@@ -141,8 +141,8 @@ impl<T> Producer<T> {
         Ok(())
     }
 
-    /// Fills slots in place until `fill` says `false` (that slot is not sent) or the ring is full, then publishes them
-    /// together; returns how many. A batch that the full ring ends counts as one refusal: more may have been at hand.
+    /// Fills slots in place until `fill` returns `false` (that slot is not sent) or the ring is full. Publishes them
+    /// together and returns their number. A full ring counts as one refusal, since more messages may have been ready.
     #[inline]
     pub fn push_batch(&mut self, mut fill: impl FnMut(&mut T) -> bool) -> usize {
         let start = self.tail;
@@ -168,7 +168,7 @@ impl<T> Producer<T> {
         self.refused
     }
 
-    /// Slots in all.
+    /// The total number of slots.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.shared.mask + 1
@@ -187,23 +187,23 @@ impl<T> Producer<T> {
         self.len() == 0
     }
 
-    /// Whether at least `least` slots are free. Looks at the consumer's index only when fewer are known to be.
+    /// Whether at least `least` slots are free. Reads the consumer's index only if the cached one shows fewer.
     #[inline]
     pub fn has_room(&mut self, least: usize) -> bool {
         let free = |tail: usize, seen: usize, capacity: usize| capacity - tail.wrapping_sub(seen);
         if free(self.tail, self.head_seen, self.capacity()) < least {
-            // Pairs with the Release store in `Consumer::give_back`: what it read in these slots is over.
+            // Pairs with the Release store in `Consumer::give_back`: the consumer has finished reading these slots.
             self.head_seen = self.shared.head.load(Ordering::Acquire);
         }
         free(self.tail, self.head_seen, self.capacity()) >= least
     }
 
-    /// Free slots as far as known; looks at the consumer's index only when none is.
+    /// The number of slots known to be free. Reads the consumer's index only if the cached one shows none.
     #[inline]
     fn free(&mut self) -> usize {
         let capacity = self.shared.mask + 1;
         if self.tail.wrapping_sub(self.head_seen) == capacity {
-            // Pairs with the Release store in `Consumer::give_back`: what it read in these slots is over.
+            // Pairs with the Release store in `Consumer::give_back`: the consumer has finished reading these slots.
             self.head_seen = self.shared.head.load(Ordering::Acquire);
         }
         capacity - self.tail.wrapping_sub(self.head_seen)
@@ -254,13 +254,13 @@ impl<T> Consumer<T> {
         self.shared.tail.load(Ordering::Acquire).wrapping_sub(self.head)
     }
 
-    /// Slots in all.
+    /// The total number of slots.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.shared.mask + 1
     }
 
-    /// Messages ready as far as known; looks at the producer's index only when none is.
+    /// The number of messages known to be ready. Reads the producer's index only if the cached one shows none.
     #[inline]
     fn ready(&mut self) -> usize {
         if self.tail_seen == self.head {

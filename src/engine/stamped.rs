@@ -1,10 +1,10 @@
 #![expect(unsafe_code, reason = "a message header with a control buffer, for what std does not offer")]
-//! A socket whose datagrams the kernel dates when they leave.
+//! A socket whose datagrams the kernel time-stamps when they leave.
 //!
-//! **Why a socket of its own**, beside the ring: it sends a few datagrams a second, and what it reads back comes by the
-//! socket's error queue, which would wake a receive that is armed on it. Its port is one the system chose; who receives
-//! knows the sender by what the datagram says, not by its address.
-//! **Invariants**: nothing waits. A stamp names the datagram it is of, by its place in the sequence of those sent.
+//! **Why a separate socket**, outside the io_uring: it sends only a few datagrams a second, and the stamps come back
+//! through its error queue, which would wake an armed receive. The system chooses its port; receivers identify the
+//! sender by the datagram's content, not by its address.
+//! **Invariants**: nothing blocks. Each stamp identifies its datagram by its sequence number among those sent.
 //! **Limits**: [`PAYLOAD_MAX`] bytes; IPv4 and IPv6. **Not here**: what the stamps mean (`server`).
 //! Source: Documentation/networking/timestamping.rst.
 
@@ -22,7 +22,7 @@ const ORIGIN_TIMESTAMPING: u8 = 4;
 /// Room for a stamp and an extended error with an address.
 const CONTROL: usize = 256;
 
-/// Control messages begin at a word.
+/// A word-aligned buffer for control messages.
 #[repr(align(8))]
 struct Control([u8; CONTROL]);
 
@@ -48,13 +48,13 @@ impl Stamped {
         Ok(made)
     }
 
-    /// Whether the kernel dates what leaves, as far as it says.
+    /// Whether the kernel accepted the request for send time stamps.
     #[must_use]
     pub fn stamps(&self) -> bool {
         self.stamps
     }
 
-    /// Asks for stamps; the count of datagrams begins anew.
+    /// Enables time stamps and resets the count of datagrams.
     fn ask(&mut self) -> io::Result<()> {
         self.sent = 0;
         self.set(0)?;
@@ -74,20 +74,20 @@ impl Stamped {
         if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
-    /// Sends a datagram; its place in the sequence, if it went.
+    /// Sends a datagram. Returns its sequence number, or `None` if sending failed.
     pub fn send(&mut self, to: SocketAddr, data: &[u8]) -> Option<u32> {
         if self.socket.send_to(data, to).is_ok() {
             let place = self.sent;
             self.sent = self.sent.wrapping_add(1);
             return Some(place);
         }
-        // Whether the kernel counted one that did not go depends on the kernel.
+        // Kernels differ in whether they count a failed send.
         while self.left().is_some() {}
         self.stamps = self.ask().is_ok();
         None
     }
 
-    /// When a datagram left, by the wall clock, and which: the next of those that the kernel has dated.
+    /// Takes the next send stamp from the kernel: the datagram's sequence number and when it left, by the wall clock.
     pub fn left(&mut self) -> Option<(u32, Timestamp)> {
         let mut control = Control([0; CONTROL]);
         let mut data = [0_u8; 1];
@@ -112,8 +112,8 @@ fn array<const N: usize>(bytes: &[u8], start: usize) -> Option<[u8; N]> {
     bytes.get(start..)?.first_chunk().copied()
 }
 
-/// Stamp and place from control messages: SCM_TIMESTAMPING (three `timespec`, the first by software) and the extended
-/// error, whose `ee_data` is the place.
+/// Parses the stamp and the sequence number from control messages: SCM_TIMESTAMPING (three `timespec`, of which the
+/// first is the software stamp) and the extended error, whose `ee_data` is the sequence number.
 fn read(mut bytes: &[u8]) -> Option<(u32, Timestamp)> {
     const HEAD: usize = 16;
     let (mut stamp, mut place) = (None, None);
@@ -142,7 +142,7 @@ mod tests {
 
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-    /// The loopback dates what leaves before `send` is over: each stamp is of its datagram, and lies between.
+    /// The loopback stamps a datagram before `send` returns, so each stamp lies within its own call.
     #[test]
     fn what_left_is_dated_and_told_apart() {
         let receiver = UdpSocket::bind((HERE, 0)).expect("a port");

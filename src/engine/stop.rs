@@ -1,9 +1,10 @@
 //! How threads are asked to end.
 //!
-//! **Why.** A role finishes what it holds before it ends, so it is asked, and says when it is done
-//! ([`super::cores::Turn::finished`]); a parked core must be woken to hear the question.
-//! **Invariants**: every watched core begins a turn after [`Stop::request`] or [`Stop::force`].
-//! **Limits**: asking takes a lock; looking does not. **Not here**: signals; who catches one calls `request`.
+//! **Why.** A role finishes its work before it ends, so it is asked to stop and reports when it is done
+//! ([`super::cores::Turn::finished`]). A sleeping worker must be woken to see the request.
+//! **Invariants**: every watched worker begins a turn after [`Stop::request`] or [`Stop::force`].
+//! **Limits**: requesting takes a lock; checking does not. **Not here**: signals; the code that catches one calls
+//! `request`.
 
 use std::sync::Mutex;
 use std::sync::PoisonError;
@@ -21,12 +22,12 @@ struct Shared {
     wakers: Mutex<Vec<Waker>>,
 }
 
-/// A wish to stop, shared by all who must hear it.
+/// A stop request, shared by all threads that must see it.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(std::sync::Arc<Shared>);
 
 impl Stop {
-    /// Nobody has asked yet.
+    /// Creates a handle with no stop requested.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -37,7 +38,7 @@ impl Stop {
         self.raise(REQUESTED);
     }
 
-    /// Ends every core at its next turn, whatever its roles hold.
+    /// Ends every worker at its next turn, even if its roles have unfinished work.
     pub fn force(&self) {
         self.raise(FORCED);
     }
@@ -49,14 +50,14 @@ impl Stop {
         self.0.state.load(Ordering::Relaxed) != GOING
     }
 
-    /// Whether cores are to end without waiting for their roles.
+    /// Whether workers must end without waiting for their roles.
     #[must_use]
     pub fn is_forced(&self) -> bool {
         // Relaxed: as in `is_requested`.
         self.0.state.load(Ordering::Relaxed) == FORCED
     }
 
-    /// Has `waker` rung when somebody asks.
+    /// Registers `waker` to be woken when a stop is requested.
     pub fn watch(&self, waker: Waker) {
         let mut wakers = self.0.wakers.lock().unwrap_or_else(PoisonError::into_inner);
         if self.is_requested() {

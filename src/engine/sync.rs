@@ -14,7 +14,7 @@ pub(crate) use std::sync::{
 pub(crate) use std::sync::atomic::AtomicU64;
 pub(crate) use std::sync::atomic::Ordering;
 
-/// `core`'s cell with loom's face.
+/// `core`'s cell with loom's interface.
 #[derive(Debug, Default)]
 #[repr(transparent)]
 pub(crate) struct UnsafeCell<T>(core::cell::UnsafeCell<T>);
@@ -24,7 +24,7 @@ impl<T> UnsafeCell<T> {
     pub(crate) const fn new(value: T) -> Self {
         Self(core::cell::UnsafeCell::new(value))
     }
-    /// Lends the pointer to `f`, who answers for there being no other user meanwhile.
+    /// Passes the pointer to `f`, which must ensure that nothing else uses the value meanwhile.
     #[inline]
     pub(crate) fn with_mut<R>(&self, f: impl FnOnce(*mut T) -> R) -> R {
         f(self.0.get())

@@ -1,7 +1,7 @@
-//! How one thread ends another's sleep in the kernel, without a system call unless it sleeps.
+//! Wakes another thread from its sleep in the kernel. Makes no system call if that thread is awake.
 //!
-//! **Why.** A core that parks must not miss a message pushed just before it fell asleep, and a core that is awake must not
-//! be sent an event for every message: `doze` decides both, this file adds the event descriptor.
+//! **Why.** A worker must not miss a message pushed just before it sleeps, and must not be sent an event for every
+//! message while it is awake. `doze` decides both; this file adds the event descriptor.
 //! **Invariants**: no wake-up is lost. Spurious ones happen and are harmless.
 //! **Not here**: the protocol of sleeping (`doze`); what watches the descriptor (the backend).
 
@@ -18,7 +18,7 @@ struct Shared {
     event: File,
 }
 
-/// The sleeper's end: given to the backend of the core that is to be woken.
+/// The sleeper's end, given to the backend of the worker that is to be woken.
 #[derive(Debug)]
 pub struct Bell(Arc<Shared>);
 
@@ -30,7 +30,7 @@ impl Bell {
     /// Makes a bell nobody has rung yet.
     ///
     /// # Errors
-    /// The system's, when no event descriptor is to be had.
+    /// If no event descriptor can be created.
     pub fn new() -> io::Result<Self> {
         Ok(Self(Arc::new(Shared { doze: Doze::new(), event: event()? })))
     }
@@ -41,7 +41,7 @@ impl Bell {
         Waker(Arc::clone(&self.0))
     }
 
-    /// A turn begins: forgets rings so far; what was pushed before them is seen by the polls that follow.
+    /// Clears pending wake-ups at the start of a turn. The polls that follow see everything pushed before them.
     #[inline]
     pub fn hear(&self) {
         self.0.doze.hear();
@@ -54,7 +54,8 @@ impl Bell {
         self.0.doze.fall_asleep()
     }
 
-    /// The event descriptor, readable once a ring found the thread asleep. It is never drained: watch it edge-triggered.
+    /// The event descriptor, readable once a waker found the thread asleep. It is never drained: watch it
+    /// edge-triggered.
     #[must_use]
     pub fn event(&self) -> RawFd {
         self.0.event.as_raw_fd()
@@ -62,7 +63,8 @@ impl Bell {
 }
 
 impl Waker {
-    /// Makes sure that the sleeper begins another turn after what this thread did before. A system call only if it sleeps.
+    /// Ensures that the sleeper begins another turn, which sees this thread's writes. A system call only if it is
+    /// asleep.
     #[inline]
     pub fn wake(&self) {
         if self.0.doze.ring() {
@@ -72,7 +74,7 @@ impl Waker {
 
     #[cold]
     fn signal(&self) {
-        // The only failure of this write is a full counter, and that is readable too.
+        // This write fails only if the counter is full, and then the descriptor is readable anyway.
         let _full = (&self.0.event).write(&1_u64.to_ne_bytes());
     }
 }

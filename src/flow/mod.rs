@@ -1,17 +1,18 @@
-//! Flow control: how many requests of its own clients a server has under way, and whose they are.
+//! Flow control limits how many client requests a server has in flight, and shares them among principals.
 //!
-//! **Why.** Past a threshold of arrivals, queues grow without end, delays stop resembling the past, and D loses its
-//! meaning. So a server admits no more than it can have ordered within a target, and refuses the rest at once.
+//! **Why.** Above a certain arrival rate, queues grow without bound, past delays no longer predict future ones, and D
+//! becomes meaningless. So a server admits only what it can order within a target time, and refuses the rest at once.
 //!
-//! **How.** One figure says how the cluster does: the *lag*, which is how old entries are when they are delivered, plus how
-//! long requests waited before they were looked at, less what that takes at light load. It covers every queue on the way,
-//! whichever is full. Each server states its own lag in its headers, and the largest of all living servers governs, since
-//! the order waits for the slowest. [`window`] turns it into a number of requests, [`shares`] divides that among principals.
-//! Clients are told with every answer how many requests they may have under way ([`crate::wire::speaks`]), and hold back
-//! the rest themselves. Who does not is refused before anything is stamped.
+//! **How.** One figure measures the cluster's load. The *lag* is the age of entries at delivery, plus the time requests
+//! waited before processing, minus the same sum at light load. It covers every queue on the way. Each server states its
+//! lag in its headers, and the largest lag of any live server governs, since the order waits for the slowest.
+//! [`window`] turns that into a number of requests, and [`shares`] divides the number among principals. Every answer
+//! carries a *grant*: how many requests the client may have in flight ([`crate::wire::speaks`]). Clients hold back the
+//! rest; if they do not, the excess is refused before stamping.
 //!
-//! **Source of the idea**: credits from measured queueing delay (Cho et al., "Overload Control for us-scale RPCs with
-//! Breakwater", OSDI 2020); a standing queue told from a burst by the least delay of an interval (CoDel, RFC 8289).
+//! **Source of the idea**: credits based on measured queueing delay (Cho et al., "Overload Control for us-scale RPCs
+//! with Breakwater", OSDI 2020); the minimum delay of an interval distinguishes a standing queue from a burst (CoDel,
+//! RFC 8289).
 //!
 //! **Invariants**: a request that nobody else waits behind is always admitted; a principal below its share is never refused
 //! for the sake of another. **Limits**: [`shares::PRINCIPALS`] principals with a share of their own.
@@ -28,17 +29,17 @@ pub mod window;
 use shares::{Asker, Share, Shares};
 use window::Window;
 
-/// Places beside the window, and a quarter of it, for who was admitted less than its share.
+/// A principal below its share may exceed the window by a quarter, plus this many requests.
 const RESERVE: u32 = 4;
 
 /// How flow control is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Off: everything is admitted that there is room for. For comparison.
+    /// If false, every request that there is room for is admitted. Meant for comparisons.
     pub is_on: bool,
-    /// The lag that is aimed at; `None`: it follows from D.
+    /// The target lag; `None` to derive it from D.
     pub target: Option<Span>,
-    /// The weight of each principal's share; who is not named has 1.
+    /// The weight of each principal's share. Unlisted principals have weight 1.
     pub weights: Vec<(Principal, u16)>,
 }
 
@@ -48,20 +49,20 @@ impl Default for Settings {
     }
 }
 
-/// What can be seen of it from outside.
+/// The externally visible state of flow control.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct View {
     /// Requests that may be under way.
     pub window: u32,
-    /// The lag that is aimed at.
+    /// The target lag.
     pub target: Span,
     /// This server's own lag.
     pub lag: Span,
-    /// The lag that governs.
+    /// The governing lag: the largest of all live servers.
     pub governing: Span,
     /// The place of the server whose lag that is.
     pub slowest: u8,
-    /// Principals that have asked of late.
+    /// The number of recently active principals.
     pub principals: u32,
 }
 
@@ -75,7 +76,8 @@ pub struct Control {
 }
 
 impl Control {
-    /// With room for `most` requests under way, at the server at place `me`. Takes all its memory here.
+    /// Creates flow control for the server at place `me`, for at most `most` requests in flight. Allocates all its
+    /// memory here.
     #[must_use]
     pub fn new(settings: &Settings, most: usize, me: u8) -> Self {
         let most = u32::try_from(most).unwrap_or(u32::MAX);
@@ -90,7 +92,7 @@ impl Control {
     /// Admits a request of this principal, or says when it may ask again.
     ///
     /// # Errors
-    /// How long to wait: the longer, the more was refused of late.
+    /// The retry delay, which grows with the number of recent refusals.
     #[inline]
     pub fn admit(&mut self, now: LocalTime, principal: Principal) -> Result<Share, Span> {
         let share = self.shares.of(principal, now);
@@ -101,9 +103,10 @@ impl Control {
         Ok(share)
     }
 
-    /// Up to how many requests under way this principal is admitted, and how many it may ask for at once in any case. Who was
-    /// admitted more than its share of late leaves the last places of the window to the others, and these may take some more.
-    /// Who asks for little always finds room: a window that has just become smaller is full of what others were admitted before.
+    /// Returns the total in flight up to which this principal is admitted, and its minimum grant. A principal above its
+    /// share leaves the last part of the window to the others, which may also exceed the window slightly. A principal
+    /// far below its share is always admitted, because a window that has just shrunk is still full of other principals'
+    /// requests.
     #[inline(always)]
     fn limit(&self, share: Share) -> (u32, u32) {
         let size = self.window.size();
@@ -115,7 +118,7 @@ impl Control {
         (if is_modest { limit.max(self.under_way + shares::AHEAD) } else { limit }, shares::AHEAD)
     }
 
-    /// Counts something of this principal as under way that cannot be refused.
+    /// Counts an entry that cannot be refused as in flight for this principal.
     pub fn enter_always(&mut self, now: LocalTime, principal: Principal) -> Share {
         let share = self.shares.of(principal, now);
         self.enter(share);
@@ -136,30 +139,30 @@ impl Control {
         self.shares.leave(share);
     }
 
-    /// An entry is delivered, so old.
+    /// Records the age of a delivered entry.
     #[inline]
     pub fn delivered(&mut self, now: LocalTime, age: Span) {
         self.window.delivered(now, age);
     }
 
-    /// A change of configuration is over, for which all that came before had to wait.
+    /// Excludes earlier entries from the lag, because they waited for a change of configuration that has just ended.
     pub fn excuse(&mut self, now: LocalTime) {
         self.window.excuse(now);
     }
 
-    /// A request was looked at, so long after it had come.
+    /// Records how long a request waited before it was processed.
     #[inline]
     pub fn waited(&mut self, wait: Span) {
         self.window.waited(wait);
     }
 
-    /// `count` entries in a row kept the processor busy for so long.
+    /// Records that `count` consecutive entries kept the processor busy for `busy`.
     pub fn took(&mut self, busy: Span, count: u32) {
         self.window.took(busy, count);
     }
 
-    /// The end of a round: looks at what was measured, if it is time to. `bound` is D; `lags` are what the living servers
-    /// state, by place, as [`Control::stated`] encodes them.
+    /// At the end of a round, updates the window and the shares if that is due. `bound` is D. `lags` are the lags of
+    /// the live servers, by place, as [`Control::stated`] encodes them.
     #[inline]
     pub fn turn(&mut self, now: LocalTime, bound: Option<Span>, lags: impl Iterator<Item = (u8, u16)>) {
         if self.window.is_due(now) {
@@ -175,7 +178,7 @@ impl Control {
         u16::try_from(self.window.lag().get() / window::UNIT).unwrap_or(u16::MAX)
     }
 
-    /// How many requests of this share may be under way, for its clients; 0: that is not said.
+    /// How many requests the clients of this share may have in flight; 0 if unspecified.
     #[must_use]
     #[inline]
     pub fn grant(&self, share: Share) -> u16 {
@@ -187,37 +190,37 @@ impl Control {
         u16::try_from(grant).unwrap_or(u16::MAX).min(Notice::FREELY - 1)
     }
 
-    /// The same for a principal, which need not have asked before.
+    /// Like `grant`, for a principal that may not have a share yet.
     #[must_use]
     pub fn grant_of(&self, principal: Principal) -> u16 {
         self.grant(self.shares.find(principal))
     }
 
-    /// Nothing is under way any more.
+    /// Resets all in-flight counts to zero.
     pub fn clear(&mut self) {
         self.under_way = 0;
         self.shares.clear();
     }
 
-    /// Whether anything is held against the window.
+    /// Whether the window is enforced.
     #[must_use]
     pub const fn is_on(&self) -> bool {
         self.is_on
     }
 
-    /// What can be seen from outside.
+    /// The externally visible state.
     #[must_use]
     pub fn view(&self) -> View {
         View { principals: self.shares.active(), ..self.window.view() }
     }
 
-    /// Notes what a principal that asks now calls itself.
+    /// Records the name that an active principal gives.
     pub fn name(&mut self, now: LocalTime, principal: Principal, name: &[u8]) {
         let share = self.shares.of(principal, now);
         self.shares.name(share, name);
     }
 
-    /// Fills in the principals that were admitted most of late; how many there are.
+    /// Fills `found` with the busiest principals by recent admissions. Returns their number.
     pub fn largest(&self, found: &mut [Asker]) -> usize {
         self.shares.largest(self.window.size(), found)
     }

@@ -1,11 +1,11 @@
 //! Shares: whose requests are under way, and how many each principal may have.
 //!
-//! **The rule.** While the window has room, everybody is admitted: idle shares are lent. Once it is full, only who is below
-//! its share is: its part, by weight, of all that was admitted of late. So a principal that asks for twenty times its share
-//! gets what the others leave, and none of them notices.
+//! **The rule.** While the window has room, every request is admitted, so unused shares are lent out. Once it is full,
+//! only principals below their share are admitted. A share is the principal's weighted part of all recent admissions.
+//! So a principal that asks for twenty times its share gets only what the others leave, and does not affect them.
 //!
-//! **Why what was admitted of late, not what is under way.** With a hundred principals and a short queue, each share of what
-//! is under way is about one request, and whoever asks for two at once would be refused though it seldom asks.
+//! **Why recent admissions, not requests in flight.** With a hundred principals and a short queue, each share of the
+//! requests in flight is about one. A principal that sends two at once would be refused even if it rarely sends any.
 //!
 //! **Limits**: [`PRINCIPALS`] principals that asked within [`RECENT`] have a row of their own; all others share one.
 //! **Not here**: how large the window is (`window`).
@@ -20,18 +20,18 @@ use crate::types::{LocalTime, Principal, Span};
 pub const PRINCIPALS: usize = 4_096;
 /// Longest name of a principal.
 pub const NAME_MAX: usize = 32;
-/// Who has not asked for so long needs no share.
+/// A principal that sends no request for this long loses its row.
 pub const RECENT: Span = Span::millis(500);
-/// Of what was admitted, so small a part is forgotten with every look: late is some 250 ms.
+/// Admission counts decay by 1 / `FORGET` at every update, so "recent" means about 250 ms.
 const FORGET: u32 = 64;
-/// A request in what is remembered.
+/// One request, in the fixed-point unit of the admission counts.
 const ONE: u32 = 64;
-/// Requests beyond its share that a principal may have at once: it asks when it has to, not in step.
+/// How many requests a principal may be ahead of its share, because its requests do not arrive evenly.
 pub(super) const AHEAD: u32 = 5;
 
 const SLOTS: usize = PRINCIPALS * 2;
 const FREE: u16 = u16::MAX;
-/// The row of all who found none.
+/// The row shared by all principals that have none of their own.
 const REST: usize = 0;
 
 /// A principal's row.
@@ -43,23 +43,23 @@ struct Row {
     principal: Principal,
     asked: LocalTime,
     under_way: u32,
-    /// Admitted of late, in parts of [`ONE`].
+    /// Recent admissions. Each counts as [`ONE`].
     late: u32,
     weight: u32,
-    /// As it named itself; zeros follow.
+    /// The name that the principal gave, padded with zeros.
     name: [u8; NAME_MAX],
 }
 
-/// A principal that asks, for people.
+/// An active principal, for display.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Asker {
-    /// Its name as bytes, zeros after it; nothing but zeros: it was not told here.
+    /// Its name, padded with zeros; all zeros if this server does not know it.
     pub name: [u8; NAME_MAX],
     /// Its requests under way.
     pub under_way: u32,
     /// Its part of the window.
     pub part: u32,
-    /// What it was admitted of late, for comparison with others.
+    /// Its recent admissions, for comparison with other principals.
     pub late: u32,
 }
 
@@ -67,18 +67,18 @@ pub struct Asker {
 #[derive(Debug)]
 pub struct Shares {
     rows: Box<[Row]>,
-    /// Rows in use, but for the one of the rest.
+    /// The rows in use, except `REST`.
     used: Vec<u16>,
     free: Vec<u16>,
     /// Open addressing over rows.
     index: Box<[u16]>,
-    /// The sum of the weights of those that have asked of late.
+    /// The sum of the weights of recently active principals.
     weights: u32,
-    /// What all were admitted of late.
+    /// The recent admissions of all principals.
     late: u32,
     /// Weights that are not 1.
     special: Vec<(Principal, u16)>,
-    /// Whose row was looked up last: requests of one client come together.
+    /// Caches the last look-up, because one client's requests arrive together.
     last: Option<(Principal, Share)>,
 }
 
@@ -111,7 +111,8 @@ impl Shares {
     }
 
     fn home(principal: Principal) -> usize {
-        // Principals are digests of names, made with a key by nobody: only the operator names them. The top bits will do.
+        // Principals are unkeyed digests of names that only the operator chooses, so their top bits are a good enough
+        // hash.
         let bits = u32::try_from(principal.get() >> 32).unwrap_or(0);
         usize::try_from(bits).unwrap_or(0) % SLOTS
     }
@@ -137,7 +138,7 @@ impl Shares {
         at
     }
 
-    /// The row of a principal; that of the rest if it has none.
+    /// The row of a principal; `REST` if it has none.
     pub(super) fn find(&self, principal: Principal) -> Share {
         let row = self.index[self.slot(principal)];
         if row == FREE { Share::default() } else { Share(row) }
@@ -172,24 +173,24 @@ impl Shares {
         row.under_way = row.under_way.saturating_sub(1);
     }
 
-    /// A principal's part of this.
+    /// A principal's weighted part of `of`.
     #[inline]
     fn part(&self, row: &Row, of: u32) -> u32 {
-        // All who found no row count as one more.
+        // All principals without a row together count as one more.
         let weights = self.weights + u32::from(self.free.is_empty());
         let part = u64::from(of) * u64::from(row.weight) / u64::from(weights.max(1));
         u32::try_from(part).unwrap_or(u32::MAX)
     }
 
-    /// Whether a principal was admitted less than its share of late, or little more.
+    /// Whether a principal's recent admissions are below its share, or only slightly above.
     #[inline]
     pub(super) fn is_below(&self, share: Share) -> bool {
         let row = &self.rows[usize::from(share.0)];
         row.late < self.part(row, self.late) + AHEAD * ONE
     }
 
-    /// Whether a principal was admitted less than half its share of late, and has less than its part of a window of this size
-    /// under way.
+    /// Whether a principal's recent admissions are below half its share, and it has less in flight than its part of a
+    /// window of `size`.
     #[inline]
     pub(super) fn is_far_below(&self, share: Share, size: u32) -> bool {
         let row = &self.rows[usize::from(share.0)];
@@ -201,7 +202,7 @@ impl Shares {
         self.rows[usize::from(share.0)].under_way
     }
 
-    /// Forgets a part of what was admitted, and who has not asked of late and has nothing under way.
+    /// Decays the admission counts, and removes inactive principals that have nothing in flight.
     pub(super) fn look(&mut self, now: LocalTime) {
         self.late = 0;
         let rest = &mut self.rows[REST];
@@ -260,7 +261,7 @@ impl Shares {
         }
     }
 
-    /// Fills in those that were admitted most of late, the greediest first; how many there are.
+    /// Fills `found` with the busiest principals by recent admissions, in descending order. Returns their number.
     pub(super) fn largest(&self, size: u32, found: &mut [Asker]) -> usize {
         let mut count = 0;
         for row in &self.used {
@@ -287,7 +288,7 @@ mod tests {
         let mut model: Vec<(u64, u32)> = Vec::new();
         for step in 0..60_000_u64 {
             let now = LocalTime::new(step * 20_000);
-            // Many with the same home.
+            // Many of these principals collide in the index.
             let principal = Principal::new((random.u64(0..20) << 32) | random.u64(1..100));
             let share = shares.of(principal, now);
             let held = model.iter().position(|(of, _)| *of == principal.get());

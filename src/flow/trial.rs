@@ -1,8 +1,8 @@
-//! Flow control against a simulated cluster: one queue that all entries pass, servers in front of it, clients that keep to
-//! their grants, ignore them, or vanish.
+//! Tests flow control against a simulated cluster: servers in front of one shared queue, and clients that obey their
+//! grants, ignore them, or vanish.
 //!
-//! **The queue**: entries of all servers are ordered one after the other, each takes its time, and now and then the processor
-//! is taken away. So a queue grows as in a cluster that is asked for more than it can do.
+//! **The queue**: the entries of all servers are ordered one at a time at a fixed cost, and the processor stalls
+//! occasionally. So the queue grows as in an overloaded cluster.
 //! **Bounds** stated here are what users may expect; they have room for other seeds, and every test plays several.
 
 #![expect(
@@ -21,7 +21,7 @@ use crate::types::{LocalTime, Principal, Span};
 
 const STEP: u64 = 50_000;
 const SERVERS: usize = 3;
-/// What an entry takes on its way when nothing queues.
+/// An entry's latency without queueing.
 const CALM: u64 = 300_000;
 
 /// A client program: how much it asks, and whether it keeps to its grant.
@@ -71,7 +71,7 @@ struct Trial {
     stalls: (f64, u64),
     /// Added to the lag that server 3 states.
     slow: u16,
-    /// How long those who were refused were asked to wait.
+    /// The retry delays that refused clients were given.
     waits: Vec<Span>,
 }
 
@@ -98,7 +98,7 @@ impl Trial {
         1e9 / self.cost as f64
     }
 
-    /// Plays for so long with all demands times `factor`; figures by client.
+    /// Runs for `ms` milliseconds with all request rates multiplied by `factor`. Returns figures per client.
     fn play(&mut self, ms: u64, factor: f64) -> Vec<Figures> {
         let mut figures = vec![Figures::default(); self.clients.len()];
         let end = self.now + ms * 1_000_000;
@@ -143,7 +143,7 @@ impl Trial {
     fn ask(&mut self, factor: f64, figures: &mut [Figures]) {
         for (at, client) in self.clients.iter().enumerate() {
             let mean = client.per_second * factor * STEP as f64 / 1e9;
-            // Close enough to independent arrivals: the mean, rounded by chance, twice.
+            // Approximate independent arrivals: round half the mean randomly, twice.
             let mut asked = 0;
             for _ in 0..2 {
                 asked += (mean / 2.0 + self.random.f64()) as u64;
@@ -185,7 +185,7 @@ fn principal(id: u64) -> Principal {
     Principal::new(id << 32 | 1)
 }
 
-/// As many clients, in turn at each server, that ask together for all there is.
+/// `count` clients, spread over the servers, whose request rates add up to `capacity`.
 fn crowd(count: usize, capacity: f64, keeps: bool) -> Vec<Client> {
     let client = |at: usize| Client {
         principal: principal(at as u64 + 1),
@@ -316,7 +316,7 @@ fn equal_demands_get_equal_shares_and_nobody_starves() {
     }
 }
 
-/// Who is refused in a bad moment must not be shut out for much longer than those before and after: its share would be lost.
+/// A client refused at a bad moment must not wait much longer than others, or it would lose its share.
 #[test]
 fn all_who_are_refused_are_asked_to_wait_about_as_long() {
     for (seed, cost) in (0..4).flat_map(|seed| COSTS.map(|cost| (seed, cost))) {

@@ -1,56 +1,58 @@
-//! The window: how many requests of its own clients a server has under way.
+//! The window: how many client requests a server may have in flight.
 //!
-//! **How it moves.** Every [`INTERVAL`] the governing lag is compared with the target. Above it, the window shrinks in
-//! proportion to the excess, and then rests until requests admitted since can be seen in the lag: otherwise one queue
-//! would be paid for several times. Below it, the window grows while it is the limit, the faster the more room there is.
+//! **How it moves.** Every [`INTERVAL`] the governing lag is compared with the target. Above the target, the window
+//! shrinks in proportion to the excess. It then holds until newly admitted requests show in the lag, or it would shrink
+//! several times for the same queue. Below the target, the window grows as long as it limits admissions, and faster the
+//! lower the lag is.
 //!
-//! **Why the least of two intervals.** A processor that was taken away for some milliseconds makes a few entries old. That
-//! is no overload: in the next interval it is over. A queue that stands is seen in both.
+//! **Why the minimum of two intervals.** A stall of a few milliseconds delays a few entries, but is over in the next
+//! interval and is not overload. A standing queue shows in both intervals.
 //!
-//! **Why bounds from the cost of an entry.** A server knows how long an entry keeps it busy. What it can deliver within the
-//! target by that alone is the most that the window may be, so that the first moment of an overload brings no long queue;
-//! a small part of it is the least, so that a noisy host does not starve its clients. At rest the window is half the most:
-//! other servers have clients too, and their queue is the same one.
+//! **Why bounds from the cost of an entry.** A server measures its processing time per entry. The maximum window is
+//! what it can deliver within the target at that cost, so the start of an overload builds no long queue. The minimum is
+//! a small fraction of that, so a noisy host does not starve its clients. Without overload the window is half the
+//! maximum, because the other servers' clients share the same queue.
 //!
-//! **A server that falls silent is no overload.** The others wait for it for D, and what comes meanwhile has to wait with them.
-//! So at rest the window has room for what comes in twice that time, and entries that were held up so are no measure.
+//! **A silent server is not overload.** The others wait D for it, and new requests wait with them. So without overload
+//! the window has room for the requests that arrive in twice that time, and entries delayed in this way are not
+//! measured.
 //!
 //! **Not here**: whose requests they are (`shares`).
 
 use super::View;
 use crate::types::{LocalTime, Span};
 
-/// How often the window is looked at.
+/// How often the window is updated.
 pub const INTERVAL: Span = Span::millis(4);
-/// What a header counts a lag in, ns.
+/// The unit of the lag in headers, in ns.
 pub const UNIT: u64 = 16_000;
-/// The least and the most that the target follows D.
+/// The minimum and maximum of a target that is derived from D.
 const TARGET: (Span, Span) = (Span::micros(500), Span::millis(10));
-/// A window is never smaller.
+/// The absolute minimum of the window.
 const LEAST: u32 = 4;
-/// What a window may be in any case: so many requests at once are a burst and no overload.
+/// The maximum window is at least this, because this many requests at once are a burst, not overload.
 const BURST: u32 = 64;
-/// The least window is this part of the most.
+/// The ratio of the maximum window to the minimum window.
 const RANGE: u32 = 8;
-/// What an entry costs while nothing is known, ns: much, so that a server is not flooded before it knows better.
+/// The initial estimate of an entry's cost, in ns. It is high, so that a server is not flooded before it has measured.
 const COST: u64 = 20_000;
-/// The lag at light load is the least mean of an interval in so long, or in twice as long.
+/// The light-load baseline is the smallest interval mean within the last one to two periods of this length.
 const CALM: Span = Span::secs(5);
-/// Of what was admitted and refused, so small a part is forgotten with every look: late is some 60 ms.
+/// The counts of admissions and refusals decay by 1 / `FORGET` at every update, so "recent" means about 60 ms.
 const FORGET: u64 = 16;
-/// How long a client is asked to wait at least and at most.
+/// The minimum and maximum retry delay.
 const RETRY: (u64, u64) = (1_000_000, 1_000_000_000);
 
-/// A request, where less than one an interval counts.
+/// One request in fixed point, so that rates below one per interval can be represented.
 const PART: u64 = 256;
-/// So many entries in a row show well what one costs.
+/// A batch of at least this many entries gives a reliable cost sample.
 const TELLING: u32 = 8;
-/// A lag seen so many intervals ago can be compared with that of now.
+/// A lag older than this many intervals is not used to estimate growth.
 const RECENT_INTERVALS: u64 = 8;
-/// No entry counts as older, and none as taking longer: a server that was away for long is no measure.
+/// The cap on an entry's age and cost, so that a long stall does not distort the measurements.
 const AGE_MAX: u64 = 10_000_000_000;
 
-/// A mean under construction.
+/// Accumulates a mean.
 #[derive(Clone, Copy, Debug, Default)]
 struct Mean {
     sum: u64,
@@ -77,7 +79,7 @@ impl Mean {
 #[derive(Debug)]
 pub struct Window {
     me: u8,
-    /// As configured, and in force.
+    /// The configured target, and the target in force.
     fixed: Option<Span>,
     target: Span,
     size: u32,
@@ -86,32 +88,32 @@ pub struct Window {
     rests_until: LocalTime,
     ages: Mean,
     waits: Mean,
-    /// The most that was under way, the admitted and the refused, since the last look.
+    /// Since the last update: the peak number in flight, the number admitted, and the number refused.
     used: u32,
     admitted: u32,
     refused: u32,
     /// The mean of the interval before.
     before: Option<u64>,
-    /// The least means of this span of [`CALM`] and of the one before.
+    /// The smallest means of the current and the previous [`CALM`] period.
     calm: [u64; 2],
     calm_since: LocalTime,
     lag: Span,
     governing: (u8, Span),
     /// How long an entry keeps this server busy, ns.
     cost: u64,
-    /// Requests admitted in an interval while there was room for all, in parts of [`PART`].
+    /// Admissions per interval while the window was not limiting. Each counts as [`PART`].
     rate: u64,
-    /// What came before then was held up by a change of configuration.
+    /// Entries from before this time were delayed by a change of configuration.
     excused: LocalTime,
     /// D.
     bound: Span,
     retry: Span,
-    /// What was admitted and refused of late: each look forgets a part of it ([`FORGET`]).
+    /// Recent admissions and refusals. They decay at every update ([`FORGET`]).
     late: (u64, u64),
 }
 
 impl Window {
-    /// As it is at rest, for at most `limit` requests.
+    /// Creates a window of the resting size, capped at `limit` requests.
     pub(super) fn new(fixed: Option<Span>, limit: u32, me: u8) -> Self {
         let target = fixed.unwrap_or(TARGET.1);
         let mut window = Self {
@@ -160,7 +162,7 @@ impl Window {
         most.max(BURST).min(self.limit)
     }
 
-    /// The window while there is room for all.
+    /// The resting size: the window when there is no overload.
     fn rest(&self) -> u32 {
         let held_up = self.rate.saturating_mul(2 * self.bound.get().min(AGE_MAX) / INTERVAL.get()) / PART;
         u32::try_from(held_up).unwrap_or(u32::MAX).max(self.most() / 2).clamp(1, self.limit)
@@ -176,7 +178,7 @@ impl Window {
         self.admitted += 1;
     }
 
-    /// A request is refused: when to ask again.
+    /// Counts a refusal, and returns the retry delay.
     pub(super) fn refused(&mut self) -> Span {
         self.refused += 1;
         self.retry
@@ -189,7 +191,7 @@ impl Window {
         }
     }
 
-    /// A change of configuration is over: what came before it had to wait for it.
+    /// Excludes earlier entries from the lag, because they waited for a change of configuration.
     pub(super) const fn excuse(&mut self, now: LocalTime) {
         self.excused = now;
     }
@@ -201,7 +203,7 @@ impl Window {
 
     pub(super) fn took(&mut self, busy: Span, count: u32) {
         let each = (busy.get() / u64::from(count.max(1))).min(AGE_MAX);
-        // An entry that met a stall says little about the next, and many tell more than one.
+        // Cap the sample, since it may include a stall, and give larger batches more weight.
         let (old, new) = if count < TELLING { (7, 1) } else { (1, 1) };
         self.cost = ((self.cost * old + each.min(self.cost * 8) * new) / (old + new)).max(1);
     }
@@ -211,7 +213,7 @@ impl Window {
         now.since(self.looked) >= INTERVAL
     }
 
-    /// Looks at what was measured since the last look, and moves the window.
+    /// Adjusts the window from the measurements since the last update.
     pub(super) fn look(&mut self, now: LocalTime, bound: Option<Span>, lags: impl Iterator<Item = (u8, Span)>) {
         let passed = now.since(self.looked).get() / INTERVAL.get();
         self.looked = now;
@@ -232,15 +234,15 @@ impl Window {
         }
         if lag > target {
             if now >= self.rests_until {
-                // What is under way will have this lag; so much less of it has the target.
+                // Predict the lag of the requests in flight, and scale their number down to meet the target.
                 let ahead = growing(earlier, self.governing.1, passed);
                 let fits = u64::from(self.size.min(self.used.max(least))) * target / ahead;
                 self.size = u32::try_from(fits).unwrap_or(u32::MAX).max(self.size / 8);
-                // The queue that was there is delivered first, and the lag is told two intervals late.
+                // Hold until the existing queue is delivered, plus the two intervals by which the lag trails.
                 self.rests_until = now.plus(Span::new(ahead + 2 * INTERVAL.get()));
             }
         } else if was_limit {
-            // An eighth more each time at most, and a step that is the same for every server: so their windows become alike.
+            // Grow by at most an eighth, plus a step that is the same for every server, so that their windows converge.
             let step = u64::from(self.size / 8 + most / 32 + 1) * (target - lag) / target;
             self.size += u32::try_from(step).unwrap_or(0).max(1);
         } else if self.size < rest {
@@ -273,8 +275,8 @@ impl Window {
         self.before = mean;
     }
 
-    /// Who is refused comes back when about as much as was refused can have been ordered. Of one interval alone that says
-    /// little: in a stall everybody is refused, and would be shut out for long after it.
+    /// Sets the retry delay to about the time needed to order the refused requests. Averages over several intervals: in
+    /// a stall every request is refused, and one interval alone would lock clients out long after it.
     fn set_retry(&mut self) {
         let late = |sum: u64, new: u32| sum - sum / FORGET + u64::from(new) * FORGET;
         self.late = (late(self.late.0, self.admitted), late(self.late.1, self.refused));
@@ -289,15 +291,15 @@ impl Window {
     }
 }
 
-/// The lag that a request admitted now will have, if the lag went from `earlier` to `now` within so many intervals. What is
-/// delivered was admitted a lag ago; since then the queue has grown on.
+/// Predicts the lag of a request admitted now, given that the lag went from `earlier` to `now` in `intervals`
+/// intervals. Entries delivered now were admitted one lag ago, and the queue has kept growing since.
 fn growing(earlier: Span, now: Span, intervals: u64) -> u64 {
-    // What was seen long ago tells nothing of how it grows.
+    // An old sample says nothing about the current growth.
     if intervals > RECENT_INTERVALS {
         return now.get();
     }
     let passed = INTERVAL.get() * intervals.max(1);
-    // By half of the time that passes at most: a host that stalls makes a lag that grows as quickly as time, and then is gone.
+    // Cap growth at half the elapsed time: during a stall the lag grows as fast as time, but then disappears.
     let grown = now.get().saturating_sub(earlier.get()).min(passed / 2);
     now.get() * passed / (passed - grown)
 }

@@ -1,37 +1,37 @@
 //! Whether one side's runs are slower than the other's, beyond the noise between runs.
 //!
-//! **How.** Each run gives one number for each point of its latency (the median, 90 %, 99 %). If both sides are alike, it does
-//! not matter which run belongs to which side; so the difference seen is set against those of all other ways to divide the same
-//! runs (a permutation test). All points are judged by the largest of their differences, each by its own spread, so that many
-//! points make no more false alarms than one (Westfall and Young, 1993).
+//! **How.** Each run gives one number for each latency percentile (the median, 90 %, 99 %). If both sides are alike, it
+//! does not matter which run belongs to which side. So the observed difference is compared with those of all other ways
+//! to split the same runs (a permutation test). The test uses the largest difference among the percentiles, each scaled
+//! by its own spread, so several percentiles cause no more false alarms than one (Westfall and Young, 1993).
 //! **Why whole runs.** The seconds of a run resemble each other more than two runs do: each run has its own placement,
-//! neighbours and temperature. Seconds as evidence would find a difference between any two runs.
+//! neighbours and temperature. Using seconds as samples would find a difference between any two runs.
 //! **Invariants.** Equal sides are called slower at most once in 200 times ([`CHANCE_MAX`]).
-//! **Limits.** Fewer than [`RUNS_MIN`] runs a side can be divided in too few ways for that: no verdict.
+//! **Limits.** With fewer than [`RUNS_MIN`] runs per side there are too few splits for that, and no verdict.
 
 use std::collections::BTreeSet;
 
 use super::series::Log;
 
-/// How often equal sides may be called different.
+/// The allowed probability of calling equal sides different.
 pub const CHANCE_MAX: f64 = 0.005;
-/// Least runs a side for a verdict: 5 and 5 can be divided in 252 ways.
+/// Minimum number of runs per side for a verdict: 5 and 5 runs can be split in 252 ways.
 pub const RUNS_MIN: usize = 5;
-/// Most divisions that are tried; of more, so many are drawn.
+/// Maximum number of splits to try. If there are more, this many are sampled.
 const DIVISIONS_MAX: usize = 20_000;
-/// Values that must lie beyond a point for it to mean something.
+/// Minimum number of values above a percentile for it to be meaningful.
 const BEYOND_MIN: f64 = 20.0;
-/// How far off a run is taken to be at most, in median distances from the median.
+/// Outliers are clamped to this many median absolute deviations from the median.
 const FAR: f64 = 2.0;
-/// The points compared.
+/// The percentiles that are compared.
 const POINTS: [(f64, &str); 3] = [(0.5, "p50"), (0.9, "p90"), (0.99, "p99")];
 
-/// One point of the latency, in each run.
+/// The value of one latency percentile in each run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Measure {
-    /// Whose latency, in logs that hold several.
+    /// The tag, in logs that hold several latencies.
     pub tag: Option<String>,
-    /// Which point.
+    /// The percentile's name.
     pub point: &'static str,
     /// Nanoseconds in each run of the first side.
     pub before: Vec<f64>,
@@ -40,13 +40,13 @@ pub struct Measure {
 }
 
 impl Measure {
-    /// How much greater the second side's median run is: 1.2 is a fifth.
+    /// The ratio of the second side's median to the first side's: 1.2 means 20 % slower.
     #[must_use]
     pub fn ratio(&self) -> f64 {
         median(&self.after) / median(&self.before)
     }
 
-    /// How far runs of one side lie apart: 0.05 is 5 %.
+    /// The relative spread between runs of the same side: 0.05 is 5 %.
     #[must_use]
     pub fn noise(&self) -> f64 {
         let squares = |values: &[f64]| {
@@ -58,30 +58,30 @@ impl Measure {
     }
 }
 
-/// What the runs say.
+/// The result of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Verdict {
     /// The second side is slower.
     Slower {
         /// Which measure shows it best.
         measure: usize,
-        /// How often equal sides would differ as much.
+        /// The probability that equal sides would differ this much.
         chance: f64,
     },
     /// The second side is faster.
     Faster {
-        /// As above.
+        /// Which measure shows it best.
         measure: usize,
-        /// As above.
+        /// The probability that equal sides would differ this much.
         chance: f64,
     },
-    /// No more than the noise.
+    /// The difference is within the noise.
     Same,
     /// Too few runs.
     CannotTell,
 }
 
-/// The points that all runs of both sides have.
+/// The percentiles that are available in all runs of both sides.
 #[must_use]
 pub fn measures(before: &[Log], after: &[Log]) -> Vec<Measure> {
     let all = || before.iter().chain(after);
@@ -114,7 +114,7 @@ pub fn judge(measures: &[Measure]) -> Verdict {
     if before.min(runs - before) < RUNS_MIN {
         return Verdict::CannotTell;
     }
-    // Each measure by its own spread, around zero.
+    // Centre each measure on zero and scale it by its own spread.
     let scaled: Vec<Vec<f64>> = measures.iter().map(scaled).collect();
     let greatest = |side: &[bool], sign: f64| {
         let difference = |values: &Vec<f64>| {
@@ -143,8 +143,8 @@ pub fn judge(measures: &[Measure]) -> Verdict {
     }
 }
 
-/// The logarithms of all runs of a measure, by their spread around their mean. A run that something else has spoilt counts as no
-/// further off than [`FAR`], so that it hides no difference.
+/// The logarithms of all runs of a measure, centred on their mean and scaled by their spread. Outliers are clamped to
+/// [`FAR`], so that one disturbed run does not hide a difference.
 fn scaled(measure: &Measure) -> Vec<f64> {
     let mut values = logs(&measure.before);
     values.extend(logs(&measure.after));
@@ -158,12 +158,12 @@ fn scaled(measure: &Measure) -> Vec<f64> {
     values.iter().map(|value| if spread > 1e-12 { (value - middle) / spread } else { 0.0 }).collect()
 }
 
-/// Calls `take` with every way to choose `chosen` of `runs`, or with many drawn ones if there are too many.
+/// Calls `take` with every way to choose `chosen` of `runs`, or with a random sample if there are too many.
 fn divisions(runs: usize, chosen: usize, take: &mut dyn FnMut(&[bool])) {
     let ways = (0..chosen).fold(1.0, |ways, at| ways * float(runs - at) / float(at + 1));
     let mut side: Vec<bool> = (0..runs).map(|run| run >= runs - chosen).collect();
     if ways > float(DIVISIONS_MAX) {
-        // Seeded: the same logs get the same verdict. The division seen is one of them.
+        // The seed is fixed, so the same logs get the same verdict. The sample includes the observed split.
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..DIVISIONS_MAX {
             take(&side);
@@ -173,7 +173,7 @@ fn divisions(runs: usize, chosen: usize, take: &mut dyn FnMut(&[bool])) {
     }
     loop {
         take(&side);
-        // The next one in order: the last `true` that can move one place to the front does, those behind it follow it up.
+        // Next combination: move the last movable `true` one place forward, and reset those behind it to the end.
         let Some(at) = (1..runs).rev().find(|at| side[*at] && !side[at - 1]) else { return };
         side.swap(at - 1, at);
         let behind = side[at + 1..].iter().filter(|is| **is).count();
@@ -187,7 +187,7 @@ fn logs(values: &[f64]) -> Vec<f64> {
     values.iter().map(|value| value.ln()).collect()
 }
 
-/// The middle value; of an even number, between the two.
+/// The median. For an even count, the midpoint of the two middle values.
 #[must_use]
 pub fn median(values: &[f64]) -> f64 {
     let mut values = values.to_vec();
@@ -209,7 +209,7 @@ fn float(count: usize) -> f64 {
 mod tests {
     use super::*;
 
-    /// Runs of a median and a noisier 99 % point that go up and down together, `factor` slower on the second side.
+    /// Generates runs with a median and a noisier, correlated p99. The second side is slower by `factor`.
     fn runs(random: &mut fastrand::Rng, count: usize, noise: f64, factor: f64) -> Vec<Measure> {
         let mut normal = || (0..12).map(|_| random.f64()).sum::<f64>() - 6.0;
         let shared: Vec<f64> = (0..2 * count).map(|_| normal()).collect();

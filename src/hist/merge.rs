@@ -1,10 +1,10 @@
-//! One log of several: what their rows hold for the same second, and the same tag, in one row.
+//! Merges several logs into one. Rows with the same second and the same tag become one row.
 //!
 //! For several generators or servers that ran at once; logs of different times simply follow each other.
 //!
 //! **Why by the middle of a row.** Logs begin at different fractions of a second, and a histogram cannot be divided: a row
 //! belongs to the second that its middle lies in.
-//! **Limits.** Rows are merged as they come; of a log whose rows jump back in time, a second may get more than one row.
+//! **Limits.** Rows are merged as they are read. If a log's rows jump back in time, a second may get several rows.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -31,7 +31,7 @@ pub enum MergeError {
     Write(#[from] io::Error),
 }
 
-/// What became of a merge.
+/// The result of a merge.
 #[derive(Clone, Debug, Default)]
 pub struct Merged {
     /// Values in the new log.

@@ -14,8 +14,8 @@
 //! `BaseTime`. `Tag=` is there in logs that hold several histograms for one time. `#[Event: SECONDS TEXT]` is this project's own;
 //! other readers take it for a comment.
 //!
-//! **Map.** [`mod@write`] writes a log, [`read`] reads one row after the other, [`series`] keeps of a log what a summary or a
-//! picture needs, [`merge`] makes one log of several, [`compare`] tells whether runs differ beyond noise, [`plot`] draws.
+//! **Map.** [`mod@write`] writes a log, [`read`] reads it row by row, [`series`] keeps the data for summaries and
+//! plots, [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
 //! **Limits.** Latencies up to an hour, to three digits.
 //! **Not here**: what is recorded (`client::stats`, `stats::metrics`).
 
@@ -28,7 +28,7 @@ pub mod write;
 
 use hdrhistogram::Histogram;
 
-/// Largest latency told apart: an hour.
+/// The largest latency that can be recorded: an hour.
 pub const LATENCY_NS_MAX: u64 = 3_600_000_000_000;
 
 /// An empty histogram of nanoseconds: three digits, up to [`LATENCY_NS_MAX`].
@@ -40,7 +40,7 @@ pub fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("1 to an hour in three digits is a valid range")
 }
 
-/// An empty histogram that grows with what is added to it, whatever another program recorded.
+/// An empty histogram that resizes itself, so that it accepts any value that another program recorded.
 #[must_use]
 pub fn sum() -> Histogram<u64> {
     let mut sum = histogram();

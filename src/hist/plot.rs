@@ -1,9 +1,9 @@
 //! Draws interval logs: how latencies are distributed, and how they went over time.
 //!
-//! **Percentiles** are drawn with as much room from 99 % to 99.9 % as from 90 % to 99 %, since that is where trouble shows;
-//! latencies by their logarithm. **Time** counts from the earliest of logs that overlap, and from each log's own beginning for
-//! those that do not: runs of different hours lie on top of each other.
-//! **Limits.** A row of the log that is narrower than a pixel is drawn together with its neighbours, by the greatest of them.
+//! **Percentiles** get as much space from 99 % to 99.9 % as from 90 % to 99 %, since problems show in the tail. The
+//! latency axis is logarithmic. **Time** counts from the earliest start among logs that overlap, and from its own start
+//! for any other log, so runs from different hours are overlaid.
+//! **Limits.** Rows narrower than a pixel are combined, and their maximum is drawn.
 //! **Not here**: reading ([`super::series`]).
 
 use std::fmt::Display;
@@ -17,17 +17,17 @@ use plotters::prelude::*;
 use super::series::{Log, Point};
 use crate::types::Timestamp;
 
-/// What every picture says of itself, by which a file is known that may be replaced.
+/// A marker in every plot, which identifies files that may be overwritten.
 pub const MARK: &str = "<desc>Made by ordain</desc>";
 
 const WIDTH: u32 = 1_000;
 const PANEL: u32 = 360;
 const LINE: u32 = 20;
-/// Most points of a line: more are narrower than a pixel.
+/// Maximum number of points in a line. More would be narrower than a pixel.
 const POINTS_MAX: usize = 800;
-/// Most events that are named under the picture.
+/// Maximum number of events listed under the plot.
 const EVENTS_MAX: usize = 12;
-/// Told apart by people who see colours differently (Okabe and Ito).
+/// A palette that colour-blind people can distinguish (Okabe and Ito).
 const COLOURS: [RGBColor; 7] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
@@ -38,7 +38,7 @@ const COLOURS: [RGBColor; 7] = [
     RGBColor(90, 90, 90),
 ];
 
-/// Why there is no picture.
+/// Why a plot could not be drawn.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot be drawn: {0}")]
 pub struct PlotError(String);
@@ -51,7 +51,7 @@ impl<E: std::error::Error + Send + Sync> From<DrawingAreaErrorKind<E>> for PlotE
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-/// An axis with labels where they say most.
+/// An axis with explicitly placed labels.
 struct Axis {
     range: Range<f64>,
     labels: Vec<f64>,
@@ -76,13 +76,13 @@ impl Ranged for Axis {
     }
 }
 
-/// A line of both panels.
+/// One curve, drawn in both panels.
 struct Curve<'a> {
     name: String,
     colour: RGBColor,
     total: &'a Histogram<u64>,
     points: &'a [Point],
-    /// Where its time begins.
+    /// The origin of its time axis.
     zero: Timestamp,
 }
 
@@ -113,7 +113,7 @@ pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
     events.retain(|(at, _)| (-2.0..=end).contains(at));
     events.iter_mut().for_each(|(at, _)| *at = at.max(0.0));
     events.sort_by(|one, two| one.0.total_cmp(&two.0));
-    // Several servers tell of the same change.
+    // Several servers report the same change.
     events.dedup_by(|later, first| later.1 == first.1 && later.0 - first.0 < 1.0);
     let named = events.len().min(EVENTS_MAX);
     let legend = rows(curves.len()) * LINE + 16;
@@ -134,7 +134,7 @@ pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
     Ok(text.replacen('>', &format!(">\n{MARK}"), 1))
 }
 
-/// Where each log's time begins: with the earliest of those that overlap.
+/// The time origin of each log: the earliest start among the logs that overlap.
 fn zeros(logs: &[(String, Log)]) -> Vec<Timestamp> {
     let times = |log: &Log| {
         let points = || log.series.iter().flat_map(|series| &series.points);
@@ -256,7 +256,7 @@ fn over_time(area: &Area<'_>, curves: &[Curve<'_>], events: &[(f64, String)]) ->
     Ok(())
 }
 
-/// The events under their numbers.
+/// Draws the numbered list of events.
 fn happened(area: &Area<'_>, events: &[(f64, String)]) -> Result<(), PlotError> {
     for (number, (at, text)) in (1_i32..).zip(events).take(EVENTS_MAX) {
         let text = shortened(&format!("{number}: {at:.1} s, {text}"), 130);
@@ -269,7 +269,7 @@ fn happened(area: &Area<'_>, events: &[(f64, String)]) -> Result<(), PlotError> 
     Ok(())
 }
 
-/// The rows of a line as points of the picture: the greatest of those that share one.
+/// Converts a curve's rows to plot points. Rows that share a point contribute their maximum.
 fn drawn(curve: &Curve<'_>, value: fn(&Point) -> u64) -> Vec<(f64, Option<u64>)> {
     let together = curve.points.len().div_ceil(POINTS_MAX).max(1);
     let point = |points: &[Point]| {
@@ -301,14 +301,14 @@ fn end(curves: &[Curve<'_>]) -> f64 {
     ends.map(|(curve, last)| seconds(last.at, curve.zero) + float(last.length.get()) / 1e9).fold(1.0, f64::max)
 }
 
-/// The range of the latency axis, in decimal logarithms of nanoseconds: what there is, and a little room.
+/// The range of the latency axis, in decimal logarithms of nanoseconds: the data plus a small margin.
 fn latencies(values: impl Iterator<Item = u64>) -> Range<f64> {
     let (least, most) =
         values.fold((f64::MAX, f64::MIN), |(least, most), value| (least.min(log(value)), most.max(log(value))));
     if least > most { 3.0..6.0 } else { least - 0.1..most.max(least + 0.5) + 0.1 }
 }
 
-/// Its decimal logarithm. What took less than a microsecond is drawn as that.
+/// The decimal logarithm of a latency, which is raised to at least a microsecond.
 fn log(value: u64) -> f64 {
     float(value.max(1_000)).log10()
 }
@@ -318,7 +318,7 @@ fn float(value: u64) -> f64 {
     value as f64
 }
 
-/// How many nines a count of values can tell: 1,000 values have a 99.9 % point.
+/// How many nines of percentile `count` values can resolve: 1,000 values resolve 99.9 %.
 fn digits(count: u64) -> f64 {
     float(count.max(1)).log10()
 }
@@ -359,7 +359,7 @@ fn latency(at: f64) -> String {
     format!("{} {unit}", (value * 10.0).round() / 10.0)
 }
 
-/// Text of a file as one line of a picture or page.
+/// Replaces control characters, so that text from a file fits on one line of a plot or page.
 pub(crate) fn plain(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

@@ -1,10 +1,10 @@
 //! Reads an interval log, one row after the other, so that a log of a day needs no more memory than one of a second.
 //!
-//! **What is taken.** All that the format's readers in Java and Python take: logs without `BaseTime` or `StartTime`, with either
-//! one after the first rows, with tags, without a head; besides, blank lines, a byte order mark, any line end, and what
-//! spreadsheets make of it: quotes around every field, semicolons or tabs between them, decimal commas.
-//! **A cut last row** is what a writer leaves that was killed, or whose disk was full: the rows before it are whole, so they are
-//! given, and [`Reader::is_cut`] says that something is missing.
+//! **Accepted input.** Everything that the format's Java and Python readers accept: logs without `BaseTime` or
+//! `StartTime`, with either one after the first rows, with tags, or without a header. Also blank lines, a byte order
+//! mark, any line ending, and spreadsheet exports: quoted fields, semicolons or tabs as separators, and decimal commas.
+//! **A truncated last row** is left by a writer that was killed or whose disk was full. The complete rows before it are
+//! returned, and [`Reader::is_cut`] reports the loss.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -17,17 +17,17 @@ use hdrhistogram::serialization::Deserializer;
 
 use crate::types::{Span, Timestamp};
 
-/// Longest line that is taken: a histogram of five digits with a value in every bucket is shorter.
+/// Maximum line length. Even a five-digit histogram with a value in every bucket is shorter.
 const LINE_MAX: usize = 64 << 20;
-/// Without a base, times this much smaller than the start are taken as counted from it, as the other readers do.
+/// Without a base, times that are this much before the start time are relative to it, as in the other readers.
 const YEAR_S: f64 = 365.0 * 86_400.0;
 
 /// A row.
 #[derive(Debug)]
 pub struct Row {
-    /// Whose histogram it is, in logs that hold several.
+    /// The tag, in logs that hold several histograms.
     pub tag: Option<String>,
-    /// Its beginning as the file has it: after the base where there is one, else seconds since 1970.
+    /// Its start as written in the file: relative to the base if there is one, else in seconds since 1970.
     pub start: Span,
     /// Its beginning by the wall clock, as far as the log tells.
     pub at: Timestamp,
@@ -37,12 +37,12 @@ pub struct Row {
     pub histogram: Histogram<u64>,
 }
 
-/// What a log holds, in its order.
+/// One item of a log.
 #[derive(Debug)]
 pub enum Item {
     /// A row.
     Row(Row),
-    /// Something that happened, by the wall clock.
+    /// An event, with its wall clock time.
     Event(Timestamp, String),
 }
 
@@ -69,7 +69,7 @@ pub enum ReadError {
     },
 }
 
-/// How the line begins that names the columns.
+/// The start of the line that names the columns.
 const HEAD: &str = "StartTimestamp";
 
 const NO_ROW: &str = "neither a comment nor a row: is this an HdrHistogram log? `ordain load --hist` writes one";
@@ -111,7 +111,7 @@ impl Reader {
         Ok(Self::new(path, BufReader::with_capacity(128 * 1024, file)))
     }
 
-    /// Reads what is not, or no more, a file; `path` is what to call it.
+    /// Reads from any input. `path` is its name in error messages.
     #[must_use]
     pub fn new(path: &Path, input: impl BufRead + 'static) -> Self {
         Self {
@@ -144,7 +144,7 @@ impl Reader {
                 Ok(found) => return Ok(found),
                 Err(what) => {
                     let line = self.number;
-                    // The first line of all is no cut row but another kind of file, unless it looks like a row.
+                    // A bad first line means a different kind of file, not a truncated row, unless it looks like a row.
                     let like_a_row = self.line.iter().take(4).all(|byte| b"Tag=0123456789.,;\"".contains(byte));
                     let is_last = !self.next_line()?;
                     if is_last && (like_a_row && (line > 1 || what == DAMAGED)) {
@@ -158,7 +158,7 @@ impl Reader {
         Ok(None)
     }
 
-    /// Reads the next line that is not blank, whatever ends it. False: there is none.
+    /// Reads the next non-blank line, with any line ending. Returns false at the end of the input.
     fn next_line(&mut self) -> Result<bool, ReadError> {
         loop {
             self.line.clear();
@@ -212,7 +212,7 @@ impl Reader {
                 let at = timestamp(seconds + self.base_s.or(self.start_s).unwrap_or(0.0));
                 return Ok(Some(Item::Event(at, words.trim_end_matches(']').to_owned())));
             } else if separator.is_some() && comment.starts_with(|first: char| first.is_ascii_uppercase()) {
-                // `#REF!,1.000,..`: a row still, that nobody meant to take out.
+                // `#REF!,1.000,..` is a row with a spreadsheet error, not a comment.
                 return Err(ERROR_CELL);
             }
             return Ok(None);
@@ -241,18 +241,18 @@ impl Reader {
     }
 }
 
-/// What is between the fields of a row: what stands before its histogram. `None`: it has none.
+/// A row's field separator, taken from the character before its histogram; `None` if there is none.
 fn separator(text: &str) -> Option<char> {
     let before = text[..text.find("HIST")?].trim_end_matches([' ', '"']);
     before.chars().next_back().filter(|last| [',', ';', '\t'].contains(last))
 }
 
-/// The seconds that a comment of this kind tells.
+/// Parses the seconds in a comment that starts with `kind`.
 fn said(comment: &str, kind: &str) -> Option<f64> {
     comment.strip_prefix(kind)?.split_whitespace().next()?.trim_end_matches(']').parse().ok()
 }
 
-/// Nanoseconds of seconds, to a microsecond: doubles of this century have no more.
+/// Converts seconds to nanoseconds, rounded to a microsecond: a double holds present-day times no more precisely.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
 fn nanos(seconds: f64) -> u64 {
     (seconds.max(0.0) * 1e6).round() as u64 * 1_000
@@ -273,7 +273,7 @@ mod tests {
     use super::*;
     use crate::hist::{histogram, write::Writer};
 
-    /// Three rows of ten values each, the k-th of k ms, and what happened in the second.
+    /// A log of three rows with ten values each (k ms in row k), and an event during the second row.
     fn log() -> Vec<u8> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("run.hlog");
@@ -347,7 +347,7 @@ mod tests {
         assert!(read(&wide).unwrap_err().contains("save it as UTF-8"));
     }
 
-    /// As the readers in Java and Python take times.
+    /// The Java and Python readers interpret times the same way.
     #[test]
     fn times_without_a_base_are_those_since_1970_unless_the_start_is_a_year_later() {
         let text = String::from_utf8(log()).unwrap();

@@ -1,6 +1,6 @@
-//! What a summary or a picture needs of a log: the sum of its histograms, and a few points of each row.
+//! The data of a log that summaries and plots need: the sum of its histograms, and a few percentiles of each row.
 //!
-//! **Limits.** A row takes some 60 bytes here, whatever its histogram has: a day of seconds 5 MB.
+//! **Limits.** A row takes about 60 bytes, whatever its histogram holds, so a day of one-second rows takes 5 MB.
 //! **Not here**: reading ([`super::read`]), drawing ([`super::plot`]).
 
 use std::path::Path;
@@ -21,7 +21,7 @@ pub struct Point {
     pub length: Span,
     /// Values recorded.
     pub count: u64,
-    /// What 50, 90, 99, 99.9 and 99.99 % of them do not exceed, and the greatest; zeros if there are none.
+    /// The percentiles 50, 90, 99, 99.9 and 99.99, and the maximum; zeros if there are no values.
     pub values: [u64; 6],
 }
 
@@ -39,7 +39,7 @@ impl Point {
     }
 }
 
-/// What the shares of [`Point::values`] do not exceed, in one pass.
+/// Computes [`Point::values`] in one pass.
 fn values(recorded: &Histogram<u64>) -> [u64; 6] {
     const BEYOND: [u64; 5] = [5_000, 1_000, 100, 10, 1];
     let mut found = [recorded.max(); 6];
@@ -47,7 +47,7 @@ fn values(recorded: &Histogram<u64>) -> [u64; 6] {
         return [0; 6];
     }
     let count = recorded.len();
-    // As many values as are no greater than the point, rounded up.
+    // The rank of each percentile, rounded up.
     let mut ranks =
         BEYOND.map(|beyond| (count - count / 10_000 * beyond - count % 10_000 * beyond / 10_000).max(1)).into_iter();
     let (mut at, mut rank, mut seen) = (0, ranks.next(), 0_u64);
@@ -80,7 +80,7 @@ pub struct Series {
 pub struct Log {
     /// One for each tag, in the order of their first rows.
     pub series: Vec<Series>,
-    /// What happened, by the wall clock.
+    /// The events, with their wall clock times.
     pub events: Vec<(Timestamp, String)>,
     /// The last row was cut short, and is missing here.
     pub is_cut: bool,
@@ -103,7 +103,7 @@ impl Log {
         Ok(log)
     }
 
-    /// Takes a row.
+    /// Adds a row.
     pub fn add(&mut self, row: &Row) {
         let found = self.series.iter().position(|series| series.tag == row.tag);
         let at = found.unwrap_or_else(|| {
@@ -115,7 +115,7 @@ impl Log {
 }
 
 impl Series {
-    /// Takes a row.
+    /// Adds a row.
     ///
     /// # Panics
     /// Never: the sum takes any value.

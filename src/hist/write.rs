@@ -2,8 +2,9 @@
 //!
 //! **Why unbuffered.** A log is of use while it is written, and most of all after its writer was killed: so each row goes to
 //! the kernel whole, in one call, as soon as its interval is over.
-//! **Why rows by hand.** The crate's log writer borrows its file for life; a row is one line, its histogram the crate's.
-//! **Invariants.** A file that takes only part of a row is cut back to its last whole one.
+//! **Why rows are formatted here.** The crate's log writer borrows its file for its whole lifetime. A row is only one
+//! line, and the crate still encodes its histogram.
+//! **Invariants.** After a partial write, the file is truncated to its last complete row.
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom, Write as _};
@@ -35,15 +36,15 @@ impl Writer {
     /// Begins a log in an empty file; rows count from `base`, a wall clock.
     ///
     /// # Errors
-    /// If the file takes no more.
+    /// If the file cannot be written.
     pub fn begin(file: File, base: Timestamp) -> io::Result<Self> {
         Self::go_on(file, 0, base)
     }
 
-    /// Goes on after the `whole` bytes of a log that end with a line; its new rows count from `base`.
+    /// Appends to a log after its first `whole` bytes, which end with a complete line. New rows count from `base`.
     ///
     /// # Errors
-    /// If the file takes no more.
+    /// If the file cannot be written.
     pub fn go_on(mut file: File, whole: u64, base: Timestamp) -> io::Result<Self> {
         if whole > 0 {
             file.seek(SeekFrom::Start(whole))?;
@@ -63,7 +64,7 @@ impl Writer {
     /// Writes the row that begins `start` after the base and lasts `length`. A `tag` has no comma, space or line end.
     ///
     /// # Errors
-    /// If the file takes no more.
+    /// If the file cannot be written.
     pub fn row(&mut self, tag: Option<&str>, start: Span, length: Span, histogram: &Histogram<u64>) -> io::Result<()> {
         self.bytes.clear();
         self.serializer.serialize(histogram, &mut self.bytes).map_err(io::Error::other)?;
@@ -75,10 +76,10 @@ impl Writer {
         self.put()
     }
 
-    /// Notes what happened `at` so long after the base; pictures mark it.
+    /// Records an event at the offset `at` from the base. Plots mark it.
     ///
     /// # Errors
-    /// If the file takes no more.
+    /// If the file cannot be written.
     pub fn event(&mut self, at: Span, text: &str) -> io::Result<()> {
         let text: String = text.chars().map(|c| if c.is_control() || c == ']' { ' ' } else { c }).collect();
         self.line = format!("#[Event: {} {text}]\n", decimal(at.get() / 1_000_000));
@@ -91,7 +92,7 @@ impl Writer {
         self.whole
     }
 
-    /// Whether nothing was written, which is never so: a log has a head.
+    /// Whether nothing was written. Always false, because a log has a header.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.whole == 0
@@ -99,7 +100,7 @@ impl Writer {
 
     fn put(&mut self) -> io::Result<()> {
         if let Err(error) = self.file.write_all(self.line.as_bytes()) {
-            // A pipe or a device cannot be cut back, and needs it not: nobody reads it again.
+            // A pipe or a device cannot be truncated. That is harmless, because nobody reads it again.
             let _only_files_can =
                 self.file.set_len(self.whole).and_then(|()| self.file.seek(SeekFrom::Start(self.whole)));
             return Err(error);

@@ -28,7 +28,7 @@ pub mod aes_tag;
 pub mod keyring;
 pub mod regular;
 
-/// Longest file that is read as a key file.
+/// Maximum size of a key file.
 pub const FILE_BYTES_MAX: u64 = 32_768;
 
 /// What can be wrong with a key file or a principal's name.
@@ -51,16 +51,16 @@ pub enum KeyError {
         /// Characters found.
         got: usize,
     },
-    /// Something that is no hexadecimal digit.
+    /// A character that is not a hexadecimal digit.
     Digit {
         /// The file.
         path: PathBuf,
         /// Which character, from 1.
         at: usize,
     },
-    /// No text, or too long.
+    /// The file is not text, or is too long.
     NotText(PathBuf),
-    /// A key to a participant where a principal's own is needed.
+    /// The file holds a forwarding key for a participant, but the principal's own key is needed.
     OfParticipant(PathBuf),
     /// A principal's file without its two lines.
     Line {
@@ -69,27 +69,27 @@ pub enum KeyError {
         /// What is missing.
         line: &'static str,
     },
-    /// A line that has no meaning here, or has been there before.
+    /// An unknown or repeated line.
     Surplus {
         /// The file.
         path: PathBuf,
         /// Which line, from 1.
         line: usize,
-        /// What the file has.
+        /// What the file should contain.
         what: &'static str,
     },
-    /// No participant's id.
+    /// An invalid participant id.
     Participant {
         /// The file.
         path: PathBuf,
-        /// What it says.
+        /// The value in the file.
         value: String,
     },
-    /// Already there.
+    /// The file already exists.
     Exists(PathBuf),
     /// A name that is not allowed.
     Name(NameError),
-    /// A file with a name that no principal has.
+    /// The file contains an invalid principal name.
     NameInFile {
         /// The file.
         path: PathBuf,
@@ -193,7 +193,7 @@ error_from!(KeyError: Name(NameError));
 debug_as_text!(KeyError);
 
 impl KeyError {
-    /// The underlying error of the system, if that is what it is.
+    /// The underlying I/O error, if there is one.
     #[must_use]
     pub const fn io(&self) -> Option<&io::Error> {
         if let Self::Io { source, .. } = self { Some(source) } else { None }
@@ -211,7 +211,7 @@ pub fn generate() -> Result<ClusterKey, KeyError> {
     Ok(ClusterKey::from_bytes(bytes))
 }
 
-/// Reads a cluster key, having checked who else may.
+/// Reads a cluster key, after checking the file's permissions.
 ///
 /// # Errors
 /// If it is missing, exposed, or not a key.
@@ -236,20 +236,20 @@ pub struct Identity {
     key: PrincipalKey,
 }
 
-/// The principal of whoever has the cluster's configuration and key.
+/// The principal used by any client that has the cluster's configuration and key.
 pub const LOCAL: &str = "local";
 
 impl Identity {
     /// The principal called `name` in the cluster of `key`. If it was ever revoked, use [`keyring::Keyring::identity`].
     ///
     /// # Errors
-    /// If no principal can have that name.
+    /// If `name` is not a valid principal name.
     pub fn derive(key: &ClusterKey, name: &str) -> Result<Self, KeyError> {
         let principal = auth::principal_id(name)?;
         Ok(Self { name: name.to_owned(), principal, key: key.principal(principal) })
     }
 
-    /// Reads a principal's key file, having checked who else may.
+    /// Reads a principal's key file, after checking its permissions.
     ///
     /// # Errors
     /// If it is missing, exposed, or not such a file.
@@ -265,7 +265,7 @@ impl Identity {
         Ok(Self { name: name.to_owned(), principal, key })
     }
 
-    /// What this principal and `participant` have between them.
+    /// Derives the forwarding key that this principal shares with `participant`.
     #[must_use]
     pub fn forwarding(&self, participant: NodeId) -> Forwarding {
         Forwarding {
@@ -306,7 +306,7 @@ impl Identity {
     }
 }
 
-/// What one Tx host and one participant have between them: the participant opens that Tx host's forwards with it.
+/// The key that one Tx host shares with one participant, which uses it to verify that host's forwards.
 #[derive(Clone, Debug)]
 pub struct Forwarding {
     name: String,
@@ -316,7 +316,7 @@ pub struct Forwarding {
 }
 
 impl Forwarding {
-    /// Reads its key file, having checked who else may.
+    /// Reads a forwarding key file, after checking its permissions.
     ///
     /// # Errors
     /// If it is missing, exposed, or not such a file.
@@ -373,7 +373,7 @@ fn principal(path: &Path, name: &str) -> Result<Principal, KeyError> {
     auth::principal_id(name).map_err(|source| KeyError::NameInFile { path: path.to_owned(), source })
 }
 
-/// The lines of a key file that say something, with their numbers, whatever ends them; without the comments behind them.
+/// The non-empty lines of a key file with their numbers, without comments. Accepts any line ending.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let feeds_alone = !text.contains('\r') || text.contains('\n');
     let lines = text.split(if feeds_alone { '\n' } else { '\r' }).enumerate();
@@ -381,7 +381,7 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     lines.filter(|(_, line)| !line.is_empty())
 }
 
-/// Without the quotes around it that other files of settings need.
+/// Strips the surrounding quotes that other configuration files require.
 fn unquoted(value: &str) -> &str {
     let inside = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
     inside('"').or_else(|| inside('\'')).unwrap_or(value)
@@ -394,7 +394,7 @@ fn line<'a>(path: &Path, text: &'a str, key: &'static str) -> Result<&'a str, Ke
     found.next().ok_or(KeyError::Line { path: path.to_owned(), line: key })
 }
 
-/// Each of `keys` has one line, and there is no other: of two keys, the one that is read may be the wrong one.
+/// Checks that the file has one line for each of `keys` and no other. With two keys, the wrong one might be read.
 fn no_more(path: &Path, text: &str, keys: &[&str], what: &'static str) -> Result<(), KeyError> {
     let mut expected = keys.to_vec();
     for (number, line) in lines(text) {
@@ -444,7 +444,7 @@ fn read_private(path: &Path, missing: impl Fn(PathBuf) -> KeyError) -> Result<St
         _ => io_error(path, error),
     };
     let (file, about) = match regular::open(path) {
-        // A copy from systemd is always private, so what counts is the file that was configured, if it can be looked at.
+        // systemd's copy is always private, so check the permissions of the configured file, if they can be read.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             (handed_over(path).ok_or_else(|| fail(error))?, fs::metadata(path).ok())
         }

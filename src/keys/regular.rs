@@ -1,9 +1,9 @@
-//! Files that are read whole, and written whole: regular ones only.
+//! Reads and writes whole files, and accepts only regular files.
 //!
-//! **Why.** A pipe under the name of a key or a configuration blocks whoever opens it until somebody writes, which is never;
-//! a device gives what it likes. So what a name leads to is looked at first, and the descriptor once more, since the name
-//! may lead elsewhere by then.
-//! **Limits**: links are followed. **Not here**: traces and interval logs (`client`), which may well come out of a pipe.
+//! **Why.** If the path of a key or a configuration names a pipe, opening it blocks for ever; a device returns
+//! arbitrary data. So the file type is checked before opening, and again on the descriptor, since the path may have
+//! changed in between.
+//! **Limits**: links are followed. **Not here**: traces and interval logs (`client`), which may come from a pipe.
 
 use std::fs::{self, File, FileType, OpenOptions};
 use std::io;
@@ -13,7 +13,7 @@ use std::path::Path;
 /// Opens a regular file for reading; never waits for a writer.
 ///
 /// # Errors
-/// What the system says, or what the name leads to instead of a regular file.
+/// An I/O error, or an error that names the file type if it is not a regular file.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     check(fs::metadata(path)?.file_type())?;
     let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
@@ -21,11 +21,11 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Writes a new file: it appears under its name with all of its text, or not at all, so that neither a full disk nor a crash
-/// leaves a part that blocks the next try.
+/// Creates a new file atomically, so that neither a full disk nor a crash leaves a partial file that blocks the next
+/// attempt.
 ///
 /// # Errors
-/// [`io::ErrorKind::AlreadyExists`], or what else the system says.
+/// [`io::ErrorKind::AlreadyExists`], or any other I/O error.
 #[cfg(feature = "server")]
 pub fn create(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     use std::io::Write as _;

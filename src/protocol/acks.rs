@@ -1,13 +1,13 @@
-//! Who holds how much of each stream, in the configuration entered and in no other (R-ACK, R-TAKE, I9).
+//! Tracks how much of each stream each server has acknowledged, in the current configuration only (R-ACK, R-TAKE, I9).
 //!
-//! **Why.** An entry is decided when a majority acknowledged it *in one epoch*: adding up acknowledgements of two
-//! epochs loses entries (S3). So this table is made anew with every configuration.
-//! **Invariants**: no element ever falls; `decided` never falls.
+//! **Why.** An entry is decided when a majority acknowledged it *in one epoch*. Combining acknowledgements of two
+//! epochs loses entries (S3), so every configuration starts with a new table.
+//! **Invariants**: neither an acknowledgement nor `decided` ever decreases.
 //! **Limits**: [`SERVERS_MAX`] places by [`ROWS_MAX`] rows.
 use super::config::Configuration;
 use super::{FrameNo, ROWS_MAX, SERVERS_MAX, ServerId};
 
-/// Acknowledgement vectors of every place, and what follows from them.
+/// The acknowledgement vector of every place, and the lengths derived from them.
 #[derive(Debug)]
 pub struct Acks {
     held: [[FrameNo; ROWS_MAX]; SERVERS_MAX],
@@ -22,7 +22,7 @@ pub struct Acks {
 }
 
 impl Acks {
-    /// Nothing acknowledged yet in `configuration`; its bases are decided by entering it.
+    /// An empty table for `configuration`. Entering the configuration makes its bases decided.
     #[must_use]
     pub fn new(configuration: &Configuration) -> Self {
         let mut acks = Self {
@@ -64,7 +64,7 @@ impl Acks {
         self.everywhere[row] = column[0];
     }
 
-    /// What each place holds of `row`, rising; of other places than these, nothing counts. Bit k: place k.
+    /// The length of `row` at each place, in ascending order. Places outside the bit mask `places` count as zero.
     fn column(&self, row: usize, places: u8) -> [FrameNo; SERVERS_MAX] {
         let mut column = [FrameNo::default(); SERVERS_MAX];
         for (place, (to, held)) in column.iter_mut().zip(&self.held).enumerate().take(self.servers) {
@@ -82,13 +82,14 @@ impl Acks {
         self.decided.get(row).copied().unwrap_or_default()
     }
 
-    /// How many frames of `row` every place holds. Whoever has entered holds all of a closed stream.
+    /// How many frames of `row` every place holds. A server that has entered the configuration holds all of a closed
+    /// stream.
     #[must_use]
     pub fn everywhere(&self, row: usize) -> FrameNo {
         if row < self.rows { self.everywhere[row] } else { self.among(row, u8::MAX) }
     }
 
-    /// How many frames of `row` all of these places hold; bit k: place k.
+    /// How many frames of `row` every place in the bit mask `places` holds.
     #[must_use]
     pub fn among(&self, row: usize, places: u8) -> FrameNo {
         if row < self.rows {
@@ -99,8 +100,8 @@ impl Acks {
         if self.entered & places & all == places & all { FrameNo::new(u64::MAX) } else { FrameNo::default() }
     }
 
-    /// How many frames of `row` a majority holds, if `me` holds all that is asked for, which it may not have acknowledged; without
-    /// the others than these places; bit k: place k.
+    /// How many frames of `row` a majority holds, counting only `me` and the places in the bit mask `places`. Assumes
+    /// that `me` holds all frames in question, even those it has not acknowledged.
     #[must_use]
     pub fn by_majority(&self, row: usize, places: u8, me: ServerId) -> FrameNo {
         let others = self.column(row, places & !(1 << me.place()));

@@ -6,7 +6,7 @@
 //! names (`server::whereabouts`).
 use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
-/// Who was not heard for so long may be elsewhere.
+/// A server that has been silent for this long may have moved.
 pub const SILENT: Span = Span::secs(1);
 
 /// What is known of a server.
@@ -15,11 +15,11 @@ struct Known<A> {
     address: Option<A>,
     /// Where it was heard last.
     heard_at: Option<A>,
-    /// When its living process was heard last.
+    /// When its current process was last heard.
     heard: LocalTime,
-    /// When anything came from its address.
+    /// When any datagram last came from its address.
     spoke: LocalTime,
-    /// The datagram that it was heard by last: of which process, and when that sent it.
+    /// The incarnation and send time of the last datagram accepted from it.
     by: (Incarnation, Timestamp),
 }
 

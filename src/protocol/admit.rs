@@ -1,9 +1,10 @@
-//! Admission: which requests of clients are taken, which are answered at once, which are refused, and why.
+//! Admission: decides whether a client's request is stamped, answered at once, or refused.
 //!
-//! **Why flow control comes last.** A request that was answered, or is under way, costs no entry: a client that asks again
-//! under load gets its answer. Only what would be stamped anew is held against the window ([`crate::flow`]).
-//! **Invariants**: nothing refused here was stamped here; what is stamped has its place among those under way.
-//! **Limits**: the window; [`Settings::inflight`](super::machine::Settings) requests under way in any case.
+//! **Why flow control comes last.** A request that is already answered or in flight needs no new entry, so a client
+//! that retries under load still gets its answer. Only requests that need stamping count against the window
+//! ([`crate::flow`]).
+//! **Invariants**: nothing refused here was stamped here; every stamped request is in the in-flight table.
+//! **Limits**: the window, and never more than [`Settings::inflight`](super::machine::Settings) requests in flight.
 //! **Not here**: stamping (`normal`), how large the window is (`flow`).
 use super::answer::{Answer, Standing};
 use super::inflight::{AnswerState, RequestKey, Waiting};
@@ -12,12 +13,12 @@ use super::machine::{Core, Now, Outbox, Refused, Request};
 use super::{Instance, Principal, Refusal, RequestNo, SessionId, Span, TxId};
 use crate::wire::Speaks;
 
-/// When to ask again if there was no room for a frame.
+/// The retry delay given to a client when there is no room for a frame.
 const NO_ROOM: Span = Span::millis(5);
 /// The request number of an entry that ends a session.
 const END: RequestNo = RequestNo::new(u64::MAX);
 
-/// The request behind an entry that asks for no number.
+/// Builds the request for a control entry, which gets no order number.
 pub(super) fn unasked(key: RequestKey, tx: TxId) -> Request<'static> {
     let RequestKey { principal, session, request } = key;
     let (participants, instance) = (Participants::default(), Instance::NONE);
@@ -25,13 +26,13 @@ pub(super) fn unasked(key: RequestKey, tx: TxId) -> Request<'static> {
 }
 
 impl<W: Copy> Core<W> {
-    /// A new session's id: its creation is told in cluster time by the server, never by the client's clock.
+    /// Creates a session id. Its creation time is the server's cluster time, never the client's clock.
     #[must_use]
     pub fn open_session(&mut self, now: Now) -> Option<SessionId> {
         if !self.is_member() || self.draining {
             return None;
         }
-        // Not behind the ledger's time, though this clock may be: else the session would be born too old.
+        // This clock may lag behind the ledger's time. Use the later one, or the new session could already be expired.
         let created = self.pace(now).max(self.ledger.time());
         Some(SessionId { created, nonce: self.rng.u64(..) })
     }
@@ -53,7 +54,7 @@ impl<W: Copy> Core<W> {
                 true
             }
             Lookup::Refused(why) => {
-                // What has left the window or retention may have been numbered, so this is no last word on that.
+                // A request that has left the window or retention may have been numbered, so that refusal is not final.
                 let is_final = why != Refusal::WindowExceeded;
                 self.refuse(key, waiter, why, is_final, Span::default(), out);
                 true
@@ -80,7 +81,7 @@ impl<W: Copy> Core<W> {
                 waiting.told = AnswerState::Certainty;
                 self.counters.retries_joined += 1;
                 if !has_quorum {
-                    // It stays under way, and is answered if a majority returns; until then its client is told why it waits.
+                    // The request stays in flight and is answered if a majority returns. Tell the client why it waits.
                     self.refuse(key, waiter, Refusal::NoQuorum, false, Span::millis(50), out);
                 }
             } else {
@@ -89,12 +90,12 @@ impl<W: Copy> Core<W> {
             return;
         }
         if !has_quorum {
-            // What was answered is answered again without anybody; nothing new can be.
+            // Repeating an answer (above) needs no quorum, but ordering a new request does.
             self.refuse(key, waiter, Refusal::NoQuorum, false, Span::millis(50), out);
             return;
         }
         if self.streams.has_backlog() || self.inflight.is_full() {
-            // Older requests come first, and find no room yet.
+            // Older requests have priority and are still waiting for room.
             self.refuse(key, waiter, Refusal::Overloaded, false, NO_ROOM, out);
             return;
         }
@@ -114,7 +115,7 @@ impl<W: Copy> Core<W> {
         self.inflight.find(key)?.waiter
     }
 
-    /// Stamps a request and notes who waits for it; false if there is no room for its frame.
+    /// Stamps a request and records its waiter. Returns false if there is no room for its frame.
     #[inline(always)]
     fn put_under_way(&mut self, now: Now, request: &Request<'_>, waiting: Waiting<W>) -> bool {
         if !self.stamp(now, request) {
@@ -122,12 +123,12 @@ impl<W: Copy> Core<W> {
             return false;
         }
         let pushed = self.inflight.push(waiting);
-        assert!(pushed, "a stamped request must have a place among those under way");
+        assert!(pushed, "a stamped request must fit into the in-flight table");
         true
     }
 
-    /// A client ends its session: once all members understand that, it becomes an entry of the order. Otherwise, and if
-    /// there is no room now, the session ends by itself when it has been unused for long enough.
+    /// Ends a client's session by putting an entry into the order, if all members support that. If they do not, or
+    /// there is no room now, the session expires once it has been unused for long enough.
     pub fn end_session(&mut self, now: Now, principal: Principal, session: SessionId) {
         let is_ready = self.is_member() && !self.draining && !self.streams.has_backlog() && !self.inflight.is_full();
         if !is_ready || !self.all_speak(Speaks::SESSION_END, now) || !self.has_quorum(now) {
@@ -140,7 +141,7 @@ impl<W: Copy> Core<W> {
         self.put_unasked(now, &unasked(key, TxId::default()));
     }
 
-    /// Stamps an entry that asks for no number, and nobody waits for; false if there is no room for it.
+    /// Stamps a control entry, which gets no number and has no waiter. Returns false if there is no room for it.
     pub(super) fn put_unasked(&mut self, now: Now, request: &Request<'_>) -> bool {
         let &Request { principal, session, request: number, tx, .. } = request;
         let key = RequestKey { principal, session, request: number };
@@ -152,7 +153,7 @@ impl<W: Copy> Core<W> {
         self.put_under_way(now, request, waiting)
     }
 
-    /// Why no request is admitted now, if so: the reason, whether it is final, when to come back.
+    /// If the request cannot be admitted, returns the reason, whether the refusal is final, and the retry delay.
     pub(super) fn unwilling(&self, request: &Request<'_>) -> Option<(Refusal, bool, Span)> {
         if !self.is_member() || self.draining {
             return Some((Refusal::NotMember, false, Span::millis(50)));
@@ -161,7 +162,7 @@ impl<W: Copy> Core<W> {
         other.then_some((Refusal::WrongInstance, true, Span::default()))
     }
 
-    /// Refuses as no member.
+    /// Refuses a request with `not_member`.
     pub fn turn_away(&mut self, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
         self.refuse(key, waiter, Refusal::NotMember, false, Span::millis(50), out);
     }
@@ -180,7 +181,7 @@ impl<W: Copy> Core<W> {
         out.refuse(waiter, &Refused { key, why, is_final, retry_after, grant });
     }
 
-    /// The end of a round for flow control: it hears what the living members say of their lags.
+    /// Passes the lags reported by live members to flow control, at the end of a round.
     pub(super) fn control_flow(&mut self, now: Now) {
         let silent = self.watch.silent_now();
         let me = self.settings.me.place();
@@ -191,7 +192,7 @@ impl<W: Copy> Core<W> {
         self.flow.turn(now.local, bound, lags);
     }
 
-    /// Flow control of this server: what it measures, and what may be seen of it.
+    /// This server's flow control, for recording measurements and reading its state.
     pub fn flow(&mut self) -> &mut crate::flow::Control {
         &mut self.flow
     }

@@ -1,8 +1,8 @@
-//! An answer on its way out: a place in the order, how sure it is, and where record and histories are read from.
+//! An outgoing answer: a place in the order, its certainty, and the source of its record and histories.
 //!
-//! **Why a view.** Answers are cut into datagrams from where the records lie. Whether that is the ledger alone or what is
-//! foreseen over it, a reader need not know.
-//! **Not here**: the bytes that travel (`wire`), when an answer is given (`merge`, `provisional`).
+//! **Why a view.** Answers are encoded into datagrams directly from the stored records. The encoder need not know
+//! whether these are in the ledger or in the overlay of predicted records.
+//! **Not here**: the encoding (`wire`), when an answer is given (`merge`, `provisional`).
 use super::inflight::RequestKey;
 use super::ledger::{History, Ledger, Overlay, Part, Record};
 use super::{Instance, OrderNo};
@@ -10,11 +10,11 @@ use super::{Instance, OrderNo};
 /// How sure an answer is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// For ever.
+    /// Final.
     Certain,
-    /// In time, but before it was certain: it will be confirmed or corrected.
+    /// Given at the deadline, before it was certain. It will be confirmed or corrected.
     Provisional,
-    /// For ever, in place of a provisional one that was wrong.
+    /// Final, and replaces a provisional answer that was wrong.
     Corrected,
 }
 
@@ -27,27 +27,27 @@ pub struct Answer<'a> {
     pub order: OrderNo,
     /// How deep a history was asked for.
     pub depth: u8,
-    /// The life of the numbering.
+    /// The instance that the numbers belong to.
     pub instance: Instance,
     /// How sure it is.
     pub standing: Standing,
-    /// How many requests the client may have under way here; 0: that is not said.
+    /// How many requests the client may have in flight at this server; 0 if unspecified.
     pub grant: u16,
     /// The certain order.
     pub ledger: &'a Ledger,
-    /// What is foreseen over it, for a provisional answer.
+    /// The predicted records on top of the ledger, for a provisional answer.
     pub(super) overlay: Option<&'a Overlay>,
 }
 
 impl<'a> Answer<'a> {
-    /// The record it tells of, while it is retained.
+    /// The transaction's record, if it is still retained.
     #[must_use]
     #[inline]
     pub fn record(&self) -> Option<Record<'a>> {
         self.overlay.map_or_else(|| self.ledger.record(self.order), |overlay| overlay.record(self.order))
     }
 
-    /// What a participant did before it, to the depth asked for.
+    /// A participant's preceding transactions, to the requested depth.
     #[must_use]
     #[inline]
     pub fn history(&self, part: Part) -> History<'a> {

@@ -7,11 +7,12 @@ use super::stream::Stream;
 use super::streams::Streams;
 use super::{Epoch, FrameNo, LocalTime, ROWS_MAX, ServerId, Span, Timestamp};
 
-/// A cluster is at rest when for so long nothing was delivered or waited for, no change was under way, and D was known.
+/// A cluster is idle (at rest) when, for this long, no entry was delivered or waiting, no change was in progress, and D
+/// was known.
 const REST: Span = Span::secs(1);
 
-/// At rest a server speaks once in so many beats: what is said then only shows that it lives. Waking a processor is nearly
-/// all that a cluster at rest costs.
+/// The number of beats between an idle server's headers, which only show that it is alive. Processor wake-ups are
+/// nearly the whole cost of an idle cluster.
 pub(super) const REST_BEATS: u64 = 2;
 
 /// The parts of a header, other than acknowledgements and promise, that peers act on.
@@ -39,11 +40,11 @@ pub(super) struct Broadcast {
     sent_through: FrameNo,
     /// Since when a due header has waited for a frame to ride on.
     waiting: Option<LocalTime>,
-    /// Bit k: the peer at place k is to hear a header by the end of the round.
+    /// Bit k: the peer at place k must be sent a header by the end of the round.
     owed_to: u8,
     /// A peer's header has woken this server since the last call of `next_beat`.
     woken: bool,
-    /// Since when the cluster is at rest, as far as this server knows, and the last time stamp delivered by then.
+    /// Since when the cluster has been idle, as far as this server knows, and the last time stamp delivered by then.
     rest: (LocalTime, Timestamp),
 }
 
@@ -82,7 +83,8 @@ impl Broadcast {
         self.waiting.is_some()
     }
 
-    /// A peer is to hear a header by the end of the round: one, however often it asked, and none if all hear one.
+    /// Schedules a header to a peer for the end of the round. Repeated calls yield one header, and a broadcast replaces
+    /// it.
     pub(super) fn owe_header(&mut self, to: ServerId) {
         self.owed_to |= 1 << to.place();
     }

@@ -1,29 +1,30 @@
-//! Case 2 of the paper, counted: entries that its rule would have ordered before a smaller one was known here.
+//! Counts the paper's Case 2: entries that the paper's rule would have ordered before a smaller entry was known here.
 //!
-//! **Why.** The paper orders an entry at ts + D + eps, whichever entries have come by then, and asks that it be wrong in at most
-//! one of a million. Ordain waits for promises instead, so it is never wrong; but what is delivered shows afterwards what that
-//! rule would have done with the same datagrams: so the figure is known in every mode, of real traffic.
+//! **Why.** The paper orders an entry at ts + D + eps, whichever entries have arrived by then, and requires at most one
+//! error in a million. Ordain waits for promises instead, so it is never wrong. But the delivered entries show
+//! afterwards what the paper's rule would have done with the same datagrams, so its error rate on real traffic is known
+//! in every mode.
 //!
-//! **How.** Entries are delivered in the order of their time stamps. One would have been ordered when the clock first showed
-//! its time stamp + D + eps, and was wrong if a smaller one was read later than that. So of all smaller ones only the one read
-//! last matters, and of these only those that were late themselves: all others cost a comparison.
-//! **What is not held against the rule**: what had come in and was not read yet. Whoever acts on a deadline reads first, so a
-//! process that was away for a moment orders nothing before it has read what came meanwhile ([`Came::unread_ns`]).
-//! **Limits**: a D is remembered for 16 changes, more than a second; what would have been ordered earlier counts from
-//! then. **Not here**: whether the rule could be used at all (`measure`).
+//! **How.** Entries are delivered in time stamp order. The rule would have ordered an entry when the clock first
+//! reached its time stamp + D + eps, and would have been wrong if a smaller entry was read after that. So only the
+//! smaller entry that was read last matters, and only if it was late itself. All other entries cost one comparison.
+//! **Not counted as errors**: entries that had arrived but were still unread. A server reads its input before it acts
+//! on a deadline, so after a short stall it orders nothing until it has caught up ([`Came::unread_ns`]).
+//! **Limits**: the last 16 values of D are kept, which covers more than a second. An entry that was due earlier counts
+//! as due at the start of that period. **Not here**: whether the rule is usable at all (`measure`).
 use super::{LocalTime, Span};
 
-/// Values of D that are remembered: it is worked out ten times a second.
+/// How many values of D are kept. D is recomputed ten times a second.
 const TERMS: usize = 16;
 
 /// Why an entry was known late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Cause {
-    /// It lay at the server that stamped it for longer than it then was on its way.
+    /// The entry waited longer at the server that stamped it than it spent in transit.
     #[default]
     Sender = 0,
-    /// The way here took long, or the first copy was lost on it.
+    /// The network was slow, or lost the first copy.
     Link = 1,
     /// Another server had to send it, or its author's stream was closed.
     Crash = 2,
@@ -33,7 +34,7 @@ impl Cause {
     /// All of them, by number.
     pub const ALL: [Self; 3] = [Self::Sender, Self::Link, Self::Crash];
 
-    /// The word in figures.
+    /// The name used in statistics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -44,31 +45,31 @@ impl Cause {
     }
 }
 
-/// How a frame came to be held here.
+/// When and how a frame arrived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Came {
     /// When it was accepted.
     pub at: LocalTime,
-    /// For how long something had lain unread then: since before that, all that had come was known.
+    /// How long input had been waiting unread at that time. Everything that arrived earlier had been read.
     pub unread_ns: u32,
     /// What made it late, if it was.
     pub cause: Cause,
 }
 
 impl Came {
-    /// By the server's own hand, at once.
+    /// The arrival of a frame that this server wrote itself, without delay.
     #[must_use]
     pub const fn own(at: LocalTime) -> Self {
         Self { at, unread_ns: 0, cause: Cause::Sender }
     }
 
-    /// Until when the rule could act without knowing of it.
+    /// The last time at which the rule could have acted without knowing the frame.
     const fn unknown_until(self) -> LocalTime {
         LocalTime::new(self.at.get().saturating_sub(self.unread_ns as u64))
     }
 }
 
-/// From when on which patience was in force.
+/// A value of D + eps, and the time at which it took effect.
 #[derive(Clone, Copy, Debug, Default)]
 struct Term {
     from: LocalTime,
@@ -84,13 +85,13 @@ pub struct Miss {
     pub late: Span,
 }
 
-/// The rule, replayed over what is delivered.
+/// Replays the paper's rule over the delivered entries.
 #[derive(Clone, Copy, Debug)]
 pub struct Case2 {
-    /// The last ones, newest first; the first `held` count.
+    /// The latest terms, newest first. The first `held` are valid.
     terms: [Term; TERMS],
     held: usize,
-    /// The shortest patience of these; never reached while the rule is not in force.
+    /// The shortest `patience` in `terms`; infinite while the rule is not in force.
     least: Span,
     /// Of the late entries delivered, the one that was read last.
     latest: Came,
@@ -121,15 +122,16 @@ impl Case2 {
         self.held > 0
     }
 
-    /// Whether an entry delivered so long after its time stamp is to be looked at: no other can be wrong, or make one wrong.
+    /// Whether an entry that is delivered `after` its time stamp must be checked. A faster entry can neither be
+    /// misordered nor cause a misorder.
     #[inline]
     #[must_use]
     pub fn is_late(&self, after: Span) -> bool {
         after >= self.least
     }
 
-    /// A [late](Self::is_late) entry is delivered, after all smaller ones: `shown` is when the cluster's clock showed its time
-    /// stamp, by the local one.
+    /// Checks a [late](Self::is_late) entry on delivery, after all smaller ones. `shown` is the local time at which
+    /// cluster time reached its time stamp.
     pub fn delivered(&mut self, shown: LocalTime, came: Came) -> Option<Miss> {
         let latest = self.latest;
         if came.at > latest.at {
@@ -140,12 +142,12 @@ impl Case2 {
         wrong.then(|| Miss { cause: latest.cause, late: latest.at.since(due.max(came.at)) })
     }
 
-    /// When the rule's time came for what is stamped so.
+    /// When the rule would have ordered an entry stamped at local time `shown`.
     fn due(&self, shown: LocalTime) -> LocalTime {
         let mut until = LocalTime::NEVER;
         let mut due = until;
         for term in &self.terms[..self.held] {
-            // The earliest term in which it came to that counts.
+            // Use the earliest term in which the deadline was reached.
             let at = shown.plus(term.patience).max(term.from);
             if at < until {
                 due = at;
@@ -161,17 +163,18 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A frame of one entry: its time stamp, and in which reading it came.
+    /// A frame of one entry: its time stamp, and the index of the read that received it.
     type Sent = (u64, usize);
 
-    /// The rule itself, instant by instant: when it orders what is stamped `ts`, by the changes of patience.
+    /// Reference model: when the rule orders an entry stamped `ts`, given the changes of D + eps.
     fn ordered_at(ts: u64, changes: &[(u64, u64)]) -> u64 {
         let patience = |at: u64| changes.iter().rev().find(|(from, _)| *from <= at).map(|(_, patience)| *patience);
         (0..).find(|at| patience(*at).is_some_and(|patience| *at >= ts + patience)).unwrap()
     }
 
-    /// Sorts by arrival and replays the rule: what is known when a reading begins and due by then has been ordered; what
-    /// comes after that and is smaller makes it wrong. By entry: how late the last such one was.
+    /// Replays the rule in arrival order. An entry that is known and due when a read begins has been ordered, and a
+    /// smaller entry that arrives later makes it wrong. Returns, for each entry, how late the last such smaller entry
+    /// was.
     fn replayed(sent: &[Sent], readings: &[(u64, u64)], changes: &[(u64, u64)]) -> Vec<Option<u64>> {
         let mut late = vec![None; sent.len()];
         let mut known: Vec<usize> = Vec::new();
@@ -196,7 +199,7 @@ mod tests {
             steps in prop::collection::vec((1_u64..30, 0_u64..30), 40),
             changes in prop::collection::vec((1_u64..60, 5_u64..90), 1..8),
         ) {
-            // Readings one after the other, each with the time since when something had lain unread.
+            // Consecutive reads, each with the time since which input had been waiting.
             let mut at = 0;
             let readings: Vec<(u64, u64)> = steps.iter().map(|(idle, busy)| {
                 let since = at + idle;
@@ -218,7 +221,7 @@ mod tests {
             let mut found = Vec::new();
             for (ts, reading) in &sent {
                 let came = readings[*reading];
-                // As soon as all smaller ones are there, by the D of then.
+                // Deliver as soon as all smaller entries have arrived, with the D in force at that time.
                 delivered = came.1.max(delivered);
                 while let Some((from, patience)) = changes.get(next).filter(|(from, _)| *from <= delivered) {
                     counter.set(LocalTime::new(*from), Some(Span::new(*patience)));

@@ -1,9 +1,9 @@
 //! A configuration: which process fills which place, and which streams are open, in one epoch.
 //!
-//! **Why.** All that can change about the cluster changes here and only here, in one step from epoch e to e + 1; so
-//! acknowledgements need no more than an epoch to be unambiguous.
-//! **Invariants**: at most one open stream a server; open rows come before closed ones, the same at every server: a
-//! row's index is what acknowledgements (of the open ones) and reports (of all) are indexed by.
+//! **Why.** Every change to the cluster is a single step from epoch e to e + 1. So the epoch alone makes an
+//! acknowledgement unambiguous.
+//! **Invariants**: each server has at most one open stream. Open rows precede closed ones, in the same order at every
+//! server. Acknowledgements (open rows) and reports (all rows) are indexed by row.
 //! **Limits**: [`SERVERS_MAX`] places, [`ROWS_MAX`] rows.
 use super::{Epoch, FrameNo, Incarnation, Instance, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp};
 use crate::wire::Few;
@@ -12,13 +12,13 @@ use crate::wire::config::{ConfigBody, ConfigRow, RowState};
 /// One stream as a configuration lists it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Row {
-    /// Whose stream, opened when.
+    /// The stream's writer, and the epoch that opened it.
     pub stream: StreamId,
     /// Every time stamp in the stream is above this.
     pub ts0: Timestamp,
-    /// Open: its server may write on. Closed: it ends at `base`.
+    /// Whether the server may still append to the stream. A closed stream ends at `base`.
     pub open: bool,
-    /// What whoever enters the epoch must hold; for a closed stream, where it ends.
+    /// The length that a server must hold to enter the epoch. A closed stream ends here.
     pub base: FrameNo,
 }
 
@@ -27,7 +27,7 @@ pub struct Row {
 pub struct Configuration {
     /// Its number.
     pub epoch: Epoch,
-    /// The life of the numbering it belongs to.
+    /// The instance it belongs to.
     pub instance: Instance,
     servers: u8,
     incarnations: [Incarnation; SERVERS_MAX],
@@ -55,8 +55,8 @@ impl Configuration {
         Some(held)
     }
 
-    /// `C_0`: these incarnations, an open stream each from time stamp 0 on; a vacant place (incarnation 0) has none. `None`
-    /// as for [`Configuration::new`].
+    /// Creates `C_0`, in which each incarnation has an open stream that starts at time stamp 0. A vacant place
+    /// (incarnation 0) has no stream. Returns `None` as [`Configuration::new`] does.
     #[must_use]
     pub fn genesis(instance: Instance, incarnations: &[Incarnation]) -> Option<Self> {
         let mut rows = [Row::default(); SERVERS_MAX];
@@ -75,7 +75,7 @@ impl Configuration {
         usize::from(self.servers)
     }
 
-    /// How many make a majority: f + 1 of the n places, always of n, whoever is down.
+    /// The size of a majority: f + 1 of all n places, including those that are down.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.servers() / 2 + 1
@@ -118,8 +118,8 @@ impl Configuration {
         self.incarnations().iter().enumerate().map(vacant).fold(0, |bits, bit| bits | bit)
     }
 
-    /// Whether this can follow `before`, whatever was reported: the next epoch of the same instance and places; every
-    /// stream open before is listed, none else but those it opens; open rows first.
+    /// Whether this is a well-formed successor of `before`, regardless of the reports. It must be the next epoch of the
+    /// same instance and places, and list exactly the previously open streams and those it opens, open rows first.
     #[must_use]
     pub fn follows(&self, before: &Self) -> bool {
         let same = self.epoch == before.epoch.next()
@@ -131,7 +131,7 @@ impl Configuration {
             let new = self.row_of(old.stream).and_then(|at| self.rows().get(at));
             new.is_some_and(|new| new.ts0 == old.ts0 && new.base >= old.base)
         };
-        // A new life writes a new stream.
+        // A new incarnation must write a new stream.
         let continues = |row: &Row| {
             row.open
                 && row.stream.opened < self.epoch
@@ -146,10 +146,10 @@ impl Configuration {
             && !self.rows().iter().any(continues)
     }
 
-    /// As it travels.
+    /// Converts to the wire representation.
     ///
     /// # Panics
-    /// Never: there are as many rows at most as fit.
+    /// Never: a configuration has no more rows than the message holds.
     #[must_use]
     pub fn body(&self) -> ConfigBody {
         let mut rows = Few::new();
@@ -166,7 +166,7 @@ impl Configuration {
         }
     }
 
-    /// From what travelled.
+    /// Converts from the wire representation.
     #[must_use]
     pub fn from_body(body: &ConfigBody) -> Option<Self> {
         let mut rows = [Row::default(); ROWS_MAX];

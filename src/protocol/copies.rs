@@ -1,56 +1,56 @@
-//! Second copies, and relays on another's behalf.
+//! Resends this server's frames, and relays the frames of other servers.
 //!
-//! **Why.** Who lacks a frame may not know that it exists, and its sender may be gone: so a frame goes again, eta after the
-//! first copy, to each peer that has not acknowledged it; and whoever holds a frame of another that some peer has not
-//! acknowledged in that time, and omega more, sends it there in the sender's stead. Those next to the sender speak first, the
-//! others a slot later each, put off a little by chance, so that normally one speaks and its success silences the rest.
-//! **Whom**: members that have acknowledged something in this epoch and are not suspected. Learners, suspected and silent
-//! places get none, nor does anybody while a ballot is promised here: then nobody acknowledges.
-//! **Invariants**: a frame is sent again at most once to a peer by its sender, and relayed at most once to it by each other.
+//! **Why.** A server that lacks a frame may not know that it exists, and its sender may be down. So the sender resends
+//! a frame after eta to each peer that has not acknowledged it. After eta + omega, any other server that holds the
+//! frame relays it. The server next to the sender goes first, and each further one a slot later, with random jitter. So
+//! normally one server relays, and its success makes the other relays unnecessary.
+//! **Recipients**: unsuspected members that have acknowledged something in this epoch. Learners and suspected or silent
+//! servers get no copies. None are sent while this server has promised a ballot, because acknowledgements stop then.
+//! **Invariants**: each server resends or relays a frame at most once to each peer.
 //! **Limits**: [`FRAMES_MAX`] frames of a stream to a peer in a round.
-//! **Cost**: looked at when the earliest wait is over, not in every round.
-//! **Not here**: what is missing is pulled (`repair`); frames that go with a change of epoch (`epoch`).
+//! **Cost**: the check runs when the earliest timeout expires, not in every round.
+//! **Not here**: pulling missing frames (`repair`); frames sent during a change of epoch (`epoch`).
 use super::config::Configuration;
 use super::machine::{Core, Now, Outbox};
 use super::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId};
 
-/// Most frames of a stream that go to a peer again in one round.
+/// Maximum number of frames of one stream that are resent to a peer in one round.
 const FRAMES_MAX: u64 = 64;
-/// When what found no room is tried again.
+/// The retry delay when the outbox was full.
 const ROOM_WAIT: Span = Span::micros(200);
 
-/// Who is sent a frame a second time by its sender.
+/// Which peers get a second copy of a frame from its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Redundancy {
-    /// Nobody, and nobody relays either: what is missing is pulled. For comparison.
+    /// None, and there are no relays: missing frames are only pulled. Meant for comparisons.
     Off,
-    /// Who has not acknowledged it.
+    /// Peers that have not acknowledged the frame.
     Missing,
-    /// Everybody, as the paper has it.
+    /// All peers, as in the paper.
     Always,
 }
 
-/// How far copying has come.
+/// The progress of resending and relaying.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Copies {
     /// The open stream of each place.
     of: [Option<StreamId>; SERVERS_MAX],
-    /// By writer, by peer: frames up to here went to the peer again from here, or it is known to hold them.
+    /// By writer and peer: the last frame that this server has resent to the peer, or that the peer is known to hold.
     through: [[FrameNo; SERVERS_MAX]; SERVERS_MAX],
-    /// By writer: by how much the next relay is put off.
+    /// By writer: the random delay of the next relay.
     jitter: [Span; SERVERS_MAX],
-    /// Bit k: place k was to be copied to when that was looked at last.
+    /// Bit k: place k was a recipient at the last check.
     live: u8,
-    /// When something is due of what was held when that was looked at last: then, with so many frames held.
+    /// From the last check: when the next copy is due, the time of the check, and the number of frames held then.
     due: LocalTime,
     looked: LocalTime,
     held: u64,
-    /// The shortest eta: what came since is not due before so long after that look.
+    /// The shortest eta. Frames that arrived after the last check are not due before `looked + least`.
     least: Span,
 }
 
 impl Copies {
-    /// A configuration was entered: who entered it too holds the bases.
+    /// Adapts to a new configuration. Every peer that has entered it holds its bases.
     pub(super) fn enter(&mut self, entered: &Configuration) {
         let mut of = [None; SERVERS_MAX];
         for row in entered.rows().iter().filter(|row| row.open) {
@@ -66,7 +66,7 @@ impl Copies {
         (self.due, self.held) = (LocalTime::default(), 0);
     }
 
-    /// What went from `writer`, this server, to `peer` is taken to be lost: all that is not acknowledged goes again, at once.
+    /// Treats all unacknowledged frames from `writer` (this server) to `peer` as lost, so that they are resent at once.
     pub(super) fn anew(&mut self, writer: ServerId, peer: ServerId) {
         self.through[writer.place()][peer.place()] = FrameNo::default();
         self.due = LocalTime::default();
@@ -86,7 +86,7 @@ impl Copies {
 }
 
 impl<W: Copy> Core<W> {
-    /// Who gets second copies; bit k: place k.
+    /// The peers that get second copies, as a bit mask of places.
     fn copied_to(&self) -> u8 {
         let Some(acks) = &self.acks else { return 0 };
         acks.entered() & self.everybody_else() & !self.suspects()
@@ -111,7 +111,7 @@ impl<W: Copy> Core<W> {
         live != 0 && self.streams.open_rows().any(behind)
     }
 
-    /// Sends again what is due. Returns when to look again.
+    /// Resends the frames that are due. Returns when to call again.
     pub(super) fn copy_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let off = self.settings.redundancy == Redundancy::Off;
         if off || self.settings.servers == 1 || !self.is_member() || self.fence() != 0 {
@@ -168,7 +168,7 @@ impl<W: Copy> Core<W> {
         let mut s = first;
         while s <= last && s.get() - first.get() < FRAMES_MAX {
             let Some(held) = stream.store.held(s) else { break };
-            // In an epoch that was entered later, nothing could be acknowledged before.
+            // A frame could not be acknowledged in this epoch before the epoch was entered.
             let due = held.accepted.max(since).plus(wait);
             if due > now.local {
                 next = due;

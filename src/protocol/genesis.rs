@@ -1,15 +1,15 @@
-//! Genesis: how an instance begins, and how a process without a place in one is told so.
+//! Genesis: how an instance begins, and how a process learns that it has no place in a running instance.
 //!
-//! **Why all n.** Only all n can know that nothing is remembered. A fresh server pledges its incarnation to the first
-//! incarnation of the coordinator (the lowest place) that asks, and to no other while it lives under that incarnation;
-//! with all pledges the coordinator forms `C_0`. Two first configurations can so never share an incarnation, and the
-//! second forms only when every incarnation of the first is gone.
-//! **Here refined**: a pledge is renewed by every HELLO of the incarnation it was given to, so a cluster whose last host
-//! comes minutes later forms without anybody changing its incarnation; not renewed for [`PLEDGE_TTL`], the process draws
-//! a new incarnation (which is dying, to all others).
-//! **Why everybody says HELLO.** It carries what must be configured alike (`offers`). So a server whose file was edited between two
-//! lives is told what differs before it takes anything from a member, and not by what goes wrong later.
-//! **Limits**: one HELLO every [`ASK_EVERY`]. **Not here**: joining an instance that lives.
+//! **Why all n.** Only all n servers together can know that none of them has state. A fresh server pledges its
+//! incarnation to the first incarnation of the coordinator (the lowest place) that asks, and never to another. With all
+//! pledges, the coordinator forms `C_0`. So two first configurations never share an incarnation, and the second forms
+//! only when every incarnation of the first is gone.
+//! **Refinement**: every HELLO from the coordinator's incarnation renews the pledge, so the last host can start minutes
+//! later without any server changing its incarnation. If a pledge is not renewed for [`PLEDGE_TTL`], the process picks
+//! a new incarnation. To the others, that looks like a crash.
+//! **Why every server sends HELLO.** HELLO carries the settings that must match (`offers`). So a server that restarts
+//! with an edited file learns of the difference before it takes anything from a member, instead of failing later.
+//! **Limits**: one HELLO every [`ASK_EVERY`]. **Not here**: joining a running instance.
 use super::config::Configuration;
 use super::machine::{Core, Event, Now, Outbox, Sender, To};
 use super::plant::RemovedRule;
@@ -17,12 +17,12 @@ use super::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span
 use crate::wire::config::ConfigBody;
 use crate::wire::peer::{Exists, Hello, PeerMessage, Pledge, messages};
 
-/// How often a process without a configuration asks.
+/// How often a process without a configuration sends HELLO.
 pub const ASK_EVERY: Span = Span::millis(50);
-/// A pledge that its coordinator has not renewed for so long is given up, and the incarnation with it.
+/// If the coordinator does not renew a pledge within this time, the process abandons the pledge and its incarnation.
 pub const PLEDGE_TTL: Span = Span::secs(5);
 
-/// What a process without a configuration remembers.
+/// The state of a process that has no configuration yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Genesis {
     pledged: Option<(Incarnation, LocalTime)>,
@@ -56,7 +56,7 @@ impl<W: Copy> Core<W> {
         })
     }
 
-    /// The living instance in which this process has no place yet, as far as it was told.
+    /// The running instance in which this process has no place yet, if a member has reported one.
     #[must_use]
     pub fn not_named(&self) -> Option<Instance> {
         self.genesis.not_named.filter(|_| !self.is_member())
@@ -72,9 +72,10 @@ impl<W: Copy> Core<W> {
         if self.sought().is_some() {
             return self.join_turn(now, out);
         }
-        // Who belongs to an instance forms no other, and is pledged to none: it asks who is a member of its own.
+        // A server that belongs to an instance neither forms another nor pledges. It only looks for members of its
+        // instance.
         if self.remembered() == Instance::NONE && self.coordinates() {
-            // A pledge not repeated of late may have been given up.
+            // A pledge that was not repeated recently may have been abandoned.
             let stale = |at: LocalTime| now.local.since(at).get() * 2 > PLEDGE_TTL.get();
             for pledge in &mut self.genesis.pledges {
                 *pledge = pledge.filter(|(_, at)| !stale(*at));
@@ -100,7 +101,7 @@ impl<W: Copy> Core<W> {
         self.genesis.ask_due
     }
 
-    /// With the pledges of all others: `C_0` of a random instance, these incarnations, an open stream each.
+    /// Once all other servers have pledged, forms `C_0` with a random instance and an open stream for each incarnation.
     fn form(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let mut incarnations = [Incarnation::default(); SERVERS_MAX];
         for (place, incarnation) in incarnations.iter_mut().enumerate().take(self.settings.servers) {
@@ -144,7 +145,8 @@ impl<W: Copy> Core<W> {
         assert!(placed, "a first configuration finds all streams unused");
     }
 
-    /// A datagram of another instance, or before this process has one. Only what concerns genesis is read.
+    /// Handles a datagram from another instance, or any datagram while this process has none. Reads only the messages
+    /// that concern genesis.
     pub(super) fn foreign_datagram(&mut self, now: Now, from: Sender, body: &[u8], out: &mut impl Outbox<W>) {
         for message in messages(body) {
             let Ok(message) = message else {
@@ -179,8 +181,8 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// A datagram of a server that there is not. If it says HELLO, it was configured for more servers than there are: both are
-    /// told.
+    /// Handles a datagram from a place that does not exist. A HELLO means that the sender is configured for more
+    /// servers; the mismatch is reported on both sides.
     pub(super) fn stranger(&mut self, now: Now, from: Sender, body: &[u8], out: &mut impl Outbox<W>) {
         let hello = messages(body).find_map(|message| match message {
             Ok(PeerMessage::Hello(hello)) => Some(hello),
@@ -191,8 +193,9 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// HELLO: whoever has entered an epoch answers with its existence. A fresh server pledges to the first incarnation of the
-    /// coordinator that asks, and to no other while it lives under this incarnation; not to one that belongs to an instance.
+    /// Handles HELLO. A server that has entered an epoch replies with EXISTS. A fresh server pledges its incarnation to
+    /// the first incarnation of the coordinator that asks, and to no other. It never pledges to a coordinator that
+    /// belongs to an instance.
     pub(super) fn hello(&mut self, now: Now, from: Sender, hello: &Hello, out: &mut impl Outbox<W>) {
         if self.terms_differ(now, from, &hello.terms, out) {
             return;
@@ -236,9 +239,10 @@ impl<W: Copy> Core<W> {
         self.form(now, out);
     }
 
-    /// Tells a process of another instance, or of none, what exists: the configuration, and who stands at its place.
+    /// Sends a process of another instance, or of none, the current configuration and the incarnation that fills its
+    /// place.
     pub(super) fn tell_configuration(&mut self, from: Sender, out: &mut impl Outbox<W>) {
-        // Who has not entered it cannot speak for it.
+        // Only a member can vouch for the configuration.
         let Some(configuration) = self.configuration.filter(|_| self.is_member()) else { return };
         let standing = configuration.incarnation(from.server).unwrap_or_default();
         if standing != from.incarnation {
@@ -253,7 +257,7 @@ impl<W: Copy> Core<W> {
         });
     }
 
-    /// CONFIG: a fresh process enters by it only a `C_0` that names its incarnation.
+    /// Handles CONFIG. A fresh process enters it only if it is a `C_0` that names the process's incarnation.
     fn config(&mut self, now: Now, from: Sender, config: &ConfigBody, out: &mut impl Outbox<W>) {
         let named = config.incs.as_slice().get(self.settings.me.place()) == Some(&self.incarnation);
         let fits = config.epoch == Epoch::new(0) && config.incs.len() == self.settings.servers;
@@ -264,7 +268,7 @@ impl<W: Copy> Core<W> {
             self.counters.messages_refused += 1;
             return;
         };
-        // What is entered must be what genesis makes, row by row: streams are laid out for it.
+        // The rows must be exactly those that genesis produces, because the streams are laid out for them.
         let expected = Configuration::genesis(config.instance, config.incs.as_slice());
         if Some(configuration) != expected {
             out.event(Event::PeerDefect { server: from.server });
@@ -284,14 +288,15 @@ impl<W: Copy> Core<W> {
         if !self.may_join(exists.instance, out) {
             return;
         }
-        // Several members tell it, each as often as it is asked: it is news once.
+        // Every member replies to every HELLO, so report the event only once.
         let is_news = self.genesis.not_named != Some(exists.instance);
         if exists.standing == self.incarnation {
             if exists.epoch == Epoch::new(0) {
                 // Its CONFIG is in the same datagram.
                 return;
             }
-            // The others went on before this process had entered: it has said nothing yet, and begins as another.
+            // The others changed epoch before this process entered. It has contributed nothing yet, so it starts over
+            // as a new incarnation.
             self.incarnation = Incarnation::new(self.rng.u64(1..));
             self.genesis = Genesis::default();
         }

@@ -51,30 +51,31 @@ impl Hlc {
     }
 }
 
-/// The others' clocks count for so long after they were heard.
+/// How long a sample of a peer's clock stays valid.
 const HEARD_FOR: Span = Span::secs(1);
-/// A datagram that took longer than those before it lowers what is held of its sender's clock by this part of the
-/// difference: most of that is its delay.
+/// A datagram that was slower than earlier ones lowers the estimate of its sender's clock by only 1 / `LATE_PART` of
+/// the difference, because most of the difference is delay.
 const LATE_PART: i64 = 64;
 
-/// How far the others' clocks are, so that a clock that runs ahead does not take the order's time along.
+/// Estimates the peers' clocks, so that one fast clock cannot drag the order's time stamps ahead.
 ///
-/// **Why at who stamps.** Receivers could refuse time stamps from far ahead; then they would hold up a server's frames, and
-/// with them the order, until it were told, closed, and opened again. Who holds its own clock against those of the others
-/// stamps nothing from far ahead in the first place: the order goes on, and nobody need be closed.
-/// **Limits**: at most f of n clocks are wrong at a time, so it is the f-th furthest of the others' that counts; while fewer
-/// are known, the own clock is taken as it is.
+/// **Why the sender checks.** Receivers could refuse time stamps from far ahead. But that would block the sender's
+/// frames, and so the order, until the sender was notified and its stream closed and reopened. A sender that caps its
+/// clock by its peers' clocks never produces such time stamps, so the order continues and no stream is closed.
+/// **Limits**: at most f of n clocks are wrong at a time, so the cap is the peer clock that is f-th furthest ahead.
+/// While fewer than f are known, there is no cap.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pace {
-    /// By place: how far its clock is ahead of this host's local one, as quick datagrams show it, and when it was heard.
+    /// By place: the offset of the peer's clock from this host's local clock, as fast datagrams show it, and when the
+    /// peer was heard.
     ahead: [Option<(i64, LocalTime)>; SERVERS_MAX],
-    /// The f-th furthest of these.
+    /// The f-th largest offset in `ahead`.
     limit: Option<i64>,
 }
 
 impl Pace {
-    /// A datagram of a peer came at `received`, which was sent when the clock there showed `sent`; `None`: that server does
-    /// not trust its clock.
+    /// Records a datagram that arrived at `received` and was sent at `sent` by the peer's clock. `sent` is `None` if
+    /// the peer does not trust its clock.
     pub fn heard(&mut self, from: ServerId, sent: Option<Timestamp>, received: LocalTime, servers: usize) {
         let held = &mut self.ahead[from.place()];
         *held = sent.map(|sent| {
@@ -96,7 +97,7 @@ impl Pace {
         self.limit = known[..count].get(wrong - 1).copied();
     }
 
-    /// The own clock, no further ahead of the others' than `max`.
+    /// Caps `clock` at `max` ahead of the peers' clocks.
     #[must_use]
     pub fn hold(&self, clock: Timestamp, local: LocalTime, max: Span) -> Timestamp {
         let Some(limit) = self.limit else { return clock };
@@ -113,8 +114,8 @@ mod tests {
         ServerId::from_place(place).unwrap()
     }
 
-    /// Of five servers two may be wrong: the second furthest of the others' clocks counts. Late datagrams change little, and
-    /// who is not heard any more nothing.
+    /// Two of five clocks may be wrong, so the peer clock second furthest ahead sets the cap. Late datagrams have
+    /// little effect, and silent peers have none.
     #[test]
     fn a_clock_is_held_to_what_enough_others_show() {
         let (mut pace, max) = (Pace::default(), Span::new(100));

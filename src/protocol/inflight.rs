@@ -1,10 +1,10 @@
-//! Requests this server has stamped and not yet delivered, with who waits for each answer.
+//! The requests that this server has stamped but not yet delivered, each with the waiter for its answer.
 //!
-//! **Why.** A retry of what is under way must not be stamped again (one copy a server is enough), only its
-//! answer must go to the newest attempt. Own entries are delivered in the order they were stamped, so a queue beside
-//! the own stream finds each waiter without a look-up.
+//! **Why.** A retry of a request in flight must not be stamped again (one copy per server is enough), but the answer
+//! must go to the newest attempt. A server delivers its own entries in the order it stamped them, so a queue parallel
+//! to its stream finds each waiter without a look-up.
 //! **Invariants**: an entry of the own stream and its waiter leave together, first in, first out.
-//! **Limits**: the number of requests under way given at construction; full means refused (`overloaded`).
+//! **Limits**: the capacity is fixed at construction. When the table is full, requests are refused as `overloaded`.
 //! **Not here**: whether a request was answered before (the ledger knows).
 use super::ledger::hash::Places;
 use super::{Principal, RequestNo, SessionId, TxId};
@@ -12,7 +12,7 @@ use crate::flow::shares::Share;
 use alloc::boxed::Box;
 use alloc::vec;
 
-/// What names a request: the same through all its attempts.
+/// Identifies a request. All attempts have the same key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestKey {
     /// Whose session it is.
@@ -23,14 +23,14 @@ pub struct RequestKey {
     pub request: RequestNo,
 }
 
-/// What who waits has been told, and may be.
+/// Which answer a waiting client has received, or may receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnswerState {
-    /// Nothing, and a provisional answer will do.
+    /// No answer yet. A provisional answer is allowed.
     Nothing,
     /// A provisional answer, which will be confirmed or corrected.
     Provisionally,
-    /// It asked again: only what is certain will do.
+    /// The client retried, so it may only receive a certain answer.
     Certainty,
 }
 
@@ -41,11 +41,11 @@ pub struct Waiting<W> {
     pub key: RequestKey,
     /// Its transaction.
     pub tx: TxId,
-    /// A digest of its transaction and participants, so that a retry with others is told.
+    /// A digest of the transaction and participants, to detect a retry with different content.
     pub body: u64,
     /// How deep a history the newest attempt asked for.
     pub depth: u8,
-    /// What it was told.
+    /// Which answer the client has received, or may receive.
     pub told: AnswerState,
     /// Where the newest attempt's answer goes; none once answered.
     pub waiter: Option<W>,
@@ -55,17 +55,17 @@ pub struct Waiting<W> {
 
 const NONE: u32 = u32::MAX;
 
-/// The table and the queue.
+/// The requests in flight, as a hash table and a FIFO queue.
 #[derive(Debug)]
 pub struct Inflight<W> {
-    /// Those under way. The place left last is taken first, so that few places are used, and stay in the cache.
+    /// The requests. The most recently freed slot is reused first, so few slots are used and they stay in the cache.
     slots: Box<[Option<Waiting<W>>]>,
-    /// Places to take, the last one first.
+    /// A stack of free slots.
     free: Box<[u32]>,
     free_len: usize,
-    /// A ring of places: own entries in the order they were stamped.
+    /// A ring of slot indices, in the order the entries were stamped.
     queue: Box<[u32]>,
-    /// Open addressing over places, with deletion by moving back what follows.
+    /// A hash index of the slots, with open addressing and backward-shift deletion.
     index: Box<[u32]>,
     head: usize,
     len: usize,
@@ -74,7 +74,7 @@ pub struct Inflight<W> {
 }
 
 impl<W: Copy> Inflight<W> {
-    /// Room for `most` requests under way (at least 1), laid out by `seed`. Takes all its memory here.
+    /// Creates a table for `most` requests (at least 1), hashed with `seed`. Allocates all its memory here.
     #[must_use]
     pub fn new(most: usize, seed: u64) -> Self {
         let most = most.clamp(1, 1 << 24);
@@ -146,7 +146,7 @@ impl<W: Copy> Inflight<W> {
         None
     }
 
-    /// The request under way by this name.
+    /// Finds the request in flight with this key.
     #[inline(always)]
     pub fn find(&mut self, key: &RequestKey) -> Option<&mut Waiting<W>> {
         let bucket = self.find_bucket(key)?;
@@ -154,7 +154,7 @@ impl<W: Copy> Inflight<W> {
         self.slots[place as usize].as_mut()
     }
 
-    /// Adds a request just stamped, the last of the queue. False if there is no room; its name must not be under way.
+    /// Appends a newly stamped request. Returns false if the table is full. The key must not be in the table already.
     #[inline(always)]
     pub fn push(&mut self, waiting: Waiting<W>) -> bool {
         if self.is_full() {
@@ -201,13 +201,13 @@ impl<W: Copy> Inflight<W> {
         self.vacate(bucket);
     }
 
-    /// Empties a bucket and moves back what would no longer be found past the hole.
+    /// Empties a bucket, and shifts back the elements that the hole would make unreachable.
     fn vacate(&mut self, bucket: usize) {
         let mut hole = bucket;
         let mut next = (bucket + 1) & self.mask();
         while let Some(waiting) = self.at(next) {
             let home = self.bucket(&waiting.key);
-            // How far each lies past its home: it may move back if the hole is not before its home.
+            // Compare probe distances: an element may move back unless the hole is before its home bucket.
             if (next.wrapping_sub(home) & self.mask()) >= (next.wrapping_sub(hole) & self.mask()) {
                 self.index[hole] = self.index[next];
                 hole = next;
@@ -239,7 +239,7 @@ mod tests {
         }
     }
 
-    /// Ids whose plain mixture (by exclusive or, with the request multiplied) is the same for all.
+    /// Uses ids that would all collide under a simple hash (exclusive or with the multiplied request number).
     #[test]
     fn chosen_ids_do_not_crowd_one_bucket() {
         let mut table = Inflight::new(4_096, 5);

@@ -1,32 +1,33 @@
-//! Never renumber unasked: what outlives a process, and an instance whose memory is lost.
+//! Detects a lost instance, and ensures that only an operator can restart the numbering.
 //!
-//! **Why.** Order numbers start again from 1 in a new instance. So a process that was told that it belonged to one (its
-//! state directory remembers that) joins that instance or nothing: it pledges to no genesis and forms none. When more than
-//! f places are known to be filled by processes that remember nothing, no majority of members can ever be in touch again:
-//! the instance is lost, every server says so, and an operator decides.
-//! **Here refined**: an instance is to be remembered once a majority has entered one of its epochs; before that nothing can
-//! have been ordered in it, so whoever lost the others then starts afresh, unasked.
+//! **Why.** Order numbers restart from 1 in a new instance. So a server whose state directory names an instance joins
+//! only that instance, and takes no part in any genesis. Once more than f places are known to be filled by processes
+//! without state, the members can never form a majority again. The instance is then lost: every server reports this,
+//! and an operator decides.
+//! **Refinement**: a server remembers an instance only once a majority has entered one of its epochs. Nothing can have
+//! been ordered before that, so a server that loses its peers earlier starts over by itself.
 //! **Limits**: a process counts as fresh for [`FRESH_TTL`] after it said so. **Not here**: the file (`server::memory`).
 use super::machine::{Core, Event, GaveUp, Now, Outbox, Sender};
 use super::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 
-/// How long a process counts as remembering nothing after its last word that it does.
+/// How long a process counts as having no state after it last said so.
 const FRESH_TTL: Span = Span::secs(1);
-/// A second process of a server that lives replaces nobody: whom the configuration names was heard no longer ago.
+/// A member heard within this time counts as alive, so a second process at its place does not replace it.
 const ALIVE: Span = Span::millis(500);
 
-/// What this process knows of who remembers what.
+/// What this process knows about which servers still have their state.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Memory {
-    /// The instance this server belongs to, once that is certain; by the file of an earlier life, or by its own.
+    /// The instance this server belongs to, once that is certain. It comes from an earlier incarnation's file or from
+    /// this run.
     remembered: Instance,
-    /// By place: a process that is not named, and when it last spoke.
+    /// By place: a process that the configuration does not name, and when it was last heard.
     fresh: [Option<(Incarnation, LocalTime)>; SERVERS_MAX],
-    /// By place: when that process first spoke.
+    /// By place: when that process was first heard.
     appeared: [(Incarnation, LocalTime); SERVERS_MAX],
     /// By place: an instance that a process without a configuration belongs to; for the log.
     theirs: [Instance; SERVERS_MAX],
-    /// Another instance than the remembered one lives.
+    /// A running instance that differs from the remembered one.
     other: Option<Instance>,
     lost: bool,
 }
@@ -43,27 +44,27 @@ impl Memory {
         }
     }
 
-    /// A configuration was entered: its instance goes on.
+    /// Notes that a configuration was entered, so the instance is not lost.
     pub(super) fn goes_on(&mut self) {
         self.lost = false;
     }
 }
 
 impl<W: Copy> Core<W> {
-    /// The instance this server belongs to and must never leave unasked; none before it is certain.
+    /// The instance this server belongs to, and leaves only on an operator's command; none until that is certain.
     #[must_use]
     pub fn remembered(&self) -> Instance {
         self.memory.remembered
     }
 
-    /// Whether the memory of this server's instance is lost, or another instance lives: it orders nothing any more, and an
+    /// Whether this server's instance is lost, or another instance is running. The server then stops ordering, and an
     /// operator decides.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.memory.lost || self.memory.other.is_some()
     }
 
-    /// A peer spoke as a process without a place.
+    /// Records a message from a process that has no place in the configuration.
     pub(super) fn note_fresh(&mut self, now: Now, from: Sender, out: &mut impl Outbox<W>) {
         let place = from.server.place();
         self.memory.fresh[place] = Some((from.incarnation, now.local));
@@ -79,7 +80,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// A member tells of an instance: whether this process may join it.
+    /// Whether this process may join the instance that a member has reported.
     pub(super) fn may_join(&mut self, instance: Instance, out: &mut impl Outbox<W>) -> bool {
         let remembered = self.memory.remembered;
         if remembered == Instance::NONE || remembered == instance {
@@ -92,7 +93,7 @@ impl<W: Copy> Core<W> {
         false
     }
 
-    /// Whether a process without a place is a second one: who stands there was heard since it first spoke.
+    /// Whether a process without a place is a duplicate: the member at that place was heard after the process appeared.
     pub(super) fn is_second(&self, from: Sender) -> bool {
         let (inc, since) = self.memory.appeared[from.server.place()];
         inc == from.incarnation && self.peers[from.server.place()].heard > Some(since)
@@ -116,7 +117,7 @@ impl<W: Copy> Core<W> {
         (0..self.settings.servers).filter(is_lost).count()
     }
 
-    /// A part of every round: notes that the instance is certain, or that it is lost.
+    /// Runs every round, and detects when the instance becomes certain or is lost.
     pub(super) fn remember(&mut self, now: Now, out: &mut impl Outbox<W>) {
         if self.is_member() {
             let entered = self.acks.as_ref().map_or(0, |acks| acks.entered()) | (1 << self.settings.me.place());
@@ -129,7 +130,7 @@ impl<W: Copy> Core<W> {
             return;
         }
         if self.is_member() && self.memory.remembered == Instance::NONE && self.ledger.delivered() == 0 {
-            // Nothing was ordered in it, by anybody.
+            // No server has ordered anything in this instance.
             self.give_up(GaveUp::Unused, out);
             return;
         }
@@ -137,7 +138,7 @@ impl<W: Copy> Core<W> {
         out.event(Event::Lost { instance: self.instance() });
     }
 
-    /// Bit k: place k is left out of genesis.
+    /// Whether `server` is left out of genesis.
     pub(super) fn left_out(&self, server: ServerId) -> bool {
         self.settings.terms.vacant & (1 << server.place()) != 0
     }

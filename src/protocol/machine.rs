@@ -1,12 +1,12 @@
 //! The protocol core of one server: datagrams, requests and time in; datagrams, answers and timers out.
 //!
-//! **Why.** No I/O inside, so the same code runs under the engine and under the simulator, and every run can be
-//! replayed. The caller's duties: hand in authenticated datagrams and validated requests, then call [`Core::turn`] once
-//! per round of its loop, and again at the time it returned at the latest.
-//! **Invariants**: entries stamped in a round are in a closed frame before any header or delivery of that round, so a
-//! promise never overtakes what it speaks of; nothing is allocated after [`Core::new`].
-//! **Limits**: [`Settings::inflight`] own requests under way, [`Settings::frames`] bytes of frames; full is refused as
-//! `overloaded` and counted.
+//! **Why.** The core does no I/O, so the same code runs under the engine and under the simulator, and every run can be
+//! replayed. The caller passes in authenticated datagrams and validated requests. It then calls [`Core::turn`] once per
+//! round of its loop, and no later than the time that the previous call returned.
+//! **Invariants**: the entries stamped in a round are in a closed frame before that round sends a header or delivers,
+//! so a promise never overtakes the entries it covers. Nothing is allocated after [`Core::new`].
+//! **Limits**: [`Settings::inflight`] own requests in flight, [`Settings::frames`] bytes of frames. Beyond that,
+//! requests are refused as `overloaded` and counted.
 //! **Not here**: which requests are taken (`admit`); the rules themselves: `normal` (R-STAMP to R-TAKE), `merge` (R-DELIVER), `repair` (PULL, ASK),
 //! `genesis`, `epoch` (what changes when a server falls silent).
 use super::acks::Acks;
@@ -43,7 +43,7 @@ pub use events::{Event, Step};
 pub use io::{Now, Outbox, Refused, Request, Sender, To};
 pub use settings::Settings;
 
-/// One server's protocol. `W` says where an answer goes; it is the caller's.
+/// One server's protocol state machine. `W` is the caller's type for the destination of an answer.
 ///
 /// # Call order
 /// The caller works in rounds. In each round it:
@@ -80,7 +80,7 @@ pub struct Core<W> {
     pub(super) hlc: Hlc,
     pub(super) pace: Pace,
     pub(super) ledger: Ledger,
-    /// What is answered before it is certain, if anything ever is.
+    /// The predicted records behind provisional answers, if those are enabled.
     pub(super) overlay: Option<Box<Overlay>>,
     pub(super) inflight: Inflight<W>,
     pub(super) flow: Box<flow::Control>,
@@ -92,11 +92,11 @@ pub struct Core<W> {
 }
 
 impl<W: Copy> Core<W> {
-    /// A request of a client. Answered at once if the ledger has its answer, joined if it is under way, else stamped
-    /// (R-STAMP) into the frame of this round.
+    /// Handles a client's request. Answers at once if the ledger has the answer, attaches a retry to the request in
+    /// flight, and otherwise stamps the request (R-STAMP) into this round's frame.
     ///
     /// # Panics
-    /// If what was stamped finds no place among those under way: a defect, and the order is at stake.
+    /// If a stamped request does not fit into the in-flight table. That is a bug that endangers the order.
     pub fn request(&mut self, now: Now, request: &Request<'_>, waiter: W, out: &mut impl Outbox<W>) {
         let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
         if let Some((why, is_final, retry_after)) = self.unwilling(request) {
@@ -106,13 +106,12 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// A datagram of a peer, authenticated: who sent it, its body. Messages that do not parse are counted and dropped.
+    /// Handles an authenticated datagram from a peer. Messages that do not parse are counted and dropped.
     ///
-    /// Frames are taken before the header they came with: the header's promise speaks of them.
+    /// Frames are processed before the header they came with, because its promise refers to them.
     ///
-    /// True if it shows that its sender lives: its header is newer than all that this process sent before, or there is no
-    /// configuration yet in which anybody could be missed. What anybody may have kept and sent again shows nothing, nor
-    /// what another overtook.
+    /// Returns true if the datagram proves its sender alive: its header is the newest from that process, or there is no
+    /// configuration yet in which a server could be suspected. A replayed or overtaken datagram proves nothing.
     pub fn datagram(&mut self, now: Now, from: Sender, stamps: Stamps, body: &[u8], out: &mut impl Outbox<W>) -> bool {
         if from.server == self.settings.me || from.server.place() >= self.settings.servers {
             self.stranger(now, from, body, out);
@@ -136,7 +135,7 @@ impl<W: Copy> Core<W> {
                     heard |= self.hear(now, from, stamps, &got);
                     header = Some(got);
                 }
-                // It comes behind the header that it was sent with, and says no more than that of now.
+                // A sketch follows its header. If the header is stale, so is the sketch.
                 Ok(PeerMessage::Sketch(_)) if !heard => {}
                 Ok(PeerMessage::Frame(frame)) => {
                     repeated |= self.accept(now, from.server, stamps, &frame, out) == Some(Acceptance::Duplicate)
@@ -155,15 +154,16 @@ impl<W: Copy> Core<W> {
             self.take(now, &header, header.from == from.server, out);
         }
         if repeated {
-            // R-ACCEPT: its sender has not heard that it is held. Once, however many of its frames were held.
+            // R-ACCEPT: the sender has missed the acknowledgement. Send one header, however many frames were
+            // duplicates.
             self.broadcast.owe_header(from.server);
         }
         heard
     }
 
-    /// Ends a round: closes the frame of this round, speaks, delivers what may be delivered, repairs what is missing.
-    /// `more_input`: more is waiting, so an acknowledgement may wait for a frame to ride on. Returns when to call again
-    /// at the latest.
+    /// Ends a round: closes the round's frame, sends frames and headers, delivers entries, and repairs gaps.
+    /// `more_input` means that more input is waiting, so an acknowledgement may wait for the next frame. Returns the
+    /// latest time for the next call.
     pub fn turn(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         let again = self.turn_of_order(now, more_input, out);
         again.min(self.paths_turn(now, out))
@@ -176,7 +176,7 @@ impl<W: Copy> Core<W> {
         }
         let join_at = self.join_turn(now, out);
         if self.configuration.is_none() {
-            // It has given itself up.
+            // The process has discarded its state.
             return now.local;
         }
         let offers_at = self.offers_turn(now, out).min(self.idle_turn(now));
@@ -195,7 +195,8 @@ impl<W: Copy> Core<W> {
         self.acknowledge();
         let speak_at = self.speak(now, more_input, out);
         self.pay_headers(now, out);
-        // What earlier rounds delivered: so whoever looks at a core between rounds sees every frame at least once.
+        // Discard only frames that earlier rounds delivered, so that an observer between rounds sees every frame at
+        // least once.
         self.discard();
         let deliver_at = if self.deliver(now, out) {
             LocalTime::NEVER
@@ -212,7 +213,8 @@ impl<W: Copy> Core<W> {
         again
     }
 
-    /// A fresh process: it remembers nothing, draws an incarnation and waits for genesis. Takes all its memory here.
+    /// Creates a fresh core, which has no state, picks a random incarnation and waits for genesis. Allocates all its
+    /// memory here.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         let mut rng = fastrand::Rng::with_seed(settings.seed);
@@ -255,7 +257,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Memory a core of these settings takes, in bytes, as far as its tables go.
+    /// The size in bytes of the tables of a core with these settings.
     #[must_use]
     pub fn memory(settings: &Settings) -> usize {
         Streams::memory(settings)
@@ -269,7 +271,7 @@ impl<W: Copy> Core<W> {
             + body_max(PAYLOAD_MAX)
     }
 
-    /// What this server says of itself in every envelope.
+    /// The sender fields that this server puts in every envelope.
     #[must_use]
     pub fn sender(&self) -> Sender {
         let speaks = self.settings.speaks.without(if self.quiet.consents() { Speaks::NOTHING } else { Speaks::QUIET });
@@ -289,7 +291,7 @@ impl<W: Copy> Core<W> {
         self.configuration.as_ref()
     }
 
-    /// This process stands in the configuration it entered, so it may acknowledge and order.
+    /// Whether the current configuration names this process, so that it may acknowledge and order.
     #[must_use]
     pub fn is_member(&self) -> bool {
         let held = self.configuration.as_ref();
@@ -314,7 +316,7 @@ impl<W: Copy> Core<W> {
         self.acks.as_ref()
     }
 
-    /// What was counted.
+    /// The counters.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.counters
@@ -332,26 +334,26 @@ impl<W: Copy> Core<W> {
         self.inflight.len()
     }
 
-    /// Stops admitting requests; what is held is finished.
+    /// Stops admitting requests. Requests in flight are still completed.
     pub fn drain(&mut self) {
         self.draining = true;
     }
 
-    /// It was asked to leave.
+    /// Whether this server was asked to leave.
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.draining
     }
 
-    /// Everything this server held for its clients is answered, and its peers were sent the acknowledgements and the
-    /// promise that theirs wait for.
+    /// Whether this server has answered all its requests, and has sent the acknowledgements and the promise that its
+    /// peers' requests wait for.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.draining && self.inflight.is_empty() && !self.broadcast.is_header_waiting()
     }
 
-    /// It was asked to leave, and all that it stamped is delivered: from now on its stream may be closed where it is, and
-    /// nobody waits for what it might have said. Flagged as `draining` in its headers.
+    /// Whether this server was asked to leave and has delivered all its own entries. Its stream may then be closed at
+    /// its current length, and no peer needs to wait for it. Headers carry this as the `draining` flag.
     pub(super) fn leaves(&self) -> bool {
         let is_delivered = || self.streams.own().is_none_or(|own| own.head().is_none());
         self.draining && self.inflight.is_empty() && !self.streams.has_backlog() && is_delivered()
@@ -362,7 +364,8 @@ impl<W: Copy> Core<W> {
         self.send_within(self.settings.body_max, to, out, write);
     }
 
-    /// The same with a body of so many bytes at most: a frame of another server may be longer than this one's datagrams are.
+    /// Like `send`, with a body of at most `most` bytes. Another server's frame may be longer than this server's
+    /// datagrams.
     pub(super) fn send_within(
         &mut self,
         most: usize,
@@ -381,7 +384,7 @@ impl<W: Copy> Core<W> {
 }
 
 fn planted_ledger(settings: &Settings) -> Ledger {
-    // The tables are laid out by a random number, so that no client can choose ids that crowd them.
+    // The tables use a random hash seed, so that no client can choose ids that collide.
     let ledger = Ledger::seeded(settings.limits, settings.table_seed);
     #[cfg(test)]
     let ledger = {

@@ -1,15 +1,16 @@
-//! The bound kept up while the core runs: delays sampled, sketches published, D worked out anew, completions counted.
+//! Keeps the bound D up to date: samples delays, publishes sketches, recomputes D and counts completions.
 //!
-//! **What a sample is.** How long a datagram was on its way (the kernel's receive stamp less the send stamp, at most the
-//! round trip that the header's echo shows), and how long it then lay here unread, by this host's clock alone. Whoever waits
-//! for a server waits for both: on a shared machine the second is the longer one by far.
-//! **What is no sample.** What is not newer than all that came from that process before: a replay, by whomever, or what
-//! another overtook. What lay unread for longer than the longest D: that process was away, others went on without it,
-//! and no D could have covered it. Anything while either clock is not trusted: the caller says so ([`Core::set_clock`]), it
-//! was seen to step ([`Steady`]), or its owner says so; links begin anew when trust returns.
-//! **Cost**: a few divisions and one counter a datagram; once in 100 ms the sketches of the own links and the worst pair of
-//! them: 30 us a server of three, 130 us of seven, on a virtual processor of 2.6 GHz.
-//! **Not here**: what D means to who waits (`epoch::suspect`), the arithmetic (`bound`).
+//! **Samples.** A sample is a datagram's transit time plus the time it then waited unread. Transit time is the kernel's
+//! receive stamp minus the send stamp, capped at the round trip that the header's echo shows. The unread time uses this
+//! host's clock alone. A peer that waits for this server waits for both, and on a shared machine the unread time is far
+//! longer.
+//! **Not sampled.** A datagram that is not the newest from its process: it was replayed or overtaken. Unread time above
+//! the maximum D: the process was stalled, the others continued without it, and no D could have covered that. Any
+//! datagram while either clock is untrusted, because the caller says so ([`Core::set_clock`]), it stepped ([`Steady`]),
+//! or its owner says so. A link's statistics restart when trust returns.
+//! **Cost**: a few divisions and one counter per datagram. Every 100 ms a server computes the sketches of its links and
+//! the worst pair of them. That takes 30 us with three servers and 130 us with seven, on a 2.6 GHz virtual processor.
+//! **Not here**: how D is used as a timeout (`epoch::suspect`), the arithmetic (`bound`).
 use super::bound::histogram::Delays;
 use super::bound::quantile::SAMPLES_MIN;
 use super::bound::{Bound, BoundTerms, Hops, PUBLISH_EVERY};
@@ -27,11 +28,11 @@ use alloc::vec::Vec;
 /// What is done about a server that keeps the order waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Insurance {
-    /// Nothing: all wait until it speaks again.
+    /// Nothing: all servers wait until it responds again.
     Off,
-    /// It is suspected after this, whatever delays are.
+    /// It is suspected after this fixed time, regardless of measured delays.
     Fixed(Span),
-    /// It is suspected after D, as delays show it.
+    /// It is suspected after D, which is computed from measured delays.
     Measured,
 }
 
@@ -40,42 +41,42 @@ pub enum Insurance {
 pub struct Stamps {
     /// When it was sent, by its sender's clock.
     pub sent: Timestamp,
-    /// When it came to this host, by this server's; when it was read, if nothing says more.
+    /// When it reached this host, by this server's clock; or when it was read, if nothing better is known.
     pub received: Timestamp,
 }
 
-/// Most frames of one acknowledgement that are counted.
+/// Maximum number of frames sampled from one acknowledgement.
 const ACKNOWLEDGED_MAX: u64 = 64;
-/// Two clocks of one host drift apart by less than this between two looks, unless one is set.
+/// Between two checks, two clocks of one host drift apart by less than this, unless one is stepped.
 const STEP: u64 = 1_000_000;
-/// How long a clock that was set is not trusted: so long it must not be set again.
+/// After a step, a clock is untrusted until it has run this long without another.
 const SETTLE: Span = Span::millis(50);
 
-/// Whether the cluster clock runs as the local one does.
+/// Detects steps of the cluster clock by comparing it with the local clock.
 #[derive(Clone, Copy, Debug, Default)]
 struct Steady {
-    /// The one less the other, as it usually is, and as it was at one look that did not agree.
+    /// Cluster time minus local time: the usual offset, and the offset of a single check that disagreed.
     usual: Option<u64>,
     odd: Option<u64>,
     looked: LocalTime,
     /// Not trusted until then.
     until: LocalTime,
-    /// What this look showed fits.
+    /// Whether the last check matched the usual offset.
     fits: bool,
 }
 
-/// What a look at the clocks showed.
+/// The result of comparing the two clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Look {
     Fits,
-    /// This reading is of no use: it was made in two pieces, or a step begins.
+    /// The reading is unusable: it was interrupted between the two clocks, or it is the first sign of a step.
     Odd,
     /// The clock was set.
     Stepped,
 }
 
 impl Steady {
-    /// A look at both clocks; another at the same time changes nothing.
+    /// Compares the two clocks. A second call with the same local time changes nothing.
     fn look(&mut self, now: Now) -> Look {
         if self.looked == now.local && self.usual.is_some() {
             return if self.fits { Look::Fits } else { Look::Odd };
@@ -107,29 +108,29 @@ impl Steady {
     }
 }
 
-/// What is measured.
+/// The state of delay measurement.
 #[derive(Debug)]
 pub(super) struct Measure {
     bound: Bound,
-    /// By place: how long own frames took to be acknowledged, and the point that 1 % exceed, if it is known.
+    /// By place: how long own frames took to be acknowledged, and the 99th percentile of that, if known.
     acknowledged: Vec<Delays>,
     waits: [Option<Span>; SERVERS_MAX],
     parts: BoundTerms,
     steady: Steady,
-    /// What the caller says of cluster time here.
+    /// Whether the caller trusts cluster time on this server.
     trusted: bool,
     /// Bit k: place k says that its clock is not to be trusted.
     distrusted: u8,
     /// By place: the largest eta it states.
     etas: [Span; SERVERS_MAX],
-    /// What came before that lay unread while this process was away.
+    /// Datagrams received before this time waited unread while this process was stalled.
     away: Timestamp,
     /// The incarnations whose links these are.
     of: [super::Incarnation; SERVERS_MAX],
-    /// What the paper's rule would have done, and the D it is in force with; none: it is not.
+    /// The Case 2 counter, and the D that it uses; `None` while the paper's rule is not in force.
     case2: Case2,
     ruling: Option<Span>,
-    /// For how long something had lain unread when this round began to read; none: it has read nothing yet.
+    /// How long input had waited unread when this round began to read; `None` before the round's first datagram.
     unread_ns: Option<u32>,
 }
 
@@ -155,13 +156,13 @@ impl Measure {
         }
     }
 
-    /// A datagram of a peer is read: the first of a round tells since when there was something to read.
+    /// Notes that a peer's datagram is read. The first one of a round shows how long input has been waiting.
     pub(super) fn note_read(&mut self, now: Now, stamps: Stamps) {
         let since = || u32::try_from(now.clock.since(stamps.received).get()).unwrap_or(u32::MAX);
         self.unread_ns.get_or_insert_with(since);
     }
 
-    /// How a frame came that is read now, in a datagram of `from`.
+    /// Describes the arrival of a frame that is read now, in a datagram from `from`.
     pub(super) fn came(
         &self,
         now: Now,
@@ -176,7 +177,8 @@ impl Measure {
         } else if stream.is_complete() && lay > stamps.received.since(stamps.sent) {
             Cause::Sender
         } else {
-            // Or others are known to hold it: then the copy that was sent with theirs is lost or late.
+            // This includes a frame that other servers are known to hold: the copy sent along with theirs was lost or
+            // late.
             Cause::Link
         };
         Came { at: now.local, unread_ns: self.unread_ns.unwrap_or_default(), cause }
@@ -187,7 +189,7 @@ impl Measure {
         2 * servers * Delays::bytes() + size_of::<Self>()
     }
 
-    /// A configuration was entered: the links of a process that is new at its place begin anew.
+    /// On entering a configuration, resets the link statistics of every place that has a new incarnation.
     pub(super) fn enter(&mut self, entered: &Configuration) {
         for (place, of) in self.of.iter_mut().enumerate().take(entered.servers()) {
             let Some(server) = ServerId::from_place(place) else { continue };
@@ -220,7 +222,7 @@ pub(super) struct Timing {
 }
 
 impl<W: Copy> Core<W> {
-    /// D: how long a promise takes at most, but for one time in ten thousand. None: nobody is ever suspected.
+    /// D: the time within which all but one in ten thousand promises arrive. `None` if servers are never suspected.
     #[must_use]
     pub fn bound(&self) -> Option<Span> {
         let bound = match self.settings.insurance {
@@ -231,7 +233,7 @@ impl<W: Copy> Core<W> {
         bound.filter(|_| self.settings.servers > 1)
     }
 
-    /// D as it was worked out last, whether it is waited for or not, and its parts.
+    /// The latest computed D and its terms, whether or not it is used as the timeout.
     #[must_use]
     pub fn bound_parts(&self) -> BoundTerms {
         self.measure.parts
@@ -254,8 +256,8 @@ impl<W: Copy> Core<W> {
         self.settings.insurance = insurance;
     }
 
-    /// What cluster time is worth here: whether it is trusted, and by how much it and a peer's may differ at most. While it
-    /// is not, waits are by the local clock alone, and twice as long.
+    /// Sets whether cluster time is trusted here, and its maximum difference from a peer's. While it is untrusted,
+    /// timeouts use the local clock alone and are doubled.
     pub fn set_clock(&mut self, trusted: bool, eps: Span) {
         if trusted && !self.measure.trusted {
             self.measure.bound.restart();
@@ -269,12 +271,12 @@ impl<W: Copy> Core<W> {
         self.measure.trusted
     }
 
-    /// Whether the cluster clock is trusted: by the caller, and not seen to step of late.
+    /// Whether the caller trusts the cluster clock, and the clock has not stepped recently.
     pub(super) fn trusts_clock(&self, now: Now) -> bool {
         self.measure.trusted && self.measure.steady.is_trusted(now.local)
     }
 
-    /// Looks whether the cluster clock was set.
+    /// Checks whether the cluster clock has stepped. Returns whether this reading can be trusted.
     pub(super) fn look_at_clock(&mut self, now: Now) -> bool {
         let look = self.measure.steady.look(now);
         if look == Look::Stepped {
@@ -285,7 +287,7 @@ impl<W: Copy> Core<W> {
         look == Look::Fits && self.trusts_clock(now)
     }
 
-    /// A datagram of the process that stands at its place was read, whose own header is newer than any read before.
+    /// Samples the delay of a member's datagram. Its header must be the newest from that member so far.
     pub(super) fn sample(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) {
         let me = self.settings.me.place();
         let trusted = self.look_at_clock(now);
@@ -311,7 +313,7 @@ impl<W: Copy> Core<W> {
         }
         let echoed = header.echo.as_slice().get(me).copied().filter(|echo| echo.get() > 0);
         if echoed.is_some_and(|echo| echo > stamps.received) {
-            // It heard what is yet to be said: a clock was set that had said so before.
+            // The echo is from the future, so a clock was set back since the echoed header was sent.
             return;
         }
         let lain = |span: Span| Span::new(span.get().saturating_add(unread.get()));
@@ -319,9 +321,9 @@ impl<W: Copy> Core<W> {
         bound.sample(from, lain(stamps.received.since(stamps.sent)), round_trip, now.local);
     }
 
-    /// A peer acknowledges own frames: how long each took since it was stamped. One acknowledgement of many frames is late
-    /// for all of them, so each counts. Not those of who was suspected, or has no stream: it was away and not slow, and a
-    /// server that flaps would have all wait longer for it (S35).
+    /// Records how long after stamping a peer acknowledged each of this server's frames. A late acknowledgement delays
+    /// all frames it covers, so each one counts. Skips a peer that was suspected or has no stream: it was absent, not
+    /// slow, and a flapping server would otherwise lengthen the timeouts of all (S35).
     pub(super) fn note_acknowledged(&mut self, now: Now, from: ServerId, held: &[FrameNo]) {
         let (Some(own), Some(acks)) = (self.streams.own_row(), &self.acks) else { return };
         let before = acks.of(from).get(own).copied().unwrap_or_default();
@@ -331,7 +333,7 @@ impl<W: Copy> Core<W> {
         if open & (1 << from.place()) == 0 {
             return;
         }
-        // What was stamped before the configuration was entered could not be acknowledged in it.
+        // Frames stamped before the configuration was entered could not be acknowledged in it until then.
         let since = self.watch.since().max(self.peers[from.place()].back);
         let mut s = before.max(FrameNo::new(through.get().saturating_sub(ACKNOWLEDGED_MAX))).next();
         while s <= through {
@@ -343,12 +345,12 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// What 1 % of a peer's acknowledgements exceed, if enough are known.
+    /// The 99th percentile of a peer's acknowledgement delay, if there are enough samples.
     pub(super) fn acknowledged_in(&self, server: ServerId) -> Option<Span> {
         self.measure.waits.get(server.place()).copied().flatten()
     }
 
-    /// SKETCH.
+    /// Handles SKETCH.
     pub(super) fn take_sketch(&mut self, now: Now, from: Sender, got: &Sketch) {
         if !self.is_named(from) {
             return;
@@ -366,7 +368,7 @@ impl<W: Copy> Core<W> {
         self.measure.bound.parts(counted, eta, now.local)
     }
 
-    /// Works D out anew when it is time to, and tells the others how long their datagrams take. Returns when to look again.
+    /// When due, recomputes D and tells the peers how long their datagrams take. Returns when to call again.
     pub(super) fn measure_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if self.settings.servers == 1 {
             return LocalTime::NEVER;
@@ -389,13 +391,13 @@ impl<W: Copy> Core<W> {
         now.local.plus(PUBLISH_EVERY)
     }
 
-    /// The sketches of the own links, as many to a datagram as fit.
+    /// Broadcasts the sketches of this server's links, as many per datagram as fit.
     fn tell_sketches(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let mut header = self.header(now);
         let room = self.settings.body_max.saturating_sub(header.len() + HEAD_LEN) / (Sketch::LEN + HEAD_LEN);
         let told = self.measure.bound.sketches().count();
         for first in (0..told).step_by(room.max(1)) {
-            // Each its own `sent`: what is no newer than the one before is not taken.
+            // Each datagram needs its own `sent`, because receivers ignore one that is not newer than the last.
             header = if first == 0 { header } else { self.header(now) };
             self.send(To::Others, out, |body, core| {
                 let mut fits = header.put(body);
@@ -411,8 +413,8 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Once a round, before anything is delivered in it: the paper's rule is in force at a member that trusts its clock and
-    /// knows D, whatever is done about silent servers here.
+    /// Updates the Case 2 counter once per round, before delivery. The paper's rule is in force at any member that
+    /// trusts its clock and knows D, in every insurance mode.
     pub(super) fn set_rule(&mut self, now: Now) {
         self.measure.unread_ns = None;
         let known = self.measure.parts.hops.is_some() || matches!(self.settings.insurance, Insurance::Fixed(_));
@@ -437,7 +439,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// An entry is delivered: whether it took longer than D, by the clock that stamped it and by this host's own; and whether
+    /// Counts a delivered entry: whether it took longer than D (by its time stamp or by the local clock), and whether
     /// the paper's rule would have ordered it too early.
     #[inline]
     pub(super) fn count_completion(&mut self, now: Now, ts: Timestamp, timing: &Timing) {
@@ -481,7 +483,7 @@ mod tests {
         assert!(steady.is_trusted(LocalTime::new(100_000)));
     }
 
-    /// A reading made in two pieces is not used; a clock that was set is not trusted for a while, and then again.
+    /// An interrupted reading is ignored. A clock that stepped is untrusted for a while, then trusted again.
     #[test]
     fn one_odd_reading_is_left_out_and_a_step_is_noticed_at_the_second() {
         let mut steady = Steady::default();

@@ -24,7 +24,7 @@ pub enum Blocked {
     Nothing,
     /// A closed stream lacks its next frame, which may hold the smallest entry of all.
     Lacking {
-        /// Which stream, by its place among those held.
+        /// The stream's index among the held streams.
         row: usize,
     },
     /// The entry at the head of this row waits: for a promise of some stream, or to be decided.
@@ -83,8 +83,8 @@ impl<W: Copy> Core<W> {
         Blocked::Head { row, ts, unpromised, undecided }
     }
 
-    /// Whether a majority holds a frame, as far as is known here. A closed stream is decided up to its end, and so is what the
-    /// next configuration builds on: those who have entered that one say no more what they hold in this one.
+    /// Whether a majority is known to hold a frame. A closed stream is decided up to its end. So are the bases of the
+    /// next configuration, which matters because servers that have entered it no longer acknowledge in this one.
     pub(super) fn is_decided(&self, row: usize, frame: FrameNo) -> bool {
         !self.streams.is_open(row)
             || self.acks.as_ref().is_some_and(|acks| frame <= acks.decided(row))
@@ -100,8 +100,8 @@ impl<W: Copy> Core<W> {
         self.streams.smallest().map_or(Blocked::Nothing, |(row, ts)| self.hindrance(row, ts))
     }
 
-    /// R-DELIVER, again and again until it fails, or the caller wants its turn: peers wait for what this server has to say,
-    /// however much there is to deliver. False if there is more.
+    /// Applies R-DELIVER until an entry is blocked or the caller ends the round. Peers wait for this server's headers,
+    /// so a backlog must not prolong the round. Returns false if more entries are deliverable.
     pub(super) fn deliver(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
         assert!(self.streams.is_frame_closed(), "stamped entries must be in the stream before the merge looks at it");
         if self.lacking().is_some() || self.is_taking() {
@@ -113,7 +113,7 @@ impl<W: Copy> Core<W> {
             if !out.goes_on(delivered) || !self.deliver_run(now, row, &mut delivered, out) {
                 return false;
             }
-            // What was delivered may have been the last that is held of a closed stream, and not its last (S39).
+            // The next frame of this closed stream may be missing (S39).
             if !self.streams.is_open(row) && self.lacking() == Some(row) {
                 return true;
             }
@@ -152,7 +152,7 @@ impl<W: Copy> Core<W> {
                 }
             }
             (*delivered, offset) = (*delivered + 1, next);
-            // Without a number nobody waits for an answer.
+            // Control entries have no waiter, so their refusals are never sent.
             let purpose = entry.purpose();
             let outcome = match purpose {
                 Purpose::Order => self.ledger.deliver_with(&entry, share),
@@ -197,7 +197,7 @@ impl<W: Copy> Core<W> {
     #[inline(never)]
     fn finish_own(&mut self, request: RequestNo, outcome: Outcome, foreseen: bool, out: &mut impl Outbox<W>) {
         let Some(waiting) = self.inflight.pop() else {
-            panic!("own entry of request {request} has no place among those under way");
+            panic!("own entry of request {request} is missing from the in-flight table");
         };
         assert_eq!(waiting.key.request, request, "own entries and those under way are out of step");
         self.flow.leave(waiting.share);
@@ -206,7 +206,8 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Answers who waits. Who was told before is told whether that was right (`foreseen`), or what is.
+    /// Answers a waiting client. A client with a provisional answer gets a confirmation if `foreseen`, otherwise a
+    /// correction.
     fn answer(&mut self, waiting: &Waiting<W>, waiter: W, outcome: Outcome, foreseen: bool, out: &mut impl Outbox<W>) {
         let was_told = waiting.told == AnswerState::Provisionally;
         if was_told && foreseen {
@@ -227,8 +228,8 @@ impl<W: Copy> Core<W> {
             }
             Outcome::Refused(why) => {
                 self.idle.note_refusal(why);
-                // A full table of sessions may have room later, a session from the future comes of age, and what has left
-                // the window may have been numbered; all else stays.
+                // Three refusals are not final: a full session table may have room later, a session from the future
+                // becomes valid, and a request that has left the window may have been numbered.
                 let session = waiting.key.session;
                 let early = why == Refusal::SessionUnknown
                     && session.created > self.ledger.time()

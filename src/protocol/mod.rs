@@ -1,73 +1,78 @@
-//! The ordering protocol, pure: messages and time in, messages and timers out.
+//! The ordering protocol as a pure state machine: it takes messages and time, and produces messages and timers.
 //!
 //! # Words
-//! A *server* is a place in the cluster's configuration file; its process is an *incarnation*: a number drawn anew at every
-//! start, since a process that restarts remembers nothing. Each member writes one *stream* of numbered *frames* of *entries*;
-//! what a server holds of a stream is its length, without gaps. A *header* rides on datagrams: a *promise* (nothing at or
-//! below this time stamp follows frame `last` of my stream) and *acknowledgements* (how long I hold every open stream). A
-//! *configuration* says which incarnation fills each place, which streams are open, and where a closed one ends (its *cut*);
-//! each has the number of its *epoch*. A *member* is named by the configuration it has entered; a *learner* follows, and
-//! votes for nothing. A stream's *base* is what whoever enters must hold of it. A majority is one of all n places, whoever is
-//! down. An entry is *decided* if its stream is closed, if it is within a base, or if a majority acknowledged it in the epoch
-//! entered.
+//! - A *server* is a place in the cluster's configuration file. Each run of its process is an *incarnation*, identified
+//!   by a new random number, because a restarted process remembers nothing.
+//! - Each member writes one *stream* of numbered *frames* of *entries*. A stream's length at a server is the number of
+//!   frames that the server holds without a gap.
+//! - Datagrams carry a *header* with a *promise* (no entry at or below this time stamp follows frame `last` of the
+//!   sender's stream) and *acknowledgements* (the length of every open stream at the sender).
+//! - A *configuration* says which incarnation fills each place, which streams are open, and where each closed stream
+//!   ends (its *cut*). Its number is the *epoch*.
+//! - A *member* is a process that is named in the configuration it has entered. A *learner* follows the order but does
+//!   not vote.
+//! - A stream's *base* is the length that a server must hold before it enters the configuration.
+//! - A majority always means a majority of all n places, including those that are down.
+//! - An entry is *decided* if its stream is closed, if it is within a base, or if a majority acknowledged it in the
+//!   current epoch.
 //!
 //! # The rules
 //! | rule | what it says | where |
 //! |---|---|---|
-//! | R-STAMP | An entry's time stamp is above all that this server has stamped, accepted or promised, and not below its clock, as far as that is not ahead of the others'; it is appended to the own open stream, and its frame goes to all. All requests of one round share a frame. | `normal`, [`hlc`] |
+//! | R-STAMP | A server stamps an entry above every time stamp that it has given, accepted or promised, and not below its clock (capped if that runs ahead of the other clocks). It appends the entry to its open stream and broadcasts the frame. All requests of one round share a frame. | `normal`, [`hlc`] |
 //! | R-PROMISE | A header promises, for the own stream up to its last frame, the larger of the clock and all that was stamped or promised before; whoever promised stamps above it. | `speak` |
-//! | R-ACCEPT | A frame is held only if its stream is open, or closed with the frame not past the cut; if it is the next one (what comes early waits); and if its time stamps rise above what is held. The own clock is raised to it. | `normal`, [`stream`] |
-//! | R-ACK | A member acknowledges what it holds without a gap; once it has promised a ballot it acknowledges nothing more in that epoch, and only repeats what it had. | `normal`, [`acks`] |
+//! | R-ACCEPT | A server stores a frame only if the stream is open, or closed with the frame not past the cut; the frame is the next one (early frames wait); and its time stamps are above those already held. The server raises its logical clock to the frame's time stamp. | `normal`, [`stream`] |
+//! | R-ACK | A member acknowledges the frames that it holds without a gap. Once it has promised a ballot, it only repeats its earlier acknowledgements for the rest of the epoch. | `normal`, [`acks`] |
 //! | R-QUIET | While all servers consent, a member acknowledges a frame at once only to its author, and to the others within a beat. An author whose entry is late withdraws its consent. | `quiet` |
-//! | R-TAKE | Acknowledgements count only in the epoch, and of the incarnations, of the receiver's configuration. A promise counts only for the very stream it was made for, and once that stream is held up to the frame it names. | `normal`, [`stream`] |
-//! | R-DELIVER | The smallest undelivered entry by (time stamp, server) is delivered once every open stream has promised past it and it is decided; never while a closed stream lacks a frame below its cut. What the decided next configuration builds on is decided. | [`merge`] |
-//! | R-PROVISIONAL | Only with `insurance.mode = "deadline"`: when the clock shows an entry's time stamp + D and the clocks' error, it is decided, and all smaller ones known here have their places, then it is answered provisionally, as if nothing smaller could come any more. | `provisional` |
-//! | R-CONFIRM | Every entry that was answered so is delivered by R-DELIVER at the same server. If it has just the place foreseen, its client is told so; else all who were told wrongly are told the true answer, as it is delivered. | `provisional`, [`merge`] |
-//! | R-SUSPECT | A server is suspected when an entry waits for its promise for longer than D and the clocks' error, or when it was not heard for that long or four beats. One server's suspicion does nothing. | [`epoch`] (`suspect`), [`bound`] |
-//! | R-FENCE | When a majority suspects the writer of an open stream, or a member asks (PREPARE), a member promises the ballot, acknowledges nothing more in this epoch, and only then reports what it holds. A lower ballot is refused. | [`epoch`] (`fence`) |
-//! | R-CHOOSE | With the reports of a majority the ballot's owner carries on the value of the highest ballot among them; if there is none, bases and cuts are the largest lengths reported, and a new stream begins above every time stamp that any reporter ever accepted. Who is admitted gets a new stream, and its predecessor's is closed. | [`epoch`] ([`epoch::choose`]) |
+//! | R-TAKE | An acknowledgement counts only if its epoch and incarnation match the receiver's configuration. A promise counts only for the stream it was made for, and only once the receiver holds that stream up to the frame the promise names. | `normal`, [`stream`] |
+//! | R-DELIVER | The smallest undelivered entry by (time stamp, server) is delivered once it is decided and every open stream has promised past it, but never while a closed stream lacks a frame below its cut. Once the next configuration is decided, so are the entries within its bases. | [`merge`] |
+//! | R-PROVISIONAL | Only with `insurance.mode = "deadline"`: an entry is answered provisionally, as if no smaller entry could still arrive, once the clock reaches its time stamp + D + the clock error, it is decided, and all smaller entries known here have their places. | `provisional` |
+//! | R-CONFIRM | The server that answered an entry provisionally later delivers it by R-DELIVER. If the entry gets exactly the predicted place, its client gets a confirmation. Otherwise every client with a wrong answer gets the correct one on delivery. | `provisional`, [`merge`] |
+//! | R-SUSPECT | A server is suspected when an entry has waited for its promise for longer than D plus the clock error, or when it has been silent for that long or for eight beats (heartbeat intervals). One server's suspicion alone has no effect. | [`epoch`] (`suspect`), [`bound`] |
+//! | R-FENCE | When a majority suspects the writer of an open stream, or on another member's PREPARE, a member promises the ballot, stops acknowledging in this epoch, and only then reports the lengths it holds. It refuses lower ballots. | [`epoch`] (`fence`) |
+//! | R-CHOOSE | With reports from a majority, the ballot's owner adopts the reported value with the highest ballot. If there is none, bases and cuts are the largest reported lengths, and a new stream begins above every time stamp that any reporter ever accepted. An admitted learner gets a new stream, and its predecessor's stream is closed. | [`epoch`] ([`epoch::choose`]) |
 //! | R-PROPOSE | The owner proposes a value (ACCEPT) only once it holds every base in it. | [`epoch`] (`agree`) |
 //! | R-AGREE | A member accepts a proposal only if its ballot is not below the one promised, and once it holds every base. | [`epoch`] (`agree`) |
-//! | R-LEARN | What a majority accepted under one ballot is the next configuration; so is one that somebody has entered. | [`epoch`] (`agree`) |
-//! | R-ENTER | The next configuration is entered once every base in it is held. Frames past a cut are dropped for good; what this server had there is stamped anew. Streams that stay open go on as they are. | [`epoch`] (`enter`) |
-//! | R-JUMP | No configuration is skipped: who lags by more than are kept, or lacks what all others have dropped (GONE), gives itself up and begins anew. | [`epoch`], `join` |
-//! | R-REMOVED | Who learns that another incarnation has its place gives itself up. | `join` |
-//! | R-SNAP | A snapshot is taken only by who holds nothing, and whole: configuration, clock, streams with what is delivered of each, ledger with sessions, all of one moment. Its taker is a learner, and delivers nothing before it has all. | `join`, [`ledger`] |
+//! | R-LEARN | A value that a majority accepted under one ballot is the next configuration. So is a value that any server has entered. | [`epoch`] (`agree`) |
+//! | R-ENTER | A server enters the next configuration once it holds every base in it. It permanently discards frames past a cut, and stamps its own entries from those frames again. Streams that stay open continue unchanged. | [`epoch`] (`enter`) |
+//! | R-JUMP | No configuration is skipped. A server discards its state and rejoins if it lags by more configurations than the others keep, or needs frames that all others have discarded (GONE). | [`epoch`], `join` |
+//! | R-REMOVED | A process that learns that another incarnation has its place discards its state. | `join` |
+//! | R-SNAP | Only a process without state installs a snapshot, and it installs all of it: configuration, clock, streams with their delivery positions, and ledger with sessions, all from the same moment. The process is a learner, and delivers nothing until the snapshot is complete. | `join`, [`ledger`] |
 //! | R-FRESH | A server takes a peer's datagram only if it is addressed to it, its sender has answered a question of this process and was heard ever since, and its mark is later than that answer's and was not taken before. | [`fresh`] |
 //! | R-RESTORED | A process gives itself up, and draws new randomness, when a peer has heard more from it than it remembers, or its virtual machine was restored. | [`fresh`], `join` |
-//! | R-LIMITS | What the ledger keeps and refuses follows from the limits in force, never from how a server is configured. An entry puts new ones in force, once every member offers them. | `offers`, [`ledger`] |
-//! | R-FINISHED | A stream exists only by a configuration; no frame creates one, so one that is over is not begun again. | `normal`, [`epoch`] |
-//! | R-DISCARD | A frame is dropped once delivered here and held by all; if memory runs short, by all that can be waited for; if there is none left, by a majority of these. What is not delivered here is never dropped. | [`stream`] |
+//! | R-LIMITS | The limits in force, never a server's own settings, determine what the ledger keeps and refuses. An entry puts new limits in force once every member offers them. | `offers`, [`ledger`] |
+//! | R-FINISHED | Only a configuration creates a stream. A frame never does, so a finished stream cannot start again. | `normal`, [`epoch`] |
+//! | R-DISCARD | A server discards a frame once it has delivered it and all servers hold it. If memory runs short, it is enough that all unsuspected servers hold it; if memory is exhausted, that a majority does. A server never discards a frame that it has not delivered. | [`stream`] |
 //!
-//! What delivery then does (numbers, retries, histories) is said by [`ledger`]; how an instance begins, by [`genesis`]; when
-//! numbers may not begin anew, by `lost`. The scenarios (S1 ..) and invariants (I1 ..) named in the code are listed in the
-//! documentation of the simulator (`sim`).
+//! [`ledger`] describes the effects of delivery (numbers, retries, histories), [`genesis`] how an instance begins, and
+//! `lost` when numbering must not restart. The documentation of the simulator (`sim`) lists the scenarios (S1 ..) and
+//! invariants (I1 ..) that the code refers to.
 //!
-//! # The map of this room
-//! | file | what is there |
+//! # Files
+//! | file | contents |
 //! |---|---|
-//! | [`machine`] | one server's core: what goes in, what comes out, its counters |
-//! | `admit`, `speech` | which requests are taken; what the members speak beyond wire version 1 |
-//! | `offers` | settings that servers tell each other, and how the limits in force change |
+//! | [`machine`] | one server's core: its inputs, outputs and counters |
+//! | `admit`, `speech` | admission of requests; the features that members support beyond wire version 1 |
+//! | `offers` | settings that servers exchange, and how the limits in force change |
 //! | `idle` | when idle participants are forgotten, if that is switched on |
-//! | `normal`, [`stream`], [`store`], [`acks`], [`hlc`], [`inflight`] | the normal path: streams, what is held of them and by whom, the clock, who waits for an answer |
+//! | `normal`, [`stream`], [`store`], [`acks`], [`hlc`], [`inflight`] | the normal path: streams, stored frames, acknowledgements, the logical clock, requests in flight |
 //! | `streams`, `peer` | all streams of a server, by row, and the frame that it writes; what it knows of each peer |
 //! | `speak`, `broadcast` | when a server broadcasts, and what it last broadcast |
 //! | [`fresh`], [`addresses`] | in front of the core: which datagrams reach it, and where its peers are |
 //! | `quiet` | when a header goes to the author of a frame alone |
 //! | [`merge`] | delivery |
-//! | `provisional`, `answer` | answers before delivery, and what becomes of them; what an answer is read from |
-//! | [`path`], `paths`, `pieces` | how large a datagram each path carries; what is larger goes in pieces |
-//! | [`repair`], `copies` | what is missing is pulled and asked for; what may be missing elsewhere is sent again or relayed |
+//! | `provisional`, `answer` | provisional answers and their confirmation or correction; the view from which an answer is encoded |
+//! | [`path`], `paths`, `pieces` | the largest datagram that each network path carries; splitting larger ones into pieces |
+//! | [`repair`], `copies` | requesting missing frames and promises; resending and relaying frames that peers may lack |
 //! | [`config`], [`epoch`] | what a configuration is, and the step to the next: suspicion, ballots, choice, entering |
 //! | [`bound`], `measure` | D from measured delays |
-//! | [`case2`] | what the paper's rule would have got wrong |
-//! | [`genesis`], `join`, `lost` | how an instance begins, how a process that remembers nothing joins it, when it is lost |
+//! | [`case2`] | counts the entries that the paper's rule would have misordered |
+//! | [`genesis`], `join`, `lost` | how an instance begins, how a restarted process joins it, and when it is lost |
 //! | [`ledger`] | numbers, sessions, records, pages, snapshots |
-//! | [`plant`] | rules removed, in test builds only |
+//! | [`plant`] | disables single rules, in test builds only |
 //!
-//! **Why pure.** No sockets, threads, clocks or randomness of its own, no std: every run can be replayed from a seed,
-//! and the same code runs under the engine and under the simulator.
+//! **Why pure.** The module uses no std and has no sockets, threads, clocks or randomness of its own. So every run can
+//! be replayed from a seed, and the same code runs under the engine and under the simulator.
 
 pub mod acks;
 pub mod addresses;

@@ -12,9 +12,9 @@ use crate::wire::frame::{EntryView, FrameView};
 use crate::wire::header::Header;
 
 impl<W: Copy> Core<W> {
-    /// Notes that a peer lives, whether it hears this server, how its clock goes, and how long its datagram took. False if
-    /// it is not the process that stands at its place, or this header is no newer than one that it was heard by before: a
-    /// replay, or overtaken on the way.
+    /// Records that a peer is alive, whether it hears this server, its clock, and its datagram's delay. Returns false
+    /// if the configuration does not name the sender, or if the header is not its newest (it was replayed or
+    /// overtaken).
     pub(super) fn hear(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
         if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
             return false;
@@ -32,7 +32,8 @@ impl<W: Copy> Core<W> {
             peer.back = now.local;
         }
         if now.local.since(before) >= Span::new(self.settings.beat.get() * REST_BEATS * 2) {
-            // Once: who is asked in vain must go on to be asked less, and others in its place.
+            // Reset the pull backoff only when a peer returns from silence. Otherwise failed pulls must keep backing
+            // off and move on to other peers.
             self.streams.live_mut().iter_mut().for_each(|stream| stream.pull_anew(now.local));
         }
         let echo = header.echo.as_slice().get(self.settings.me.place()).copied().unwrap_or_default();
@@ -45,8 +46,8 @@ impl<W: Copy> Core<W> {
         if open & (1 << from.server.place()) == 0 {
             self.watch.heard(from.server.place());
         }
-        // RFC 6298's smoothing, of one-way delays: only waits depend on it. Clocks out of step show as long delays,
-        // and waits are clamped where they are used.
+        // Smooth the one-way delay as in RFC 6298. Only timeouts depend on it. Clock offsets look like long delays, so
+        // the timeouts are clamped where they are used.
         let sample = now.clock.since(stamps.sent).get().min(Span::millis(100).get());
         peer.delay = Some(match peer.delay {
             None => (Span::new(sample), Span::new(sample / 2)),
@@ -58,7 +59,7 @@ impl<W: Copy> Core<W> {
         true
     }
 
-    /// Cluster time as it may go into the order: what this server's clock shows, held to what the others' do (S36).
+    /// The cluster time to stamp with: this server's clock, capped by the peers' clocks (S36).
     pub(super) fn pace(&self, now: Now) -> super::Timestamp {
         if self.settings.plant.is(RemovedRule::StampFarAhead) {
             return now.clock;
@@ -85,8 +86,8 @@ impl<W: Copy> Core<W> {
         is_written
     }
 
-    /// R-ACCEPT: a frame is stored iff its stream takes frames here and it is the next of it. What is early waits.
-    /// `None`: its stream takes no frames here.
+    /// R-ACCEPT: stores a frame if and only if its stream accepts frames here and it is the next one. Early frames
+    /// wait. Returns `None` if the stream accepts no frames here.
     pub(super) fn accept(
         &mut self,
         now: Now,
@@ -96,12 +97,12 @@ impl<W: Copy> Core<W> {
         out: &mut impl Outbox<W>,
     ) -> Option<Acceptance> {
         if self.streams.writes(frame.stream()) {
-            // Of the own streams there is nothing to learn.
+            // This server already has every frame of its own streams.
             return None;
         }
         let id = frame.stream();
         let Some(row) = self.streams.row_of(id) else {
-            // Opened by a configuration that is not entered yet, or over long ago.
+            // The stream belongs to a configuration that is not entered yet, or finished long ago.
             self.counters.frames_unknown += 1;
             if id.opened > self.epoch() {
                 self.lags(from);
@@ -114,7 +115,7 @@ impl<W: Copy> Core<W> {
         }
         let past = stream.fin().is_some_and(|fin| frame.number() > fin);
         if past && !self.settings.plant.is(RemovedRule::TakeFramesPastCut) {
-            // R-ACCEPT: past its cut a stream takes nothing any more (S13).
+            // R-ACCEPT: a stream accepts no frames past its cut (S13).
             self.counters.frames_past_cut += 1;
             return None;
         }
@@ -161,9 +162,9 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// R-TAKE: a header's acknowledgements count iff epoch and incarnation are those of the configuration (I9), its
-    /// promise iff its very stream is open here and the prefix is held (S16, S29). What it shows to exist and is
-    /// missing will be pulled.
+    /// R-TAKE: a header's acknowledgements count only if its epoch and incarnation match the configuration (I9). Its
+    /// promise counts only if that same stream is open here and the prefix is held (S16, S29). Missing frames that the
+    /// header reveals will be pulled.
     pub(super) fn take(&mut self, now: Now, header: &Header, first_hand: bool, out: &mut impl Outbox<W>) {
         let Some(configuration) = &self.configuration else { return };
         let epoch = configuration.epoch;
@@ -197,14 +198,14 @@ impl<W: Copy> Core<W> {
                 *later = Some(*header);
             }
         }
-        // News, and the word on whose order is right, are taken from their author alone, not from who relays them.
+        // Take the status and the prefix hash only from their author, not from a relay.
         if named && first_hand {
             self.broadcast.note_woken();
             self.take_news(now, header, out);
         }
     }
 
-    /// The own-part of a header, or an OWN, whoever relays it.
+    /// Takes the promise from a header's own-part or from an OWN. Either may be relayed.
     pub(super) fn take_own_part(&mut self, now: Now, stream: StreamId, last: FrameNo, promise: super::Timestamp) {
         let omega = self.settings.delays.omega;
         let own = self.streams.own_id();
@@ -218,9 +219,9 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Of its news only the newest of an incarnation counts; its prefix hash is compared at every occasion.
+    /// Stores a peer's status if this is its newest header. Compares the prefix hash of every header.
     fn take_news(&mut self, now: Now, header: &Header, out: &mut impl Outbox<W>) {
-        // A ledger that is not whole yet has no order to compare.
+        // While a snapshot is still arriving, the ledger has no order to compare.
         let differs = !self.is_taking() && self.ledger.hash_at(header.ordered).is_some_and(|hash| hash != header.hash);
         let Some(peer) = self.peers.get_mut(header.from.place()) else { return };
         // A time stamp from far ahead would make all later news look stale.
@@ -244,24 +245,25 @@ impl<W: Copy> Core<W> {
         assert!(against < majority, "this server's order differs from a majority's at number {}", header.ordered);
     }
 
-    /// R-DISCARD: a frame is dropped once delivered here and held by every place; by every one that is not suspected, when
-    /// memory gets short; by a majority of places among these, when there is none left. Never one that fewer hold: whoever lacks it
-    /// must begin anew, and if it is one of the last f + 1, the order would be lost with it.
+    /// R-DISCARD: discards a frame once it is delivered here and every place holds it. When memory is short, all
+    /// unsuspected places are enough; when it is exhausted, a majority is. Fewer are never enough: a server that lacks
+    /// the frame must discard its state and rejoin, and if it is one of the last f + 1, the order would be lost.
     pub(super) fn discard(&mut self) {
         let Some(acks) = self.acks.as_ref() else { return };
         let left = self.reopening.left();
         let living = !self.watch.suspects_now() & !left;
-        // Who is heard holds what it acknowledged, also while it is suspected for a promise: that may be late since there is no
-        // room here for the frames before it. Who leaves counts only where too few would be left without it.
+        // A peer that is still heard holds what it acknowledged, even while it is suspected for a late promise: the
+        // promise may be late because this server has no room for the preceding frames. A leaving peer counts only if
+        // there is no majority without it.
         let heard = self.everybody() & !self.watch.silent_now();
         let stay = heard & !left;
         let me = self.settings.me;
         let in_touch = if stay.count_ones() as usize >= self.majority() { stay } else { heard };
-        // Nobody counts on what a learner holds, and less on what those ahead hold too.
+        // No server relies on a learner's frames, or on frames that servers in a later epoch also hold.
         let (is_learner, is_behind) = (!self.is_member(), self.is_behind());
-        // Without insurance nobody who begins anew is ever a member again.
+        // Without insurance, a server that discards its state can never become a member again.
         let begins_anew = self.bound().is_some();
-        // What is to go to everybody twice is kept until it has.
+        // If every frame is sent twice, keep it until all second copies have gone out.
         let always = self.settings.redundancy == super::machine::Redundancy::Always;
         let twice = self.copies.least(self.settings.me, self.settings.servers);
         let own = self.streams.own_row();

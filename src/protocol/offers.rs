@@ -1,17 +1,17 @@
-//! Settings that servers tell each other: which may differ, and how a limit of the ledger changes while the order goes on.
+//! Settings that servers exchange: which of them may differ, and how a ledger limit changes while ordering continues.
 //!
-//! **How.** An operator edits the file on one host after another and restarts each server. Every server says what it is
-//! configured with: that is its *offer*. Once every member offers the same value of a limit, one of them puts an entry into
-//! the order that brings it ([`Limits::entry`]); from that place on it is in force, at every server.
-//! **Why an entry.** Servers enter a configuration at different places of the order, but deliver an entry at one. What a learner
-//! needs to know is in the snapshot that it takes.
-//! **Why all members.** Who offers a limit has tables for it, so nobody has to make room while the order waits. Who is down
-//! counts with what it offered: its successor may still come with the old file.
-//! **Older builds** compare all values and number by what they are configured with. While one takes part, or asks to, values
-//! must be the same everywhere.
-//! **Invariants**: nothing here decides an outcome: two servers that put limits into the order at the same time, or late, cost
-//! an entry; all apply the same.
-//! **Limits**: one offer a place; who is not known is asked every [`ASK_EVERY`].
+//! **How.** An operator edits the file on one host after another and restarts each server. Every server announces its
+//! settings as its *offer*. Once every member offers the same value for a limit, one of them puts an entry with that
+//! value into the order ([`Limits::entry`]). From that position on, the limit is in force at every server.
+//! **Why an entry.** Servers enter a configuration at different positions in the order, but they all deliver an entry
+//! at the same position. A learner gets the limits with its snapshot.
+//! **Why all members.** A server that offers a limit already has tables of that size, so none has to allocate while the
+//! order waits. The last offer of a server that is down still counts, because it may restart with the old file.
+//! **Older builds** compare all values, and number entries by their own settings. While one is a member or asks to
+//! join, the values must be the same everywhere.
+//! **Invariants**: this module decides no outcome. If two servers put limits into the order at once, or one does so
+//! late, that only costs an entry: all servers apply the same entries.
+//! **Limits**: one offer per place. A member whose offer is unknown is asked every [`ASK_EVERY`].
 //! **Not here**: what limits do (`ledger::force`).
 use super::admit::unasked;
 use super::inflight::RequestKey;
@@ -21,31 +21,31 @@ use super::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span, Times
 use crate::wire::Speaks;
 use crate::wire::peer::{Offer, SettingsMismatch, Terms};
 
-/// Offers change once in a while: most rounds cost nothing.
+/// How often offers are checked. They rarely change, so most rounds skip the check.
 const LOOK_EVERY: Span = Span::millis(5);
 /// How often a member whose offer is not known is asked for it.
 const ASK_EVERY: Span = Span::millis(100);
-/// The members put new limits into the order in turn: each so long after the one before it, if that one does not.
+/// Members take turns to put new limits into the order. Each waits this much longer than the one before it.
 const TURN: Span = Span::millis(50);
-/// If they are not in force after so long, they are put into the order again.
+/// If the limits are not in force after this time, they are put into the order again.
 const AGAIN: Span = Span::secs(1);
 
-/// What follows if two servers are configured with different values of a setting that they compare.
+/// The consequence if two servers have different values for a compared setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Differs {
     /// They form no cluster.
     #[default]
     Never,
-    /// Each goes by its own.
+    /// Each server uses its own value.
     Freely,
-    /// It is the limit of the ledger at this place of [`Limits::words`]: the one in force counts.
+    /// The setting is the ledger limit at this index of [`Limits::words`]. The value in force applies.
     Limit(usize),
 }
 
 /// Why a server that is configured differently is kept out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Apart {
-    /// This is the same everywhere, always.
+    /// The setting must always be the same on all servers.
     Always,
     /// It can differ later, but not while servers form their first configuration.
     Forming,
@@ -53,7 +53,7 @@ pub enum Apart {
     Older,
 }
 
-/// The request behind the entry that brings these limits.
+/// Builds the request for the entry that puts these limits in force.
 fn bringing(limits: &Limits) -> Request<'static> {
     let Entry { principal, session, request, tx, .. } = limits.entry(Timestamp::default());
     unasked(RequestKey { principal, session, request }, tx)
@@ -63,7 +63,7 @@ fn bringing(limits: &Limits) -> Request<'static> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Offers {
     of: [(Incarnation, Terms); SERVERS_MAX],
-    /// When this is looked at again at the earliest, and at the latest.
+    /// The earliest and the latest time of the next check.
     look_at: LocalTime,
     again: LocalTime,
     ask_at: LocalTime,
@@ -90,7 +90,7 @@ impl<W: Copy> Core<W> {
         self.configuration.as_ref().and_then(|held| held.incarnation(server)) == Some(Incarnation::default())
     }
 
-    /// The limits that would be in force if all that members offer alike were.
+    /// The limits in force, updated with every value that all members offer.
     fn agreed(&self) -> Option<Limits> {
         let mut words = self.ledger.limits().words();
         for (at, differs) in self.settings.differ.iter().enumerate() {
@@ -108,8 +108,8 @@ impl<W: Copy> Core<W> {
         Limits::from_words(words)
     }
 
-    /// A part of every round: asks for offers that are not known, and puts limits into the order that all offer. Returns when to
-    /// look again.
+    /// Runs every round: asks for unknown offers, and puts limits that all members offer into the order. Returns when
+    /// to call again.
     #[inline]
     pub(super) fn offers_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if now.local >= self.offers.look_at {
@@ -149,7 +149,7 @@ impl<W: Copy> Core<W> {
         ask_at.min(now.local.plus(TURN))
     }
 
-    /// Asks those members for their offer who speak of such, and have not told it.
+    /// Requests the offer of each member that supports offers and has not sent one.
     fn ask_offers(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let lacks = |server: &ServerId| {
             let standing = self.configuration.as_ref().and_then(|held| held.incarnation(*server));
@@ -177,7 +177,7 @@ impl<W: Copy> Core<W> {
         });
     }
 
-    /// OFFER.
+    /// Handles OFFER.
     pub(super) fn offered(&mut self, from: Sender, got: &Offer, out: &mut impl Outbox<W>) {
         if got.inc != from.incarnation || !self.is_member() {
             return;
@@ -188,18 +188,20 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Tells the sender, and the log, if it is configured so differently that they can not work together.
+    /// Whether the sender's settings are incompatible with this server's. Reports a mismatch to the sender and to the
+    /// log.
     pub(super) fn terms_differ(&mut self, now: Now, from: Sender, terms: &Terms, out: &mut impl Outbox<W>) -> bool {
         if self.lacks_quota(from) {
             out.event(Event::PeerTooOld { server: from.server });
             return true;
         }
         let Some((differs, why)) = self.difference(now, from, terms) else {
-            // An older build is told nothing of what was changed, so it waits until there is nothing to be told.
+            // An older build cannot learn of changed limits, so it must wait until the ledger holds no trace of a
+            // change.
             return self.is_member() && !from.speaks.has(Speaks::SETTINGS) && !self.ledger.is_plain();
         };
         if why == Apart::Older && self.others_speak(Speaks::SETTINGS, from.server, now).is_none() {
-            // It asks again, and more is known then.
+            // The peers' features are not known yet. The sender will ask again.
             return true;
         }
         let SettingsMismatch { mine, yours, index } = differs;
@@ -220,10 +222,10 @@ impl<W: Copy> Core<W> {
             both && (!self.is_member() || self.others_speak(Speaks::SETTINGS, from.server, now) == Some(true));
         let mut own = self.settings.terms;
         if !forms {
-            // Which places are left out is the business of those who form an instance.
+            // The list of omitted places matters only during genesis.
             own.vacant = terms.vacant;
         }
-        // Who is told nothing of limits goes by what it is configured with: that must be what is in force.
+        // A build that cannot learn limits uses its own settings, so these must equal the limits in force.
         let in_force = self.ledger.limits().words();
         let theirs = terms.settings.as_slice();
         for ((own, theirs), differs) in own.settings.as_mut_slice().iter_mut().zip(theirs).zip(&self.settings.differ) {
@@ -240,7 +242,7 @@ impl<W: Copy> Core<W> {
             Some(_) => Apart::Older,
         };
         let of_members = || {
-            // An older build takes no longer datagrams than its own: that goes for those of every member.
+            // An older build rejects datagrams longer than its own, so its settings must match those of every member.
             let others = self.others().filter(|server| *server != from.server && !both && self.is_member());
             let mut offers = others.filter_map(|server| self.offer_of(server));
             offers.find_map(|offer| {

@@ -1,89 +1,91 @@
-//! How large a datagram the path to one peer carries: found by probes, as RFC 8899 has it for transports.
+//! Finds the largest datagram that the path to one peer carries, with probes as in RFC 8899 (path MTU discovery).
 //!
-//! **Why.** A tunnel, a VPN or a filter of ICMP makes large datagrams vanish without a word. Frames would vanish with them,
-//! and the order would stop.
-//! **How.** While datagrams longer than [`LEAST`] go to a peer, one of the size in use is tried every [`CHECK`]. Behind each
-//! trial goes a short probe: only when that one is answered does a missing answer say something of the size, and not of a
-//! lost datagram, a dead peer or a busy one. [`MISSES`] in a row, spread over 15 ms, are a hole: from then on only [`LEAST`] is
-//! sent whole, until a search, some sizes at a time, has found the largest that arrives. What a path that carries less than
-//! is configured may carry again is tried every [`RAISE`].
-//! **Invariants**: a size is in use only if it was configured or came back; an answer to a trial before the present ones
-//! counts for nothing.
-//! **Limits**: [`SIZES`] probes a round trip and peer; a peer that answers none is tried [`TRIES`] times, and again at the
-//! earliest after a wait that doubles up to a second. A whole path at rest is sent none.
-//! **Not here**: messages, and what becomes of what is too large (`paths`).
+//! **Why.** A tunnel, a VPN or an ICMP filter can silently drop large datagrams. Their frames would be lost, and the
+//! order would stop.
+//! **How.** While datagrams longer than [`LEAST`] go to a peer, a probe of the current size is sent every [`CHECK`]. A
+//! short probe follows each one. A missing reply counts against the size only if the short probe is answered; otherwise
+//! the cause may be loss, or a dead or busy peer. [`MISSES`] misses in a row, spread over 15 ms, indicate a black hole.
+//! The size then drops to [`LEAST`] until a search, which tries several sizes at a time, finds the largest that
+//! arrives. A path that carries less than the configured size is probed for more every [`RAISE`].
+//! **Invariants**: a size is used only if it was configured or a probe confirmed it. Replies to the probes of an
+//! earlier check or search are ignored.
+//! **Limits**: [`SIZES`] probes per round trip and peer. A peer that answers none is tried [`TRIES`] times, then again
+//! after a backoff that doubles up to a second. An idle path that carries the configured size is not probed.
+//! **Not here**: the messages, and the handling of oversized datagrams (`paths`).
 use super::{LocalTime, Span};
 use crate::wire::{Few, PAYLOAD_MIN};
 
-/// What every path is taken to carry: what each IPv4 host must take (576 bytes), less the longest heads.
+/// The size that every path is assumed to carry: the 576 bytes that each IPv4 host must accept, minus the longest
+/// headers.
 pub const LEAST: usize = 508;
-/// Most probes of a round: sizes to be tried, and the short one.
+/// Maximum number of probes in a round, including the short probe.
 pub const SIZES: usize = 8;
-/// How long large datagrams go without a trial.
+/// The interval between checks while large datagrams are sent.
 pub const CHECK: Span = Span::millis(50);
-/// How often a path is tried that carries less than is configured.
+/// How often a path that carries less than the configured size is probed for more.
 pub const RAISE: Span = Span::secs(10);
-/// Trials in a row that are lost while short ones arrive, before the size is given up.
+/// A size is abandoned after this many consecutive probes are lost while the short ones arrive.
 pub const MISSES: u32 = 5;
 /// How often a peer that answers no probe is tried in a row.
 pub const TRIES: u32 = 4;
 /// The pause after the first trial that was lost; each further one doubles it.
 const PAUSE: Span = Span::millis(1);
-/// How long an answer is waited for, at first and at most.
+/// The initial and the maximum timeout for a reply.
 const PATIENCE: Span = Span::millis(20);
 const PATIENCE_MAX: Span = Span::secs(1);
 
 const _: () = assert!(LEAST < PAYLOAD_MIN);
 
-/// Lengths of datagrams to be sent now, the short one last; their nonces rise by one from the first.
+/// The probes to send now, the short one last. They have consecutive nonces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Round {
     /// The nonce of the first.
     pub first: u64,
-    /// Whole datagrams' bytes.
+    /// The size of each whole datagram, in bytes.
     pub sizes: Few<u16, SIZES>,
 }
 
-/// What is being found out.
+/// The purpose of the current probes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Aim {
     #[default]
     Nothing,
-    /// Whether the size in use still arrives; so many trials were lost.
+    /// Check that the current size still arrives. `misses` counts the lost probes.
     Check { misses: u32 },
-    /// The largest size that arrives, above the one in use and below this. `again`: the sizes of this step were tried once.
-    /// `hopes`: so far nothing more than before has arrived.
+    /// Search for the largest size that arrives, between the current size and `below`. `again`: this step's sizes have
+    /// been tried once. `hopes`: no size larger than before has arrived yet.
     Search { below: usize, again: bool, hopes: bool },
 }
 
-/// One path.
+/// The probing state of the path to one peer.
 #[derive(Clone, Copy, Debug)]
 pub struct Path {
     full: usize,
     carries: usize,
-    /// What was found and told last.
+    /// The size that was last reported.
     told: usize,
     aim: Aim,
     /// The sizes of this step that were tried last.
     sizes: Few<u16, SIZES>,
-    /// The largest that came back since this aim was taken up.
+    /// The largest size confirmed during the current check or search.
     came: usize,
-    /// The nonce that this aim began with, and the next.
+    /// The first nonce of the current check or search, and the next nonce to use.
     since: u64,
     next: u64,
     /// A round is under way.
     waits: bool,
     tries: u32,
     patience: Span,
-    /// Its peer answers nothing: until then no use of it has it tried.
+    /// The peer does not reply, so traffic triggers no probe before this time.
     quiet_until: LocalTime,
-    /// When more than is in use is tried.
+    /// When to probe for a larger size.
     raise_at: LocalTime,
     due: LocalTime,
 }
 
 impl Path {
-    /// A path that is taken to carry what is configured. `nonce` is random, so that no answer to an earlier life counts.
+    /// Creates a path that is assumed to carry the configured size. `nonce` is random, so that replies to an earlier
+    /// incarnation are ignored.
     #[must_use]
     pub fn new(full: usize, nonce: u64) -> Self {
         Self {
@@ -110,7 +112,7 @@ impl Path {
         self.carries
     }
 
-    /// Whether that is less than is configured.
+    /// Whether the path carries less than the configured size.
     #[must_use]
     pub const fn is_narrow(&self) -> bool {
         self.carries < self.full
@@ -122,7 +124,7 @@ impl Path {
         self.due
     }
 
-    /// Another process speaks there, perhaps by another way.
+    /// Schedules a probe because the peer has a new process, whose route may differ.
     pub fn met(&mut self, now: LocalTime) {
         if self.aim == Aim::Nothing {
             (self.quiet_until, self.patience, self.due) = (now, PATIENCE, now);
@@ -143,13 +145,13 @@ impl Path {
             return None;
         }
         if self.waits {
-            // Nothing came back, the short one neither.
+            // No probe was answered, not even the short one.
             self.tries += 1;
             self.patience = Span::new(self.patience.get() * 2).min(PATIENCE_MAX);
             if self.tries >= TRIES {
                 self.quiet_until = now.plus(self.patience);
                 if self.carries != self.told {
-                    // A search ends here that had found nothing yet.
+                    // The search is aborted without a result, so retry it after the backoff.
                     self.raise_at = self.quiet_until;
                 }
                 self.rest();
@@ -167,7 +169,7 @@ impl Path {
         Some(Round { first, sizes })
     }
 
-    /// A probe of so many bytes came back. True if what the path carries is known now, and is not what it was.
+    /// Handles the reply to a probe of size `bytes`. Returns true if the path's size is now known and has changed.
     pub fn came(&mut self, nonce: u64, bytes: usize, now: LocalTime) -> bool {
         let (of_aim, asked) = (nonce.wrapping_sub(self.since), self.next.wrapping_sub(self.since));
         if self.aim == Aim::Nothing || of_aim >= asked || bytes > self.full {
@@ -237,7 +239,7 @@ impl Path {
         sizes
     }
 
-    /// The short probe of a search's round came back: what has not come by now is missing.
+    /// Narrows the search when a round's short probe is answered. Probes still unanswered count as lost.
     fn narrow(&mut self, below: usize, again: bool, hopes: bool, now: LocalTime) -> bool {
         (self.waits, self.due) = (false, now);
         let hopes = hopes && self.came <= self.carries;
@@ -271,7 +273,8 @@ mod tests {
     const FULL: usize = 1_472;
     const TRIP: Span = Span::micros(200);
 
-    /// A path over a link that loses what is longer than `carries`, and of the rest so many in a thousand, either way.
+    /// A path over a link that drops datagrams longer than `carries`, and `loss` per thousand of the others in each
+    /// direction.
     struct Link {
         path: Path,
         carries: usize,
@@ -292,7 +295,7 @@ mod tests {
             self.rng.u32(0..1_000) >= self.loss
         }
 
-        /// Time goes on; `busy`: large datagrams are sent all the while.
+        /// Advances time. If `busy`, large datagrams are sent throughout.
         fn run(&mut self, span: Span, busy: bool) {
             let end = self.now.plus(span);
             while self.now < end {
@@ -367,7 +370,8 @@ mod tests {
         assert_eq!(link.path.carries(), 1_372);
     }
 
-    /// A peer that is dead, or cut off, is no hole; it costs a few probes a second while it is sent to, and none at rest.
+    /// A dead or unreachable peer is not a black hole. It costs a few probes a second under traffic, and none when
+    /// idle.
     #[test]
     fn silent_peer_says_nothing_of_its_path_and_is_asked_ever_less() {
         let mut link = Link::new(0, 0);

@@ -1,10 +1,11 @@
-//! The paths to all peers: probes and their answers, and what is sent where a datagram is too large.
+//! The paths to all peers: sends and answers probes, and splits datagrams that are too large.
 //!
-//! **Why here.** All that a server says to others leaves through [`Core::send`]; so nothing else need know of sizes. What is too
-//! large for a path goes there in pieces: a frame that was built, a snapshot, a report. From then on frames are built, and
-//! put together, so that they fit every path whole.
-//! **Why pieces, not smaller frames alone.** A frame is the same bytes for everybody, and whoever lacks one can follow no further.
-//! **Versions.** Who does not speak [`Speaks::PATHS`] is sent no probe and no piece.
+//! **Why here.** Every message to a peer goes through [`Core::send`], so no other code needs to know about sizes. A
+//! datagram that is too large for a path (an existing frame, a snapshot, a report) is sent in pieces. New frames are
+//! built and packed so that they fit every path whole.
+//! **Why smaller frames are not enough.** A frame has the same bytes for all servers, and a server that lacks one
+//! cannot continue.
+//! **Versions.** A peer that does not support [`Speaks::PATHS`] is sent no probes and no pieces.
 //! **Limits**: those of `path` and `pieces`. **Not here**: how a size is found (`path`).
 use super::machine::{Core, Event, Now, Outbox, Sender, Stamps, To};
 use super::path::{LEAST, Path, Round};
@@ -18,14 +19,14 @@ use crate::wire::{BodyWriter, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, Speaks, body_m
 use alloc::boxed::Box;
 use alloc::vec;
 
-/// The longest body is cut into no more pieces than there may be.
+/// The longest body needs no more than the maximum number of pieces.
 const _: () = assert!(body_max(PAYLOAD_MAX).div_ceil(body_max(LEAST) - Piece::BEFORE) <= PARTS_MAX);
 
 /// All paths of a server.
 #[derive(Debug)]
 pub(super) struct Paths {
     of: [Path; SERVERS_MAX],
-    /// Bit k: a datagram longer than [`LEAST`] went to place k since that was looked at.
+    /// Bit k: a datagram longer than [`LEAST`] went to place k since the last check.
     used: u8,
     /// The longest body that every peer can be sent whole.
     whole: usize,
@@ -33,14 +34,14 @@ pub(super) struct Paths {
     narrow: u8,
     /// When a probe is due.
     due: LocalTime,
-    /// Datagrams cut so far.
+    /// The number of datagrams split so far.
     cut: u64,
     pieces: Pieces,
     scratch: Box<[u8]>,
 }
 
 impl Paths {
-    /// Takes all its memory here.
+    /// Allocates all its memory here.
     pub(super) fn new(servers: usize, longest: usize, rng: &mut fastrand::Rng) -> Self {
         let full = longest + OVERHEAD;
         Self {
@@ -56,7 +57,7 @@ impl Paths {
         }
     }
 
-    /// Memory that takes.
+    /// The number of bytes that `new` allocates.
     pub(super) const fn memory(servers: usize, longest: usize) -> usize {
         Pieces::memory(servers, body_max(PAYLOAD_MAX)) + longest
     }
@@ -69,7 +70,7 @@ impl Paths {
     }
 }
 
-/// A datagram is to go to these places; bit k: place k.
+/// The destinations of a datagram, as a bit mask of places.
 fn bits(to: To, everybody_else: u8) -> u8 {
     match to {
         To::Others => everybody_else,
@@ -84,18 +85,18 @@ impl<W: Copy> Core<W> {
         self.paths.of.get(server.place()).map_or(0, Path::carries)
     }
 
-    /// Who is reached by a path that carries less than is configured; bit k: place k.
+    /// The peers whose paths carry less than the configured size, as a bit mask of places.
     #[must_use]
     pub fn narrow_paths(&self) -> u8 {
         self.paths.narrow
     }
 
-    /// How long a body may be that is made for all: it fits every path whole, if any frame can.
+    /// The maximum length of a broadcast body. It fits every path whole, unless a path is too narrow for a frame.
     pub(super) fn room_for_all(&self) -> usize {
         self.paths.whole.max(body_max(PAYLOAD_MIN)).min(self.settings.body_max)
     }
 
-    /// How long one may be that is made for one peer.
+    /// The maximum length of a body for one peer.
     pub(super) fn room_for(&self, server: ServerId) -> usize {
         body_max(self.carried_to(server)).max(body_max(PAYLOAD_MIN)).min(self.settings.body_max)
     }
@@ -145,7 +146,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Sends a message of a path as it is.
+    /// Sends a path message without splitting it.
     fn say(&mut self, to: ServerId, message: &PathMessage<'_>, out: &mut impl Outbox<W>) {
         let mut scratch = core::mem::take(&mut self.paths.scratch);
         let mut body = BodyWriter::new(&mut scratch);
@@ -155,7 +156,7 @@ impl<W: Copy> Core<W> {
         self.paths.scratch = scratch;
     }
 
-    /// Another process than before is heard at a place, and speaks of paths.
+    /// Schedules a probe if the sender is a new incarnation that supports probes.
     pub(super) fn meet(&mut self, now: Now, from: &Sender) {
         let known = self.peers.get(from.server.place()).is_some_and(|peer| peer.speaks.0 == from.incarnation);
         if !known && self.settings.speaks.and(from.speaks).has(Speaks::PATHS) {
@@ -191,7 +192,7 @@ impl<W: Copy> Core<W> {
         self.paths.due
     }
 
-    /// A datagram about a path, or a piece of another one. True if that one shows that its sender lives.
+    /// Handles a probe, a probe's reply, or a piece. Returns true if a reassembled datagram proves its sender alive.
     pub(super) fn path_datagram(
         &mut self,
         now: Now,
@@ -208,7 +209,7 @@ impl<W: Copy> Core<W> {
             Some(Ok(PeerMessage::Path(PathMessage::Probed(probed)))) => self.probed(now, from.server, probed, out),
             Some(Ok(PeerMessage::Path(PathMessage::Piece(piece)))) => {
                 let Some(whole) = self.paths.pieces.take(from.server, from.incarnation, &piece) else { return false };
-                // A piece of a piece is a defect, and would have this call itself for as long as it likes.
+                // Nested pieces violate the protocol, and would allow unbounded recursion.
                 let is_plain = !PathMessage::is_all_of(whole.body());
                 let lives = is_plain && self.datagram(now, from, stamps, whole.body(), out);
                 self.counters.messages_refused += u64::from(!is_plain);
@@ -230,7 +231,7 @@ impl<W: Copy> Core<W> {
             self.streams.limit_frames(Self::frame_room(self.room_for_all()));
         }
         if carries < before {
-            // What was sent large is lost: it goes again, now in pieces.
+            // The large datagrams were lost. Resend their frames, now in pieces.
             self.copies.anew(self.settings.me, from);
         }
         if is_news {

@@ -5,15 +5,16 @@ use crate::wire::{Speaks, header::Header};
 /// What this server knows of a peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Peer {
-    /// When anything new was last heard of it, if ever.
+    /// When the last new header from the peer arrived, if any.
     pub(super) heard: Option<LocalTime>,
-    /// The newest `sent` of a header that showed it alive, and of which process that was. As that process said it: its
-    /// clock may be far ahead.
+    /// The incarnation and `sent` of the newest header that proved the peer alive. The value is not capped, so it may
+    /// be far ahead.
     pub(super) heard_of: (Incarnation, Timestamp),
-    /// When it was heard again after it had been suspected: what it owed before says nothing of how long it takes.
+    /// When the peer was heard again after being suspected. Acknowledgements of earlier frames do not reflect its
+    /// normal delay.
     pub(super) back: LocalTime,
-    /// The newest `sent` of this server that its headers show it to have heard, and when one showed a newer one than before:
-    /// so who is heard, and does not hear, is known.
+    /// The newest `sent` of this server that the peer has echoed, and when that value last rose. This detects a peer
+    /// that can send but not receive.
     pub(super) echoed: Timestamp,
     pub(super) hears: Option<LocalTime>,
     /// The newest `sent` of its headers: news older than that is stale.
@@ -22,24 +23,24 @@ pub(super) struct Peer {
     pub(super) delay: Option<(Span, Span)>,
     /// Its prefix hash differed from ours at the same number.
     pub(super) hash_differs: bool,
-    /// Of its newest header in the configuration entered.
+    /// The status from its newest header in the current configuration.
     pub(super) news: News,
-    /// Its newest header of a later epoch: taken on entering that.
+    /// Its newest header of a later epoch, to be processed on entering that epoch.
     pub(super) later: Option<Header>,
-    /// What the process in that incarnation speaks beyond wire version 1.
+    /// The peer's incarnation, and the features it supports beyond wire version 1.
     pub(super) speaks: (Incarnation, Speaks),
-    /// When a process that speaks less than this one was last heard from that place.
+    /// When a process that lacks some of this server's features was last heard from that place.
     pub(super) spoke_less: Option<LocalTime>,
 }
 
-/// What a member said last of itself and of others, in the configuration entered.
+/// The latest status that a member reported in the current configuration.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct News {
     /// Bit k: it suspects place k.
     pub(super) suspects: u8,
     pub(super) want_open: bool,
-    /// It has finished what it held, and wants its stream closed.
+    /// It has finished its requests and wants its stream closed.
     pub(super) leaves: bool,
-    /// Its lag, as [`flow::Control::stated`] tells it.
+    /// Its lag, as encoded by [`flow::Control::stated`].
     pub(super) lag: u16,
 }

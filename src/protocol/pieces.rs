@@ -1,27 +1,27 @@
-//! Datagrams that came in pieces, put together again.
+//! Reassembles datagrams that arrive in pieces.
 //!
-//! **Invariants**: a whole is made only of pieces of one datagram of one process; each is handed on once.
-//! **Limits**: [`SLOTS`] datagrams of a peer under construction; one more takes the place of the oldest, whose pieces were lost.
+//! **Invariants**: pieces of different datagrams or processes are never mixed. Each datagram is returned once.
+//! **Limits**: [`SLOTS`] incomplete datagrams per peer. A further one replaces the oldest, whose pieces were lost.
 use super::{Incarnation, SERVERS_MAX, ServerId};
 use crate::wire::path::{PARTS_MAX, Piece};
 use alloc::boxed::Box;
 use alloc::vec;
 
-/// Datagrams of one peer that are put together at a time.
+/// How many datagrams of one peer can be reassembled at a time.
 const SLOTS: usize = 8;
 const _: () = assert!(PARTS_MAX <= u32::BITS as usize);
 
-/// One datagram.
+/// The reassembly buffer of one datagram.
 #[derive(Debug, Default)]
 struct Slot {
     of: Option<(Incarnation, u64)>,
-    /// Of how many pieces, and which are there.
+    /// The number of pieces and the total length. `there` has a bit for each piece received.
     shape: (u8, u16),
     there: u32,
     bytes: Box<[u8]>,
 }
 
-/// Those of all peers.
+/// The reassembly buffers for all peers.
 #[derive(Debug)]
 pub(super) struct Pieces {
     slots: Box<[Slot]>,
@@ -30,20 +30,20 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// For a cluster of so many servers. Takes all its memory here.
+    /// Allocates all buffers for a cluster of `servers` servers.
     pub(super) fn new(servers: usize, body_max: usize) -> Self {
         let slot = || Slot { bytes: vec![0; body_max].into_boxed_slice(), ..Slot::default() };
         let count = if servers > 1 { servers * SLOTS } else { 0 };
         Self { slots: (0..count).map(|_| slot()).collect(), oldest: [0; SERVERS_MAX] }
     }
 
-    /// Memory that takes.
+    /// The number of bytes that `new` allocates.
     pub(super) const fn memory(servers: usize, body_max: usize) -> usize {
         if servers > 1 { servers * SLOTS * (body_max + size_of::<Slot>()) } else { 0 }
     }
 
-    /// Takes a piece. Of the last one that was missing: the whole body, in the memory that [`Pieces::give_back`] wants again, and
-    /// its length.
+    /// Stores a piece. If that completes the datagram, returns the whole body, whose buffer must be returned with
+    /// [`Pieces::give_back`].
     pub(super) fn take(&mut self, from: ServerId, process: Incarnation, piece: &Piece<'_>) -> Option<Whole> {
         let (place, of) = (from.place(), Some((process, piece.id)));
         let own = place * SLOTS..(place + 1) * SLOTS;
@@ -62,12 +62,12 @@ impl Pieces {
         }
         slot.bytes.get_mut(Piece::place(part, parts, whole))?.copy_from_slice(piece.bytes);
         slot.there |= 1 << part;
-        // It stays named, so that a piece which comes twice begins no second one.
+        // The slot keeps its id, so that a duplicate piece does not start the datagram again.
         let is_whole = slot.there.count_ones() as usize == parts;
         is_whole.then(|| Whole { slot: place * SLOTS + at, len: whole, bytes: core::mem::take(&mut slot.bytes) })
     }
 
-    /// The memory of a whole is free again.
+    /// Returns the buffer of a reassembled body to its slot.
     pub(super) fn give_back(&mut self, whole: Whole) {
         if let Some(slot) = self.slots.get_mut(whole.slot) {
             slot.bytes = whole.bytes;
@@ -75,7 +75,7 @@ impl Pieces {
     }
 }
 
-/// A body that is whole again.
+/// A reassembled body.
 #[derive(Debug)]
 pub(super) struct Whole {
     slot: usize,

@@ -1,9 +1,9 @@
-//! Planted faults: one rule removed at a time, to test the tests. Outside test builds there is none, and the
-//! compiler removes the question.
+//! Planted faults: each removes one rule, to test the tests. Outside test builds there are none, and the compiler
+//! removes the checks.
 //!
 //! **Why.** A simulator that finds nothing may be looking at nothing. Each fault below is a rule of the protocol
 //! taken away; a scenario or a run of random schedules has to notice.
-//! **Not here**: faults of the world (loss, crashes, clocks), which are the simulator's.
+//! **Not here**: faults of the environment (loss, crashes, clocks), which the simulator injects.
 
 /// A rule that can be removed in test builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub enum RemovedRule {
     AcceptGaps,
     /// R-TAKE of a promise whose prefix is not held (S16).
     PromiseWithoutPrefix,
-    /// R-TAKE of a promise made for another life of the stream (S29).
+    /// R-TAKE of a promise made for another stream of the same server (S29).
     PromiseOfOtherStream,
     /// R-TAKE of acknowledgements of another epoch or incarnation (I9).
     CountForeignAcks,
@@ -30,7 +30,7 @@ pub enum RemovedRule {
     AcknowledgeFenced,
     /// R-CHOOSE: a new stream may begin anywhere (S5).
     OpenFromZero,
-    /// The same, and R-ACCEPT: what is accepted does not raise the clock, which alone would do as well (S5).
+    /// Like `OpenFromZero`, and R-ACCEPT does not raise the clock, which alone would mask that fault (S5).
     StampAnywhere,
     /// R-CHOOSE: the cut is what the proposer holds (S6).
     CutAtOwnLength,
@@ -40,7 +40,7 @@ pub enum RemovedRule {
     EnterWithoutBase,
     /// R-PROPOSE and R-AGREE without the bases (S9).
     AcceptWithoutBase,
-    /// R-CHOOSE: an accepted value is not carried on (S10a).
+    /// R-CHOOSE: a previously accepted value is not adopted (S10a).
     ForgetAccepted,
     /// R-AGREE: lower ballots are taken too (S10b).
     TakeLowerBallots,
@@ -48,7 +48,7 @@ pub enum RemovedRule {
     TooFewReports,
     /// R-LEARN: votes for several ballots are added up (S10d).
     AddUpBallots,
-    /// R-AGREE: who proposes under a ballot need not own it (S10e).
+    /// R-AGREE: a proposer need not own its ballot (S10e).
     TakeForeignBallots,
     /// R-ENTER: a closed stream goes as far as it is held, past its cut (S13).
     KeepPastCut,
@@ -60,9 +60,9 @@ pub enum RemovedRule {
     ResumePlace,
     /// Learners report, accept and propose, and are counted (S17).
     LearnerVotes,
-    /// R-CHOOSE: who is admitted writes on in its predecessor's stream (S18).
+    /// R-CHOOSE: an admitted learner continues its predecessor's stream (S18).
     ContinueStream,
-    /// GONE is not listened to (S20).
+    /// GONE is ignored (S20).
     IgnoreGone,
     /// R-ACCEPT: streams closed by an earlier epoch take no frames (S22).
     RefuseCarried,
@@ -76,11 +76,11 @@ pub enum RemovedRule {
     LedgerKeepsDuplicates,
     /// The ledger forgets that a session was ended (S50).
     LedgerForgetsEnds,
-    /// Genesis: a pledge is given to whoever asks, again and again (S37).
+    /// Genesis: a server pledges to every coordinator that asks (S37).
     PledgeToAnyone,
-    /// Genesis: the pledges of a majority do (S37).
+    /// Genesis: the pledges of a majority are enough (S37).
     FormByMajority,
-    /// R-CONFIRM: who was told wrongly is told nothing more (S31).
+    /// R-CONFIRM: a wrong provisional answer is never corrected (S31).
     WithholdCorrections,
     /// R-FRESH: every authentic datagram reaches the core (S53).
     TakeReplays,

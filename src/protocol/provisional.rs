@@ -1,18 +1,20 @@
-//! R-PROVISIONAL and R-CONFIRM: answers in time, before they are certain, and what becomes of them.
+//! R-PROVISIONAL and R-CONFIRM: answers at a deadline, before the order is certain, and their confirmation or
+//! correction.
 //!
-//! **Why.** An entry is certain when every open stream has promised past it; when a server has died, that takes a change of
-//! configuration. Who would rather be answered at its time stamp + D and the clocks' error, and be told in the rare case
-//! that it was wrong, is answered from an [`Overlay`]: the entries known here, numbered on in the order of the merge as
-//! if nothing smaller could come any more. All else goes on as without it.
-//! **Why it cannot go unnoticed.** Only decided entries are told of, so every one of them is delivered by R-DELIVER at this
-//! very server, and compared then. If it is as foreseen, its client hears CONFIRMED; else the true answer. Should this
-//! server die before, the client asks another, which answers when it is certain.
-//! **Who asked again is told only what is certain**, and so is a second copy of a request: no two servers, and no two lives
-//! of one, ever give provisional answers to one request, whose confirmations could be taken for each other.
-//! **Invariants**, asserted in release: no entry that was told of is cut off or passed over.
-//! **Limits**: [`Settings::provisional_max`](super::machine::Settings) entries; none while the clock is not trusted, while D
-//! is unknown or at its ceiling, or while the oldest has waited for longer than [`PATIENCE`] times D: nothing gets decided then.
-//! **Not here**: what the next entries would get ([`super::ledger::Overlay`]); D (`bound`).
+//! **Why.** An entry is certain when every open stream has promised past it. After a crash, that takes a change of
+//! configuration. Some users prefer an answer at time stamp + D + the clock error, and a correction in the rare case
+//! that it was wrong. These answers come from an [`Overlay`], which numbers the entries known here in merge order, as
+//! if no smaller entry could still arrive. The rest of the protocol is unaffected.
+//! **Why errors are always noticed.** Only decided entries are answered, so this same server delivers each of them by
+//! R-DELIVER and compares the result. If it matches the prediction, the client gets CONFIRMED, otherwise the correct
+//! answer. If this server dies first, the client asks another, which answers once the place is certain.
+//! **A retry gets only a certain answer**, and so does a second copy of a request. So no two servers or incarnations
+//! ever answer one request provisionally, and confirmations cannot be confused.
+//! **Invariants**, asserted in release: a provisionally answered entry is never cut off or skipped.
+//! **Limits**: [`Settings::provisional_max`](super::machine::Settings) entries. No provisional answers are given while
+//! the clock is untrusted, while D is unknown or at its ceiling, or while the oldest has waited longer than
+//! [`PATIENCE`] times D, which means that nothing is being decided.
+//! **Not here**: predicting the numbers ([`super::ledger::Overlay`]); D (`bound`).
 use super::answer::{Answer, Standing};
 use super::inflight::{AnswerState, RequestKey};
 use super::ledger::{Outcome, Overlay};
@@ -20,22 +22,22 @@ use super::machine::{Core, Insurance, Now, Outbox};
 use super::stream::Next;
 use super::{LocalTime, OrderNo, ServerId, Span, Timestamp};
 
-/// When the oldest provisional answer has waited for so many times D, there are no new ones.
+/// Provisional answers stop when the oldest has waited for this multiple of D.
 const PATIENCE: u64 = 20;
 
-/// What insures the order against a silent server now.
+/// The insurance against a silent server that is currently in effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
 pub enum InForce {
-    /// Nothing: all wait until it speaks again.
+    /// None: all servers wait until it responds again.
     Off = 0,
     /// A majority goes on without it; answers are certain.
     Quorum = 1,
-    /// So it does, and clients are answered at the deadline, provisionally.
+    /// Like `Quorum`, and clients get provisional answers at the deadline.
     Deadline = 2,
-    /// They would be, but cluster time is not trusted here.
+    /// Provisional answers are suspended because cluster time is not trusted here.
     DeadlineWithoutClock = 3,
-    /// They would be, but D is not known, or at its ceiling.
+    /// Provisional answers are suspended because D is unknown or at its ceiling.
     DeadlineWithoutBound = 4,
 }
 
@@ -58,7 +60,7 @@ impl InForce {
 }
 
 impl<W: Copy> Core<W> {
-    /// What insures the order now.
+    /// The insurance currently in effect.
     #[must_use]
     pub fn in_force(&self, now: Now) -> InForce {
         let Some(bound) = self.bound() else { return InForce::Off };
@@ -71,7 +73,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// R-PROVISIONAL, again and again until it fails. Returns when the next deadline comes.
+    /// Applies R-PROVISIONAL to as many entries as possible. Returns the next deadline.
     pub(super) fn answer_early(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if self.overlay.is_none() || !self.is_member() || self.in_force(now) != InForce::Deadline {
             return LocalTime::NEVER;
@@ -84,13 +86,14 @@ impl<W: Copy> Core<W> {
 
     fn foresee(&mut self, now: Now, overlay: &mut Overlay, out: &mut impl Outbox<W>) -> LocalTime {
         let patience = Span::new(self.bound().unwrap_or_default().get() + self.settings.eps.get());
-        // What has come in and is not read yet may be smaller: the clock counts as it stood when all had been read.
+        // Unread input may hold a smaller entry, so use the time at which all input had been read.
         let unread = now.local.since(now.heard);
         let clock = Timestamp::new(now.clock.get().saturating_sub(unread.get()));
         while let Some((row, ts)) = self.next_known() {
             let server = self.streams[row].id.server;
             if overlay.last().is_some_and(|last| (ts, server) < last.place) {
-                // It came late, and what was told is wrong: R-CONFIRM will say so, and there is nothing more to tell before.
+                // A smaller entry arrived late, so earlier answers are wrong. Give no more until R-CONFIRM has
+                // corrected them.
                 return LocalTime::NEVER;
             }
             let due = ts.plus(patience);
@@ -118,8 +121,8 @@ impl<W: Copy> Core<W> {
         LocalTime::NEVER
     }
 
-    /// The smallest entry, by (time stamp, server), that is neither delivered nor foreseen. As in R-DELIVER, none is while a
-    /// closed stream lacks a frame.
+    /// The smallest entry, by (time stamp, server), that is neither delivered nor predicted. As in R-DELIVER, there is
+    /// none while a closed stream lacks a frame.
     fn next_known(&self) -> Option<(usize, Timestamp)> {
         let mut best: Option<(Timestamp, ServerId, usize)> = None;
         for (row, stream) in self.streams.live().iter().enumerate() {
@@ -138,7 +141,7 @@ impl<W: Copy> Core<W> {
     fn tell_early(&mut self, overlay: &mut Overlay, key: RequestKey, order: OrderNo, out: &mut impl Outbox<W>) {
         let instance = self.instance();
         let Some(waiting) = self.inflight.find(&key) else {
-            panic!("own entry of request {} has no place among those under way", key.request);
+            panic!("own entry of request {} is missing from the in-flight table", key.request);
         };
         let Some(waiter) = waiting.waiter.filter(|_| waiting.told == AnswerState::Nothing) else { return };
         waiting.told = AnswerState::Provisionally;
@@ -151,8 +154,8 @@ impl<W: Copy> Core<W> {
         self.counters.provisional += 1;
     }
 
-    /// R-CONFIRM: an entry was delivered. True if its client was told of it, and rightly: it was the next one foreseen, with the
-    /// same outcome, and so were all with a number before it.
+    /// R-CONFIRM: compares a delivered entry with the prediction. Returns true if its client got a correct provisional
+    /// answer: this entry and all numbered entries before it came in the predicted order, with the predicted outcomes.
     #[inline]
     pub(super) fn was_foreseen(&mut self, place: (Timestamp, ServerId), outcome: Outcome) -> bool {
         let Some(overlay) = self.overlay.as_deref_mut() else { return false };
@@ -166,7 +169,7 @@ impl<W: Copy> Core<W> {
             overlay.settle();
             return first.told;
         }
-        // A smaller one that came late. If it uses no number, no answer is other than it was told.
+        // A smaller entry arrived late. If it uses no number, the provisional answers remain correct.
         if first.place == place || matches!(outcome, Outcome::Numbered(_)) {
             self.counters.misorders += 1;
             self.forget_foreseen();
@@ -174,7 +177,7 @@ impl<W: Copy> Core<W> {
         false
     }
 
-    /// Nothing is foreseen any more. Whoever was told is told the truth when that is known.
+    /// Discards all predictions. Clients with provisional answers get the correct ones on delivery.
     pub(super) fn forget_foreseen(&mut self) {
         if let Some(overlay) = self.overlay.as_deref_mut() {
             overlay.clear();

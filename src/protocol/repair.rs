@@ -1,9 +1,9 @@
 //! Repair: frames that are missing are pulled, promises that are missing are asked for (PULL, ASK).
 //!
-//! **Why.** Datagrams get lost. Numbers show a gap at once, from the next frame, a header, or anybody's
-//! acknowledgements; ordering waits until it is filled, so filling must not wait for a timer of seconds.
-//! **Limits**: a PULL names at most 64 frames, the next goes when they have come; a pull that brings nothing is repeated with
-//! doubling waits up to a second, an ASK up to a beat.
+//! **Why.** Datagrams get lost. The frame numbers in the next frame, header or acknowledgement reveal a gap at once.
+//! Ordering waits until the gap is filled, so repair cannot wait for a timeout of seconds.
+//! **Limits**: a PULL names at most 64 frames, and the next PULL is sent when they have arrived. Retries back off by
+//! doubling: up to a second for a PULL, up to a beat for an ASK.
 //! **Not here**: second copies and relays on a failing sender's behalf (`copies`).
 use super::machine::{Core, Now, Outbox, Sender, To};
 use super::merge::Blocked;
@@ -12,13 +12,13 @@ use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;
 use crate::wire::peer::{Ask as AskMessage, ConfigRequest, Gone, Own, PeerMessage, Pull};
 
-/// Shortest wait before what was pulled is pulled again.
+/// The minimum delay before a retry.
 const WAIT_MIN: Span = Span::micros(200);
 
-/// The asking for promises and acknowledgements.
+/// The retry state of ASK, which requests promises and acknowledgements.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ask {
-    /// For which entry was asked last: its time stamp and row.
+    /// The time stamp and row of the entry that the last ASK was for.
     head: (super::Timestamp, usize),
     /// When to ask again.
     due: LocalTime,
@@ -27,8 +27,9 @@ pub struct Ask {
 }
 
 impl<W: Copy> Core<W> {
-    /// How long a peer's acknowledgement may take before it is reckoned late: the 99 % point of what they took of late, as
-    /// its smoothed delays give it while too few are known, plus `ack_delay`; between 100 us and a beat. Or what is set.
+    /// How long a peer's acknowledgement may take before it counts as late, unless eta is configured: the 99th
+    /// percentile of its recent acknowledgements plus `ack_delay`, clamped between 100 us and a beat. With too few
+    /// samples, the smoothed delay provides the estimate.
     #[must_use]
     pub fn eta_of(&self, server: ServerId) -> Span {
         if let Some(eta) = self.settings.delays.eta {
@@ -53,7 +54,7 @@ impl<W: Copy> Core<W> {
         Span::new(wait.min(self.settings.beat.max(WAIT_MIN).get()))
     }
 
-    /// Pulls and asks what is due; returns when to look again.
+    /// Sends the PULLs and ASKs that are due. Returns when to call again.
     pub(super) fn repair(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let mut next = LocalTime::NEVER;
         for row in 0..self.streams.live().len() {
@@ -65,8 +66,8 @@ impl<W: Copy> Core<W> {
         next.min(self.ask(now, out))
     }
 
-    /// PULL: from the owner first, then from whoever acknowledged what is missing, in turn. Not while there is no room
-    /// for what would come.
+    /// Sends a PULL: first to the stream's owner, then in turn to the peers that acknowledged the missing frames.
+    /// Postponed while there is no room for the frames.
     fn pull(&mut self, now: Now, row: usize, out: &mut impl Outbox<W>) {
         let (eta, beat) = (self.eta(), self.settings.beat);
         let has_room = self.streams.has_room(row);
@@ -89,13 +90,13 @@ impl<W: Copy> Core<W> {
     fn holder(&self, row: usize, s: FrameNo, tries: u32) -> ServerId {
         let owner = self.streams[row].id.server;
         let (places, without) = (self.holders(row, s), self.streams[row].gone_from(s));
-        // Who said that it is gone may have taken it up since, and says it again if not: all are asked again when nobody else
-        // is left but who is silent. (Who is silent for good would be asked for ever.)
+        // If only silent peers remain, also ask those that replied GONE: they may have the frame by now, and repeat
+        // GONE if not. Otherwise a dead peer would be asked for ever.
         let left = places & !without;
         let places = if left & !self.suspects() == 0 { places } else { left };
         let holders = || self.others().filter(|server| places & (1 << server.place()) != 0);
         let suspected = |server: &ServerId| self.suspects() & (1 << server.place()) != 0;
-        // The owner comes first; after it the others in order of their places, then those that are silent; round and round.
+        // Cycle through the owner, the other holders in order of place, and then the silent ones.
         let turn = usize::try_from(tries).unwrap_or(0) % holders().count().max(1);
         let living = || holders().filter(|server| !suspected(server));
         let first = living().filter(|server| *server == owner);
@@ -105,10 +106,11 @@ impl<W: Copy> Core<W> {
         holder.or_else(any).unwrap_or(owner)
     }
 
-    /// Who may hold frame `s` of `row`, as far as is known; bit k: place k.
+    /// The servers that may hold frame `s` of `row`, as a bit mask of places.
     pub(super) fn holders(&self, row: usize, s: FrameNo) -> u8 {
         if !self.is_member() {
-            // A learner took the streams up where its source stood: their owners may have dropped what that one holds.
+            // A learner's streams start where its snapshot source stood. The source may hold frames that their owners
+            // have discarded.
             return self.everybody_else();
         }
         let owner = self.streams[row].id.server;
@@ -122,8 +124,8 @@ impl<W: Copy> Core<W> {
         self.others().filter(acked).fold(told, |places, server| places | (1 << server.place()))
     }
 
-    /// ASK: eta + omega after the entry that waits was accepted, a missing promise is asked for, of its owner and of
-    /// everybody who may have heard it; a missing acknowledgement of those who owe it.
+    /// Sends ASK once the blocked entry has waited eta + omega since it was accepted. Requests a missing promise from
+    /// its owner and from all peers that may have heard it, and a missing acknowledgement from the peers that owe it.
     fn ask(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Blocked::Head { row, ts, unpromised, undecided } = self.blocked() else { return LocalTime::NEVER };
         if (unpromised == 0 && !undecided) || self.quiet.is_on() {
@@ -149,7 +151,8 @@ impl<W: Copy> Core<W> {
                 continue;
             }
             let id = self.streams[at].id;
-            // At first only the owner is asked, if it was heard since; later everybody, since it may not be heard here.
+            // First ask only the owner, if it was heard since the entry arrived. Later ask all peers, because the owner
+            // may be unreachable from here.
             let heard = self.peers[id.server.place()].heard >= Some(accepted);
             let alone = ((self.ask.tries == 0 && heard && !was_quiet) || !missing) && id.server != self.settings.me;
             let to = if alone { To::One(id.server) } else { To::Others };
@@ -213,7 +216,7 @@ impl<W: Copy> Core<W> {
         let (stream, first) = (pull.stream, pull.from);
         self.streams.close_frame(now.local);
         let Some(row) = self.streams.row_of(stream) else {
-            // R-FINISHED: a stream of an epoch past that is not held is over.
+            // R-FINISHED: a stream of a past epoch that is no longer held is finished.
             if self.is_member() && stream.opened <= self.epoch() {
                 self.send(To::One(to), out, |body, _| {
                     let fits = Gone { stream, s: first }.put(body);
@@ -225,7 +228,7 @@ impl<W: Copy> Core<W> {
         let held_first = self.streams[row].store.first();
         let last = pull.to.min(self.streams[row].len());
         if first < held_first && !self.is_member() {
-            // A learner never held what came before its snapshot: that says nothing of what the members hold.
+            // A learner never held the frames before its snapshot, but the members may, so do not reply GONE.
             return;
         }
         if first < held_first {
@@ -238,7 +241,7 @@ impl<W: Copy> Core<W> {
         self.counters.frames_pulled += self.send_frames(now, to, row, first.max(held_first), last, out);
     }
 
-    /// Frames `first` to `last` of a stream to one peer, as many to a datagram as fit. Returns how many found room.
+    /// Sends frames `first` to `last` of a stream to one peer, as many per datagram as fit. Returns how many were sent.
     pub(super) fn send_frames(
         &mut self,
         now: Now,
@@ -254,7 +257,7 @@ impl<W: Copy> Core<W> {
         let mut next = begin;
         while next <= last && out.room(To::One(to)) > 0 {
             let start = next;
-            // One that is longer than this server's own frames travels alone.
+            // A frame that is longer than this server's own frames gets a datagram to itself.
             let first = self.streams[row].store.bytes(next).map_or(0, <[u8]>::len);
             let most = self.settings.body_max.max(header.len() + first + 2 * HEAD_LEN);
             self.send_within(most, To::One(to), out, |body, core| {
@@ -262,7 +265,7 @@ impl<W: Copy> Core<W> {
                 assert!(fits.is_ok(), "a header must fit a datagram");
                 while next <= last {
                     let Some(bytes) = core.streams[row].store.bytes(next) else { break };
-                    // One alone may be longer than the path carries: it was built before that was known.
+                    // A single frame may exceed the path's size, if it was built before that size was known.
                     let is_more = next > start && body.len() + HEAD_LEN + bytes.len() > room;
                     if is_more || put_frame(body, bytes).is_err() {
                         break;
@@ -275,7 +278,7 @@ impl<W: Copy> Core<W> {
         next.get() - begin.get()
     }
 
-    /// An ASK of the own stream is answered with a header, of another with the newest own-part held.
+    /// Answers an ASK: with a header for this server's own stream, otherwise with the newest own-part held.
     fn answer_ask(&mut self, now: Now, to: ServerId, stream: StreamId, out: &mut impl Outbox<W>) {
         self.quiet.note_ask();
         self.streams.close_frame(now.local);
@@ -284,7 +287,7 @@ impl<W: Copy> Core<W> {
             self.broadcast.owe_header(to);
             return;
         }
-        // What was promised past the prefix held is promised past any longer prefix of it.
+        // A promise for one prefix of the stream also holds for any longer prefix.
         let (last, promise) = (held.len(), held.promise());
         let header = self.header(now);
         self.send(To::One(to), out, |body, _| {

@@ -1,7 +1,7 @@
 //! R-PROMISE: when a server broadcasts, and what its header says.
 //!
 //! **Invariants**: a header is made only when the frame of the round is closed, so its promise covers all stamped entries.
-//! **Limits**: a header goes out at most once a round, and at least once a `beat`; at rest, once in two.
+//! **Limits**: a header is sent at most once per round, and at least once per `beat` (once per two beats when idle).
 //! **Not here**: the record of the last broadcast (`broadcast`).
 use super::broadcast::Stance;
 use super::machine::{Core, Now, Outbox, To};
@@ -14,14 +14,14 @@ use crate::wire::frame::put_frame;
 use crate::wire::header::{Header, HeaderFlags, OwnPart};
 
 impl<W: Copy> Core<W> {
-    /// Speaks, if there is reason to: own frames with a header on top; else a header *now* iff acknowledgements or flags
-    /// changed since the last broadcast, or an accepted undelivered time stamp exceeds the promise last broadcast; else
-    /// at the beat. Under load (`more_input`) a header that is due waits up to `ack_delay` for a frame to ride on.
-    /// So no acknowledgement is ever acknowledged. Returns when to look again.
+    /// Broadcasts unsent own frames together with a header. Without frames, sends a header *now* if acknowledgements or
+    /// flags changed since the last broadcast, or if an accepted undelivered time stamp exceeds the last broadcast
+    /// promise; otherwise at the next beat. So an acknowledgement is never itself acknowledged. Under load
+    /// (`more_input`), a due header waits up to `ack_delay` for a frame to travel with. Returns when to call again.
     ///
-    /// A server that a peer's header woke speaks in that same turn if more than half its beat is over: so the beats of a
-    /// cluster at rest fall together, and one wake-up serves several of them. Each still speaks at most once in half a
-    /// beat and at least once in a whole one.
+    /// A server woken by a peer's header sends its heartbeat in the same turn if more than half its beat has passed.
+    /// This aligns the heartbeats of an idle cluster, so one wake-up serves several of them. A server's heartbeats are
+    /// still between half a beat and a whole beat apart.
     ///
     /// In a quiet cluster, a header that is due goes only to the author that waits for it (R-QUIET).
     pub(super) fn speak(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
@@ -32,7 +32,7 @@ impl<W: Copy> Core<W> {
             return LocalTime::NEVER;
         }
         if !self.is_member() {
-            // A learner has nothing to say that counts.
+            // A learner's headers would not count.
             return LocalTime::NEVER;
         }
         if self.streams.own().is_some_and(|own| own.len() > self.broadcast.sent_through()) {
@@ -73,11 +73,12 @@ impl<W: Copy> Core<W> {
         self.broadcast.beat(now.local, self.settings.beat, is_busy, self.streams.merged().0)
     }
 
-    /// Broadcasts the own frames not sent yet, as many to a datagram as fit beside the header. False if some must wait for
-    /// the next round: no more datagrams would leave in this one.
+    /// Broadcasts the unsent own frames, as many per datagram as fit beside the header. Returns false if the outbox is
+    /// full and some must wait for the next round.
     ///
-    /// The header of a datagram speaks of the frames up to its last, with that one's time stamp as the promise; only the
-    /// last datagram promises all: so a receiver is not told of frames that are behind it in the same burst.
+    /// Each datagram's header covers the stream only up to that datagram's last frame, and promises that frame's time
+    /// stamp. Only the last datagram carries the full promise. So a receiver does not learn of frames that come later
+    /// in the same burst.
     fn broadcast_frames(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
         let mut header = self.header(now);
         let Some(row) = self.streams.own_row() else { return true };
@@ -123,7 +124,7 @@ impl<W: Copy> Core<W> {
         through
     }
 
-    /// Sends the headers that single peers are owed, unless a broadcast of this round was one.
+    /// Sends the headers scheduled for single peers, unless this round has broadcast one.
     pub(super) fn pay_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let owed = self.broadcast.take_owed();
         for server in (0..self.settings.servers).filter_map(ServerId::from_place) {
@@ -145,10 +146,10 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// R-PROMISE: `own := (g, last frame number, promise := hlc := max(hlc, clock))`, and what else a header says.
+    /// Builds a header. R-PROMISE: `own := (g, last frame number, promise := hlc := max(hlc, clock))`.
     ///
     /// # Panics
-    /// If stamped entries are not in a closed frame: the promise would not speak of them.
+    /// If stamped entries are not in a closed frame: the promise would not cover them.
     pub(super) fn header(&mut self, now: Now) -> Header {
         assert!(self.streams.is_frame_closed(), "a promise must not overtake what is stamped");
         let promise = self.hlc.promise(self.pace(now));
@@ -170,7 +171,8 @@ impl<W: Copy> Core<W> {
             own,
             acks: match (is_member, self.acks.as_ref()) {
                 (true, _) if !fenced => self.streams.lens(),
-                // What it acknowledged before the fence: others may not have heard it, and all that it decided is delivered.
+                // Repeat the acknowledgements from before the fence: peers may have missed them, and the entries they
+                // decided are still delivered.
                 (true, Some(acks)) => Few::from_slice(acks.of(self.settings.me)).unwrap_or_default(),
                 _ => Few::new(),
             },

@@ -1,21 +1,20 @@
-//! What the members speak beyond wire version 1, and what may be said therefore.
+//! Tracks which features the members support beyond wire version 1, and so which features may be used.
 //!
-//! **Why no vote.** Every process understands all that it speaks at any time; only who sends must hold back. So it is enough
-//! that each server knows of every member, by the very incarnation in the configuration, that it speaks a feature. A process
-//! that speaks less and asks to join is heard long before it is admitted: from then on nothing is said that it would not
-//! understand, and what was said before is in the snapshot that it takes. So a cluster can be upgraded one server after the
-//! other, and go back the same way.
-//! **Not here**: how it is told ([`crate::wire::speaks`]).
+//! **Why no vote.** A process always understands every feature it supports, so only senders must hold back. A sender
+//! uses a feature once it knows that every incarnation in the configuration supports it. A joining process with fewer
+//! features is heard long before it is admitted. From then on nothing is sent that it would not understand, and its
+//! snapshot covers everything earlier. So a cluster can be upgraded and downgraded one server at a time.
+//! **Not here**: how features are advertised ([`crate::wire::speaks`]).
 use super::machine::{Core, Now, Sender};
 use super::{ServerId, Span};
 use crate::wire::Speaks;
 use crate::wire::frame::IdShare;
 
-/// A process that joins is heard at least so often.
+/// The maximum interval between the messages of a joining process.
 const HEARD: Span = Span::secs(1);
 
 impl<W: Copy> Core<W> {
-    /// Notes what the sender of an authentic datagram speaks.
+    /// Records the features of the sender of an authentic datagram.
     #[inline]
     pub(super) fn note_speech(&mut self, now: Now, from: Sender) {
         // A process that withholds its consent to R-QUIET is no older for that.
@@ -28,7 +27,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Whether every member is known to speak this, and nobody has been heard of late who does not.
+    /// Whether every member is known to support `feature`, and no process without it was heard recently.
     pub(super) fn all_speak(&self, feature: Speaks, now: Now) -> bool {
         let Some(entered) = &self.configuration else { return false };
         let speaks = |server: ServerId| {
@@ -56,8 +55,8 @@ impl<W: Copy> Core<W> {
         self.ledger.has_quota() && !from.speaks.has(Speaks::QUOTA)
     }
 
-    /// Whether the processes at all places but that of a joiner speak this; none: of some it is not known yet. Who was not heard
-    /// since the last change of configuration is gone: nobody need be understood by it.
+    /// Whether all peers except `joins` support `feature`; `None` if that is not known yet. A peer not heard since the
+    /// last change of configuration counts as down and is ignored.
     pub(super) fn others_speak(&self, feature: Speaks, joins: ServerId, now: Now) -> Option<bool> {
         let speaks = |server: ServerId| {
             let peer = self.peers.get(server.place())?;

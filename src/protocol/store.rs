@@ -1,9 +1,9 @@
-//! Frames of one stream, held as the bytes they travelled in, in a ring of memory taken at start.
+//! Stores the frames of one stream in wire format, in a ring buffer allocated at start.
 //!
-//! **Why.** A frame is stored once, delivered from where it lies, and sent again (to whoever pulls it) without being
-//! encoded anew. Frames of a stream come and go in order, so a ring of bytes holds them without fragments.
+//! **Why.** A frame is stored once, delivered in place, and resent on a pull without being encoded again. A stream's
+//! frames are added and removed in order, so a ring of bytes holds them without fragmentation.
 //! **Invariants**: frames are dense; each lies in one piece; nothing is overwritten before it is dropped.
-//! **Limits**: the bytes and the number of frames given at construction; full means refused, by return value.
+//! **Limits**: the bytes and the number of frames are fixed at construction. The return value reports a full store.
 //! **Not here**: which frames are acceptable, when they may be dropped.
 use super::case2::{Came, Cause};
 use super::{FrameNo, LocalTime, Timestamp};
@@ -11,10 +11,10 @@ use alloc::boxed::Box;
 use alloc::vec;
 use core::ops::Range;
 
-/// Least bytes a frame is reckoned with when the number of frames is derived from the bytes.
+/// The minimum frame size assumed when the number of frames is derived from the bytes.
 pub const FRAME_BYTES_MIN: usize = 96;
 
-/// What is known of a held frame beside its bytes.
+/// The metadata of a stored frame.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Held {
     start: usize,
@@ -27,7 +27,7 @@ pub struct Held {
     cause: Cause,
 }
 
-/// Half a cache line: a frame's place in the index is read with one miss.
+/// An index element takes half a cache line, so reading it costs one cache miss.
 const _: () = assert!(size_of::<Held>() == 32);
 
 impl Held {
@@ -38,7 +38,7 @@ impl Held {
         self.start..self.start + usize::from(self.len)
     }
 
-    /// How it came.
+    /// When and how the frame arrived.
     #[must_use]
     pub const fn came(&self) -> Came {
         Came { at: self.accepted, unread_ns: self.unread_ns, cause: self.cause }
@@ -57,7 +57,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Room for `bytes` of frames. Takes all its memory here.
+    /// Creates a store for `bytes` of frames. Allocates all its memory here.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         let frames = (bytes / FRAME_BYTES_MIN).max(16);
@@ -69,19 +69,19 @@ impl Store {
         }
     }
 
-    /// Memory that a store of so many bytes takes, with its index.
+    /// The memory that a store of size `bytes` takes, including its index.
     #[must_use]
     pub fn memory(bytes: usize) -> usize {
         bytes + (bytes / FRAME_BYTES_MIN).max(16) * size_of::<Held>()
     }
 
-    /// How many frames of the stream there have been: those dropped count.
+    /// The length of the stream, including discarded frames.
     #[must_use]
     pub fn len(&self) -> FrameNo {
         self.last
     }
 
-    /// Most frames that can be held.
+    /// Maximum number of frames that can be held.
     #[must_use]
     pub fn frames_max(&self) -> u64 {
         self.frames.len() as u64
@@ -100,7 +100,7 @@ impl Store {
     }
 
     fn slot(&self, s: FrameNo) -> usize {
-        // A remainder of the index's length fits whatever the length fits.
+        // The remainder is below the index's length, so it fits a `usize`.
         usize::try_from(s.get() % self.frames.len() as u64).unwrap_or(0)
     }
 
@@ -150,9 +150,9 @@ impl Store {
         self.place(len).is_some()
     }
 
-    /// Holds the next frame of the stream. False if there is no room: nothing has changed then.
+    /// Appends the next frame of the stream. Returns false, and changes nothing, if there is no room.
     pub fn push(&mut self, frame: &[u8], last_ts: Timestamp, came: Came) -> bool {
-        // What came in a datagram is shorter.
+        // A frame from a datagram always fits a `u16`.
         let Ok(len) = u16::try_from(frame.len()) else { return false };
         let Some(start) = self.place(frame.len()) else { return false };
         let Some(room) = self.bytes.get_mut(start..start + frame.len()) else { return false };

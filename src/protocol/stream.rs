@@ -1,7 +1,7 @@
-//! One stream as this server knows it: what it holds, what was promised, what is delivered, what is missing.
+//! This server's state of one stream: its stored frames, its promise, its delivery position and its missing frames.
 //!
-//! **Why.** Acceptance without gaps makes "how many frames I hold" one number, which is all that acknowledgements,
-//! promises and pulls speak of (R-ACCEPT, R-TAKE).
+//! **Why.** Frames are accepted without gaps, so one number says which frames a server holds. Acknowledgements,
+//! promises and pulls need only that number (R-ACCEPT, R-TAKE).
 //! **Invariants**, asserted where the order hangs on them: time stamps rise along the stream; the promise never falls;
 //! a frame that is not delivered is never dropped (R-DISCARD).
 //! **Limits**: the bytes of the store; [`REORDER_MAX`] frames that came too early.
@@ -17,42 +17,42 @@ use crate::wire::snapshot::StreamRow;
 use alloc::boxed::Box;
 use alloc::vec;
 
-/// Frames that may wait for an earlier one: those that come while some earlier ones are being pulled.
+/// Maximum number of out-of-order frames that are buffered while earlier ones are pulled.
 pub const REORDER_MAX: usize = 256;
-/// Most frames of one PULL.
+/// Maximum number of frames in one PULL.
 const PULL_FRAMES: u64 = crate::wire::peer::PULL_MAX;
 const _: () = assert!(PULL_FRAMES <= REORDER_MAX as u64);
-/// Shortest and longest wait for what was pulled.
+/// The minimum and maximum timeout of a pull.
 const PULL_WAIT_MIN: Span = Span::micros(200);
 const PULL_WAIT_MAX: Span = Span::secs(1);
 
-/// What became of a frame.
+/// The result of offering a frame to a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acceptance {
-    /// Held, and perhaps some that had waited for it.
+    /// Stored, possibly along with early frames that waited for it.
     Accepted,
     /// Held before.
     Duplicate,
     /// A frame before it is missing: it waits, unacknowledged.
     Early,
-    /// No room, here or among those that wait; it will be pulled later.
+    /// The store or the reorder buffer is full. The frame will be pulled later.
     NoRoom,
     /// Its time stamps do not rise above what the stream holds: its author is defective.
     NotRising,
 }
 
-/// What a stream has next for who looks further than delivery is.
+/// What comes next in a stream, when looking ahead of delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
     /// An entry of this time stamp.
     Entry(Timestamp),
-    /// A frame that is not held, though the stream is closed behind it: it may hold the smallest entry of all.
+    /// A missing frame of a closed stream. It may hold the smallest entry of all.
     Lacking,
     /// Nothing, as far as is known here.
     Nothing,
 }
 
-/// Frames that came before an earlier one.
+/// The reorder buffer for frames that arrived before an earlier one.
 #[derive(Debug)]
 struct Early {
     bytes: Box<[u8]>,
@@ -96,19 +96,19 @@ impl Early {
     }
 }
 
-/// How far the pulling of what is missing has come.
+/// The state of pulling missing frames.
 ///
-/// **Why a state.** Under load everything is late: what has only just become known is on its way, and so is the answer
-/// to a pull. Pulling either again makes more load, and a cluster can drown in it; so a pull is repeated only when
-/// nothing has come for as long as answers were seen to take, as a transport does with its segments (RFC 6298).
+/// **Why a state.** Under load everything is late. A frame that just became known is probably in transit, and so is the
+/// reply to a pull. Pulling either again adds load, which can overwhelm a cluster. So a pull is repeated only after a
+/// timeout based on measured reply times, like a transport's retransmission timer (RFC 6298).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Pulling {
     /// Nothing is missing.
     #[default]
     Idle,
-    /// Something is, and may be on its way: pulled at `due`.
+    /// Frames are missing but may be in transit. They will be pulled at `due`.
     Expecting { due: LocalTime },
-    /// Frames up to `to` were asked for at `at`, of a stream known to reach `known`; again at `due`.
+    /// Frames up to `to` were requested at `at`, when the stream was known to reach `known`. The retry is at `due`.
     Asked { to: FrameNo, known: FrameNo, at: LocalTime, due: LocalTime, tries: u32 },
 }
 
@@ -151,15 +151,15 @@ pub struct Stream {
     pub store: Store,
     /// Where it ends, once a configuration has closed it.
     fin: Option<FrameNo>,
-    /// Of an own stream that was closed: the next entry past its end that is to be stamped anew.
+    /// For a closed own stream: the position of the next entry past the cut, which must be stamped again.
     pending: (FrameNo, usize),
-    /// Somebody's stream, and not a place for one.
+    /// Whether this holds a stream, as opposed to being a free slot.
     used: bool,
     gap: Gap,
     ts0: Timestamp,
     /// Time stamp of the last frame that is delivered whole.
     done_ts: Timestamp,
-    /// Who has not got the next frame missing here any more.
+    /// The next missing frame, and a bit mask of the peers that replied GONE for it.
     gone: (FrameNo, u8),
     promise: Timestamp,
     claim: Option<(FrameNo, Timestamp)>,
@@ -170,7 +170,7 @@ pub struct Stream {
     /// Up to here entries have a provisional place, if that is past the head.
     foreseen: (FrameNo, usize),
     early: Early,
-    /// The longest frame there may be, as far as is known: other servers may be configured for longer ones than this.
+    /// The largest known frame size. Other servers may be configured for longer frames than this one.
     longest: usize,
     plant: Plant,
 }
@@ -208,10 +208,10 @@ impl Stream {
         Store::memory(bytes) + REORDER_MAX * (frame_max + size_of::<Option<(FrameNo, usize)>>())
     }
 
-    /// Begins another stream in the memory of one that is over.
+    /// Reuses the memory of a finished stream for a new one.
     ///
     /// # Panics
-    /// If the one before is not over: its entries would be lost.
+    /// If the previous stream is not finished: its entries would be lost.
     pub fn begin(&mut self, id: StreamId, ts0: Timestamp) {
         assert!(self.is_over(), "stream {} is not over", self.id);
         self.store.clear();
@@ -232,7 +232,8 @@ impl Stream {
         self.forget_foreseen();
     }
 
-    /// Begins where another server's stood, in unused memory. `None` if it can not have stood there.
+    /// Starts a stream in unused memory, at the position given by a snapshot. Returns `None` if that position is
+    /// impossible.
     pub fn begin_at(&mut self, told: &StreamRow) -> Option<()> {
         let StreamRow { stream, ts0, fin, next, offset, done_ts } = *told;
         let offset = usize::try_from(offset).ok()?;
@@ -247,14 +248,14 @@ impl Stream {
         Some(())
     }
 
-    /// Where it stands, for who takes a snapshot.
+    /// The stream's position, for a snapshot.
     #[must_use]
     pub fn told(&self) -> StreamRow {
         let offset = if self.offset <= FRAME_HEAD_LEN { 0 } else { self.offset as u64 };
         StreamRow { stream: self.id, ts0: self.ts0, fin: self.fin, next: self.next, offset, done_ts: self.done_ts }
     }
 
-    /// Unused memory again, whatever was in it.
+    /// Discards all contents and marks the memory as unused.
     pub fn reset(&mut self) {
         self.used = false;
         self.fin = None;
@@ -268,8 +269,8 @@ impl Stream {
         self.fin.is_some_and(|fin| self.next > fin)
     }
 
-    /// Frame `s` is not held by `server` any more. Who else does not, bit k: place k, if it is the next one missing here:
-    /// that is news, so the next holder is asked at once. Only silence is waited for.
+    /// Records that `server` no longer holds frame `s`. If `s` is the next missing frame, returns a bit mask of all
+    /// servers that have said so. A new GONE makes the next pull due at once; only silence waits for the timeout.
     pub fn gone_at(&mut self, s: FrameNo, server: ServerId, now: LocalTime) -> u8 {
         let missing = self.missing().map(|(from, _)| from);
         if missing != Some(s) {
@@ -285,17 +286,17 @@ impl Stream {
         self.gone.1
     }
 
-    /// Who said that it does not hold frame `s` any more, if that is the next one missing here; bit k: place k.
+    /// The servers that replied GONE for frame `s`, as a bit mask of places, if `s` is the next missing frame.
     #[must_use]
     pub fn gone_from(&self, s: FrameNo) -> u8 {
         if self.gone.0 == s { self.gone.1 } else { 0 }
     }
 
-    /// R-ENTER: the stream ends at `cut`. What others wrote past it is dropped, for good; what this server wrote past it
-    /// stays, to be stamped anew ([`Stream::pending_entry`]).
+    /// R-ENTER: ends the stream at `cut`. Another server's frames past the cut are discarded permanently. This server's
+    /// own are kept, so that their entries can be stamped again ([`Stream::pending_entry`]).
     ///
     /// # Panics
-    /// If less is held, or more is delivered: the order would be lost.
+    /// If fewer than `cut` frames are held, or more are delivered: the order would be lost.
     pub fn close(&mut self, cut: FrameNo, is_own: bool) {
         assert!(self.store.len() >= cut, "stream {} is closed at {cut}, held are {}", self.id, self.store.len());
         let delivered = FrameNo::new(self.next.get() - 1);
@@ -319,19 +320,19 @@ impl Stream {
         self.fin
     }
 
-    /// It is somebody's stream, open or not over yet.
+    /// Whether this holds a stream, as opposed to being a free slot.
     #[must_use]
     pub fn is_used(&self) -> bool {
         self.used
     }
 
-    /// Nothing of it is still to be delivered or stamped anew: its memory may serve another stream.
+    /// Whether no entry remains to be delivered or stamped again, so that the memory can be reused.
     #[must_use]
     pub fn is_over(&self) -> bool {
         !self.used || (self.fin.is_some_and(|fin| self.next > fin) && self.pending_entry().is_none())
     }
 
-    /// Closed, and its next frame, which may be the smallest of all, is not held.
+    /// Whether the stream is closed and its next frame, which may hold the smallest entry of all, is missing.
     #[must_use]
     pub fn is_lacking(&self) -> bool {
         self.head.is_none() && self.fin.is_some_and(|fin| self.next <= fin)
@@ -368,7 +369,7 @@ impl Stream {
         self.len() == FrameNo::default()
     }
 
-    /// Nothing at or below it follows in this stream.
+    /// The stream's promise: no entry at or below this time stamp will follow.
     #[must_use]
     pub fn promise(&self) -> Timestamp {
         self.promise
@@ -413,13 +414,13 @@ impl Stream {
         Some((*self.store.held(self.next)?, self.offset))
     }
 
-    /// Where the first entry is that is neither delivered nor foreseen.
+    /// The position of the first entry that is neither delivered nor predicted.
     #[must_use]
     pub fn unforeseen(&self) -> (FrameNo, usize) {
         self.foreseen.max((self.next, self.offset.max(FRAME_HEAD_LEN)))
     }
 
-    /// What is there.
+    /// What the stream holds at the `unforeseen` position.
     #[must_use]
     pub fn next_unforeseen(&self) -> Next {
         let (s, offset) = self.unforeseen();
@@ -433,23 +434,23 @@ impl Stream {
         }
     }
 
-    /// The entry there, and where the one after it is.
+    /// The entry at the `unforeseen` position, and the position after it.
     #[must_use]
     pub fn unforeseen_entry(&self) -> Option<(EntryView<'_>, (FrameNo, usize))> {
         self.entry_at(self.unforeseen())
     }
 
-    /// The entries before `to` are foreseen.
+    /// Marks the entries before `to` as predicted.
     pub fn foresee(&mut self, to: (FrameNo, usize)) {
         self.foreseen = to;
     }
 
-    /// None is, beyond what is delivered.
+    /// Marks all undelivered entries as not predicted.
     pub fn forget_foreseen(&mut self) {
         self.foreseen = (FrameNo::default(), 0);
     }
 
-    /// An entry by its place, and where the one after it is.
+    /// The entry at a position, and the position after it.
     fn entry_at(&self, (s, offset): (FrameNo, usize)) -> Option<(EntryView<'_>, (FrameNo, usize))> {
         let bytes = self.store.bytes(s)?;
         let (entry, next) = EntryView::at(bytes, offset)?;
@@ -484,9 +485,9 @@ impl Stream {
         self.head = EntryView::ts_at(bytes, self.offset);
     }
 
-    /// R-ACCEPT: the frame is held iff it is the next of its stream and its time stamps rise above what is held.
-    /// Whether this stream takes frames at all is the caller's to know. `Early` and `NoRoom` change nothing that is
-    /// ever acknowledged (S15).
+    /// R-ACCEPT: stores the frame if and only if it is the stream's next one and its time stamps are above those held.
+    /// The caller must check that the stream accepts frames at all. `Early` and `NoRoom` never affect acknowledgements
+    /// (S15).
     pub fn accept(&mut self, frame: &FrameView<'_>, came: Came, omega: Span) -> Acceptance {
         let s = frame.number();
         if s <= self.len() {
@@ -531,8 +532,8 @@ impl Stream {
         Acceptance::Accepted
     }
 
-    /// I8: no frame after the promised prefix has a time stamp at or below the promise. The planted faults that break
-    /// this very rule must reach the order, not this check.
+    /// I8: no frame after the promised prefix has a time stamp at or below the promise. Planted faults that break this
+    /// rule bypass the check, so that their effect shows in the order.
     fn promise_bound(&self) -> Timestamp {
         let planted = [
             RemovedRule::PromiseWithoutPrefix,
@@ -560,8 +561,9 @@ impl Stream {
         }
     }
 
-    /// A frame was stored. It is a promise too, since time stamps rise: whoever lacks room for the next one must not
-    /// wait for the promise that speaks of that one, when what it holds could be delivered and make room.
+    /// Updates the stream after a frame was stored. The frame also acts as a promise, since time stamps rise. Otherwise
+    /// a server with no room for the next frame would wait for that frame's promise, although it could deliver what it
+    /// holds and make room.
     fn grow(&mut self, last_ts: Timestamp) {
         self.last_ts = last_ts;
         self.promise = self.promise.max(last_ts);
@@ -570,9 +572,9 @@ impl Stream {
         }
     }
 
-    /// After growth: a promise that waited for its prefix is taken, and pulling ends or begins anew. Under load the
-    /// others' acknowledgements are ever a little ahead of the frames they speak of: what became known of late gets
-    /// its `omega`, or each of these frames would be pulled while it comes.
+    /// Runs after the stream has grown: applies a promise that waited for its prefix, and stops or restarts pulling.
+    /// Under load, peers' acknowledgements always run slightly ahead of the frames. So newly known frames get a grace
+    /// period of `omega`, or each would be pulled while in transit.
     fn settle(&mut self, now: LocalTime, omega: Span) {
         if let Some((last, promise)) = self.claim
             && self.len() >= last
@@ -587,7 +589,8 @@ impl Stream {
         match self.gap.pulling {
             _ if len >= known => self.gap.pulling = Pulling::Idle,
             Pulling::Idle | Pulling::Expecting { .. } => self.gap.expect(now, omega),
-            // What was asked for has come. More was missing then: it is pulled at once. Else it is on its way.
+            // The requested frames have arrived. Pull at once if more were already missing then; otherwise the rest is
+            // in transit.
             Pulling::Asked { to, known, .. } if len >= to && len < known => self.gap.expect(now, Span::default()),
             Pulling::Asked { to, .. } if len >= to => self.gap.expect(now, omega),
             Pulling::Asked { to, known, at, .. } => {
@@ -621,8 +624,8 @@ impl Stream {
         }
     }
 
-    /// Nobody holds more of a stream than a store takes beyond what every place holds: a frame beyond that is a defect or
-    /// a lie, which must neither be pulled for ever nor hide what is true.
+    /// The highest plausible frame number: no server can be more than one full store ahead of what every place holds. A
+    /// higher number is a bug or a lie, and must neither be pulled for ever nor mask a true promise.
     fn furthest(&self) -> u64 {
         self.len().get().saturating_add(self.store.frames_max())
     }
@@ -636,7 +639,7 @@ impl Stream {
         }
     }
 
-    /// Nothing is known to exist that is not held.
+    /// Whether every frame that is known to exist is held.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.len() >= self.gap.known
@@ -651,21 +654,22 @@ impl Stream {
         }
     }
 
-    /// What was due is pulled now, up to `to`: again if nothing comes for as long as answers take (at first twice `eta`).
+    /// Records that frames up to `to` were pulled. The retry timeout follows the measured reply time, and is initially
+    /// twice `eta`.
     pub fn pulled(&mut self, to: FrameNo, now: LocalTime, eta: Span) {
         let tries = self.pull_tries();
         let due = now.plus(self.gap.wait(eta, tries));
         self.gap.pulling = Pulling::Asked { to, known: self.gap.known, at: now, due, tries: tries + 1 };
     }
 
-    /// Somebody is heard again who may answer: what is missing is pulled now, however long it was in vain.
+    /// Resets the backoff and pulls at once, because a peer that may have the frames is heard again.
     pub fn pull_anew(&mut self, now: LocalTime) {
         if self.pull_tries() > 1 {
             self.gap.expect(now, Span::default());
         }
     }
 
-    /// There is nothing to pull, or no room for it: looks again after `wait`.
+    /// Postpones pulling by `wait`, because there is nothing to pull or no room for it.
     pub fn put_off(&mut self, now: LocalTime, wait: Span) {
         self.gap.pulling = Pulling::Idle;
         if !self.is_complete() {
@@ -686,12 +690,13 @@ impl Stream {
         }
     }
 
-    /// What this server promises of its own stream; it never falls.
+    /// Raises this server's promise for its own stream. The promise never falls.
     pub fn promise_own(&mut self, promise: Timestamp) {
         self.promise = self.promise.max(promise);
     }
 
-    /// The next pull: from the first missing frame to before what waits early, at most 64 frames.
+    /// The range of the next pull: from the first missing frame until the first buffered early frame, at most 64
+    /// frames.
     #[must_use]
     pub fn missing(&self) -> Option<(FrameNo, FrameNo)> {
         let from = self.len().next();
@@ -706,11 +711,15 @@ impl Stream {
         Some((from, to))
     }
 
-    /// R-DISCARD: drops what is delivered here and held everywhere; what is not delivered here is never dropped. What all
-    /// hold that can be waited for (`living`) goes once the memory is nearly full, or a dead server would fill it; no more than that
-    /// takes, since whoever comes back begins with what is left. When there is no room for another frame, the oldest go that
-    /// enough others hold to go on without whoever lacks them (`enough`), which begins anew: somebody who lives and does not get
-    /// on, since it was heard by nobody or is in another epoch, would stop the order for all.
+    /// R-DISCARD: discards the frames that are delivered here and held `everywhere`. Never discards an undelivered
+    /// frame.
+    ///
+    /// When the store is nearly full, it also discards frames that all live servers hold (`living`), or a dead server
+    /// would fill the store. It discards only as many as needed, because a returning server catches up from the rest.
+    ///
+    /// When no further frame fits, it discards the oldest frames that `enough` servers hold to continue. A server that
+    /// lacks them must rejoin. Otherwise a live server that makes no progress, because nobody hears it or it is in
+    /// another epoch, would stop the order for all.
     pub fn discard(&mut self, everywhere: FrameNo, living: impl FnOnce() -> FrameNo, enough: impl FnOnce() -> FrameNo) {
         let delivered = FrameNo::new(self.next.get() - 1);
         let first = self.store.first().get();
@@ -768,14 +777,14 @@ mod tests {
         assert_eq!(stream.pull_due(), None);
     }
 
-    /// A pull is repeated when nothing has come for as long as answers take, later each time, and not while it comes.
+    /// A pull is repeated after the measured reply time, with backoff, and not while the reply is arriving.
     #[test]
     fn a_pull_is_not_repeated_while_its_answer_comes() {
         let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Plant::NONE);
         let at = |us| LocalTime::new(0).plus(Span::micros(us));
         stream.note_known(FrameNo::new(9), at(0), OMEGA);
         stream.pulled(FrameNo::new(9), at(100), OMEGA);
-        // The first frame of the answer takes 50 ms, as on a loaded machine: so the next answer may, and longer.
+        // The reply's first frame takes 50 ms, as on a loaded machine, so the next timeout is longer than that.
         accept(&mut stream, 1, at(50_100));
         assert!(stream.pull_due() >= Some(at(150_100)), "{:?}", stream.pull_due());
         for s in 2..9 {
@@ -792,8 +801,8 @@ mod tests {
         assert!(stream.is_complete() && stream.pull_due().is_none());
     }
 
-    /// Who has not got a frame any more answers as much as who sends it: the next holder is asked at once, and nobody is
-    /// waited for longer than before. With seven servers, one of which held the frame, asking took seconds.
+    /// GONE counts as a reply: the next holder is asked at once, and the timeout does not grow. Without this, finding
+    /// the only holder among seven servers took seconds.
     #[test]
     fn after_a_gone_the_next_holder_is_asked_at_once() {
         let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Plant::NONE);
@@ -814,7 +823,7 @@ mod tests {
         assert_eq!((stream.gone_from(one), stream.gone_from(one.next())), (0b1110, 0));
     }
 
-    /// A lie about how far a stream goes is not believed further than a store could hold.
+    /// A claimed stream length is capped at what a store could hold.
     #[test]
     fn an_impossible_length_is_neither_pulled_for_ever_nor_hides_a_true_promise() {
         let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Plant::NONE);

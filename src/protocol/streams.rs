@@ -72,8 +72,8 @@ impl Streams {
         count * Stream::memory(settings.frames / count, settings.body_max)
     }
 
-    /// How many streams there is memory for: one open for every place, and one of each that is closed and not delivered
-    /// to its end yet.
+    /// How many streams are allocated: per place, one open stream and one closed stream that is not fully delivered
+    /// yet.
     const fn streams_max(settings: &Settings) -> usize {
         if settings.servers <= 1 { 1 } else { 2 * settings.servers }
     }
@@ -249,19 +249,19 @@ impl Streams {
         self.own().map(|own| own.id)
     }
 
-    /// Whether this process writes, or wrote, a stream: not one that another life at its place did.
+    /// Whether this incarnation, not an earlier one at its place, writes or wrote a stream.
     pub(super) fn writes(&self, stream: StreamId) -> bool {
         stream.server == self.me && self.named_by.is_some_and(|since| stream.opened >= since)
     }
 
-    /// Where what is stamped goes: to the own stream; while there is none, past the end of the one that was closed last,
-    /// which nobody is sent, and from there into the next one that is opened.
+    /// The row that new entries are appended to: this server's open stream. Without one, they are parked past the end
+    /// of its last closed stream, where they are not sent, and move into the next stream that opens.
     fn written(&self) -> Option<usize> {
         self.own.or_else(|| {
-            // Not a stream of an earlier life at this place: what is put past its end nobody would stamp anew.
+            // Exclude the streams of earlier incarnations: entries parked there would never be stamped again.
             let mine = |row: &usize| self.writes(self.all[*row].id);
             let latest = (0..self.live).filter(mine).max_by_key(|row| self.all[*row].id.opened)?;
-            // What was left out of an older one would have to come first.
+            // Entries parked in an older stream must be stamped first.
             let older = |row: usize| row != latest && self.all[row].pending_entry().is_some();
             let is_first = !(0..self.live).filter(mine).any(older);
             is_first.then_some(latest)
@@ -304,7 +304,7 @@ impl Streams {
         let appended = own.append_own(&self.building.finish(), now);
         assert!(appended, "room for the frame was asked for before stamping");
         self.max_ts = self.max_ts.max(own.last_ts());
-        // Not the clock's last: the entry that did not fit this frame any more is stamped already.
+        // Do not use the logical clock here: an entry that did not fit this frame may already be stamped.
         own.promise_own(own.last_ts());
     }
 
@@ -379,7 +379,7 @@ impl Streams {
         self.own = entered.open_row(self.me).filter(|_| is_named);
     }
 
-    /// Where a stream ends that is closed.
+    /// Where a closed stream ends.
     fn cut(&self, at: usize, row: &Row) -> FrameNo {
         if self.plant.is(RemovedRule::KeepPastCut) { self.all[at].len() } else { row.base }
     }
@@ -388,13 +388,14 @@ impl Streams {
         self.all.iter().position(|stream| stream.is_used() && stream.id == id)
     }
 
-    /// Brings the streams into the order of the rows, begins those that are opened, and leaves those carried from earlier
-    /// epochs behind them.
+    /// Sorts the streams into row order, starts the newly opened ones, and puts those left from earlier epochs after
+    /// them.
     fn arrange(&mut self, entered: &Configuration) {
         for (row, of) in entered.rows().iter().enumerate() {
             let held = self.place_of(of.stream);
             let at = held.or_else(|| {
-                // Unused memory first, then what has been over for longest: a peer may still pull of it.
+                // Prefer unused memory, then the oldest finished stream, because a peer may still pull from a recent
+                // one.
                 let free = |at: &usize| is_free(&self.all[*at], entered);
                 let age = |at: &usize| (self.all[*at].is_used(), self.all[*at].id.opened);
                 (row..self.all.len()).filter(free).min_by_key(age)
@@ -466,7 +467,7 @@ impl IndexMut<usize> for Streams {
     }
 }
 
-/// Memory that may serve a stream which `entered` opens.
+/// Whether a stream's memory can be reused for a stream that `entered` opens.
 fn is_free(stream: &Stream, entered: &Configuration) -> bool {
     !stream.is_used() || (stream.is_over() && entered.row_of(stream.id).is_none())
 }

@@ -1,9 +1,10 @@
-//! What keeps a server from its work, said once in the log, with the mend; and once more when it is over.
+//! Logs conditions that keep a server from working: once with the remedy when they begin, and once when they end.
 //!
-//! **Why from figures.** They are published anyway, so nothing is asked of the roles, and no request writes a line. A trouble
-//! that lasts would otherwise fill a log with the same line, and one that passes in a moment wakes nobody.
-//! **Invariants**: one line when a trouble begins, one when it ends, whatever its length; none for what heals by itself within
-//! its [`Lasting`] time.
+//! **Why alarms use the metrics.** The metrics are published anyway, so the roles do no extra work and no request
+//! writes a log line. Otherwise a lasting condition would fill the log with the same line. A brief condition alerts
+//! nobody.
+//! **Invariants**: one line when a condition begins and one when it ends, however long it lasts; no line if it ends
+//! within the grace period given to [`Lasting`].
 //! **Not here**: single events, such as a server that falls silent or an instance that is lost (`run`).
 use tracing::{error, info, warn};
 
@@ -14,42 +15,42 @@ use crate::stats::metrics::{NAME_WORDS, Order, State};
 use crate::stats::read::Share;
 use crate::types::{LocalTime, Refusal, SERVERS_MAX, ServerId, Span};
 
-/// Who is not heard for so long, or has not heard this server, is not in touch with it.
+/// A peer is out of touch if this server has not heard it, or it has not heard this server, for this long.
 const SILENCE: Span = Span::secs(1);
-/// How long a clock may be without trust before that is said: one that starts or steps takes less.
+/// How long cluster time may be untrusted before that is logged. A clock that starts or steps recovers sooner.
 const CLOCK_PATIENCE: Span = Span::secs(5);
-/// Refusals in a second that are a burst, if they are also more than one of [`BURST_SHARE`] requests.
+/// This many refusals in a second are a burst, if they are also at least one in [`BURST_SHARE`] requests.
 const BURST: u64 = 100;
 const BURST_SHARE: u64 = 100;
-/// A burst is over when none came for so long.
+/// A burst ends when refusals have stayed below the threshold for this long.
 const BURST_OVER: Span = Span::secs(10);
 
-/// Who has not looked for so long has stood still, and finds old requests waiting.
+/// A gap this long between two checks means that the process stalled, and will find old requests queued.
 const STANDSTILL: Span = Span::millis(500);
-/// How long refusals of what came too late say nothing then.
+/// How long after a stall refusals of late requests are ignored.
 const STALE: Span = Span::secs(3);
-/// Most principals that are named.
+/// Maximum number of principals named in a log line.
 const NAMED_MAX: usize = 3;
 
-/// A trouble that is told when it has lasted.
+/// Tracks a condition that is reported only after it has lasted for a while.
 #[derive(Debug, Default)]
 struct Lasting {
     since: Option<LocalTime>,
     told: bool,
 }
 
-/// What is to be said now.
+/// What to log now.
 #[derive(Debug, PartialEq, Eq)]
 enum Say {
     Nothing,
-    /// It has lasted for so long as to be told.
+    /// The condition has lasted long enough to be reported.
     Begun,
-    /// It was told, and is over after so long.
+    /// A reported condition has ended, after this duration.
     Over(Span),
 }
 
 impl Lasting {
-    /// `is_there`: none if that question has no answer now. Then nothing is over, and nothing goes on.
+    /// `is_there` is `None` if the condition cannot be evaluated now. That resets it without reporting an end.
     fn look(&mut self, is_there: Option<bool>, now: LocalTime, patience: Span) -> Say {
         if is_there != Some(true) {
             let (since, told) = (self.since.take(), std::mem::take(&mut self.told));
@@ -65,21 +66,21 @@ impl Lasting {
     }
 }
 
-/// The troubles of one server.
+/// The alarm conditions of one server.
 #[derive(Debug)]
 pub(super) struct Alarms {
     id: ServerId,
     servers: usize,
     quorum: Lasting,
-    /// Since when it orders with the others, if it does.
+    /// When this server began to order with the others; `None` if it does not.
     counting: Option<LocalTime>,
     clock: Lasting,
     refusals: Lasting,
-    /// When refusals were counted last, and how many there were of each reason, and requests stamped.
+    /// The last sample: its time, the refusals by reason, and the number of stamped requests.
     counted: (LocalTime, [u64; Refusal::ALL.len()], u64),
-    /// When there was a burst last, and how many were refused since it began.
+    /// When a burst was last seen, and the number of refusals since it began.
     burst: (LocalTime, u64),
-    /// When it looked last, and when this process last went on after it had stood still.
+    /// When the last check ran, and when this process last resumed after a stall.
     looked: LocalTime,
     resumed: LocalTime,
 }
@@ -91,7 +92,7 @@ impl Alarms {
         Self { id, servers, quorum, counting, clock, refusals, counted, burst, looked, resumed }
     }
 
-    /// Looks at the figures, and says what there is to say.
+    /// Checks the metrics, and logs alarms that began or ended.
     pub(super) fn look(&mut self, counts: &Counts, figures: &mut House, now: LocalTime) {
         if now.since(std::mem::replace(&mut self.looked, now)) >= STANDSTILL {
             self.resumed = now;
@@ -101,11 +102,11 @@ impl Alarms {
         self.look_at_refusals(counts, figures, now);
     }
 
-    /// Whether too few others are in touch for anything to be ordered; none if this server could order nothing with them either.
+    /// Returns whether too few peers are in touch to order; `None` if this server could not order even with them.
     fn look_at_quorum(&mut self, counts: &Counts, figures: &mut House, now: LocalTime) -> Option<bool> {
         let state = counts.order.look(|order| order.state.get());
         let counts_on_others = state == State::Member.number() || state == State::Fenced.number();
-        // Who has just begun to count on the others was not told by them yet that they hear it.
+        // When a server has just begun to take part, its peers have not yet confirmed that they hear it.
         self.counting = counts_on_others.then(|| self.counting.unwrap_or(now));
         let silent = self.counting.map(|since| counts.order.look(|order| self.silent(order, since, now)));
         // Of n servers, (n-1)/2 may be silent.
@@ -126,7 +127,7 @@ impl Alarms {
         is_alone
     }
 
-    /// The ids of the servers that are not in touch, both ways; they had time to be since `since`.
+    /// The ids of the servers without two-way contact. Silence counts from `since` at the earliest.
     fn silent(&self, order: &Order, since: LocalTime, now: LocalTime) -> Vec<usize> {
         let is_late = |at: u64| now.since(LocalTime::new(at).max(since)) >= SILENCE;
         let others = (0..self.servers.min(SERVERS_MAX)).filter(|place| *place != self.id.place());
@@ -138,7 +139,8 @@ impl Alarms {
 
     fn look_at_clock(&mut self, counts: &Counts, figures: &mut House, now: LocalTime, is_alone: Option<bool>) {
         let (why, is_known) = counts.order.look(|order| (order.clock_distrust.get(), order.clock_known.get() == 1));
-        // Who hears nobody reads nobody's clock: that is said already. And who orders nothing needs none.
+        // An isolated server cannot read other clocks, and has its own alarm. A server that does not order needs no
+        // clock.
         let is_distrusted = (is_known && is_alone == Some(false)).then_some(why != 0);
         match self.clock.look(is_distrusted, now, CLOCK_PATIENCE) {
             Say::Nothing => {}
@@ -175,7 +177,7 @@ impl Alarms {
             .filter(|(why, more)| {
                 *more > 0
                     && match why {
-                        // What is refused for want of a majority has a line of its own, a moment later; so has a lost instance.
+                        // A missing majority gets its own log line a moment later, and so does a lost instance.
                         Refusal::NoQuorum => false,
                         Refusal::NotMember => !is_lost,
                         Refusal::WindowExceeded => !is_stale,
@@ -211,21 +213,21 @@ fn seconds(span: Span) -> String {
     format!("{}.{}", tenths / 10, tenths % 10)
 }
 
-/// What a server says that hears too few others.
+/// The log message of a server that hears too few peers.
 fn alone_words(id: ServerId, servers: usize, silent: &[usize]) -> String {
     let names: Vec<String> = silent.iter().map(ToString::to_string).collect();
     let (plural, verb) = if silent.len() > 1 { ("s", "are") } else { ("", "is") };
     format!(
         "server {id} orders nothing and refuses all requests: server{plural} {} {verb} not in touch with it, and {} of {servers} \
-         servers are needed. If they still run, mend the network between the hosts: the order then goes on by itself. If they \
-         have died, start them again; should that be too many to remember the order, their logs say how to begin a new one. \
+         servers are needed. If they still run, repair the network between the hosts: the order then goes on by itself. If they \
+         have died, start them again; if too many died and the order is lost, their logs say how to begin a new one. \
          Keep this server running until then",
         names.join(", "),
         servers / 2 + 1
     )
 }
 
-/// What is said of a clock that is not trusted.
+/// The log message for an untrusted clock.
 fn clock_words(why: Option<Reason>) -> String {
     let mend = match why {
         Some(Reason::Jumped | Reason::Backwards) => {
@@ -234,7 +236,7 @@ fn clock_words(why: Option<Reason>) -> String {
         Some(Reason::Uncertain) => {
             "look at the round trips between the servers (`ordain status --details`), or set clock.trust_limit higher"
         }
-        _ => "look whether the other servers run, and whether UDP gets through from any port of theirs",
+        _ => "check whether the other servers run, and whether UDP gets through from any port of theirs",
     };
     format!(
         "cluster time is not trusted here: {}. The order is right all the same, but a silent server is waited for twice as \
@@ -243,7 +245,7 @@ fn clock_words(why: Option<Reason>) -> String {
     )
 }
 
-/// The principals that ask most, as flow control sees them.
+/// The principals that send the most requests, according to flow control.
 fn shares(counts: &Counts) -> Vec<Share> {
     counts.order.look(|order| {
         let names = order.share_name.as_chunks::<NAME_WORDS>().0;
@@ -255,7 +257,7 @@ fn shares(counts: &Counts) -> Vec<Share> {
     })
 }
 
-/// What is said of many refusals; `shares` are those of the principals that ask most.
+/// The log message for a burst of refusals. `shares` lists the principals that send the most requests.
 fn refused_words(all: u64, more: &[(Refusal, u64)], shares: &[Share]) -> String {
     let words: Vec<String> = more.iter().map(|(why, count)| format!("{} {count}", why.name())).collect();
     let most = more.iter().max_by_key(|(_, count)| *count).map(|(why, _)| *why);
@@ -268,13 +270,13 @@ fn refused_words(all: u64, more: &[(Refusal, u64)], shares: &[Share]) -> String 
     text
 }
 
-/// What is to be done about refusals of a kind.
+/// The remedy for one kind of refusal.
 const fn mend(why: Refusal) -> &'static str {
     match why {
         Refusal::Overloaded => {
             "clients ask for more than this server can order; spread them over all servers, or slow them down"
         }
-        Refusal::NotMember => "this server does not count yet; clients turn to the others until it has caught up",
+        Refusal::NotMember => "this server is not a member yet; clients turn to the others until it has caught up",
         Refusal::SessionsFull => {
             "clients open too many sessions; have them keep theirs, or raise the limit they reached: ledger.sessions_per_key for \
              one principal, ledger.sessions for all"
@@ -283,7 +285,7 @@ const fn mend(why: Refusal) -> &'static str {
             "there are too many distinct participants; raise ledger.participants on all servers, or \
              ledger.participants_share if one principal needs nearly all of them"
         }
-        Refusal::WrongInstance => "clients still believe in an earlier order; they must accept the new instance",
+        Refusal::WrongInstance => "clients still expect an earlier order; they must accept the new instance",
         Refusal::Version => "clients speak another version; use the client of this release",
         Refusal::WindowExceeded => {
             "requests came so late that their sessions had gone on without them; look for a slow network, or for clients with too \
@@ -310,7 +312,7 @@ mod tests {
         assert_eq!(look(false, 21), Say::Nothing);
     }
 
-    /// Their words take a moment; after that only silence counts.
+    /// The peers' first messages take a moment to arrive; only silence after that counts.
     #[test]
     fn servers_that_have_just_begun_are_not_called_silent() {
         let (order, alarms) = (Owner::<Order>::in_memory(), Alarms::new(ServerId::from_place(0).unwrap(), 3));

@@ -1,7 +1,8 @@
-//! A running server: roles on cores, with the sockets, rings and memory they need.
+//! Assembles a running server: puts roles on worker threads, with the sockets, rings and memory they need.
 //!
-//! **Why here.** Roles know their links, cores know their roles; only this file knows both, and the configuration.
-//! **Invariants**: all memory is taken before the first datagram is heard; the table of roles printed is what runs.
+//! **Why here.** Roles know their links and workers know their roles. Only this file knows both, and the configuration.
+//! **Invariants**: all memory is allocated before the first datagram is read; the printed table of roles shows what
+//! actually runs.
 //! **Limits**: those of a [`Map`].
 //! **Not here**: signals, readiness, the log (`run`).
 use std::fmt;
@@ -48,19 +49,19 @@ mod plan;
 
 use plan::{Plan, shares};
 
-/// Events that may wait for the log.
+/// Maximum number of events queued for the log.
 const EVENTS: usize = 256;
 
 /// Why a server does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The cluster key cannot be had.
+    /// The cluster key cannot be read.
     #[error(transparent)]
     Key(#[from] KeyError),
     /// An address of the configuration does not resolve.
     #[error("server {id}: {host}: {cause}: write an IP address, or a name that this host can resolve")]
     Address {
-        /// Whose address.
+        /// The server whose address it is.
         id: ServerId,
         /// As configured.
         host: String,
@@ -68,48 +69,48 @@ pub enum StartError {
         #[source]
         cause: std::io::Error,
     },
-    /// A socket cannot be had.
+    /// A socket cannot be opened.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    /// The ring cannot be had.
+    /// The `io_uring` cannot be set up.
     #[error(transparent)]
     Ring(#[from] UringError),
-    /// A core did not start.
+    /// A worker thread did not start.
     #[error(transparent)]
     Core(#[from] CoreError),
-    /// Randomness or a descriptor is not to be had.
+    /// The system did not provide random bytes or a file descriptor.
     #[error("{what}: {cause}")]
     System {
-        /// What was wanted.
+        /// The resource that was needed.
         what: &'static str,
         /// The system's answer.
         #[source]
         cause: std::io::Error,
     },
-    /// What an earlier life of this server left cannot be taken over, or it runs already.
+    /// The state left by an earlier incarnation cannot be used, or the server is already running.
     #[error(transparent)]
     Memory(#[from] MemoryError),
-    /// The tables find no memory.
+    /// There is not enough memory for the tables.
     #[error(transparent)]
     Room(#[from] NoRoom),
     /// It was asked to stop while it waited for a port or a lock.
     #[error("asked to stop before it had started")]
     Stopped,
-    /// There can be no stats file.
+    /// The stats file cannot be created.
     #[error(transparent)]
     Stats(#[from] FileError),
-    /// More settings must agree than a handshake can carry: a defect.
+    /// There are more shared settings than a handshake can carry. This is a bug.
     #[error("{0} shared settings: at most {max} fit the handshake", max = crate::wire::peer::SETTINGS_MAX)]
     TooManyShared(usize),
 }
 
 /// A server that runs.
 pub struct Assembly {
-    /// Which one.
+    /// The server's id.
     pub id: ServerId,
-    /// Its cores.
+    /// Its worker threads.
     pub cores: Vec<Running>,
-    /// What it counts.
+    /// Its metrics.
     pub counts: Counts,
     /// What `house` writes into the stats file.
     pub figures: House,
@@ -117,26 +118,26 @@ pub struct Assembly {
     pub done: Done,
     /// Changes of state, for the log.
     pub events: Consumer<Option<Event>>,
-    /// Asks it to end.
+    /// Asks the server to stop.
     pub stop: Stop,
-    /// What outlives it.
+    /// The state on disk that survives a restart.
     pub memory: Memory,
     kept: Kept,
-    /// Whether datagrams come with the kernel's receive stamps, as tried at start.
+    /// Whether datagrams carry the kernel's receive time stamps, as probed at start.
     pub stamped: bool,
     /// Socket buffers smaller than asked for.
     pub shortage: Option<Shortage>,
     /// How many servers there are.
     pub servers: usize,
-    /// The processor wanted for `house`, the thread that follows the server.
+    /// The processor requested for `house`, the thread that monitors the server.
     pub house_cpu: Option<usize>,
     /// Where `house` really runs, once it has been placed.
     pub house: Placed,
-    /// Where Prometheus reads its figures; none: nowhere.
+    /// The address at which Prometheus reads the metrics; `None` if disabled.
     pub metrics: Option<SocketAddr>,
-    /// The names of the shared settings, as events number them.
+    /// The names of the shared settings, in the order by which events index them.
     pub shared: Vec<&'static str>,
-    /// Where the other servers are.
+    /// Tracks the addresses of the other servers.
     pub lookout: Lookout,
     table: Table,
 }
@@ -148,7 +149,7 @@ struct Table {
     pages: Advised,
 }
 
-/// One role: where it runs, and with what.
+/// One role, with its worker, rings and socket.
 struct Row {
     role: Part,
     core: usize,
@@ -157,14 +158,14 @@ struct Row {
 }
 
 impl Assembly {
-    /// What all cores did since their start, together.
+    /// The counters of all workers since their start, added up.
     #[must_use]
     pub fn report(&self) -> CoreReport {
         self.cores.iter().map(Running::report).fold(CoreReport::default(), |sum, core| sum.plus(&core))
     }
 
-    /// Writes down which instance the server belongs to, once that is certain and not written yet: until then it admits
-    /// nothing. True once it is.
+    /// Saves to disk which instance the server belongs to, if that is certain and not yet saved. Until then the server
+    /// admits no request. Returns true once the instance is saved.
     ///
     /// # Errors
     /// If it cannot be written.
@@ -177,7 +178,7 @@ impl Assembly {
         Ok(instance != Instance::NONE)
     }
 
-    /// Whether cluster time was known here: no request is admitted before.
+    /// Whether this server has learned cluster time. It admits no request before that.
     #[must_use]
     pub fn knows_time(&self) -> bool {
         self.counts.order.look(|order| order.clock_known.get()) == 1
@@ -189,7 +190,7 @@ impl Assembly {
         self.table.bytes
     }
 
-    /// What was asked for and not granted, for the log.
+    /// Log lines about requested processors or priorities that the system did not grant.
     pub fn refusals(&self) -> impl Iterator<Item = String> + '_ {
         let cores = self.cores.iter().map(|core| (core.name(), core.placed()));
         cores
@@ -229,7 +230,7 @@ impl fmt::Display for Assembly {
     }
 }
 
-/// Random bits of the system: incarnations must never repeat.
+/// A random seed from the system, because incarnation numbers must never repeat.
 fn seed() -> Result<u64, StartError> {
     let mut bytes = [0; 8];
     std::fs::File::open("/dev/urandom")
@@ -238,7 +239,7 @@ fn seed() -> Result<u64, StartError> {
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// A bell for each core; the stop rings all of them.
+/// Creates a bell for each worker. A stop request rings all of them.
 fn bells(plan: &Plan<'_>, stop: &Stop) -> Result<Vec<Bell>, StartError> {
     let bell = |_| Bell::new().map_err(|cause| StartError::System { what: "an event descriptor", cause });
     let bells: Vec<Bell> = plan.map.cores().map(bell).collect::<Result<_, _>>()?;
@@ -246,18 +247,18 @@ fn bells(plan: &Plan<'_>, stop: &Stop) -> Result<Vec<Bell>, StartError> {
     Ok(bells)
 }
 
-/// Which of a core's roles this is.
+/// The index of `part` among a worker's roles.
 fn at(place: &super::map::CorePlan, part: Part) -> Option<usize> {
     place.roles.iter().position(|role| *role == part)
 }
 
-/// A role with its socket, before it has a core.
+/// A role with its socket, before it is assigned to a worker.
 struct Cast {
     role: Box<dyn Role>,
     socket: Socket,
 }
 
-/// The socket for the other servers; the first one of the client port, and as many more as share it.
+/// Binds the peer socket, and one socket on the client port for each ingress.
 fn sockets(plan: &Plan<'_>, own: IpAddr) -> Result<(Socket, Vec<Socket>), StartError> {
     let server = plan.config.server(plan.id);
     let peers = plan.socket(SocketAddr::new(own, server.peer_port), false)?;
@@ -271,7 +272,7 @@ fn sockets(plan: &Plan<'_>, own: IpAddr) -> Result<(Socket, Vec<Socket>), StartE
     Ok((peers, sockets))
 }
 
-/// What each role of a map is given: its core's bell, its socket, its rings.
+/// The table row of each role in the map: its worker, rings and socket.
 fn rows(plan: &Plan<'_>, peer: &Socket, clients: &[Socket], stamped: bool) -> Vec<Row> {
     let depth = plan.depth();
     let about = |socket: &Socket| {
@@ -293,7 +294,7 @@ fn rows(plan: &Plan<'_>, peer: &Socket, clients: &[Socket], stamped: bool) -> Ve
     rows
 }
 
-/// Runs the cores of a map, each over the sockets of its roles.
+/// Starts the workers of a map, each with the sockets of its roles.
 fn run(
     plan: &Plan<'_>,
     bells: Vec<Bell>,
@@ -357,9 +358,9 @@ impl Near {
     }
 }
 
-/// The rings between `order` and an ingress at `place`, whose cores have these bells.
+/// Creates the rings between `order` and an ingress at `place`. The bells are those of their two workers.
 fn rings(plan: &Plan<'_>, place: &super::map::CorePlan, order: &Bell, own: &Bell) -> (Gate, Near) {
-    // A request is pushed before its core's round begins, and `order` has the first turn in it: no waking there.
+    // A shared worker needs no wake-up: requests are pushed before the round begins, and `order` has the first turn.
     let here = place.roles.contains(&Part::Order);
     let (asked_in, asked) = if here { local_link(plan.depth()) } else { link(plan.depth(), order.waker()) };
     let (told_in, told) = if here { local_link(plan.depth()) } else { link(plan.depth(), own.waker()) };
@@ -370,7 +371,7 @@ fn rings(plan: &Plan<'_>, place: &super::map::CorePlan, order: &Bell, own: &Bell
     (gate, Near { asked: asked_in, told, inquiries: inquiries_in, sheets })
 }
 
-/// What the kernel did not grant a server's sockets, and what tells of datagrams that it drops there.
+/// Returns the buffer space that the kernel did not grant the sockets, and a reader of their drop counters.
 fn watched(clients: &[Socket], peer: &Socket) -> Result<(Option<Shortage>, Drops), StartError> {
     let sockets: Vec<&Socket> = clients.iter().chain([peer]).collect();
     let drops = Drops::of(sockets.iter().copied());
@@ -378,7 +379,7 @@ fn watched(clients: &[Socket], peer: &Socket) -> Result<(Option<Shortage>, Drops
     Ok((Shortage::of(&sockets), drops))
 }
 
-/// The server's figures, in a file. Once its ports are ours: one that another process writes is not replaced.
+/// Creates the stats file. Call this after binding the ports, so that a running server's file is not replaced.
 fn blocks(plan: &Plan<'_>, keyring: &Keyring) -> Result<figures::Blocks, StartError> {
     let dir = plan.config.state_dir(plan.id);
     make_dir(&dir)?;
@@ -388,14 +389,14 @@ fn blocks(plan: &Plan<'_>, keyring: &Keyring) -> Result<figures::Blocks, StartEr
     Ok(blocks)
 }
 
-/// What operators are told of a server.
+/// The information about this server that operators can query.
 fn about(plan: &Plan<'_>, counts: &Counts, house: &House) -> About {
     let digest = Some(Digest::new(&counts.order, &house.view(), &counts.ingresses));
     let (servers, started_ns) = (plan.config.servers().len(), clock::realtime().get());
     About { server: plan.id, servers, started_ns, digest }
 }
 
-/// What an earlier life of this server left.
+/// Reads the state left by an earlier incarnation of this server.
 fn recall(config: &Config, id: ServerId, keyring: &Keyring) -> Result<(Memory, Remembered, Kept), MemoryError> {
     let memory = Memory::open(&config.state_dir(id), id, keyring)?;
     let (before, named_by) = memory.read_with_key()?;
@@ -404,15 +405,15 @@ fn recall(config: &Config, id: ServerId, keyring: &Keyring) -> Result<(Memory, R
     Ok((memory, before, Kept::of(written)))
 }
 
-/// Starts server `id` of the cluster: binds its sockets, takes its memory, runs its cores.
+/// Starts server `id` of the cluster: binds its sockets, allocates its memory and starts its workers.
 ///
 /// # Errors
-/// What cannot be had, and how to mend it.
+/// If a resource is not available. The error says how to fix that.
 pub fn start(config: &Config, id: ServerId) -> Result<Assembly, StartError> {
     start_unless(config, id, &|| false)
 }
 
-/// The same; gives up waiting for a port that is in use once `is_stopped` says so.
+/// Like `start`, but stops waiting for a port that is in use once `is_stopped` returns true.
 ///
 /// # Errors
 /// As [`start`], and [`StartError::Stopped`].

@@ -1,12 +1,12 @@
-//! The one file of a cluster, `ordain.toml`: read, checked, overridden, and shown.
+//! Reads, validates, overrides and shows a cluster's configuration file, `ordain.toml`.
 //!
-//! The same file lies on every host. It lists the servers as `[[server]]` entries with `id`, `host`, `peer_port` and
-//! `client_port`, so that every port is in it; all else has defaults (`settings`).
+//! Every host has the same file. It lists the servers as `[[server]]` entries with `id`, `host`, `peer_port` and
+//! `client_port`, so it names every port. Everything else has defaults (`settings`).
 //!
-//! **Why entries, not a list of hosts and a base port.** A firewall rule is written from what stands in the file; and
-//! a cluster with one odd port needs no other form.
-//! **Why not serde's derivation.** It stops at the first fault; here each value keeps its line, all faults are told at
-//! once, and an unknown key brings its nearest known one.
+//! **Why entries, not a list of hosts and a base port.** Firewall rules can be written straight from the file, and a
+//! cluster with one unusual port needs no second syntax.
+//! **Why not serde's derive.** It stops at the first error. Here each value keeps its line number, all errors are
+//! reported at once, and the error for an unknown key suggests the nearest known one.
 //! **Invariants.** A [`Config`] has passed every check: 1, 3, 5 or 7 servers with ids 1..n, no address twice, every
 //! value in its range. What it shows ([`Config::rows`]) is what is in force.
 //! **Limits.** [`FILE_BYTES_MAX`].
@@ -27,7 +27,7 @@ use crate::protocol::ledger::Limits;
 use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 use crate::wire::auth::ClusterKey;
 
-/// Longest file that is read as a configuration.
+/// Maximum size of a configuration file.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Where a value in force came from.
@@ -54,12 +54,12 @@ impl std::fmt::Display for Origin {
     }
 }
 
-/// One setting in force, for people.
+/// One setting in force, formatted for display.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// The key.
     pub key: &'static str,
-    /// The value, as written in a file but for quotes.
+    /// The value as written in a file, without quotes.
     pub value: String,
     /// Its unit.
     pub unit: &'static str,
@@ -76,7 +76,7 @@ pub struct Config {
     values: Vec<(Value, Origin)>,
 }
 
-/// One value as somebody wrote it.
+/// One value as the user wrote it, not yet parsed.
 pub(super) struct Written {
     pub(super) key: String,
     pub(super) text: String,
@@ -84,7 +84,7 @@ pub(super) struct Written {
 }
 
 impl Config {
-    /// Reads and checks a file, with overrides of the form `section.key=value`, the later ones stronger.
+    /// Reads and validates a file, with overrides of the form `section.key=value`. Later overrides win.
     ///
     /// # Errors
     /// Everything that is wrong with it.
@@ -105,7 +105,7 @@ impl Config {
         Self::parse(path, &text, overrides)
     }
 
-    /// Checks a file's text; `path` is for messages, and where relative paths in it start.
+    /// Validates a file's text. `path` is used in messages and to resolve relative paths.
     ///
     /// # Errors
     /// Everything that is wrong with it.
@@ -136,7 +136,7 @@ impl Config {
     /// The server at a place.
     ///
     /// # Panics
-    /// If `id` is of another configuration.
+    /// If `id` belongs to another configuration.
     #[must_use]
     pub fn server(&self, id: ServerId) -> &Server {
         &self.servers[id.place()]
@@ -150,7 +150,7 @@ impl Config {
         super::servers::whoami(&self.path, &self.servers, id)
     }
 
-    /// A path of the file: a relative one starts at the file's directory.
+    /// Resolves a path from the file. Relative paths start at the file's directory.
     fn resolve(&self, path: &Path) -> PathBuf {
         self.path.parent().unwrap_or_else(|| Path::new("")).join(path)
     }
@@ -161,7 +161,7 @@ impl Config {
         self.resolve(&self.settings.cluster.key)
     }
 
-    /// The cluster key; the one that everybody knows if `auth = "none"`.
+    /// The cluster key, or the publicly known key if `auth = "none"`.
     ///
     /// # Errors
     /// If the file is missing, exposed, or not a key.
@@ -180,7 +180,7 @@ impl Config {
         }
     }
 
-    /// What a ledger keeps.
+    /// The configured limits of the ledger.
     #[must_use]
     pub fn ledger_limits(&self) -> Limits {
         let ledger = &self.settings.ledger;
@@ -194,7 +194,7 @@ impl Config {
         }
     }
 
-    /// Where a server keeps what must outlive it.
+    /// The directory for a server's state that must survive a restart.
     #[must_use]
     pub fn state_dir(&self, id: ServerId) -> PathBuf {
         let dir = self.settings.cluster.state_dir.to_string_lossy().replace("{id}", &id.to_string());
@@ -211,7 +211,7 @@ impl Config {
         })
     }
 
-    /// What servers compare, or tell each other.
+    /// The settings that servers compare or announce to each other.
     #[must_use]
     pub fn shared(&self) -> SharedSettings {
         let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
@@ -227,7 +227,7 @@ impl Config {
     }
 }
 
-/// A shared setting's value as a file has it, from the number that servers compare.
+/// Converts the number that servers compare back to the shared setting's value as written in a file.
 #[must_use]
 pub fn as_written(key: &str, number: u64) -> String {
     let Some((_, setting)) = find(key) else { return number.to_string() };
@@ -240,7 +240,7 @@ pub fn as_written(key: &str, number: u64) -> String {
     word.map_or_else(|| setting.kind.show(&Value::Number(number)), |word| (*word).to_owned())
 }
 
-/// A value as one number: words by the digest of their text.
+/// Converts a value to a number. A word becomes the digest of its text.
 fn as_number(value: &Value) -> u64 {
     match value {
         Value::Number(number) => *number,
@@ -252,14 +252,14 @@ fn first_word(hash: &blake3::Hash) -> u64 {
     hash.as_bytes().iter().take(8).rev().fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
 }
 
-/// What servers of a cluster compare or tell each other, by name, in an order that is the same everywhere.
+/// The settings that servers compare or announce to each other, by name, in the same order on every server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedSettings {
     pairs: Vec<(&'static str, u64)>,
 }
 
 impl SharedSettings {
-    /// Names and values: numbers, in the least unit (ns, bytes); words by a digest.
+    /// Names and values. Numbers are in the smallest unit (ns, bytes); words are digests.
     #[must_use]
     pub fn pairs(&self) -> &[(&'static str, u64)] {
         &self.pairs
@@ -271,7 +271,7 @@ impl SharedSettings {
         self.pairs.iter().map(|(name, _)| *name).collect()
     }
 
-    /// A digest of all names and values. Equal: the files are alike in all that servers compare.
+    /// A digest of all names and values. Equal digests mean that two files agree on all shared settings.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
@@ -281,8 +281,8 @@ impl SharedSettings {
         first_word(&hasher.finalize())
     }
 
-    /// The first setting in which another server's values, in the same order, differ: its name, ours, theirs.
-    /// `None` if all are the same; a missing or surplus value counts as a difference of `count`.
+    /// Compares with another server's values, given in the same order. Returns the first difference as (name, ours,
+    /// theirs), or `None`. A missing or extra value is reported under the name `count`.
     #[must_use]
     pub fn difference(&self, theirs: &[u64]) -> Option<(&'static str, u64, u64)> {
         let pairs = self.pairs.iter().zip(theirs);
@@ -405,7 +405,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Takes one `--set section.key=value`.
+    /// Parses one `--set section.key=value`.
     fn set(&mut self, text: &str) {
         let Some((key, value)) = text.split_once('=') else {
             self.faults.push(ConfigFault::Override(text.to_owned()));
@@ -420,7 +420,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The value in force for each row of the table; what cannot be read is a fault and keeps its default.
+    /// The value in force for each row of the table. An invalid value is recorded as an error and the default stays.
     fn values(&mut self) -> Vec<(Value, Origin)> {
         let mut found: Vec<Option<(Value, Origin)>> = vec![None; SETTINGS.len()];
         for Written { key, text, place } in std::mem::take(&mut self.written) {
@@ -459,7 +459,7 @@ impl Reader<'_> {
     }
 }
 
-/// The character on a line that cannot be read which looks like another one: word processors and web pages leave them.
+/// Looks for a look-alike character on a line that failed to parse. Word processors and web pages insert these.
 fn odd_character(text: &str, at: usize) -> Option<String> {
     let start = text.get(..at)?.rfind('\n').map_or(0, |newline| newline + 1);
     let line = text.get(start..)?.lines().next()?.split('#').next()?;
@@ -473,14 +473,14 @@ fn odd_character(text: &str, at: usize) -> Option<String> {
     Some(format!("character {} of the line is U+{:04X}: write {instead}", column + 1, u32::from(c)))
 }
 
-/// Settings of which the first may not be more than the second.
+/// Pairs of settings in which the first must not exceed the second.
 const ORDERED: &[(&str, &str)] = &[
     ("ledger.sessions_per_key", "ledger.sessions"),
     ("ledger.retain_entries", "ledger.retain_parts"),
     ("bound.floor", "bound.ceil"),
 ];
 
-/// What the settings must be to each other.
+/// Checks the constraints between settings.
 fn check_together(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) {
     for (key, bound) in ORDERED {
         let (Some((low, lower)), Some((high, upper))) = (find(key), find(bound)) else { continue };
@@ -494,7 +494,7 @@ fn check_together(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) 
     }
 }
 
-/// The faults that can be planted, unless they are asked for.
+/// Rejects fault-injection settings unless their section is explicitly enabled.
 fn check_aloud(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) {
     const ALOUD: [(&str, &str); 2] = [("clock.test", "clock.test.enabled"), ("engine.test", "engine.test.enabled")];
     for (section, aloud) in ALOUD {

@@ -1,7 +1,7 @@
-//! What a server counts, read in its own process: for the log, and for what is told when it ends.
+//! Reads a server's metrics inside its own process, for the log and for the summary at exit.
 //!
-//! **Why so little here.** The figures lie in the stats file's memory (`stats`), each in the block of the role that counts it;
-//! their names and meanings stand in `stats::metrics`. This is how the thread `house` looks at them.
+//! **Why so little here.** The metrics live in the stats file's memory (`stats`), each in the block of the role that
+//! counts it, and `stats::metrics` defines them. This module only lets the `house` thread read them.
 //! **Not here**: counting (the roles), other processes (`stats::read`).
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,12 +10,12 @@ use crate::stats::cells::Kind;
 use crate::stats::file::View;
 use crate::stats::metrics::{Block, Ingress, Order};
 
-/// All figures of a server's roles.
+/// The metrics of all roles of a server.
 #[derive(Clone, Debug)]
 pub struct Counts {
-    /// Those of `order`.
+    /// The metrics of `order`.
     pub order: View<Order>,
-    /// Those of every ingress.
+    /// The metrics of each ingress.
     pub ingresses: Vec<View<Ingress>>,
 }
 
@@ -26,20 +26,20 @@ impl Counts {
         self.ingresses.iter().map(|ingress| ingress.look(&value)).fold(0, u64::saturating_add)
     }
 
-    /// The last order number given here.
+    /// The last order number that this server assigned.
     #[must_use]
     pub fn ordered(&self) -> u64 {
         self.order.look(|order| order.ordered.get())
     }
 
-    /// Requests refused, by the core and before it.
+    /// Requests refused by the core or by an ingress.
     #[must_use]
     pub fn refused(&self) -> u64 {
         let sum = |cells: &[crate::stats::cells::Counter]| cells.iter().map(|cell| cell.get()).sum::<u64>();
         self.order.look(|order| sum(&order.refused)) + self.of_ingresses(|ingress| sum(&ingress.turned_away))
     }
 
-    /// Datagrams dropped before they were parsed, or that could not be, by reason; those there are none of left out.
+    /// Datagrams dropped before or during parsing, by reason. Reasons with a count of zero are omitted.
     #[must_use]
     pub fn drops(&self) -> BTreeMap<String, u64> {
         let mut found = self.nonzero();
@@ -47,7 +47,7 @@ impl Counts {
         found
     }
 
-    /// Every counter that is not zero, by name, those of several ingresses added up; for the log.
+    /// All non-zero counters by name, summed over the ingresses; for the log.
     fn nonzero(&self) -> BTreeMap<String, u64> {
         let mut found = BTreeMap::from([("ordered".to_owned(), self.ordered())]);
         let mut add = |name: String, value: u64| *found.entry(name).or_default() += value;

@@ -1,21 +1,22 @@
-//! Whose requests fill the ring to the ordering role, so that a client that asks for too much leaves some slots to the others.
+//! Tracks which principals fill the ring to the `order` role, so that a greedy client leaves slots for the others.
 //!
-//! **Why here.** Shares are kept where requests are admitted (`flow`), behind that ring. A burst can fill it before anything is
-//! admitted, and a full ring would refuse whoever comes next, however little it asks for.
-//! **The rule.** Who made more than a sixteenth of the last thousand or two requests is refused an eighth of the ring earlier.
+//! **Why here.** Admission (`flow`) enforces shares, but it comes after that ring. A burst can fill the ring before
+//! anything is admitted, and a full ring would refuse the next client, however few requests it sends.
+//! **The rule.** A principal that sent more than a sixteenth of the last one to two thousand requests may not use the
+//! last eighth of the ring.
 //! **Not here**: refusing (`ingress`).
 use crate::types::Principal;
 
-/// Principals share counts by the top bits of their digest.
+/// Number of counters. Principals whose digests have the same top bits share a counter.
 const COUNTS: usize = 256;
-/// So many requests are remembered at most; then all counts are halved.
+/// When the total reaches this many requests, all counters are halved.
 const REMEMBERED: u16 = 2_048;
-/// Who made more than one in so many fills the ring.
+/// A principal is a heavy sender if it sent more than one in this many requests.
 const MANY: u16 = 16;
-/// The part of the ring that is left to the others: one slot in so many.
+/// One in this many ring slots is reserved for the other principals.
 pub(super) const LEFT: usize = 8;
 
-/// How many requests came of late, by principal.
+/// The number of recent requests, by principal.
 #[derive(Debug)]
 pub(super) struct Crowd {
     counts: [u16; COUNTS],
@@ -27,7 +28,7 @@ impl Crowd {
         Self { counts: [0; COUNTS], all: 0 }
     }
 
-    /// Notes a request; whether its principal is one of the few that make most of them.
+    /// Counts a request. Returns whether its principal is a heavy sender.
     #[inline]
     pub(super) fn note(&mut self, principal: Principal) -> bool {
         if self.all == REMEMBERED {

@@ -16,16 +16,16 @@ use crate::types::{Epoch, Incarnation, Instance, LocalTime, ServerId, Span};
 use crate::wire::PAYLOAD_MIN;
 use crate::wire::peer::SettingsMismatch;
 
-/// Most events of one kind logged in ten seconds.
+/// Maximum number of events of one kind logged in ten seconds.
 const ALIKE_MAX: u32 = 3;
-/// For so long after an instance was lost nothing is said of catching up: a server that tries to is another one each time.
+/// Catch-up events are not logged for this long after an instance was lost: each attempt is a new incarnation.
 const LOST_FOR: Span = Span::secs(3);
 
-/// How loud an event is.
+/// The log level of an event.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Loud {
     Info,
-    /// As [`Self::Info`], and kept among the distinct errors: usual, and worth a look if it happens often.
+    /// Like [`Self::Info`], but also kept in the table of distinct errors: normal, but worth a look if frequent.
     Kept,
     Warn,
     Error,
@@ -74,7 +74,7 @@ impl LogLine {
             Event::Suspected { server, waited } => {
                 let text = match waited {
                     Some(_) => format!("server {server} keeps the order waiting{}", of_wait(waited)),
-                    // It has no open stream: it was stopped, or left behind before.
+                    // The server has no open stream: it was stopped, or excluded earlier.
                     None => format!("server {server} is not heard; the order does not wait for it"),
                 };
                 Self::new(Info, "suspected", text).about(server)
@@ -110,9 +110,9 @@ impl LogLine {
 pub(super) struct EventLog {
     since: LocalTime,
     count: BTreeMap<&'static str, u32>,
-    /// The instance that was told to be lost: whatever is found later, it is the same trouble.
+    /// The instance that was already logged as lost. Later reports of the same loss are not logged.
     lost: Instance,
-    /// When it was lost last.
+    /// When the server was last seen in the lost state.
     lost_at: LocalTime,
 }
 
@@ -131,7 +131,7 @@ impl EventLog {
         });
     }
 
-    /// Logs an event, unless many like it were; keeps it among the distinct errors, if it is one.
+    /// Logs an event, subject to the rate limit. If it is an error, also records it in the table of distinct errors.
     fn tell(&mut self, event: Event, shared: &[&'static str], figures: &mut House, now: LocalTime) {
         if let Event::Entered { epoch, step: Some(step), .. } = event {
             figures.changed(epoch, step);
@@ -166,13 +166,13 @@ impl EventLog {
     }
 }
 
-/// Whether an event only says that a server has something to catch up with: in a lost instance there is nothing.
+/// Whether an event only says that a server has to catch up. A lost instance has nothing to catch up with.
 const fn is_about_catching_up(event: &Event) -> bool {
     matches!(event, Event::NotNamed { .. } | Event::GaveUp { .. } | Event::PeerNotNamed { is_second: false, .. })
         && !matches!(event, Event::GaveUp { why: GaveUp::Restored { .. } })
 }
 
-/// How long somebody was waited for, in a message's brackets; nothing if it was not.
+/// A parenthesis for a log message that says how long a server was waited for; empty if it was not.
 fn of_wait(waited: Option<Waited>) -> String {
     let us = |span: Span| span.get() / 1_000;
     waited.map_or_else(String::new, |Waited { waited, bound, silent }| {
@@ -181,7 +181,7 @@ fn of_wait(waited: Option<Waited>) -> String {
     })
 }
 
-/// What is said when a configuration is entered: of a later one than the first, what it was for.
+/// The log message for entering a configuration. For all but the first, it includes the reason.
 fn entered_words(epoch: Epoch, instance: Instance, step: Option<Step>) -> String {
     let why = step.map_or_else(String::new, |Step { reason, blocked }| {
         format!(" ({}; an entry had waited for {} us)", reason.name(), blocked.get() / 1_000)
@@ -189,12 +189,12 @@ fn entered_words(epoch: Epoch, instance: Instance, step: Option<Step>) -> String
     format!("entered epoch {epoch} of instance {instance}{why}")
 }
 
-/// What is said when a server was asked to stop, and did.
+/// The log message for a server that stopped on request.
 fn left_words(server: ServerId, epoch: Epoch) -> String {
     format!("server {server} has left in good order: epoch {epoch} goes on without it")
 }
 
-/// What is said when an instance is lost.
+/// The log message for a lost instance.
 fn lost_words(instance: Instance) -> String {
     format!(
         "instance {instance} is lost: more servers have lost their memory than it can do without, so nothing is ordered any \
@@ -203,7 +203,7 @@ fn lost_words(instance: Instance) -> String {
     )
 }
 
-/// What is said when another instance lives than the one this server belongs to.
+/// The log message for a server whose peers run a different instance.
 fn other_instance_words(remembered: Instance, living: Instance) -> String {
     format!(
         "this server belongs to instance {remembered}, and the other servers to {living}: it joins neither. To give the old \
@@ -211,7 +211,7 @@ fn other_instance_words(remembered: Instance, living: Instance) -> String {
     )
 }
 
-/// What is said of a peer's process that has no place.
+/// The log message for a peer's process that the configuration does not name.
 fn not_named_words(server: ServerId, incarnation: Incarnation, is_second: bool) -> String {
     if is_second {
         format!(
@@ -226,7 +226,7 @@ fn not_named_words(server: ServerId, incarnation: Incarnation, is_second: bool) 
     }
 }
 
-/// What is said when a setting that must be the same everywhere is not: here, and there.
+/// The log message for a shared setting that differs, with this server's value and the peer's.
 fn differ_words(server: ServerId, index: u8, [mine, theirs]: [u64; 2], why: Apart, shared: &[&'static str]) -> String {
     let (name, [mine, theirs]) = match index {
         SettingsMismatch::SERVERS => ("the number of servers", [mine, theirs].map(|count| count.to_string())),
@@ -252,7 +252,7 @@ fn differ_words(server: ServerId, index: u8, [mine, theirs]: [u64; 2], why: Apar
     format!("server {server} is configured differently: {name} is {mine} here and {theirs} there; {mend}")
 }
 
-/// What is said when a limit of the ledger has changed.
+/// The log message for a changed ledger limit.
 fn in_force_words(limit: usize, value: u64) -> String {
     let key = CHANGEABLE.get(limit).copied().unwrap_or("a limit");
     format!("{key} = {} is in force from now on, at all servers", as_written(key, value))
@@ -269,7 +269,7 @@ fn too_old_words(server: ServerId) -> String {
     )
 }
 
-/// What a second process of a living server says of itself.
+/// The log message of a process that finds that it is a duplicate of a running server.
 fn kept_out_words(by: ServerId) -> String {
     format!(
         "server {by} keeps this process out: another one is the server with this id, and lives. Give this host an id of its own, \
@@ -277,7 +277,7 @@ fn kept_out_words(by: ServerId) -> String {
     )
 }
 
-/// What is said when this process could not go on from what it had.
+/// The log message for a process that has to discard its state and rejoin.
 fn gave_up_words(why: GaveUp) -> String {
     let why = match why {
         GaveUp::Replaced => "the others have gone on without it, and closed its place".to_owned(),
@@ -307,7 +307,7 @@ fn gave_up_words(why: GaveUp) -> String {
     format!("this process begins anew, with a snapshot: {why}")
 }
 
-/// What is said of a path that carries another size than before.
+/// The log message for a path whose maximum datagram size has changed.
 fn path_words(server: ServerId, bytes: usize, configured: usize) -> (Loud, String) {
     if bytes >= configured {
         let text = format!(

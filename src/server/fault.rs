@@ -1,6 +1,6 @@
-//! What can be wrong with a configuration, each in one line: where, what, what is allowed, how to mend it.
+//! Configuration errors. Each is one line that says where it is, what is wrong, what is allowed and how to fix it.
 //!
-//! **Why all at once.** Who mends a file wants every fault of it, so [`Faults`] holds them all.
+//! **Why all at once.** A user who fixes a file wants to see every error in it, so [`Faults`] holds them all.
 //! **Limits.** At most [`FAULTS_MAX`] are kept.
 
 use std::fmt;
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use super::value::Wrong;
 
-/// Most faults that are told of one file.
+/// Maximum number of errors reported for one file.
 pub const FAULTS_MAX: usize = 50;
 
 /// Where a value was written.
@@ -33,14 +33,14 @@ impl fmt::Display for ValueSource {
     }
 }
 
-/// One thing that is wrong.
+/// One configuration error.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigFault {
     /// No such file.
     #[error("{}: no such configuration; make one with `ordain init DIR`", .0.display())]
     Missing(PathBuf),
     /// The system refused to read it.
-    #[error("{}: cannot be read: {source}; the file must be readable by who runs ordain", .path.display())]
+    #[error("{}: cannot be read: {source}; the file must be readable by the user who runs ordain", .path.display())]
     Read {
         /// The file.
         path: PathBuf,
@@ -50,9 +50,9 @@ pub enum ConfigFault {
     /// A directory, a pipe or the like.
     #[error("{}: {source}; name the ordain.toml", .path.display())]
     NotRegular {
-        /// What was named.
+        /// The path that was given.
         path: PathBuf,
-        /// What it is.
+        /// An error that names the file type.
         source: io::Error,
     },
     /// Too long.
@@ -60,7 +60,7 @@ pub enum ConfigFault {
     TooLong {
         /// The file.
         path: PathBuf,
-        /// The most.
+        /// The maximum size in bytes.
         limit: u64,
     },
     /// Not TOML.
@@ -71,14 +71,14 @@ pub enum ConfigFault {
         /// What the parser said.
         message: String,
     },
-    /// A key that means nothing.
+    /// An unknown key.
     #[error("{place}: unknown key `{key}`; {}", nearest.as_ref().map_or_else(|| "`ordain config show FILE` lists the known keys".to_owned(), |nearest| format!("the nearest known key is `{nearest}`")))]
     UnknownKey {
         /// Where.
         place: ValueSource,
         /// The key.
         key: String,
-        /// A known one like it.
+        /// The most similar known key.
         nearest: Option<String>,
     },
     /// A value that is not allowed.
@@ -92,7 +92,7 @@ pub enum ConfigFault {
         value: String,
         /// Whether it cannot be read, or is out of range.
         why: Wrong,
-        /// What would be.
+        /// The allowed values.
         allowed: String,
         /// What to write.
         mend: String,
@@ -107,9 +107,9 @@ pub enum ConfigFault {
         place: ValueSource,
         /// The key.
         key: String,
-        /// What it is.
+        /// The type that was found.
         found: &'static str,
-        /// What it should be.
+        /// The expected form.
         expected: String,
     },
     /// A wrong number of servers.
@@ -117,7 +117,7 @@ pub enum ConfigFault {
     ServerCount {
         /// The file.
         path: PathBuf,
-        /// How many it has.
+        /// The number of servers in the file.
         got: usize,
     },
     /// An entry without one of its keys.
@@ -137,7 +137,7 @@ pub enum ConfigFault {
         id: u64,
         /// What is wrong with it.
         problem: &'static str,
-        /// How many there are.
+        /// The number of servers.
         servers: usize,
     },
     /// Two sockets at one address.
@@ -145,39 +145,39 @@ pub enum ConfigFault {
         "{place}: server {id}: {host}:{port} is used twice in this file; give every peer_port and client_port of a host its own number"
     )]
     Port {
-        /// Where the later one is.
+        /// Where the second use is.
         place: ValueSource,
-        /// Whose it is.
+        /// The server that it belongs to.
         id: u8,
         /// The host.
         host: String,
         /// The port.
         port: u16,
     },
-    /// A fault for tests that is not asked for aloud.
+    /// A fault-injection setting that is not explicitly enabled.
     #[error("{place}: {key} = {value} is a fault for tests; take it out, or say {aloud} = true if it is wanted")]
     NotAloud {
         /// Where it is, or the file.
         place: ValueSource,
-        /// Which.
+        /// The key.
         key: &'static str,
         /// Its value.
         value: String,
-        /// What asks for it.
+        /// The setting that enables it.
         aloud: &'static str,
     },
-    /// One limit above another that bounds it.
+    /// A setting exceeds another setting that is its upper bound.
     #[error("{place}: {key} = {value} is more than {bound} = {most}; lower the first or raise the second")]
     Above {
         /// Where the first is, or the file.
         place: ValueSource,
-        /// What is too large.
+        /// The setting that is too large.
         key: &'static str,
-        /// How large.
+        /// Its value.
         value: String,
-        /// What bounds it.
+        /// The setting that bounds it.
         bound: &'static str,
-        /// How large that is.
+        /// The value of that bound.
         most: String,
     },
     /// No server of that id.
@@ -185,28 +185,28 @@ pub enum ConfigFault {
     NoSuchId {
         /// The file.
         path: PathBuf,
-        /// What was asked for.
+        /// The requested id.
         id: u8,
-        /// How many there are.
+        /// The number of servers.
         servers: usize,
     },
     /// No host in the file is this one.
     #[error("{}: no [[server]] has an address of this host; say which one runs here with --id N, or correct its host", .0.display())]
     NotHere(PathBuf),
-    /// Several are.
+    /// Several servers in the file have an address of this host.
     #[error("{}: servers {ids} all have addresses of this host; say which one to run with --id N", .path.display())]
     Several {
         /// The file.
         path: PathBuf,
-        /// Which.
+        /// Their ids.
         ids: String,
     },
-    /// A host name that leads nowhere.
-    #[error("{}: server {id}: host {host}: no address found ({source}); write an address, or mend the name service", .path.display())]
+    /// A host name that does not resolve.
+    #[error("{}: server {id}: host {host}: no address found ({source}); write an address, or fix the name service", .path.display())]
     Resolve {
         /// The file.
         path: PathBuf,
-        /// Whose host.
+        /// The server's id.
         id: u8,
         /// The name.
         host: String,
@@ -223,7 +223,7 @@ impl ConfigFault {
     }
 }
 
-/// All that is wrong with a configuration: at least one fault. As text it is the first, and how many more there are.
+/// All errors in a configuration; at least one. Displays as the first error and the number of further ones.
 #[derive(Debug, Default)]
 pub struct Faults(Vec<ConfigFault>);
 

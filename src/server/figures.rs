@@ -1,10 +1,11 @@
-//! The stats file of a server: made at start, its blocks handed to their owners, kept up by `house`.
+//! A server's stats file. It is created at start, its blocks go to their owners, and `house` keeps it up to date.
 //!
-//! **Why `house` computes rates.** Whoever looks at a file once wants to know what happens a second, also of a server that
-//! is dead by then; and no role has time for it.
-//! **Why `house` copies.** It may wait for a disk; the roles may not (`stats::file`).
-//! **Invariants**: the file gets its name once everything runs; every second of a living server is in its rates.
-//! **Limits**: as fresh as `house` looks ([`super::run::LOOK_EVERY`]). **Not here**: its layout (`stats`).
+//! **Why `house` computes rates.** A reader wants per-second rates from a single read of the file, even if the server
+//! has died, and the roles have no time to compute them.
+//! **Why `house` copies.** It may block on a disk; the roles must not (`stats::file`).
+//! **Invariants**: the file gets its name once everything runs; the rates cover every second of a running server.
+//! **Limits**: the file is refreshed only when `house` polls ([`super::run::LOOK_EVERY`]). **Not here**: its layout
+//! (`stats`).
 use std::fs;
 use std::path::Path;
 use std::sync::Mutex;
@@ -47,7 +48,7 @@ pub(super) struct Planned {
 #[derive(Debug)]
 pub(super) struct Blocks {
     pub(super) order: Owner<metrics::Order>,
-    /// In the file itself: only tests have it written.
+    /// Written directly to the file, and only in tests.
     pub(super) dial: Owner<metrics::Dial>,
     pub(super) ingresses: Vec<Owner<metrics::Ingress>>,
     pub(super) cores: Vec<CoreStats>,
@@ -55,7 +56,7 @@ pub(super) struct Blocks {
 }
 
 impl Planned {
-    /// For cores of these names, and so many ingresses.
+    /// Plans the blocks for workers with these names and for this number of ingresses.
     pub(super) fn new(cores: &[String], ingresses: usize) -> Self {
         let mut builder = Builder::default();
         let (order, dial) = (builder.block(""), builder.block(""));
@@ -71,12 +72,14 @@ impl Planned {
         self.builder.memory()
     }
 
-    /// Makes the file of server `id` in `dir`; only memory where the disk is full, which keeps no server from its cluster.
+    /// Creates the file of server `id` in `dir`. Falls back to memory if the disk is full, so the server can still
+    /// join.
     pub(super) fn make(self, dir: &Path, id: u8) -> Result<Blocks, FileError> {
         let name = file_name(id);
         let create = || self.builder.create(dir, &name, clock::realtime().get());
         let made = create().or_else(|error| {
-            // That of an earlier life is to be replaced in any case, and has as much room as this one needs.
+            // The previous incarnation's file is replaced anyway, and removing it frees as much space as this one
+            // needs.
             let freed = error.is_full() && fs::remove_file(dir.join(&name)).is_ok();
             if freed { create() } else { Err(error) }
         });
@@ -106,7 +109,7 @@ impl Planned {
     }
 }
 
-/// What a thread that panics still does for the file.
+/// Lets a panicking thread make a last update to the file.
 #[derive(Debug)]
 pub(super) struct LastBreath {
     slot: Mutex<Owner<LastWords>>,
@@ -114,10 +117,10 @@ pub(super) struct LastBreath {
 }
 
 impl LastBreath {
-    /// Copies the figures as they are, and writes why the process ends.
+    /// Copies the current metrics to the file, and records why the process ends.
     pub(super) fn say(&self, text: &str) {
-        // Two threads at once: the first one's reason is the reason. That `house` may be copying too does no harm: it
-        // copies the same.
+        // If two threads panic at once, the first one's reason is kept. A concurrent copy by `house` is harmless,
+        // because it copies the same values.
         if let Ok(slot) = self.slot.try_lock() {
             self.mirror.copy();
             slot.say(text, clock::realtime().get());
@@ -125,10 +128,11 @@ impl LastBreath {
     }
 }
 
-/// What rates are made of.
+/// The totals from which rates are computed.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sums {
-    /// With up to when that is the whole order, by cluster time; none of a server that takes no part.
+    /// The last order number, and the cluster time up to which the order is complete; `None` if the server takes no
+    /// part.
     ordered: Option<(u64, Timestamp)>,
     stamped: u64,
     answered: u64,
@@ -150,20 +154,20 @@ pub struct House {
     stats: Stats,
     since: LocalTime,
     then: Sums,
-    /// Latencies of the last second: in the ring, ordering, of it for a majority and for promises, of answers.
+    /// Latencies of the last second: ring wait, ordering, its waits for a majority and for promises, and answer wait.
     recent: [Recent; 5],
     /// Delays of each peer's datagrams.
     delays: [Recent; SERVERS_MAX],
 }
 
 impl House {
-    /// Gives the file its name, in place of the one of an earlier life.
+    /// Gives the file its final name, replacing the previous incarnation's file.
     pub(super) fn publish(&mut self, labels: &Value) -> Result<(), FileError> {
         self.fresh();
         self.stats.publish(labels)
     }
 
-    /// Has it ask these sockets for what the kernel dropped, and write interval logs if they are wanted.
+    /// Starts polling these sockets for kernel drops, and writing interval logs if they are enabled.
     pub(super) fn watch(&mut self, drops: Drops, stages: Option<Stages>) {
         (self.drops, self.stages) = (Some(drops), stages);
         self.happened("server started");
@@ -180,14 +184,14 @@ impl House {
         }
     }
 
-    /// Asks the sockets what the kernel dropped there, which the datagrams that came may not have told of yet.
+    /// Reads the sockets' drop counters, which may be ahead of the counts that came with received datagrams.
     pub(super) fn ask_sockets(&mut self, engine: &mut CoreReport) {
         let dropped = self.drops.as_mut().map_or(0, Drops::total);
         self.block.kernel_drops.set(dropped);
         engine.io.kernel_drops = engine.io.kernel_drops.max(dropped);
     }
 
-    /// For other threads to look at what is kept here.
+    /// A read-only view of the metrics of `house`, for other threads.
     pub(super) fn view(&self) -> View<metrics::House> {
         self.block.view()
     }
@@ -204,12 +208,12 @@ impl House {
         self.stats.is_lost()
     }
 
-    /// For why the process ends, once.
+    /// Takes the handle that records why the process ends. Only the first call returns it.
     pub(super) fn take_last_words(&mut self) -> Option<LastBreath> {
         self.last_words.take()
     }
 
-    /// Says that the server lives; computes rates when a second is over.
+    /// Marks the server as alive, and computes rates once a second.
     pub(super) fn look(&mut self, counts: &Counts, engine: &CoreReport, now: LocalTime) {
         key_use::merge(&counts.ingresses, now, &self.block);
         self.fresh();
@@ -227,7 +231,7 @@ impl House {
         let per_s = |now: u64, then: u64| per_second(now.saturating_sub(then), over);
         let then = &self.then;
         let (io, io_then) = (&sums.engine.io, &then.engine.io);
-        // Who catches up with what was ordered in a longer time shows the rate of that time, not its own haste.
+        // A server that catches up reports the rate at which the entries were ordered, not its catch-up speed.
         let ordered = sums.ordered.zip(then.ordered).map_or(0, |((now, until), (then, until_then))| {
             per_second(now.saturating_sub(then), over.max(until.since(until_then)))
         });
@@ -245,7 +249,7 @@ impl House {
         self.stats.mirror().copy();
     }
 
-    /// Percentiles of the second that is over.
+    /// Computes the percentiles of the past second.
     fn look_at_times(&mut self, counts: &Counts) {
         let Self { block, recent: [ring, order, majority, promise, answer], delays, .. } = self;
         counts.order.look(|of| {
@@ -269,7 +273,7 @@ impl House {
         self.stats.mirror().copy();
     }
 
-    /// Notes an error: `key` says what it is, without what varies.
+    /// Records an error. `key` identifies its kind, without the details that vary.
     pub(super) fn note(&mut self, key: &str, text: &str) {
         self.errors.note(key, text, clock::realtime().get());
         self.block.errors_forgotten.set(self.errors.forgotten());
@@ -282,7 +286,7 @@ impl House {
         self.happened(&format!("epoch {epoch}: {}", step.reason.name()));
     }
 
-    /// Says how the server ended.
+    /// Records how the server ended.
     pub(super) fn ended(&self, how: Ended) {
         self.block.ended.set(how.number());
         self.fresh();
@@ -295,13 +299,13 @@ fn per_second(count: u64, over: Span) -> u64 {
     u64::try_from((u128::from(count) * 1_000_000_000 + ns / 2) / ns).unwrap_or(u64::MAX)
 }
 
-/// For other threads to look at the roles' figures.
+/// Read-only views of the roles' metrics, for other threads.
 pub(super) fn views(order: &Owner<metrics::Order>, ingresses: &[Owner<metrics::Ingress>]) -> Counts {
     let ingresses: Vec<View<metrics::Ingress>> = ingresses.iter().map(Owner::view).collect();
     Counts { order: order.view(), ingresses }
 }
 
-/// What a server's cores are, for the labels of its file.
+/// Describes a server's workers, for the labels of its stats file.
 pub(super) fn core_labels(cores: &[Running]) -> Vec<Value> {
     cores
         .iter()
@@ -321,7 +325,7 @@ mod tests {
     use super::*;
     use crate::stats::read::Snapshot;
 
-    /// Rates are of whole seconds; a panic leaves the newest figures and its reason.
+    /// Rates cover whole seconds. A panic leaves the latest metrics and its reason in the file.
     #[test]
     fn house_keeps_rates_and_a_panic_its_reason() {
         let dir = tempfile::tempdir().unwrap();
@@ -333,7 +337,7 @@ mod tests {
         let rate = || Snapshot::read(&path).unwrap().block("house").unwrap().value("ordered_per_s").unwrap();
         let begun = blocks.house.since;
         let mut look = |ms| blocks.house.look(&counts, &CoreReport::default(), begun.plus(Span::millis(ms)));
-        // What it takes over from the others while it catches up is no rate.
+        // Entries taken over from the peers while catching up do not count towards the rate.
         blocks.order.state.set(State::Learner.number());
         blocks.order.ordered.set(1_000_000);
         look(1_000);
@@ -346,7 +350,7 @@ mod tests {
         assert_eq!(rate(), 0);
         look(4_000);
         assert_eq!(rate(), 250);
-        // It had stood still, and catches up with ten seconds in one.
+        // The server stalled, and now catches up with ten seconds of entries in one second.
         blocks.order.known_until_ns.set(10_000_000_000);
         blocks.order.ordered.set(2_005_500);
         look(5_000);

@@ -1,4 +1,4 @@
-//! The role `ingress`: a client socket; authenticates, reads, hands on, and packs what clients are told.
+//! The `ingress` role owns a client socket. It authenticates, parses and forwards requests, and packs the replies.
 //!
 //! **Why.** Clients never reach the peer socket, so a flood of theirs costs no peer a frame; and what is not authentic
 //! reaches no parser. Answers to one client share datagrams, since a datagram costs the same whatever its size.
@@ -45,19 +45,19 @@ mod receive;
 
 /// Memory for the proofs of clients' addresses.
 pub const PROOF_BYTES: usize = Addresses::BYTES + Held::BYTES + DATAGRAMS * size_of::<(Reply, Challenge)>();
-/// Most clients with a datagram under construction in one turn.
+/// Maximum number of clients with a datagram under construction in one turn.
 pub const OPEN_MAX: usize = 32;
-/// The longest datagram for who asks again and does not say what comes back to it: every IPv6 path carries that.
+/// Maximum datagram size for the reply to a retry that states no size limit. Every IPv6 path carries this size.
 const CAREFUL: u16 = 1_232;
-/// For so long a client has to find its path narrow until that is told: a stall may look so to it for some seconds.
+/// How long a client must claim a narrow path before it is reported. A stall can look like one for some seconds.
 const NARROW_FOR: Span = Span::secs(6);
-/// How long a word is good that stops this server.
+/// How long a stop word (the token that stops this server) is valid.
 const STOP_WORD_TTL: Span = Span::secs(10);
-/// Most questions of operators ([`crate::wire::state`]) that are answered in one turn.
+/// Maximum number of status queries ([`crate::wire::state`]) answered in one turn.
 pub const LOOKS_MAX: usize = 8;
-/// Most datagrams that a core reads between two turns, with some that came merged.
+/// Maximum number of datagrams that a worker reads between two turns, including some that arrive coalesced.
 const DATAGRAMS: usize = 256 + 64;
-/// Most messages taken from the ring in one turn.
+/// Maximum number of messages taken from the ring in one turn.
 const TAKE_MAX: usize = 4_096;
 /// This program's version.
 const PROGRAM: [u16; 3] = [
@@ -73,13 +73,13 @@ const fn number(digits: &str) -> u16 {
     }
 }
 
-/// Most refusals that ingress makes itself between two turns: as many as requests fit what is read.
+/// Maximum number of refusals by ingress itself between two turns: one for each request that the datagrams can hold.
 #[must_use]
 pub const fn refusals_max(payload: usize) -> usize {
     DATAGRAMS * (body_max(payload) / (HEAD_LEN + REQUEST_HEAD_LEN + 4) + 1)
 }
 
-/// What the role is made of.
+/// Everything needed to create the role.
 #[derive(Debug)]
 pub struct IngressSetup {
     /// Its client socket.
@@ -88,27 +88,27 @@ pub struct IngressSetup {
     pub keys: ClientKeys,
     /// Longest datagram.
     pub payload_max: usize,
-    /// What clients ask.
+    /// Client requests, to `order`.
     pub asked: Outlet<Asked>,
-    /// What they are told.
+    /// Replies to clients, from `order`.
     pub told: Consumer<Outgoing>,
-    /// What readers of the order ask.
+    /// Requests to read the order.
     pub inquiries: Outlet<Inquiry>,
     /// How many of them one principal may have waiting.
     pub queries_per_key: usize,
-    /// The pages they get.
+    /// Pages for readers of the order.
     pub sheets: Consumer<Sheet>,
-    /// What is counted.
+    /// The role's metrics.
     pub counts: Owner<metrics::Ingress>,
-    /// What operators are told.
+    /// The data for status queries.
     pub about: About,
     /// Whether `order` has ended.
     pub done: Done,
-    /// Asked to stop: it ends once `order` has ended and all is told.
+    /// The stop signal. The role then ends once `order` has ended and all replies are sent.
     pub stop: Stop,
 }
 
-/// What operators are told of this server.
+/// The data with which this server answers operators' status queries.
 #[derive(Clone, Debug)]
 pub struct About {
     /// Its id.
@@ -117,12 +117,12 @@ pub struct About {
     pub servers: usize,
     /// When it began, in ns since 1970.
     pub started_ns: u64,
-    /// Its figures; none: it tells nobody.
+    /// Its metrics; `None` if it reports none.
     pub digest: Option<Digest>,
 }
 
 impl About {
-    /// The answer to one question, no longer than that: its bytes in `to`.
+    /// Encodes the reply to one status query into `to`. The reply is no longer than the query.
     fn answer<'b>(&self, look: &Look, now: LocalTime, to: &'b mut [u8], figures: &mut [u8]) -> &'b [u8] {
         let room = look.room.saturating_sub(STATE_HEAD_LEN).min(figures.len());
         let len = self.digest.as_ref().map_or(0, |digest| digest.pack(&mut figures[..room]));
@@ -151,9 +151,9 @@ struct Packet {
     /// The most that a message in it brought.
     trust: Trust,
     session: SessionId,
-    /// The latest grant that a message in it brought.
+    /// The latest grant among the messages in this datagram.
     grant: u16,
-    /// The longest body that comes through to who asked; and whether that is less than is configured.
+    /// The longest body that reaches the client, and whether that is less than the configured size.
     body_max: usize,
     is_narrow: bool,
     len: usize,
@@ -175,18 +175,18 @@ pub struct Ingress {
     counts: Owner<metrics::Ingress>,
     done: Done,
     stop: Stop,
-    /// When the core was handed what it hands on.
+    /// When the worker received the datagrams that it is passing to this role.
     now: LocalTime,
     packets: Packets,
     refusals: Vec<(Reply, Refused)>,
-    /// Who is to be told the word that stops this server, or that it stops.
+    /// The sender of a STOP, which is due either a stop word or confirmation that the server is stopping.
     stop_asked: Option<Reply>,
     secret: u64,
     about: About,
-    /// A client that longer datagrams do not reach, by its own word, and since when it says so.
+    /// A client that reports that longer datagrams do not reach it, and when it first reported that.
     narrow: Option<(SocketAddr, LocalTime)>,
     looks: Vec<(Reply, Look)>,
-    /// Room for one answer to an operator, and for its figures.
+    /// Buffers for one status reply and for its metrics.
     told_of: [Box<[u8]>; 2],
 }
 
@@ -197,7 +197,7 @@ struct Packets {
 }
 
 impl Ingress {
-    /// The role, with all its memory.
+    /// Creates the role and allocates all its memory.
     #[must_use]
     pub fn new(parts: IngressSetup) -> Self {
         let IngressSetup {
@@ -289,7 +289,7 @@ impl Ingress {
                     let pushed = self.asked.push_with(|slot| {
                         slot.reply = reply;
                         if request.retry && room.is_none() {
-                            // Its first answer may have been lost for its datagram's length.
+                            // The first answer may have been lost because its datagram was too long.
                             slot.reply.room = CAREFUL;
                         }
                         if request.retry {
@@ -323,7 +323,7 @@ impl Ingress {
         }
     }
 
-    /// What a client says of its path, with a request that it asks for the first time: with a copy it may only be careful.
+    /// Records the size limit that a client states in a first attempt. In a retry, the limit may be only a precaution.
     fn note_room(&mut self, address: SocketAddr, room: Option<u16>) {
         match (room, self.narrow) {
             (Some(room), Some((of, since))) if of == address && self.now.since(since) >= NARROW_FOR => {
@@ -335,7 +335,7 @@ impl Ingress {
         }
     }
 
-    /// LOOK: only who has the cluster key learns how the servers are.
+    /// LOOK: only a holder of the cluster key may query the server's state.
     fn look(&mut self, reply: Reply, look: Look) {
         if principal_id(LOCAL) != Ok(reply.principal) {
             self.counts.client_dropped[DropReason::Principal.index()].add(1);
@@ -347,7 +347,7 @@ impl Ingress {
         }
     }
 
-    /// OPEN: the name must be the one whose digest the envelope's principal is.
+    /// OPEN: the digest of the name must equal the envelope's principal.
     fn open(&mut self, reply: Reply, nonce: u64, name: &str) {
         if principal_id(name) != Ok(reply.principal) {
             self.counts.client_dropped[DropReason::Principal.index()].add(1);
@@ -365,7 +365,7 @@ impl Ingress {
         }
     }
 
-    /// STOP: only who has the cluster key may stop servers, and only by a word that this process gave of late. One a turn.
+    /// STOP: needs the cluster key and a stop word that this process issued recently. One is answered per turn.
     fn asked_to_stop(&mut self, reply: Reply, word: u64) {
         if principal_id(LOCAL) != Ok(reply.principal) {
             self.counts.client_dropped[DropReason::Principal.index()].add(1);
@@ -377,12 +377,12 @@ impl Ingress {
         self.stop_asked = Some(reply);
     }
 
-    /// What STOP must say now: the time, moved by a secret of this process.
+    /// The current stop word: the time plus a secret of this process.
     const fn stop_word(&self) -> u64 {
         self.now.get().wrapping_add(self.secret)
     }
 
-    /// END: best effort. Where it finds no room, the session ends by itself.
+    /// END: best effort. If the ring is full, the session expires by itself.
     fn end(&mut self, reply: Reply) {
         let pushed = self.asked.push_with(|slot| {
             (slot.reply, slot.want, slot.at) = (reply, Want::End, self.now);
@@ -473,7 +473,7 @@ impl Packet {
         (self.grant, self.len) = (0, 0);
     }
 
-    /// What comes through to who asked is shorter than this server's longest datagrams. Every message fits the least of them.
+    /// Lowers the size limit to what the client's path carries. Every message fits the smallest possible limit.
     fn narrow(&mut self, room: u16) {
         let body = body_max(usize::from(room).max(PAYLOAD_MIN));
         if room > 0 && body < self.body_max {
@@ -481,7 +481,7 @@ impl Packet {
         }
     }
 
-    /// Appends a message, with a switch of session before it where one is due. False if it does not fit.
+    /// Appends a message, preceded by a session switch if needed. Returns false if it does not fit.
     fn append(&mut self, session: SessionId, message: &[u8], body_max: usize) -> bool {
         let Some(room) = self.bytes.get_mut(ENVELOPE_LEN + self.len..ENVELOPE_LEN + body_max) else { return false };
         let mut body = BodyWriter::new(room);
@@ -533,7 +533,7 @@ impl Packets {
         };
         let at = self.open[..self.used].iter().position(same).unwrap_or_else(|| {
             if self.used == OPEN_MAX {
-                // The oldest leaves early; its place is taken.
+                // Send the oldest datagram early and reuse its slot.
                 send(&mut self.open[0]);
                 self.open.rotate_left(1);
                 self.used -= 1;
@@ -551,7 +551,7 @@ impl Packets {
             send(packet);
             packet.begin(reply, instance, self.body_max);
             packet.narrow(reply.room);
-            // A page of records is as long as it was made; it was made to fit.
+            // A page of records was already sized to fit when it was built.
             let fits = packet.append(reply.session, message, self.body_max);
             debug_assert!(fits, "a message fits an empty datagram");
         }

@@ -13,8 +13,8 @@
 //! **Why.** The servers are those of `ordain serve`: the same roles, wire and keys, on ports the system chose; only their
 //! tables are small. So an example that runs here runs against a real cluster.
 //! **Invariants.** When it is dropped, its threads have ended and its directory is gone.
-//! **Limits**: [`LocalCluster::RETAINED`] records; nothing is logged, and the stats files are not kept up.
-//! **Not here**: servers that die and come back: those are processes (`ordain demo`).
+//! **Limits**: [`LocalCluster::RETAINED`] records; nothing is logged, and the stats files are not updated.
+//! **Not here**: servers that crash and restart, which needs separate processes (`ordain demo`).
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -35,7 +35,7 @@ use crate::types::{ServerId, Span};
 
 /// How long the servers may take to find each other.
 const PATIENCE: Span = Span::secs(20);
-/// How often ports are chosen anew when somebody else took them meanwhile.
+/// Maximum number of attempts to choose ports, since another process may take them first.
 const ATTEMPTS: u32 = 5;
 
 /// What differs from the defaults: small tables.
@@ -47,13 +47,13 @@ const SETTINGS: &[(&str, &str)] = &[
     ("engine.socket_buffer", "1MiB"),
 ];
 
-/// Why there is no cluster.
+/// Why the cluster did not start.
 #[derive(thiserror::Error)]
 pub enum LocalError {
-    /// A directory, a key or a port could not be had.
+    /// A directory, a key or a port was not available.
     #[error("{what}: {cause}")]
     System {
-        /// What was wanted.
+        /// The resource that was needed.
         what: &'static str,
         /// What the system said.
         #[source]
@@ -62,7 +62,7 @@ pub enum LocalError {
     /// The key could not be written.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// There is no such cluster: it has 1, 3, 5 or 7 servers.
+    /// The configuration is invalid: a cluster has 1, 3, 5 or 7 servers.
     #[error(transparent)]
     Config(#[from] Faults),
     /// A server did not start.
@@ -75,7 +75,7 @@ pub enum LocalError {
 
 debug_as_text!(LocalError);
 
-/// Servers that run until it is dropped.
+/// A cluster whose servers run until this value is dropped.
 pub struct LocalCluster {
     servers: Vec<Assembly>,
     config: Config,
@@ -84,7 +84,7 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Transactions it remembers.
+    /// The number of transactions that the cluster retains.
     pub const RETAINED: usize = 50_000;
 
     /// Starts 1, 3, 5 or 7 servers and waits until they order.
@@ -132,7 +132,7 @@ impl LocalCluster {
     /// A principal of this cluster, with its key.
     ///
     /// # Errors
-    /// If no principal can have this name.
+    /// If `name` is not a valid principal name.
     pub fn identity(&self, name: &str) -> Result<Identity, KeyError> {
         Identity::derive(&self.config.cluster_key()?, name)
     }
@@ -143,7 +143,7 @@ impl LocalCluster {
         self.config.settings().wire.payload
     }
 
-    /// Its configuration, keys and state.
+    /// The directory with the cluster's configuration, keys and state.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir.0
@@ -165,12 +165,12 @@ impl Drop for LocalCluster {
 fn end(servers: Vec<Assembly>) {
     servers.iter().for_each(|server| server.stop.force());
     for core in servers.into_iter().flat_map(|server| server.cores) {
-        // A core that panicked has said so; there is nothing to add here.
+        // A worker that panicked has already reported it.
         let _ended = core.join();
     }
 }
 
-/// All servers, or none.
+/// Starts all servers, or none if one fails.
 fn start(config: &Config) -> Result<Vec<Assembly>, StartError> {
     let mut servers = Vec::new();
     for id in config.servers().iter().map(|server| server.id).collect::<Vec<ServerId>>() {
@@ -189,7 +189,7 @@ fn start(config: &Config) -> Result<Vec<Assembly>, StartError> {
 fn configure(dir: &Path, servers: usize) -> Result<Config, LocalError> {
     let system = |what| move |cause| LocalError::System { what, cause };
     let ask = || UdpSocket::bind("127.0.0.1:0").and_then(|socket| Ok((socket.local_addr()?.port(), socket)));
-    // All are held until the last is found, so that none comes twice.
+    // Keep all sockets open until the last port is found, so that no port is chosen twice.
     let ports: Vec<(u16, UdpSocket)> =
         (0..2 * servers).map(|_| ask()).collect::<io::Result<_>>().map_err(system("a port on 127.0.0.1"))?;
     let (pairs, _) = ports.as_chunks::<2>();
@@ -204,14 +204,14 @@ fn configure(dir: &Path, servers: usize) -> Result<Config, LocalError> {
     Ok(Config::parse(&path, &text, &[])?)
 }
 
-/// A directory of its own, which ends with it.
+/// A temporary directory that is removed on drop.
 struct Dir(PathBuf);
 
 impl Dir {
     fn make() -> Result<Self, LocalError> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         loop {
-            // Relaxed: a counter alone; its partners are the other calls of this.
+            // Relaxed: the counter guards no other data; its partners are the other calls of this function.
             let name = format!("ordain-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
             let path = std::env::temp_dir().join(name);
             match DirBuilder::new().mode(0o700).create(&path) {

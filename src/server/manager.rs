@@ -1,9 +1,10 @@
-//! What the service manager (systemd) is told about a server: readiness, its state in words, and that it lives.
+//! Reports a server's readiness, status text and liveness to the service manager (systemd).
 //!
-//! **Why a thread of its own.** The watchdog ends a server that it does not hear from, and with it the server's memory. The
-//! thread that writes the log and the figures may wait for a disk for longer than that; this one touches no file.
-//! **Invariants**: the watchdog is fed, and the start is given more time, only when the role `order` has completed a turn since
-//! the last time. A timer alone feeds nothing, and a server without load or majority has its turns too.
+//! **Why a separate thread.** The watchdog kills a server that it does not hear from, and the server's in-memory state
+//! is lost. The thread that writes the log and the metrics may block on a disk for longer than the watchdog waits; this
+//! thread touches no file.
+//! **Invariants**: the watchdog is fed, and the start timeout extended, only if the `order` role has completed a turn
+//! since the last time. A timer alone never feeds it. A server without load or majority still takes turns.
 //! **Limits**: `order` takes a turn at least every [`super::order::TURN_EVERY`], so `WatchdogSec=` must be at least a second.
 //! **Not here**: what the log says (`run`).
 use std::sync::Arc;
@@ -17,24 +18,24 @@ use super::counts::Counts;
 use crate::stats::metrics::State;
 use crate::types::{Instance, LocalTime, Span};
 
-/// How much longer a start may take whenever it asks, and how often it asks.
+/// The length of each extension of the start timeout, and the interval between extensions.
 const START_AGAIN: Duration = Duration::from_secs(30);
 const START_ASKS: Duration = Duration::from_secs(5);
-/// A state that lasts for a shorter time than this is not told: changes of configuration take milliseconds.
+/// States shorter than this are not reported, because changes of configuration take only milliseconds.
 const SETTLED: Span = Span::millis(200);
 
 /// The connection with the service manager; it does nothing where there is none.
 #[derive(Debug)]
 pub(super) struct Manager {
     ready: Arc<AtomicBool>,
-    /// What was told last, what is to be told next, and since when that has been so.
+    /// The status last reported, the current status, and when the current status began.
     told: String,
     next: String,
     since: LocalTime,
 }
 
 impl Manager {
-    /// Begins to tell the service manager, if there is one, that the server lives.
+    /// Starts sending keep-alives to the service manager, if there is one.
     pub(super) fn new(counts: &Counts) -> Self {
         let ready = Arc::new(AtomicBool::new(false));
         if std::env::var_os("NOTIFY_SOCKET").is_some() {
@@ -47,19 +48,19 @@ impl Manager {
         Self { ready, told: String::new(), next: String::new(), since: LocalTime::default() }
     }
 
-    /// The server is a member and takes requests.
+    /// Reports that the server is a member and takes requests.
     pub(super) fn ready(&self) {
         notify(&[NotifyState::Ready]);
-        // Relaxed: the value alone counts; its partner is the load in `keep_alive`.
+        // Relaxed: the flag guards no other data; its partner is the load in `keep_alive`.
         self.ready.store(true, Ordering::Relaxed);
     }
 
-    /// The server was asked to stop.
+    /// Reports that the server was asked to stop.
     pub(super) fn stopping(&self) {
         notify(&[NotifyState::Stopping]);
     }
 
-    /// Tells the server's state, once it has settled.
+    /// Reports the server's state once it has settled.
     pub(super) fn look(&mut self, counts: &Counts, now: LocalTime) {
         let words = status(counts);
         if words != self.next {
@@ -74,19 +75,19 @@ impl Manager {
 
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(cause) = sd_notify::notify(states) {
-        warn!(%cause, "the service manager could not be told");
+        warn!(%cause, "the service manager could not be notified");
     }
 }
 
 /// Feeds the watchdog, and asks for more time to start until the server is ready; ends with the process.
 fn keep_alive(counts: &Counts, ready: &AtomicBool) {
     let watchdog = sd_notify::watchdog_enabled();
-    // Four times in its period, so that one late turn does not end a server.
+    // Four times per watchdog period, so that one late turn does not get the server killed.
     let every = watchdog.map_or(START_ASKS, |period| (period / 4).min(START_ASKS));
     let (mut seen, mut asked) = (0, START_ASKS);
     loop {
         let turns = counts.order.look(|order| order.turns.get());
-        // Relaxed: the value alone counts; its partner is the store in `ready`.
+        // Relaxed: the flag guards no other data; its partner is the store in `ready`.
         let is_ready = ready.load(Ordering::Relaxed);
         if turns != seen {
             seen = turns;

@@ -1,18 +1,19 @@
-//! Which roles run together on which core, and on which processor: the setting `engine.map`.
+//! The setting `engine.map`: which roles share a worker thread, and on which processor it runs.
 //!
-//! Cores are separated by `|`, the roles of one by `+`, and `@N` names its processor: `order@2 | ingress@3 | ingress@4`,
-//! or all on one: `order+ingress`. `house` (the log) is the main thread, so it stands alone: `order | ingress | house@0`.
-//! `clock` is where `order` is: the kernel dates its datagrams, so that a core of its own would gain nothing.
+//! `|` separates workers, `+` separates the roles of one worker, and `@N` names its processor: `order@2 | ingress@3 |
+//! ingress@4`, or all on one worker: `order+ingress`. `house` (the log) is the main thread, so it stands alone: `order
+//! | ingress | house@0`. `clock` runs with `order`: the kernel time-stamps its datagrams, so a separate worker would
+//! gain nothing.
 //!
-//! **Why one line.** The whole machine is seen at once, as it is printed at start; keys for each role could contradict
-//! each other.
+//! **Why one line.** It shows the whole machine at once, as printed at start. Separate keys for each role could
+//! contradict each other.
 //! **Invariants** of a map: exactly one `order`; 1 to [`INGRESS_MAX`] `ingress`; `house` at most once, alone.
 //! **Limits**: [`INGRESS_MAX`], [`CPU_MAX`]. **Not here**: starting them (`assembly`).
 use std::fmt;
 
 use super::value::{Field, Value};
 
-/// Most ingress roles, each with a socket of its own.
+/// Maximum number of ingress roles, each with its own socket.
 pub const INGRESS_MAX: usize = 8;
 /// Highest number of a processor.
 pub const CPU_MAX: usize = 1_023;
@@ -42,10 +43,10 @@ impl Part {
     }
 }
 
-/// One core: who runs there, and where it runs.
+/// One worker thread: its roles and its processor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CorePlan {
-    /// Its roles, in the order of their turns: `order` first, so that what it tells is sent in the same round.
+    /// The roles, in the order of their turns. `order` is first, so that its replies are sent in the same round.
     pub roles: Vec<Part>,
     /// The processor; `None`: any.
     pub cpu: Option<usize>,
@@ -56,8 +57,8 @@ pub struct CorePlan {
 pub struct Map(Vec<CorePlan>);
 
 impl Map {
-    /// What suits a machine whose processors, `cpus` of them, are shared by `servers` servers of the cluster: two cores where
-    /// each has a processor and one is left for the system, a second ingress where there are eight for each server.
+    /// The default map when `servers` servers share `cpus` processors. It has two workers if each gets a processor and
+    /// one is left for the system, and a second ingress if there are eight processors per server.
     #[must_use]
     pub fn auto(cpus: usize, servers: usize) -> Self {
         let place = |roles: &[Part]| CorePlan { roles: roles.to_vec(), cpu: None };
@@ -69,7 +70,7 @@ impl Map {
         }
     }
 
-    /// Reads a map; `None` if it is none.
+    /// Parses a map; `None` if it is invalid.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let places: Vec<CorePlan> = text.split('|').map(place).collect::<Option<_>>()?;
@@ -79,7 +80,7 @@ impl Map {
         (alone && matches!(counts, (1, 1..=INGRESS_MAX, 0 | 1))).then_some(Self(places))
     }
 
-    /// The cores that poll roles: all but that of `house`.
+    /// The workers that poll roles: all threads except `house`.
     pub fn cores(&self) -> impl Iterator<Item = &CorePlan> {
         self.0.iter().filter(|place| place.roles != [Part::House])
     }

@@ -1,12 +1,12 @@
-//! What outlives a server: the file `instance` in its state directory, and the lock that says that it runs.
+//! A server's state on disk: the file `instance` in its state directory, and the lock that shows that it is running.
 //!
-//! **Why.** A server keeps the order in memory only. When all of them lose that at once, numbers must not silently start
-//! again from 1: so a server that belonged to an instance says so to its next life, which then forms no other until an
-//! operator asks for it by name (`ordain new-instance`).
-//! **How it is written**: to a file beside it, synced, renamed over it, and the directory synced, so that there is always a
-//! whole one. It is text, for people; its last line is a digest of those before.
-//! **Invariants**: a file that is damaged, unreadable, of another cluster or server is never taken for none, nor replaced
-//! unasked. **Limits**: [`FILE_BYTES_MAX`]. **Not here**: what follows from it (`protocol`).
+//! **Why.** Servers keep the order in memory only. If all of them lose it at once, numbers must not silently start
+//! again from 1. So a server records its instance for its next incarnation, which forms no other instance until an
+//! operator explicitly asks for it (`ordain new-instance`).
+//! **How it is written**: a temporary file is written, synced and renamed over the old one, then the directory is
+//! synced, so a complete file always exists. It is readable text; its last line is a digest of the other lines.
+//! **Invariants**: a file that is damaged, unreadable, or from another cluster or server is never treated as missing,
+//! and is replaced only on request. **Limits**: [`FILE_BYTES_MAX`]. **Not here**: acting on its contents (`protocol`).
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
@@ -20,16 +20,16 @@ use crate::stats::file::is_full;
 use crate::types::{Instance, ServerId, Span};
 use crate::wire::auth::ClusterKey;
 
-/// Longest file that is read as an instance file.
+/// Maximum size of an instance file.
 pub const FILE_BYTES_MAX: u64 = 4096;
 const TITLE: &str = "ordain instance file, version 1";
-/// How long a start waits for a lock that an earlier life of this server, just killed, may still hold.
+/// How long a starting server waits for the lock, which a just-killed incarnation may still hold.
 const LOCK_PATIENCE: Span = Span::secs(2);
 
-/// What can be wrong with what a server remembers.
+/// An error with the instance file or its lock.
 #[derive(Debug, thiserror::Error)]
 pub enum MemoryError {
-    /// Not what a server writes.
+    /// The file is damaged.
     #[error("{}: damaged ({what}): which instance this server belonged to is not known. Put it back from a copy; or, if \
              all servers lost their memory, say which one it was: `ordain new-instance --config FILE --id N --yes ID` \
              with the id that the other servers name", .path.display())]
@@ -39,7 +39,7 @@ pub enum MemoryError {
         /// What is wrong.
         what: String,
     },
-    /// Another cluster's.
+    /// The file belongs to another cluster.
     #[error("{}: of another cluster, whose key is not this one's: give every cluster a state_dir of its own, or put its key \
              back; remove the file only if the key was replaced on purpose", .0.display())]
     OtherCluster(PathBuf),
@@ -52,18 +52,18 @@ pub enum MemoryError {
         /// Whether there was a key.
         had_key: bool,
     },
-    /// Another server's.
+    /// The file belongs to another server.
     #[error("{}: of server {found}, and this is server {mine}: give every server a state_dir of its own (state-{{id}}), or \
              start it under its own id", .path.display())]
     OtherServer {
         /// The file.
         path: PathBuf,
-        /// Whose it is.
+        /// The server id in the file.
         found: u8,
-        /// Whose it should be.
+        /// This server's id.
         mine: ServerId,
     },
-    /// The server runs.
+    /// The server is already running.
     #[error("{}: held by another process: server {id} runs here; stop it first", .path.display())]
     Running {
         /// The lock.
@@ -71,19 +71,19 @@ pub enum MemoryError {
         /// Which server.
         id: ServerId,
     },
-    /// The system refuses.
+    /// A system call failed.
     #[error("{}: {source}; {}", .path.display(), remedy(.source))]
     System {
         /// The file.
         path: PathBuf,
-        /// Its answer.
+        /// The system's error.
         #[source]
         source: io::Error,
     },
 }
 
 impl MemoryError {
-    /// Whether it is for lack of permission.
+    /// Whether the cause is a missing permission.
     #[must_use]
     pub fn is_denied(&self) -> bool {
         matches!(self, Self::System { source, .. } if source.kind() == io::ErrorKind::PermissionDenied)
@@ -104,17 +104,17 @@ fn remedy(source: &io::Error) -> &'static str {
     }
 }
 
-/// What the file says.
+/// The contents of the instance file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Remembered {
-    /// The instance; none: a new one may form.
+    /// The instance. If there is none, a new one may form.
     pub instance: Instance,
-    /// Bit k: place k is left out when one forms.
+    /// Bit k is set if place k is left out when a new instance forms.
     pub vacant: u8,
 }
 
-/// Makes the directory if it is not there, and whatever is missing above it. Each one that is made is synced in the one above:
-/// else a loss of power could take the directory, and with it the file that was synced in it.
+/// Creates the directory and any missing parents, and syncs the parent of each one created. Otherwise a power failure
+/// could lose the directory, and with it the synced file inside.
 ///
 /// # Errors
 /// If it cannot be made.
@@ -145,7 +145,7 @@ impl Memory {
     /// Takes the lock of server `id` in `dir`, which is made if it is not there.
     ///
     /// # Errors
-    /// If the server runs, or the directory cannot be had.
+    /// If the server is already running, or the directory cannot be used.
     pub fn open(dir: &Path, id: ServerId, keyring: &Keyring) -> Result<Self, MemoryError> {
         let path = dir.join("lock");
         let fail = |source| MemoryError::System { path: path.clone(), source };
@@ -172,7 +172,7 @@ impl Memory {
         self.dir.join("instance")
     }
 
-    /// Reads the file; nothing is remembered if there is none.
+    /// Reads the file. A missing file means that no instance is remembered.
     ///
     /// # Errors
     /// If it cannot be read, or is not this server's.
@@ -196,7 +196,7 @@ impl Memory {
         let (said, check) =
             text.split_once("check ").ok_or_else(|| damaged("no line `check`, which is its last one"))?;
         if check.trim_end() != digest(said) {
-            return Err(damaged("its check does not fit what it says"));
+            return Err(damaged("its checksum does not match its contents"));
         }
         let mut lines = said.lines();
         if lines.next() != Some(TITLE) {
@@ -206,10 +206,10 @@ impl Memory {
             let value = lines.next().and_then(|line| line.strip_prefix(name)).and_then(|rest| rest.strip_prefix(' '));
             value.ok_or_else(|| damaged(&format!("no line `{name}` where it belongs")))
         };
-        let hex = |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("a number that is none"));
+        let hex = |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("an invalid number"));
         let (cluster, server) = (KeyId(hex(field("cluster")?)?), field("server")?.parse::<u8>());
         let (instance, vacant) = (hex(field("instance")?)?, field("vacant")?.parse::<u8>());
-        let (Ok(server), Ok(vacant)) = (server, vacant) else { return Err(damaged("a number that is none")) };
+        let (Ok(server), Ok(vacant)) = (server, vacant) else { return Err(damaged("an invalid number")) };
         // Without a key all clusters have the same name: then a change of `auth` is likelier than a file of another cluster.
         let open = KeyId::of(&ClusterKey::PUBLIC);
         if cluster != self.cluster && (cluster == open || self.cluster == open) {
@@ -227,7 +227,7 @@ impl Memory {
     /// Writes the file.
     ///
     /// # Errors
-    /// If it cannot be written; the one before is there then.
+    /// If the file cannot be written. The previous file then remains.
     pub fn write(&self, what: &Remembered) -> Result<(), MemoryError> {
         let said = format!(
             "{TITLE}\ncluster {}\nserver {}\ninstance {}\nvacant {}\n",
@@ -314,7 +314,7 @@ mod tests {
         }
     }
 
-    /// Any change to the file is seen: no bit of it can be flipped, no byte cut off or put on, without an error.
+    /// Every change to the file causes an error: a flipped bit, a truncation or an appended byte.
     #[test]
     fn a_damaged_file_is_never_taken_for_another_or_for_none() {
         let dir = tempfile::tempdir().unwrap();
@@ -325,7 +325,7 @@ mod tests {
             fs::write(memory.path(), bytes).unwrap();
             assert!(matches!(memory.read(), Err(MemoryError::Damaged { .. })), "{bytes:?}");
         };
-        // All but the newline at its end, which says nothing.
+        // The final newline carries no information, so it is skipped.
         for cut in 0..whole.len() - 1 {
             refused(&whole[..cut]);
         }

@@ -1,4 +1,4 @@
-//! The running server: its configuration, its keys; the assembly of roles on cores.
+//! The running server: its configuration, its keys, and the assembly of roles on worker threads.
 //!
 //! - [`settings`]: every setting, declared once: name, type, default, range, help;
 //! - [`value`]: how values are written, read, ranged and shown; [`quantity`]: numbers with units, as people write them;

@@ -1,4 +1,4 @@
-//! What a server is configured with, as far as others are told: which settings may differ, and what `ordain status` shows of them.
+//! The settings that a server announces to its peers: which may differ, and what `ordain status` shows of them.
 //!
 //! **Not here**: which settings these are (`settings`), how a new value comes into force (`protocol::offers`).
 use super::config::SharedSettings;
@@ -8,14 +8,14 @@ use crate::stats::metrics::{CHANGEABLE, Order};
 use crate::wire::peer::SETTINGS_MAX;
 use crate::wire::snapshot::LIMITS;
 
-/// What follows if servers have different values, for each of [`SharedSettings::pairs`].
+/// For each of [`SharedSettings::pairs`], what happens if servers have different values.
 #[must_use]
 pub fn differences(shared: &SharedSettings) -> [Differs; SETTINGS_MAX] {
     let (mut differ, mut limits) = ([Differs::Never; SETTINGS_MAX], 0..);
     for (to, (name, _)) in differ.iter_mut().zip(shared.pairs()) {
         *to = match find(name).map(|(_, setting)| setting.scope) {
             Some(Scope::Told) => Differs::Freely,
-            // The table lists them as the ledger does.
+            // The settings table lists the limits in the same order as the ledger.
             Some(Scope::Agreed) => Differs::Limit(limits.next().unwrap_or(usize::MAX)),
             _ => Differs::Never,
         };
@@ -23,8 +23,8 @@ pub fn differences(shared: &SharedSettings) -> [Differs; SETTINGS_MAX] {
     differ
 }
 
-/// Puts what this server offers where others see it. What is in force of the ledger's limits is told by `order`; all else is
-/// in force here at once.
+/// Publishes this server's offered settings as metrics. `order` publishes the ledger limits in force; all other
+/// settings are in force here at once.
 pub fn tell(shared: &SharedSettings, counts: &Order) {
     for (at, key) in CHANGEABLE.iter().enumerate() {
         let offered = shared.pairs().iter().find(|(name, _)| name == key).map_or(0, |(_, value)| *value);

@@ -1,10 +1,10 @@
 //! The role `order`: the protocol core and the peer socket, run to completion.
 //!
-//! **Why.** A peer's datagram in, frames and headers out, without a hop to another thread: the one round trip that
-//! ordering costs is spent here.
-//! **Invariants**: what is not authentic reaches no parser; a broadcast is sealed once and copied to each peer.
-//! **Limits**: [`OUT_MAX`] datagrams wait between a datagram that causes them and the turn that sends them; beyond,
-//! they are dropped and counted, as a network would (the protocol repairs).
+//! **Why.** One thread reads a peer's datagram and sends the resulting frames and headers, without a hand-over, because
+//! the one round trip that ordering costs is spent here.
+//! **Invariants**: unauthenticated data reaches no parser; a broadcast is sealed once and copied to each peer.
+//! **Limits**: at most [`OUT_MAX`] datagrams are queued until the next turn sends them. Further ones are counted and
+//! dropped, and the protocol repairs that like network loss.
 //! **Not here**: clients (`ingress`), the protocol itself (`protocol`).
 use std::net::SocketAddr;
 
@@ -48,23 +48,23 @@ use crate::wire::{BodyWriter, DropReason, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MAX, S
 mod freshness;
 mod shown;
 
-/// Most datagrams that wait for the turn that sends them. One PULL is answered with up to 64.
+/// Maximum number of datagrams queued for the next turn. One PULL is answered with up to 64.
 pub const OUT_MAX: usize = 256;
-/// What the gauge `needed` says of a server with which the order ends.
+/// The value of the gauge `needed` when stopping this server ends the order.
 pub const ENDS_ORDER: u64 = 2;
-/// How long a server that has finished stays for its peers' last entries, at least and at most.
+/// Minimum and maximum time for which a drained server waits for its peers' last entries.
 const LINGER: Span = Span::millis(50);
 const LINGER_MAX: Span = Span::secs(1);
-/// Most requests taken in one turn, so that peers are heard between.
+/// Maximum number of requests taken in one turn, so that peers' datagrams are read in between.
 const TAKE_MAX: usize = 1_024;
-/// Even with nothing to do it takes a turn so often: a service manager takes a server without turns for dead.
+/// Maximum interval between turns, even when idle. The service manager treats a server without turns as dead.
 pub const TURN_EVERY: Span = Span::millis(100);
-/// Requests taken without another look at the room for answers.
+/// Number of requests taken between two checks of the free space for answers.
 const TOGETHER: usize = 8;
-/// What lies unread is taken to be no older than this.
+/// Unread datagrams are assumed to be no older than this.
 const BACKLOG_MAX: Span = Span::millis(100);
 
-/// Where an answer goes: to which ingress, and from there to whom.
+/// The destination of an answer: the ingress and the client.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiter {
     ingress: u8,
@@ -74,30 +74,30 @@ pub struct Waiter {
 /// The link with one ingress.
 #[derive(Debug)]
 pub struct Gate {
-    /// What its clients ask.
+    /// Requests from its clients.
     pub asked: Consumer<Asked>,
-    /// What they are told.
+    /// Replies to its clients.
     pub told: Outlet<Outgoing>,
-    /// Its readers of the order.
+    /// The rings for its clients that read the order.
     pub desk: Desk,
 }
 
-/// Memory for datagrams that wait, of which most are of `payload` bytes at most.
+/// Size of the buffer for queued datagrams, most of which are no longer than `payload` bytes.
 #[must_use]
 pub const fn out_bytes(payload: usize) -> usize {
     OUT_MAX * payload + PAYLOAD_MAX
 }
 
-/// What the role is made of.
+/// Everything needed to create the role.
 #[derive(Debug)]
 pub struct OrderSetup {
     /// The core's settings.
     pub settings: Settings,
-    /// The socket it hears its peers on.
+    /// The peer socket.
     pub socket: SocketId,
-    /// Where each place's peer socket is at first; the own place is not used.
+    /// The initial peer address of each place. This server's own entry is unused.
     pub peers: [Option<SocketAddr>; SERVERS_MAX],
-    /// Where it is later.
+    /// Tracks later changes of those addresses.
     pub whereabouts: Whereabouts,
     /// The keys among servers.
     pub keys: PeerKeys,
@@ -109,19 +109,19 @@ pub struct OrderSetup {
     pub read: ReadRules,
     /// Changes of state, for the log.
     pub events: Producer<Option<Event>>,
-    /// What is counted.
+    /// The role's metrics.
     pub counts: Owner<metrics::Order>,
     /// Cluster time.
     pub clock: timekeeper::TimekeeperSetup,
-    /// Which instance is written down.
+    /// The instance that is saved on disk.
     pub kept: Kept,
-    /// Told when it ends.
+    /// Set when the role ends.
     pub done: Done,
-    /// Asked to stop: finish what is held, then end.
+    /// The stop signal. The role then finishes the entries it holds, and ends.
     pub stop: Stop,
-    /// How long each entry ordered keeps the processor busy beside; for tests.
+    /// Extra busy-wait time per ordered entry; for tests.
     pub slow: Span,
-    /// How long a round may deliver: more where instructions are counted, as everything takes longer there.
+    /// How long a round may deliver. Runs that count instructions use a longer time, because they are slower.
     pub slice: Span,
 }
 
@@ -137,13 +137,13 @@ pub struct Order {
     stop: Stop,
     keys: PeerKeys,
     payload_max: usize,
-    /// When the datagram read last had come to this host.
+    /// When the most recently read datagram arrived at this host.
     received: LocalTime,
     clock: Timekeeper,
     whereabouts: Whereabouts,
-    /// Since when nothing of its own clients' is unfinished, once it is to stop.
+    /// After a stop request: when the last request of this server's clients was finished.
     drained: Option<LocalTime>,
-    /// When it was last told who asks most.
+    /// When the shares of the busiest principals were last published.
     shares_told: LocalTime,
     replies: freshness::Replies,
     generation: Option<Generation>,
@@ -151,7 +151,7 @@ pub struct Order {
 
 /// Where the core's output goes: datagrams wait here until the turn sends them.
 struct Out {
-    /// To whom, and from where to where it lies in `bytes`, one behind the other.
+    /// Each queued datagram's destination, and its start and end in `bytes`, where they are stored back to back.
     waiting: Vec<(To, usize, usize)>,
     bytes: Box<[u8]>,
     key: PeerKey,
@@ -161,26 +161,26 @@ struct Out {
     events: Producer<Option<Event>>,
     counts: Owner<metrics::Order>,
     place: usize,
-    /// The instance in which answers are given.
+    /// The instance that answers carry.
     instance: Instance,
-    /// The instance whose memory is lost, if it is: refusals name it.
+    /// The lost instance, if any. Refusals name it.
     lost: Instance,
-    /// The peer heard last in this turn: it is sent to first. At light load it is the author of the frame that is being
-    /// acknowledged, whose client waits; the others' wake-ups come after its own.
+    /// The peer heard last in this turn, which gets each datagram first. At light load it wrote the frame that is being
+    /// acknowledged and its client is waiting, so it should wake before the other peers.
     heard: usize,
     /// The turn's time.
     now: LocalTime,
     /// Cluster time.
     dial: Dial,
-    /// A second process of a living server has spoken.
+    /// Whether a datagram came from a second process of a running server.
     second: bool,
-    /// Whose paths carry less than is configured; bit k: place k.
+    /// Bit k is set if the path to place k carries only smaller datagrams than configured.
     narrow: u8,
-    /// Which waiting datagram goes where no server is, and where that is.
+    /// The index and destination of a queued datagram that goes to an address of no known server.
     astray: Option<(usize, SocketAddr)>,
-    /// How long each entry ordered keeps the processor busy beside.
+    /// Extra busy-wait time per ordered entry.
     slow: Span,
-    /// The turn's time by the clock that stamps, while the core delivers: answers are of entries it has just ordered.
+    /// The turn's cluster time. It is set while the core delivers, when answers are for entries just ordered.
     delivering: Option<Timestamp>,
     slice: Slice,
     waits: Waits,
@@ -216,7 +216,7 @@ impl Outbox<Waiter> for Out {
             waiter.reply.trust = waiter.reply.trust.max(Trust::Ordered);
         }
         let Some(record) = answer.record() else {
-            // The core answers only what is retained; a record that left between is asked for again.
+            // The core answers only from retained records. If the record was evicted meanwhile, the client retries.
             self.counts.answer_dropped.add(1);
             return;
         };
@@ -234,7 +234,7 @@ impl Outbox<Waiter> for Out {
             provisional: answer.standing == Standing::Provisional,
         };
         let kind = if answer.standing == Standing::Corrected { AnswerKind::Corrected } else { AnswerKind::Answer };
-        // All of it or nothing: an answer in part is asked for again as a whole.
+        // Queue the whole answer or nothing: a client that gets only a part requests all of it again.
         let needs = slots(usize::from(record.total()), usize::from(answer.depth));
         if !self.told.get_mut(usize::from(waiter.ingress)).is_some_and(|told| told.has_room(needs)) {
             self.counts.answer_dropped.add(1);
@@ -287,7 +287,7 @@ impl Outbox<Waiter> for Out {
     }
 
     fn room(&self, to: To) -> usize {
-        // What single peers pull may not crowd out what all wait for.
+        // Replies to single peers' pulls must not crowd out broadcasts, which all peers wait for.
         let most = if to == To::Others { OUT_MAX } else { OUT_MAX / 4 * 3 };
         most.saturating_sub(self.waiting.len())
     }
@@ -305,7 +305,8 @@ impl Outbox<Waiter> for Out {
 }
 
 impl Out {
-    /// Encodes one message into a slot of the waiter's ingress. Full: dropped and counted; the client asks again.
+    /// Encodes one message into the ring to the waiter's ingress. If the ring is full, the message is dropped and
+    /// counted, and the client retries.
     fn tell(&mut self, waiter: Waiter, instance: Instance, grant: u16, write: impl FnOnce(&mut BodyWriter<'_>)) {
         let Some(told) = self.told.get_mut(usize::from(waiter.ingress)) else { return };
         let pushed = told.push_with(|slot| {
@@ -322,8 +323,9 @@ impl Out {
         }
     }
 
-    /// Tells a second process of a living server that it is kept out. Answers go to where that server is, so this one would
-    /// hear nothing, and look for a fault of the network. Once a turn: what was recorded may be sent again from anywhere.
+    /// Tells a second process of a running server that it is excluded. Normal replies go to the first process, so the
+    /// second would hear nothing and suspect the network. At most once per turn, because a recorded datagram can be
+    /// replayed from any address.
     fn tell_second(&mut self, me: Sender, server: ServerId, from: SocketAddr) {
         if self.astray.is_some() || self.peers.get(server.place()).copied().flatten() == Some(from) {
             return;
@@ -336,7 +338,7 @@ impl Out {
         self.datagram(To::One(server), me, &bytes);
     }
 
-    /// Sends what waits: to one peer, or to all others.
+    /// Sends the queued datagrams, each to one peer or to all.
     fn send(&mut self, io: &mut dyn Io, socket: SocketId) -> usize {
         let count = self.waiting.len();
         self.counts.out_high.raise(wide(count));
@@ -375,7 +377,7 @@ impl Out {
 }
 
 impl Order {
-    /// The role, with all its memory.
+    /// Creates the role and allocates all its memory.
     #[must_use]
     pub fn new(parts: OrderSetup) -> Self {
         let OrderSetup {
@@ -445,7 +447,7 @@ impl Order {
         }
     }
 
-    /// A server is elsewhere: what is sent from now on goes there.
+    /// Switches to a peer's new address, if one has moved.
     fn place(&mut self, moved: Option<At>) {
         let Some((at, address)) = moved else { return };
         self.out.peers[at] = Some(address);
@@ -453,8 +455,8 @@ impl Order {
     }
 
     fn take_requests(&mut self, now: Now) -> usize {
-        // Until it is written down which instance this is, nothing may be numbered in it.
-        // Nor before it is known what time it is: a session would be born too old.
+        // Nothing may be numbered until the instance is saved on disk. Cluster time must also be known, or new sessions
+        // would get a creation time that is too old.
         let kept = self.kept.get() == self.core.instance() && self.clock.is_known();
         let Self { core, out, gates, payload_max, .. } = self;
         out.instance = core.instance();
@@ -469,7 +471,7 @@ impl Order {
             }
             let ingress = u8::try_from(ingress).unwrap_or(u8::MAX);
             let mut left = TAKE_MAX;
-            // Some at a time, as long as all that may be answered at once finds room.
+            // Take small batches, as long as the reply ring could hold an immediate answer to every request.
             while left > 0
                 && let Some(told) = out.told.get_mut(usize::from(ingress))
             {
@@ -488,7 +490,7 @@ impl Order {
         taken
     }
 
-    /// A datagram of a peer's clock. One of another instance, or of another cluster by mistake, is not listened to.
+    /// Handles a peer's clock datagram. Ignores one from another instance, or sent by another cluster by mistake.
     fn clock_datagram(&mut self, from: Sender, body: &[u8], came: Came) {
         let mine = self.core.sender();
         let known = mine.instance != Instance::NONE && from.instance == mine.instance;
@@ -502,7 +504,8 @@ impl Order {
         }
     }
 
-    /// Cluster time's turn, after all else: what it sends leaves at once. Returns when it wants the next.
+    /// Runs the timekeeper's turn, after all other work; its datagrams leave at once. Returns when its next turn is
+    /// due.
     fn keep_time(&mut self, now: EngineNow) -> LocalTime {
         let again = self.clock.turn(now, self.core.sender(), self.out.freshness.marker(), self.core.is_member());
         self.out.dial = self.clock.dial();
@@ -510,8 +513,8 @@ impl Order {
         again
     }
 
-    /// Up to when everything that had come in was read: until now, unless more lies there, which came after what was read
-    /// last. (Of other sockets, too, so that is no longer than [`BACKLOG_MAX`] ago.)
+    /// The time up to which all input has been read: now, or the arrival of the last datagram read if more input is
+    /// pending. That input may be on other sockets, so the result is at most [`BACKLOG_MAX`] ago.
     fn heard(&self, now: EngineNow, more_input: bool) -> LocalTime {
         if !more_input {
             return now.read;
@@ -520,16 +523,16 @@ impl Order {
         LocalTime::new(now.local.get().saturating_sub(lag.get())).min(now.read)
     }
 
-    /// Asked to stop, and nothing held is unfinished: its clients are answered, and no peer's entry waits here. Peers
-    /// asked to stop at the same time may still need its promises, so it looks for their last entries for [`LINGER`];
-    /// peers that go on never stop sending, so it leaves after [`LINGER_MAX`] all the same: but not while too few would be
-    /// left without it.
+    /// Whether the role may end: a stop was requested, its clients are answered, and no peer's entry waits here. Peers
+    /// that stop at the same time may still need its promises, so it waits [`LINGER`] for their last entries. Peers
+    /// that keep running never stop sending, so it leaves after [`LINGER_MAX`] anyway, unless too few servers would
+    /// remain.
     fn is_done(&mut self, now: Now) -> bool {
         if !self.stop.is_requested() {
             return false;
         }
         if self.core.configuration().is_none() || self.core.is_lost() {
-            // There is nothing to finish, or nobody to finish it with, ever.
+            // Either there is nothing to finish, or it can never be finished.
             return true;
         }
         if !self.core.is_drained() {
@@ -541,7 +544,8 @@ impl Order {
         self.out.counts.needed.set(u64::from(stays == Stays::UntilReplaced));
         match stays {
             Stays::UntilReplaced => false,
-            // Closed by a change, its stream keeps nobody waiting; until then it answers what that change takes.
+            // Once a change of configuration closes its stream, no peer waits for it. Until then it helps with that
+            // change.
             Stays::UntilClosed => since >= LINGER_MAX,
             Stays::No => {
                 since >= LINGER_MAX || (since >= LINGER && complete && self.core.blocked() == Blocked::Nothing)
@@ -554,7 +558,7 @@ fn wide(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
-/// What a client wants; `kept`: this instance is written down, so something may be numbered in it.
+/// Handles one client request. `kept` means that the instance is saved on disk, so numbers may be assigned.
 fn take(
     core: &mut Core<Waiter>,
     now: Now,
@@ -598,7 +602,7 @@ fn place(core: &mut Core<Waiter>, now: Now, asked: &Asked, waiter: Waiter, out: 
     core.request(now, &request, waiter, out);
 }
 
-/// No member, not yet or never again.
+/// Refuses a request because this server is not a member yet, or no longer.
 fn turn_away(core: &mut Core<Waiter>, asked: &Asked, waiter: Waiter, out: &mut Out) {
     let Reply { principal, session, .. } = asked.reply;
     let request = if asked.want == Want::Open { RequestNo::default() } else { asked.request() };
@@ -616,7 +620,7 @@ fn open(core: &mut Core<Waiter>, now: Now, asked: &Asked, waiter: Waiter, payloa
         session,
         window: u16::try_from(WINDOW).unwrap_or(u16::MAX),
         payload_max: u16::try_from(payload_max).unwrap_or(u16::MAX),
-        // Clients are granted requests in the envelope: version 1 knows of no such thing, and is refused beyond.
+        // Grants travel in the envelope. Version 1 clients do not know grants, and are refused beyond theirs.
         credit: u32::MAX,
         server: sender.server.id(),
         servers,
@@ -691,7 +695,8 @@ impl Role for Order {
             }
         }
         if self.out.peers[at].is_none() && self.out.waiting.len() > waiting {
-            // A server that this configuration does not have is told so where it is; once a turn, as a second process.
+            // Tell a server that is not in this configuration so, at its source address. At most once per turn, as for
+            // a second process.
             self.out.astray.get_or_insert((waiting, got.from));
         }
         if core::mem::take(&mut self.out.second) {
@@ -743,7 +748,7 @@ impl Role for Order {
             if self.core.ends_order() {
                 self.out.counts.needed.set(ENDS_ORDER);
             }
-            // Before the bell, so that whoever it wakes sees it: no datagram may come to wake ingress after this.
+            // Set this before the wake-up so that ingress sees it: there may be no later datagram to wake ingress.
             self.done.set();
             self.out.told.iter().for_each(Outlet::wake);
             return Turn::FINISHED;
@@ -751,7 +756,7 @@ impl Role for Order {
         self.out.told.iter_mut().for_each(Outlet::flush);
         self.out.counts.turns.add(1);
         let wake = wake.min(wake_readers).min(now.local.plus(TURN_EVERY));
-        // While it lingers it looks again soon.
+        // Poll again soon while lingering.
         let wake = self.drained.map_or(wake, |_| wake.min(now.local.plus(LINGER)));
         let delivered = delivered.map_or(0, |(_, count)| usize::try_from(count).unwrap_or(0));
         Turn::new(taken + sent + read + delivered, if more { LocalTime::default() } else { wake })

@@ -1,9 +1,9 @@
-//! What a start waits for: a port that an earlier life of the server still holds, and a network that is not up yet.
+//! Retries a server's start while an earlier incarnation still holds a port, or the network is not up yet.
 //!
-//! **Why.** The kernel takes a ring down some time after the process that was killed with it has gone. And a host that boots
-//! may start its services before it has its addresses, or can look up those of others.
-//! **Limits**: [`PORT_PATIENCE`] for a port. The network is waited for only under a service manager, which limits the start
-//! itself; a person at a terminal is told at once. **Not here**: what is started (`assembly`).
+//! **Why.** The kernel tears down an `io_uring` some time after its process was killed. And a booting host may start
+//! its services before it has its addresses or can resolve other hosts.
+//! **Limits**: [`PORT_PATIENCE`] for a port. The server waits for the network only under a service manager, which has
+//! its own start timeout; at a terminal it fails at once. **Not here**: what is started (`assembly`).
 use std::time::Duration;
 
 use super::assembly::StartError;
@@ -11,13 +11,13 @@ use crate::engine::clock;
 use crate::engine::net::SocketError;
 use crate::types::Span;
 
-/// How long a start waits for a port that is in use. The kernel took up to 1.9 s to take down the ring of a server that had
-/// ended, on a host with five times as much to do as it had processors.
+/// How long a starting server waits for a port that is in use. The kernel took up to 1.9 s to tear down an ended
+/// server's `io_uring`, on a host whose load was five times its number of processors.
 const PORT_PATIENCE: Span = Span::secs(10);
-/// After so long it says what it waits for.
+/// After this time the server logs what it is waiting for.
 const SAID: Span = Span::secs(1);
 
-/// What is waited for: how long, how often it is tried again, and its name.
+/// A condition to wait for: its timeout, retry interval and description.
 struct Awaited {
     most: Span,
     again: Duration,
@@ -40,7 +40,7 @@ fn awaited(error: &StartError) -> Option<Awaited> {
     }
 }
 
-/// Tries until it succeeds, or fails for good, or `is_stopped` says so.
+/// Retries `attempt` until it succeeds, fails permanently, or `is_stopped` returns true.
 pub(super) fn until_there<T>(
     is_stopped: &dyn Fn() -> bool,
     attempt: impl Fn() -> Result<T, StartError>,

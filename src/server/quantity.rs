@@ -1,8 +1,8 @@
 //! Numbers with units as people write them: `0.5s`, `5µs`, `1GB`, `20k`, `1_000`.
 //!
-//! **Why one reader.** Settings, `--set` and flags take the same forms, and say the same of those they do not take.
-//! **Invariants.** No float is involved: what is read is exactly what was written, or it is refused. A unit that could be two
-//! things (`5m`, `64k` bytes) is refused with both.
+//! **Why one parser.** Settings, `--set` and flags accept the same forms and give the same errors.
+//! **Invariants.** No float is involved: a value is parsed exactly or refused. An ambiguous unit (`5m`, `64k` bytes) is
+//! refused with an error that names both meanings.
 //! **Not here**: ranges (`value`).
 
 use std::fmt;
@@ -18,12 +18,12 @@ pub enum Measure {
     Count,
 }
 
-/// Names of units and what each is in the least one; the names are compared without regard to case.
+/// The names of each unit, and its value in the smallest unit. Names are case-insensitive.
 type Units = &'static [(&'static [&'static str], u64)];
 
 const TIMES: Units = &[
     (&["ns", "nsec", "nanosecond", "nanoseconds"], 1),
-    // Two letters look like this one: the micro sign, and the Greek mu.
+    // The micro sign and the Greek mu look alike.
     (&["us", "\u{b5}s", "\u{3bc}s", "usec", "microsecond", "microseconds"], 1_000),
     (&["ms", "msec", "millisecond", "milliseconds"], 1_000_000),
     (&["s", "sec", "secs", "second", "seconds"], 1_000_000_000),
@@ -50,7 +50,7 @@ impl Measure {
         }
     }
 
-    /// What a unit is that could be two things.
+    /// The two possible meanings of `unit`, if it is ambiguous.
     fn ambiguous(self, unit: &str) -> Option<&'static str> {
         match (self, unit) {
             (Self::Time, "m") => Some("min or ms"),
@@ -62,22 +62,22 @@ impl Measure {
     }
 }
 
-/// Why a text is no such number.
+/// Why a text is not a valid quantity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Flaw {
     /// It does not begin with a number.
     NoNumber,
-    /// A comma, which is a decimal one for some and parts thousands for others.
+    /// A comma, which could be a decimal separator or a thousands separator.
     Comma,
     /// A time without a unit.
     NoUnit(String),
     /// An unknown unit.
     Unit(String),
-    /// A unit that could be two things, and these.
+    /// An ambiguous unit, and its possible meanings.
     Ambiguous(String, &'static str),
-    /// A fraction of the least unit.
+    /// A fraction of the smallest unit.
     TooFine(Measure),
-    /// More than 2^64 of the least unit.
+    /// More than 2^64 of the smallest unit.
     TooLarge,
 }
 
@@ -86,7 +86,7 @@ impl fmt::Display for Flaw {
         match self {
             Self::NoNumber => f.write_str("this is not a number"),
             Self::Comma => {
-                f.write_str("a comma could part thousands or be a decimal point: write 1000 or 1_000, 0.5 or 1.5")
+                f.write_str("a comma could separate thousands or be a decimal point: write 1000 or 1_000, 0.5 or 1.5")
             }
             Self::NoUnit(number) => write!(f, "the unit is missing: write {number}s or {number}ms"),
             Self::Unit(unit) => write!(f, "the unit `{unit}` is not known here"),
@@ -99,7 +99,7 @@ impl fmt::Display for Flaw {
     }
 }
 
-/// Reads a number with its unit, in the least unit of what is measured.
+/// Parses a number with its unit. Returns it in the smallest unit of `measure`.
 ///
 /// # Errors
 /// What is wrong with the text.
@@ -128,7 +128,7 @@ pub fn read(text: &str, measure: Measure) -> Result<u64, Flaw> {
     };
     let fraction = fraction.replace('_', "");
     let fraction = fraction.trim_end_matches('0');
-    // All digits as one number, then as many tens taken out again as there are digits behind the point.
+    // Parse all digits as one integer, then divide by ten for each digit after the point.
     let digits = format!("{}{fraction}", whole.replace('_', ""));
     let parts =
         u32::try_from(fraction.len()).ok().and_then(|len| 10_u128.checked_pow(len)).ok_or(Flaw::TooFine(measure))?;

@@ -1,14 +1,14 @@
-//! Those who read the order: queries, and readers that follow it as it grows. A part of the role `order`.
+//! Serves clients that read the order: queries, and followers that read it as it grows. Part of the `order` role.
 //!
-//! **Why here.** The ledger has one owner, and needs no lock so. Reading is done after the protocol's work of a turn, a few
-//! pages at a time, so that however many read, ordering waits for microseconds.
-//! **Freshness**: what is told is what this server has delivered, all of it, at the moment the page is made. Another
-//! server may be ahead, never in contradiction.
-//! **Invariants**: every reader has the order's pages in order and once, unless it asks again; nobody is sent more than it
-//! gave credit for; who says nothing for [`SILENCE_MAX`] is forgotten, and counted.
-//! **Limits**: [`FOLLOWERS_MAX`] followers, more are refused; [`INQUIRIES`] wait, more are refused by ingress;
-//! [`PAGES_A_TURN`] pages for queries and as many for followers; [`SHEETS`] pages wait for ingress. Followers that are behind
-//! wait in the ledger itself, until retention ends.
+//! **Why here.** The ledger has one owner and so needs no lock. Readers are served after the protocol's work in a turn,
+//! a few pages at a time, so any number of them delays ordering by only microseconds.
+//! **Freshness**: a page reflects everything that this server has delivered when the page is built. Another server may
+//! be ahead, but never contradicts it.
+//! **Invariants**: every reader is sent its pages in order and once, unless it asks again; no reader is sent more than
+//! it gave credit for; a follower that is silent for [`SILENCE_MAX`] is dropped and counted.
+//! **Limits**: [`FOLLOWERS_MAX`] followers, more are refused; [`INQUIRIES`] queued requests, more are refused by
+//! ingress; [`PAGES_A_TURN`] pages per turn for queries and as many for followers; [`SHEETS`] pages queued for ingress.
+//! A lagging follower's backlog stays in the ledger itself, as long as it is retained.
 //! **Not here**: how a page is made (`protocol::ledger`), its bytes (`wire::records`).
 use self::followers::{Follower, UNPROVED_MAX, enrol};
 use super::allowed::Allowed;
@@ -25,21 +25,21 @@ use crate::wire::{BodyWriter, PAYLOAD_MIN, body_max};
 
 mod followers;
 
-/// Most readers that follow at a time.
+/// Maximum number of followers at a time.
 pub const FOLLOWERS_MAX: usize = 64;
-/// Queries that may wait, from each ingress.
+/// Maximum number of queued queries from each ingress.
 pub const INQUIRIES: usize = 256;
-/// Pages that may wait for each ingress.
+/// Maximum number of pages queued for each ingress.
 pub const SHEETS: usize = 64;
-/// Most pages made in a turn for queries, and for followers.
+/// Maximum number of pages built per turn for queries, and again for followers.
 pub const PAGES_A_TURN: usize = 4;
-/// A follower that has said nothing for this long has gone.
+/// A follower that is silent for this long is dropped.
 pub const SILENCE_MAX: Span = Span::secs(5);
-/// A page that is not full waits this long after the one before: else a busy order would send a datagram an entry.
+/// A partial page waits this long after the previous page. Otherwise a busy server would send a datagram per entry.
 const GATHER: Span = Span::millis(1);
-/// Most pages that a single record is cut into: of 64 parts, in the shortest datagrams.
+/// Maximum number of pages that one record is split into. The worst case is 64 parts in the shortest datagrams.
 const CUTS_MAX: usize = 2;
-/// When to look again for room in the ring to ingress.
+/// How soon to check again for space in the ring to ingress.
 const LOOK_AGAIN: Span = Span::micros(50);
 /// The answer to a principal that may not read what it asks for.
 const FORBIDDEN: Refused = Refused {
@@ -56,16 +56,16 @@ const _: () = {
     assert!(PARTICIPANTS_MAX <= CUTS_MAX * parts && CUTS_MAX <= SHEETS);
 };
 
-/// What is read: the order as this server has it.
+/// This server's copy of the order, from which readers are served.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Source<'a> {
     pub(super) ledger: &'a Ledger,
     pub(super) instance: Instance,
-    /// Whether this server is a member: else its ledger may be empty, or an old one, and nothing is told of it.
+    /// Whether this server is a member. If not, its ledger may be empty or stale, and readers are refused.
     pub(super) is_member: bool,
 }
 
-/// What was done for readers.
+/// Counters of the work done for readers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) queries: u64,
@@ -77,9 +77,9 @@ pub(super) struct Tally {
 /// The link with the readers of one ingress.
 #[derive(Debug)]
 pub struct Desk {
-    /// What they ask.
+    /// The readers' requests.
     pub inquiries: Consumer<Inquiry>,
-    /// What they get.
+    /// The pages sent to them.
     pub sheets: Outlet<Sheet>,
 }
 
@@ -117,17 +117,17 @@ pub(super) struct Readers {
     desks: Vec<Desk>,
     rules: ReadRules,
     followers: Vec<Follower>,
-    /// Which desk and which follower are looked at first, in the next turn.
+    /// The desk and the follower that are served first in the next turn.
     desk: usize,
     first: usize,
     tally: Tally,
     /// Longest message.
     sheet_max: usize,
-    /// Records that fill a page, or nearly.
+    /// Approximate number of records that fill a page.
     full: u64,
 }
 
-/// Whom a message is for, and the instance it speaks of.
+/// The recipient of a message, and the instance that the message refers to.
 #[derive(Clone, Copy)]
 struct Addressee {
     reply: Reply,
@@ -143,7 +143,7 @@ impl Readers {
         Self { desks, rules, followers, desk: 0, first: 0, tally: Tally::default(), sheet_max, full }
     }
 
-    /// How many follow.
+    /// The number of followers.
     pub(super) fn followers(&self) -> usize {
         self.followers.iter().filter(|follower| follower.has_place()).count()
     }
@@ -153,12 +153,12 @@ impl Readers {
         self.followers.is_empty() && self.desks.iter().all(|desk| desk.inquiries.is_empty())
     }
 
-    /// What was done so far.
+    /// The counters so far.
     pub(super) const fn tally(&self) -> Tally {
         self.tally
     }
 
-    /// Answers a few; returns how many inquiries and pages that were, and when there is more to do.
+    /// Serves a few readers. Returns the number of inquiries and pages handled, and when more work is due.
     pub(super) fn turn(&mut self, source: Source<'_>, now: LocalTime) -> (usize, LocalTime) {
         if self.is_idle() {
             return (0, LocalTime::NEVER);
@@ -176,7 +176,7 @@ impl Readers {
         (taken + sent, wake)
     }
 
-    /// Takes what was asked: a few, one of each ingress in turn.
+    /// Handles a few inquiries, taking one from each ingress in turn.
     fn take(&mut self, source: Source<'_>, now: LocalTime) -> usize {
         let (mut taken, mut idle) = (0, 0);
         while taken < PAGES_A_TURN && idle < self.desks.len() {
@@ -219,13 +219,13 @@ impl Readers {
         });
     }
 
-    /// Sends a page to each follower that is due, as many as a turn may; those left over are the first in the next.
+    /// Sends a page to each follower that is due, up to the limit per turn. The rest go first in the next turn.
     fn send(&mut self, source: Source<'_>, now: LocalTime) -> (usize, LocalTime) {
         let Self { desks, followers, first, tally, sheet_max, full, .. } = self;
         let Source { ledger, instance, .. } = source;
         let end = ledger.last_order().get() + 1;
         let (mut sent, mut wake) = (0, LocalTime::NEVER);
-        // A server that is no longer a member has nothing to tell; who goes on asking is refused.
+        // A server that is no longer a member sends no pages, and refuses followers that keep asking.
         let count = if source.is_member { followers.len() } else { 0 };
         let begin = if *first < count { *first } else { 0 };
         for step in 0..count {
@@ -254,7 +254,7 @@ impl Readers {
     }
 }
 
-/// Why nothing is told of the order here, if so.
+/// The refusal to send, if this server must not serve the reader.
 fn unwilling(source: Source<'_>, instance: Instance) -> Option<Refused> {
     let refused = |reason, is_final, retry_after: Span| {
         let retry_after_us = u32::try_from(retry_after.get() / 1_000).unwrap_or(u32::MAX);
@@ -278,7 +278,7 @@ fn refuse(sheets: &mut Outlet<Sheet>, to: Addressee, refused: &Refused) {
     debug_assert!(pushed.is_ok(), "room was looked for");
 }
 
-/// A query's page; as many as it takes, if its only record does not fit one.
+/// Sends the page for a query, or several pages if its only record does not fit into one.
 fn answer(ledger: &Ledger, query: &Query, mut to: Addressee, sheets: &mut Outlet<Sheet>, sheet_max: usize) {
     let (mut lookup, mut part) = (query.lookup, 0);
     for _ in 0..CUTS_MAX {
@@ -292,7 +292,7 @@ fn answer(ledger: &Ledger, query: &Query, mut to: Addressee, sheets: &mut Outlet
     }
 }
 
-/// A follower's next page. Without credit, or with nothing new, an empty one that says where it stands.
+/// Sends a follower's next page. Without credit or new records, the page is empty and only gives the position.
 fn send_page(
     ledger: &Ledger,
     follower: &mut Follower,
@@ -318,7 +318,7 @@ fn send_page(
     if filled.page.next > follower.next {
         follower.page_end = Some(filled.page.next);
     }
-    // Past the end nothing is told, and it waits where it is.
+    // A follower that is past the end gets no records and keeps its position.
     (follower.next, follower.part) = (follower.next.max(filled.page.next), filled.part);
 }
 
@@ -449,7 +449,8 @@ mod tests {
             got
         }
 
-        /// Turns, at the times asked for, until nothing is due for a while; the orders that `port` was sent.
+        /// Runs turns at the requested times until nothing is due for a while. Returns the order numbers sent to
+        /// `port`.
         fn read(&mut self, port: u16) -> Vec<u64> {
             let mut read = Vec::new();
             loop {
@@ -473,7 +474,7 @@ mod tests {
         (orders.clone(), *page)
     }
 
-    /// Few a turn, none lost: also while ingress takes nothing, so that the ring to it is full.
+    /// No query is lost, even while ingress reads nothing and the ring to it is full.
     #[test]
     fn queries_are_answered_a_few_a_turn_and_wait_while_there_is_no_room() {
         let mut lab = Lab::new(1_000);
@@ -515,13 +516,13 @@ mod tests {
             sent.extend(lab.read(1));
         }
         assert_eq!(sent, (51..=1_010).collect::<Vec<_>>(), "credit was for 1,000 from 11 on");
-        // Asked again without credit for more: where it stands, and no record.
+        // A request without new credit gets the position and no record.
         lab.follow(1, 9, 1_001, 10);
         let (orders, page) = only(&lab.turn().0);
         assert_eq!((orders.len(), page), (0, Page { more: true, gone_below: false, from: 1_011, next: 1_011 }));
         lab.follow(1, 9, 1_011, 5_000);
         assert_eq!(lab.read(1), (1_011..=2_450).collect::<Vec<_>>());
-        // Something was lost on the way: another id begins anew.
+        // After a loss, the follower restarts with a new id.
         lab.follow(1, 10, 2_400, 20);
         assert_eq!(lab.read(1), (2_400..2_420).collect::<Vec<_>>());
         lab.follow(1, 10, 0, 0);
@@ -627,7 +628,7 @@ mod tests {
         lab.follow(900, 9, 1, 10);
         assert_eq!(lab.read(900), [1, 2, 3]);
         assert_eq!((lab.readers.followers(), lab.readers.tally().refused), (FOLLOWERS_MAX, 1));
-        // All of them, a few a turn, nobody left out.
+        // All followers are served, a few per turn.
         lab.now = lab.now.plus(GATHER);
         lab.deliver(1);
         let mut served = std::collections::BTreeSet::new();
@@ -641,7 +642,7 @@ mod tests {
         }
     }
 
-    /// What is no member may have lost its memory: it must not say that a transaction is unknown.
+    /// A non-member may have lost its state, so it must not claim that a transaction is unknown.
     #[test]
     fn nothing_is_told_by_a_server_that_is_no_member_or_of_another_instance() {
         let mut lab = Lab::new(100);
@@ -658,7 +659,7 @@ mod tests {
         assert_eq!((lab.readers.tally().refused, lab.readers.tally().queries), (2, 1));
     }
 
-    /// A record of 64 parts in the shortest datagrams there can be: cut in two, for queries and for those who follow.
+    /// With the shortest datagrams, a record of 64 parts is split in two, for queries and for followers.
     #[test]
     fn wide_record_in_short_datagrams_comes_in_two() {
         let mut lab = Lab::new(100);

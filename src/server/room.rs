@@ -1,10 +1,11 @@
-//! Whether there is memory for all that a server takes at its start.
+//! Checks that there is enough memory for everything that a server allocates at start.
 //!
-//! **Why.** All tables are taken at once. Without this look the process would be aborted by its allocator, or killed by the
-//! kernel while it touches its pages, and neither names the setting that asked for too much.
-//! **How.** The least of three counts: what the host has available, what each memory cgroup around the process leaves, and
-//! what its resource limits leave. What cannot be read bounds nothing.
-//! **Limits**: others may take the memory between this look and the taking. **Not here**: locked memory (`engine::uring`).
+//! **Why.** All tables are allocated at once. Without this check the allocator would abort the process, or the kernel
+//! would kill it while it touches its pages, and neither names the setting that asked for too much.
+//! **How.** Free memory is the minimum of three values: what the host has available, what each enclosing memory cgroup
+//! has left, and what the resource limits allow. A limit that cannot be read is ignored.
+//! **Limits**: other processes may take the memory between the check and the allocation. **Not here**: locked memory
+//! (`engine::uring`).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,17 +14,17 @@ use std::time::Duration;
 use crate::engine::clock;
 use crate::types::Span;
 
-/// How long a start waits for memory that an earlier life of this server, just killed, may still hold.
+/// How long a starting server waits for memory that a just-killed incarnation may still hold.
 const PATIENCE: Span = Span::secs(3);
 
-/// How much is free, and what bounds it.
+/// The amount of free memory, and the limit that determines it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Room {
     bytes: u64,
     bound: String,
 }
 
-/// There is less memory than a server takes.
+/// There is less free memory than the server needs.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "this server takes {} MiB of memory, and {} MiB are free ({bound}); {key} alone asks for {} MiB: lower it, or make room",
@@ -41,10 +42,10 @@ const fn mib(bytes: u64) -> u64 {
     bytes >> 20
 }
 
-/// Checks that `needed` bytes can be had; `shares` are settings and how much of it each asks for.
+/// Checks that `needed` bytes are available. `shares` lists settings and how many of those bytes each accounts for.
 ///
 /// # Errors
-/// How much is free, and the setting that asks for most.
+/// If too little is free. The error gives the free amount and the setting that needs the most.
 pub fn check(needed: usize, shares: &[(&'static str, usize)]) -> Result<(), NoRoom> {
     let (needed, since) = (needed as u64, clock::monotonic());
     loop {
@@ -59,7 +60,7 @@ pub fn check(needed: usize, shares: &[(&'static str, usize)]) -> Result<(), NoRo
     }
 }
 
-/// The least that is free by any count; files are looked up below `root`.
+/// The free memory under the tightest limit. Files are looked up below `root`.
 fn room(root: &Path) -> Option<Room> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let host = kib(&read("proc/meminfo"), "MemAvailable:");
@@ -82,7 +83,7 @@ fn kib(text: &str, name: &str) -> Option<u64> {
     value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// What the memory cgroups leave that a line of `/proc/self/cgroup` names: that group's, and all around it.
+/// The memory left in the cgroup that a line of `/proc/self/cgroup` names, and in each of its ancestors.
 fn groups_of(mount: &Path, line: &str) -> Vec<Room> {
     let mut fields = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else { return Vec::new() };
@@ -98,7 +99,7 @@ fn groups_of(mount: &Path, line: &str) -> Vec<Room> {
     group.ancestors().take_while(|group| group.starts_with(&top)).filter_map(|group| left(group, files)).collect()
 }
 
-/// What one group leaves; pages of files in it give way to others.
+/// The memory left in one cgroup. File pages count as free, because they can be reclaimed.
 fn left(group: &Path, [most, used, prefix]: [&str; 3]) -> Option<Room> {
     let read = |name: &str| fs::read_to_string(group.join(name)).ok();
     let number = |name: &str| read(name)?.trim().parse::<u64>().ok();

@@ -1,10 +1,10 @@
-//! A server in the foreground: readiness, signals, the log, the end.
+//! Runs a server in the foreground: readiness, signals, the log and shutdown.
 //!
-//! **Why a thread of its own.** The roles never format or block; what they have to tell comes as small values through a
-//! ring, and this thread, which has nothing else to do, writes it.
-//! **Invariants**: SIGTERM and SIGINT drain: no request is admitted any more, what is held is finished; a second signal,
-//! or [`DRAIN_MAX`], ends the server at once: in good order if it held nothing. Whom the others need to remember the order
-//! stays until one that left before is back, for [`STAY_MAX`] at most.
+//! **Why a separate thread.** The roles never format or block. They send small event values through a ring, and this
+//! otherwise idle thread logs them.
+//! **Invariants**: on SIGTERM or SIGINT the server drains: it admits no more requests and finishes those it holds. A
+//! second signal, or [`DRAIN_MAX`], ends it at once, which is still a clean exit if it held nothing. A server without
+//! which the order would be lost stays until a server that left earlier is back, for at most [`STAY_MAX`].
 //! **Not here**: what the roles do.
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,7 +32,7 @@ use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 pub const DRAIN_MAX: Span = Span::secs(5);
 /// How long a server that holds nothing may stay because too few would be left without it.
 pub const STAY_MAX: Span = Span::secs(30);
-/// How often the log is written and signals are looked at.
+/// How often the log is written and signals are checked.
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
 pub(super) const REPORT_EVERY: Span = Span::secs(10);
 const KEEP_AGAIN: Span = Span::secs(1);
@@ -42,16 +42,16 @@ const KEEP_AGAIN: Span = Span::secs(1);
 pub enum End {
     /// All it held was finished.
     Drained,
-    /// It was told to end at once, or could not finish in time: so many requests were left unanswered.
+    /// The server was told to end at once, or could not finish in time, and left requests unanswered.
     Cut {
         /// Requests stamped here and not answered.
         left: u64,
     },
-    /// A core ended by itself: a defect.
+    /// A worker thread ended unexpectedly. This is a bug.
     Died,
 }
 
-/// Follows a running server until it ends; `signals` counts what asked it to.
+/// Monitors a running server until it ends. `signals` counts the stop signals received.
 #[must_use]
 pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
     server.house = place(server.house_cpu, None);
@@ -85,9 +85,9 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         reported.look(&mut server, &manager, now);
         manager.look(&server.counts, now);
         alarms.look(&server.counts, &mut server.figures, now);
-        // Relaxed: a count of signals, nothing hangs on its order; its partner is the handler's add.
+        // Relaxed: the signal count guards no other data; its partner is the handler's add.
         let signals = signals.load(Ordering::Relaxed);
-        // Without a signal: `ordain stop`.
+        // `ordain stop` requests a stop without a signal.
         if (signals > 0 || server.stop.is_requested()) && asked_at.is_none() {
             info!("asked to stop: finishing what is held");
             manager.stopping();
@@ -118,7 +118,7 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
         return End::Died;
     }
     let left = counts.order.look(|order| order.under_way.get());
-    // Hurried while it only stayed for its peers' last entries, it leaves nobody unanswered.
+    // A forced stop leaves no request unanswered if the server was only waiting for its peers' last entries.
     if forced && left > 0 {
         error!(left, "ended before all was finished: other servers did not answer in time");
         figures_of.ended(Ended::Cut);
@@ -132,7 +132,7 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
     End::Drained
 }
 
-/// Serves figures for Prometheus, if that is wanted. Without its port a server orders all the same.
+/// Serves metrics for Prometheus, if enabled. The server keeps ordering if the port is not available.
 fn serve_metrics(server: &mut Assembly) {
     let Some(address) = server.metrics else { return };
     let Some(file) = server.figures.path() else { return warn!("metrics are not served: there is no stats file") };
@@ -140,7 +140,7 @@ fn serve_metrics(server: &mut Assembly) {
         Ok(address) => info!("metrics: http://{address}/metrics"),
         Err(cause) => {
             let text = format!(
-                "metrics are not served: {address}: {cause}; give another metrics.port, and start this server anew"
+                "metrics are not served: {address}: {cause}; give another metrics.port, and restart this server"
             );
             warn!("{text}");
             server.figures.note("metrics_port", &text);
@@ -148,7 +148,7 @@ fn serve_metrics(server: &mut Assembly) {
     }
 }
 
-/// Has a panic of any thread leave its reason in the stats file before it ends the process.
+/// Installs a hook that writes the reason for any thread's panic to the stats file before the process ends.
 fn last_words(figures: &mut House) {
     let Some(last) = figures.take_last_words() else { return };
     let before = std::panic::take_hook();
@@ -158,30 +158,30 @@ fn last_words(figures: &mut House) {
     }));
 }
 
-/// What the log says every now and then.
+/// The state of the periodic log reports.
 struct Report {
     at: LocalTime,
-    /// Datagrams dropped, as the last report knew them.
+    /// The counts of dropped datagrams at the last report.
     lost: BTreeMap<String, u64>,
-    /// When to try again to write down the instance.
+    /// When to try again to save the instance.
     keep_at: LocalTime,
     ready: bool,
-    /// It was told that the instance cannot be written down.
+    /// Whether the failure to save the instance was already logged.
     unwritten: bool,
     unstamped: bool,
     ungathered: bool,
-    /// It was told that a client's path carries less than is configured.
+    /// Whether it was already logged that a client's path carries less than the configured size.
     narrow: bool,
     unkept: bool,
     needed: bool,
-    /// Datagrams of each peer's address that did not verify, as the last report knew them.
+    /// For each peer's address, the count of datagrams that failed verification, at the last report.
     unverified: [u64; SERVERS_MAX],
-    /// Bit k: it was told that those of place k do not, and it was not heard since.
+    /// Bit k is set if verification failures of place k were logged, and that server has not been heard since.
     strange: u8,
 }
 
 impl Report {
-    /// Whether a server that was asked to stop so long ago is to be ended; says so if it only stays for the others' sake.
+    /// Whether to force a stop that was requested `ago`. Logs once if the server stays only because its peers need it.
     fn is_late(&mut self, server: &Assembly, ago: Span) -> bool {
         let needed = server.counts.order.look(|order| order.needed.get() == 1);
         if needed && !self.needed {
@@ -208,8 +208,8 @@ impl Report {
         }
     }
 
-    /// Tells whose datagrams do not verify, once until that server is heard. Only what comes from its very address counts,
-    /// and only while nothing true comes from there: so nobody elsewhere can have a server suspected that is well.
+    /// Logs a peer whose datagrams fail verification, once until it is heard again. Only datagrams from its exact
+    /// address count, and only while no valid ones come from there, so a third party cannot get a healthy peer blamed.
     fn tell_unverified(&mut self, counts: &Counts, peers: &[Option<SocketAddr>], figures: &mut House) {
         let (came, heard) = counts.order.look(|order| {
             let heard = order.heard_ns.each_ref().map(|heard| heard.get());
@@ -315,7 +315,7 @@ impl Report {
     }
 }
 
-/// What is said every now and then by a server that waits for others to begin the first instance.
+/// The periodic log message of a server that waits for its peers to form the first instance.
 fn awaiting_words(ids: &[String]) -> String {
     let (plural, them) = if ids.len() > 1 { ("s", "them") } else { ("", "it") };
     format!(
@@ -325,7 +325,7 @@ fn awaiting_words(ids: &[String]) -> String {
     )
 }
 
-/// What is said every now and then by a server that belongs to an instance of which it hears no member.
+/// The periodic log message of a server that hears no member of the instance it belongs to.
 fn remembering_words(instance: Instance) -> String {
     format!(
         "waiting for a member of instance {instance}, which this server belongs to: start the other servers. If all had been \
@@ -355,18 +355,18 @@ fn drop_mends(reasons: &str) -> String {
     mends.join(". ")
 }
 
-/// What is told when all servers stop.
+/// Logged when all servers stop.
 const ENDS_WORDS: &str = "the order ends here: all servers stop, and they keep it in memory only. To keep it next time, restart \
                           one server at a time, each when `ordain status` says that all are safe to stop";
-/// What is told when the kernel dates no datagrams.
-const UNSTAMPED: &str = "datagrams come without the kernel's receive stamps: each is dated when it is read, so that \
+/// Logged when the kernel does not time-stamp datagrams.
+const UNSTAMPED: &str = "datagrams come without the kernel's receive stamps: each is stamped when it is read, so that \
                          delays measured here include this server's own";
-/// What is told when the kernel or the device refuses to cut a batch.
+/// Logged when the kernel or the device refuses to segment a batch.
 const UNGATHERED: &str = "the kernel or the network device refused to cut a batch of datagrams (UDP segmentation offload): such \
                           ones leave that socket one by one, which costs more processor time; it is tried again now and then";
-/// What is told when the stats file is gone from under the server, or there is no room for one.
+/// Logged when the stats file was truncated, or the disk has no space for it.
 const UNKEPT: &str = "the stats file was truncated, or its disk is full: figures are kept in memory only, where `ordain \
-                      status` does not find them, until this server is started anew; keep hands off the file, make room";
+                      status` does not find them, until this server is restarted; do not modify the file, and free disk space";
 
 /// Datagrams dropped, by reason: those of the roles, and those of the engine and the kernel.
 fn drops(counts: &Counts, engine: &CoreReport) -> BTreeMap<String, u64> {
@@ -377,7 +377,7 @@ fn drops(counts: &Counts, engine: &CoreReport) -> BTreeMap<String, u64> {
     found
 }
 
-/// How many more there are `now` than `then`, and of which reasons how many; `None`: no more of any.
+/// The increase from `then` to `now`, in total and by reason; `None` if nothing increased.
 fn grown(then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Option<(u64, String)> {
     let more = |(name, value): (&String, &u64)| {
         let more = value.saturating_sub(then.get(name).copied().unwrap_or(0));
@@ -387,12 +387,12 @@ fn grown(then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Option<(u
     (!words.is_empty()).then(|| (counts.iter().sum(), words.join(" ")))
 }
 
-/// What the engine counted and is not zero, each with a space before it.
+/// The engine's non-zero counters, each preceded by a space.
 fn figures(engine: &CoreReport) -> String {
     engine.named().filter(|(_, value)| *value > 0).map(|(name, value)| format!(" {name}={value}")).collect()
 }
 
-/// What is said when a server that was asked to stop is needed.
+/// The log message for a server that was asked to stop but is still needed.
 fn needed_words(id: ServerId) -> String {
     format!(
         "server {id} stays for now: another one is down, and without both the order would be forgotten. It ends when that \
@@ -401,12 +401,12 @@ fn needed_words(id: ServerId) -> String {
     )
 }
 
-/// What is said when a server's datagrams do not verify; `wrong` says where the wrong key is.
+/// The log message for a server whose datagrams fail verification. `wrong` says where the wrong key is.
 fn unverified_words(id: usize, address: SocketAddr, wrong: &str) -> String {
     format!(
-        "server {id} ({address}) is not listened to: its datagrams do not verify, so the cluster key there is another than \
-         here, or `auth` is. The wrong one is {wrong}: put the same key file on both hosts, and start the server \
-         anew whose key was changed"
+        "server {id} ({address}) is not listened to: its datagrams do not verify, so the cluster key there is not the same as \
+         here, or `auth` is. The wrong one is {wrong}: put the same key file on both hosts, and restart the server \
+         whose key was changed"
     )
 }
 
@@ -419,7 +419,7 @@ pub(super) fn ids(bits: u64) -> Vec<String> {
 mod tests {
     use super::{BTreeMap, drop_mends, grown};
 
-    /// A report of drops names those that grew since the one before it, by how much, and nothing else.
+    /// A report of drops names only the reasons that grew since the previous report, with the increase.
     #[test]
     fn a_report_names_only_the_reasons_that_grew() {
         let of = |pairs: &[(&str, u64)]| -> BTreeMap<String, u64> {

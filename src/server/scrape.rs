@@ -1,11 +1,12 @@
 //! `/metrics` for Prometheus: a thread that reads the server's own stats file when it is asked.
 //!
-//! **Why a thread that reads the file.** It shares nothing with the roles but the processor and the address space; a slow or
-//! hostile reader holds up nobody but itself. It is not nice: while it maps the file, no other thread of this process may change
-//! the address space or meet a page fault, and a nice thread can be without a processor for long at that very moment.
-//! **Why hyper and tokio**: a port that anybody may reach takes a well-tried reader of HTTP.
-//! **Limits**: [`CONNECTIONS_MAX`] connections at once, each for [`CONNECTION_MAX`] at most and with heads of at most
-//! [`HEAD_MAX`] bytes. **Not here**: what the page says ([`exposition`]).
+//! **Why a thread that reads the file.** It shares only the processor and the address space with the roles, so a slow
+//! or hostile client delays only itself. The thread's priority is not lowered (`nice`): while it maps the file, other
+//! threads block on page faults and address space changes, and a low-priority thread could be descheduled for a long
+//! time at that moment.
+//! **Why hyper and tokio**: a port that anybody can reach needs a well-tested HTTP parser.
+//! **Limits**: [`CONNECTIONS_MAX`] connections at once, each for at most [`CONNECTION_MAX`] and with at most
+//! [`HEAD_MAX`] bytes of headers. **Not here**: the page's content ([`exposition`]).
 use std::convert::Infallible;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -26,19 +27,19 @@ use tokio::sync::Semaphore;
 use crate::stats::exposition;
 use crate::stats::read::Snapshot;
 
-/// Most connections at once; others wait.
+/// Maximum number of concurrent connections; further ones wait.
 pub const CONNECTIONS_MAX: usize = 8;
 /// How long a connection may last. Prometheus makes a new one then.
 pub const CONNECTION_MAX: Duration = Duration::from_secs(600);
-/// How long the head of a request may take to come.
+/// Timeout for reading a request's headers.
 const HEAD_PATIENCE: Duration = Duration::from_secs(10);
-/// Longest head of a request.
+/// Maximum size of a request's headers.
 pub const HEAD_MAX: usize = 16 << 10;
 
 /// Serves the figures in `file` at `address`, from a thread of its own, until the process ends.
 ///
 /// # Errors
-/// If the port, or a thread, is not to be had.
+/// If the port cannot be bound or the thread cannot be started.
 pub fn start(address: SocketAddr, file: PathBuf) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind(address)?;
     listener.set_nonblocking(true)?;
@@ -46,9 +47,7 @@ pub fn start(address: SocketAddr, file: PathBuf) -> io::Result<SocketAddr> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
     thread::Builder::new().name("metrics".to_owned()).spawn(move || {
         if let Err(cause) = runtime.block_on(serve(listener, Arc::from(file))) {
-            tracing::warn!(
-                "metrics are no longer served at {local}: {cause}; start this server anew to have them again"
-            );
+            tracing::warn!("metrics are no longer served at {local}: {cause}; restart this server to serve them again");
         }
     })?;
     Ok(local)
@@ -60,7 +59,7 @@ async fn serve(listener: TcpListener, file: Arc<Path>) -> io::Result<()> {
     loop {
         let Ok(place) = Arc::clone(&free).acquire_owned().await else { return Ok(()) };
         let Ok((stream, _)) = listener.accept().await else {
-            // Too many open files, say: that passes.
+            // Errors such as too many open files are temporary.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
@@ -72,7 +71,7 @@ async fn serve(listener: TcpListener, file: Arc<Path>) -> io::Result<()> {
             });
             let mut http = http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(HEAD_PATIENCE).max_buf_size(HEAD_MAX);
-            // However it ends, it concerns its client alone.
+            // A failed connection affects only its own client.
             let _ended =
                 tokio::time::timeout(CONNECTION_MAX, http.serve_connection(TokioIo::new(stream), answering)).await;
             drop(place);

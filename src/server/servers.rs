@@ -1,4 +1,4 @@
-//! The servers of a cluster: who listens where, and which of them runs here.
+//! The servers of a cluster: their addresses, and which of them runs on this host.
 //!
 //! **Invariants** of a checked list: 1, 3, 5 or 7 servers, ids 1..n in the order of their places, no address twice.
 //! **Not here**: sockets (`engine`).
@@ -47,7 +47,7 @@ impl Server {
 /// How long a name service may take to answer before its names count as having no address yet.
 pub const NAMES_PATIENCE: Span = Span::secs(3);
 
-/// The addresses of all servers at one of their ports, by place; who has none costs no other.
+/// Resolves all servers' addresses at one of their ports, by place. One failed lookup does not affect the others.
 #[must_use]
 pub fn addresses(servers: &[Server], port: impl Fn(&Server) -> u16) -> Vec<io::Result<SocketAddr>> {
     Names::new(servers.iter().map(|server| (server.host.clone(), port(server)))).all(NAMES_PATIENCE)
@@ -93,7 +93,7 @@ struct Entry {
     place: ValueSource,
     /// In the order of [`KEYS`].
     values: [Option<Value>; KEYS.len()],
-    /// Whether a value was there but wrong, so that its absence is no second fault.
+    /// Whether a value was present but invalid. It is then not also reported as missing.
     wrong: bool,
 }
 
@@ -105,7 +105,7 @@ pub(super) type ServerKey = (String, Result<String, &'static str>, ValueSource);
 pub(super) struct ServerRows(Vec<Entry>);
 
 impl ServerRows {
-    /// Takes one `[[server]]`.
+    /// Adds one `[[server]]`.
     pub(super) fn add(&mut self, place: ValueSource, keys: Vec<ServerKey>, faults: &mut Faults) {
         let mut entry = Entry { place, values: [const { None }; KEYS.len()], wrong: false };
         for (name, text, place) in keys {
@@ -130,7 +130,7 @@ impl ServerRows {
         self.0.push(entry);
     }
 
-    /// Takes `--set server.N.key=value`, `rest` being `N.key`.
+    /// Applies `--set server.N.key=value`, where `rest` is `N.key`.
     pub(super) fn set(&mut self, rest: &str, text: &str, faults: &mut Faults) {
         let full = format!("server.{rest}");
         let (id, name) = rest.split_once('.').unwrap_or((rest, ""));
@@ -148,7 +148,7 @@ impl ServerRows {
         }
     }
 
-    /// The checked list, by place. Where something is wrong, `faults` has it and the list means nothing.
+    /// Returns the validated list, by place. Errors go to `faults`, and the list is then meaningless.
     pub(super) fn check(self, path: &Path, faults: &mut Faults) -> Vec<Server> {
         let count = self.0.len();
         if !matches!(count, 1 | 3 | 5 | 7) {
@@ -206,6 +206,6 @@ impl Entry {
 }
 
 fn wrong_value(place: ValueSource, key: String, text: &str, kind: &Kind, why: Wrong) -> ConfigFault {
-    let mend = "write one that is".to_owned();
+    let mend = "write an allowed value".to_owned();
     ConfigFault::Value { place, key, value: literal(text), why, allowed: kind.allowed(), mend }
 }

@@ -1,10 +1,10 @@
-//! Every setting, declared once: name, type, default, range, help, and what holds if servers have different ones.
+//! Declares every setting once: name, type, default, range, help, and what happens if servers' values differ.
 //!
-//! From the table at the end follow the typed [`Settings`], the reader of the file and of `--set`, `config show`, the
-//! commented file that `ordain init` writes, the suggestions for unknown keys, and what servers compare when they
-//! meet. A setting that is not in force is not in the table.
+//! The table at the end drives the typed [`Settings`], the parser for the file and `--set`, `config show`, the
+//! commented file that `ordain init` writes, the suggestions for unknown keys, and what servers compare in their
+//! handshake. The table holds no setting that has no effect.
 //!
-//! **Why a macro.** A setting declared in two places is sooner or later two settings.
+//! **Why a macro.** Two declarations of one setting would sooner or later diverge.
 //! **Invariants** (tested): every default is in its own range, and fits its field.
 //! **Not here**: reading files (`config`), how values are written (`value`).
 
@@ -23,11 +23,11 @@ use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 pub enum Scope {
     /// The same in the whole cluster, or servers refuse each other.
     Shared,
-    /// The order follows from it, so the value in force is the same in the whole cluster: the one that all servers offer.
+    /// The order depends on it, so the whole cluster has one value in force: the one that all servers offer.
     Agreed,
-    /// Each server goes by its own, and tells the others: those of the first version that promises hold for compare it.
+    /// Each server uses its own value and announces it, because servers of the oldest supported version compare it.
     Told,
-    /// Each host's own business.
+    /// Each host has its own value.
     Local,
 }
 
@@ -40,19 +40,19 @@ pub struct Setting {
     pub section: &'static str,
     /// The name in its section.
     pub name: &'static str,
-    /// What it may be.
+    /// The allowed values.
     pub kind: Kind,
-    /// What it is if nobody says otherwise, as written in the file.
+    /// The default, as written in the file.
     pub default: &'static str,
-    /// What it is in the `laptop` profile, where that differs.
+    /// The default in the `laptop` profile, if it differs.
     pub laptop: Option<&'static str>,
-    /// What holds if servers have different ones.
+    /// What happens if servers have different values.
     pub scope: Scope,
-    /// What it is for; one or more lines, each with a space before it.
+    /// The help text: one or more lines, each with a leading space.
     pub help: &'static [&'static str],
 }
 
-/// Declares words to choose from.
+/// Declares an enum for a setting whose value is one of a list of words.
 macro_rules! choice {
     ($(#[doc = $help:literal])+ $name:ident { $($(#[doc = $what:literal])+ $variant:ident = $word:literal,)+ }) => {
         $(#[doc = $help])+
@@ -90,7 +90,7 @@ choice! {
 choice! {
     /// A set of defaults for the sizes of tables, rings and buffers.
     Profile {
-        /// For a host of its own.
+        /// For a dedicated host.
         Standard = "standard",
         /// For a small or shared machine: a fifth of the records, 64 MB in all.
         Laptop = "laptop",
@@ -102,17 +102,17 @@ choice! {
     Mode {
         /// A majority agrees to go on without it.
         Quorum = "quorum",
-        /// The same, but clients are answered in time, and told if that was wrong.
+        /// Like `Quorum`, but clients get provisional answers meanwhile, and corrections if those were wrong.
         Deadline = "deadline",
-        /// Nothing: all wait until it speaks again.
+        /// All servers wait until it is heard again.
         Off = "off",
     }
 }
 
 choice! {
-    /// Who is sent a frame a second time.
+    /// Which peers a late frame is resent to.
     Redundancy {
-        /// Who has not acknowledged it in time.
+        /// The peers that have not acknowledged it in time.
         Missing = "missing",
         /// Everybody.
         Always = "always",
@@ -122,7 +122,7 @@ choice! {
 }
 
 choice! {
-    /// Which point of recent delays D covers.
+    /// The quantile of recent delays that D covers.
     Quantile {
         /// One in a hundred takes longer.
         P99 = "99%",
@@ -134,9 +134,9 @@ choice! {
 }
 
 choice! {
-    /// How an idle core waits.
+    /// How an idle worker thread waits.
     Waiting {
-        /// By the processors at hand.
+        /// Chosen from the number of available processors.
         Auto = "auto",
         /// Never sleeps: least latency, a whole processor.
         Spin = "spin",
@@ -150,7 +150,7 @@ choice! {
 choice! {
     /// Whether several datagrams to one destination pass the network stack as one.
     Offload {
-        /// When sent (UDP GSO), and what came so is received as one (GRO).
+        /// When sending (UDP GSO) and when receiving (GRO).
         Both = "both",
         /// When sent only: receive buffers of one datagram each instead of 64 KiB.
         Send = "send",
@@ -170,11 +170,11 @@ choice! {
 }
 
 choice! {
-    /// Whether network devices date what comes.
+    /// Whether to use the network device's receive time stamps.
     Hardware {
-        /// Where one was told to, and the kernel's stamps agree.
+        /// Use them if they are enabled on the device and agree with the kernel's.
         Auto = "auto",
-        /// The kernel alone does.
+        /// Use only the kernel's time stamps.
         Off = "off",
     }
 }
@@ -216,7 +216,7 @@ macro_rules! settings {
         pub const SECTIONS: &[(&str, &[&str])] = &[$((section_of($prefix), &[$($section_help),+])),+];
 
         impl Settings {
-            /// From one checked value for each row of [`SETTINGS`], in its order.
+            /// Builds the settings from one validated value for each row of [`SETTINGS`], in table order.
             ///
             /// # Panics
             /// If a row's kind and type do not fit: a defect of the table, which a test would find.
@@ -242,7 +242,7 @@ macro_rules! laptop {
     };
 }
 
-/// `wire` from `wire.`; nothing from nothing.
+/// Turns `wire.` into `wire`. An empty prefix stays empty.
 const fn section_of(prefix: &'static str) -> &'static str {
     match prefix.as_bytes() {
         [] => prefix,
@@ -251,25 +251,25 @@ const fn section_of(prefix: &'static str) -> &'static str {
 }
 
 const SECOND: u64 = 1_000_000_000;
-/// Each passes over all that are open, so twice as many hold up a turn four times as long: these some milliseconds.
+/// Each provisional answer scans all open ones, so the cost is quadratic. This many delay a turn by some milliseconds.
 const PROVISIONAL_MAX: u64 = 4_096;
 const MIB: u64 = 1 << 20;
 
 settings! {
-    /// Who may speak, and where things are kept.
+    /// Authentication and file locations.
     cluster(""): Cluster {
-        /// `keyed`: every datagram is authenticated. `none`: whoever reaches a port can order and forge; only for
-        /// networks where nobody else is.
+        /// `keyed`: every datagram is authenticated. `none`: anybody who reaches a port can order and forge; only for
+        /// isolated networks.
         auth: Auth = "keyed", Shared, Kind::Choice(Auth::WORDS);
         /// The cluster key: 32 bytes, mode 600, the same on every host (`ordain keygen`).
         key: PathBuf = "cluster.key", Local, Kind::Path;
-        /// Where a server keeps what must outlive it; `{id}` stands for its id.
+        /// Directory for a server's state that survives a restart; `{id}` stands for its id.
         state_dir: PathBuf = "state-{id}", Local, Kind::Path;
         /// The absolute path of the device that shows when this virtual machine was restored from a snapshot. A host need not
         /// have it; `/dev/null` switches it off.
         vm_clock: PathBuf = "/dev/vmclock0", Local, Kind::Path;
     }
-    /// What travels between servers and clients.
+    /// Datagrams between servers and clients.
     wire("wire."): Wire {
         /// Largest datagram without IP and UDP headers; what the path carries unfragmented (MTU less 28, IPv6 less 48).
         payload: usize = "1472", Told, Kind::Bytes { min: PAYLOAD_MIN as u64, max: PAYLOAD_MAX as u64 };
@@ -278,81 +278,82 @@ settings! {
     broadcast("broadcast."): Broadcast {
         /// How long a missing frame may still be on its way before it is asked for.
         omega: Span = "100us", Local, Kind::Duration { min: 1_000, max: SECOND };
-        /// The distance in time between relays of servers of neighbouring rank.
+        /// The interval between relays by servers of neighbouring rank.
         slot: Span = "50us", Local, Kind::Duration { min: 0, max: SECOND };
-        /// The most by which a relay is put off at random.
+        /// The maximum random delay added to a relay.
         jitter_max: Span = "50us", Local, Kind::Duration { min: 0, max: SECOND };
-        /// Who is sent a frame again by its sender when it is late: `missing`: who has not acknowledged it; `always`: everybody;
-        /// `off`: nobody, nor is anything relayed for others. The last two are for comparison.
+        /// Which peers get a late frame again: `missing`: those that have not acknowledged it; `always`: all; `off`:
+        /// none, and nothing is relayed either. The last two are for comparison.
         redundancy: Redundancy = "missing", Local, Kind::Choice(Redundancy::WORDS);
-        /// How long an acknowledgement may take before a frame goes again to who has not acknowledged it; `none`: each peer as
-        /// long as its take of late, and `ack_delay`.
+        /// How long to wait for a peer's acknowledgement before resending a frame; `none`: as long as that peer's
+        /// recent acknowledgements took, plus `ack_delay`.
         eta: Option<Span> = "none", Told, Kind::DurationOrNone { min: 100_000, max: SECOND };
         /// How often an idle server sends its header.
         beat: Span = "10ms", Local, Kind::Duration { min: 100_000, max: SECOND };
         /// How long an acknowledgement may wait, under load, for a frame to ride on.
         ack_delay: Span = "20us", Local, Kind::Duration { min: 0, max: 10_000_000 };
-        /// A wait for D begins at an entry's time stamp, but at most so long after it came: how far ahead a clock is believed.
+        /// Maximum clock lead: the wait for D starts at an entry's time stamp, but at most this long after it arrived.
         max_ahead: Span = "2ms", Local, Kind::Duration { min: 1_000, max: SECOND };
     }
     /// What happens when a server falls silent.
     insurance("insurance."): Insurance {
-        /// `quorum`: a majority agrees to go on without it. `deadline`: it does, and meanwhile clients are answered at the time
-        /// stamp + D, provisionally: each such answer is confirmed or corrected soon after. `off`: all wait until it speaks
+        /// `quorum`: a majority agrees to go on without it. `deadline`: the same, but meanwhile clients get provisional
+        /// answers at the time stamp + D, which are soon confirmed or corrected. `off`: all wait until it is heard
         /// again; for comparison.
         mode: Mode = "quorum", Local, Kind::Choice(Mode::WORDS);
-        /// How long a server is waited for, whatever was measured; `none`: as long as delays of late show. For comparison.
+        /// A fixed time to wait for a silent server, for comparison; `none`: derived from recent delays.
         fixed_d: Option<Span> = "none", Local, Kind::DurationOrNone { min: 250_000, max: 10 * SECOND };
-        /// In the mode `deadline`: most provisional answers of a server that are neither confirmed nor corrected yet.
+        /// In `deadline` mode: maximum number of a server's provisional answers not yet confirmed or corrected.
         provisional_max: usize = "1024", Local, Kind::Count { min: 1, max: PROVISIONAL_MAX, unit: "answers" };
-        /// How long a client that reads this file (`load`, `order`) waits for that before it asks another server.
+        /// How long a client using this file (`load`, `order`) waits for confirmation before it asks another server.
         confirm_wait: Span = "1s", Local, Kind::Duration { min: 1_000_000, max: 60 * SECOND };
     }
-    /// How long a server is waited for.
+    /// How long the servers wait for a silent one.
     bound("bound."): Bound {
-        /// The shortest that a server's word is waited for, however quick all were.
+        /// Minimum wait for a silent server, however short recent delays were.
         floor: Span = "250us", Local, Kind::Duration { min: 10_000, max: 10 * SECOND };
-        /// The longest that a server's word is waited for before the others go on without it; also while nothing is known.
+        /// Maximum wait before the others go on without a silent server; also used until delays are measured.
         ceil: Span = "100ms", Local, Kind::Duration { min: 250_000, max: 10 * SECOND };
-        /// How many of recent delays it covers. Less means that servers which are well are suspected more often.
+        /// The share of recent delays that the wait covers. If lower, healthy servers are suspected more often.
         quantile: Quantile = "99.99%", Local, Kind::Choice(Quantile::WORDS);
-        /// What recent is: delays of so long count at least, and of twice as long at most.
+        /// A delay counts as recent for at least this long, and at most twice as long.
         window: Span = "30s", Local, Kind::Duration { min: SECOND, max: 600 * SECOND };
     }
     /// How changes of configuration follow one another.
     epoch("epoch."): Changes {
-        /// Who was started anew is admitted no sooner than so long after the last change: each holds up the order a little.
+        /// Minimum time from the last change until a restarted server is admitted: each change briefly delays the
+        /// order.
         min_gap: Span = "50ms", Local, Kind::Duration { min: 0, max: 10 * SECOND };
     }
     /// Cluster time: how the servers read each other's clocks.
     clock("clock."): Clock {
-        /// How far any server's oscillator may be off the true second, in millionths: what every bound on a clock's error rests
-        /// on. Crystals of servers keep within 50.
+        /// Maximum rate error of any server's oscillator, in millionths. All clock error bounds depend on it. Server
+        /// crystals stay within 50.
         drift_ppm: usize = "50", Told, Kind::Count { min: 1, max: 1_000, unit: "ppm" };
         /// How often each server reads each other's clock; more often where `drift_ppm` lets a reading age by more than 12.5 us
         /// in between.
         interval: Span = "100ms", Local, Kind::Duration { min: 5_000_000, max: SECOND };
         /// Past this bound on its error a clock is not trusted: time stamps follow the others', D is doubled.
         trust_limit: Span = "1ms", Local, Kind::Duration { min: 1_000, max: 100_000_000 };
-        /// Stamps of the network device for what is received: `auto` uses them where the device gives them (it must be told to:
-        /// `hwstamp_ctl -i DEVICE -t 1 -r 1`) and they agree with the kernel's; or `off`.
+        /// Receive time stamps from the network device: `auto` uses them if they are enabled (`hwstamp_ctl -i DEVICE -t
+        /// 1 -r 1`) and agree with the kernel's; or `off`.
         hardware: Hardware = "auto", Local, Kind::Choice(Hardware::WORDS);
     }
-    /// Faults of this host's clocks, for tests of what is done about them. Refused unless `enabled` says so.
+    /// Injected faults of this host's clocks, for tests. Refused unless `enabled` is true.
     clock_test("clock.test."): ClockTest {
-        /// Whether the faults below are wanted.
+        /// Enables the faults below.
         enabled: bool = "false", Local, Kind::Flag;
-        /// The oscillator is ahead by so much.
+        /// How far the oscillator is ahead.
         offset: i64 = "0ns", Local, Kind::Shift { most: 86_400 * SECOND };
-        /// It runs too fast by so many millionths.
+        /// How much too fast the oscillator runs, in millionths.
         drift_ppm: i64 = "0", Local, Kind::Signed { most: 1_000, unit: "ppm" };
-        /// So long after the start of the server it jumps, once,
+        /// How long after the server's start the oscillator jumps, once.
         jump_at: Option<Span> = "none", Local, Kind::DurationOrNone { min: 0, max: 86_400 * SECOND };
-        /// by so much.
+        /// The size of the jump at `jump_at`.
         jump: i64 = "0ns", Local, Kind::Shift { most: 86_400 * SECOND };
-        /// The system's wall clock is ahead by so much,
+        /// How far the system's wall clock is ahead.
         wall_offset: i64 = "0ns", Local, Kind::Shift { most: 366 * 86_400 * SECOND };
-        /// until it is set right, so long after the start of the server.
+        /// How long after the server's start the wall clock is corrected.
         wall_set_at: Option<Span> = "none", Local, Kind::DurationOrNone { min: 0, max: 86_400 * SECOND };
     }
     /// What is kept, all of it allocated at start. Sizes other than `frames` are in force once all servers have them.
@@ -361,13 +362,13 @@ settings! {
         profile: Profile = "standard", Local, Kind::Choice(Profile::WORDS);
         /// Records kept, for retries, histories and queries.
         retain_entries: usize = "1000000" / "200000", Agreed, Kind::Count { min: 1_000, max: 1 << 28, unit: "entries" };
-        /// Participants of all kept records together; when these are full, records go earlier.
+        /// Participants of all kept records together; at this limit, records are discarded early.
         retain_parts: usize = "3000000" / "500000", Agreed, Kind::Count { min: 1_000, max: 1 << 30, unit: "participants" };
         /// Frames kept for servers that lag.
         frames: usize = "64MiB" / "4MiB", Local, Kind::Bytes { min: MIB, max: 4_096 * MIB };
         /// Sessions of all clients together.
         sessions: usize = "16384" / "4096", Agreed, Kind::Count { min: 1, max: 1 << 20, unit: "sessions" };
-        /// Sessions of one principal: a share of all, so that none can keep the others out.
+        /// Sessions of one principal: only a part of the total, so that none can lock the others out.
         sessions_per_key: usize = "4096" / "1024", Agreed, Kind::Count { min: 1, max: 1 << 20, unit: "sessions" };
         /// How old a session may be when first used, and how long an unused one is safe from eviction.
         session_ttl: Span = "60s", Agreed, Kind::Duration { min: SECOND, max: 86_400 * SECOND };
@@ -380,17 +381,18 @@ settings! {
     }
     /// Interval logs: where requests spend their time on a server, second by second, in `state_dir` (`ordain hist show`).
     hist("hist."): Hist {
-        /// Disk space for them at most: the oldest go first. A busy server writes some 30 MiB a day. `0`: none are written.
+        /// Maximum disk space; the oldest logs are deleted first. A busy server writes about 30 MiB a day. `0`: no
+        /// logs.
         disk: usize = "256MiB" / "16MiB", Local, Kind::Bytes { min: 0, max: 1 << 40 };
     }
     /// How a server uses its processors and sockets.
     engine("engine."): Engine {
-        /// How an idle core waits: `spin`, `hybrid` (spin, then sleep), `park` (sleep), or `auto` by the processors at hand.
+        /// How an idle core waits: `spin`, `hybrid` (spin, then sleep), `park` (sleep), or `auto` (by processor count).
         waiting: Waiting = "auto", Local, Kind::Choice(Waiting::WORDS);
-        /// Which roles share a core (`+`), which cores there are (`|`), on which processor each runs (`@`): `order+ingress`,
-        /// `order@2 | ingress@3 | ingress@4`. Several `ingress` share the client port, each with its own part of the clients.
-        /// `house`, the log, may be given a processor: `order@2 | ingress@3 | house@0`. `auto`: by the processors at hand and
-        /// the servers of the cluster that share them; none is pinned.
+        /// `|` separates cores, `+` joins the roles of one core, `@` names its processor: `order+ingress`, `order@2 |
+        /// ingress@3 | ingress@4`. Several `ingress` share the client port, and each serves some of the clients.
+        /// `house`, the log, may be given a processor: `order@2 | ingress@3 | house@0`. `auto`: chosen from the number
+        /// of processors and of servers that share them; nothing is pinned.
         map: Option<Map> = "auto", Local, Kind::Map;
         /// Whether several datagrams to one destination pass the network stack as one: `both` ways, `send` only, or `off`.
         offload: Offload = "both", Local, Kind::Choice(Offload::WORDS);
@@ -405,16 +407,16 @@ settings! {
         /// Priority under `fifo`. Keep it below that of the kernel's threads for the network interrupts (often 50).
         fifo_priority: usize = "1", Local, Kind::Count { min: 1, max: 99, unit: "(sched(7))" };
     }
-    /// A server that is slower than it need be, for tests and benchmarks. Refused unless `enabled` says so.
+    /// Slows a server down, for tests and benchmarks. Refused unless `enabled` is true.
     engine_test("engine.test."): EngineTest {
-        /// Whether that is wanted.
+        /// Enables the slowdown.
         enabled: bool = "false", Local, Kind::Flag;
-        /// For so long each entry ordered keeps the processor busy.
+        /// Extra processor time spent on each ordered entry.
         slow: Span = "0ns", Local, Kind::Duration { min: 0, max: 10_000_000 };
     }
     /// Figures for Prometheus, at `http://ADDRESS:PORT/metrics`.
     metrics("metrics."): Metrics {
-        /// The TCP port; 0: none. Of several servers on one host, each next one takes the next port.
+        /// The TCP port; 0: none. Several servers on one host use consecutive ports.
         port: usize = "0", Local, Kind::Count { min: 0, max: 65_000, unit: "(port)" };
         /// Who may read them: `loopback`, this host alone; `host`: whoever reaches the server's `host`. They are not encrypted.
         listen: Listen = "loopback", Local, Kind::Choice(Listen::WORDS);
@@ -438,9 +440,9 @@ settings! {
         /// Queries of one principal, of the 256 that may wait in each client thread.
         queries_per_key: usize = "64", Local, Kind::Count { min: 1, max: INQUIRIES as u64, unit: "queries" };
     }
-    /// What is refused when there is too much of it.
+    /// Limits beyond which requests are refused.
     limits("limits."): Limits {
-        /// Requests of clients that are being ordered; beyond, `overloaded`.
+        /// Maximum number of requests being ordered; more are refused as `overloaded`.
         requests_in_flight: usize = "65536" / "8192", Local, Kind::Count { min: 64, max: 1 << 22, unit: "requests" };
         /// Slots of each ring between roles.
         ring_depth: usize = "4096" / "1024", Local, Kind::Power { min: 64, max: 1 << 20, unit: "slots" };
@@ -453,7 +455,7 @@ pub fn find(key: &str) -> Option<(usize, &'static Setting)> {
     SETTINGS.iter().enumerate().find(|(_, setting)| setting.key == key)
 }
 
-/// The known key or section that `key` is most like, if any is.
+/// The known key or section most similar to `key`, if one is close enough.
 #[must_use]
 pub fn nearest<'k>(key: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let last = |key: &str| key.rsplit('.').next().map(str::to_owned);

@@ -3,7 +3,7 @@ use std::fmt;
 
 use crate::engine::net::{Granted, Socket};
 
-/// Socket buffers smaller than asked for: one warning for all of a server's sockets, with its mend.
+/// One warning, with its remedy, for all of a server's sockets whose buffers are smaller than requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
     asked: usize,
@@ -12,7 +12,7 @@ pub struct Shortage {
 }
 
 impl Shortage {
-    /// The least that any socket got, if that is less than asked.
+    /// The smallest buffers that any socket got, if they are smaller than requested.
     pub(super) fn of(sockets: &[&Socket]) -> Option<Self> {
         let least = |granted: fn(&Socket) -> Granted| {
             sockets.iter().map(|socket| granted(socket)).min_by_key(|granted| granted.got)

@@ -1,10 +1,11 @@
-//! How long a server delivers in one go, and whether what it has to say to clients finds room.
+//! Limits how long a server delivers at a time, and pauses delivery while the reply ring is full.
 //!
-//! **Why.** Peers wait for this server's promises and acknowledgements, so it must read and speak every few hundred
-//! microseconds, however much there is to deliver. And an answer that finds no room in the ring would be lost and asked for
-//! again; so an entry waits until there is room for the longest answer there is.
-//! **Limits**: so long a round as it is given, in a server [`SLICE`]. If the ring stays full for [`PATIENCE`], whoever reads it does not come back: entries are
-//! delivered all the same, and answers without room are dropped and counted.
+//! **Why.** Peers wait for this server's promises and acknowledgements, so it must receive and send every few hundred
+//! microseconds, however much there is to deliver. An answer that does not fit into the ring would be lost and
+//! requested again, so an entry waits until the longest possible answer fits.
+//! **Limits**: a round lasts at most the given time, which is [`SLICE`] in a server. If the ring stays full for
+//! [`PATIENCE`], its reader is assumed to be stuck: entries are delivered anyway, and answers that do not fit are
+//! dropped and counted.
 use crate::engine::clock;
 use crate::engine::link::Outlet;
 use crate::types::{HISTORY_MAX, LocalTime, PARTICIPANTS_MAX, Span};
@@ -15,14 +16,14 @@ use super::slots::{MESSAGE_MAX, Outgoing};
 
 /// How long a round may deliver, in a server.
 pub(super) const SLICE: Span = Span::micros(250);
-/// Entries between two looks at the clock.
+/// Number of entries between two readings of the clock.
 const LOOK: u32 = 8;
-/// How long a full ring is waited for.
+/// How long to wait for space in a full ring.
 const PATIENCE: Span = Span::millis(100);
 /// Slots that the longest answer takes.
 pub(super) const LONGEST_ANSWER: usize = slots(PARTICIPANTS_MAX, HISTORY_MAX);
 
-/// Most slots that an answer of so many parts, with histories so deep, is cut into.
+/// Maximum number of slots for an answer with `parts` parts and histories of length `depth`.
 #[must_use]
 #[inline]
 pub(super) const fn slots(parts: usize, depth: usize) -> usize {
@@ -78,7 +79,7 @@ impl Slice {
         more > 0
     }
 
-    /// The first entry of a round may be delivered.
+    /// Starts a round, before its first entry is delivered.
     fn begin(&mut self, now: LocalTime) {
         (self.delivered, self.began) = (0, clock::monotonic());
         if self.full_since.is_some_and(|since| now < since) {
@@ -86,19 +87,19 @@ impl Slice {
         }
     }
 
-    /// Whether there is time for another entry after so many.
+    /// Whether there is time for another entry after `delivered` entries.
     #[inline]
     fn has_time(&mut self, delivered: u32) -> bool {
         self.full_since = None;
         !delivered.is_multiple_of(LOOK) || delivered == 0 || clock::monotonic().since(self.began) < self.most
     }
 
-    /// The ring has no room: whether it has had none for so long that nobody will make any.
+    /// Call this when the ring is full. Returns whether it has been full for so long that its reader must be stuck.
     fn is_stuck(&mut self, now: LocalTime) -> bool {
         now.since(*self.full_since.get_or_insert(now)) >= PATIENCE
     }
 
-    /// The round is over: how long it delivered, and how many entries; `None` if there were none.
+    /// Ends the round. Returns its duration and the number of entries delivered; `None` if there were none.
     pub(super) fn end(&mut self) -> Option<(Span, u32)> {
         let delivered = core::mem::take(&mut self.delivered);
         (delivered > 0).then(|| (clock::monotonic().since(self.began), delivered))

@@ -1,9 +1,9 @@
-//! What the roles of a server say to each other: fixed slots of the rings between them.
+//! The messages between a server's roles: the fixed-size slots of their rings.
 //!
-//! **Why.** A slot is filled in place and read in place; a request of two participants touches two cache lines of it,
-//! whatever the largest could need. Answers cross as the bytes that will travel, so only one role encodes.
-//! **Limits**: a request's participants and an answer's longest single part fit, by const assertion. Pages of records have
-//! a ring of their own, of few and long slots, so that readers crowd out no answer.
+//! **Why.** A slot is filled and read in place. A request with two participants touches two cache lines, however large
+//! the slot is. Answers cross the ring in wire format, so only one role encodes.
+//! **Limits**: a request's participants and an answer's longest single part fit, by const assertion. Pages of records
+//! have their own ring, with few and large slots, so that readers do not crowd out answers.
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use crate::engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
@@ -39,13 +39,13 @@ pub enum Trust {
 pub struct Reply {
     /// The client's address, as its datagram showed it.
     pub address: SocketAddr,
-    /// Whose key.
+    /// The principal whose key seals the answer.
     pub principal: Principal,
     /// The cluster key that the client's key derives from.
     pub key: KeySlot,
-    /// In which session.
+    /// The session.
     pub session: SessionId,
-    /// The longest datagram that comes back to it, as far as it says or shows; 0: any.
+    /// The longest datagram that reaches the client, as stated or inferred; 0 means no limit.
     pub room: u16,
     /// How much may be sent there.
     pub trust: Trust,
@@ -64,7 +64,7 @@ impl Default for Reply {
     }
 }
 
-/// What a client wants of the order.
+/// The kind of a client's request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Want {
     /// A session; the nonce matches the answer to it.
@@ -76,24 +76,24 @@ pub enum Want {
     End,
 }
 
-/// From a client, by way of ingress, to order.
+/// A client's request, passed from ingress to `order`.
 #[derive(Clone, Debug)]
 pub struct Asked {
     /// Where the answer goes.
     pub reply: Reply,
-    /// What is wanted.
+    /// The kind of request.
     pub want: Want,
     /// The nonce of an OPEN, or the number of a request.
     pub number: u64,
     /// The transaction.
     pub tx: TxId,
-    /// How deep a history.
+    /// The requested history depth.
     pub depth: u8,
-    /// The instance the client believes in.
+    /// The instance that the client expects.
     pub instance: Instance,
     /// The request may have been sent before.
     pub is_retry: bool,
-    /// When ingress was handed it.
+    /// When ingress received the request.
     pub at: LocalTime,
     len: u16,
     participants: [u8; 4 * PARTICIPANTS_MAX],
@@ -123,13 +123,13 @@ impl Asked {
         RequestNo::new(self.number)
     }
 
-    /// The participants' ids as they travelled; of an OPEN, the principal's name.
+    /// The participants' ids in wire format. For an OPEN, the principal's name.
     #[must_use]
     pub fn participants(&self) -> &[u8] {
         &self.participants[..usize::from(self.len)]
     }
 
-    /// Takes over the participants' ids; those of a validated request always fit.
+    /// Copies the participants' ids into the slot. Those of a validated request always fit.
     pub fn set_participants(&mut self, bytes: &[u8]) {
         let len = bytes.len().min(self.participants.len());
         self.participants[..len].copy_from_slice(&bytes[..len]);
@@ -137,16 +137,16 @@ impl Asked {
     }
 }
 
-/// From order to a client, by way of ingress: one encoded message.
+/// One encoded message for a client, passed from `order` to ingress.
 #[derive(Clone, Debug)]
 pub struct Outgoing {
     /// Whom it is for.
     pub reply: Reply,
     /// The instance to name in the envelope.
     pub instance: Instance,
-    /// How many requests the client may have under way here; 0: that is not said.
+    /// How many requests the client may have in flight at this server; 0 means not stated.
     pub grant: u16,
-    /// When `order` told it: the turn that delivered the entry.
+    /// When `order` queued the message: the time of the turn that delivered the entry.
     pub at: LocalTime,
     /// How many of `bytes` are in use.
     pub len: usize,
@@ -178,21 +178,21 @@ pub enum Reading {
     Follow(Follow),
 }
 
-/// From a reader of the order, by way of ingress, to `order`.
+/// A request to read the order, passed from ingress to `order`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Inquiry {
     /// Where the answer goes.
     pub reply: Reply,
-    /// The instance the reader believes in.
+    /// The instance that the reader expects.
     pub instance: Instance,
-    /// What is wanted; `None` in a slot that was never filled.
+    /// The request; `None` in a slot that was never filled.
     pub reading: Option<Reading>,
 }
 
 /// Bytes of one page of records, with its head, for the longest datagram.
 pub const SHEET_MAX: usize = body_max(PAYLOAD_MAX);
 
-/// From `order` to a reader, by way of ingress: one page of records, or why there is none.
+/// One page of records, or a refusal, passed from `order` to ingress for a reader.
 #[derive(Clone, Debug)]
 pub struct Sheet {
     /// Whom it is for.
@@ -219,43 +219,43 @@ impl Sheet {
     }
 }
 
-/// Which instance the state directory remembers: no request is admitted before that is the one it would be ordered in.
+/// The instance saved in the state directory. No request is admitted until this is the current instance.
 #[derive(Clone, Debug)]
 pub struct Kept(Arc<AtomicU64>);
 
 impl Kept {
-    /// It was on the disk at the start.
+    /// Starts with the instance that was on disk at start.
     #[must_use]
     pub fn of(instance: Instance) -> Self {
         Self(Arc::new(AtomicU64::new(instance.get())))
     }
 
-    /// It is on the disk.
+    /// Records that `instance` is now on disk.
     pub fn set(&self, instance: Instance) {
-        // Relaxed: the number alone is told; its partner is the load in `get`.
+        // Relaxed: the number guards no other data; its partner is the load in `get`.
         self.0.store(instance.get(), Ordering::Relaxed);
     }
 
-    /// What is on the disk.
+    /// The instance that is on disk.
     #[must_use]
     pub fn get(&self) -> Instance {
-        // Relaxed: the number alone is told; its partner is the store in `set`.
+        // Relaxed: the number guards no other data; its partner is the store in `set`.
         Instance::new(self.0.load(Ordering::Relaxed))
     }
 }
 
-/// Says that `order` has ended, so that nothing more will be told.
+/// A flag that says that `order` has ended and will queue no more replies.
 #[derive(Clone, Debug, Default)]
 pub struct Done(Arc<AtomicU8>);
 
 impl Done {
-    /// It has ended; what it told before is in the rings.
+    /// Marks `order` as ended. All its replies are already in the rings.
     pub fn set(&self) {
-        // Release: pairs with the Acquire load in `is_set`: what was told before is seen by who sees this.
+        // Release: pairs with the Acquire load in `is_set`, so a thread that sees the flag sees all earlier replies.
         self.0.store(1, Ordering::Release);
     }
 
-    /// Whether it has.
+    /// Whether `order` has ended.
     #[must_use]
     pub fn is_set(&self) -> bool {
         // Acquire: pairs with the Release store in `set`.

@@ -8,11 +8,11 @@
 //! | `promise` | a majority holds it | all have promised past it |
 //! | `answer` | it is ordered | its answer is packed for the client |
 //!
-//! **Why from the figures.** The roles count their stages in histograms that only grow (`stats::metrics`); what a second added to
-//! them is its row. So a row costs the roles nothing: `house` reads and writes, and may wait for the disk.
-//! **Rotation.** A log that has half of `hist.disk` becomes `server-N.1.hlog`, in place of the one before it. A server that starts
-//! anew goes on with the log it finds, and notes its start there.
-//! **Limits**: values are told apart to 1/32, as in the stats file. **Not here**: the format ([`crate::hist`]).
+//! **Why from the metrics.** The roles record their stages in cumulative histograms (`stats::metrics`), and each row is
+//! one second's increase. So a row costs the roles nothing: `house` reads and writes, and may block on the disk.
+//! **Rotation.** A log that reaches half of `hist.disk` is renamed to `server-N.1.hlog`, replacing the previous one. A
+//! restarted server appends to the existing log and notes its start there.
+//! **Limits**: the resolution is 1/32 of the value, as in the stats file. **Not here**: the format ([`crate::hist`]).
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -28,12 +28,12 @@ use crate::hist::write::Writer;
 use crate::stats::cells::{self, BUCKETS, VALUE_MAX, bucket_end};
 use crate::types::{LocalTime, Span};
 
-/// How long a log that could not be written is left alone.
+/// How long to wait before retrying after a failed write.
 const AGAIN: Span = Span::secs(10);
-/// Most of a log's end that a row cut short can take.
+/// Maximum length of a truncated row at the end of a log.
 const ROW_MAX: u64 = 1 << 20;
 
-/// A stage, and what was counted of it when its last row was written.
+/// A stage, and its bucket counts when its last row was written.
 #[derive(Debug)]
 struct Stage {
     tag: &'static str,
@@ -44,7 +44,7 @@ struct Stage {
 #[derive(Debug)]
 struct Open {
     writer: Writer,
-    /// Where its time begins.
+    /// The time that the log's offsets count from.
     base: LocalTime,
 }
 
@@ -52,7 +52,7 @@ struct Open {
 #[derive(Debug)]
 pub struct Stages {
     path: PathBuf,
-    /// Bytes at which a log is put aside.
+    /// The size in bytes at which a log is rotated.
     full: u64,
     stages: [Stage; 5],
     row: Histogram<u64>,
@@ -63,7 +63,7 @@ pub struct Stages {
 }
 
 impl Stages {
-    /// For server `id`, in `dir`, with `disk` bytes at most; `None` if that is nothing.
+    /// A writer for server `id` in `dir` that uses at most `disk` bytes; `None` if `disk` is zero.
     #[must_use]
     pub fn new(dir: &Path, id: u8, disk: usize) -> Option<Self> {
         let stage = |tag| Stage { tag, counted: vec![0; BUCKETS] };
@@ -80,7 +80,7 @@ impl Stages {
         })
     }
 
-    /// A second is over, by `now`: writes what it added.
+    /// Writes the rows for the second that ended at `now`.
     pub fn row(&mut self, counts: &Counts, now: LocalTime) {
         let from = std::mem::replace(&mut self.since, now);
         self.write(now, |stages, open| {
@@ -89,7 +89,7 @@ impl Stages {
                 let counted = counted(counts, stage.tag);
                 let grown = counted.iter().zip(&stage.counted).map(|(now, then)| now.saturating_sub(*then)).enumerate();
                 for (bucket, more) in grown.filter(|(_, more)| *more > 0) {
-                    // A histogram of two digits has a bucket for each of these, and room for all.
+                    // A histogram with two significant digits has the resolution and the range for all these buckets.
                     stages.row.saturating_record_n(bucket_end(bucket), more);
                 }
                 stage.counted = counted;
@@ -101,12 +101,12 @@ impl Stages {
         });
     }
 
-    /// Notes what happened, for those who look at the log as a picture.
+    /// Records an event, to be shown in plots of the log.
     pub fn event(&mut self, now: LocalTime, text: &str) {
         self.write(now, |_, open| open.writer.event(now.since(open.base), text));
     }
 
-    /// Writes to the log, which is opened, put aside, or given up for a while, as it must.
+    /// Writes to the log, opening or rotating it as needed. After a failure, writing pauses for a while.
     fn write(&mut self, now: LocalTime, write: impl FnOnce(&mut Self, &mut Open) -> io::Result<()>) {
         if now < self.again_at {
             return;
@@ -131,7 +131,7 @@ impl Stages {
         }
     }
 
-    /// The log to write to; it has room.
+    /// Returns the open log, rotating it first if it is full.
     fn take(&mut self, now: LocalTime) -> io::Result<Open> {
         match self.open.take() {
             Some(open) if open.writer.len() < self.full => return Ok(open),
@@ -159,7 +159,7 @@ fn whole_lines(file: &File) -> io::Result<u64> {
     Ok(end.iter().rposition(|byte| *byte == b'\n').map_or(from, |at| from + at as u64 + 1))
 }
 
-/// How often each bucket of a stage was counted so far.
+/// The cumulative bucket counts of a stage.
 fn counted(counts: &Counts, tag: &str) -> Vec<u64> {
     let of = |histogram: &cells::Histogram| (0..BUCKETS).map(|bucket| histogram.count(bucket)).collect::<Vec<_>>();
     match tag {
@@ -208,7 +208,7 @@ mod tests {
             let series = log.series.iter().find(|series| series.tag.as_deref() == Some(tag)).unwrap();
             (series.points.iter().map(|point| point.count).collect::<Vec<_>>(), series.points[1].p50())
         };
-        // The second life counts all it finds, since its figures begin with it: here they did not.
+        // A new incarnation assumes that its metrics start at zero. In this test they do not, hence the 40.
         assert_eq!(counts("ring").0, [10, 10, 10, 40, 10, 10]);
         assert!(counts("ring").1.abs_diff(50_000) <= 50_000 / 16 && counts("answer").1.abs_diff(20_000) <= 20_000 / 16);
         assert_eq!((log.series.len(), log.is_cut), (2, true));

@@ -1,40 +1,42 @@
-//! When a datagram came and when it left, by the oscillator: from the stamps of the kernel and of the network device.
+//! Converts the kernel's and the network device's time stamps of datagrams to oscillator time.
 //!
-//! **Why.** What reads a datagram late says so little of another's clock that scheduling would drown it. The kernel dates it
-//! where it comes in; a device that has a clock of its own, before the interrupt. Both stamps are by clocks that others
-//! steer, so each is dated through looks at its clock before and after ([`Beside`]).
-//! **Whom to believe.** The kernel's stamp cannot be early: it is made after the datagram came. The device's is believed only
-//! beside the kernel's: not after it, at most 0.5 ms before it, and not that of a datagram before. Else, and where one
-//! is missing, the next best stands in, and status says which. All that can be wrong then is that the bound is wider.
-//! **Not here**: what the readings are for (`timekeeper`), who reads the clocks (`engine`).
+//! **Why.** If a datagram were timed only when the server reads it, scheduling delays would drown what it says about
+//! the peer's clock. The kernel stamps it on arrival, and a device with its own clock does so before the interrupt.
+//! Other software steers both clocks, so each stamp is converted using samples of its clock from before and after
+//! ([`Beside`]).
+//! **Which stamp to trust.** The kernel's stamp cannot be early, because it is taken after the datagram arrived. The
+//! device's stamp is trusted only if it is not after the kernel's, at most 0.5 ms before it, and not that of an earlier
+//! datagram. If a stamp is rejected or missing, the next best source is used, and the status says which. That can only
+//! widen the error bound.
+//! **Not here**: using the readings (`timekeeper`), reading the clocks (`engine`).
 
 use crate::clock::beside::Beside;
 use crate::engine::clock;
 use crate::engine::device::DeviceClock;
 use crate::types::{Look, Reading, Span, Timestamp};
 
-/// Other clocks are looked at so often, and whenever one of their stamps counts.
+/// The other clocks are sampled at this interval, and whenever one of their stamps must be exact.
 const LOOK_EVERY: Span = Span::millis(5);
-/// So long an interrupt may be put off, and the kernel's stamp with it.
+/// Maximum delay of an interrupt, and so of the kernel's stamp.
 const LEAD_MAX: Span = Span::micros(500);
-/// What a device's clock does not resolve, and the way through its circuits.
+/// Allowance for the resolution of a device's clock and the delay in its circuits.
 const CIRCUITS: Span = Span::new(100);
 
-/// The device's part in it.
+/// The status of the network device's time stamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Device {
     /// It offers no stamps.
     None = 1,
-    /// They are not wanted.
+    /// They are disabled by a setting.
     Off = 2,
     /// Its clock cannot be opened.
     Closed = 3,
-    /// It was not told to date what it receives, or nothing came yet.
+    /// Receive stamps are not enabled on the device, or nothing has arrived yet.
     Silent = 4,
     /// Its last stamp contradicted the kernel's.
     Refused = 5,
-    /// It dates what comes.
+    /// Its receive stamps are in use.
     Used = 6,
 }
 
@@ -42,7 +44,7 @@ impl Device {
     /// All, by number.
     pub const ALL: [Self; 6] = [Self::None, Self::Off, Self::Closed, Self::Silent, Self::Refused, Self::Used];
 
-    /// In a word or a few.
+    /// A short description.
     #[must_use]
     pub const fn words(self) -> &'static str {
         match self {
@@ -65,17 +67,17 @@ impl Device {
 /// The stamps that a datagram came with.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Came {
-    /// The kernel's, by the wall clock.
+    /// The kernel's stamp, by the wall clock.
     pub kernel: Option<Timestamp>,
-    /// The device's, by its own.
+    /// The device's stamp, by its own clock.
     pub device: Option<Timestamp>,
 }
 
-/// What dates datagrams.
+/// Determines when datagrams arrived and left.
 #[derive(Debug)]
 pub struct Stamps {
     wall: Beside,
-    /// The planted fault: the wall clock is ahead by so much, until then.
+    /// The injected fault: how far the wall clock is ahead, and until when.
     fault: (i64, Option<Reading>),
     device: Option<DeviceClock>,
     beside: Beside,
@@ -86,7 +88,7 @@ pub struct Stamps {
 }
 
 impl Stamps {
-    /// By the wall clock with this fault, and by the device's clock, if it has one; `part`: why not, if not.
+    /// `fault` is the injected wall clock fault. `device` is the device's clock, or the reason why there is none.
     #[must_use]
     pub fn new(fault: (i64, Option<Reading>), device: Result<DeviceClock, Device>) -> Self {
         let (device, part) = match device {
@@ -99,7 +101,7 @@ impl Stamps {
         made
     }
 
-    /// A turn begins.
+    /// Samples the other clocks if that is due. Called at the start of a turn.
     pub fn look(&mut self, now: Reading) {
         if self.wall.looked().is_none_or(|at| now.since(at) >= LOOK_EVERY) {
             self.look_at_wall();
@@ -138,13 +140,13 @@ impl Stamps {
         self.wall.set()
     }
 
-    /// What part the device has, and how many of its stamps were refused.
+    /// The status of the device's stamps, and how many of them were rejected.
     #[must_use]
     pub fn device(&self) -> (Device, u64) {
         (self.part, self.refused)
     }
 
-    /// How long ago a datagram came, about: for delays, which no bound rests on.
+    /// Roughly how long ago a datagram arrived. For measuring delays; no clock bound depends on it.
     #[must_use]
     pub fn age(&mut self, came: Came, now: Reading) -> Span {
         self.newest = self.newest.max(came.device.unwrap_or_default());
@@ -152,7 +154,7 @@ impl Stamps {
         dated.map_or(Span::default(), |(_, late)| now.since(late))
     }
 
-    /// Now, and when a datagram just read came: not before it did.
+    /// Returns the current time and the arrival time of a datagram just read. The arrival time is never too early.
     pub fn came(&mut self, came: Came) -> (Reading, Reading) {
         self.look_at_wall();
         let now = clock::oscillator();
@@ -179,7 +181,7 @@ impl Stamps {
         late
     }
 
-    /// When a datagram just sent left, as the kernel says: not after it did.
+    /// When a datagram just sent left, according to the kernel. The result is never too late.
     pub fn left(&mut self, stamp: Timestamp) -> Option<Reading> {
         self.look_at_wall();
         let now = clock::oscillator();
@@ -187,7 +189,7 @@ impl Stamps {
     }
 }
 
-/// When a datagram came at the latest, if what the device says of that can be true beside what the kernel says.
+/// The latest possible arrival time of a datagram, if the device's stamp is consistent with the kernel's.
 fn agreed(kernel: (Reading, Reading), device: (Reading, Reading)) -> Option<Reading> {
     let (early, late) = device;
     let is_not_after = early <= kernel.1;
@@ -212,7 +214,7 @@ mod tests {
         }
     }
 
-    /// A wall clock that is set by a day between a stamp and its reading makes no datagram a day old, nor early.
+    /// Stepping the wall clock by a day between stamping and reading makes no datagram look a day old, or early.
     #[test]
     fn a_stamp_is_never_early_though_the_wall_clock_was_set() {
         let set = clock::oscillator().plus(Span::millis(20));
@@ -234,7 +236,7 @@ mod tests {
         assert!(shown.get().abs_diff(wall_now().get()) < 1_000_000_000);
     }
 
-    /// The device is played by another clock of the system, and dates what comes a little before the kernel does.
+    /// Another system clock stands in for the device, and stamps datagrams slightly before the kernel does.
     #[test]
     fn a_device_is_believed_beside_the_kernel_and_not_against_it() {
         let device = DeviceClock::played_by(libc::CLOCK_MONOTONIC);

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use super::settings::{SECTIONS, SETTINGS, Setting};
 use super::value::{literal, quoted};
 
-/// The first port of a host, if nobody says otherwise.
+/// The default first port of a host.
 pub const BASE_PORT: u16 = 7100;
 /// Ports a server uses: one for servers, one for clients.
 pub const PORTS: u16 = 2;
@@ -26,7 +26,7 @@ pub struct Entry {
     pub client_port: u16,
 }
 
-/// Servers on these hosts, the ports of each host contiguous from `base_port`; `None` if there are no such ports.
+/// Entries for these hosts, with each host's ports contiguous from `base_port`; `None` if a port is out of range.
 #[must_use]
 pub fn entries(hosts: &[String], base_port: u16) -> Option<Vec<Entry>> {
     let mut used: BTreeMap<&str, u16> = BTreeMap::new();
@@ -76,7 +76,7 @@ fn comment(out: &mut String, help: &[&str]) {
     help.iter().for_each(|text| line(out, format_args!("#{text}")));
 }
 
-/// What is shown as the default is what holds in the profile of this file; beside it stands that of the other profile.
+/// Writes one setting with the default of this file's profile, and notes the other profile's default.
 fn write_setting(out: &mut String, setting: &Setting, value: Option<&str>, is_laptop: bool) {
     comment(out, setting.help);
     let (default, other) = match setting.laptop {
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(config.settings().ledger.retain_entries, 200_000);
     }
 
-    /// Whoever takes a `#` away and changes nothing else changes nothing.
+    /// Uncommenting a default does not change the configuration.
     #[test]
     fn defaults_shown_are_those_of_the_profile() {
         let entries = entries(&hosts(&["a"]), 7100).unwrap();

@@ -1,12 +1,12 @@
-//! Cluster time at a running server: the pure clock, given readings as exact as the kernel has them.
+//! Keeps cluster time in a running server, by feeding the pure clock the most exact readings that the kernel offers.
 //!
-//! **Readings.** The oscillator is `CLOCK_MONOTONIC_RAW`, which nobody steers (through the faults of `clock.test`, if there are
-//! any). What comes is dated by the device or the kernel ([`Stamps`]), else when it is read; what is sent, by the kernel where
-//! it says when it left, else just before. All errors only widen the bound.
-//! **Where.** In the role `order`, whose socket the peers' datagrams come to: since the kernel dates them, nothing is gained
-//! by a thread of its own, and the exchange costs a thousandth of a processor.
-//! **Invariants**: what is asked and answered leaves at once, by a socket of its own ([`Stamped`]).
-//! **Not here**: who is followed and what is believed (`clock`).
+//! **Readings.** The oscillator is `CLOCK_MONOTONIC_RAW`, which nothing steers, plus any faults from `clock.test`. A
+//! received datagram is stamped by the device or the kernel ([`Stamps`]), or else when it is read. A sent datagram is
+//! stamped by the kernel if possible, or else just before sending. All errors only widen the bound.
+//! **Where.** It runs in the `order` role, whose socket receives the peers' datagrams. The kernel stamps them, so a
+//! separate thread would gain nothing, and the exchange costs a thousandth of a processor.
+//! **Invariants**: clock requests and replies are sent at once, through a separate socket ([`Stamped`]).
+//! **Not here**: which server to follow and which readings to trust (`clock`).
 
 use std::net::SocketAddr;
 use std::sync::atomic::{Ordering, fence};
@@ -31,35 +31,35 @@ use crate::wire::fresh::Postmark;
 use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope};
 
-/// So long what is on the dial is right.
+/// How long the dial stays valid after an update.
 const SHOWN_FOR: Span = Span::millis(1);
 /// Longest body of the clock's messages.
 const BODY_MAX: usize = 64;
-/// An envelope's eps: not trusted.
+/// The value of an envelope's eps that means "not trusted".
 pub const UNTRUSTED: u32 = u32::MAX;
 
-/// What a clock is made of.
+/// Everything needed to create a timekeeper.
 #[derive(Debug)]
 pub struct TimekeeperSetup {
     /// The pure clock's settings.
     pub settings: machine::Settings,
     /// The oscillator's faults.
     pub hook: Hook,
-    /// What dates datagrams.
+    /// The source of datagram time stamps.
     pub stamps: Stamps,
-    /// What dates the clock's datagrams when they leave; none: there is no peer.
+    /// The socket that sends and stamps the clock's datagrams; `None` if there is no peer.
     pub socket: Option<Stamped>,
-    /// Where cluster time is shown at every change, if that is wanted.
+    /// Where to publish cluster time at every change, if enabled.
     pub shown: Option<Owner<metrics::Dial>>,
 }
 
-/// Cluster time, for who has only to read it: a copy.
+/// A read-only copy of the clock's state, from which cluster time is computed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Dial {
     hook: Hook,
     line: Option<Line>,
     floor: Option<(Timestamp, Reading)>,
-    /// Its bound when that was shown, and how fast it grows, in 1e-9.
+    /// The error bound at the last update, the time of that update, and the bound's growth rate in 1e-9.
     eps_ns: u32,
     shown: Reading,
     aging_ppb: i64,
@@ -83,7 +83,7 @@ impl Dial {
         seal_marked(buf, &envelope, speaks, Postmark { to, mark }, body_len, key)
     }
 
-    /// The bound then: who slept since it was shown knows less.
+    /// The error bound at `host`. It grows with the time since the last update.
     fn eps_at(&self, host: Reading) -> u32 {
         if self.eps_ns == UNTRUSTED {
             return UNTRUSTED;
@@ -92,8 +92,8 @@ impl Dial {
         u32::try_from(u64::from(self.eps_ns).saturating_add(more)).unwrap_or(UNTRUSTED).min(UNTRUSTED - 1)
     }
 
-    /// Cluster time when the host's oscillator shows this; what is certainly past if it is not trusted; zero while it is not
-    /// known.
+    /// Cluster time at the oscillator reading `host`. If the clock is not trusted, a time that is certainly past; zero
+    /// while cluster time is unknown.
     #[inline]
     #[must_use]
     pub fn at(&self, host: Reading) -> Timestamp {
@@ -105,7 +105,7 @@ impl Dial {
         }
     }
 
-    /// The same so long before.
+    /// Cluster time `age` before the oscillator reading `host`.
     #[must_use]
     pub fn ago(&self, host: Reading, age: Span) -> Timestamp {
         self.at(Reading::new(host.get().saturating_sub(age.get())))
@@ -124,7 +124,7 @@ impl Dial {
     }
 }
 
-/// How much a bound that grows so fast, in 1e-9, has grown meanwhile.
+/// How much an error bound grows during `span`, at a rate of `ppb` (in 1e-9).
 fn aged(span: Span, ppb: i64) -> u64 {
     let grown = u128::from(span.get()) * u128::from(ppb.unsigned_abs()) / 1_000_000_000;
     u64::try_from(grown).unwrap_or(u64::MAX)
@@ -140,18 +140,18 @@ pub struct Timekeeper {
     peers: [Option<SocketAddr>; SERVERS_MAX],
     key: PeerKey,
     me: ServerId,
-    /// What peers state of their own cluster time, and when they were heard.
+    /// The error bound that each peer last stated, and when that peer was heard.
     stated: [(u32, LocalTime); SERVERS_MAX],
     live_for: Span,
     dial: Dial,
-    /// Until then the dial is right, and then the clock wants a turn.
+    /// When the dial expires, and when the clock's next turn is due.
     shown_until: Reading,
     again: LocalTime,
-    /// Cluster time was known once.
+    /// Whether cluster time has ever been known.
     known: bool,
-    /// Stamps that the kernel gave and did not give for what was sent.
+    /// The numbers of sent datagrams with and without a kernel time stamp.
     dated: (u64, u64),
-    /// Whether stamps came with what was received.
+    /// Whether received datagrams have carried kernel time stamps.
     received_dated: bool,
 }
 
@@ -180,7 +180,7 @@ impl Timekeeper {
         }
     }
 
-    /// Cluster time, to read.
+    /// A copy of the dial, for reading cluster time.
     #[must_use]
     pub fn dial(&self) -> Dial {
         self.dial
@@ -192,29 +192,29 @@ impl Timekeeper {
         self.known
     }
 
-    /// A server is elsewhere.
+    /// Updates a peer's address.
     pub fn place(&mut self, at: usize, address: SocketAddr) {
         self.peers[at] = Some(address);
     }
 
-    /// Whether a server is one of the cluster's others.
+    /// Whether `server` is a peer of this server.
     #[must_use]
     pub fn has_peer(&self, server: ServerId) -> bool {
         self.peers.get(server.place()).is_some_and(Option::is_some)
     }
 
-    /// A turn begins.
+    /// Samples the other clocks. Called at the start of a turn.
     pub fn look(&mut self, now: EngineNow) {
         self.stamps.look(now.oscillator);
     }
 
-    /// How long ago a datagram came: as the kernel says, else it came now.
+    /// How long ago a datagram arrived according to the kernel; zero if it has no stamp.
     #[must_use]
     pub fn age(&mut self, came: Came, now: EngineNow) -> Span {
         self.stamps.age(came, now.oscillator)
     }
 
-    /// A datagram of a peer was read, which was no replay.
+    /// Records a peer's datagram that is known not to be a replay.
     pub fn heard(&mut self, now: EngineNow, from: ServerId, inc: Incarnation, sent: Timestamp, eps_ns: u32) {
         if let Some(stated) = self.stated.get_mut(from.place()) {
             *stated = (eps_ns, now.local);
@@ -226,16 +226,16 @@ impl Timekeeper {
         }
     }
 
-    /// Whether a body is one of the clock's.
+    /// Whether a body is a clock message.
     #[must_use]
     pub fn is_its(body: &[u8]) -> bool {
         body.first().is_some_and(|kind| ClockMessage::is(*kind))
     }
 
-    /// A datagram of the clock came, from a peer of this instance. False: it makes no sense.
+    /// Handles a clock datagram from a peer of this instance. Returns false if it is malformed.
     pub fn datagram(&mut self, from: Sender, mine: Sender, marker: &mut Marker, body: &[u8], came: Came) -> bool {
         let Some(Ok(PeerMessage::Clock(message))) = messages(body).next() else { return false };
-        // What is read again is exact; what the turn began with may be before it came.
+        // Read the clock again: the reading from the start of the turn may precede the datagram's arrival.
         self.received_dated |= came.kernel.is_some();
         let (now, came) = self.stamps.came(came);
         let (here, came) = (self.hook.reading(now), self.hook.reading(came));
@@ -258,7 +258,7 @@ impl Timekeeper {
         }
     }
 
-    /// Sends a message; when the kernel says that it left, not later than it did.
+    /// Sends a message. Returns when it left according to the kernel; that time is never too late.
     fn send(&mut self, mine: Sender, marker: &mut Marker, to: ServerId, message: ClockMessage) -> Option<Reading> {
         let address = self.peers.get(to.place()).copied().flatten().filter(|address| *address != NOWHERE)?;
         let mut datagram = [0; OVERHEAD + BODY_MAX];
@@ -269,7 +269,7 @@ impl Timekeeper {
         let len = self.dial.seal(marker, &mut datagram, mine, Some(to), len, &self.key);
         let socket = self.socket.as_mut()?;
         let place = socket.send(address, &datagram[..len])?;
-        // The stamps of follow-ups, which nobody needs, lie before it.
+        // Skip the unused stamps of earlier follow-ups, which are queued before this one.
         let mut left = None;
         while let Some((of, stamp)) = socket.left() {
             left = if of == place { Some(stamp) } else { left };
@@ -280,7 +280,7 @@ impl Timekeeper {
         left.map(|left| self.hook.reading(left))
     }
 
-    /// What time alone changes, once a turn, after the protocol's. Returns when to look again.
+    /// Runs the clock's timers, once per turn, after the protocol. Returns when the next turn is due.
     pub fn turn(&mut self, now: EngineNow, mine: Sender, marker: &mut Marker, is_member: bool) -> LocalTime {
         if mine.instance == Instance::NONE {
             return LocalTime::NEVER;
@@ -303,16 +303,16 @@ impl Timekeeper {
         }
         self.show(now.oscillator);
         let left = self.clock.due().since(here);
-        // By the local clock, which may be slower by a thousandth; where it is faster, this turn is followed by another.
+        // The local clock may be off by a thousandth. If the timer still fires early, another turn follows.
         self.again = now.local.plus(Span::new(left.get().saturating_add(left.get() / 1_000)));
         self.again
     }
 
-    /// Puts what the clock knows on the dial.
+    /// Updates the dial from the clock.
     fn show(&mut self, now: Reading) {
         let here = self.hook.reading(now);
         let trusted = self.clock.is_trusted();
-        // The bound goes on as it does now, and no slower than oscillators drift apart.
+        // The bound keeps growing at its current rate, and at least as fast as oscillators drift apart.
         let (eps, later) = (self.clock.eps(here).filter(|_| trusted), self.clock.eps(here.plus(SHOWN_FOR)));
         let grows = later.unwrap_or_default().get().saturating_sub(eps.unwrap_or_default().get());
         let grows = i64::try_from(grows.saturating_mul(1_000_000_000 / SHOWN_FOR.get())).unwrap_or(i64::MAX);
@@ -325,7 +325,7 @@ impl Timekeeper {
         self.show_all(now, here);
     }
 
-    /// What is shown, whole, for tests: whoever reads finds the same even version before and after.
+    /// Publishes the whole dial for tests. A read is consistent if the version is even and the same before and after.
     fn show_all(&self, now: Reading, here: Reading) {
         let Some(to) = &self.shown else { return };
         let standing = self.clock.standing(here);
@@ -357,7 +357,8 @@ impl Timekeeper {
         }
     }
 
-    /// By how much this cluster time and that of the server at `place` can differ; none if either is not trusted, or not heard.
+    /// Maximum difference between cluster time here and at `place`; `None` if either is untrusted or the peer is
+    /// silent.
     fn pair(&self, now: EngineNow, place: usize) -> Option<Span> {
         let (eps, at) = self.stated.get(place).copied()?;
         let (mine, age) = (self.dial.eps_at(now.oscillator), now.local.since(at));
@@ -365,8 +366,8 @@ impl Timekeeper {
         counts.then(|| Span::new((u64::from(mine) + u64::from(eps)).saturating_add(aged(age, self.clock.aging_ppb()))))
     }
 
-    /// By how much this cluster time and that of any server heard can differ: the sum of both bounds. Zero while this one is
-    /// not trusted: nothing is by cluster time then.
+    /// Maximum difference between cluster time here and at any peer heard: the sum of both bounds. Zero while this
+    /// clock is not trusted, because nothing relies on cluster time then.
     #[must_use]
     pub fn pairwise(&self, now: EngineNow) -> Span {
         let mine = Some(self.dial.eps_at(now.oscillator)).filter(|eps| *eps != UNTRUSTED);
@@ -374,7 +375,7 @@ impl Timekeeper {
         pairs.max().unwrap_or(Span::new(mine.map_or(0, u64::from)))
     }
 
-    /// Puts what is known where others see it.
+    /// Publishes the clock's state as metrics.
     pub fn publish(&self, now: EngineNow, counts: &metrics::Order) {
         let here = self.hook.reading(now.oscillator);
         let standing = self.clock.standing(here);
@@ -412,7 +413,7 @@ impl Timekeeper {
 mod tests {
     use super::*;
 
-    /// A server that slept states what its clock is worth when it wakes, not what it was worth before.
+    /// A server that slept states its error bound at wake-up, not the one from before it slept.
     #[test]
     fn a_bound_grows_while_nobody_looks_at_it() {
         let shown = Reading::new(1 << 60);

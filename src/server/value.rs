@@ -1,7 +1,7 @@
-//! How values of settings are written, read, ranged and shown.
+//! Parses, range-checks and formats the values of settings.
 //!
-//! Durations are a number and a unit (`50us`, `0.5s`), sizes a number of bytes, with or without a unit (`1472`, `16MiB`);
-//! counts may have underscores (`1_000_000`). All that is taken: [`super::quantity`].
+//! Durations are a number and a unit (`50us`, `0.5s`). Sizes are a number of bytes, with or without a unit (`1472`,
+//! `16MiB`). Counts may have underscores (`1_000_000`). See [`super::quantity`] for all accepted forms.
 //!
 //! **Why one text form.** A value reads the same in the file, after `--set`, as a default and in `config show`, so one
 //! reader and one writer serve all four; what is shown can be pasted into the file.
@@ -17,14 +17,14 @@ use super::quantity::{self, Measure};
 use super::weights;
 use crate::types::Span;
 
-/// Units that values are shown in, rising.
+/// The units used for display, in ascending order.
 const TIMES: [(&str, u64); 4] = [("ns", 1), ("us", 1_000), ("ms", 1_000_000), ("s", 1_000_000_000)];
 const SIZES: [(&str, u64); 3] = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
 
-/// A value that was read: in nanoseconds, bytes or pieces, or a word.
+/// A parsed value: nanoseconds, bytes, a count, or a word.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// A number, in the least unit of its kind.
+    /// A number, in the smallest unit of its kind.
     Number(u64),
     /// A word, or a path.
     Word(String),
@@ -35,27 +35,27 @@ pub enum Value {
 pub enum Kind {
     /// A whole number of things called `unit`.
     Count {
-        /// The least.
+        /// The minimum.
         min: u64,
-        /// The most.
+        /// The maximum.
         max: u64,
         /// What is counted.
         unit: &'static str,
     },
     /// A power of two of things called `unit`: the size of a ring.
     Power {
-        /// The least.
+        /// The minimum.
         min: u64,
-        /// The most.
+        /// The maximum.
         max: u64,
         /// What is counted.
         unit: &'static str,
     },
     /// `auto`, or a whole number.
     AutoOr {
-        /// The least.
+        /// The minimum.
         min: u64,
-        /// The most.
+        /// The maximum.
         max: u64,
         /// What is counted.
         unit: &'static str,
@@ -76,21 +76,21 @@ pub enum Kind {
     },
     /// A whole number of things called `unit`, which may be below zero.
     Signed {
-        /// The most, either way.
+        /// The maximum absolute value.
         most: u64,
         /// What is counted.
         unit: &'static str,
     },
     /// A length of time that may be below zero.
     Shift {
-        /// The longest, either way, in nanoseconds.
+        /// The maximum absolute value, in nanoseconds.
         most: u64,
     },
     /// A size in bytes.
     Bytes {
-        /// The least.
+        /// The minimum.
         min: u64,
-        /// The most.
+        /// The maximum.
         max: u64,
     },
     /// `true` or `false`.
@@ -119,7 +119,7 @@ impl Kind {
     /// Reads a value.
     ///
     /// # Errors
-    /// Whether its form is the matter, or its size.
+    /// If the text is malformed or out of range.
     pub fn read(&self, written: &str) -> Result<Value, Wrong> {
         let text = written.trim();
         let is = |word: &str| text.eq_ignore_ascii_case(word);
@@ -173,7 +173,7 @@ impl Kind {
         }
     }
 
-    /// What is allowed, for people.
+    /// Describes the allowed values to the user.
     #[must_use]
     pub fn allowed(&self) -> String {
         let show = |number| self.show(&Value::Number(number));
@@ -236,7 +236,7 @@ pub fn literal(text: &str) -> String {
     if whole(text).is_some() || matches!(text, "true" | "false") { text.to_owned() } else { quoted(text) }
 }
 
-/// A text as TOML, in quotes whatever it says: hosts and paths.
+/// A text as an always-quoted TOML string; for hosts and paths.
 #[must_use]
 pub fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
@@ -251,7 +251,7 @@ fn whole(text: &str) -> Option<u64> {
     text.replace('_', "").parse().ok()
 }
 
-/// A number of at most so much either way, in two's complement.
+/// Parses a signed number with an absolute value of at most `most`, as two's complement.
 fn signed(text: &str, most: u64, measure: Measure) -> Result<Value, Wrong> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1, digits),
@@ -262,7 +262,7 @@ fn signed(text: &str, most: u64, measure: Measure) -> Result<Value, Wrong> {
     Ok(Value::Number((sign * size).cast_unsigned()))
 }
 
-/// In the largest of `units` (rising) that divides it; sizes below the first stay plain.
+/// Formats `number` in the largest of `units` (ascending) that divides it. Sizes below the first get no unit.
 fn largest_unit(number: u64, units: &[(&str, u64)]) -> String {
     let fits = |factor: u64| number >= factor && number.is_multiple_of(factor);
     match units.iter().rev().find(|(_, factor)| fits(*factor)) {
@@ -274,8 +274,8 @@ fn largest_unit(number: u64, units: &[(&str, u64)]) -> String {
     }
 }
 
-/// A host that can be dialled, without the brackets that an IPv6 address has in links. Not "all addresses", which others
-/// cannot reach.
+/// Validates a host and strips the brackets that an IPv6 address has in URLs. Rejects the wildcard address, which other
+/// hosts cannot reach.
 fn host(text: &str) -> Result<&str, Wrong> {
     let text = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
     if let Ok(address) = text.parse::<std::net::IpAddr>() {
@@ -290,12 +290,12 @@ fn host(text: &str) -> Result<&str, Wrong> {
     if is_name { Ok(text) } else { Err(Wrong::NotAllowed) }
 }
 
-/// Why a text is no value of a kind.
+/// Why a text is not a valid value of a kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// It can be read, and is not among those allowed.
+    /// The text parses, but the value is not allowed.
     NotAllowed,
-    /// It cannot be read, for this reason.
+    /// The text does not parse, for this reason.
     Form(String),
 }
 
@@ -305,7 +305,7 @@ impl From<quantity::Flaw> for Wrong {
     }
 }
 
-/// What stands before that which is allowed: the reason, if there is one to tell.
+/// Writes the reason, if any, as a prefix for the description of the allowed values.
 impl std::fmt::Display for Wrong {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

@@ -1,27 +1,27 @@
-//! What ordering an own request waits for: first for a majority that holds it, then for the promises of all servers.
+//! Measures how long this server's requests wait: first until a majority holds them, then for all servers' promises.
 //!
-//! **Why from marks.** Both come in advances: one datagram of a peer brings many entries further. So a look once a turn notes how
-//! far each has come and when, and an answer looks its own two moments up. No entry costs a reading of a clock.
-//! **Invariants**: the two waits follow one another, so that they add up to at most what ordering took. What is left of that
-//! is the server's own: entries that may be delivered wait for those before them.
-//! **Limits**: [`MARKS`] advances while an own entry waits; beyond, what comes is dated as the last of them, so that a long
-//! standstill is put down to what it waits for.
+//! **Why marks.** Both conditions advance in jumps, because one peer datagram covers many entries. So each turn records
+//! a mark of how far each has advanced and when, and an answer looks up its two times. No entry needs a clock reading.
+//! **Invariants**: the two waits are consecutive, so their sum is at most the ordering time. The remainder is spent in
+//! this server, where deliverable entries wait for those before them.
+//! **Limits**: [`MARKS`] advances while one of this server's entries waits. Further advances get the time of the last
+//! mark, so that a long stall is attributed to its real cause.
 //! **Not here**: when an entry may be delivered (`protocol::merge`).
 use crate::protocol::machine::Core;
 use crate::stats::metrics::Order;
 use crate::types::{Span, Timestamp};
 
-/// Advances that are told apart.
+/// Maximum number of advances that are recorded separately.
 const MARKS: usize = 256;
 
-/// How far something had come by when.
+/// One advance: progress had reached the time stamp `upto` at the time `at`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Mark {
     upto: Timestamp,
     at: Timestamp,
 }
 
-/// The advances that entries still to be answered have seen.
+/// A ring buffer of the advances that still matter for unanswered entries.
 #[derive(Debug)]
 struct Front {
     marks: Box<[Mark; MARKS]>,
@@ -36,7 +36,7 @@ impl Default for Front {
 }
 
 impl Front {
-    /// It has come to `upto`, by `now`. The oldest entry that waits is of `head`: no earlier advance matters any more.
+    /// Records progress up to `upto` at `now`. Discards marks below `head`, the time stamp of the oldest waiting entry.
     fn reach(&mut self, upto: Timestamp, now: Timestamp, head: Timestamp) {
         while self.len > 0 && self.marks[self.first].upto < head {
             self.first = (self.first + 1) % MARKS;
@@ -54,7 +54,7 @@ impl Front {
         self.len += 1;
     }
 
-    /// When it came to `ts`, which rises from call to call; none: no look has seen that yet.
+    /// When progress reached `ts`, which must rise from call to call; `None` if no mark covers it yet.
     fn passed(&mut self, ts: Timestamp) -> Option<Timestamp> {
         while self.len > 0 {
             let mark = self.marks[self.first];
@@ -68,7 +68,7 @@ impl Front {
     }
 }
 
-/// How far majority and promises have come with this server's own entries.
+/// The progress of majority acknowledgements and of promises for this server's own entries.
 #[derive(Debug, Default)]
 pub(super) struct Waits {
     held: Front,
@@ -76,7 +76,7 @@ pub(super) struct Waits {
 }
 
 impl Waits {
-    /// Looks at what peers have said, by cluster time `now`: once a turn, before it delivers.
+    /// Records the peers' progress at cluster time `now`. Called once per turn, before delivery.
     pub(super) fn look<W: Copy>(&mut self, now: Timestamp, core: &Core<W>) {
         let me = core.sender().server;
         let open = || core.streams().iter().enumerate().filter(|(_, stream)| stream.fin().is_none());
@@ -91,7 +91,7 @@ impl Waits {
         }
     }
 
-    /// The own entry of `ts` is answered at `now`: counts what it had waited for.
+    /// Records the waits of this server's entry with time stamp `ts`, which is answered at `now`.
     #[inline]
     pub(super) fn answered(&mut self, ts: Timestamp, now: Timestamp, counts: &Order) {
         let (majority, promise) = self.of(ts, now);
@@ -99,7 +99,7 @@ impl Waits {
         counts.promise_wait_ns.record(promise.get());
     }
 
-    /// For how long it waited for a majority, and then for promises. What no look has seen came in this very turn.
+    /// How long an entry waited for a majority, and then for promises. Progress without a mark happened in this turn.
     fn of(&mut self, ts: Timestamp, now: Timestamp) -> (Span, Span) {
         let held = self.held.passed(ts).unwrap_or(now).max(ts);
         let promised = self.promised.passed(ts).unwrap_or(held);
@@ -125,10 +125,10 @@ mod tests {
         waits.held.reach(at(100), at(130), at(100));
         waits.promised.reach(at(105), at(170), at(100));
         assert_eq!(waits.of(at(100), at(180)), us(30, 40), "10 us more it waited for its turn");
-        // The next one was promised past with the one before, and a majority held it later.
+        // The same promise already covered the next entry, but a majority held that entry only later.
         waits.held.reach(at(104), at(190), at(104));
         assert_eq!(waits.of(at(104), at(190)), us(86, 0));
-        // Held and promised past by what came in the turn that delivers it.
+        // The acknowledgement and the promise arrive in the turn that delivers the entry.
         assert_eq!(waits.of(at(300), at(300)), us(0, 0));
     }
 
@@ -145,7 +145,7 @@ mod tests {
             assert!(held <= Span::micros(10), "{n}: {held:?}");
             assert_eq!(Span::new(held.get() + promised.get()), end.since(at(20 * n)), "{n}");
         }
-        // And all is told apart again.
+        // Afterwards, advances are recorded separately again.
         waits.held.reach(at(30_000), at(30_005), at(30_000));
         waits.promised.reach(at(30_000), at(30_009), at(30_000));
         assert_eq!(waits.of(at(30_000), at(30_009)), us(5, 4));

@@ -1,4 +1,4 @@
-//! The setting `flow.weights`: whose share of a full server is larger than the others'.
+//! The setting `flow.weights`: the principals' relative shares of a fully loaded server.
 //!
 //! `billing=4, reports=2`: under overload `billing` gets four times what a principal gets that is not named, `reports`
 //! twice as much. `none`: all get the same.
@@ -9,7 +9,7 @@ use super::value::{Field, Value};
 use crate::types::Principal;
 use crate::wire::auth::principal_id;
 
-/// Most principals that are named.
+/// Maximum number of named principals.
 pub const NAMES_MAX: usize = 256;
 /// Largest weight.
 pub const WEIGHT_MAX: u16 = 1_000;
@@ -18,7 +18,7 @@ pub const WEIGHT_MAX: u16 = 1_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Weights(pub Vec<(Principal, u16)>);
 
-/// The names and weights in a text; `None` if it is no list of them.
+/// Parses a list of names and weights; `None` if it is invalid.
 fn pairs(text: &str) -> Option<Vec<(&str, u16)>> {
     if text == "none" {
         return Some(Vec::new());
@@ -36,7 +36,7 @@ fn pairs(text: &str) -> Option<Vec<(&str, u16)>> {
     Some(found)
 }
 
-/// The text as the file would have it; `None` if it is no list of weights.
+/// Normalises a list of weights to its form in the file; `None` if it is invalid.
 #[must_use]
 pub fn written(text: &str) -> Option<String> {
     let mut written = String::new();

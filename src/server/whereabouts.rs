@@ -1,4 +1,4 @@
-//! Where the other servers are: as their names say, and as their own datagrams show.
+//! Tracks the peers' addresses, from name lookups and from the source addresses of their datagrams.
 //!
 //! **Why.** A place belongs to who proves to be its server, wherever that is: a host may come back with another address, and
 //! the order must not have to be given up to tell the others so.
@@ -20,15 +20,15 @@ use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestam
 
 /// How often the name of a silent server is looked up.
 pub const LOOK_UP_EVERY: Span = Span::secs(2);
-/// Changes that wait for `order`, or for the log.
+/// Maximum number of address changes queued for `order`, and for the log.
 pub const NEWS: usize = 32;
-/// The address of who has none yet: nothing is sent there.
+/// Placeholder for a server whose address is not known yet. Nothing is sent to it.
 pub const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// A server's place, and its address.
 pub type At = (usize, SocketAddr);
 
-/// `order`'s part.
+/// The part of address tracking that runs in `order`.
 #[derive(Debug)]
 pub struct Whereabouts {
     known: Addresses<SocketAddr>,
@@ -37,8 +37,8 @@ pub struct Whereabouts {
 }
 
 impl Whereabouts {
-    /// A datagram of a server came that verifies. Returns where that server is, if it was elsewhere. `lives`: the datagram
-    /// is newer than all that its member sent before.
+    /// Handles an authentic datagram from a server. Returns the server's new address if it has moved. `lives` means
+    /// that the datagram is newer than all that this member sent before.
     pub fn came(
         &mut self,
         from: SocketAddr,
@@ -51,8 +51,8 @@ impl Whereabouts {
         Some((at, from))
     }
 
-    /// The next server whose name was looked up and which is to be sent to elsewhere: it is silent. Where it was heard last
-    /// and what its name says take turns, since either may be out of date.
+    /// Returns the next silent server that gets a different address after a lookup. It alternates between the address
+    /// where the server was last heard and the resolved one, since either may be out of date.
     pub fn looked_up(&mut self, now: LocalTime) -> Option<At> {
         while !self.found.is_empty() {
             let mut found = None;
@@ -66,7 +66,7 @@ impl Whereabouts {
     }
 }
 
-/// The log's thread's part.
+/// The part of address tracking that runs in the log thread.
 #[derive(Debug)]
 pub struct Lookout {
     names: Names,
@@ -74,11 +74,11 @@ pub struct Lookout {
     found: Producer<Option<At>>,
     moved: Consumer<Option<At>>,
     look_up_at: LocalTime,
-    /// Bit k: it was told that the name of place k has no address.
+    /// Bit k is set if it was already logged that the name of place k does not resolve.
     nameless: u8,
 }
 
-/// Both parts. `names` has all servers by place; `peers` the addresses of the others, [`NOWHERE`] where one has none yet.
+/// Creates both parts. `names` lists all servers by place. `peers` has the peers' addresses, or [`NOWHERE`] if unknown.
 #[must_use]
 pub fn whereabouts(names: Names, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, Lookout) {
     let ((found_in, found), (moved_in, moved)) = (ring(NEWS), ring(NEWS));
@@ -94,7 +94,7 @@ impl Lookout {
         &self.peers
     }
 
-    /// Says who has moved, and has the names of silent servers looked up.
+    /// Logs servers that have moved, and starts lookups for silent servers.
     pub fn look(&mut self, counts: &Counts, figures: &mut House, now: LocalTime) {
         let Self { names, peers, found, moved, .. } = self;
         moved.pop_batch(NEWS, |slot| {
@@ -111,7 +111,7 @@ impl Lookout {
                     if peers[at].replace(address) != Some(address) {
                         info!("server {}: its name {} leads to {address} now", at + 1, names.host(at));
                     }
-                    // Full: it is looked up again.
+                    // If the ring is full, a later lookup repeats the result.
                     let _later = found.push(Some((at, address)));
                 }
                 Err(cause) => {
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(order.came(address(2), of(8, 5), false, at(999)), None);
         assert_eq!(order.came(address(2), of(8, 6), false, at(1_000)), Some((1, address(2))));
         assert_eq!(order.came(address(3), of(8, 6), false, at(1_001)), None, "the same datagram, from elsewhere");
-        // The life before still lives after all.
+        // The previous incarnation turns out to be still running.
         assert_eq!(order.came(address(1), of(7, 101), true, at(1_002)), Some((1, address(1))));
     }
 
@@ -195,7 +195,7 @@ mod tests {
             lookout.found.push(Some((1, address(5)))).unwrap();
             assert_eq!(order.looked_up(at(5_000)), Some((1, expected)));
         }
-        // Its next life speaks, and does not know the time yet.
+        // The next incarnation sends a datagram before it knows the time.
         assert_eq!(order.came(address(6), of(8, 0), false, at(5_001)), Some((1, address(6))));
         lookout.found.push(Some((1, address(5)))).unwrap();
         assert_eq!(order.looked_up(at(5_002)), None);

@@ -1,10 +1,12 @@
-//! The invariants I1 to I9, listed in the head of `sim`, looked at after every step of a server.
+//! Checks the invariants I1 to I9, which the documentation of `sim` lists, after every step of a server.
 //!
-//! **Why after every step.** A wrong order is seen where it begins, with the values that show it, not where it ends.
-//! **How it is cheap.** A step changes one server, so only what it changed is compared: new frames with the frames as
-//! their author made them, new deliveries with one list that is common to all servers, new answers with a plain ledger.
-//! **Invariants**: what is listed here was made by authors' cores; nothing is believed that a receiver says of others.
-//! **Limits**: one instance at a time. **Not here**: what clients are told (`told`), the ledger told plainly (`model`).
+//! **Why after every step.** A wrong order is then caught at its origin, with the values that show it.
+//! **Why it is cheap.** A step changes one server, so only its changes are compared: new frames with their author's
+//! originals, new deliveries with one list shared by all servers, and new answers with a reference ledger.
+//! **Invariants**: the reference data comes from the authors' cores, never from what a receiver says about other
+//! servers.
+//! **Limits**: one instance at a time. **Not here**: checking answers to clients (`told`), the reference ledger
+//! (`model`).
 use std::collections::BTreeMap;
 
 use crate::protocol::config::Configuration;
@@ -29,7 +31,7 @@ pub struct Broken {
     pub what: String,
 }
 
-/// Ends a check: the rule, and a message as `format!` takes it, unless the condition holds.
+/// Returns a violation of the rule, with a `format!` message, unless the condition holds.
 macro_rules! hold {
     ($condition:expr, $rule:expr, $($message:tt)+) => {
         if !$condition {
@@ -63,9 +65,9 @@ struct Row {
     id: StreamId,
     frames: Vec<Frame>,
     entries: Vec<Stamped>,
-    /// The largest promise that left any server for it.
+    /// The largest promise that any server has sent for it.
     said: u64,
-    /// Entries of it in the common order.
+    /// How many of its entries are in the common order.
     placed: usize,
     /// Where it ends, once some server has entered a configuration that closed it.
     cut: Option<u64>,
@@ -109,7 +111,7 @@ struct View {
     whole: bool,
     living: bool,
     epoch: Option<Epoch>,
-    /// For which epoch it has reported, and which lengths at first, by row.
+    /// The epoch of its last report, and the lengths by row in its first report of that epoch.
     reported: Option<(Epoch, [u64; ROWS_MAX])>,
     /// What it acknowledged, by row, in which epoch.
     acked: (Epoch, [u64; SERVERS_MAX]),
@@ -175,7 +177,7 @@ impl Checks {
         living.all(|view| view.delivered == self.order.len()) && self.rows.iter().all(|row| row.next().is_none())
     }
 
-    /// The process at this place is gone; what it acknowledged stands.
+    /// Records that the process at this place died. Its acknowledgements stay valid.
     pub(super) fn died(&mut self, server: usize) {
         self.views[server] = View::default();
     }
@@ -242,7 +244,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Where a stream is listed.
+    /// The index of a stream in `rows`. Adds the stream if it is new.
     fn row(&mut self, id: StreamId) -> usize {
         if let Some(at) = self.index.get(&id) {
             return *at;
@@ -257,10 +259,10 @@ impl Checks {
         at
     }
 
-    /// Looks at a server after a step of it, and at all it said in the step.
+    /// Checks a server's state and output after one of its steps.
     pub(super) fn after(&mut self, server: usize, core: &Core<u32>, said: &Said, desk: &Desk) -> Result<(), Broken> {
         if self.views[server].inc != core.sender().incarnation {
-            // It gave itself up, which is what a crash is.
+            // It discarded its state, which is equivalent to a crash.
             self.views[server] = View { inc: core.sender().incarnation, ..View::default() };
         }
         let Some(configuration) = core.configuration() else {
@@ -291,7 +293,8 @@ impl Checks {
         self.provisional(server, core.sender().incarnation, said, desk)
     }
 
-    /// A learner answers nobody and acknowledges nothing; what it holds and delivers is what all hold and deliver.
+    /// Checks that a learner neither answers nor acknowledges, and that its frames and deliveries match everybody
+    /// else's.
     fn learner(&mut self, server: usize, core: &Core<u32>, said: &Said, desk: &Desk) -> Result<(), Broken> {
         hold!(said.answers.is_empty(), "membership", "server {} answers as a learner", server + 1);
         let Some(configuration) = core.configuration() else { return Ok(()) };
@@ -315,7 +318,7 @@ impl Checks {
         self.follow(server, core, said, desk)
     }
 
-    /// What was delivered in a step, from where the process began.
+    /// Checks a step's deliveries, counting from the position at which the process started.
     fn follow(&mut self, server: usize, core: &Core<u32>, said: &Said, desk: &Desk) -> Result<(), Broken> {
         let Some(configuration) = core.configuration() else { return Ok(()) };
         if !self.views[server].whole {
@@ -334,8 +337,8 @@ impl Checks {
         self.ledger(server, core)
     }
 
-    /// I2 and I8 at the author: its streams grow by frames that rise above all before, above every promise, and, while
-    /// they are open, above all that was delivered anywhere.
+    /// I2 and I8 at the author: a new frame's time stamps are above all earlier ones in its stream, above every promise
+    /// and, while the stream is open, above everything delivered anywhere.
     fn own_frames(&mut self, server: usize, core: &Core<u32>) -> Result<(), Broken> {
         let clock = core.hlc().get();
         hold!(clock >= self.views[server].clock, "hlc", "of server {} fell to {clock}", server + 1);
@@ -343,7 +346,7 @@ impl Checks {
         for stream in core.streams().iter().filter(|stream| stream.id.server.place() == server) {
             let at = self.row(stream.id);
             let row = &mut self.rows[at];
-            // Frames of an earlier life at this place were looked at when it made them.
+            // Frames of an earlier incarnation were checked when it made them.
             while (row.frames.len() as u64) < stream.store.len().get() {
                 let s = FrameNo::new(row.frames.len() as u64 + 1);
                 let frame = stream.store.bytes(s).and_then(|bytes| FrameView::parse(bytes).ok());
@@ -389,7 +392,7 @@ impl Checks {
         Ok(())
     }
 
-    /// I2 at receivers: what they hold is what its author made, without a gap; what they have dropped, they delivered.
+    /// I2 at receivers: they hold exactly the author's frames, without a gap, and have discarded only delivered frames.
     fn frames_held(&mut self, server: usize, core: &Core<u32>) -> Result<(), Broken> {
         for stream in core.streams() {
             let at = self.row(stream.id);
@@ -431,7 +434,7 @@ impl Checks {
         Ok(())
     }
 
-    /// I3: who has entered a configuration holds, or held, every base of it.
+    /// I3: a server that has entered a configuration holds, or held, all its bases.
     fn bases_held(&mut self, server: usize, configuration: &Configuration) -> Result<(), Broken> {
         for of in configuration.rows() {
             let at = self.row(of.stream);
@@ -449,7 +452,7 @@ impl Checks {
         Ok(())
     }
 
-    /// What leaves a server: frames as they were made, promises that hold, acknowledgements of what is held.
+    /// Checks an outgoing datagram: frames are unaltered, promises hold, and acknowledged frames are held.
     fn letter(&mut self, server: usize, letter: &[u8]) -> Result<(), Broken> {
         for message in messages(letter) {
             let Ok(message) = message else {
@@ -510,8 +513,8 @@ impl Checks {
             );
             let at = self.row(of.stream);
             let view = &mut self.views[server];
-            // Said before a later configuration was entered in the same step, which may have cut what was held: of that
-            // only that it was made is known.
+            // The same step may then have entered a later configuration, which cut the stream. In that case check only
+            // that the frames were made.
             let is_past = view.epoch.is_some_and(|epoch| epoch > header.epoch);
             let held = if is_past { self.rows[at].frames.len() as u64 } else { view.lens[at] };
             hold!(
@@ -555,7 +558,7 @@ impl Checks {
         Ok(())
     }
 
-    /// R-TAKE: what a server believes promised lies below the first frame it lacks.
+    /// R-TAKE: the promise that a server holds for a stream is below the first frame it lacks.
     fn promises_held(&self, server: usize, core: &Core<u32>) -> Result<(), Broken> {
         for stream in core.streams().iter().filter(|stream| stream.fin().is_none()) {
             let row = self.index.get(&stream.id).and_then(|at| self.rows.get(*at));
@@ -631,7 +634,7 @@ impl Checks {
         Ok(())
     }
 
-    /// A server is the first to deliver past the common order: what it delivers next is next for all.
+    /// Extends the common order with an entry that this server is the first to deliver.
     fn place(
         &mut self,
         server: usize,
@@ -715,7 +718,7 @@ impl Checks {
         Ok(())
     }
 
-    /// A record, as told by a server, is the plain ledger's.
+    /// Checks a server's record against the reference ledger.
     pub(super) fn record(&self, order: u64, ts: u64, tx: TxId, parts: &[(u32, u64)]) -> Result<(), Broken> {
         let Some(known) = self.model.record(order) else {
             return Err(Broken { rule: "I7", what: format!("number {order} was never given") });
@@ -734,12 +737,12 @@ impl Checks {
     }
 }
 
-/// Where the thing numbered from 1 stands.
+/// Converts a number counted from 1 to an index.
 fn index(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX).wrapping_sub(1)
 }
 
-/// How many servers a datagram goes to.
+/// The places that a datagram goes to.
 pub(super) fn receivers(to: To, from: usize, servers: usize) -> impl Iterator<Item = usize> {
     (0..servers).filter(move |place| match to {
         To::Others => *place != from,

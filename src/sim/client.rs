@@ -9,19 +9,19 @@ use super::Faults;
 use super::model::{Body, Key};
 use crate::types::{HISTORY_MAX, Refusal, SessionId, TxId, WINDOW};
 
-/// Most requests of a client, and so of a session.
+/// Maximum number of requests per client, and so per session.
 pub(super) const ASKS_MAX: usize = WINDOW;
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Done {
     Answered,
-    /// Provisionally, and that was confirmed.
+    /// It got a provisional answer, which was confirmed.
     Confirmed,
     Refused(Refusal),
 }
 
-/// A request and how it goes.
+/// A request and its progress.
 #[derive(Debug)]
 pub(super) struct Ask {
     pub(super) client: usize,
@@ -29,11 +29,11 @@ pub(super) struct Ask {
     pub(super) body: Body,
     /// When it is first sent, counted from when its session is open.
     pub(super) start_ns: u64,
-    /// The largest number answered before it was first sent; none before that.
+    /// The largest order number answered before the request was first sent; `None` until it is sent.
     pub(super) floor: Option<u64>,
     pub(super) done: Option<Done>,
     pub(super) tries: u32,
-    /// A provisional answer came, and stands for so long: then another server is asked.
+    /// After a provisional answer: until when the client waits before it asks another server.
     pub(super) held_until: Option<u64>,
 }
 
@@ -99,7 +99,7 @@ impl Desk {
         client as u64 + 1
     }
 
-    /// The name of a request whose session is open.
+    /// The key of a request whose session is open.
     pub(super) fn key(&self, ask: &Ask) -> Option<Key> {
         Some((Self::principal(ask.client), self.clients[ask.client].session?, ask.request))
     }
@@ -112,12 +112,12 @@ impl Desk {
         (u32::try_from(self.attempts.len() - 1).unwrap_or(u32::MAX), depth)
     }
 
-    /// Which request an attempt is at.
+    /// The request that an attempt belongs to.
     pub(super) fn ask_of(&self, waiter: u32) -> usize {
         self.attempts[waiter as usize].0
     }
 
-    /// What an attempt asked: the request's name, its body, the depth.
+    /// An attempt's request key, body and depth.
     pub(super) fn attempt(&self, waiter: u32) -> (Key, &Body, u8) {
         let (ask, depth) = self.attempts[waiter as usize];
         let ask = &self.asks[ask];
@@ -132,7 +132,7 @@ impl Desk {
         self.asks.iter().filter(same).filter_map(|ask| ask.floor).min()
     }
 
-    /// How many bodies were sent under one name.
+    /// How many bodies were sent under one key.
     pub(super) fn bodies(&self, key: &Key) -> usize {
         self.asks.iter().filter(|ask| self.key(ask) == Some(*key)).count()
     }
@@ -156,7 +156,7 @@ impl Desk {
 }
 
 fn tx(rng: &mut fastrand::Rng, at: usize) -> TxId {
-    // The number makes it unlike all others of the schedule, the rest unlike those of other schedules.
+    // The index makes the id unique within the schedule, and the random part across schedules.
     TxId::new(((u128::from(rng.u64(..)) << 64) | at as u128).to_le_bytes())
 }
 

@@ -1,7 +1,7 @@
 //! A simulated server's two clocks: neither is right.
 //!
-//! **Why.** The order must not depend on clocks: they are off, they drift, they step back, some stand still for long
-//! and give the same reading to many entries of many servers (ties), some count in units of their own.
+//! **Why.** The order must not depend on clocks. So these have offsets, drift and step back. Some are so coarse that
+//! many entries of many servers get the same reading (ties), and some count in other units.
 //! **Invariants**: the local clock never goes back. **Limits**: readings stay within a second of each other, since a
 //! session's creation is judged by that. **Not here**: time itself (`world`).
 use crate::protocol::machine::Now;
@@ -11,7 +11,7 @@ use crate::types::Timestamp;
 /// True time at the start of a schedule, as the cluster's clocks would show it.
 const EPOCH_NS: u64 = 1_000_000_000_000;
 
-/// How all servers' clocks of a schedule count.
+/// The unit and resolution of all clocks in a schedule.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Grain {
     /// Nanoseconds of true time in one unit of a reading.

@@ -1,4 +1,4 @@
-//! A bench for scripted scenarios: cores whose datagrams lie on the table until the script hands them over.
+//! A harness for scripted scenarios. The cores' datagrams wait in a queue (`table`) until the script delivers them.
 use std::collections::BTreeMap;
 
 use crate::flow;
@@ -21,7 +21,7 @@ pub(super) const C: usize = 2;
 pub(super) const D: usize = 3;
 pub(super) const E: usize = 4;
 
-/// A datagram on the table: from whom, to whom.
+/// A queued datagram, with its sender and receiver.
 #[derive(Clone, Debug)]
 pub(super) struct Letter {
     pub(super) from: usize,
@@ -41,7 +41,7 @@ impl Letter {
         })
     }
 
-    /// Whether any message in it is such a one.
+    /// Whether any of its messages matches `such`.
     pub(super) fn has(&self, mut such: impl FnMut(&PeerMessage<'_>) -> bool) -> bool {
         messages(&self.body).flatten().any(|message| such(&message))
     }
@@ -68,13 +68,13 @@ struct Table {
     is_short: bool,
 }
 
-/// What is said of an answer that was not certain, or of it when it is.
+/// A provisional answer, or its confirmation or correction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     /// This number, provisionally.
     Provisional(u64),
     Confirmed,
-    /// It is this one.
+    /// Corrected to this number.
     Corrected(u64),
 }
 
@@ -107,7 +107,7 @@ impl Outbox<u32> for Table {
     }
 }
 
-/// Cores, their clocks, and all that was put out.
+/// The cores, their clocks, and all their output.
 pub(super) struct Lab {
     pub(super) cores: Vec<Core<u32>>,
     /// What each server's cluster clock shows.
@@ -116,7 +116,7 @@ pub(super) struct Lab {
     pub(super) local: u64,
     pub(super) table: Vec<Letter>,
     pub(super) answers: Vec<(u32, u64)>,
-    /// Provisional answers and what became of them, as they were told.
+    /// Provisional answers, confirmations and corrections, in the order they were sent.
     pub(super) ends: Vec<(u32, End)>,
     pub(super) refusals: Vec<(u32, Refused)>,
     pub(super) events: Vec<(usize, Event)>,
@@ -128,11 +128,11 @@ pub(super) struct Lab {
     pub(super) fault: Option<RemovedRule>,
     /// D of all servers; none: nobody is suspected.
     pub(super) bound: Option<Span>,
-    /// Most provisional answers.
+    /// Maximum number of outstanding provisional answers.
     provisional_max: usize,
-    /// The limits that processes made from now on offer; none: they offer nothing, and have those of all.
+    /// The limits that new processes offer. With `None` they offer nothing and use `LIMITS`.
     pub(super) file: Option<Limits>,
-    /// What they speak: nothing of paths, but where a scenario is about them.
+    /// The features of new processes. Path probing is off unless a scenario tests it.
     pub(super) speaks: Speaks,
     /// No host has memory for more than its server took at start.
     pub(super) is_short: bool,
@@ -198,14 +198,14 @@ impl Lab {
         Self::fresh(servers, fault).form()
     }
 
-    /// The same, answering provisionally at a time stamp + `bound`.
+    /// Like `formed`, with provisional answers at time stamp + `bound`.
     pub(super) fn formed_to_answer_in(bound: Span, fault: Option<RemovedRule>) -> Self {
         let mut lab = Self::fresh_with(3, fault, 64, Speaks::ALL.without(Speaks::PATHS)).form();
         lab.insure(bound);
         lab
     }
 
-    /// The same, looking for what each path carries.
+    /// Like `formed`, with path probing.
     pub(super) fn formed_to_probe(servers: usize) -> Self {
         Self::fresh_with(servers, None, 0, Speaks::ALL).form()
     }
@@ -288,13 +288,13 @@ impl Lab {
         self.again[server] = again.get();
     }
 
-    /// All clocks go on.
+    /// Advances all clocks.
     pub(super) fn wait(&mut self, span: Span) {
         self.local += span.get();
         self.clocks.iter_mut().for_each(|clock| *clock += span.get());
     }
 
-    /// A turn of a server a beat later: it speaks.
+    /// Runs a server's turn one beat later, so that it sends a header.
     pub(super) fn beat(&mut self, server: usize) {
         self.local += Span::millis(10).get();
         self.turn(server);
@@ -306,13 +306,13 @@ impl Lab {
         self.ask_for(server, TxId::new([u8::try_from(tx).unwrap(); 16]), request, waiter);
     }
 
-    /// The same for any transaction; its answer will be marked with `waiter`.
+    /// Like `ask`, for any transaction. Its answer will be marked with `waiter`.
     pub(super) fn ask_for(&mut self, server: usize, tx: TxId, request: u64, waiter: u32) {
         self.ask_without_turn(server, tx, request, waiter);
         self.turn(server);
     }
 
-    /// The same, and more may come in the same round.
+    /// Like `ask_for`, without a turn, so more requests can join the same round.
     pub(super) fn ask_without_turn(&mut self, server: usize, tx: TxId, request: u64, waiter: u32) {
         self.with(server, |core, now, said| {
             let request = Request {
@@ -329,7 +329,7 @@ impl Lab {
         });
     }
 
-    /// Hands one datagram over; then a turn of who got it.
+    /// Delivers one datagram, then runs its receiver's turn.
     pub(super) fn hand(&mut self, letter: &Letter) {
         self.hand_all([letter]);
     }
@@ -347,32 +347,32 @@ impl Lab {
         self.turn(to.expect("something to hand over"));
     }
 
-    /// Takes from the table all that goes from one server to another.
+    /// Removes and returns all queued datagrams from one server to another.
     pub(super) fn take(&mut self, from: usize, to: usize) -> Vec<Letter> {
         let (taken, left) = self.table.drain(..).partition(|letter| (letter.from, letter.to) == (from, to));
         self.table = left;
         taken
     }
 
-    /// Hands over what lies there from one server to another.
+    /// Delivers all queued datagrams from one server to another.
     pub(super) fn pass(&mut self, from: usize, to: usize) {
         let letters = self.take(from, to);
         assert!(!letters.is_empty(), "nothing lies there from server {} to {}", from + 1, to + 1);
         letters.iter().for_each(|letter| self.hand(letter));
     }
 
-    /// Loses what lies there from one server to another.
+    /// Drops all queued datagrams from one server to another.
     pub(super) fn lose(&mut self, from: usize, to: usize) {
         let lost = self.take(from, to);
         assert!(!lost.is_empty(), "nothing to lose from server {} to {}", from + 1, to + 1);
     }
 
-    /// Hands over everything, and what is sent because of it, until nothing is.
+    /// Delivers datagrams, including those sent in response, until the queue is empty.
     pub(super) fn pass_all(&mut self) {
         self.pass_if(|_| true);
     }
 
-    /// Hands over everything that `arrives`, and what is sent because of it, until nothing is; the rest is lost.
+    /// Like `pass_all`, but drops the datagrams for which `arrives` is false.
     pub(super) fn pass_if(&mut self, mut arrives: impl FnMut(&Letter) -> bool) {
         for _ in 0..10_000 {
             if self.table.is_empty() {
@@ -386,12 +386,12 @@ impl Lab {
         panic!("the servers never stop talking");
     }
 
-    /// Time goes on, beat by beat, and everything is handed over: whatever can be repaired is.
+    /// Advances time by several beats and delivers all datagrams, so that repairs complete.
     pub(super) fn settle(&mut self) {
         self.settle_if(|_| true);
     }
 
-    /// The same where only what `arrives` is handed over.
+    /// Like `settle`, but drops the datagrams for which `arrives` is false.
     pub(super) fn settle_if(&mut self, arrives: impl Fn(&Letter) -> bool) {
         for _ in 0..8 {
             for server in 0..self.cores.len() {
@@ -402,7 +402,7 @@ impl Lab {
         }
     }
 
-    /// D of all servers: from now on who is silent is suspected.
+    /// Sets D on all servers, so that silent servers are suspected from now on.
     pub(super) fn insure(&mut self, bound: Span) {
         self.bound = Some(bound);
         self.cores.iter_mut().for_each(|core| core.set_insurance(Insurance::Fixed(bound)));
@@ -423,7 +423,7 @@ impl Lab {
         &self.delivered[&server]
     }
 
-    /// Hands over a body as if `from`, of its present life, had sent it.
+    /// Delivers a body as if the current incarnation of `from` had sent it.
     pub(super) fn forge(&mut self, from: usize, to: usize, write: impl FnOnce(&mut crate::wire::BodyWriter<'_>)) {
         let mut bytes = [0; 1_400];
         let mut body = crate::wire::BodyWriter::new(&mut bytes);

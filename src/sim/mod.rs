@@ -1,7 +1,7 @@
 //! The simulator: real cores and ledgers under a simulated network, simulated clocks and clients, from one seed.
 //!
-//! **Why.** What loss, repetition, reordering and wrong clocks do to the order shows once in thousands of schedules;
-//! here a schedule takes a millisecond, and the one that failed can be run again bit for bit.
+//! **Why.** A bug caused by loss, duplication, reordering or wrong clocks shows once in thousands of schedules. Here a
+//! schedule takes a millisecond, and a failed one can be replayed bit for bit.
 //! **How.** [`run`] plays one schedule in a [`world`]: an event heap of datagrams as bytes, servers that take several
 //! inputs a turn, pause, die and come back, clients that retry. After every step of a server the invariants (I1 to I10)
 //! are looked at; then what clients were told. At the end the faults cease, and everything asked must be answered,
@@ -11,26 +11,26 @@
 //! (`tests/system` has real processes).
 //!
 //! # Invariants
-//! | | looked at after every step of a server |
+//! | | checked after every step of a server |
 //! |---|---|
-//! | I1 | one configuration an epoch, entered one after the other; never two instances with living members |
+//! | I1 | each epoch has one configuration, and epochs are entered in sequence; two instances never both have live members |
 //! | I2 | one writer: whoever holds frame s of a stream holds the same one; time stamps rise along it, and along a server's streams |
-//! | I3 | who has entered a configuration holds, or has delivered, every base of it |
+//! | I3 | a server that has entered a configuration holds, or has delivered, all its bases |
 //! | I4 | a report counts all that was acknowledged in its epoch, before it or after |
 //! | I5 | what was decided is at or below every later base, never past a cut |
 //! | I6 | all servers deliver prefixes of one sequence, which rises by (time stamp, server) |
-//! | I7 | ledgers at equal numbers are equal, and equal to a plain one; a request has one number at most |
+//! | I7 | at the same order number, ledgers equal each other and a reference ledger; a request has at most one number |
 //! | I8 | no frame after `last` has a time stamp at or below the promise |
-//! | I9 | nobody counts what an incarnation or an epoch other than those of its own configuration says |
+//! | I9 | a server counts only messages whose incarnation and epoch match its own configuration |
 //! | I10 | no core gets a datagram twice, or one for another server, or one older than its process; no replay moves a server, or makes one take itself for restored |
 //!
 //! # Scenarios
-//! The rules (R-..) are those of [`crate::protocol`]. Each scenario passes, and fails with its rule removed
-//! (`protocol::plant`): by a script, or by random schedules within a stated number of seeds.
+//! The rules (R-..) are those of [`crate::protocol`]. Each scenario passes with all rules, and fails with its rule
+//! removed (`protocol::plant`). A script shows this, or random schedules do within a stated number of seeds.
 //!
 //! | | what happens | rule | where |
 //! |---|---|---|---|
-//! | S1, S1t | an entry comes before a smaller one, or one of the same time stamp, of a stream that has not promised past it | R-DELIVER | `scenarios` |
+//! | S1, S1t | an entry arrives before one with a smaller or equal time stamp, whose stream has not promised past it | R-DELIVER | `scenarios` |
 //! | S2 | an entry that only one server holds | R-DELIVER | `scenarios` |
 //! | S3 | acknowledgements of another epoch | R-TAKE | `planted`, `scenarios` |
 //! | S4 | acknowledgements after a ballot was promised | R-ACK | `planted` |
@@ -43,22 +43,22 @@
 //! | S11, S12 | a restarted server takes up its predecessor's place, or its votes still count | R-ENTER, R-SNAP | `planted` |
 //! | S13 | a frame past its stream's cut is held, or comes late | R-ENTER, R-ACCEPT | `planted`, `scenarios` |
 //! | S14 | a clock set back below a promise | R-STAMP | `scenarios` |
-//! | S15 | a frame comes before the one in front of it | R-ACCEPT | `scenarios` |
-//! | S16 | a promise comes before the frames that it speaks of | R-TAKE | `scenarios` |
+//! | S15 | a frame arrives before its predecessor | R-ACCEPT | `scenarios` |
+//! | S16 | a promise arrives before the frames that it covers | R-TAKE | `scenarios` |
 //! | S17 | a learner votes | R-SNAP | `planted` |
-//! | S18 | who is admitted writes on in its predecessor's stream | R-CHOOSE | `planted` |
+//! | S18 | an admitted learner continues its predecessor's stream | R-CHOOSE | `planted` |
 //! | S19 | a frame of a stream that is over everywhere else | R-FINISHED | by construction |
-//! | S20 | who lags lacks what all others have dropped | R-JUMP | `planted` |
+//! | S20 | a lagging server needs frames that all others have discarded | R-JUMP | `planted` |
 //! | S21, S23, S25, S30 | a snapshot that mixes moments, falls behind what is held, or skips an epoch | R-SNAP, R-JUMP | by construction |
 //! | S22 | a stream closed by an epoch before the last still lacks frames | R-ACCEPT | `scenarios` |
 //! | S24 | a snapshot with time stamps above the taker's clock | R-SNAP | `scenarios` |
 //! | S26 | a snapshot without its sessions, or without how far its streams are delivered | R-SNAP | `planted` |
 //! | S27 | one request is stamped by two servers | the ledger | `scenarios` |
-//! | S28 | a report made from memory | R-FENCE | by construction |
-//! | S29 | a promise of a server's stream before this one | R-TAKE | `scenarios`, `planted` |
-//! | S31 | an answer at the deadline that was wrong: (a) what was smaller comes late, (b) the server that gave it dies, (d) it is cut off | R-PROVISIONAL, R-CONFIRM | `scenarios`, `planted` |
+//! | S28 | a report built from cached values | R-FENCE | by construction |
+//! | S29 | a promise made for an earlier stream of the same server | R-TAKE | `scenarios`, `planted` |
+//! | S31 | a wrong provisional answer: (a) a smaller entry arrives late, (b) the answering server dies, (d) that server is cut off | R-PROVISIONAL, R-CONFIRM | `scenarios`, `planted` |
 //! | S32 | all servers are killed and admitted again, one after the other | R-SNAP | `scenarios` |
-//! | S33 | what one server learnt to be decided, and told another, before it died | R-CHOOSE | `scenarios` |
+//! | S33 | only one server learns that a configuration is decided, passes it to another, and dies | R-CHOOSE | `scenarios` |
 //! | S34 | everybody suspects everybody for a second | R-FENCE | `timed` |
 //! | S35 | a server that flaps for a minute | back-off in `epoch::reopen`; what `measure` leaves out | `timed` |
 //! | S36 | a clock a second ahead, a second behind | R-STAMP | `timed` |
@@ -74,10 +74,10 @@
 //! | S46 | one peer far away | `copies` | `timed` |
 //! | S47 | a snapshot while nothing of an open stream is undelivered | R-SNAP | `scenarios` |
 //! | S48 | a change while a member has no room for the frames it needs first | R-ACK, R-DISCARD | [`Faults::Long`] |
-//! | S49 | who has no room for what the next configuration builds on | R-DELIVER | [`Faults::Long`] |
+//! | S49 | a server has no room for the bases of the next configuration | R-DELIVER | [`Faults::Long`] |
 //! | S50 | a copy of a request comes after its client has ended the session | the ledger | `planted` |
-//! | S51 | servers are configured otherwise one by one, also back half-way | R-LIMITS | [`Faults::All`] |
-//! | S52 | links lose every datagram above a length, and nobody is told | `protocol::path` | `timed`, [`Faults::All`] |
+//! | S51 | servers are reconfigured one by one, or reverted half-way | R-LIMITS | [`Faults::All`] |
+//! | S52 | links silently drop every datagram above a length | `protocol::path` | `timed`, [`Faults::All`] |
 //! | S53 | recorded datagrams of any type, age and addressee are sent again | R-FRESH | `planted`, `scenarios`, [`Faults::All`], `tests/system` |
 //! | S54 | a virtual machine is restored from a snapshot | R-RESTORED | `protocol::fresh`, `tests/system` |
 //! | S55 | a server comes back at another address | `protocol::addresses` | [`Faults::All`] |
@@ -116,18 +116,18 @@ pub const SERVERS: [usize; 4] = [1, 3, 5, 7];
 pub enum Faults {
     /// Every datagram arrives, once and in order; clocks are off, but go forward.
     None,
-    /// Datagrams are lost, doubled, late and out of order; links are cut, one way or all between two sides, and servers pause for
-    /// a while; clocks step back.
+    /// Datagrams are lost, duplicated, delayed and reordered; links fail one way or partition the cluster; servers
+    /// pause; clocks step back.
     Loss,
     /// Datagrams are lost, doubled, late and out of order; clocks step back; up to f servers are killed and stay away.
     Crash,
-    /// All of these, and servers that were killed come back with nothing in their memory; some flap, clocks step ahead, and
-    /// D is often shorter than delays are. In some schedules links lose every datagram above a length, clients ask for more than
-    /// the servers can order, end their sessions, or the servers are upgraded or configured otherwise one by one.
+    /// All of the above, and killed servers restart without state; some flap, clocks step ahead, and D is often shorter
+    /// than the delays. Some schedules add links that drop long datagrams, overload, ended sessions, or a rolling
+    /// upgrade or change of settings.
     /// In some, recorded datagrams are sent again, and servers come back at other addresses.
     All,
-    /// All of these for longer, under a load that fills the memory for frames again and again, so that who was away lacks what
-    /// others have dropped; and as many servers as can be spared are killed at once.
+    /// All of the above for longer, under a load that keeps filling the frame memory, so that a returning server needs
+    /// discarded frames; as many servers as can be spared are killed at once.
     Long,
 }
 
@@ -150,12 +150,12 @@ impl Faults {
     }
 }
 
-/// What clients are told when a server is silent.
+/// Which answers clients get while a server is silent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Nothing, until it is certain.
+    /// None, until the order is certain.
     Quorum,
-    /// Provisional answers, in time.
+    /// Provisional answers at the deadline.
     Deadline,
 }
 
@@ -176,16 +176,16 @@ pub const STANDS: &str = "a wrong answer stands";
 /// One schedule: everything that happens in it follows from this.
 #[derive(Clone, Copy, Debug)]
 pub struct Schedule {
-    /// What all is drawn from.
+    /// The seed of all random choices.
     pub seed: u64,
     /// How many servers.
     pub servers: usize,
     /// What goes wrong.
     pub faults: Faults,
-    /// What clients are told meanwhile.
+    /// Which answers clients get while a server is silent.
     pub mode: Mode,
-    /// So many servers are restarted, remembering nothing, at some time. So many at once may be too many to remember what
-    /// was ordered: then nobody need be answered, but nobody may be answered wrongly.
+    /// How many servers restart without state, at random times. Too many at once may lose the order. Requests may then
+    /// go unanswered, but no answer may be wrong.
     pub restarts: u32,
     /// A rule removed from every server, in tests.
     pub plant: Plant,
@@ -210,7 +210,7 @@ pub struct Tally {
     pub retries: u64,
     /// Datagrams lost.
     pub losses: u64,
-    /// Datagrams lost on links that carry none of their length.
+    /// Datagrams dropped because they were too long for their link.
     pub too_long: u64,
     /// Datagrams that came twice.
     pub duplicated: u64,
@@ -222,7 +222,7 @@ pub struct Tally {
     pub moves: u64,
     /// Links cut for a while.
     pub cuts: u64,
-    /// Times that all links between some servers and the others were.
+    /// Network partitions.
     pub partitions: u64,
     /// Schedules in which too few members were left: memory was short, and servers that others needed had been killed.
     pub majorities_lost: u64,
@@ -240,7 +240,7 @@ pub struct Tally {
     pub epochs: u64,
     /// Snapshots taken whole.
     pub snapshots: u64,
-    /// Times that a server gave itself up, to begin anew.
+    /// Times that a server discarded its state to rejoin.
     pub given_up: u64,
     /// Simulated time from the end of the faults until all was answered, and every server a member again.
     pub recovery_ns: u64,
@@ -254,7 +254,7 @@ pub struct Tally {
     pub refusals: u64,
     /// Provisional answers given.
     pub provisional: u64,
-    /// Provisional answers that were wrong and came to their clients, who then learnt better.
+    /// Wrong provisional answers that reached their clients and were corrected.
     pub corrected: u64,
     /// Steps of servers, after each of which the invariants were looked at.
     pub steps: u64,

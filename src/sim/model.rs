@@ -1,5 +1,5 @@
-//! The ledger told plainly: lists and maps that grow without bound, one rule after the other as the head of
-//! `protocol::ledger` has them. What the servers' ledgers say is compared with it.
+//! A simple reference ledger that the servers' ledgers are compared with. It uses unbounded lists and maps, and applies
+//! the rules in the order in which `protocol::ledger` documents them.
 //!
 //! **Why a second one.** Seven servers with the same wrong ledger agree with each other; this one shares no code with
 //! theirs. **Invariants**: it sees every entry once, in the order of the merge.
@@ -41,13 +41,13 @@ pub(super) enum Fate {
 
 #[derive(Debug, Default)]
 struct Session {
-    /// Its client ended it: it can not begin anew, and what it was answered is remembered here only for comparison.
+    /// Whether its client ended it. It cannot be created again, and its answers are kept only for comparison.
     ended: bool,
     highest: u64,
     memory: BTreeMap<u64, Result<u64, (Refusal, Body)>>,
 }
 
-/// The plain ledger.
+/// The reference ledger.
 #[derive(Debug)]
 pub(super) struct Model {
     limits: Limits,
@@ -97,7 +97,7 @@ impl Model {
         self.changes
     }
 
-    /// An entry puts other limits in force. Here only records and participants are ever short.
+    /// Puts new limits in force. The simulation only ever reaches those on records and participants.
     fn limit(&mut self, limits: Limits) {
         self.gone = self.retained_from();
         self.changes += u64::from(limits != self.limits);
@@ -128,8 +128,8 @@ impl Model {
         self.refusals.contains(&(*key, tx, why))
     }
 
-    /// What participant `id` did before its record number `order`, newest first, as a ledger that retains records `from` this
-    /// number on tells it to this depth.
+    /// The history of participant `id` before number `order`, newest first and up to `depth`, as a ledger that retains
+    /// records starting at `from` would return it.
     pub(super) fn history(&self, id: u32, order: u64, depth: usize, from: u64) -> Vec<(u64, TxId)> {
         let sequence = self.sequences.get(&id).map_or(&[][..], Vec::as_slice);
         let before = sequence.iter().rev().filter(|other| **other < order).take(depth);

@@ -35,7 +35,7 @@ pub(super) fn chance(rng: &mut fastrand::Rng, ppm: u32) -> bool {
 }
 
 impl Network {
-    /// Draws a network: the weather of this schedule, and each link's own.
+    /// Draws a random network: the schedule's overall delay and loss, and each link's variation.
     pub(super) fn draw(rng: &mut fastrand::Rng, faults: Faults) -> Self {
         let faulty = faults != Faults::None;
         let scale = [20_000, 20_000, 60_000, 200_000][rng.usize(0..4)];
@@ -64,7 +64,7 @@ impl Network {
             link.loss_ppm = 0;
             link.cut_until = 0;
             link.delay_ns = link.delay_ns.min(400_000);
-            // What is still on its way may come after what is sent from now on: nothing waits behind a straggler.
+            // New datagrams may overtake those still in transit, so that none waits behind a straggler.
             link.newest_arrival = 0;
         }
     }

@@ -29,21 +29,21 @@ pub(super) struct Answered {
     pub(super) record: Option<(u64, TxId, Vec<AnswerPart>)>,
 }
 
-/// What a core said in one step.
+/// A core's output in one step.
 #[derive(Debug, Default)]
 pub(super) struct Said {
     pub(super) letters: Vec<(To, Sender, Rc<[u8]>)>,
     pub(super) answers: Vec<Answered>,
-    /// Provisional answers that it says were right.
+    /// Confirmations of provisional answers.
     pub(super) confirmed: Vec<(u32, RequestKey)>,
-    /// Refusals, with the last number the server had given when the step began.
+    /// Refusals, each with its waiter.
     pub(super) refusals: Vec<(u32, Refused)>,
     pub(super) events: Vec<Event>,
     /// Numbers given in this step.
     pub(super) delivered: Vec<u64>,
     /// Entries delivered in this step.
     pub(super) merged: Vec<(StreamId, Timestamp)>,
-    /// Most entries to be delivered in a step; zero: all there are.
+    /// Maximum number of entries delivered per step; zero for no limit.
     pub(super) slice: u32,
 }
 

@@ -1,18 +1,23 @@
-//! The tests' test: with a rule removed, random schedules see it within a stated number of seeds.
+//! Tests the tests: random schedules must detect each removed rule within a stated number of seeds.
 //!
-//! **By script instead**, in `scenarios`, since random schedules never or hardly ever make the occasion: acknowledgements
-//! of another epoch in time (I9), frames past a cut (S13), a carried stream whose frames are refused (S22), a snapshot
-//! that does not raise the clock (S24: the first time stamp of the stream opened on admission raises it too), delivering
-//! past a closed stream that lacks a frame (S39), ts0 alone (S5, in `epoch::choose`: the clock does as well), proposals under
-//! another's ballot (S10 e), and pledges to several, or of a majority only (S37).
+//! **Scripted instead**, in `scenarios`, because random schedules rarely or never trigger them:
+//! - well-timed acknowledgements of another epoch (I9);
+//! - frames past a cut (S13);
+//! - refused frames of a stream carried over from an earlier epoch (S22);
+//! - a snapshot that does not raise the clock (S24: the first time stamp of the stream opened on admission also raises
+//!   it);
+//! - delivery past a closed stream that lacks a frame (S39);
+//! - omitting only ts0 (S5, in `epoch::choose`: the logical clock masks it);
+//! - proposals under another server's ballot (S10 e);
+//! - pledges to several coordinators, or from only a majority (S37).
 //!
-//! **What cannot be removed**, since there is nothing to remove: a stream is only ever created by a configuration, never by
-//! a frame, so one that is over is not begun again (S19); a snapshot is one moment's, and taken only by who holds nothing,
-//! so it never falls back behind what is held, nor over a later configuration (S21, S23, S25, S30: who lags too far gives
-//! itself up and begins anew); a report is made from what is held when it is sent (S28).
+//! **Rules that hold by construction** cannot be removed. Only a configuration creates a stream, never a frame, so a
+//! finished stream cannot restart (S19). A snapshot is of one moment and is installed only by a process without state,
+//! so it never replaces newer frames or a later configuration (S21, S23, S25, S30: a server that lags too far discards
+//! its state and rejoins). A report is built from the frames held when it is sent (S28).
 //!
-//! **Redundant, and kept**: reports and votes count of the incarnations in the configuration only (I9), and a JOIN that was long
-//! on its way admits nobody. While only members vote, neither guards against anything that can happen.
+//! **Redundant, but kept**: only reports and votes of the configuration's incarnations count (I9), and a long-delayed
+//! JOIN admits nobody. As long as only members vote, neither check guards against anything that can happen.
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::{Faults, Mode, STANDS, Schedule, run, schedule_seed, servers_of};
@@ -20,7 +25,8 @@ use crate::protocol::plant::{Plant, RemovedRule};
 
 const SEED: u64 = 20_260_701;
 
-/// How many schedules it takes until one sees the fault, and what it sees: a rule's name, or that a core stopped itself.
+/// Returns how many schedules it took to detect the fault, and how it showed: as a violated rule or a core's own
+/// assertion.
 fn caught(fault: RemovedRule, faults: Faults, most: u64) -> (u64, &'static str) {
     for at in 0..most {
         let seed = schedule_seed(SEED, at);
@@ -85,7 +91,7 @@ fn s4_acknowledgements_after_the_fence_are_seen_within_10_schedules() {
     within_of(RemovedRule::AcknowledgeFenced, Faults::All, 10);
 }
 
-/// Either alone does; without both a stream opened anew begins below what was delivered.
+/// Either ts0 or raising the clock is enough. Without both, a new stream begins below delivered entries.
 #[test]
 fn s5_stamps_below_what_was_accepted_are_seen_within_50_schedules() {
     within_of(RemovedRule::StampAnywhere, Faults::All, 50);
@@ -193,7 +199,7 @@ fn s53_replays_that_reach_the_core_are_seen_within_100_schedules() {
     within_of(RemovedRule::TakeReplays, Faults::All, 100);
 }
 
-/// Nothing is seen where nothing is removed.
+/// With no rule removed, no violation is reported.
 #[test]
 fn same_schedules_with_all_rules_show_nothing() {
     for at in 0..100 {

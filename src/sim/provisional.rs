@@ -1,8 +1,8 @@
-//! Provisional answers: that each comes to its end where it was given, and that no client believes a wrong one.
+//! Checks that a server confirms or corrects each of its provisional answers, and that no client keeps a wrong one.
 //!
-//! **Why apart.** When it is given, nobody can say whether a provisional answer is right. So it is kept, and judged when the
-//! server that gave it delivers the entry: in that very step its client must be told how it stands.
-//! **Invariants**: a request is answered provisionally once at most, by all servers and lives of servers together.
+//! **Why separate.** A provisional answer cannot be judged when it is given. So it is stored until the same server
+//! delivers the entry. In that step, the server must confirm or correct it.
+//! **Invariants**: a request gets at most one provisional answer, across all servers and incarnations.
 //! **Not here**: certain answers (`told`), what a client does meanwhile (`client`).
 use super::check::{Broken, Checks, hold};
 use super::client::{Desk, Done};
@@ -21,7 +21,7 @@ pub(super) struct Given {
     inc: Incarnation,
     ask: usize,
     answer: Answered,
-    /// Its entry is delivered where it was given; and its client was told how it stands.
+    /// Whether the answering server has delivered the entry, and whether it has confirmed or corrected the answer.
     due: bool,
     ended: bool,
 }
@@ -36,7 +36,7 @@ impl Checks {
         self.given.iter_mut().filter(is_it).for_each(|given| given.due = true);
     }
 
-    /// What a server said in a step of answers that were not certain.
+    /// Checks the provisional answers, confirmations and corrections of one step.
     pub(super) fn provisional(
         &mut self,
         server: usize,
@@ -73,8 +73,8 @@ impl Checks {
         Ok(())
     }
 
-    /// The client of a provisional answer whose entry is delivered is told how it stands. Whether it was right; `None` if there
-    /// was none.
+    /// Marks the provisional answer of a delivered entry as resolved. Returns whether it was right; `None` if there was
+    /// none.
     fn end(&mut self, server: usize, inc: Incarnation, key: &RequestKey, desk: &Desk) -> Option<bool> {
         let is_it = |given: &Given| given.due && !given.ended && given.answer.key == *key;
         let at = self.given.iter().position(|given| (given.server, given.inc) == (server, inc) && is_it(given))?;
@@ -86,8 +86,8 @@ impl Checks {
         self.judge(answer, desk).is_ok()
     }
 
-    /// At the end of a schedule: how many provisional answers there were, and how many wrong ones came to their clients, each
-    /// of which must have learnt better.
+    /// At the end of a schedule, counts the provisional answers and the wrong ones that reached clients. Each of those
+    /// must have been corrected.
     pub(super) fn count_provisional(&self, tally: &mut Tally, desk: &Desk) -> Result<(), Broken> {
         tally.provisional = self.given.len() as u64;
         for given in &self.given {

@@ -1,4 +1,4 @@
-//! Many schedules: seeds, threads, sums.
+//! Runs many schedules on several threads, and sums their results.
 //!
 //! **Why seeds this way.** Schedule 0 of a run has the run's own seed, so that the command that replays one schedule
 //! names the seed that was reported. **Invariants**: the sums do not depend on the number of threads.
@@ -18,15 +18,15 @@ use crate::protocol::plant::Plant;
 /// Many schedules from one seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
-    /// What all schedules' seeds come from.
+    /// The seed from which all schedules' seeds are derived.
     pub seed: u64,
-    /// How many.
+    /// The number of schedules.
     pub schedules: u64,
     /// How many servers; none: drawn for each schedule, mostly 3.
     pub servers: Option<usize>,
     /// What goes wrong.
     pub faults: Faults,
-    /// What clients are told meanwhile.
+    /// Which answers clients get while a server is silent.
     pub mode: Mode,
     /// How many restarts in each.
     pub restarts: u32,
@@ -45,14 +45,14 @@ impl Campaign {
     }
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Sums over the schedules that ended well.
+    /// Sums over the schedules that passed.
     pub tally: Tally,
-    /// Of each of these, [`Tally::recovery_ns`].
+    /// The [`Tally::recovery_ns`] of each schedule that passed.
     pub recovery_ns: Histogram<u64>,
-    /// The first that did not, if any.
+    /// The first violation, if any.
     pub violation: Option<Box<Violation>>,
 }
 
@@ -60,7 +60,7 @@ thread_local! {
     static PLAYING: Cell<Option<Schedule>> = const { Cell::new(None) };
 }
 
-/// The schedule this thread plays or played last: for who has to say where a core's own assertion failed.
+/// The schedule that this thread is playing or played last, for reporting where a core's own assertion failed.
 #[must_use]
 pub fn playing() -> Option<Schedule> {
     PLAYING.get()
@@ -96,7 +96,7 @@ pub fn schedule_seed(seed: u64, at: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// How many servers a schedule of this seed has when nobody says: mostly 3.
+/// The default number of servers for a schedule with this seed: mostly 3.
 #[must_use]
 pub fn servers_of(seed: u64) -> usize {
     match schedule_seed(seed, 1) % 16 {
@@ -129,9 +129,9 @@ pub fn run_all(campaign: &Campaign, progress: impl Fn(u64) + Sync) -> Report {
     let work = || {
         let (mut tally, mut recovery) = (Tally::default(), recovery_times());
         loop {
-            // Relaxed: a ticket; nothing else hangs on it.
+            // Relaxed: this only hands out indices, and orders no other memory.
             let at = next.fetch_add(1, Ordering::Relaxed);
-            // Relaxed: what it misses is played in vain.
+            // Relaxed: a stale value only causes unnecessary schedules to run.
             if at >= campaign.schedules || at > first_bad.load(Ordering::Relaxed) {
                 break;
             }
@@ -151,7 +151,7 @@ pub fn run_all(campaign: &Campaign, progress: impl Fn(u64) + Sync) -> Report {
                 }
             }
             drop(told);
-            // Relaxed: a count for people.
+            // Relaxed: the count is only displayed.
             progress(done.fetch_add(1, Ordering::Relaxed) + 1);
         }
         let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,5 +1,5 @@
-//! The bench with time: what is sent arrives after its link's delay, or never, and servers are called when they asked to be.
-//! The scenarios (listed in `super`) that turn on how long things take.
+//! A harness with simulated time, for the scenarios (listed in `super`) that depend on timing. A datagram arrives after
+//! its link's delay or never, and servers are called when they asked to be.
 use std::collections::BTreeMap;
 
 use super::lab::{A, B, C, End, Lab, Letter};
@@ -13,23 +13,23 @@ mod quiet;
 const MS: u64 = 1_000_000;
 const US: u64 = 1_000;
 
-/// A cluster in time.
+/// A cluster with simulated time.
 struct Timed {
     lab: Lab,
     now: u64,
     /// By sender, by receiver; none: the link is cut.
     delay: Vec<Vec<Option<u64>>>,
-    /// By sender, by receiver: what is longer than this is lost, and nobody told.
+    /// By sender and receiver: longer datagrams are silently dropped.
     longest: Vec<Vec<usize>>,
     flying: BTreeMap<(u64, u64), Letter>,
     count: u64,
     /// By how much each server's clock is ahead; wraps.
     off: Vec<u64>,
-    /// How often each server looks at what came: all of it in one round, as on a host with too few cores. Zero: at once.
+    /// How often each server reads its input, all in one round, as on a host with too few cores. Zero: immediately.
     every: Vec<u64>,
     /// Datagrams sent.
     sent: u64,
-    /// Requests asked, when, of whom; and how long each answer took.
+    /// Each request's send time and server, and each answer's server and latency.
     asked: Vec<(u64, usize)>,
     took: Vec<(usize, u64)>,
 }
@@ -40,7 +40,7 @@ impl Timed {
         Self::of(Lab::formed(servers, None), delay)
     }
 
-    /// The same with servers that are there.
+    /// Like `formed`, with existing servers.
     fn of(mut lab: Lab, delay: u64) -> Self {
         let servers = lab.cores.len();
         lab.cores.iter_mut().for_each(|core| core.set_insurance(Insurance::Measured));
@@ -74,7 +74,7 @@ impl Timed {
         }
     }
 
-    /// What was sent is under way; what was answered is noted.
+    /// Puts sent datagrams in flight, and records answers.
     fn collect(&mut self) {
         for letter in std::mem::take(&mut self.lab.table) {
             self.sent += 1;
@@ -155,8 +155,8 @@ impl Timed {
     }
 }
 
-/// Section 8: D is the ceiling until 100 delays of a link are known; then both hops and the waits, a few hundred
-/// microseconds on a quick network; and it is published, so that servers know of links that are not theirs.
+/// Section 8: D is the ceiling until a link has 100 samples. It then equals both hops plus the timeouts, a few hundred
+/// microseconds on a fast network. Delays are published, so servers also know each other's links.
 #[test]
 fn d_is_the_ceiling_until_delays_are_known_and_then_follows_them() {
     let mut timed = Timed::formed(3, 50 * US);
@@ -174,7 +174,7 @@ fn d_is_the_ceiling_until_delays_are_known_and_then_follows_them() {
     }
 }
 
-/// Section 8: links that take longer are waited for longer, at every server that must.
+/// Section 8: a slower link raises D at every server that depends on it.
 #[test]
 fn d_follows_a_link_that_has_become_slow() {
     let mut timed = Timed::formed(3, 50 * US);
@@ -187,7 +187,7 @@ fn d_follows_a_link_that_has_become_slow() {
     assert!(after.get() > before.get() + 2 * MS, "{before} then {after}");
 }
 
-/// S45: a clock steps by 10 ms for 50 ms. Links measured by it begin anew; D is back within a second.
+/// S45: a clock steps by 10 ms for 50 ms. The statistics of its links restart, and D recovers within a second.
 #[test]
 fn s45_d_is_back_within_a_second_of_a_clock_that_stepped() {
     let mut timed = Timed::formed(3, 50 * US);
@@ -245,9 +245,9 @@ fn s46_one_distant_peer_costs_at_most_seven_datagrams_an_entry() {
     assert!(sent <= 7 * entries, "{sent} datagrams, {entries} entries");
 }
 
-/// Case 2 of the paper. What A stamps takes 3 ms to B, from A as from C: by then B, whose D is below 1 ms, would have
-/// ordered what it stamped itself after that; not so what it stamped later than D before the smaller entry came, nor C, which
-/// knew it in time.
+/// Case 2 of the paper. A's entry takes 3 ms to reach B, directly or via C. B's D is below 1 ms, so the rule would have
+/// ordered B's next entry too early. There is no miss for the entry that B stamps less than D before A's arrives, or at
+/// C, which had A's entry in time.
 #[test]
 fn what_the_papers_rule_would_have_ordered_too_early_is_counted_where_it_would() {
     let mut timed = Timed::formed(3, 50 * US);
@@ -288,7 +288,8 @@ fn a_lost_first_copy_is_followed_by_a_second_one_to_who_lacks_it() {
     assert_eq!((of_a.frames_again, timed.took.len()), (1, timed.asked.len()));
 }
 
-/// Section 5.2: what a sender that has died told some, another tells the rest: ranked, so that one speaks for all.
+/// Section 5.2: if a sender dies after reaching some peers, one of them relays to the rest. Ranking ensures that only
+/// one does.
 #[test]
 fn one_speaks_for_a_sender_that_died_after_its_first_copy() {
     let mut timed = Timed::formed(5, 10 * US);
@@ -306,8 +307,8 @@ fn one_speaks_for_a_sender_that_died_after_its_first_copy() {
     assert!(timed.lab.cores.iter().all(Core::is_member));
 }
 
-/// R-SUSPECT: a suspicion ends when what was waited for is heard, not because D has grown: a change begun for its sake
-/// would find nothing to close.
+/// R-SUSPECT: a suspicion ends when the awaited message arrives, not when D grows. Otherwise a change that it started
+/// would find no stream to close.
 #[test]
 fn a_suspicion_ends_with_what_is_heard_and_not_with_a_longer_d() {
     let mut lab = Lab::formed(3, None);
@@ -326,8 +327,8 @@ fn a_suspicion_ends_with_what_is_heard_and_not_with_a_longer_d() {
     assert_eq!(lab.cores[A].suspects(), 0b100);
 }
 
-/// Section 10, drain: asked to leave, a server finishes what it holds; then one change closes its stream at its full length,
-/// for which nobody is suspected and nobody waits for D; and the others go on once it is gone.
+/// Section 10, drain: a leaving server finishes its requests. One change then closes its stream at full length, without
+/// a suspicion or a wait for D. The others continue after it stops.
 #[test]
 fn a_server_that_leaves_is_closed_by_one_change_and_nobody_waits_for_it() {
     let mut timed = Timed::formed(3, 50 * US);
@@ -355,12 +356,12 @@ fn a_server_that_leaves_is_closed_by_one_change_and_nobody_waits_for_it() {
     timed.load(&[A, B], 500 * US, 200 * MS);
     timed.run(timed.now + 5 * MS);
     assert_eq!(timed.took.len(), timed.asked.len());
-    // A step costs a round trip and a half beside the round trip of an entry.
+    // A change adds one and a half round trips to an entry's own round trip.
     let longest = timed.took[before..].iter().map(|(_, took)| *took).max().unwrap();
     assert!(longest <= 400 * US, "{longest} ns");
 }
 
-/// Section 10, drain: never below a majority: of two of three that leave at once one is closed, the other just goes.
+/// Section 10, drain: a majority of streams stays open. If two of three servers leave at once, only one is closed.
 #[test]
 fn of_servers_that_leave_at_once_only_as_many_are_closed_as_leave_a_majority() {
     let mut timed = Timed::formed(3, 50 * US);

@@ -1,4 +1,4 @@
-//! What clients are told, against what they may expect: exact places, sequences and histories; refusals with a cause.
+//! Checks the replies to clients: places, sequences and histories must be exact, and refusals must have a cause.
 //!
 //! **Why.** Servers that agree with each other may still answer wrongly: an answer of another request, a history one
 //! record short, a final refusal of what is then numbered.
@@ -11,13 +11,13 @@ use crate::protocol::inflight::RequestKey;
 use crate::protocol::machine::{Refused, Standing};
 use crate::types::Refusal;
 
-/// The plain form of a request's name.
+/// Converts a request key to the reference ledger's form.
 pub(super) fn plain(key: &RequestKey) -> Key {
     (key.principal.get(), key.session, key.request.get())
 }
 
 impl Checks {
-    /// All that a server told clients in a step.
+    /// Checks the answers and refusals of one step.
     pub(super) fn told(&mut self, server: usize, said: &Said, from: u64, desk: &Desk) -> Result<(), Broken> {
         for answer in said.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
             self.judge(answer, desk)
@@ -30,7 +30,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Whether an answer is the true one, as far as anything is delivered anywhere.
+    /// Checks an answer against the entries delivered so far at any server.
     pub(super) fn judge(&self, answer: &Answered, desk: &Desk) -> Result<(), Broken> {
         let (key, body, depth) = desk.attempt(answer.waiter);
         hold!(plain(&answer.key) == key, "answers", "{:?} is answered to who asked {key:?}", answer.key);
@@ -69,7 +69,7 @@ impl Checks {
         let why = refused.why;
         let has_cause = match why {
             Refusal::Overloaded | Refusal::NotMember | Refusal::NoQuorum => !refused.is_final,
-            // The window of 64 is wider than any client's session here, so only retention can close on an answer.
+            // No simulated session outgrows the window of 64, so only retention can cause this refusal.
             Refusal::WindowExceeded => {
                 let left = self.model.answer(&key).is_some_and(|order| order < from);
                 left && !refused.is_final

@@ -1,10 +1,10 @@
-//! One schedule: servers, network, clients, faults, and the heap of what happens next.
+//! One schedule: servers, network, clients, faults, and the heap of future events.
 //!
 //! **Why like an engine.** A server takes some of the inputs that wait, then has its turn, and is called again at the
 //! time it asked for, as under the real engine; so batching, `more_input` and timers are tried too.
-//! **Invariants**: events of one time happen in the order they were made; every draw is of the one generator.
-//! **Limits**: [`STEPS_MAX`] steps a server-second is what a core that never rests would exceed; [`FAULTS_END_NS`],
-//! [`LIVENESS_NS`]. **Not here**: what must hold (`check`, `told`).
+//! **Invariants**: simultaneous events run in the order they were created; all random values come from one generator.
+//! **Limits**: [`STEPS_MAX`], which a core that never idles would exceed; [`FAULTS_END_NS`]; [`LIVENESS_NS`]. **Not
+//! here**: the checks (`check`, `told`).
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
@@ -32,12 +32,12 @@ mod lives;
 mod replays;
 mod stuck;
 
-/// Faults cease at the latest then.
+/// Faults stop no later than this.
 pub const FAULTS_END_NS: u64 = 2_000_000_000;
-/// After the faults everything must be answered within so long.
+/// After the faults stop, every request must be answered within this time.
 pub const LIVENESS_NS: u64 = 3_000_000_000;
-/// What is done about silent servers. The shortest D, twice at first, is less than many datagrams take: everybody is
-/// suspected, and many lead changes at once.
+/// The insurance settings to draw from. The shortest D (listed twice) is below many datagrams' delay, so all servers
+/// are suspected and many lead changes at once.
 const INSURANCES: [Insurance; 8] = [
     Insurance::Fixed(Span::micros(300)),
     Insurance::Fixed(Span::micros(300)),
@@ -48,8 +48,8 @@ const INSURANCES: [Insurance; 8] = [
     Insurance::Measured,
     Insurance::Measured,
 ];
-/// Where clients are answered at the deadline it is short more often, and seldom measured: a schedule is over before a link has
-/// the samples that takes.
+/// The insurance settings for deadline mode. D is more often short, and rarely measured, because a schedule ends before
+/// a link has enough samples.
 const DEADLINES: [Insurance; 8] = [
     Insurance::Fixed(Span::micros(300)),
     Insurance::Fixed(Span::micros(300)),
@@ -62,14 +62,14 @@ const DEADLINES: [Insurance; 8] = [
 ];
 /// The least fixed D once the faults are over.
 const CALM: Span = Span::millis(10);
-/// A provisional answer is believed for so long; then another server is asked.
+/// How long a client waits for a provisional answer's confirmation before it asks another server.
 const CONFIRM_WAIT_NS: u64 = 20_000_000;
-/// How long a schedule goes on after restarts: usually a while, sometimes until pledges have been given up and over.
+/// How long a schedule continues after restarts. Sometimes that is long enough for pledges to expire.
 const AFTER_RESTARTS_NS: [u64; 4] = [300_000_000, 300_000_000, 300_000_000, 7_000_000_000];
 /// More steps than any schedule needs.
 pub const STEPS_MAX: u64 = 1_000_000;
 
-/// What waits for a server.
+/// A queued input of a server.
 #[derive(Clone, Debug)]
 enum Input {
     Letter(Letter),
@@ -78,7 +78,7 @@ enum Input {
     Ask { waiter: u32, depth: u8, session: SessionId, instance: Instance, is_retry: bool },
 }
 
-/// What comes to a client.
+/// A reply to a client.
 #[derive(Clone, Copy, Debug)]
 enum Reply {
     Opened { client: usize, session: SessionId },
@@ -146,14 +146,14 @@ impl Ord for Next {
 struct Server {
     core: Core<u32>,
     clock: Clock,
-    /// What came, and what its clocks showed then.
+    /// The queued inputs, each with the server's clocks at its arrival.
     inbox: VecDeque<(Now, Input)>,
-    /// When its loop runs next; a wake at any other time is an old one.
+    /// When its loop runs next. A wake event for any other time is stale.
     wake_at: u64,
     paused_until: u64,
     /// Killed, for good.
     dead: bool,
-    /// At most so many inputs before a turn.
+    /// Maximum number of inputs per turn.
     batch_max: usize,
 }
 
@@ -175,7 +175,7 @@ pub struct World {
     key: PeerKey,
     sealed: Vec<u8>,
     healed_at: Option<u64>,
-    /// Who is paused again and again.
+    /// The server that is paused repeatedly.
     flapping: Option<usize>,
     /// With restarts: when the schedule ends, answered or not.
     ends_at: u64,
@@ -293,7 +293,7 @@ impl World {
         self.put(at, Happening::Wake { server });
     }
 
-    /// Plays to the end: everything answered and level, or an invariant broken.
+    /// Plays until every request is answered and all servers have caught up, or until an invariant is violated.
     ///
     /// # Errors
     /// The invariant that does not hold.
@@ -356,7 +356,7 @@ impl World {
         self.network.heal();
         self.burden.end();
         self.holes.heal(self.burden.is_upgrade());
-        // What was fixed too short for the delays was a fault as well.
+        // A fixed D that is too short for the delays is also a fault, so raise it.
         if let Insurance::Fixed(bound) = self.settings.insurance {
             self.settings.insurance = Insurance::Fixed(bound.max(CALM));
             self.servers.iter_mut().for_each(|server| server.core.set_insurance(Insurance::Fixed(bound.max(CALM))));
@@ -435,7 +435,7 @@ impl World {
             }
         }
         let node = &mut self.servers[server];
-        // Usually the truth; a loop may also expect more than comes.
+        // Usually accurate, but a real loop may also expect input that does not come.
         let more_input = !node.inbox.is_empty() || chance(&mut self.rng, 50_000);
         let heard = node.inbox.front().map_or(now.local, |(came, _)| came.local);
         let again = node.core.turn(Now { heard, ..now }, more_input, &mut self.said);
@@ -498,8 +498,7 @@ impl World {
         self.put(self.now + wait, Happening::Open { client });
     }
 
-    /// How long a client waits before it asks again: longer where it may be answered at the deadline, since who asks again is
-    /// told only what is certain.
+    /// A client's retry timeout. It is longer in deadline mode, because a retry never gets a provisional answer.
     fn patience(&mut self, tries: u32) -> u64 {
         let doublings = if self.schedule.mode == Mode::Deadline { tries.max(3) } else { tries };
         (500_000 + self.rng.u64(0..2_000_000)) << doublings.min(5)
@@ -554,13 +553,13 @@ impl World {
             }
             Reply::Confirmed { waiter } => {
                 let ask = self.desk.ask_of(waiter);
-                // Overtaken by the answer that it is of, or that was lost: then it says nothing.
+                // Ignore a confirmation whose provisional answer has not arrived.
                 if self.desk.asks[ask].held_until.is_some() {
                     self.desk.finish(ask, Done::Confirmed);
                 }
             }
             Reply::Refused { waiter, why, is_final } => {
-                // What has left retention was numbered once; asking on would bring nothing else.
+                // A request past retention was numbered once, and further retries would get the same refusal.
                 if is_final || why == crate::types::Refusal::WindowExceeded {
                     self.desk.finish(self.desk.ask_of(waiter), Done::Refused(why));
                 }
@@ -593,7 +592,7 @@ impl World {
                     self.kill(server)
                 }
             }
-            // Not in all schedules, so that those which once found a fault stay as they were.
+            // Only for some seeds, so that the schedules that once found a bug stay unchanged.
             _ if self.schedule.seed.is_multiple_of(5) && self.rng.u32(0..3) == 0 => self.part(),
             0 => {
                 self.servers[server].paused_until = until;
@@ -620,7 +619,7 @@ impl World {
         self.put(again, Happening::Fault);
     }
 
-    /// Parts the servers: neither side hears the other for a while.
+    /// Partitions the servers into two sides for a while.
     fn part(&mut self) {
         let (count, until) = (self.servers.len(), self.now + self.rng.u64(1_000_000..60_000_000));
         let side = self.rng.u32(0..1 << count);
@@ -634,7 +633,7 @@ impl World {
     }
 }
 
-/// Draws what all servers are told: small tables, so that they fill, and a schedule costs little.
+/// Draws the servers' settings. Tables are small, so that they fill up and a schedule is cheap.
 fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
     let payload = [PAYLOAD_MIN, 640, 1_472][rng.usize(0..3)];
     let body_max = crate::wire::body_max(payload);
@@ -674,7 +673,8 @@ fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
         max_ahead: Span::millis(2),
         min_gap: Span::millis(50),
         inflight: [4, 64][rng.usize(0..2)],
-        // Without snapshots, who lags must find what it lacks: no frame may be dropped that it has not got.
+        // Without snapshots, a lagging server must be able to pull every frame it lacks, so none of those may be
+        // discarded.
         frames: 2
             * servers
             * body_max

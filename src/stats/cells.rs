@@ -2,23 +2,22 @@
 //!
 //! **Why no read-modify-write.** A cell has one writer, the thread that owns its block, so a load and a store do what a
 //! locked addition would, at the price of two moves. A reader in another process sees each word whole, old or new.
-//! **Invariants**: counters and the buckets of histograms only grow; no two words of a file are promised to be of the same
-//! moment.
-//! **Limits**: a histogram tells values apart to 1/32 up to [`VALUE_MAX`]; what is above counts as that, and [`Histogram`]'s
-//! greatest value stays exact.
-//! **Not here**: where cells lie (`file`), what they mean (`metrics`).
+//! **Invariants**: counters and histogram buckets only grow; two words of a file may be from different moments.
+//! **Limits**: a histogram has a resolution of 1/32 up to [`VALUE_MAX`]. Larger values count as that, but a
+//! [`Histogram`]'s maximum stays exact.
+//! **Not here**: where cells are stored (`file`), what they mean (`metrics`).
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// Bits of a value that a bucket tells apart below its highest: 32 buckets for each doubling.
+/// The number of bits below a value's highest bit that select its bucket: 32 buckets for each doubling.
 const SUB_BITS: u32 = 5;
 /// Buckets of a histogram.
 pub const BUCKETS: usize = 1_024;
-/// The largest value that has a bucket of its own size: 68.7 s in nanoseconds.
+/// The largest value that is recorded without clamping: 68.7 s in nanoseconds.
 pub const VALUE_MAX: u64 = (1 << 36) - 1;
 
 const _: () = assert!(bucket(VALUE_MAX) == BUCKETS - 1 && bucket(u64::MAX) == BUCKETS - 1);
 
-/// What a metric is, as the file's directory names it.
+/// The kind of a metric, as the file's directory names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -55,9 +54,9 @@ impl<T: Cell, const N: usize> Cell for [T; N] {
 pub trait Scalar: Cell {
     /// The value now.
     fn get(&self) -> u64;
-    /// Puts a value there; by the cell's one writer.
+    /// Stores a value. Only the cell's single writer may call this.
     fn put(&self, value: u64);
-    /// Two of them as one: of two cores, say.
+    /// Combines two values, for example those of two workers.
     fn merge(mine: u64, other: u64) -> u64;
 }
 
@@ -67,14 +66,14 @@ pub trait Scalar: Cell {
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Adds; by its one writer.
+    /// Adds to the count. Only the single writer may call this.
     #[inline]
     pub fn add(&self, more: u64) {
         // Relaxed: orders nothing else, and nobody but the caller stores; its partner is a reader's load.
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
     }
 
-    /// Takes over what was counted elsewhere; by its one writer.
+    /// Stores a count that is kept elsewhere. Only the single writer may call this.
     #[inline]
     pub fn set(&self, value: u64) {
         // Relaxed: as in `add`.
@@ -112,14 +111,14 @@ impl Scalar for Counter {
 pub struct Gauge(AtomicU64);
 
 impl Gauge {
-    /// Sets it; by its one writer.
+    /// Sets the value. Only the single writer may call this.
     #[inline]
     pub fn set(&self, value: u64) {
         // Relaxed: orders nothing else; its partner is a reader's load.
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// Sets it if `value` is greater: a high-water mark; by its one writer.
+    /// Sets the value if `value` is greater: a high-water mark. Only the single writer may call this.
     #[inline]
     pub fn raise(&self, value: u64) {
         if value > self.get() {
@@ -163,7 +162,7 @@ pub const fn bucket(value: u64) -> usize {
     ((shift << SUB_BITS) as usize).wrapping_add(small(value >> shift))
 }
 
-/// What is below 64 as an index.
+/// Converts a value below 64 to an index.
 #[expect(clippy::cast_possible_truncation, reason = "below 64")]
 const fn small(value: u64) -> usize {
     value as usize
@@ -180,8 +179,8 @@ pub const fn bucket_end(bucket: usize) -> u64 {
     (((bucket & ((1 << SUB_BITS) - 1)) + (1 << SUB_BITS) + 1) << shift) - 1
 }
 
-/// How often which values came: log-linear buckets, after HdrHistogram. The count is the sum of the buckets, so that it is
-/// never at odds with them.
+/// A histogram with log-linear buckets, modelled on HdrHistogram. The count is the sum of the buckets, so it never
+/// disagrees with them.
 #[derive(Debug)]
 #[repr(C)]
 pub struct Histogram {
@@ -193,13 +192,13 @@ pub struct Histogram {
 const _: () = assert!(size_of::<Histogram>() == Kind::Histogram.words() * 8);
 
 impl Histogram {
-    /// Records a value; by its one writer. No allocation, no lock: three words of it change.
+    /// Records a value by changing three words, without allocation or lock. Only the single writer may call this.
     #[inline]
     pub fn record(&self, value: u64) {
         self.record_n(value, 1);
     }
 
-    /// Records a value that came `count` times.
+    /// Records a value `count` times.
     #[inline]
     pub fn record_n(&self, value: u64, count: u64) {
         self.buckets[bucket(value)].add(count);
@@ -214,7 +213,7 @@ impl Histogram {
 }
 
 impl Histogram {
-    /// How often values of a bucket came so far.
+    /// The number of values recorded in a bucket so far.
     ///
     /// # Panics
     /// If there is no such bucket.
@@ -244,13 +243,13 @@ impl Distribution {
         (buckets.len() == BUCKETS).then(|| Self { sum: *sum, max: *max, buckets: buckets.to_vec() })
     }
 
-    /// How many values came.
+    /// The number of recorded values.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.buckets.iter().fold(0, |sum, count| sum.saturating_add(*count))
     }
 
-    /// For each of these values, which rise: how many are at most that, or share its bucket.
+    /// For each of the ascending `values`, the number of recorded values in its bucket or a lower one.
     pub fn up_to(&self, values: impl Iterator<Item = u64>) -> impl Iterator<Item = u64> {
         let (mut seen, mut sum) = (0, 0_u64);
         values.map(move |value| {
@@ -261,7 +260,7 @@ impl Distribution {
         })
     }
 
-    /// Their sum (it wraps at 2^64: after 584 years of nanoseconds).
+    /// The sum of the values. It wraps at 2^64, which is 584 years in nanoseconds.
     #[must_use]
     pub const fn sum(&self) -> u64 {
         self.sum
@@ -273,7 +272,7 @@ impl Distribution {
         self.max
     }
 
-    /// The value that the share `at` (0 to 1) of all values does not exceed, to 1/32; `None` if none came.
+    /// The quantile `at` (0 to 1), accurate to 1/32; `None` if no value was recorded.
     #[must_use]
     #[expect(
         clippy::cast_precision_loss,
@@ -295,7 +294,7 @@ impl Distribution {
         Some(if self.max >= bucket_start(bucket) { end.min(self.max) } else { end })
     }
 
-    /// Two of them as one.
+    /// Merges two distributions.
     #[must_use]
     pub fn plus(mut self, other: &Self) -> Self {
         self.sum = self.sum.wrapping_add(other.sum);

@@ -1,34 +1,34 @@
-//! Cluster time of a running server at any instant, read from its stats file: for tests and benchmarks that know the truth.
+//! Reads a running server's cluster time from its stats file, for tests and benchmarks that know the true time.
 //!
-//! A server writes it only if faults of its clocks were asked for (`clock.test.enabled`).
-//! **Invariants**: what is read is of one moment. **Not here**: how it is kept (`clock`).
+//! A server writes it only if clock faults are enabled (`clock.test.enabled`).
+//! **Invariants**: each read is a consistent snapshot. **Not here**: how cluster time is kept (`clock`).
 use std::sync::atomic::{Ordering, fence};
 
 use super::read::Live;
 
-/// What a server shows.
+/// The clock state that a server published.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Shown {
-    /// When it was shown, by the host's oscillator.
+    /// When it was published, by the host's oscillator.
     pub host: u64,
-    /// Cluster time then.
+    /// Cluster time at `host`.
     pub cluster: u64,
-    /// How much faster than the host's oscillator it runs, in 1e-9,
+    /// How much faster cluster time runs than the host's oscillator, in 1e-9.
     pub rate_ppb: i64,
-    /// and by how much more
+    /// The additional rate while slewing, in 1e-9.
     pub slew_ppb: i64,
-    /// for how long, in ns.
+    /// How long the slewing lasts, in ns.
     pub slew_for: u64,
-    /// Bound on its error then; none: not trusted.
+    /// The error bound at `host`; `None` if the clock is not trusted.
     pub error: Option<u64>,
-    /// How fast that grows, in 1e-9.
+    /// How fast the error bound grows, in 1e-9.
     pub aging_ppb: u64,
-    /// The server it is taken from; 0: none.
+    /// The reference server; 0 if there is none.
     pub reference: u64,
 }
 
 impl Shown {
-    /// What it is now; none if nothing is shown.
+    /// Reads the current state; `None` if nothing is published.
     #[must_use]
     pub fn read(live: &Live) -> Option<Self> {
         for _ in 0..100 {
@@ -54,7 +54,7 @@ impl Shown {
         None
     }
 
-    /// Cluster time when the host's oscillator shows this.
+    /// Cluster time at the oscillator reading `host`.
     #[must_use]
     pub fn at(&self, host: u64) -> u64 {
         let part = |length: i64, ppb: i64| i128::from(length) * i128::from(ppb) / 1_000_000_000;
@@ -64,7 +64,7 @@ impl Shown {
         self.cluster.saturating_add_signed(gone + i64::try_from(more).unwrap_or(0))
     }
 
-    /// Its bound then.
+    /// The error bound at the oscillator reading `host`.
     #[must_use]
     pub fn bound(&self, host: u64) -> Option<u64> {
         let age = u128::from(host.saturating_sub(self.host));

@@ -1,12 +1,13 @@
-//! The digest: those of a server's figures that it tells an operator from afar, packed for one datagram
+//! The digest: the metrics that a server reports to a remote operator, packed into one datagram
 //! ([`crate::wire::state`]).
 //!
-//! **Why by reference.** [`FIGURES`] names metrics of the stats file. What comes back is read as a stats file is, so one
-//! program shows both, and a figure is added by one line here.
+//! **Why by reference.** [`FIGURES`] names metrics of the stats file. A received digest is read like a stats file, so
+//! one program shows both, and adding a metric takes one line here.
 //!
 //! # Layout
-//! One row after the other, in the order of [`FIGURES`]: a byte that says how many elements follow, then each element as a
-//! number. Numbers have 7 bits a byte, the lowest first, and 128 in every byte but the last. Rows at the end may be missing.
+//! Rows follow each other in the order of [`FIGURES`]: a byte with the number of elements, then each element as a
+//! varint. A varint has 7 bits per byte, lowest first, with the top bit set in every byte but the last. Rows at the end
+//! may be missing.
 //!
 //! **Invariants**: rows are only ever added at the end, so that servers and readers of different versions understand each
 //! other: a reader skips elements and rows that it does not know. Packing allocates nothing.
@@ -16,7 +17,7 @@ use super::file::{Glimpse, View};
 use super::metrics::{Block, House, Ingress, Metric, Order};
 use super::read::{Read, ReadBlock};
 
-/// What is told: block and metric, every element of it. Of several ingresses, the sum.
+/// The reported metrics as (block, metric), each with all its elements. Several ingresses are summed.
 pub const FIGURES: &[(&str, &str)] = &[
     ("order", "state"),
     ("order", "ordered"),
@@ -107,12 +108,12 @@ pub const FIGURES: &[(&str, &str)] = &[
 /// Packs the figures of a running server.
 #[derive(Clone, Debug)]
 pub struct Digest {
-    /// By row, by element, of each block that has it.
+    /// The words to read, indexed by row, element and block.
     rows: Vec<Vec<Vec<Glimpse>>>,
 }
 
 impl Digest {
-    /// Of these blocks.
+    /// Creates a digest of these blocks.
     #[must_use]
     pub fn new(order: &View<Order>, house: &View<House>, ingresses: &[View<Ingress>]) -> Self {
         let row = |(block, name): &(&str, &str)| match *block {
@@ -140,7 +141,7 @@ impl Digest {
     }
 }
 
-/// The words of a metric, by element, of each block.
+/// The words of a metric, indexed by element and block.
 fn elements<B: Block>(views: &[View<B>], name: &str) -> Vec<Vec<Glimpse>> {
     let metric = B::METRICS.iter().find(|metric| metric.name == name);
     let count = metric.map_or(0, |metric| metric.elements.len().max(1));
@@ -162,7 +163,7 @@ fn put(to: &mut &mut [u8], mut number: u64) -> Option<()> {
     }
 }
 
-/// Takes a number off; none if it is not whole, or of more than 64 bits.
+/// Reads one varint; `None` if it is incomplete or has more than 64 bits.
 fn take(from: &mut &[u8]) -> Option<u64> {
     let mut number = 0_u64;
     for shift in (0..u64::BITS).step_by(7) {
@@ -176,7 +177,7 @@ fn take(from: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Unpacks figures into blocks, as those of a stats file are read. What is missing or damaged at the end is left out.
+/// Unpacks a digest into blocks like those read from a stats file. Missing or damaged rows at the end are left out.
 #[must_use]
 pub fn unpack(mut figures: &[u8]) -> Vec<ReadBlock> {
     let mut known = Directory::default();

@@ -2,7 +2,7 @@
 //!
 //! **Why JSON for the directory.** It is written once, read by people as well as programs, and lets a reader of another
 //! version, or in another language, find every metric by name without this code.
-//! **Invariants**: what [`Header::encode`] wrote [`Front::decode`] reads; anything else is an error that says what is wrong.
+//! **Invariants**: [`Front::decode`] reads what [`Header::encode`] wrote; any other input gives a descriptive error.
 //! **Limits**: [`FILE_MAX`]. **Not here**: files.
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use super::{FILE_MAX, HEADER_LEN, LAYOUT_VERSION, MAGIC};
 pub struct BlockEntry {
     /// Which kind of block: a key of [`Directory::metrics`].
     pub name: String,
-    /// Which of several of its kind.
+    /// Distinguishes several blocks of the same kind.
     pub instance: String,
     /// Where it begins, in bytes from the file's beginning.
     pub at: usize,
@@ -29,33 +29,33 @@ pub struct BlockEntry {
 pub struct MetricEntry {
     /// Its name.
     pub name: String,
-    /// What it is.
+    /// Its kind.
     pub kind: Kind,
     /// Its unit; empty for plain counts.
     pub unit: String,
-    /// What it tells.
+    /// Its help text.
     pub help: String,
     /// Where it begins, in bytes from its block's beginning.
     pub at: usize,
-    /// The names of its elements; empty for a metric of one.
+    /// The names of its elements; empty for a single value.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elements: Vec<String>,
 }
 
 impl MetricEntry {
-    /// Words of all its elements.
+    /// The size of all its elements, in words.
     #[must_use]
     pub fn words(&self) -> usize {
         self.kind.words() * self.elements.len().max(1)
     }
 }
 
-/// What is where in a file.
+/// The blocks and metrics of a file, with their offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Directory {
     /// The blocks.
     pub blocks: Vec<BlockEntry>,
-    /// What is in a block of a kind, by the kind's name.
+    /// The metrics of each kind of block, by the kind's name.
     pub metrics: BTreeMap<String, Vec<MetricEntry>>,
 }
 
@@ -73,7 +73,7 @@ impl Directory {
         self.metrics.entry(B::NAME.to_owned()).or_insert_with(|| B::METRICS.iter().map(entry).collect());
     }
 
-    /// As it stands in the file.
+    /// Encodes the directory as it is stored in the file.
     pub(super) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
     }
@@ -88,9 +88,9 @@ pub struct Header {
     pub directory_len: usize,
     /// Bytes of the labels.
     pub labels_len: usize,
-    /// Who writes the file.
+    /// The process that writes the file.
     pub process: Process,
-    /// When that began (wall clock).
+    /// When that process started (wall clock).
     pub started_ns: u64,
 }
 
@@ -103,15 +103,15 @@ pub enum FrontError {
     /// Another layout.
     #[error("layout version {found}; this program reads {LAYOUT_VERSION}")]
     Version {
-        /// Which.
+        /// The version in the file.
         found: u64,
     },
-    /// It is shorter than it says.
+    /// The file is shorter than its header says.
     #[error("truncated: {has} bytes of {wants}")]
     Truncated {
-        /// Bytes there.
+        /// The actual length in bytes.
         has: u64,
-        /// Bytes there should be.
+        /// The expected length in bytes.
         wants: u64,
     },
     /// Its front contradicts itself.
@@ -166,12 +166,12 @@ pub struct Front {
     pub header: Header,
     /// The directory: every block and metric in it lies in the file.
     pub directory: Directory,
-    /// Words that do not change, by name.
+    /// Constant labels, by name.
     pub labels: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Front {
-    /// How many bytes the front of a file has that begins with `head` and is `has` bytes long.
+    /// The length of the front of a file that begins with `head` and is `has` bytes long.
     ///
     /// # Errors
     /// [`FrontError`].
@@ -204,7 +204,7 @@ impl Front {
         len.ok_or(FrontError::Damaged("directory and labels reach beyond its end"))
     }
 
-    /// Reads a front: `bytes` are as many as [`Front::len`] says.
+    /// Decodes a front. `bytes` must have the length that [`Front::len`] returns.
     ///
     /// # Errors
     /// [`FrontError`].
@@ -236,7 +236,7 @@ impl Front {
         if front.fits() { Ok(front) } else { Err(FrontError::Damaged("a metric lies beyond its end")) }
     }
 
-    /// Whether every metric of every block lies in the file, on a word.
+    /// Whether every metric of every block lies within the file and is word-aligned.
     fn fits(&self) -> bool {
         self.directory.blocks.iter().all(|block| {
             self.directory.metrics.get(&block.name).is_some_and(|metrics| {

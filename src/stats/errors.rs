@@ -1,20 +1,21 @@
-//! Distinct errors: each kept once, with how often, when first and when last, and its newest words. After Aeron's
-//! distinct error log.
+//! A table of distinct errors. Each is kept once, with its count, its first and last time, and its latest text.
+//! Modelled on Aeron's distinct error log.
 //!
-//! **Why distinct.** One cause repeats thousands of times and hides the other; a count and two times say as much.
-//! **How torn reads are detected.** A slot has a version: its writer makes it odd, writes, makes it even. A reader that saw
-//! it odd or changed reads again. All words are atomic, so that a reader that comes between sees old or new ones, which the
-//! version then tells (Boehm, "Can seqlocks get along with programming language memory models?", MSPC 2012).
-//! **Invariants**: one writer a slot. **Limits**: [`SLOTS`] errors; a new one takes the place of the one not seen for
-//! longest, which is counted. Key and words together have [`TEXT_MAX`] bytes; longer words are cut.
-//! **Not here**: what is an error (the log of a server).
+//! **Why distinct.** One error can repeat thousands of times and hide the others; a count and two times say as much.
+//! **How torn reads are detected.** Each slot has a version, which its writer makes odd before writing and even after.
+//! A reader that sees an odd or changed version retries. All words are atomic, so a concurrent reader sees old or new
+//! words, and the version reveals a mix (Boehm, "Can seqlocks get along with programming language memory models?", MSPC
+//! 2012).
+//! **Invariants**: one writer per slot. **Limits**: [`SLOTS`] errors; a new one evicts the least recently seen, which
+//! is counted. Key and text share [`TEXT_MAX`] bytes; longer text is truncated.
+//! **Not here**: what counts as an error (the server's log).
 use core::sync::atomic::{AtomicU64, Ordering, fence};
 
 use super::file::Owner;
 use super::metrics::{BLOCK_ALIGN, Block, Metric};
 
-/// The table of this instance keeps the last changes of configuration instead: key: the epoch; text: reason and how long
-/// the order stood still for it, in ns; when: when it was entered.
+/// The name of a second table, which holds the latest changes of configuration. The key is the epoch, the text is the
+/// reason and how long the order stalled (in ns), and the time is when the configuration was entered.
 pub const CHANGES: &str = "changes";
 /// Distinct errors kept.
 pub const SLOTS: usize = 32;
@@ -22,9 +23,9 @@ pub const SLOTS: usize = 32;
 pub const SLOT_WORDS: usize = 64;
 /// Words of a slot before its text.
 const HEAD_WORDS: usize = 5;
-/// Bytes that key and words of an error have together.
+/// Maximum bytes of an error's key and text together.
 pub const TEXT_MAX: usize = (SLOT_WORDS - HEAD_WORDS) * 8;
-/// How often a reader tries to see a slot whole; a writer takes less than a microsecond.
+/// Maximum number of attempts to read a slot consistently. A write takes less than a microsecond.
 const TRIES: usize = 10_000;
 
 /// One error.
@@ -36,7 +37,7 @@ pub struct Slot {
     count: AtomicU64,
     first_ns: AtomicU64,
     last_ns: AtomicU64,
-    /// Bytes of the key, and in the upper half of the words, both in `text`.
+    /// The byte lengths of the key (low half) and of the message (high half). Both are stored in `text`.
     lens: AtomicU64,
     text: [AtomicU64; SLOT_WORDS - HEAD_WORDS],
 }
@@ -46,25 +47,25 @@ const _: () = assert!(size_of::<Slot>() == SLOT_WORDS * 8);
 /// An error as it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Noted {
-    /// What it is, without what varies.
+    /// The kind of error, without the details that vary.
     pub key: String,
-    /// Its newest words.
+    /// Its latest text.
     pub text: String,
-    /// How often it came.
+    /// How often it occurred.
     pub count: u64,
-    /// When first (wall clock, ns).
+    /// When it first occurred (wall clock, ns).
     pub first_ns: u64,
-    /// When last (wall clock, ns).
+    /// When it last occurred (wall clock, ns).
     pub last_ns: u64,
 }
 
-/// A slot that is being written, and stays so: its writer died at it.
+/// A slot whose writer died in the middle of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an error was being written when the server died")]
 pub struct Torn;
 
 impl Slot {
-    /// Writes all of it; by its one writer.
+    /// Writes the whole slot. Only the single writer may call this.
     fn write(&self, noted: &Noted) {
         let key = &noted.key.as_bytes()[..noted.key.len().min(TEXT_MAX / 2)];
         let text = cut(&noted.text, TEXT_MAX - key.len());
@@ -89,7 +90,7 @@ impl Slot {
         self.version.store(version.wrapping_add(2), Ordering::Release);
     }
 
-    /// The error in it, whole, if any.
+    /// Reads a consistent copy of the slot's error, if it has one.
     ///
     /// # Errors
     /// [`Torn`] if it is being written at every try.
@@ -115,7 +116,7 @@ impl Slot {
     }
 }
 
-/// Lengths are of another process, and trusted as little as anything else in the file.
+/// The lengths come from another process and, like everything in the file, are not trusted.
 fn noted(count: u64, first_ns: u64, last_ns: u64, lens: u64, text: &[u8]) -> Noted {
     let len = |bits: u64| usize::try_from(bits & 0xFFFF_FFFF).unwrap_or(0).min(TEXT_MAX);
     let key_len = len(lens);
@@ -125,7 +126,7 @@ fn noted(count: u64, first_ns: u64, last_ns: u64, lens: u64, text: &[u8]) -> Not
     Noted { key: words(0..key_len), text: words(key_len..end), count, first_ns, last_ns }
 }
 
-/// The beginning of a text, at most so many bytes, cut between characters.
+/// Truncates a text to at most `most` bytes, at a character boundary.
 fn cut(text: &str, most: usize) -> &str {
     let end = (0..=most.min(text.len())).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
     &text[..end]
@@ -138,7 +139,7 @@ pub struct Errors {
     pub(super) slots: [Slot; SLOTS],
 }
 
-/// Why the process ended, if it ended by a panic: written by whichever thread it was.
+/// The reason for a panic that ended the process, written by the panicking thread.
 #[derive(Debug)]
 #[repr(C, align(128))]
 pub struct LastWords {
@@ -165,7 +166,7 @@ unsafe impl Block for LastWords {
 #[derive(Debug)]
 pub struct ErrorLog {
     table: Owner<Errors>,
-    /// What stands in the slots, so that nothing is read back from memory that others could reach.
+    /// A private copy of the slots, so that nothing is read back from memory that other processes can reach.
     kept: Vec<Noted>,
     forgotten: u64,
 }
@@ -177,7 +178,8 @@ impl ErrorLog {
         Self { table, kept: Vec::with_capacity(SLOTS), forgotten: 0 }
     }
 
-    /// Notes an error at `now_ns` (wall clock): `key` says what it is, without what varies; `text` all of it.
+    /// Records an error at `now_ns` (wall clock). `key` is its kind, without varying details; `text` is the full
+    /// message.
     pub fn note(&mut self, key: &str, text: &str, now_ns: u64) {
         let at = if let Some(at) = self.kept.iter().position(|kept| kept.key == key) {
             let kept = &mut self.kept[at];
@@ -200,7 +202,7 @@ impl ErrorLog {
         self.table.slots[at].write(&self.kept[at]);
     }
 
-    /// Errors that had to make room.
+    /// The number of errors evicted to make room.
     #[must_use]
     pub const fn forgotten(&self) -> u64 {
         self.forgotten
@@ -265,7 +267,7 @@ mod tests {
         assert!(text.len() >= TEXT_MAX - 2 && text.chars().all(|letter| letter == 'é'), "{}", text.len());
     }
 
-    /// One thread writes errors whose parts all say the same number, another reads: whatever it gets is of one write.
+    /// One thread writes errors whose fields all hold the same number. The reading thread must never see a mix.
     #[test]
     fn a_reader_never_sees_half_of_a_write() {
         let slot = Slot {
@@ -288,7 +290,7 @@ mod tests {
             scope.spawn(|| (1..=writes).for_each(|number| slot.write(&of(number))));
             let (mut seen, mut last) = (0_u64, 0);
             while last < writes {
-                // Torn: the writer was quicker than every try; that is told, not hidden.
+                // `Torn` means that the writer interfered with every attempt. That is reported, so it is no failure.
                 let Ok(Some(noted)) = slot.read() else { continue };
                 assert_eq!(noted, of(noted.count));
                 assert!(noted.count >= last);

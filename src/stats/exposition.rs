@@ -4,10 +4,10 @@
 //! new one needs no line here.
 //! **Names** follow Prometheus' conventions: `ordain_`, the metric, its base unit (seconds, bytes, ratio), and `_total` for what
 //! only grows. Every series has the label `server`; elements have `peer`, `reason`, `cause` or `ingress`.
-//! **Invariants**: what is not known is left out, never invented. Bucket bounds are bounds of the server's own buckets, so
-//! every count is exact.
-//! **Left out**: rates and percentiles of the last second, which Prometheus computes itself; words and times that are no
-//! figures. **Not here**: HTTP (`server::scrape`).
+//! **Invariants**: unknown values are omitted. Bucket bounds are bounds of the server's own buckets, so every count is
+//! exact.
+//! **Left out**: rates and percentiles of the last second, which Prometheus computes itself; names and times that are
+//! not measurements. **Not here**: HTTP (`server::scrape`).
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
@@ -18,10 +18,10 @@ use super::directory::MetricEntry;
 use super::metrics::State;
 use super::read::{Read, ReadBlock, Snapshot};
 
-/// The type that HTTP names.
+/// The HTTP content type.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Gauges and counters that say nothing as a figure, or that [`derived`] tells better.
+/// Gauges and counters that are meaningless as numbers, or that [`derived`] presents better.
 const LEFT_OUT: &[&str] = &[
     "state",
     "instance",
@@ -50,22 +50,22 @@ const LEFT_OUT: &[&str] = &[
     "written_ns",
     "written_local_ns",
 ];
-/// What the file calls by the letter D, which Prometheus' own tool takes for days.
+/// New names for metrics named after D, which Prometheus' own tool mistakes for days.
 const SPELT_OUT: &[(&str, &str)] = &[
     ("d_ns", "silence_bound_ns"),
     ("d_hops_ns", "silence_bound_hops_ns"),
     ("own_d_ns", "worst_delay_ns"),
     ("over_d", "over_silence_bound"),
 ];
-/// Gauges in the file that only grow as long as an instance lives. Who catches up after a start has no such series: it would
-/// begin at zero, and what was ordered long ago would look as if it came now.
+/// Gauges that only grow within an instance. A server that is catching up omits them: they would start at zero, and old
+/// entries would look like new ones.
 const GROWING: &[&str] = &["ordered"];
 /// Values in two's complement.
 const SIGNED: &[&str] = &["clock_drift_ppb", "clock_offset_ns"];
-/// Peers not heard for so long, or that have not heard this server for so long, do not count for a majority.
+/// A peer does not count for a majority if either side has not heard the other for this long.
 const IN_TOUCH_S: f64 = 1.0;
 
-/// All series of one name, which must stand together.
+/// All series of one name, which must be output together.
 struct Family {
     name: String,
     kind: &'static str,
@@ -95,7 +95,7 @@ pub fn page(read: &Snapshot) -> String {
             }
         }
     }
-    // What is not known has no series, and so no place here.
+    // Skip families without a series, whose values are unknown.
     page.families.iter().filter(|family| !family.series.is_empty()).fold(
         String::new(),
         |mut text, Family { name, kind, help, series }| {
@@ -112,7 +112,7 @@ fn is_left_out(block: &ReadBlock, entry: &MetricEntry) -> bool {
     block.name == "dial" || name.ends_with("_per_s") || name.starts_with("recent_") || LEFT_OUT.contains(&name)
 }
 
-/// A help that goes on from the one before it ("... of them,") is made whole.
+/// Completes a help text that continues the previous one ("... of them,").
 fn help(entry: &MetricEntry, lead: &mut String) -> String {
     match entry.help.strip_prefix("...") {
         Some(rest) if !lead.is_empty() => format!("{}; {}", lead.trim_end_matches('.'), rest.trim()),
@@ -123,7 +123,7 @@ fn help(entry: &MetricEntry, lead: &mut String) -> String {
     }
 }
 
-/// A unit's name in Prometheus, and how many of the file's units it has.
+/// A unit's base unit in Prometheus, and the divisor that converts to it.
 fn base_unit(unit: &str) -> Option<(&'static str, f64)> {
     match unit {
         "ns" => Some(("seconds", 1e9)),
@@ -167,7 +167,7 @@ fn metric_of(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
         let labels = format!("server=\"{server}\"{which}{element}");
         let series = &mut page.families[family].series;
         if let Some(times) = metric.distribution(at) {
-            // Of peers that there are not, nothing ever comes.
+            // Skip the empty histograms of peers that do not exist.
             if entry.elements.is_empty() || times.count() > 0 {
                 histogram(&name, &labels, &times, series);
             }
@@ -181,7 +181,7 @@ fn metric_of(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
     }
 }
 
-/// What the elements of a metric tell apart.
+/// The name of the label that distinguishes a metric's elements.
 fn element_label(entry: &MetricEntry) -> &'static str {
     let is_number = entry.elements.iter().all(|element| element.parse::<u8>().is_ok());
     match entry.name.as_str() {
@@ -240,7 +240,7 @@ impl Page {
     }
 }
 
-/// What follows from several figures, or is no number in the file.
+/// Adds the series that are derived from several metrics, or that are not numbers in the file.
 fn derived(read: &Snapshot, page: &mut Page) {
     let order = |name: &str| read.block("order").and_then(|order| order.value(name));
     let word = |name: &str| read.labels.get(name).and_then(Value::as_str).unwrap_or_default().replace(['"', '\\'], "");
@@ -262,7 +262,7 @@ fn derived(read: &Snapshot, page: &mut Page) {
         let is_it = f64::from(u8::from(state == Some(known.number())));
         page.gauge(
             "ordain_state",
-            "1 for what the server is, 0 for what it is not.",
+            "1 for the server's current state, 0 for the other states.",
             &format!(",state=\"{}\"", known.name()),
             is_it,
         );
@@ -274,13 +274,13 @@ fn derived(read: &Snapshot, page: &mut Page) {
         let label = format!(",principal=\"{}\"", share.principal);
         let help = "Requests under way of the principals that ask most.";
         page.gauge("ordain_principal_under_way", help, &label, real(share.under_way));
-        let help = "How many requests of the window are for each principal that asks much.";
+        let help = "The busiest principals' shares of the flow control window, in requests.";
         page.gauge("ordain_principal_window", help, &label, real(share.part));
     }
     in_touch(read, page);
 }
 
-/// Whom a server is in touch with, and whether they are enough to order.
+/// Adds the series that say which peers the server is in touch with, and whether they are enough to order.
 fn in_touch(read: &Snapshot, page: &mut Page) {
     let house = |name: &str| read.block("house").and_then(|house| house.value(name)).unwrap_or(0);
     let state = read.block("order").and_then(|order| order.value("state"));
@@ -385,7 +385,7 @@ mod tests {
         assert!(!text.contains("clock_error"), "what is not known is left out");
     }
 
-    /// Else its first scrape as a member would look as if all that was ordered before had come since.
+    /// Otherwise its first scrape as a member would make all earlier entries look new.
     #[test]
     fn a_server_that_catches_up_counts_no_order_numbers() {
         let text = page_of(State::Learner);

@@ -1,17 +1,18 @@
 #![expect(unsafe_code, reason = "typed views of mapped memory")]
-//! The writing side: plans a file of blocks, makes it, hands each block to its one owner, copies what they count into it.
+//! Writes a stats file: plans its blocks, creates it, gives each block to one owner, and copies their metrics into it.
 //!
-//! **Why owners do not write the mapped file itself.** A store to a page that the kernel is just writing back to a disk waits
-//! for the file system: for microseconds, or as long as the disk hangs (statistics mapped from a disk have stopped Java
-//! virtual machines for seconds: Jones, "The four month bug", 2015). So the blocks of threads that must not wait lie in plain
-//! memory ([`Stats::owner`]); the one thread that may wait writes its own into the file ([`Stats::direct`]) and copies the
-//! others' there, word by word, when it looks ([`Mirror::copy`]). A killed server's figures are as old as that look.
+//! **Why owners do not write the mapped file.** A store to a page under writeback waits for the file system, for
+//! microseconds or for as long as the disk hangs. (Mapped statistics have stopped Java virtual machines for seconds:
+//! Jones, "The four month bug", 2015.) So threads that must not block keep their blocks in plain memory
+//! ([`Stats::owner`]). The one thread that may block writes its own directly to the file ([`Stats::direct`]) and
+//! periodically copies the others, word by word ([`Mirror::copy`]). A killed server's metrics date from the last copy.
 //!
-//! **Why made beside and renamed.** Whoever reads the old file keeps it, whole and dead; whoever opens the path anew gets the
-//! new one, whole: nobody ever sees a file half made. **Why filled with zeros first.** So that the disk has given all of it
-//! before the first store: a store for which there is no room would be a bus error (`guard` catches what is left).
-//! **Invariants**: only the words that changed are stored. A [`BlockSlot`] is turned into one [`Owner`] at most, so that every cell has one writer. Before
-//! [`Stats::publish`] nobody finds the file; a start that fails leaves none.
+//! **Why the file is created under another name and renamed.** A reader of the old file keeps it intact, and a new
+//! reader gets the complete new one, so nobody sees a partial file. **Why it is filled with zeros first.** That
+//! allocates all disk space before the first store; a store without disk space would be a bus error (`guard` catches
+//! the remaining cases).
+//! **Invariants**: only changed words are stored. A [`BlockSlot`] yields at most one [`Owner`], so every cell has one
+//! writer. Readers cannot find the file before [`Stats::publish`]; a failed start leaves no file.
 //! **Limits**: labels have [`super::LABELS_MAX`] bytes.
 //! **Not here**: what is in the blocks (`metrics`), reading (`read`).
 use core::cell::Cell as OneThread;
@@ -39,7 +40,7 @@ pub enum FileError {
     /// The directory cannot be made.
     #[error("{path}: cannot make this directory for the stats file: {cause}; set `state_dir` to a place this user may write to", path = path.display())]
     Directory {
-        /// Which.
+        /// The directory.
         path: PathBuf,
         /// The system's answer.
         #[source]
@@ -48,16 +49,16 @@ pub enum FileError {
     /// The file cannot be made.
     #[error("{path}: cannot make the stats file: {cause}; make room or give access, or set `state_dir` to another place", path = path.display())]
     Make {
-        /// Which.
+        /// The file.
         path: PathBuf,
         /// The system's answer.
         #[source]
         cause: io::Error,
     },
     /// `/proc` does not say which process this is.
-    #[error("/proc: {0}: the stats file names its process by it; mount /proc")]
+    #[error("/proc: {0}: the stats file needs it to identify its process; mount /proc")]
     Process(#[source] io::Error),
-    /// The memory of one that is not a file.
+    /// The memory for blocks outside the file cannot be allocated.
     #[error("memory for {bytes} bytes of figures: {cause}")]
     Memory {
         /// How much.
@@ -87,23 +88,23 @@ impl FileError {
     }
 }
 
-/// Whether there was no room on a disk, or none left for this user.
+/// Whether an error means that the disk is full or the user's quota is exceeded.
 #[must_use]
 pub fn is_full(cause: &io::Error) -> bool {
     matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Mapped memory, of a file or of nobody else.
+/// A memory mapping, either of a file or anonymous.
 #[derive(Debug)]
 pub(super) struct Region {
-    // Before the mapping it watches, so that it is dropped before.
+    // Declared before the mapping it watches, so that it is dropped first.
     watch: Option<Watch>,
     map: MmapRaw,
 }
 
 impl Region {
     fn of_file(file: &File, len: usize) -> io::Result<Self> {
-        // Populated: no page is looked up for the first time by a thread that has better things to do.
+        // Populate the mapping now, so that no busy thread takes a page fault later.
         let map = MmapOptions::new().len(len).populate().map_raw(file)?;
         Ok(Self::watched(map))
     }
@@ -127,7 +128,7 @@ impl Region {
         self.watch.as_ref().is_some_and(Watch::is_hit)
     }
 
-    /// The block at an offset. `None` if it does not lie there whole, or not on its boundary.
+    /// The block at an offset; `None` if it is out of bounds or misaligned.
     pub(super) fn block<B: Block>(&self, at: usize) -> Option<&B> {
         let end = at.checked_add(size_of::<B>())?;
         if !at.is_multiple_of(align_of::<B>()) || end > self.map.len() {
@@ -140,7 +141,7 @@ impl Region {
         Some(unsafe { &*start.cast::<B>() })
     }
 
-    /// The words of `len` bytes from an offset on; none if they do not lie there whole, or not on a word.
+    /// The words in `len` bytes from an offset; empty if they are out of bounds or misaligned.
     fn words(&self, at: usize, len: usize) -> &[Word] {
         let inside = at.checked_add(len).is_some_and(|end| end <= self.map.len());
         if !inside || !at.is_multiple_of(align_of::<Word>()) {
@@ -171,7 +172,7 @@ unsafe impl Block for Word {
     const METRICS: &'static [Metric] = &[];
 }
 
-/// Where a block will lie: to be turned into its owner, once.
+/// The planned position of a block. It can be turned into an owner once.
 #[derive(Debug)]
 pub struct BlockSlot<B> {
     at: usize,
@@ -203,19 +204,19 @@ impl Builder {
         (front + self.len).next_multiple_of(PAGE)
     }
 
-    /// Memory that the file takes with what its owners write: the page cache's and this process's.
+    /// Total memory: the file in the page cache, plus the owners' blocks in this process.
     #[must_use]
     pub fn memory(&self) -> usize {
         self.bytes() + self.len.next_multiple_of(PAGE)
     }
 
-    /// Bytes before the blocks, and the directory that says where those are.
+    /// The length of the front before the blocks, and the encoded directory.
     fn front(&self) -> (usize, Vec<u8>) {
         let with_front = |front: usize| {
             let blocks = self.blocks.iter().map(|block| BlockEntry { at: block.at + front, ..block.clone() }).collect();
             Directory { blocks, ..self.directory.clone() }.encode()
         };
-        // Offsets have more digits behind a front: as many as it takes for the front to be long enough for itself.
+        // A longer front gives the offsets in its directory more digits, so repeat until it is long enough.
         let mut front = PAGE;
         loop {
             let text = with_front(front);
@@ -227,7 +228,7 @@ impl Builder {
         }
     }
 
-    /// Memory of this process alone: where a disk has no room, for cores that belong to no server, and for tests.
+    /// Keeps the blocks in private memory: for a full disk, for workers that belong to no server, and for tests.
     ///
     /// # Errors
     /// [`FileError::Memory`].
@@ -242,8 +243,8 @@ impl Builder {
         Region::in_memory(self.len).map_err(|cause| FileError::Memory { bytes: self.len, cause })
     }
 
-    /// Makes the file in `dir` under a name that nobody looks for, all zeros, and maps it; `started_ns` is now by the wall
-    /// clock. [`Stats::publish`] gives it its name.
+    /// Creates a zero-filled file in `dir` under a temporary name, and maps it. `started_ns` is the current wall clock
+    /// time. [`Stats::publish`] gives the file its final name.
     ///
     /// # Errors
     /// [`FileError`].
@@ -254,7 +255,7 @@ impl Builder {
         let path = dir.join(name);
         let hidden = dir.join(format!("{name}.new"));
         let fail = |cause| FileError::Make { path: hidden.clone(), cause };
-        // What an earlier start left that was killed on the way.
+        // Remove the leftover of an earlier start that was killed.
         match fs::remove_file(&hidden) {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => return Err(fail(cause)),
             _ => {}
@@ -270,7 +271,7 @@ impl Builder {
     }
 }
 
-/// A file in the making; removed unless it was published.
+/// A file under construction. It is removed on drop unless it was published.
 #[derive(Debug)]
 struct Draft {
     hidden: PathBuf,
@@ -282,20 +283,20 @@ struct Draft {
 impl Drop for Draft {
     fn drop(&mut self) {
         if !self.published {
-            // Nobody is left to tell, and the next start removes it.
+            // An error cannot be reported here, and the next start removes the file.
             drop(fs::remove_file(&self.hidden));
         }
     }
 }
 
-/// Where owners count, and the file that it is copied to.
+/// The memory that the owners write, and the file that it is copied to.
 #[derive(Clone, Debug)]
 pub struct Mirror {
     live: Arc<Region>,
     file: Arc<Region>,
     /// Where the blocks begin in the file.
     front: usize,
-    /// What is copied: bytes of the blocks.
+    /// The byte ranges of the blocks to copy.
     ranges: Vec<Range<usize>>,
 }
 
@@ -318,7 +319,8 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// The block at a place of the same builder, for its one writer, who never waits: [`Mirror::copy`] takes it to the file.
+    /// The block at `place`, in memory, for a single writer that must not block. [`Mirror::copy`] copies it to the
+    /// file.
     ///
     /// # Panics
     /// If the place is another builder's.
@@ -329,7 +331,7 @@ impl Stats {
         Owner::at(&self.mirror.live, place.at)
     }
 
-    /// The block at a place of the same builder, in the file itself: for a writer who may wait for a disk.
+    /// The block at `place`, directly in the file, for a writer that may block on the disk.
     ///
     /// # Panics
     /// If the place is another builder's.
@@ -339,14 +341,14 @@ impl Stats {
         Owner::at(&self.mirror.file, self.mirror.front + place.at)
     }
 
-    /// What copies the owners' blocks into the file, once all have been handed out.
+    /// The mirror that copies the owners' blocks into the file. Use it after all blocks have been handed out.
     #[must_use]
     pub fn mirror(&self) -> &Mirror {
         &self.mirror
     }
 
-    /// Gives the file its name, in place of the one an earlier life left there. `labels` is a JSON object of words that do
-    /// not change: what is longer than [`super::LABELS_MAX`] is left out.
+    /// Gives the file its final name, replacing the previous incarnation's file. `labels` is a JSON object of constant
+    /// values; it is omitted if it is longer than [`super::LABELS_MAX`].
     ///
     /// # Errors
     /// [`FileError::Make`].
@@ -362,7 +364,7 @@ impl Stats {
         let bytes = header.encode(directory, &labels);
         let mode = Permissions::from_mode(0o444);
         let written = draft.file.write_all_at(&bytes, 0).and_then(|()| draft.file.set_permissions(mode));
-        // Not to be written by anybody by accident: the server has it open already.
+        // The read-only mode prevents accidental writes. The server already has the file open.
         let named = written.and_then(|()| fs::rename(&draft.hidden, &draft.path));
         named.map_err(|cause| FileError::Make { path: draft.path.clone(), cause })?;
         draft.published = true;
@@ -382,7 +384,7 @@ impl Stats {
     }
 }
 
-/// A block, to be looked at by any thread while its owner writes it.
+/// A view of a block, which any thread may read while its owner writes it.
 #[derive(Debug)]
 pub struct View<B> {
     block: NonNull<B>,
@@ -401,7 +403,7 @@ impl<B> Clone for View<B> {
 }
 
 impl<B: Block> View<B> {
-    /// What `look` finds in it.
+    /// Calls `look` on the block and returns the result.
     pub fn look<T>(&self, look: impl FnOnce(&B) -> T) -> T {
         look(self.block())
     }
@@ -412,7 +414,7 @@ impl<B: Block> View<B> {
         self.block()
     }
 
-    /// Every counter and gauge of it: how it was declared, which element, its value.
+    /// Every counter and gauge of the block, as (declaration, element name, value).
     pub fn scalars(&self) -> impl Iterator<Item = (&'static Metric, Option<&'static str>, u64)> + '_ {
         let start = self.block.as_ptr().addr() - self.region.map.as_ptr().addr();
         B::METRICS.iter().filter(|metric| metric.kind != Kind::Histogram).flat_map(move |metric| {
@@ -424,7 +426,7 @@ impl<B: Block> View<B> {
         })
     }
 
-    /// One word of it, to be looked at apart from the rest; none if it has no such element, or that is a histogram.
+    /// A view of one word of the block; `None` if there is no such element or the metric is a histogram.
     #[must_use]
     pub fn glimpse(&self, metric: &Metric, element: usize) -> Option<Glimpse> {
         if metric.kind == Kind::Histogram || element >= metric.elements.len().max(1) {
@@ -441,7 +443,7 @@ impl<B: Block> View<B> {
     }
 }
 
-/// One word of a block, to be looked at by any thread while its owner writes it.
+/// A view of one word of a block, which any thread may read while its owner writes it.
 #[derive(Clone, Debug)]
 pub struct Glimpse {
     region: Arc<Region>,
@@ -486,13 +488,13 @@ impl<B: Block> Owner<B> {
         Self { view: View { block: NonNull::from(block), region: Arc::clone(region) }, one_thread: PhantomData }
     }
 
-    /// For others to look at it.
+    /// A view of the block for other threads.
     #[must_use]
     pub fn view(&self) -> View<B> {
         self.view.clone()
     }
 
-    /// A block of this process alone: for what belongs to no server.
+    /// A block in private memory, for code that belongs to no server.
     ///
     /// # Panics
     /// If there is no memory for it.

@@ -1,11 +1,11 @@
 #![expect(unsafe_code, reason = "a signal handler that gives a page of memory where a file has lost it")]
 //! A mapped file that somebody truncates must not end the process that uses it.
 //!
-//! **Why.** The kernel answers an access beyond the end of a mapped file with SIGBUS, which ends the process; so does a write
-//! for which a disk has no room left. An appliance must not die of its statistics. Here the page is replaced by empty memory
-//! and the access goes on; the owner of the mapping can tell ([`Watch::is_hit`]), and says so.
-//! **Invariants**: the handler uses only atomics, `mmap` and `sigaction`, which may be called from one. A SIGBUS elsewhere
-//! goes to whoever had it before.
+//! **Why.** An access beyond the end of a mapped file raises SIGBUS, which ends the process; so does a write when the
+//! disk is full. Statistics must not kill a server. This handler replaces the page with empty memory and lets the
+//! access continue. The mapping's owner can detect that ([`Watch::is_hit`]) and reports it.
+//! **Invariants**: the handler uses only atomics, `mmap` and `sigaction`, which are safe in a signal handler. A SIGBUS
+//! at any other address goes to the previous handler.
 //! **Limits**: [`WATCHED_MAX`] mappings at a time; more are used unwatched.
 //! **Not here**: the mappings themselves (`file`, `read`).
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -32,7 +32,7 @@ static RANGES: [Range; WATCHED_MAX] = [const {
     }
 }; WATCHED_MAX];
 
-/// Who had SIGBUS before.
+/// The previous action for SIGBUS.
 static BEFORE: OnceLock<libc::sigaction> = OnceLock::new();
 
 /// A watched mapping; it must be dropped before the mapping is.
@@ -56,7 +56,7 @@ impl Watch {
         Self(free)
     }
 
-    /// Whether a page was replaced: what is read there is not the file's.
+    /// Whether a page was replaced, so that it no longer shows the file's contents.
     pub(super) fn is_hit(&self) -> bool {
         let range = self.0.and_then(|at| RANGES.get(at));
         // Relaxed: set by the handler on the thread that touched the page; others learn of it some time later.
@@ -83,14 +83,14 @@ fn install() {
         if unsafe { libc::sigaction(libc::SIGBUS, ptr::null(), &raw mut before) } != 0 {
             return;
         }
-        // Before the handler, which looks at it.
+        // Set this before installing the handler, which reads it.
         let _first_time = BEFORE.set(before);
         let mut action = before;
         let handler: extern "C" fn(libc::c_int, *mut libc::siginfo_t, *mut libc::c_void) = on_bus_error;
         action.sa_sigaction = handler as *const () as libc::sighandler_t;
         // On the alternate stack: std gives its threads one, and a bus error may come on an exhausted stack.
         action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
-        // SAFETY: the handler is one, and does only what a handler may. If it is refused, all stays as it was.
+        // SAFETY: the handler has the right signature and is signal-safe. If the call fails, nothing changes.
         unsafe { libc::sigaction(libc::SIGBUS, &raw const action, ptr::null_mut()) };
     });
 }
@@ -98,7 +98,7 @@ fn install() {
 extern "C" fn on_bus_error(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
     // SAFETY: the kernel gives a handler with SA_SIGINFO a valid `siginfo_t`.
     let info = unsafe { &*info };
-    // SAFETY: of a SIGBUS it has an address.
+    // SAFETY: the `siginfo_t` of a SIGBUS has an address.
     let address = unsafe { info.si_addr() }.addr();
     for range in &RANGES {
         // Acquire: pairs with the Release store in `Watch::new`; Relaxed: ordered by it.
@@ -110,9 +110,9 @@ extern "C" fn on_bus_error(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut l
             return;
         }
     }
-    // Nobody's: the access is made again under the former action.
+    // Not a watched address: restore the previous action, under which the access is repeated.
     if let Some(before) = BEFORE.get() {
-        // SAFETY: it is what `sigaction` gave.
+        // SAFETY: `before` was returned by `sigaction`.
         unsafe { libc::sigaction(libc::SIGBUS, before, ptr::null_mut()) };
     }
 }

@@ -1,14 +1,14 @@
 //! Every metric of a server, declared once: its block, name, kind, unit, help.
 //!
-//! From the table at the end follow the memory that its owner writes, the directory of the file ([`super::read`] finds
-//! metrics by it alone), the names in `ordain status --json`, and this documentation.
+//! The table at the end generates the memory layout that each owner writes, the file's directory (all that
+//! [`super::read`] needs to find metrics), the names in `ordain status --json`, and this documentation.
 //!
 //! **Why blocks.** A block belongs to one thread, which alone writes it, and begins on cache lines of its own: no two
 //! threads ever write the same line.
-//! **Invariants**: a name never changes its meaning; what is added comes beside it. The list of an array's elements is
-//! part of the declaration. A unit stands in the name where the value has one.
+//! **Invariants**: a name never changes its meaning; new meanings get new names. The list of an array's elements is
+//! part of the declaration. A name includes its unit, if it has one.
 //! **Limits**: [`INGRESS_ELEMENTS`] ingresses and as many servers as a cluster can have.
-//! **Not here**: who counts what when (the roles).
+//! **Not here**: the counting itself (the roles).
 use super::cells::{Cell, Counter, Gauge, Histogram, Kind, Scalar};
 use crate::protocol::machine::counters::{CAUSES, Counters, REFUSALS, with_counters};
 use crate::types::SERVERS_MAX;
@@ -20,42 +20,42 @@ use crate::wire::snapshot::LIMITS;
 pub struct Metric {
     /// Its name in its block.
     pub name: &'static str,
-    /// What it is.
+    /// Its kind.
     pub kind: Kind,
     /// Its unit; empty for plain counts.
     pub unit: &'static str,
-    /// What it tells; lines, each with a space before it.
+    /// Its help text: lines, each with a leading space.
     pub help: &'static [&'static str],
     /// Where it begins, in bytes from its block.
     pub at: usize,
-    /// The names of its elements; empty for a metric of one.
+    /// The names of its elements; empty for a single value.
     pub elements: &'static [&'static str],
 }
 
 /// Memory of one owner: cells, and nothing else.
 ///
 /// # Safety
-/// A `repr(C)` struct made of cells alone, so that any bits are valid and zero is its beginning; `METRICS` lists them all,
-/// each where it lies.
+/// The type must be a `repr(C)` struct of cells only, so that any bits are valid and zero is its initial state.
+/// `METRICS` must list every cell with its offset.
 #[expect(unsafe_code, reason = "what may be laid over shared memory is a promise")]
 pub unsafe trait Block: Sync + 'static {
     /// The block's name.
     const NAME: &'static str;
-    /// What is in it.
+    /// The block's metrics.
     const METRICS: &'static [Metric];
 }
 
 /// Blocks begin at multiples of this: two cache lines, since processors fetch them in pairs.
 pub const BLOCK_ALIGN: usize = 128;
 
-/// Ingress roles that `order` keeps figures of.
+/// Maximum number of ingress roles for which `order` keeps metrics.
 pub const INGRESS_ELEMENTS: usize = 8;
 
 /// Names of server places, as people count them.
 const SERVERS: [&str; SERVERS_MAX] = ["1", "2", "3", "4", "5", "6", "7"];
-/// What is told of the times of a second: so many of all took at most as long.
+/// The quantiles that are reported for the latencies of the last second.
 pub const QUANTILES: [&str; 4] = ["p50", "p99", "p999", "max"];
-/// Principals that are told with their shares.
+/// Number of principals whose shares are reported.
 pub const SHARES: usize = 8;
 /// Words of 8 bytes that a principal's name takes.
 pub const NAME_WORDS: usize = 4;
@@ -81,7 +81,7 @@ pub const CHANGEABLE: [&str; LIMITS + 2] = [
     "clock.drift_ppm",
 ];
 
-/// The words of drops, by index.
+/// The names of drop reasons, by index.
 const DROPS: [&str; DropReason::COUNT] = {
     let mut names = [""; DropReason::COUNT];
     let mut at = 0;
@@ -92,7 +92,7 @@ const DROPS: [&str; DropReason::COUNT] = {
     names
 };
 
-/// What a server is, as far as it knows itself: the gauge `state`.
+/// A server's state, as far as it knows: the gauge `state`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u64)]
 pub enum State {
@@ -103,9 +103,9 @@ pub enum State {
     Member = 1,
     /// It finishes what it holds and admits nothing.
     Draining = 2,
-    /// An instance lives in which this process has no place yet: it was started anew, and catches up.
+    /// The server was restarted and is catching up with a running instance in which it has no place yet.
     Learner = 3,
-    /// The memory of its instance is lost, or another instance lives: an operator decides.
+    /// The state of its instance is lost, or another instance is running. An operator must decide.
     Lost = 4,
     /// A member in the middle of a change of configuration: it acknowledges nothing until the next one is entered.
     Fenced = 5,
@@ -121,7 +121,7 @@ impl State {
         self as u64
     }
 
-    /// Whether a server in the state of this number gives order numbers as they come to be: not if it catches up, say.
+    /// Whether a server in this state assigns order numbers in real time, unlike one that is catching up.
     #[must_use]
     pub const fn takes_part(state: u64) -> bool {
         state == Self::Member.number() || state == Self::Fenced.number() || state == Self::Draining.number()
@@ -149,7 +149,7 @@ pub enum Ended {
     Drained = 1,
     /// It left requests unanswered.
     Cut = 2,
-    /// A core ended by itself.
+    /// A worker thread ended unexpectedly.
     Died = 3,
 }
 
@@ -157,7 +157,7 @@ impl Ended {
     /// All of them.
     pub const ALL: [Self; 3] = [Self::Drained, Self::Cut, Self::Died];
 
-    /// The number in the file; 0 is: it did not say.
+    /// The number in the file, where 0 means that no end was recorded.
     #[must_use]
     pub const fn number(self) -> u64 {
         self as u64
@@ -174,8 +174,8 @@ impl Ended {
     }
 }
 
-/// Declares the blocks; see the table. `as Name` also makes plain values of the first list, for an owner that counts in
-/// private and publishes now and then.
+/// Declares the blocks; see the table. `as Name` also generates a struct of plain values for the first list, for an
+/// owner that counts privately and publishes periodically.
 macro_rules! blocks {
     ($(
         $(#[doc = $about:literal])+
@@ -235,13 +235,13 @@ macro_rules! blocks {
                 [$((stringify!($metric), self.$metric)),*].into_iter()
             }
 
-            /// Two of them as one: counters added, of gauges the greater.
+            /// Merges two sets of values: adds counters and takes the maximum of gauges.
             #[must_use]
             pub fn plus(&self, other: &Self) -> Self {
                 Self { $($metric: <$cell as Scalar>::merge(self.$metric, other.$metric)),* }
             }
 
-            /// Puts them where readers see them: each exact, not the moment of all of them.
+            /// Publishes the values. Readers see each one exactly, but not all at the same instant.
             #[inline]
             pub fn publish(&self, block: &$block) {
                 $(block.$metric.put(self.$metric);)*
@@ -257,25 +257,25 @@ macro_rules! blocks {
 }
 
 blocks! {
-    /// A core: a thread that polls roles.
+    /// A worker: a thread that polls roles.
     WorkerFigures("core") {
         /// Turns of the loop.
         turns: Counter, "";
-        /// ... of them, those that found work: the others are idle ones.
+        /// Turns that found work.
         busy_turns: Counter, "";
-        /// ... of them, those under pressure: more had come in than a turn takes, or something found no room to leave.
+        /// Busy turns under pressure: there was more input than one turn takes, or a send was refused.
         pressed_turns: Counter, "";
         /// Time spent in busy turns.
         busy_ns: Counter, "ns";
-        /// ... of it, in turns under pressure.
+        /// Time spent in turns under pressure.
         pressed_ns: Counter, "ns";
-        /// Datagrams handed on and work reported by roles.
+        /// Datagrams passed to roles, plus the work that roles reported.
         work: Counter, "";
         /// Rounds of role turns.
         rounds: Counter, "";
-        /// Times it went to sleep, or tried to.
+        /// Times the worker went to sleep, or tried to.
         sleeps: Counter, "";
-        /// Sleeps asked for with a deadline already past by a role that then did nothing: such a role spins.
+        /// Sleeps for which an idle role gave a deadline in the past, which makes the worker spin.
         overdue: Counter, "";
         /// The longest busy turn, sleep not counted.
         longest_turn_ns: Gauge, "ns";
@@ -284,60 +284,60 @@ blocks! {
         turn_ns: Histogram, "ns";
     }
 
-    /// What a core moved through the kernel, and what went wrong.
+    /// A worker's network traffic and errors.
     Io("io") {
-        /// Datagrams handed on.
+        /// Datagrams received and passed to roles.
         received: Counter, "";
-        /// Their payload bytes.
+        /// Payload bytes of received datagrams.
         received_bytes: Counter, "bytes";
-        /// ... of them, those that came with others as one (GRO).
+        /// Received datagrams that arrived coalesced with others (GRO).
         merged: Counter, "";
         /// Datagrams queued for sending.
         sent: Counter, "";
-        /// Their payload bytes.
+        /// Payload bytes of datagrams queued for sending.
         sent_bytes: Counter, "bytes";
         /// Batches of several datagrams to one destination, each handed to the kernel as one (GSO).
         batches: Counter, "";
-        /// Datagrams in them.
+        /// Datagrams sent in batches.
         batched: Counter, "";
-        /// Batches that kernel or device could not cut, their datagrams lost; the socket sends singly from then on.
+        /// Batches lost because the kernel or device could not split them; such datagrams are sent singly for a while.
         batches_refused: Counter, "";
-        /// Sends refused for want of a buffer.
+        /// Sends refused because no buffer was free.
         send_refused: Counter, "";
-        /// Sends the kernel failed, for any of the reasons below or another.
+        /// Sends that failed in the kernel, for any reason.
         send_failed: Counter, "";
-        /// ... the other end has no such port (ECONNREFUSED).
+        /// Sends that failed because the other end has no such port (ECONNREFUSED).
         send_failed_refused: Counter, "";
-        /// ... the socket's send buffer was full (EAGAIN).
+        /// Sends that failed because the socket's send buffer was full (EAGAIN).
         send_failed_full: Counter, "";
-        /// ... the device's queue or the kernel's memory was full (ENOBUFS, ENOMEM).
+        /// Sends that failed because the device's queue or the kernel's memory was full (ENOBUFS, ENOMEM).
         send_failed_no_memory: Counter, "";
-        /// ... a local filter forbade it (EPERM, EACCES).
+        /// Sends that failed because a local filter forbade them (EPERM, EACCES).
         send_failed_forbidden: Counter, "";
-        /// ... longer than the path takes (EMSGSIZE).
+        /// Sends that failed because they were too long for the path (EMSGSIZE).
         send_failed_too_long: Counter, "";
-        /// ... no route, host or network (EHOSTUNREACH, ENETUNREACH, ENETDOWN, EADDRNOTAVAIL).
+        /// Sends that found no route, host or network (EHOSTUNREACH, ENETUNREACH, ENETDOWN, EADDRNOTAVAIL).
         send_failed_unreachable: Counter, "";
         /// Times a receive ended because its buffers had run out, and was armed again.
         no_buffers: Counter, "";
         /// Times a receive was armed again, for any reason.
         rearmed: Counter, "";
-        /// Receives that ended with an error other than want of buffers.
+        /// Receives that ended with an error other than a lack of buffers.
         receive_failed: Counter, "";
         /// Datagrams longer than the buffers, dropped.
         truncated: Counter, "";
-        /// Datagrams whose sender's address made no sense, dropped.
+        /// Datagrams dropped because the sender's address was invalid.
         malformed: Counter, "";
-        /// Datagrams the kernel dropped because the socket's queue was full (SO_RXQ_OVFL): as far as the datagrams that came
-        /// after tell. `house` asks the sockets.
+        /// Datagrams that the kernel dropped at a full socket queue, as reported by later datagrams (SO_RXQ_OVFL);
+        /// `house` asks the sockets directly.
         kernel_drops: Counter, "";
-        /// Datagrams handed on without a kernel receive stamp.
+        /// Datagrams received without a kernel time stamp.
         stamps_missing: Counter, "";
         /// System calls into the ring.
         enters: Counter, "";
-        /// ... of them, those that could sleep.
+        /// System calls into the ring that could sleep.
         waits: Counter, "";
-        /// Times the core's waker ended or prevented a sleep.
+        /// Times the worker's waker ended or prevented a sleep.
         rung: Counter, "";
     } as IoFigures
 }
@@ -347,35 +347,36 @@ with_counters! {
     blocks
     /// The role `order`: the protocol and the peer socket.
     Order("order") {
-        /// What this server is, as far as it knows itself: [`State`].
+        /// This server's state, as far as it knows: [`State`].
         state: Gauge, "";
-        /// The last order number given here.
+        /// The last order number that this server assigned.
         ordered: Gauge, "";
         /// The instance; 0 before genesis.
         instance: Gauge, "";
-        /// The configuration entered.
+        /// The epoch of the current configuration.
         epoch: Gauge, "";
         /// Turns completed, with or without work; the service manager's watchdog is fed by them.
         turns: Counter, "";
         /// 1 once this process is a member.
         member: Gauge, "";
-        /// A living instance in which this process has no place; 0: none heard of.
+        /// A running instance in which this process has no place; 0: none is known.
         not_named: Gauge, "";
         /// The instance this server belongs to and leaves only when told to; 0: none yet.
         remembered: Gauge, "";
-        /// Bit k: genesis waits for place k.
+        /// Bit k is set while genesis waits for place k.
         awaited: Gauge, "";
         /// 1 if nobody waits for this server, so that it may be stopped without holding up the others.
         safe_to_stop: Gauge, "";
-        /// 1 while it has finished and stays only because too few would remember the order without it; 2: the order ended with it.
+        /// 1 while this drained server stays only because the order would be lost without it; 2: the order ended with
+        /// it.
         needed: Gauge, "";
-        /// Own requests being ordered.
+        /// Requests of this server's clients that are being ordered.
         under_way: Gauge, "";
-        /// ... the most there ever were.
+        /// The highest number of requests of this server's clients being ordered at once.
         under_way_high: Gauge, "";
         /// Frames held without a gap, by server: the length of its stream.
         stream_frames: Gauge of SERVERS, "";
-        /// The promise of a stream, by server: nothing at or below it follows there.
+        /// Each stream's promise, by server: no entry at or below this time stamp will follow.
         stream_promise_ns: Gauge of SERVERS, "ns";
         /// Up to when this server knows the whole order, by cluster time: the least promise of all open streams; 0: none is open.
         known_until_ns: Gauge, "ns";
@@ -387,9 +388,9 @@ with_counters! {
         peer_unverified: Counter of SERVERS, "";
         /// Requests that waited in the ring from an ingress when it was last emptied.
         asked_depth: Gauge of INGRESSES, "";
-        /// ... the most there ever were.
+        /// The highest number of requests queued in the ring from an ingress.
         asked_high: Gauge of INGRESSES, "";
-        /// Most datagrams to peers that ever waited for the end of a turn.
+        /// The highest number of datagrams to peers queued for the end of a turn.
         out_high: Gauge, "";
         /// Datagrams to peers dropped because too many waited, or no buffer was free.
         peer_out_full: Counter, "";
@@ -407,128 +408,128 @@ with_counters! {
         queries: Counter, "";
         /// Queries and readers refused: too many follow already, the principal may not read that, or this server can not tell.
         query_refused: Counter, "";
-        /// Pages of records sent to those who follow.
+        /// Pages of records sent to followers.
         pages_followed: Counter, "";
-        /// Readers dropped because they had said nothing for seconds.
+        /// Followers dropped because they were silent for seconds.
         follower_silent: Counter, "";
         /// Answers dropped because the ring to ingress was full; the client asks again.
         answer_dropped: Counter, "";
-        /// Events that the log did not take in time.
+        /// Events dropped because the log did not read them in time.
         event_dropped: Counter, "";
-        /// The largest datagram that arrives, by server; of the server itself: the largest that is configured (`wire.payload`).
+        /// The largest datagram that reaches each server; for this server, the configured maximum (`wire.payload`).
         path_bytes: Gauge of SERVERS, "bytes";
-        /// D: how long a server's word is waited for at most.
+        /// D: the longest wait for a silent server.
         d_ns: Gauge, "ns";
-        /// ... of it, the two hops; 0: no delay is known, so D is the longest allowed.
+        /// The part of D for two network hops; 0: no delay is known, so D is at its maximum.
         d_hops_ns: Gauge, "ns";
-        /// ... the wait for an acknowledgement, which counts twice.
+        /// The wait for an acknowledgement (eta), which counts twice in D.
         eta_ns: Gauge, "ns";
-        /// ... the wait for what may be on its way.
+        /// The part of D for a frame that may still be on its way (omega).
         omega_ns: Gauge, "ns";
-        /// ... by how much a relay may be put off.
+        /// The part of D by which a relay may be delayed.
         relay_ns: Gauge, "ns";
-        /// The 99.99 % point of the worst link to here, as the headers state it; 0: unknown.
+        /// The 99.99th percentile of delay on the worst link to this server, as stated in headers; 0: unknown.
         own_d_ns: Gauge, "ns";
         /// By how much cluster time here and at any server heard may differ, added to D once.
         eps_ns: Gauge, "ns";
-        /// Cluster time: the server it is taken from, this one included; 0: it runs freely, or is not known.
+        /// The reference server for cluster time, possibly this one; 0: cluster time runs freely or is unknown.
         clock_reference: Gauge, "";
-        /// Why it is not trusted, by number; 0: it is.
+        /// The reason code for not trusting cluster time; 0: it is trusted.
         clock_distrust: Gauge, "";
-        /// Bound on its error here; all ones: none.
+        /// The error bound of cluster time at this server; all ones: none.
         clock_error_ns: Gauge, "ns";
-        /// How much faster than it this host's oscillator runs, in 1e-9; two's complement.
+        /// How much faster this host's oscillator runs than cluster time, in 1e-9; two's complement.
         clock_drift_ppb: Gauge, "ppb";
-        /// How far this host's wall clock is ahead of it; two's complement.
+        /// How far this host's wall clock is ahead of cluster time; two's complement.
         clock_offset_ns: Gauge, "ns";
         /// Cluster time, trusted or not; 0: not known.
         clock_cluster_ns: Gauge, "ns";
         /// 1 once cluster time was known here: no request is admitted before.
         clock_known: Gauge, "";
-        /// What dates the clock's datagrams: 1 the kernel when received, 2 when sent.
+        /// Flags for the clock's datagrams that the kernel time-stamps: 1 received ones, 2 sent ones.
         clock_stamps: Gauge, "";
-        /// The network device's part in that, by number; 6: it dates what is received.
+        /// The status code of the network device's time stamps; 6: they are used for received datagrams.
         clock_device: Gauge, "";
-        /// Its stamps that contradicted the kernel's.
+        /// Device time stamps that contradicted the kernel's.
         clock_device_refused: Counter, "";
-        /// By how much cluster time here and at another server can differ, by server; 0: one does not trust its own.
+        /// Maximum difference between cluster time here and at a peer, by server; 0: one of the two is not trusted.
         clock_pair_ns: Gauge of SERVERS, "ns";
-        /// Of a million questions to another server's clock of late, how many stayed unanswered, by server; 2^64-1: not known.
+        /// Unanswered recent clock requests per million, by server; 2^64-1: not known.
         clock_loss_ppm: Gauge of SERVERS, "";
-        /// Readings of others' clocks.
+        /// Readings of other servers' clocks.
         clock_exchanges: Counter, "";
-        /// ... that could not be explained.
+        /// Readings of other servers' clocks that could not be explained.
         clock_odd: Counter, "";
-        /// Datagrams of clocks that did not parse.
+        /// Clock datagrams that did not parse.
         clock_refused: Counter, "";
         /// Steps of cluster time while it was not trusted.
         clock_steps_made: Counter, "";
-        /// Times trust in it was lost.
+        /// Times cluster time became untrusted.
         clock_losses: Counter, "";
-        /// Times it was taken from another server than before.
+        /// Times the reference server for cluster time changed.
         clock_handovers: Counter, "";
-        /// Times this host's wall clock was set, or began to run so fast or slow that it might as well have been.
+        /// Times this host's wall clock was set, or changed its rate so much that it counts as set.
         clock_wall_set: Counter, "";
-        /// What insures the order against a silent server now: [`InForce`](crate::protocol::machine::InForce).
+        /// The insurance against a silent server that is now in force: [`InForce`](crate::protocol::machine::InForce).
         insurance: Gauge, "";
-        /// Settings in force here: times in ns. Limits of the ledger are the same at every server.
+        /// Settings in force here, with times in ns; the ledger's limits are the same at every server.
         settings_in_force: Gauge of CHANGEABLE, "";
-        /// ... what this server is configured with, and so offers.
+        /// Settings that this server is configured with and offers, with times in ns.
         settings_offered: Gauge of CHANGEABLE, "";
-        /// Flow control: own clients' requests that may be under way; all ones: it is off.
+        /// Flow control: how many requests of this server's clients may be in flight; all ones: it is off.
         flow_window: Gauge, "";
-        /// ... the lag that it aims at: how much older than at light load entries may be when they are delivered.
+        /// Flow control: the target lag, which is how much older than at light load entries may be at delivery.
         flow_target_ns: Gauge, "ns";
-        /// ... the lag here.
+        /// Flow control: the lag at this server.
         flow_lag_ns: Gauge, "ns";
-        /// ... the lag that governs: the largest of all living servers'.
+        /// Flow control: the governing lag, which is the largest among all running servers.
         flow_governing_ns: Gauge, "ns";
-        /// ... the server whose lag that is.
+        /// Flow control: the server with the governing lag.
         flow_slowest: Gauge, "";
-        /// ... principals that have asked of late.
+        /// Flow control: principals that sent requests recently.
         flow_principals: Gauge, "";
-        /// ... requests under way of those principals that ask most.
+        /// Requests in flight of the busiest principals.
         share_under_way: Gauge of ASKERS, "";
-        /// ... their parts of the window.
+        /// The busiest principals' shares of the flow control window.
         share_part: Gauge of ASKERS, "";
-        /// ... their names, 8 bytes a word, zeros after the end.
+        /// The busiest principals' names, 8 bytes per word, padded with zeros.
         share_name: Gauge of NAMES, "";
         /// Datagrams dropped at the peer socket, by reason.
         peer_dropped: Counter of DROPS, "";
         /// Stage: from a client's datagram being handed to ingress until `order` takes the request from the ring.
         ring_wait_ns: Histogram, "ns";
-        /// Stage: from the stamp of an own request until it is answered, provisionally or for certain: the time that ordering takes.
+        /// Stage: the ordering time, from stamping a request until its provisional or final answer.
         order_ns: Histogram, "ns";
-        /// ... of it, the first part: until a majority held the request, as far as was known here.
+        /// The first part of the ordering time: until this server knew that a majority held the request.
         majority_wait_ns: Histogram, "ns";
-        /// ... of it, the part after that: until every server had promised to put nothing before the request any more.
+        /// The second part of the ordering time: until every server had promised to put nothing before the request.
         promise_wait_ns: Histogram, "ns";
-        /// From the stamp on a peer's datagram until its receipt, by server: by cluster time at both, while both trust that, so it
-        /// is off by `eps_ns` at most; what seems to come before it was sent counts as 0.
+        /// One-way delay of a peer's datagrams, by server; measured while both trust cluster time, so it is off by at
+        /// most `eps_ns`; negative delays count as 0.
         delay_ns: Histogram of SERVERS, "ns";
     }
 }
 
 blocks! {
-    /// Cluster time as it is shown, at every change: for tests that know the truth; empty unless `clock.test.enabled`.
+    /// Cluster time, published at every change, for tests that know the true time; empty unless `clock.test.enabled`.
     Dial("dial") {
         /// Odd while the rest is being written.
         version: Gauge, "";
-        /// The host's oscillator then (`CLOCK_MONOTONIC_RAW`),
+        /// The host's oscillator at the last change (`CLOCK_MONOTONIC_RAW`).
         host_ns: Gauge, "ns";
-        /// cluster time then; 0: not known.
+        /// Cluster time at the last change; 0: not known.
         cluster_ns: Gauge, "ns";
-        /// How much faster than the host's oscillator cluster time runs, in 1e-9, two's complement, but for slewing:
+        /// How much faster cluster time runs than the host's oscillator, without slewing, in 1e-9; two's complement.
         rate_ppb: Gauge, "ppb";
-        /// that, two's complement,
+        /// The additional rate while slewing, in 1e-9; two's complement.
         slew_ppb: Gauge, "ppb";
-        /// for so long.
+        /// How long the slewing lasts.
         slew_for_ns: Gauge, "ns";
-        /// Bound on its error then; all ones: not trusted.
+        /// The error bound at the last change; all ones: not trusted.
         error_ns: Gauge, "ns";
-        /// How fast that grows, in 1e-9.
+        /// How fast the error bound grows, in 1e-9.
         aging_ppb: Gauge, "ppb";
-        /// The server it is taken from; 0: none.
+        /// The reference server for cluster time; 0: none.
         reference: Gauge, "";
     }
 
@@ -536,13 +537,13 @@ blocks! {
     Ingress("ingress") {
         /// Answers and refusals that waited in the ring from `order` when it was last emptied.
         told_depth: Gauge, "";
-        /// ... the most there ever were.
+        /// The highest number of answers and refusals queued in the ring from `order`.
         told_high: Gauge, "";
-        /// Messages to clients handed on.
+        /// Messages sent to clients.
         told: Counter, "";
         /// Datagrams to clients dropped because no buffer was free.
         client_out_full: Counter, "";
-        /// The longest datagram of late that still reaches a client, by its own word for seconds; 0: none said so.
+        /// The latest datagram size limit that a client has reported for several seconds; 0: none has.
         narrow_client_bytes: Gauge, "bytes";
         /// Datagrams from clients whose key derives from the old cluster key.
         old_key_datagrams: Counter, "";
@@ -570,31 +571,31 @@ blocks! {
         answer_wait_ns: Histogram, "ns";
     }
 
-    /// The thread `house`: the log and the clockwork of this file.
+    /// The `house` thread, which writes the log and refreshes this file.
     House("house") {
-        /// When it last looked (wall clock): the file is as fresh as that, and as the server's last breath.
+        /// When the file was last refreshed (wall clock), which is also the server's last sign of life.
         written_ns: Gauge, "ns";
-        /// The same by the monotonic clock, which the ages of what is dated by it count from.
+        /// When the file was last refreshed by the monotonic clock, as the reference for ages of monotonic times.
         written_local_ns: Gauge, "ns";
         /// How the server ended: [`Ended`]; 0: it runs, or was killed.
         ended: Gauge, "";
-        /// Over the last full second: order numbers given here.
+        /// Order numbers assigned here in the last full second.
         ordered_per_s: Gauge, "per_s";
-        /// ... requests stamped here.
+        /// Requests stamped here in the last full second.
         stamped_per_s: Gauge, "per_s";
-        /// ... answers given here.
+        /// Answers given here in the last full second.
         answered_per_s: Gauge, "per_s";
-        /// ... requests refused here.
+        /// Requests refused here in the last full second.
         refused_per_s: Gauge, "per_s";
-        /// ... datagrams received.
+        /// Datagrams received in the last full second.
         received_per_s: Gauge, "per_s";
-        /// ... datagrams sent.
+        /// Datagrams sent in the last full second.
         sent_per_s: Gauge, "per_s";
-        /// ... system calls into the rings.
+        /// System calls into the rings in the last full second.
         enters_per_s: Gauge, "per_s";
-        /// ... processor time of busy turns, all cores together, in thousandths of a second.
+        /// Processor time of all workers' busy turns in the last full second, in milliseconds.
         busy_ms_per_s: Gauge, "ms_per_s";
-        /// Datagrams the kernel dropped at this server's sockets, as they say when asked (SO_MEMINFO).
+        /// Datagrams that the kernel dropped at this server's sockets, read from the sockets (SO_MEMINFO).
         kernel_drops: Counter, "";
         /// Distinct errors that the table had no room for.
         errors_forgotten: Counter, "";
@@ -610,19 +611,19 @@ blocks! {
         old_key_user: Gauge of USERS, "";
         /// The time since each of them was heard with it.
         old_key_idle_ms: Gauge of USERS, "ms";
-        /// Over the last full second, 0 if there was none: how long requests waited in the ring from ingress to `order`.
+        /// How long requests waited in the ring from ingress to `order`, in the last full second; 0: no samples.
         recent_ring_wait_ns: Gauge of QUANTILES, "ns";
-        /// ... how long ordering took, from an own request's stamp until it was answered.
+        /// The ordering time, from stamping a request until its answer, in the last full second; 0: no samples.
         recent_order_ns: Gauge of QUANTILES, "ns";
-        /// ... of it, how long a majority was waited for.
+        /// The part of the ordering time spent waiting for a majority, in the last full second; 0: no samples.
         recent_majority_wait_ns: Gauge of QUANTILES, "ns";
-        /// ... of it, how long after that the promises of all servers were waited for.
+        /// The wait for all servers' promises after a majority held a request, in the last full second; 0: no samples.
         recent_promise_wait_ns: Gauge of QUANTILES, "ns";
-        /// ... how long answers waited until they were packed into a datagram.
+        /// How long answers waited to be packed into a datagram, in the last full second; 0: no samples.
         recent_answer_wait_ns: Gauge of QUANTILES, "ns";
-        /// ... half of a peer's datagrams took at most so long, by server.
+        /// The median delay of a peer's datagrams in the last full second, by server; 0: no samples.
         recent_delay_ns: Gauge of SERVERS, "ns";
-        /// ... the slowest of them took so long, by server.
+        /// The maximum delay of a peer's datagrams in the last full second, by server; 0: no samples.
         recent_delay_max_ns: Gauge of SERVERS, "ns";
     }
 }

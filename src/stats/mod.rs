@@ -1,15 +1,20 @@
-//! A server's figures in a file that any process can read at any time, and still after the server has died.
+//! A server's metrics, in a file that any process can read at any time, even after the server has died.
 //!
-//! **Map.** [`metrics`] declares every metric, once; [`cells`] what they are made of; [`errors`] the table of distinct
-//! errors; [`mod@file`] makes the file and hands its blocks to their owners; [`read`] reads one; [`directory`] its front as
-//! bytes; [`digest`] what of it a server tells from afar; [`recent`] percentiles of the last second; [`exposition`] what Prometheus reads; [`process`] who wrote it; `guard` what happens when somebody truncates it; [`dial`] cluster time, for tests.
+//! **Map.**
+//! - [`metrics`] declares every metric once; [`cells`] has their types; [`errors`] is the table of distinct errors;
+//! - [`mod@file`] creates the file and hands its blocks to their owners; [`read`] reads one; [`directory`] encodes its
+//!   front;
+//! - [`digest`] packs metrics for remote queries; [`exposition`] formats them for Prometheus;
+//! - [`recent`] computes percentiles of the last second; [`dial`] reads cluster time, for tests;
+//! - [`process`] identifies the file's writer; `guard` survives a truncation of the file.
 //!
-//! **Why a mapped file.** Counting costs a store to memory, no lock, no system call; the kernel keeps the pages when the
-//! process is killed, so that the last figures of a dead server can be read. Made after Aeron's command-and-control file; but
-//! threads that must not wait for a disk count beside it, and one that may copies their words into it ([`mod@file`] says why).
+//! **Why a mapped file.** Counting costs one store to memory, with no lock or system call. The kernel keeps the pages
+//! when the process is killed, so a dead server's last metrics can be read. The design follows Aeron's
+//! command-and-control file, except that threads that must not block on a disk count in plain memory, which another
+//! thread copies into the file ([`mod@file`] says why).
 //!
 //! # The file, layout version 1
-//! Integers are 64 bits, little-endian (cells: of the host, which is the same on all that Linux servers run on).
+//! Integers are 64 bits, little-endian. Cells use the host's byte order, which is the same on Linux server hardware.
 //!
 //! ```text
 //! 0        8  magic: "ORDSTATS"
@@ -30,9 +35,9 @@
 //! .        .  labels: a JSON object of words that do not change; then zeros to a multiple of 4096
 //! .        .  blocks, each at a multiple of 128, one writer each
 //! ```
-//! A counter or gauge is one word; a metric with `elements` has one after the other of them. A histogram is 1,026 words: the sum
-//! of all values, the greatest, and the counts of 1,024 buckets ([`cells::bucket`]). The block `errors` has 32 slots of 512
-//! bytes, `last_words` one:
+//! A counter or gauge is one word. A metric with `elements` stores them consecutively. A histogram is 1,026 words: the
+//! sum of all values, the maximum, and the counts of 1,024 buckets ([`cells::bucket`]). The block `errors` has 32 slots
+//! of 512 bytes, and `last_words` has one:
 //!
 //! ```text
 //! 0        8  version: odd while the slot is written; a reader that saw it odd or changed reads again
@@ -44,8 +49,9 @@
 //! 40     472  key, then words: UTF-8
 //! ```
 //!
-//! **Invariants.** All up to the labels is written before the file gets its name and never changes after. Every later word has
-//! one writer, and is stored and loaded whole. A start makes a new file and renames it over the old one.
+//! **Invariants.** The header, directory and labels are written before the file gets its name, and never change. Every
+//! later word has one writer, and is stored and loaded atomically. A starting server creates a new file and renames it
+//! over the old one.
 //!
 //! **Limits**: [`FILE_MAX`]; [`LABELS_MAX`]; those of each part.
 //!
@@ -67,13 +73,13 @@ pub mod recent;
 
 /// What a stats file begins with.
 pub const MAGIC: [u8; 8] = *b"ORDSTATS";
-/// The version of its layout; a reader takes no other.
+/// The version of the layout. A reader accepts no other.
 pub const LAYOUT_VERSION: u64 = 1;
 /// Bytes of the header.
 pub const HEADER_LEN: usize = 128;
-/// Most bytes that labels have.
+/// Maximum size of the labels, in bytes.
 pub const LABELS_MAX: usize = 4_096;
-/// Blocks begin at a multiple of this, and so ends the file.
+/// The offset of the first block and the file's length are multiples of this.
 pub const PAGE: usize = 4_096;
 /// Longest file that is read: more than any server writes.
 pub const FILE_MAX: u64 = 16 << 20;

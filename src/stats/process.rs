@@ -1,16 +1,16 @@
-//! Which process writes a stats file, and whether it lives: so that a dead server's file is told from a running one's.
+//! Identifies the process that writes a stats file, to distinguish a dead server's file from a running server's.
 //!
-//! **Why not the process number alone.** Numbers are used again; together with the process's start (in ticks since boot) and
-//! the boot's id they are not. A number means nothing in another process namespace: there the file's freshness decides.
+//! **Why not the process id alone.** Ids are reused, but not together with the start time (in ticks since boot) and the
+//! boot id. An id means nothing in another process namespace; there the file's freshness decides.
 //! **Limits**: the host's own `/proc`. **Not here**: the file.
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 
-/// One life of a process on one boot of a host.
+/// The identity of one process on one boot of a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Process {
-    /// Its number.
+    /// Its process id.
     pub pid: u64,
     /// Its start, in ticks since boot.
     pub start_ticks: u64,
@@ -20,12 +20,12 @@ pub struct Process {
     pub namespace: u64,
 }
 
-/// Whether a process lives, as far as can be told from here.
+/// Whether a process is running, as far as this process can tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
-    /// It lives.
+    /// It is running.
     Running,
-    /// It has ended, or the host was started anew.
+    /// It has ended, or the host was rebooted.
     Dead,
     /// It belongs to another process namespace of this boot.
     Elsewhere,
@@ -42,7 +42,7 @@ impl Process {
         Ok(Self { pid: u64::from(std::process::id()), start_ticks, boot: boot()?, namespace: namespace()? })
     }
 
-    /// Whether it lives.
+    /// Whether the process is running.
     #[must_use]
     pub fn life(&self) -> Life {
         if boot().ok() != Some(self.boot) {
@@ -53,14 +53,14 @@ impl Process {
         }
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok();
         match stat.as_deref().and_then(stat_of) {
-            // What is dead and not yet reaped keeps its number.
+            // A dead process keeps its id until it is reaped.
             Some((state, start)) if start == self.start_ticks && !matches!(state, 'Z' | 'X') => Life::Running,
             _ => Life::Dead,
         }
     }
 }
 
-/// State and start of a process. Its name may hold anything; what follows its last parenthesis is plain.
+/// Parses a process's state and start time. Its name may contain anything, so parsing starts after the last `)`.
 fn stat_of(stat: &str) -> Option<(char, u64)> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
     let state = fields.next()?.chars().next()?;

@@ -1,28 +1,28 @@
-//! How often something rare happens, and how often it may happen for all that was seen.
+//! The observed rate of a rare event, with confidence bounds.
 //!
-//! **Why.** Nothing wrong in a million entries does not mean that nothing is ever wrong: at 95 % confidence it means at most
-//! three in a million. A rate without its bound would promise more than it knows.
-//! **How.** Rare events are counted as Poisson's: the bounds are the means under which a count so low, or so high, comes in one
-//! case of twenty (each by itself). For counts that are not rare they are wider than need be.
+//! **Why.** No error in a million entries does not mean that there is never one: at 95 % confidence it means at most
+//! three in a million. A rate without its bounds would claim too much.
+//! **How.** Events are modelled as Poisson-distributed. Each one-sided bound is the mean at which a count this low, or
+//! this high, has a probability of 5 %. For events that are not rare, the bounds are wider than necessary.
 //! **Not here**: what is counted.
 use serde::Serialize;
 
-/// What a bound leaves out: one case in twenty.
+/// The probability that each bound excludes: one in twenty.
 const LEFT_OUT: f64 = 0.05;
 
 /// A share of all cases.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Share {
-    /// As counted.
+    /// The observed rate.
     pub rate: f64,
-    /// It is not less than this, at 95 % confidence.
+    /// The lower bound, at 95 % confidence.
     pub rate_min: f64,
-    /// It is not more than this, at 95 % confidence.
+    /// The upper bound, at 95 % confidence.
     pub rate_max: f64,
 }
 
 impl Share {
-    /// So many out of so many; `None`: of nothing.
+    /// The rate of `found` events in `all` cases; `None` if `all` is zero.
     #[must_use]
     pub fn of(found: u64, all: u64) -> Option<Self> {
         if all == 0 {
@@ -38,17 +38,17 @@ fn real(count: u64) -> f64 {
     count as f64
 }
 
-/// The largest mean under which so few still come in one case of twenty.
+/// The largest mean at which `found` or fewer events still have a probability of 5 %.
 fn mean_max(found: u64) -> f64 {
     crossing(found, |mean| at_most(found, mean) > LEFT_OUT)
 }
 
-/// The smallest mean under which so many still come in one case of twenty.
+/// The smallest mean at which `found` or more events still have a probability of 5 %.
 fn mean_min(found: u64) -> f64 {
     found.checked_sub(1).map_or(0.0, |fewer| crossing(found, |mean| at_most(fewer, mean) > 1.0 - LEFT_OUT))
 }
 
-/// Where `is_below`, true of small means, ceases to be, near this count.
+/// Finds by bisection the mean near `found` at which `is_below`, which is true for small means, becomes false.
 fn crossing(found: u64, is_below: impl Fn(f64) -> bool) -> f64 {
     let far = 5.0 + 4.0 * real(found).sqrt();
     let (mut low, mut high) = ((real(found) - far).max(0.0), real(found) + far);
@@ -59,12 +59,12 @@ fn crossing(found: u64, is_below: impl Fn(f64) -> bool) -> f64 {
     high
 }
 
-/// How likely at most so many are, of Poisson's events with this mean.
+/// The probability of at most `count` events, for a Poisson distribution with this mean.
 fn at_most(count: u64, mean: f64) -> f64 {
     if mean <= 0.0 {
         return 1.0;
     }
-    // From the last term down: each is the one above it times its number, over the mean.
+    // Sum from the last term down: term(k - 1) = term(k) * k / mean.
     let mut number = real(count);
     let mut term = (number * mean.ln() - mean - ln_factorial(count)).exp();
     let mut sum = term;
@@ -76,7 +76,7 @@ fn at_most(count: u64, mean: f64) -> f64 {
     sum
 }
 
-/// By Stirling's series where it is good to twelve digits.
+/// The logarithm of n!, by Stirling's series where that is accurate to twelve digits.
 fn ln_factorial(n: u64) -> f64 {
     if n < 32 {
         return (2..=n).map(|factor| real(factor).ln()).sum();
@@ -102,7 +102,7 @@ mod tests {
             let (min, max) = (mean_min(count), mean_max(count));
             assert!(near(max, high) && (count == 0 || near(min, low)), "{count}: {min} to {max}");
         }
-        // Far out it is the normal distribution.
+        // For large counts the bounds approach those of the normal distribution.
         let (min, max) = (mean_min(1_000_000), mean_max(1_000_000));
         assert!((min - 998_356.0).abs() < 2.0 && (max - 1_001_646.0).abs() < 2.0, "{min} to {max}");
     }

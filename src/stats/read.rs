@@ -1,11 +1,11 @@
-//! The reading side: a whole stats file, of a server that runs or of one that is dead, as values by name.
+//! Reads a whole stats file, of a running or a dead server, into values by name.
 //!
-//! **How torn reads are avoided.** The file is mapped, and every cell is loaded as one atomic word: old or new, never a
-//! mixture, which copying by `read(2)` does not promise. Errors lie under a version each (`errors`). No two cells are promised
-//! to be of one moment.
-//! **Truncation.** Lengths are checked before and after; if the file is truncated in between, the missing page reads as
-//! zeros (`guard`) and the second check tells. **Replacement.** A server that starts anew renames its new file over the old:
-//! if the path leads elsewhere after reading than before, it is read again.
+//! **How torn reads are avoided.** The file is mapped and every cell is loaded as one atomic word, so it is old or new
+//! but never mixed, which `read(2)` does not guarantee. Each error is guarded by a version (`errors`). Two cells may be
+//! from different moments.
+//! **Truncation.** The length is checked before and after reading. If the file is truncated in between, the missing
+//! page reads as zeros (`guard`) and the second check detects it. **Replacement.** A restarting server renames its new
+//! file over the old one. If the path names a different file after reading, it is read again.
 //! **Limits**: [`super::FILE_MAX`] bytes. **Not here**: what the names mean (`metrics`), printing (`cli`).
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
@@ -20,34 +20,34 @@ use super::metrics::{Block, NAME_WORDS, SHARES};
 use super::process::Process;
 use super::{FILE_MAX, HEADER_LEN};
 
-/// How often a file that is being replaced is read again.
+/// Maximum number of attempts to read a file that is being replaced.
 const TRIES: usize = 5;
 
-/// Why a file gives no figures.
+/// Why a stats file could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// It cannot be opened or read.
     #[error("{path}: {cause}", path = path.display())]
     Io {
-        /// Which.
+        /// The file.
         path: PathBuf,
         /// The system's answer.
         #[source]
         cause: io::Error,
     },
-    /// It is none, or not whole.
+    /// It is not a stats file, or not intact.
     #[error("{path}: {what}: {mend}", path = path.display(), mend = mend(what))]
     Front {
-        /// Which.
+        /// The file.
         path: PathBuf,
         /// What is wrong with it.
         #[source]
         what: FrontError,
     },
     /// It was replaced again and again while it was read.
-    #[error("{path}: replaced while it was read, {TRIES} times: its server keeps starting anew; look at its log, then ask again", path = path.display())]
+    #[error("{path}: replaced while it was read, {TRIES} times: its server keeps restarting; look at its log, then ask again", path = path.display())]
     Replaced {
-        /// Which.
+        /// The file.
         path: PathBuf,
     },
 }
@@ -59,7 +59,7 @@ fn mend(what: &FrontError) -> &'static str {
         }
         FrontError::Version { .. } => "read it with the `ordain` that wrote it, or restart the server with this one",
         FrontError::Truncated { .. } => {
-            "what is missing cannot be had again; a server makes a whole file when it starts, so restart it"
+            "the missing part cannot be recovered; a server makes a whole file when it starts, so restart it"
         }
         FrontError::Damaged(_) => "it was altered; a server makes a new file when it starts, so restart it",
     }
@@ -74,7 +74,7 @@ pub struct Read {
 }
 
 impl Read {
-    /// A metric that did not come from a file: the words of its elements, those that are known.
+    /// Builds a metric that did not come from a file, from the words of its known elements.
     #[must_use]
     pub const fn new(entry: MetricEntry, words: Vec<u64>) -> Self {
         Self { entry, words }
@@ -108,13 +108,13 @@ impl Read {
 pub struct ReadBlock {
     /// Its kind.
     pub name: String,
-    /// Which of several.
+    /// Distinguishes several blocks of the same kind.
     pub instance: String,
     /// Its metrics.
     pub metrics: Vec<Read>,
 }
 
-/// A principal that asks much, as flow control sees it.
+/// One of the busiest principals, according to flow control.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Share {
     /// Its name.
@@ -126,7 +126,7 @@ pub struct Share {
 }
 
 impl Share {
-    /// From the words that a server keeps; none if the principal has no name.
+    /// Builds a share from the values in a server's metrics; `None` if the name is empty.
     #[must_use]
     pub fn of(name: [u64; NAME_WORDS], under_way: u64, part: u64) -> Option<Self> {
         let bytes: Vec<u8> = name.into_iter().flat_map(u64::to_le_bytes).take_while(|byte| *byte != 0).collect();
@@ -142,7 +142,7 @@ impl fmt::Display for Share {
 }
 
 impl ReadBlock {
-    /// The principals that ask most: those that are named.
+    /// The busiest principals, as far as their names are known.
     pub fn shares(&self) -> impl Iterator<Item = Share> + '_ {
         let value = |name: &str, at: usize| self.metric(name).and_then(|metric| metric.value(at)).unwrap_or(0);
         (0..SHARES).filter_map(move |at| {
@@ -173,11 +173,11 @@ impl ReadBlock {
 /// A whole file, as read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Who wrote it.
+    /// The process that wrote it.
     pub process: Process,
-    /// When that began (wall clock).
+    /// When that process started (wall clock).
     pub started_ns: u64,
-    /// Words that do not change, by name.
+    /// Constant labels, by name.
     pub labels: serde_json::Map<String, serde_json::Value>,
     /// The blocks.
     pub blocks: Vec<ReadBlock>,
@@ -185,9 +185,9 @@ pub struct Snapshot {
     pub errors: Vec<Noted>,
     /// The last changes of configuration, in the order they were entered ([`super::errors::CHANGES`]).
     pub changes: Vec<Noted>,
-    /// Errors that were being written when the server died: their words are lost.
+    /// The number of errors whose text is lost because the server died while writing them.
     pub errors_torn: usize,
-    /// Why it ended, if by a panic.
+    /// The reason for the panic, if one ended the server.
     pub last_words: Option<Noted>,
 }
 
@@ -199,7 +199,7 @@ impl Snapshot {
     pub fn read(path: &Path) -> Result<Self, ReadError> {
         let fail = |cause| ReadError::Io { path: path.to_owned(), cause };
         for _ in 0..TRIES {
-            // What is no file must not block: a pipe would.
+            // Open without blocking, in case the path names a pipe.
             let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path).map_err(fail)?;
             let held = file.metadata().map_err(fail)?;
             if held.is_dir() {
@@ -292,7 +292,7 @@ impl Snapshot {
 
 const _: () = assert!(size_of::<Errors>() == SLOTS * SLOT_WORDS * 8);
 
-/// A block that is looked at again and again while its server writes it: its words, old or new each.
+/// A mapped block, for repeated reads while its server writes it. Each word is read atomically.
 pub struct Live {
     region: Region,
     at: usize,

@@ -1,8 +1,9 @@
 //! Percentiles of the last second, from histograms that only grow.
 //!
-//! **Why.** A histogram since the start hides what is slow now. Whoever looks once, or from afar, has no earlier look to
-//! compare with, so the server keeps one for them.
-//! **Limits**: values are told apart to 1/32 ([`super::cells::bucket`]). **Not here**: when a second is over (`server::figures`).
+//! **Why.** A histogram since the start hides what is slow now. A one-time or remote reader has no earlier sample to
+//! compare with, so the server keeps one.
+//! **Limits**: the resolution is 1/32 ([`super::cells::bucket`]). **Not here**: when a second is over
+//! (`server::figures`).
 use super::cells::{BUCKETS, Gauge, Histogram, bucket_end};
 use super::metrics::QUANTILES;
 
@@ -23,14 +24,14 @@ impl Default for Recent {
 }
 
 impl Recent {
-    /// What [`QUANTILES`] are of the values that came since the last call, in all these histograms together; 0 if none came.
+    /// The [`QUANTILES`] of the values recorded in all these histograms since the last call; 0 if there are none.
     pub fn look<'h>(&mut self, histograms: impl Iterator<Item = &'h Histogram>) -> [u64; QUANTILES.len()] {
         let Self { then, since } = self;
         since.fill(0);
         for histogram in histograms {
             since.iter_mut().zip(histogram.counts()).for_each(|(sum, count)| *sum = sum.saturating_add(count));
         }
-        // What is a sum so far becomes the difference, and the sum is kept for the next time.
+        // Replace each total by its increase, and keep the total for the next call.
         since.iter_mut().zip(then).for_each(|(now, then)| {
             let sum = *now;
             *now = sum.saturating_sub(*then);
@@ -51,7 +52,7 @@ impl Recent {
     }
 }
 
-/// Puts values where readers see them.
+/// Publishes `values` in the gauges `to`.
 pub fn put(values: &[u64], to: &[Gauge]) {
     to.iter().zip(values).for_each(|(to, value)| to.set(*value));
 }

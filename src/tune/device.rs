@@ -11,12 +11,12 @@ const SIOCETHTOOL: libc::c_ulong = 0x8946;
 const SIOCSHWTSTAMP: libc::c_ulong = 0x89b0;
 const SIOCGHWTSTAMP: libc::c_ulong = 0x89b1;
 
-/// Sizes of rings: received and sent, now and at most.
+/// The sizes of a device's receive and send rings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rings {
-    /// Now.
+    /// The current sizes.
     pub now: [u32; 2],
-    /// At most.
+    /// The maximum sizes.
     pub most: [u32; 2],
 }
 
@@ -50,7 +50,7 @@ pub fn rings(device: &str) -> io::Result<Rings> {
     ringparam(device).map(|words| Rings { now: [words[5], words[8]], most: [words[1], words[4]] })
 }
 
-/// Sets them.
+/// Sets the ring sizes of a device.
 ///
 /// # Errors
 /// If the device refuses.
@@ -67,15 +67,15 @@ fn coalesce(device: &str) -> io::Result<[u32; 23]> {
     request(device, SIOCETHTOOL, &mut words).map(|()| words)
 }
 
-/// Whether the device chooses by itself how long it holds back an interrupt (1), and how many microseconds it does.
+/// A device's interrupt coalescing: whether it is adaptive (1), and its delay in microseconds.
 ///
 /// # Errors
-/// If that cannot be set there.
+/// If the device does not support it.
 pub fn coalescing(device: &str) -> io::Result<[u32; 2]> {
     coalesce(device).map(|words| [words[10], words[1]])
 }
 
-/// Sets it.
+/// Sets a device's interrupt coalescing.
 ///
 /// # Errors
 /// If the device refuses.
@@ -85,7 +85,7 @@ pub fn set_coalescing(device: &str, [adaptive, us]: [u32; 2]) -> io::Result<()> 
     request(device, SIOCETHTOOL, &mut words)
 }
 
-/// Whether the device can date whatever it receives by a clock of its own.
+/// Whether the device can time-stamp all received packets with its own clock.
 #[must_use]
 pub fn can_stamp(device: &str) -> bool {
     let mut words = [0; 11];
@@ -95,7 +95,7 @@ pub fn can_stamp(device: &str) -> bool {
     request(device, SIOCETHTOOL, &mut words).is_ok() && words[1] & receives == receives && words[7] & 2 != 0
 }
 
-/// What the device dates: of what it sends, of what it receives.
+/// The device's time stamping modes, for sending and for receiving.
 ///
 /// # Errors
 /// If it cannot be asked.
@@ -104,7 +104,7 @@ pub fn stamps(device: &str) -> io::Result<[u32; 2]> {
     request(device, SIOCGHWTSTAMP, &mut words).map(|()| [words[1], words[2]])
 }
 
-/// Sets it.
+/// Sets the device's time stamping modes.
 ///
 /// # Errors
 /// If the device refuses.

@@ -1,8 +1,9 @@
 //! The host as tuning sees it: values that can be read, set, and set back.
 //!
-//! **Why values are text.** All of them are written down before they are changed, shown to people, and compared; only the
-//! device settings are numbers beneath.
-//! **Limits**: files below [`Host::at`]'s directory, so that tests have hosts of their own; devices are always the real ones.
+//! **Why values are text.** All values are saved before they are changed, shown to users, and compared. Only the device
+//! settings are numbers underneath.
+//! **Limits**: files are relative to [`Host::at`]'s directory, so that tests can use a fake host; devices are always
+//! the real ones.
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::device;
 use super::profile::parse_list;
 
-/// Something that can be set.
+/// One setting of the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Knob {
@@ -25,7 +26,7 @@ pub enum Knob {
     Rings(String),
     /// How a network device coalesces interrupts.
     Coalescing(String),
-    /// What a network device dates.
+    /// Which packets a network device time-stamps.
     Stamps(String),
 }
 
@@ -69,7 +70,7 @@ impl Host {
         names
     }
 
-    /// The processors that run.
+    /// The processors that are online.
     #[must_use]
     pub fn cpus(&self) -> BTreeSet<usize> {
         self.read("/sys/devices/system/cpu/online").and_then(|list| parse_list(&list)).unwrap_or_default()
@@ -104,7 +105,7 @@ impl Host {
         }
     }
 
-    /// Sets it; a file that is to be absent is removed.
+    /// Sets a value. For a file, `None` removes it.
     ///
     /// # Errors
     /// If the system refuses.
@@ -120,7 +121,7 @@ impl Host {
             (Knob::File(path), None) => {
                 let path = self.path(path);
                 fs::remove_file(&path)?;
-                // A directory that is there for such files alone goes with the last of them.
+                // Remove a directory that exists only for these files together with the last of them.
                 let own = |dir: &&Path| dir.ends_with("ordain@.service.d") || dir.ends_with("ordain-tune");
                 if let Some(dir) = path.parent().filter(own) {
                     let _it_may_hold_others = fs::remove_dir(dir);
@@ -135,7 +136,7 @@ impl Host {
     }
 }
 
-/// Writes a file so that there is always a whole one, and makes the directory it belongs in.
+/// Replaces a file atomically, creating its directory if needed.
 ///
 /// # Errors
 /// If the system refuses.

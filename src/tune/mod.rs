@@ -1,12 +1,12 @@
-//! Tuning of the host: what a profile wants, what the host has, and the way there and back.
+//! Tunes the host: compares it with a profile, applies the changes, and reverts them.
 //!
 //! - [`profile`]: the readable files of `tuning/`;
-//! - [`stages`]: what is looked at, each stage on its own: a shortfall with its effect and its mend;
-//! - [`host`]: files of the kernel and the system, read and written; [`device`]: settings of network devices;
+//! - [`stages`]: the independent checks, each of which reports shortfalls with their effects and remedies;
+//! - [`host`]: reads and writes kernel and system files; [`device`]: settings of network devices;
 //! - [`record`]: what was changed, and what was there before.
 //!
-//! **Invariants**: nothing is changed that no stage names. What was there is on the disk before it is changed, so that a
-//! revert also undoes an apply that was cut short.
+//! **Invariants**: only values that a stage names are changed. Each old value is saved to disk before the change, so a
+//! revert also undoes an interrupted apply.
 //! **Not here**: what is printed (`cli::tune`), and how a server places its own threads (`engine::place`).
 
 pub mod device;

@@ -1,7 +1,7 @@
-//! Profiles: what is wanted of a host, as a TOML file that explains itself.
+//! A profile describes the desired state of a host, in a commented TOML file.
 //!
-//! Three come with the program. A file of one's own is named by its path.
-//! **Invariants**: what a profile leaves out is not touched; a key that is not known is an error.
+//! Three profiles are built in. A custom profile is given by its path.
+//! **Invariants**: a setting that a profile omits is not touched; an unknown key is an error.
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -14,10 +14,10 @@ const KNOWN: [(&str, &str); 3] = [
     ("laptop", include_str!("../../tuning/laptop.toml")),
 ];
 
-/// Highest number of a processor that is believed.
+/// The highest processor number that is accepted.
 const CPU_MAX: usize = 8_191;
 
-/// What is wanted; the files say what each is for.
+/// The desired settings. The profile files explain each field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[expect(missing_docs, reason = "each field is explained where it is written: in tuning/dedicated.toml")]
@@ -40,7 +40,7 @@ pub struct Profile {
     pub fast_clock: bool,
 }
 
-/// Why there is no such profile.
+/// Why a profile cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
     /// Neither a known name nor a file.
@@ -54,7 +54,7 @@ pub enum ProfileError {
         /// What the system said.
         cause: std::io::Error,
     },
-    /// It says something else than a profile does.
+    /// The text is not a valid profile.
     #[error("profile {name}, line {line}: {what}; compare with /usr/share/ordain/tuning/dedicated.toml")]
     Text {
         /// Which profile.
@@ -73,7 +73,7 @@ pub enum ProfileError {
         name: String,
         /// As written.
         wanted: String,
-        /// The host's.
+        /// The processors that the host has.
         there: String,
     },
 }
@@ -105,10 +105,10 @@ impl Profile {
         Ok(Self { name: name.to_owned(), ..read })
     }
 
-    /// The processors kept for the server, of those that are `there`; none if the host has too few.
+    /// The processors reserved for the server, out of those in `there`; empty if the host has too few.
     ///
     /// # Errors
-    /// If one is named that is not there, or none would be left for all else.
+    /// If a named processor does not exist, or none would be left for other work.
     pub fn reserved(&self, there: &BTreeSet<usize>) -> Result<BTreeSet<usize>, ProfileError> {
         let Some(wanted) = &self.processors else { return Ok(BTreeSet::new()) };
         if wanted == "auto" {
@@ -125,7 +125,7 @@ impl Profile {
     }
 }
 
-/// Reads a list as the kernel writes it: `0-2,5`. `None` if it is none.
+/// Parses a list in the kernel's format, such as `0-2,5`; `None` if it is invalid.
 #[must_use]
 pub fn parse_list(text: &str) -> Option<BTreeSet<usize>> {
     let mut found = BTreeSet::new();

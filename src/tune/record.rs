@@ -1,7 +1,7 @@
 //! What was changed on a host and what was there before: `/var/lib/ordain-tune/applied.json`, version 1.
 //!
-//! **Invariants**: a change is in the file before it is made, with the value that it replaces; it leaves the file once that
-//! value is back. So a loss of power at any moment leaves nothing that a revert does not find.
+//! **Invariants**: a change and the value it replaces are saved before the change is made, and removed from the file
+//! once the old value is restored. So a revert finds every change, even after a power failure.
 //! **Not here**: what should be changed ([`super::stages`]).
 use std::collections::BTreeSet;
 use std::io;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::host::{Host, Knob};
 
-/// Where the file is. Only root may write there: what it names is written by root.
+/// The path of the file. Only root may write there, because root writes to the paths that the file names.
 pub const PATH: &str = "/var/lib/ordain-tune/applied.json";
 const VERSION: u32 = 1;
 
@@ -21,9 +21,9 @@ pub struct Change {
     pub stage: String,
     /// What was set.
     pub knob: Knob,
-    /// What was there; nothing: no file.
+    /// The previous value; `None` if the file did not exist.
     pub before: Option<String>,
-    /// What it was set to, as it reads now.
+    /// The new value, as read back.
     pub set: Option<String>,
 }
 
@@ -31,7 +31,7 @@ pub struct Change {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     version: u32,
-    /// The profile: its name or its file.
+    /// The profile's name or path.
     pub profile: String,
     /// The stages that were asked for: after a boot, these are applied again.
     pub stages: BTreeSet<String>,
@@ -45,19 +45,19 @@ pub enum RecordError {
     /// The system refuses.
     #[error("{PATH}: {0}")]
     System(#[from] io::Error),
-    /// Not what was written.
+    /// The file is damaged, or has another version.
     #[error(
         "{PATH}: damaged, or of a later version ({0}): put it back from a copy, or undo by hand what it names and remove it"
     )]
     Damaged(String),
 }
 
-/// What became of one change that was to be undone.
+/// The result of reverting one change.
 #[derive(Debug)]
 pub enum Undone {
-    /// The old value is there.
+    /// The old value is restored.
     Restored,
-    /// Somebody has set another value since: that stays.
+    /// Somebody else has set another value since, which is kept.
     Foreign(Option<String>),
     /// The system refuses; it is tried again by the next revert.
     Refused(io::Error),
@@ -84,7 +84,7 @@ impl Record {
         }
     }
 
-    /// Writes it down; where nothing is left to undo, there is no file.
+    /// Saves the record, or removes the file if nothing is left to undo.
     ///
     /// # Errors
     /// If the system refuses.
@@ -97,10 +97,11 @@ impl Record {
         Ok(host.set(&file, Some(&text))?)
     }
 
-    /// Sets something, having written down what was there. The inner result is the system's answer: what it refused is not kept.
+    /// Saves a knob's old value, then sets it. The inner result says whether that worked; a failed change is not
+    /// recorded.
     ///
     /// # Errors
-    /// If it cannot be written down; then nothing was changed.
+    /// If the record cannot be saved. Nothing was changed then.
     pub fn change(&mut self, host: &Host, stage: &str, knob: &Knob, to: &str) -> Result<io::Result<()>, RecordError> {
         let now = match host.get(knob) {
             Ok(now) => now,
@@ -115,7 +116,7 @@ impl Record {
         self.save(host)?;
         let answer = host.set(knob, Some(to));
         if answer.is_ok() {
-            // As it reads: the kernel may write a value differently, or take a nearby one.
+            // Read the value back: the kernel may format it differently, or choose a nearby one.
             self.changes[at].set = host.get(knob).unwrap_or_else(|_| Some(to.to_owned()));
         } else {
             self.changes = as_it_was;
@@ -124,10 +125,10 @@ impl Record {
         Ok(answer)
     }
 
-    /// Undoes the changes of the stages that `wanted` picks, the latest first; tells of each.
+    /// Reverts the changes of the stages that `wanted` selects, latest first, and reports each to `tell`.
     ///
     /// # Errors
-    /// If what is left cannot be written down.
+    /// If the remaining changes cannot be saved.
     pub fn revert(
         &mut self,
         host: &Host,

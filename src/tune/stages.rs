@@ -1,7 +1,8 @@
-//! The stages of tuning: each looks at one thing, and says what is there, what is wanted, what that is worth, and the mend.
+//! The stages of tuning. Each checks one thing and reports the current value, the desired one, the effect and the fix.
 //!
-//! **Why one list.** `check`, `apply` and `revert` follow from it: a finding has its own knob, and a stage is a name on it.
-//! **Invariants**: what a host cannot have is said with the reason, and has no knob.
+//! **Why one list.** `check`, `apply` and `revert` all derive from it: each finding carries its knob and the name of
+//! its stage.
+//! **Invariants**: a setting that the host does not support is reported with the reason, and has no knob.
 //! **Not here**: changing anything ([`super::record`]).
 use std::collections::BTreeSet;
 
@@ -26,41 +27,41 @@ pub const STAGES: [&str; 13] = [
     "boot",
 ];
 
-/// How something stands.
+/// The outcome of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// As wanted.
     Good,
     /// Not as wanted: `apply` sets this knob to this value.
     Short(Knob, String),
-    /// Not as wanted; only a person can mend it.
+    /// Not as wanted, and must be fixed by hand.
     ByHand,
-    /// This host cannot have it, for this reason.
+    /// This host does not support it, for this reason.
     Impossible(String),
 }
 
-/// One thing that was looked at.
+/// The result of checking one setting.
 #[derive(Clone, Debug)]
 pub struct Finding {
     /// Its stage.
     pub stage: &'static str,
     /// What it is about.
     pub subject: String,
-    /// What is there.
+    /// The current value.
     pub is: String,
-    /// What is wanted.
+    /// The desired value.
     pub want: String,
-    /// How it stands.
+    /// The outcome.
     pub verdict: Verdict,
     /// What the shortfall costs, measured or documented.
     pub effect: String,
-    /// The command that mends it by hand.
+    /// The command that fixes it by hand.
     pub mend: String,
     /// Whether it takes effect only after a reboot.
     pub reboot: bool,
 }
 
-/// Looks at the host with a profile in mind.
+/// Checks a host against a profile.
 struct Look<'a> {
     host: &'a Host,
     profile: &'a Profile,
@@ -69,7 +70,7 @@ struct Look<'a> {
     found: Vec<Finding>,
 }
 
-/// All that the profile wants, and how it stands on the host.
+/// Checks everything that the profile asks for on the host.
 ///
 /// # Errors
 /// If the profile names processors that are not there.
@@ -92,7 +93,7 @@ pub fn look(host: &Host, profile: &Profile) -> Result<Vec<Finding>, ProfileError
 }
 
 impl Look<'_> {
-    /// Adds a value of the running kernel: wanted as written, or already as good.
+    /// Adds a finding for a value of the running kernel, which should be `want` unless `is_good` accepts it.
     fn kernel(
         &mut self,
         stage: &'static str,
@@ -168,7 +169,7 @@ impl Look<'_> {
         }
     }
 
-    /// Real-time threads run without a limit to their share.
+    /// Checks that the processor share of real-time threads is not limited.
     fn realtime(&mut self) {
         if !self.profile.fifo {
             return;
@@ -184,7 +185,7 @@ impl Look<'_> {
         self.kernel("realtime", path, "-1", |is| is == "-1", effect);
     }
 
-    /// Whether the kernel shares out real-time by control groups, where a service has none unless it is given some.
+    /// Whether the kernel allots real-time by control group, in which case a service gets none by default.
     fn is_grouped(&self) -> bool {
         self.host.has("/sys/fs/cgroup/cpu/cpu.rt_runtime_us")
             || self
@@ -238,7 +239,7 @@ impl Look<'_> {
         self.host.read("/proc/cpuinfo").is_some_and(|text| text.contains(" hypervisor"))
     }
 
-    /// In a guest, waking a halted processor takes the hypervisor; one that looks for work for a while first saves it that.
+    /// In a guest, waking a halted processor involves the hypervisor. Polling for a while before halting avoids that.
     fn haltpoll(&mut self) {
         let Some(want) = self.profile.halt_poll_ns.filter(|_| self.is_guest()) else { return };
         let path = "/sys/module/haltpoll/parameters/guest_halt_poll_ns";
@@ -249,7 +250,7 @@ impl Look<'_> {
         }
     }
 
-    /// Whether an idle processor of this guest halts at once, whatever the setting says: nothing but the driver reads it.
+    /// Whether this guest lacks the driver that reads the setting, so that idle processors halt at once regardless.
     fn lacks_haltpoll_driver(&self) -> bool {
         self.profile.halt_poll_ns.is_some()
             && self.is_guest()
@@ -282,7 +283,7 @@ impl Look<'_> {
                     self.impossible(
                         "stamps",
                         name,
-                        "the device has no clock that dates all it receives; the kernel dates it instead",
+                        "the device has no clock that stamps all received packets; the kernel stamps them instead",
                     );
                 }
             }
@@ -326,7 +327,7 @@ impl Look<'_> {
         let is_away = |is: &str| parse_list(is).is_some_and(|list| list.is_disjoint(&reserved));
         let effect = "documented: the device's interrupts stop the server in the middle of a turn";
         for irq in self.host.list("/proc/irq") {
-            // An interrupt without a handler of its own has no directory but these files.
+            // An interrupt without a handler has only files here, and no subdirectory.
             let dir = format!("/proc/irq/{irq}");
             let has_handler = self.host.list(&dir).iter().any(|name| self.host.has(&format!("{dir}/{name}/.")));
             if has_handler {
@@ -335,7 +336,7 @@ impl Look<'_> {
         }
     }
 
-    /// What the unit of the servers is given.
+    /// Checks the settings of the servers' systemd unit.
     fn service(&mut self) {
         let mut options = Vec::new();
         if self.profile.fifo {
@@ -356,7 +357,7 @@ impl Look<'_> {
             lines.push(format!("Environment=\"ORDAIN_OPTIONS={}\"", options.join(" ")));
         }
         if self.profile.hardware_stamps && self.host.devices().iter().any(|name| device::can_stamp(name)) {
-            // The clock that these stamps are in is a device of its own.
+            // The clock of these stamps is a separate device.
             lines.extend(["PrivateDevices=no", "DeviceAllow=char-ptp r"].map(str::to_owned));
         }
         if lines.is_empty() {
@@ -404,7 +405,7 @@ impl Look<'_> {
         });
     }
 
-    /// What only the kernel's command line can say.
+    /// Checks the settings that need the kernel's command line.
     fn boot(&mut self) {
         let mut wanted: Vec<(String, &str)> = Vec::new();
         if self.profile.isolate {
@@ -574,7 +575,7 @@ mod tests {
             by_hand.iter().all(|finding| finding.reboot && !finding.subject.starts_with("nohz_full")),
             "{by_hand:?}"
         );
-        // As after a boot, which forgets a value: what was there first is remembered still.
+        // Simulate a reboot that resets a value. The record must still hold the original value.
         host.set(&Knob::Kernel("/proc/sys/net/core/rmem_max".to_owned()), Some("212992")).unwrap();
         let mut record = apply(&host, &profile);
         record

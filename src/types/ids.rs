@@ -20,7 +20,7 @@ impl ServerId {
     pub const fn place(self) -> usize {
         self.0 as usize
     }
-    /// The place as it travels.
+    /// The place as encoded on the wire.
     #[must_use]
     pub const fn byte(self) -> u8 {
         self.0
@@ -38,7 +38,7 @@ impl fmt::Display for ServerId {
     }
 }
 
-/// One life of a server process: random, never zero once drawn. Zero in a configuration: the place is vacant.
+/// Identifies one run of a server process: a random non-zero number. In a configuration, zero marks a vacant place.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(u64);
 
@@ -62,7 +62,8 @@ impl fmt::Display for Incarnation {
 }
 
 number!(
-    /// One life of the cluster's numbering: random at genesis. Zero: none known. A change of it means numbers begin anew.
+    /// Identifies one run of the cluster's numbering: chosen at random at genesis, zero if unknown. In a new instance,
+    /// numbering restarts.
     Instance(u64), "{:016x}"
 );
 
@@ -71,10 +72,10 @@ impl Instance {
     pub const NONE: Self = Self(0);
 }
 
-/// A stream: one server's numbered frames, opened by epoch `opened`. One writer, one life.
+/// Identifies a stream: one server's numbered frames, opened by epoch `opened`. Only one incarnation ever writes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
-    /// Who writes it.
+    /// The server that writes the stream.
     pub server: ServerId,
     /// The epoch that opened it (`g`).
     pub opened: Epoch,
@@ -87,12 +88,12 @@ impl fmt::Display for StreamId {
 }
 
 number!(
-    /// Who is authenticated and treated fairly: a Tx host, by name. This is the name's 64-bit digest (`wire::auth`).
+    /// The 64-bit digest of a Tx host's name (`wire::auth`). Authentication and fair sharing work per principal.
     Principal(u64), "{:016x}"
 );
 
-/// A client's session: when it was created, in cluster time as told by the server that was contacted, and a random
-/// part. 16 bytes on the wire: both little-endian, creation first.
+/// Identifies a client's session by its creation time (the cluster time of the contacted server) and a random part. It
+/// takes 16 bytes on the wire: both fields little-endian, creation time first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId {
     /// Cluster time of creation.
@@ -102,13 +103,13 @@ pub struct SessionId {
 }
 
 impl SessionId {
-    /// The 16 bytes that travel.
+    /// Encodes the id for the wire.
     #[must_use]
     #[inline]
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.created.get()) | (u128::from(self.nonce) << 64)).to_le_bytes()
     }
-    /// From the 16 bytes that travel.
+    /// Decodes an id from the wire.
     #[must_use]
     #[inline]
     pub fn from_bytes(bytes: [u8; 16]) -> Self {

@@ -14,15 +14,16 @@ pub use participants::{Participants, ParticipantsError, ParticipantsIter};
 pub use planted::Planted;
 pub use refusal::Refusal;
 
-/// Most servers in a cluster (1, 3, 5 or 7).
+/// Maximum number of servers in a cluster (which has 1, 3, 5 or 7).
 pub const SERVERS_MAX: usize = 7;
-/// Most rows of a configuration: every place's old stream closed and a new one opened.
+/// Maximum number of rows in a configuration: one closed and one newly opened stream per place.
 pub const ROWS_MAX: usize = 2 * SERVERS_MAX;
-/// Most participants of a transaction.
+/// Maximum number of participants of a transaction.
 pub const PARTICIPANTS_MAX: usize = 64;
 /// Deepest history that can be asked for.
 pub const HISTORY_MAX: usize = 16;
-/// Last request numbers of a session that are remembered; also the most a client may have in flight in one session.
+/// How many of a session's latest request numbers the servers remember. Also the maximum number of requests that a
+/// client may have in flight in one session.
 pub const WINDOW: usize = 64;
 
 const _: () = assert!(ROWS_MAX <= u8::MAX as usize && PARTICIPANTS_MAX <= 64 && SERVERS_MAX <= 8);

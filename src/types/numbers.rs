@@ -31,7 +31,7 @@ macro_rules! number {
 pub(super) use number;
 
 number!(
-    /// Nanoseconds of cluster time: what entries are stamped with. Zero is before everything.
+    /// Nanoseconds of cluster time, used to stamp entries. Zero precedes all other time stamps.
     Timestamp(u64), "{} ns"
 );
 number!(
@@ -39,8 +39,8 @@ number!(
     LocalTime(u64), "{} ns (local)"
 );
 number!(
-    /// Nanoseconds of a server's own oscillator, from a beginning of its own. Those of different servers are compared only
-    /// by the clock, which measures how far they are apart.
+    /// Nanoseconds of a server's own oscillator, from an arbitrary origin. Only the clock module compares readings of
+    /// different servers, to measure their offset.
     Reading(u64), "{} ns (oscillator)"
 );
 number!(
@@ -100,26 +100,26 @@ impl Timestamp {
 }
 
 impl LocalTime {
-    /// Never reached: the deadline of what has none.
+    /// A time that is never reached. It means "no deadline".
     pub const NEVER: Self = Self(u64::MAX);
 }
 
 impl Reading {
-    /// By how much it is more than `other`, whichever is larger.
+    /// The signed difference `self - other`.
     #[must_use]
     pub const fn less(self, other: Self) -> i64 {
         self.0.wrapping_sub(other.0).cast_signed()
     }
 }
 
-/// What another clock of this host showed, at some instant between two readings of its oscillator.
+/// A sample of another clock of this host, taken between two readings of the oscillator.
 #[derive(Clone, Copy, Debug)]
 pub struct Look {
-    /// Not before this
+    /// The oscillator reading before the sample.
     pub before: Reading,
-    /// it showed that,
+    /// The time that the other clock showed.
     pub shown: Timestamp,
-    /// and not after this.
+    /// The oscillator reading after the sample.
     pub after: Reading,
 }
 

@@ -1,10 +1,11 @@
-//! A transaction's participants as they travel: 1 to 64 distinct ids, four little-endian bytes each.
+//! A transaction's participants in wire format: 1 to 64 distinct ids, four little-endian bytes each.
 //!
-//! **Why a view of the bytes.** Frames keep them as they came; the ledger reads them in place, so that between the
-//! datagram and the record nothing is copied. Order matters: it is the order of the answer, and part of the body.
-//! **Invariants**: whole ids, by type. That they are 1..64 and distinct is what [`Participants::check`] says; the wire
-//! asks before anything is stamped, the ledger asks again before anything is numbered.
-//! **Limits**: [`PARTICIPANTS_MAX`]. **Not here**: where in a datagram they stand (`wire`).
+//! **Why a view of the bytes.** Frames store the ids as received and the ledger reads them in place, so nothing is
+//! copied between the datagram and the record. Their order matters: the answer uses it, and it is part of the request's
+//! body.
+//! **Invariants**: the type guarantees whole ids. [`Participants::check`] verifies that there are 1..64 and that they
+//! are distinct. The parser calls it before stamping, and the ledger again before numbering.
+//! **Limits**: [`PARTICIPANTS_MAX`]. **Not here**: their position in a datagram (`wire`).
 
 use core::error::Error;
 use core::fmt;
@@ -12,7 +13,7 @@ use core::iter::FusedIterator;
 
 use crate::types::{NodeId, PARTICIPANTS_MAX};
 
-/// Why bytes are no list of participants.
+/// Why a list of participants is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParticipantsError {
     /// No participant.
@@ -21,7 +22,7 @@ pub enum ParticipantsError {
     TooMany(usize),
     /// The bytes end within an id.
     Ragged(usize),
-    /// An id stands there more than once.
+    /// An id appears more than once.
     Twice(NodeId),
 }
 
@@ -46,7 +47,7 @@ impl<'a> Participants<'a> {
     /// Reads a list off the wire, and checks it.
     ///
     /// # Errors
-    /// What is wrong with it: [`ParticipantsError`].
+    /// [`ParticipantsError`] if the list is invalid.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, ParticipantsError> {
         let (ids, rest) = bytes.as_chunks::<4>();
         if !rest.is_empty() {
@@ -57,8 +58,8 @@ impl<'a> Participants<'a> {
         Ok(list)
     }
 
-    /// Wraps ids that were checked before (a held frame's), or that the ledger is to check. Nothing trusts them more
-    /// for it: a bad list is refused as `malformed` on delivery.
+    /// Wraps ids without checking them: either they were checked before (in a stored frame), or the ledger will check
+    /// them. A bad list is still refused as `malformed` on delivery.
     #[must_use]
     pub const fn held(ids: &'a [[u8; 4]]) -> Self {
         Self(ids)
@@ -70,7 +71,7 @@ impl<'a> Participants<'a> {
         Self(bytes.as_chunks::<4>().0)
     }
 
-    /// Writes `ids` into `buf` as they travel, and borrows them there; `None` if there is no room.
+    /// Encodes `ids` into `buf` and returns a view of them; `None` if `buf` is too small.
     #[must_use]
     pub fn encode(ids: &[NodeId], buf: &'a mut [u8]) -> Option<Self> {
         let used = buf.get_mut(..4 * ids.len())?;
@@ -90,10 +91,10 @@ impl<'a> Participants<'a> {
         }
     }
 
-    /// Whether these are 1..[`PARTICIPANTS_MAX`] distinct ids. A few nanoseconds for a few of them.
+    /// Checks that the list has 1..[`PARTICIPANTS_MAX`] distinct ids. Takes a few nanoseconds for a short list.
     ///
     /// # Errors
-    /// What is wrong: [`ParticipantsError`], never `Ragged`.
+    /// [`ParticipantsError`] if the list is invalid, but never `Ragged`.
     #[inline]
     pub fn check(self) -> Result<(), ParticipantsError> {
         match self.0 {
@@ -111,7 +112,7 @@ impl<'a> Participants<'a> {
             1..=PARTICIPANTS_MAX => {}
             more => return Err(ParticipantsError::TooMany(more)),
         }
-        // One of 512 bits per id, by the top of a product: earlier ids are compared only where it was set before.
+        // Hash each id to one of 512 bits. Compare it with the earlier ids only if its bit is already set.
         let mut seen = [0_u64; 8];
         for (place, id) in self.0.iter().enumerate() {
             let plain = u32::from_le_bytes(*id);
@@ -125,19 +126,19 @@ impl<'a> Participants<'a> {
         Ok(())
     }
 
-    /// How many.
+    /// The number of participants.
     #[must_use]
     pub const fn len(self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none (which no checked list is).
+    /// Whether the list is empty. A checked list never is.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0.is_empty()
     }
 
-    /// The id at a place of the list; `None` beyond its end.
+    /// The id at an index; `None` beyond the end.
     #[must_use]
     pub fn get(self, place: usize) -> Option<NodeId> {
         self.0.get(place).map(|id| NodeId::new(u32::from_le_bytes(*id)))
@@ -149,7 +150,7 @@ impl<'a> Participants<'a> {
         ParticipantsIter(self.0.iter())
     }
 
-    /// The bytes that travel.
+    /// The list in wire format.
     #[must_use]
     pub const fn bytes(self) -> &'a [u8] {
         self.0.as_flattened()

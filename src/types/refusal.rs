@@ -10,13 +10,13 @@ pub enum Refusal {
     Overloaded = 1,
     /// The server hears fewer than a majority.
     NoQuorum = 2,
-    /// The server is no member of the cluster (a fresh process, or draining).
+    /// The server is not a member of the cluster (it has just started, or is draining).
     NotMember = 3,
     /// The request number is too old for its session's window, or its record is past retention.
     WindowExceeded = 4,
     /// The session is older than its time to live, from the future, or another principal's.
     SessionUnknown = 5,
-    /// No room for another session, in all or of this principal.
+    /// The limit on sessions is reached, in total or for this principal.
     SessionsFull = 6,
     /// No room for another participant id.
     ParticipantsFull = 7,
@@ -28,7 +28,7 @@ pub enum Refusal {
     Malformed = 10,
     /// The request is meant for another instance.
     WrongInstance = 11,
-    /// A wire version this server does not speak.
+    /// The server does not support the request's wire version.
     Version = 12,
 }
 

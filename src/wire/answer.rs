@@ -92,7 +92,7 @@ pub struct PartHead {
     pub depth: u8,
 }
 
-/// What an answer is encoded from; asked for the same part more than once.
+/// The data that an answer is encoded from. The encoder may ask for the same part more than once.
 pub trait AnswerSource {
     /// How many participants, 1..64.
     fn total(&self) -> u8;
@@ -291,7 +291,7 @@ impl<'a> AnswerView<'a> {
     pub const fn parts(&self) -> Parts<'a> {
         Parts { left: self.parts }
     }
-    /// The same answer, now that it was confirmed. Its [`AnswerView::payload`] stays as it came.
+    /// The same answer, marked as confirmed. Its [`AnswerView::payload`] stays as received.
     #[must_use]
     pub const fn confirmed(mut self) -> Self {
         self.head.provisional = false;
@@ -315,7 +315,7 @@ pub struct PartView<'a> {
     pub id: NodeId,
     /// Its sequence number.
     pub seq: ParticipantSeq,
-    /// What came before, newest first.
+    /// The preceding transactions, newest first.
     pub history: History<'a>,
 }
 
@@ -373,13 +373,13 @@ impl<'a> History<'a> {
 /// Two ANSWERs to one request that do not belong together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AnswersDiffer {
-    /// What was taken first.
+    /// The head of the first answer.
     pub held: AnswerHead,
-    /// Its participants.
+    /// Its number of participants.
     pub held_total: u8,
-    /// What came then.
+    /// The head of the later answer.
     pub got: AnswerHead,
-    /// Its participants.
+    /// Its number of participants.
     pub got_total: u8,
 }
 
@@ -413,12 +413,12 @@ impl Assembly {
 
     /// Takes another ANSWER to the same request; returns a bit for each part that had not come before.
     ///
-    /// A retry may be answered by another server: that makes no difference, unless an answer is provisional. Such a one and
-    /// a certain one are two answers, even if they share their numbers: histories may differ. So may two servers'
-    /// provisional answers, which the caller keeps apart.
+    /// A retry may be answered by another server, which matters only if an answer is provisional. A provisional and a
+    /// certain answer count as different even with equal numbers, because their histories may differ. So may two
+    /// servers' provisional answers, which the caller must keep apart.
     ///
     /// # Errors
-    /// If it is another answer: a contradiction, or a correction; neither is taken.
+    /// If the part belongs to a different answer (a contradiction or a correction); it is not recorded.
     pub fn take(&mut self, view: &AnswerView<'_>) -> Result<u64, AnswersDiffer> {
         if view.head != self.head || view.total != self.total {
             let (held, held_total) = (self.head, self.total);

@@ -1,4 +1,4 @@
-//! Keys and tags: who may speak as whom.
+//! Keys and authentication tags.
 //!
 //! ```text
 //! cluster key (32 bytes, a file)
@@ -44,8 +44,8 @@
 //! **Invariants**: a principal's key says nothing about another's or about the peers' (one-way derivation); the `kind`
 //! byte is under the tag, so that nothing sent to a client verifies as sent by one. Debug output of a key has no secret.
 //!
-//! **Limits.** Replays are harmless by sequence and window, not by the tag. Nothing is encrypted. Two names with the
-//! same 64-bit id would be one principal: 2^64 work to find one for a given name.
+//! **Limits.** The tag does not prevent replays; sequence numbers and windows make them harmless. Nothing is encrypted.
+//! Two names with the same 64-bit id would be one principal: finding one for a given name takes 2^64 work.
 //! **Not here**: key files (`server`).
 
 use alloc::collections::BTreeMap;
@@ -98,20 +98,20 @@ macro_rules! key {
 }
 
 key!(
-    /// The secret of a cluster: every other key follows from it.
+    /// The secret of a cluster: every other key is derived from it.
     ClusterKey
 );
 key!(
-    /// What servers authenticate each other's datagrams with.
+    /// The key that authenticates datagrams between servers.
     PeerKey
 );
 key!(
-    /// What one principal and the servers authenticate their datagrams with, in both directions.
+    /// The key that authenticates datagrams between one principal and the servers, in both directions.
     PrincipalKey
 );
 
 key!(
-    /// What one Tx host and one participant authenticate forwarded responses with ([`super::forward`]).
+    /// The key that authenticates forwarded responses from one Tx host to one participant ([`super::forward`]).
     ForwardKey
 );
 
@@ -143,15 +143,15 @@ impl PrincipalKey {
         key.principal(principal)
     }
 
-    /// The key between this principal and one participant. Who has it can speak for the principal to that participant
-    /// and to nobody else.
+    /// The key between this principal and one participant. Its holder can act as the principal towards that participant
+    /// only.
     #[must_use]
     pub fn forward(&self, participant: NodeId) -> ForwardKey {
         ForwardKey(*blake3::keyed_hash(&self.0, &participant.get().to_le_bytes()).as_bytes())
     }
 }
 
-/// What the principals' keys are derived from: one compression each.
+/// The key that principals' keys are derived from, with one compression each.
 #[derive(Clone, Copy)]
 struct Root([u8; KEY_LEN]);
 
@@ -166,15 +166,15 @@ impl Root {
     }
 }
 
-/// A name that no principal can have.
+/// Why a principal's name is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameError {
     /// Empty, or too long.
     Length {
-        /// Bytes it has.
+        /// Its length in bytes.
         got: usize,
     },
-    /// A character that names do not have.
+    /// A character that is not allowed.
     Character {
         /// Where, from 0.
         at: usize,
@@ -214,7 +214,7 @@ pub fn check_name(name: &[u8]) -> Result<(), NameError> {
 /// The id of the principal called `name`.
 ///
 /// # Errors
-/// If no principal can have that name.
+/// If the name is invalid.
 pub fn principal_id(name: &str) -> Result<Principal, NameError> {
     check_name(name.as_bytes())?;
     let digest = blake3::derive_key(NAME_CONTEXT, name.as_bytes());

@@ -1,4 +1,4 @@
-//! Building frames: what the core stamps in a round becomes one frame, in memory taken once.
+//! Builds one frame from the entries that the core stamps in a round, in memory that is allocated once.
 //!
 //! **Why.** Entries are written into the frame as they are stamped; nothing is copied again before the frame is stored.
 //! **Invariants**: a finished frame parses; the builder is empty then.
@@ -17,7 +17,7 @@ use crate::types::{FrameNo, PARTICIPANTS_MAX, StreamId, Timestamp};
 #[derive(Debug)]
 pub struct FrameBuilder {
     buf: Box<[u8]>,
-    /// Most bytes of a frame: the memory's, or less.
+    /// Current size limit of a frame, at most the buffer's length.
     limit: usize,
     stream: StreamId,
     s: FrameNo,
@@ -49,15 +49,15 @@ impl FrameBuilder {
         }
     }
 
-    /// Most bytes that a frame can ever have. Room is asked for that much, whatever the limit of now: other servers must find room
-    /// for the same frames, though theirs lie elsewhere in their memory.
+    /// The largest size that a frame can ever have. Callers reserve this much whatever the current limit is, because
+    /// other servers must find room for the same frames at other positions in their memory.
     #[must_use]
     pub const fn capacity(&self) -> usize {
         self.buf.len()
     }
 
-    /// Makes frames of at most so many bytes from now on, or of those given at construction, if these are fewer. One that is
-    /// longer already takes no more entries.
+    /// Limits frames to `capacity` bytes from now on, but never to more than the capacity given at construction. A
+    /// frame that is already longer accepts no more entries.
     ///
     /// # Panics
     /// If the longest entry would not fit an empty frame.
@@ -72,7 +72,7 @@ impl FrameBuilder {
         self.count == 0
     }
 
-    /// Starts frame `s` of `stream`, forgetting what was begun.
+    /// Starts frame `s` of `stream`, discarding any unfinished frame.
     ///
     /// # Panics
     /// If `s` is zero: a defect of the caller.
@@ -124,7 +124,7 @@ impl FrameBuilder {
         self.count
     }
 
-    /// Writes count and base, and shows the frame; the builder is empty then.
+    /// Writes count and base, returns the frame, and leaves the builder empty.
     ///
     /// # Panics
     /// If no entry was pushed: a defect of the caller.

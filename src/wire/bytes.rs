@@ -11,7 +11,8 @@
 //!
 //! `length` counts the payload only. `aux` is zero unless the message says otherwise.
 //!
-//! **Why no serialisation crate.** The layout is the contract with clients in other languages: it is drawn, not derived.
+//! **Why no serialisation crate.** The layout is the contract with clients in other languages, so diagrams specify it,
+//! not derived code.
 //! **Invariants**: reading never panics, whatever the bytes; a writer writes a message whole or not at all.
 //! **Limits**: one payload, 65,535 bytes by its length field, [`super::PAYLOAD_MAX`] by the datagram.
 //!
@@ -47,7 +48,7 @@ impl fmt::Display for Full {
 
 impl Error for Full {}
 
-/// A short list in place: at most `N` values, no allocation.
+/// A short inline list: at most `N` values, no allocation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Few<T, const N: usize> {
     items: [T; N],
@@ -94,7 +95,7 @@ impl<T: Copy + Default, const N: usize> Few<T, N> {
     pub const fn len(&self) -> usize {
         self.len as usize
     }
-    /// How many, as it travels.
+    /// The length as the byte used on the wire.
     pub(super) const fn count(&self) -> u8 {
         self.len
     }
@@ -193,7 +194,7 @@ impl<'a> Reader<'a> {
         *left = r.rest();
         item
     }
-    /// Nothing may be left.
+    /// Checks that no bytes are left.
     pub(super) const fn end(&self) -> Result<(), WireError> {
         if self.left.is_empty() {
             return Ok(());
@@ -244,7 +245,7 @@ impl<'b> Fields<'b> {
         }
         self
     }
-    /// Everything reserved has been written.
+    /// Asserts that all reserved bytes have been written.
     pub(super) fn done(&self) {
         debug_assert!(self.left.is_empty(), "{} bytes of a message left unwritten", self.left.len());
     }

@@ -42,13 +42,13 @@ fixed_message! {
         epoch: Epoch,
         /// The ballot.
         ballot: u32,
-        /// What the value is named by.
+        /// The digest that identifies the value.
         digest: u64,
     }
 }
 
 fixed_message! {
-    /// VALUE_REQ: the value with this digest is wanted.
+    /// VALUE_REQ: requests the value with this digest.
     ///
     /// ```text
     /// offset  0        4             12
@@ -59,7 +59,7 @@ fixed_message! {
     ValueRequest = 19, 12 {
         /// The epoch to leave.
         epoch: Epoch,
-        /// What the value is named by.
+        /// The digest that identifies the value.
         digest: u64,
     }
 }
@@ -74,7 +74,7 @@ fixed_message! {
     ///
     /// Replayed: it stays true, because ballots and epochs only rise.
     Refuse = 21, 12 {
-        /// The epoch of what is refused.
+        /// The epoch of the refused message.
         epoch: Epoch,
         /// The highest ballot seen in it; 0: none.
         ballot: u32,
@@ -98,7 +98,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The word for it.
+    /// The reason's name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -142,13 +142,13 @@ pub struct Report<'a> {
     pub epoch: Epoch,
     /// The ballot it is made for.
     pub ballot: u32,
-    /// Whom the reporter suspects.
+    /// The servers that the sender suspects.
     pub suspects: u8,
     /// Largest timestamp ever accepted.
     pub max_ts: Timestamp,
     /// Frames held, by row of `C_e`.
     pub lens: Few<FrameNo, ROWS_MAX>,
-    /// What it has accepted, under which ballot.
+    /// The ballot and the value that the sender has accepted, if any.
     pub accepted: Option<(u32, ConfigView<'a>)>,
 }
 
@@ -228,7 +228,7 @@ macro_rules! with_value {
 }
 
 with_value! {
-    /// ACCEPT: accept this configuration; frames that the addressee lacks follow as FRAME messages.
+    /// ACCEPT: accept this configuration; frames that the receiver lacks follow as FRAME messages.
     ///
     /// Replayed: a ballot has one value. The vote is repeated, or an old ballot is refused.
     Accept = 17

@@ -21,22 +21,23 @@
 //! 1. Derive the principal's id from its name and have its key ([`super::auth`]). One UDP socket is enough.
 //! 2. Send OPEN with a random nonce and the name; envelope: instance 0, session 0. Repeat until OPENED with that nonce.
 //! 3. OPENED gives the session (created in cluster time), the window, the largest datagram, the credit. The envelope
-//!    gives the instance: put it into every further envelope. Another instance later means numbers begin anew.
-//! 4. Number requests from 1 in each session. Never send number r before r - `window` is answered: what is that far behind
-//!    the newest is refused, its answer forgotten. Put as many REQUESTs into a datagram as fit. A session is good at every
-//!    server. The order of the participants belongs to the request: a retry repeats it.
+//!    gives the instance: put it into every further envelope. If the instance changes later, the numbering has
+//!    restarted.
+//! 4. Number requests from 1 in each session. Never send number r before r - `window` is answered: servers refuse a
+//!    request that far behind the newest, and forget its answer. Put as many REQUESTs into a datagram as fit. A session
+//!    is valid at every server. A retry must list the participants in the same order.
 //! 5. ANSWER: done, once all its parts have come. Numbers are the same however often and wherever it is asked.
-//! 6. No answer: send the same request again, with the `retry` flag, after a growing pause: to the same server while it says
-//!    anything at all, since a copy there costs it nothing; to another one once it is silent.
-//! 7. REFUSED and not final: the same, not before `retry after`. Final: no attempt at this request was or can be admitted
-//!    anywhere, so it has no number and will have none.
-//!    `window_exceeded` is never final: the request may have been numbered, and its answer be forgotten.
-//! 8. Every datagram of a server says how many requests this client may have under way there ([`super::speaks`]). Keep to it:
-//!    what is beyond is refused as `overloaded`, and a request that was never sent costs nobody anything.
-//!    CREDIT (4,294,967,295: without limit): how many more requests may be sent in this session to this server before its time.
-//! 9. A provisional answer stands until CONFIRMED, which is about the answer that the same server gave; CORRECTED brings the true
-//!    one. Neither came: send the request again, as in 6; an answer that is not provisional settles it, whoever gives it. Until
-//!    then it is not answered in the sense of 4.
+//! 6. No answer: send the same request again, with the `retry` flag, after a growing pause. Use the same server while
+//!    it sends anything at all, since a retry there costs it nothing; use another once it is silent.
+//! 7. REFUSED and not final: retry as in 6, but not before `retry after`. Final: no attempt at this request was or can
+//!    be admitted anywhere, so it will never have a number. `window_exceeded` is never final: the request may have been
+//!    numbered and its answer forgotten.
+//! 8. Every datagram of a server says how many requests this client may have in flight there ([`super::speaks`]). Keep
+//!    to that: further requests are refused as `overloaded`, while an unsent request costs nothing. CREDIT says how
+//!    many more requests this session may send to this server until the time given in it (4,294,967,295: no limit).
+//! 9. A provisional answer is followed by CONFIRMED, which refers to the answer of the same server, or by CORRECTED
+//!    with the true answer. If neither comes, retry as in 6; a certain answer from any server settles it. Until then
+//!    the request does not count as answered in 4.
 //! 10. Answers may come twice, late, or from a server that was asked long ago: match them by session and request.
 //!
 //! A client should also prove its address ([`super::proof`]). Then its datagrams are useless to whoever records them and sends
@@ -60,23 +61,23 @@
 //! offset  0
 //!         | session, 16 bytes |
 //! ```
-//! What follows in this datagram is of that session; before the first one, of the envelope's. So many sessions share a
-//! datagram. It may appear any number of times.
+//! The messages after a SESSION belong to that session; those before the first belong to the envelope's. SESSION may
+//! appear any number of times, which lets many sessions share a datagram.
 //!
 //! CLOSE: the session asks for nothing more at this server; its credit returns. (The session itself stays remembered until
 //! it has been unused for the servers' `session_ttl`: exactly-once needs that.) DRAINING: the server will stop; turn to
 //! another.
 //!
-//! END: the session is over, at all servers. Its place is free for another at once; a late copy of one of its requests is
-//! refused and never numbered. Send it only to a server that says it takes it ([`super::speaks`]), and only once no request
-//! of the session is in flight. It is not answered: where it is lost, the session ends by itself after `session_ttl`.
+//! END: the session is over, at all servers. Its slot is freed at once; a late copy of one of its requests is refused
+//! and never numbered. Send END only to a server that supports it ([`super::speaks`]), and only when no request of the
+//! session is in flight. It gets no reply: if it is lost, the session expires after `session_ttl`.
 //!
 //! **Replay.** SESSION and CLOSE change nothing. END ends a session that its client has given up, and no session's id is used
 //! twice. DRAINING makes a client avoid that server until it hears it again.
 //!
-//! **Why a fault is no error.** A REQUEST whose content is not allowed comes from an authentic client with a defect: it is
-//! told which ([`Fault`]). A body that cannot be read at all is dropped whole, and may be answered as
-//! [`Fault::Unreadable`]: its sender is authentic.
+//! **Why a fault is no error.** An invalid REQUEST comes from an authenticated client with a defect, so the server
+//! replies with the [`Fault`]. A body that cannot be parsed at all is dropped whole; the server may reply with
+//! [`Fault::Unreadable`], since the sender is authenticated.
 //! **Invariants**: what [`parse_to_server`] and [`parse_to_client`] return cannot fail to be read.
 //! **Not here**: retries, backoff, the participant gate (`client`); admission (`protocol::machine`).
 
@@ -139,7 +140,7 @@ impl Field for bool {
     }
 }
 
-/// OPEN: a session is wanted. The name must be the one whose digest the envelope's principal is.
+/// OPEN: requests a session. The envelope's principal must be the digest of the name.
 ///
 /// ```text
 /// offset  0            8           9
@@ -149,7 +150,7 @@ impl Field for bool {
 /// **Replay**: the sender gets the id of a new session. That takes no room until a request uses it, which needs the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Open<'a> {
-    /// Random: matches OPENED to it.
+    /// A random number, echoed in OPENED.
     pub nonce: u64,
     /// The principal's name.
     pub name: &'a str,
@@ -159,7 +160,7 @@ impl<'a> Open<'a> {
     /// Message type.
     pub const KIND: u8 = 0x41;
 
-    /// Appends it to a body. A name that no principal can have is written and refused by the receiver.
+    /// Appends it to a body. An invalid name is written unchecked; the receiver refuses it.
     ///
     /// # Errors
     /// [`Full`] if it does not fit; nothing is written then.
@@ -194,7 +195,7 @@ fixed_message! {
     ///
     /// **Replay**: a client takes it only while it waits for this nonce.
     OpenedSession = 0x61, 34 {
-        /// That of OPEN.
+        /// The nonce of the OPEN.
         nonce: u64,
         /// The session.
         session: SessionId,
@@ -227,7 +228,7 @@ fixed_message! {
 }
 
 fixed_message! {
-    /// REFUSED: no number, and why.
+    /// REFUSED: why a request got no number.
     ///
     /// ```text
     /// offset  0              8                       12          13         14
@@ -246,7 +247,7 @@ fixed_message! {
     /// | 3 | not_member | 7 | participants_full | 11 | wrong_instance |
     /// | 4 | window_exceeded | 8 | request_differs | 12 | version |
     ///
-    /// A server answers a client of another version so; the envelope's version says which one it speaks.
+    /// A server also sends REFUSED to a client of another version; the envelope carries the server's version.
     ///
     /// **Replay**: it names one request of one session. A final one stays true, and a client that has asked this server
     /// again concludes nothing from any other. One of request 0 ends no request.
@@ -255,11 +256,11 @@ fixed_message! {
         request: RequestNo,
         /// When to try again, us; 0: no advice.
         retry_after_us: u32,
-        /// Why.
+        /// The reason.
         reason: Refusal,
         /// Whether no attempt at it was or can be admitted anywhere.
         is_final: bool,
-        /// More about why.
+        /// Detail that depends on the reason.
         detail: u8,
     }
 }
@@ -287,9 +288,9 @@ fixed_message! {
     ///
     /// **Replay**: its time has passed, or it says what the client knows.
     Credit = 0x66, 12 {
-        /// Requests.
+        /// Number of requests.
         amount: u32,
-        /// Until then.
+        /// When the credit expires.
         until: Timestamp,
     }
 }
@@ -312,7 +313,7 @@ pub enum Fault {
     BadLength = 6,
     /// A flag or reserved byte that this version does not have.
     BadFlags = 7,
-    /// Not of one request: the messages of the datagram cannot be split or read (REFUSED with request 0).
+    /// The datagram's messages cannot be split or parsed; concerns no single request (REFUSED with request 0).
     Unreadable = 8,
 }
 
@@ -338,7 +339,7 @@ impl Fault {
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|fault| fault.code() == code)
     }
-    /// In words.
+    /// A description for error messages.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -354,7 +355,7 @@ impl Fault {
     }
 }
 
-/// A REQUEST whose content is not allowed, and which one it was (0: not even that can be read).
+/// An invalid REQUEST and its number (0 if even that cannot be read).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestFault {
     /// Which request.
@@ -398,7 +399,7 @@ pub struct RequestView<'a> {
     pub depth: u8,
     /// It may have been sent before.
     pub retry: bool,
-    /// Who takes part.
+    /// The transaction's participants.
     pub participants: Participants<'a>,
 }
 
@@ -412,13 +413,13 @@ impl<'a> RequestView<'a> {
         REQUEST_HEAD_LEN + 4 * self.participants.len()
     }
 
-    /// Never: a request has a fixed part.
+    /// Always false: a request has a fixed part.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         false
     }
 
-    /// Appends it to a body. What is not allowed is written all the same, and refused by the receiver.
+    /// Appends it to a body. Invalid content is written unchecked; the receiver refuses it.
     ///
     /// # Errors
     /// [`Full`] if it does not fit; nothing is written then.
@@ -614,7 +615,7 @@ macro_rules! direction {
             Ok($messages { left: RawMessages::new(body), session })
         }
 
-        /// The messages of a validated body, each with the session it is of; SESSION messages are followed.
+        /// The messages of a validated body, each with its session as set by the SESSION messages.
         #[derive(Clone, Debug)]
         pub struct $messages<'a> {
             left: RawMessages<'a>,

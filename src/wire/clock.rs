@@ -1,14 +1,15 @@
 //! Messages of the clock: one server asks another what its clock shows, in the terms of IEEE 1588 (two steps).
 //!
-//! The asker sends DELAY_REQ at its t1; the other receives it at its t2 and answers with one datagram at its t3, which comes
-//! at the asker's t4. That answer, [`Sync`], is the standard's Delay_Resp (it tells t2) and its Sync (it is sent at t3) in
-//! one. FOLLOW_UP tells t3 again, as the kernel dated the Sync when it left. t1 and t4 never travel back: they are the
-//! asker's own. All four are readings of oscillators that have nothing to do with each other; cluster time is told beside.
+//! The requester sends DELAY_REQ at t1. The responder receives it at t2 and replies with one datagram at t3, which
+//! arrives at t4. That reply, [`Sync`], combines the standard's Delay_Resp (it carries t2) and Sync (it is sent at t3).
+//! FOLLOW_UP carries t3 again, as the kernel stamped it when the Sync left. The requester measures t1 and t4 itself.
+//! The four times are readings of two unrelated oscillators; cluster time is sent separately.
 //!
 //! The three travel in datagrams of their own, which hold nothing else.
 //!
-//! **Why no broadcast**, as the standard has it: each pair measures for itself, so no server need be believed by all.
-//! **Invariants**: an answer names the asker's life and its t1, so that no older answer passes for it.
+//! **Why no broadcast**, unlike the standard: each pair measures for itself, so no server has to be trusted by all.
+//! **Invariants**: a reply names the requester's incarnation and its t1, so that an older reply cannot be mistaken for
+//! it.
 //! **Not here**: what follows from the readings (`clock`).
 
 use super::bytes::{BodyWriter, Full, Reader, fixed_message};
@@ -26,27 +27,27 @@ fixed_message! {
     ///
     /// Replayed: only R-FRESH stops it. It would use up the answers that its sender is due.
     DelayRequest = 25, 8 {
-        /// The asker's reading when it wrote this.
+        /// The requester's clock reading when it wrote this message.
         sent: Reading,
     }
 }
 
-/// SYNC: what it showed when the request came and when this was written, and the cluster time of its sender then.
+/// SYNC: the sender's clock readings when the request arrived and when it wrote this reply, and its cluster time then.
 ///
 /// ```text
 /// offset  0           8        16       24       32           40        44       48     49      50     52
 ///         | asker inc | t1, ns | t2, ns | t3, ns | cluster ns | rate    | eps    | ref  | flags | zeros |
 /// ```
-/// rate, a signed u32: how much faster than its oscillator the sender's cluster time runs, in 1e-9. eps, ns: its bound on
-/// the error of its cluster time; all ones: not trusted. ref: the place it follows, its own if cluster time is its own
-/// doing, 255 if none. flags: 1 it is a member.
+/// rate, a signed u32: how much faster than its oscillator the sender's cluster time runs, in 1e-9. eps, ns: its bound
+/// on the error of its cluster time; all ones: not trusted. ref: the place of the server that it follows, its own if it
+/// is the source of cluster time, 255 if none. flags: 1 it is a member.
 ///
 /// Replayed: it counts once, for the incarnation and the question that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sync {
-    /// Whose request this answers: its life,
+    /// The requester's incarnation.
     pub asker: Incarnation,
-    /// and its `sent`.
+    /// The request's `sent`.
     pub asked: Reading,
     /// The sender's reading when the request came.
     pub received: Reading,
@@ -54,11 +55,11 @@ pub struct Sync {
     pub sent: Reading,
     /// Its cluster time at `sent`.
     pub cluster: Timestamp,
-    /// How much faster than its oscillator that runs, in 1e-9.
+    /// How much faster than its oscillator its cluster time runs, in 1e-9.
     pub rate_ppb: i32,
-    /// Its bound on the error of that; none: not trusted.
+    /// Its bound on the error of its cluster time; none: not trusted.
     pub eps_ns: Option<u32>,
-    /// Whom it follows, itself included.
+    /// The server whose time it follows, which may be itself.
     pub reference: Option<ServerId>,
     /// Whether it is a member.
     pub is_member: bool,
@@ -129,9 +130,9 @@ fixed_message! {
     ///
     /// Replayed: it counts once, for the SYNC that was taken last.
     FollowUp = 27, 24 {
-        /// Whose request the SYNC answered: its life,
+        /// The requester's incarnation.
         asker: Incarnation,
-        /// and its `sent`.
+        /// The request's `sent`.
         asked: Reading,
         /// When the kernel handed the SYNC on, by the sender's oscillator.
         sent: Reading,

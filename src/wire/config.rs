@@ -1,4 +1,4 @@
-//! A configuration as it travels: in CONFIG, REPORT, ACCEPT and VALUE.
+//! The wire format of a configuration, used in CONFIG, REPORT, ACCEPT and VALUE.
 //!
 //! ```text
 //! offset size field                     row: offset size field
@@ -11,8 +11,8 @@
 //! 16+8n  22r rows
 //! ```
 //!
-//! Rows are in the order both ends agree on: acknowledgements index the open ones, reports all. No stream twice, at most
-//! one open stream a place, no `g` above `e`.
+//! Both ends use the same order of rows: acknowledgements index the open rows, and reports index all. No stream appears
+//! twice, each place has at most one open stream, and no `g` is above `e`.
 //!
 //! Replayed: an epoch has one configuration. A server enters only the next one, or a first one that names its incarnation.
 //!
@@ -54,7 +54,7 @@ pub struct ConfigRow {
     pub state: RowState,
     /// All its timestamps are above this.
     pub ts0: Timestamp,
-    /// What whoever enters must hold; of a closed stream its end.
+    /// The last frame that a server must hold to enter the configuration; for a closed stream, its end.
     pub base: FrameNo,
 }
 
@@ -65,7 +65,7 @@ pub struct ConfigBody {
     pub epoch: Epoch,
     /// The instance it belongs to.
     pub instance: Instance,
-    /// By place: who fills it; zero: nobody. As many as there are places.
+    /// The incarnation at each place; zero if the place is vacant.
     pub incs: Few<Incarnation, SERVERS_MAX>,
     /// The streams open before, and those it opens.
     pub rows: Few<ConfigRow, ROWS_MAX>,
@@ -78,13 +78,13 @@ impl ConfigBody {
         FIXED_LEN + 8 * self.incs.len() + ROW_LEN * self.rows.len()
     }
 
-    /// Never: a configuration has a fixed part.
+    /// Always false: a configuration has a fixed part.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         false
     }
 
-    /// Writes its bytes into `buf`: what messages carry.
+    /// Encodes it into `buf`, in the form that messages carry.
     #[must_use]
     pub fn view_in<'b>(&self, buf: &'b mut [u8; CONFIG_LEN_MAX]) -> ConfigView<'b> {
         let bytes = &mut buf[..self.len()];
@@ -114,13 +114,13 @@ impl ConfigBody {
         }
     }
 
-    /// The first 8 bytes, little-endian, of BLAKE3 over its bytes: what ACCEPTED names a value by.
+    /// The first 8 bytes, little-endian, of BLAKE3 over its bytes. ACCEPTED identifies a value by this.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.view_in(&mut [0; CONFIG_LEN_MAX]).digest()
     }
 
-    /// Reads one; what follows it is left.
+    /// Reads one configuration, and leaves any further bytes unread.
     pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, WireError> {
         let epoch: Epoch = r.field("e")?;
         let (n, rows): (u8, u8) = (r.field("places")?, r.field("rows")?);
@@ -178,7 +178,7 @@ impl<'a> ConfigView<'a> {
         self.bytes
     }
 
-    /// The first 8 bytes, little-endian, of BLAKE3 over the bytes: what ACCEPTED names a value by.
+    /// The first 8 bytes, little-endian, of BLAKE3 over the bytes. ACCEPTED identifies a value by this.
     #[must_use]
     pub fn digest(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(self.bytes).as_bytes();

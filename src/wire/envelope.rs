@@ -22,11 +22,13 @@
 //! kind. Reserved bytes say what a process speaks beyond version 1 ([`super::speaks`], [`super::fresh`]); version 1 sends them as zero and does
 //! not look at them. The layout of both envelopes is the same in all versions.
 //!
-//! **Why this order of checks**: length, magic, kind, version, place cost nothing; then the tag; only then is anything
-//! parsed. A client's version is looked at after its tag, so that it can be told in an answer.
+//! **Why this order of checks**: length, magic, kind, version and place come first because they are cheap; then the
+//! tag; only then is anything parsed. A client's version is checked after its tag, so that the server can reply to a
+//! mismatch.
 //! **Invariants**: nothing of a body is seen before its tag has verified. Sealing panics on a buffer that is too small,
 //! which only a defect of ours can cause.
-//! **Limits**: [`PAYLOAD_MAX`] bytes. **Not here**: instance, incarnation and own reflection are judged by the receiver.
+//! **Limits**: [`PAYLOAD_MAX`] bytes. **Not here**: checks of instance and incarnation, and for the receiver's own
+//! reflected datagrams; the receiver does those.
 
 use super::auth::{self, KeyCache, PeerKey, PrincipalKey, TAG_LEN};
 use super::bytes::{Field, Fields, Reader};
@@ -36,7 +38,7 @@ use super::speaks::{Notice, Speaks};
 use super::{DropReason, ENVELOPE_LEN, MAGIC, OVERHEAD, PAYLOAD_MAX, VERSION};
 use crate::types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
 
-/// Byte 3 of a datagram: between whom.
+/// Byte 3 of a datagram: the roles of sender and receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -70,7 +72,7 @@ impl PeerMac for PeerKey {
     }
 }
 
-/// Who sent a datagram among servers, and when. It speaks of this datagram alone and is never relayed.
+/// Which server sent a datagram, and when. It describes this datagram only and is never relayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerEnvelope {
     /// The sender's place.
@@ -85,14 +87,14 @@ pub struct PeerEnvelope {
     pub eps_ns: u32,
 }
 
-/// On whose behalf a datagram between a client and a server speaks.
+/// The instance, principal and session of a datagram between a client and a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientEnvelope {
     /// From a client: the instance it believes in, none before it knows. From a server: its instance.
     pub instance: Instance,
-    /// Whose key the tag is made with.
+    /// The principal whose key made the tag.
     pub principal: Principal,
-    /// What the messages are about until a SESSION message says otherwise; zero before a session is opened.
+    /// The session of the messages before any SESSION message; zero before a session is opened.
     pub session: SessionId,
 }
 
@@ -101,7 +103,7 @@ pub struct ClientEnvelope {
 pub enum Opened<'a> {
     /// Of this version: its messages can be read.
     Body(ClientEnvelope, &'a [u8]),
-    /// Of the version given: a server answers REFUSED `version`, a client tells its user.
+    /// Of another version, given here: a server replies REFUSED `version`, a client reports it to its user.
     OtherVersion(ClientEnvelope, u8),
 }
 
@@ -114,7 +116,7 @@ pub fn seal_peer(buf: &mut [u8], envelope: &PeerEnvelope, body_len: usize, key: 
     seal_peer_with(buf, envelope, Speaks::NOTHING, body_len, key)
 }
 
-/// The same, and says what the sender speaks beyond version 1.
+/// Like `seal_peer`, and announces the features that the sender supports beyond version 1.
 ///
 /// # Panics
 /// If `buf` is shorter than body and [`OVERHEAD`].
@@ -157,7 +159,7 @@ pub fn seal_client(buf: &mut [u8], envelope: &ClientEnvelope, body_len: usize, k
     seal_either(buf, Kind::ClientToServer, envelope, 0, body_len, key)
 }
 
-/// The same, and says how long a datagram may be that comes back; 0: as long as the server likes ([`super::path::room_of`]).
+/// Like `seal_client`, and sets the size limit for replies; 0 leaves it to the server ([`super::path::room_of`]).
 ///
 /// # Panics
 /// If `buf` is shorter than body and [`OVERHEAD`].
@@ -197,7 +199,7 @@ pub fn seal_server(buf: &mut [u8], envelope: &ClientEnvelope, body_len: usize, k
     seal_server_with(buf, envelope, Notice::default(), body_len, key)
 }
 
-/// The same, with a notice for the client.
+/// Like `seal_server`, with a notice for the client.
 ///
 /// # Panics
 /// If `buf` is shorter than body and [`OVERHEAD`].
@@ -272,7 +274,7 @@ fn split(datagram: &[u8], kind: u8) -> Result<Sealed<'_>, DropReason> {
 /// Opens a datagram of the peer socket.
 ///
 /// # Errors
-/// Why it is dropped. Never [`DropReason::Own`] or [`DropReason::Instance`]: those the receiver judges.
+/// Why it is dropped. Never [`DropReason::Own`] or [`DropReason::Instance`], which the receiver checks itself.
 pub fn open_peer<'a>(datagram: &'a [u8], key: &PeerKey) -> Result<(PeerEnvelope, &'a [u8]), DropReason> {
     open_peer_with(datagram, key)
 }

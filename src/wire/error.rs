@@ -1,7 +1,7 @@
 //! What can be wrong with a datagram: [`WireError`] under a valid tag, [`DropReason`] for the counters.
 //!
-//! **Why two.** Nothing unauthenticated is ever answered, so before the tag is verified a reason is only counted;
-//! under a valid tag the sender is one of us, and the error says which byte of which message is at odds with what.
+//! **Why two.** Unauthenticated datagrams never get a reply, so before the tag is verified a reason is only counted.
+//! With a valid tag the sender is trusted, and the error says exactly which byte of which message is wrong.
 //! **Invariants**: the index of a [`DropReason`] never changes its meaning (counters are kept by it).
 //! **Not here**: a request whose *content* is not allowed, which is answered ([`super::client::Fault`]).
 
@@ -43,7 +43,7 @@ pub enum WireError {
         kind: u8,
         /// Bytes needed at least.
         need: usize,
-        /// Bytes there.
+        /// Actual length.
         got: usize,
     },
     /// The payload goes on after its end.
@@ -52,7 +52,7 @@ pub enum WireError {
         kind: u8,
         /// Where its fields end.
         want: usize,
-        /// Bytes there.
+        /// Actual length.
         got: usize,
     },
     /// A reserved byte, or a field that must be zero here, is not.
@@ -68,7 +68,7 @@ pub enum WireError {
         kind: u8,
         /// Which field.
         field: &'static str,
-        /// What it says.
+        /// Its value.
         value: u64,
         /// Least allowed.
         low: u64,
@@ -95,7 +95,7 @@ pub enum WireError {
     ParticipantTwice {
         /// Which entry, from 0.
         index: u16,
-        /// Who.
+        /// The participant.
         id: u32,
     },
     /// A configuration with two rows that exclude each other.
@@ -105,7 +105,7 @@ pub enum WireError {
         /// A later row.
         second: usize,
     },
-    /// A principal's name with a character that names do not have.
+    /// A principal's name contains a character that is not allowed.
     Name {
         /// Message type.
         kind: u8,

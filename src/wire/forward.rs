@@ -17,22 +17,23 @@
 //! number:   7 bits a byte, the lowest first, 128 in every byte but the last; the shortest form only
 //! ```
 //!
-//! The first four bytes are those of every datagram ([`super::envelope`]), so that neither is taken for the other. Only
-//! what the one participant needs is told: an answer for two participants with histories of four is a datagram of 314 bytes;
-//! to each of the two it is about 140, and 100 for each further response under the same head and tag.
+//! The first four bytes have the same layout as in every datagram ([`super::envelope`]), so that the two cannot be
+//! confused. A forward carries only what its participant needs. An answer for two participants with histories of four
+//! is a datagram of 314 bytes; the forward to each is about 140, plus 100 for each further response under the same head
+//! and tag.
 //!
 //! # Whom a participant must trust
-//! The tag is made with the [`ForwardKey`] of one Tx host and one participant, which follows from the Tx host's own key.
-//! It says that the Tx host `principal` wrote these bytes for this participant, in this cluster: altered ones, those of
-//! another cluster, for another participant or in another's name are refused before they are parsed. A participant that
-//! has the key can speak for the Tx host neither to servers nor to other participants. Repetition is harmless: it says the
-//! same.
+//! The tag is made with the [`ForwardKey`] of one Tx host and one participant, which is derived from the Tx host's own
+//! key. It proves that the Tx host `principal` wrote these bytes for this participant, in this cluster. Forwards that
+//! are altered, forged, from another cluster or for another participant are refused before they are parsed. The key
+//! does not let a participant act as the Tx host towards servers or other participants. A replay is harmless, because
+//! it reports the same places.
 //!
-//! *It is not the service's tag*, so a participant trusts its Tx hosts to tell what they were told. One that does not can
-//! make the gate release a transaction at a place that the service gave to another, until anybody tells that place
-//! otherwise: then the gate stops and names both sides. Who
-//! will not trust them asks the service: a query of the participant's own sequence is answered under the participant's own
-//! key as a principal, and its records can be fed to the gate instead of responses, or compared with what was released.
+//! *It is not the service's tag*, so a participant trusts its Tx hosts to forward answers unchanged. A dishonest Tx
+//! host can make the gate release a transaction at a place that the service gave to another. As soon as the gate gets a
+//! different report of that place, it stops and names both. A participant that does not trust its Tx hosts can query
+//! its own sequence at the service, with its own key as a principal. It can feed those records to the gate instead of
+//! responses, or compare them with what was released.
 //!
 //! **Why not the service's tag.** An answer would carry one for each participant: for two of them two more derivations and
 //! two more tags, half a microsecond a transaction (`cargo bench --bench mac`) at the server that answers, and 32 bytes,
@@ -50,7 +51,7 @@ use super::envelope::Kind;
 use super::{MAGIC, PAYLOAD_MAX, PAYLOAD_MIN, VERSION, WireError};
 use crate::types::{HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
 
-/// How errors name a response.
+/// The message type that errors report for a response.
 pub const RESPONSE: u8 = 0x70;
 /// Bytes before the first response.
 pub const FORWARD_HEAD_LEN: usize = 24;
@@ -70,7 +71,7 @@ const _: () = {
 /// What the responses of one forward share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForwardHead {
-    /// For whom.
+    /// The receiving participant.
     pub participant: NodeId,
     /// The instance whose numbers these are.
     pub instance: Instance,
@@ -85,13 +86,13 @@ pub struct Forwarded<H> {
     pub seq: ParticipantSeq,
     /// The place in the one order.
     pub order: OrderNo,
-    /// When, in cluster time.
+    /// The transaction's time stamp, in cluster time.
     pub ts: Timestamp,
     /// The transaction.
     pub tx: TxId,
     /// It may be corrected yet.
     pub provisional: bool,
-    /// What precedes it.
+    /// The preceding transactions.
     pub history: H,
 }
 
@@ -100,7 +101,7 @@ pub struct Forwarded<H> {
 pub enum PutError {
     /// No room: seal this forward, begin another.
     Full(Full),
-    /// No service answers that: a defect, of the server or of the caller.
+    /// The response is invalid: a defect of the server or of the caller.
     Impossible(WireError),
 }
 
@@ -137,16 +138,16 @@ pub enum ForwardError {
     NotForward,
     /// Of another version.
     Version(u8),
-    /// For somebody else.
+    /// It is addressed to another participant.
     Participant {
-        /// Who reads it.
+        /// This participant.
         me: NodeId,
-        /// For whom it is.
+        /// The participant that it is addressed to.
         told: NodeId,
     },
     /// Nobody gave a key for this Tx host.
     Unknown(Principal),
-    /// Altered on its way, of another cluster, or in somebody's name.
+    /// It was altered in transit, comes from another cluster, or is forged.
     Tag(Principal),
     /// Under a valid tag, and yet not readable: a defect of the Tx host.
     Malformed {
@@ -184,7 +185,7 @@ impl fmt::Display for ForwardError {
 
 impl Error for ForwardError {}
 
-/// Its text: so Rust prints what `main` returns.
+/// Prints the message, because Rust uses `Debug` for an error returned from `main`.
 impl fmt::Debug for ForwardError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -219,7 +220,7 @@ fn most(before: OrderNo) -> usize {
     usize::try_from(before.get().saturating_sub(1)).unwrap_or(usize::MAX)
 }
 
-/// A history is not deeper than any is, and does not go back beyond place 1.
+/// Checks that a history is within the maximum depth, and does not go back beyond place 1.
 fn check_depth(r: &Reader<'_>, depth: u8, seq: ParticipantSeq) -> Result<(), WireError> {
     let Some(before) = seq.get().checked_sub(1) else { return Err(r.range("seq", 0_u64, 1, usize::MAX)) };
     let most = usize::try_from(before).unwrap_or(HISTORY_MAX).min(HISTORY_MAX);
@@ -248,7 +249,7 @@ fn read_number(r: &mut Reader<'_>, name: &'static str) -> Result<u64, WireError>
     for shift in (0..u64::BITS).step_by(7) {
         let byte: u8 = r.field(name)?;
         let low = u64::from(byte & 0x7f);
-        // The tenth byte has one bit of 64 left; a last byte of nothing would be another form of the same number.
+        // The tenth byte may hold only one bit, and a final zero byte would not be the shortest form.
         if (shift == 63 && low > 1) || (shift > 0 && byte == 0) {
             break;
         }
@@ -339,7 +340,7 @@ pub struct Forward<'a> {
 }
 
 impl<'a> Forward<'a> {
-    /// Opens a forward for participant `me`; `keys` knows its key with each Tx host.
+    /// Opens a forward for participant `me`; `keys` returns the key that it shares with a Tx host.
     ///
     /// # Errors
     /// [`ForwardError`]: nothing was taken. The Tx host, or the service, can be asked again.

@@ -13,8 +13,9 @@
 //!                                                    56   4n participants, distinct
 //! ```
 //!
-//! An entry without participants ends its session; or, with the request number 0, it puts new limits of the ledger in
-//! force, which stand in its session and transaction. Both go only to servers that speak them ([`super::speaks`]).
+//! An entry without participants ends its session. If its request number is 0, it instead sets new limits of the
+//! ledger, encoded in its session and transaction fields. Both kinds go only to servers that support them
+//! ([`super::speaks`]).
 //!
 //! Flag 3 is like flag 2, but the first half of the session is 0 and the second is an order number: the ledger forgets the
 //! participants that no later record names. It goes only to servers that speak the quota.
@@ -53,8 +54,8 @@ const LIMITS: u8 = 2;
 const FORGET: u8 = 3;
 /// Bytes of an entry before its participants.
 pub const ENTRY_HEAD_LEN: usize = 56;
-/// Latest time stamp, in the year 2262: however wrong a peer's clock, a server that has taken its frame can stamp on
-/// without reaching the end of time.
+/// The largest valid time stamp, in the year 2262. However wrong a peer's clock is, a server that has accepted its
+/// frame can keep stamping without overflow.
 pub const TS_MAX: u64 = i64::MAX as u64;
 /// Longest entry.
 pub const ENTRY_LEN_MAX: usize = ENTRY_HEAD_LEN + 4 * PARTICIPANTS_MAX;
@@ -74,20 +75,20 @@ pub const fn entry_len(participants: usize) -> usize {
     ENTRY_HEAD_LEN + 4 * participants
 }
 
-/// What a request asked, as it stands in a stream.
+/// A request as stored in a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryView<'a> {
     /// Its timestamp.
     pub ts: Timestamp,
-    /// Whose session.
+    /// The session's principal.
     pub principal: Principal,
     /// Which session.
     pub session: SessionId,
-    /// Which request of it.
+    /// The request's number in the session.
     pub request: RequestNo,
     /// The transaction.
     pub tx: TxId,
-    /// Its participants; none: it asks for no number.
+    /// Its participants; empty if the entry asks for no number.
     pub participants: Participants<'a>,
 }
 
@@ -105,7 +106,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// As it travels.
+    /// The flag byte on the wire.
     pub(super) const fn flag(self) -> u8 {
         match self {
             Self::Order => 0,
@@ -132,8 +133,8 @@ impl<'a> EntryView<'a> {
     /// The entry at `offset` of the frame payload `frame`, and the offset of the next. The first is at
     /// [`FRAME_HEAD_LEN`]; `None` at the end.
     ///
-    /// The frame must have been validated ([`FrameView::parse`]) and `offset` come from here: of other bytes this reads
-    /// nonsense or gives `None`, but does not panic.
+    /// The frame must have been validated ([`FrameView::parse`]), and `offset` must come from this function. Otherwise
+    /// it returns nonsense or `None`, but does not panic.
     #[must_use]
     #[inline(always)]
     pub fn at(frame: &'a [u8], offset: usize) -> Option<(Self, usize)> {
@@ -168,14 +169,14 @@ impl<'a> EntryView<'a> {
         entry_len(self.participants.len())
     }
 
-    /// Never: an entry has a fixed part.
+    /// Always false: an entry has a fixed part.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         false
     }
 }
 
-/// An entry's place in its frame's time.
+/// An entry's time stamp minus the frame's base.
 #[inline]
 fn delta(head: &[u8; ENTRY_HEAD_LEN]) -> u32 {
     u32::from_le_bytes(part(head, 0))
@@ -194,7 +195,7 @@ fn entry<'a>(head: &[u8; ENTRY_HEAD_LEN], ts: u64, participants: Participants<'a
     }
 }
 
-/// The next entry of a frame that nobody has validated yet.
+/// Reads and validates the next entry of a frame.
 #[inline(always)]
 fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>), WireError> {
     let head: &[u8; ENTRY_HEAD_LEN] = r.chunk()?;
@@ -262,7 +263,7 @@ impl<'a> FrameView<'a> {
         Self::read(payload, Look::First)
     }
 
-    /// The view of a payload that [`FrameView::parse`] has validated before: skips what costs most.
+    /// The view of a payload that [`FrameView::parse`] has validated before; skips the most expensive check.
     ///
     /// # Errors
     /// Only if it was never validated; even then its entries can be read without a panic.

@@ -11,8 +11,8 @@ use crate::types::{Epoch, Incarnation, Instance, SERVERS_MAX};
 /// Most settings that servers compare.
 pub const SETTINGS_MAX: usize = 24;
 
-/// What servers tell each other of their configuration: part of HELLO, PLEDGE, JOIN and OFFER. Some of it must be the same
-/// everywhere; what may differ is the protocol's business.
+/// The settings that servers exchange in HELLO, PLEDGE, JOIN and OFFER. Some must be equal everywhere; the protocol
+/// decides which may differ.
 ///
 /// ```text
 /// offset  0      1          2           3             4
@@ -38,13 +38,13 @@ impl Terms {
         4 + 8 * self.settings.len()
     }
 
-    /// Never: it has a fixed part.
+    /// Always false: it has a fixed part.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         false
     }
 
-    /// The first difference from `theirs`, to tell them.
+    /// The first difference from `theirs`, as a message for that server.
     #[must_use]
     pub fn mismatch(&self, theirs: &Self) -> Option<SettingsMismatch> {
         let (mine, yours) = (self.settings.as_slice(), theirs.settings.as_slice());
@@ -138,7 +138,7 @@ with_terms! {
 }
 
 with_terms! {
-    /// PLEDGE: the sender's incarnation is pledged to that one, and to no other.
+    /// PLEDGE: the sender's incarnation is pledged to the incarnation `to`, and to no other.
     ///
     /// ```text
     /// offset  0     8    16
@@ -150,7 +150,7 @@ with_terms! {
     Pledge = 10, 16 {
         /// The pledger's incarnation.
         inc: Incarnation,
-        /// Pledged to.
+        /// The incarnation that it is pledged to.
         to: Incarnation,
     }
 }
@@ -175,7 +175,7 @@ with_terms! {
 }
 
 with_terms! {
-    /// OFFER: what a member has configured, to another one that speaks of such ([`super::speaks`]).
+    /// OFFER: a member's settings, sent to another member that supports this message ([`super::speaks`]).
     ///
     /// ```text
     /// offset  0     8           9
@@ -186,13 +186,13 @@ with_terms! {
     Offer = 30, 9 {
         /// The sender's incarnation.
         inc: Incarnation,
-        /// 1: the addressee's OFFER is wanted.
+        /// 1: the receiver should reply with its own OFFER.
         wanted: u8,
     }
 }
 
 fixed_message! {
-    /// EXISTS: a member's answer to HELLO: there is an instance, and who stands at the addressee's place in it.
+    /// EXISTS: a member's reply to HELLO. It names the existing instance, and the incarnation at the receiver's place.
     ///
     /// ```text
     /// offset  0          8                 16       20
@@ -211,7 +211,7 @@ fixed_message! {
 }
 
 fixed_message! {
-    /// SETTINGS_MISMATCH: the settings of HELLO, PLEDGE or JOIN are not the sender's; this one differs first.
+    /// SETTINGS_MISMATCH: the first setting of a HELLO, PLEDGE or JOIN that differs from the sender's.
     ///
     /// ```text
     /// offset  0           8            16         17
@@ -230,7 +230,7 @@ fixed_message! {
 }
 
 impl SettingsMismatch {
-    /// The process at the addressee's place: another one is, and lives, so the addressee is kept out.
+    /// Another live process holds the receiver's place, so the receiver is not admitted.
     pub const SECOND: u8 = 253;
     /// The number of servers differs.
     pub const SERVERS: u8 = 254;

@@ -16,9 +16,9 @@
 //! flags: 1 member, 2 fenced, 4 want_open, 8 draining, 16 clock_ok, 128 own stream present
 //! ```
 //!
-//! **Statements** (from, inc, e, own, acks, N, hash) are true for ever, in any order, whoever repeats them. **News**
-//! (the rest) is of the newest `sent` of an incarnation only. Without the own-stream flag the three `own` fields are
-//! zero; without acknowledgements (no member, or fenced) `a` is zero.
+//! **Statements** (from, inc, e, own, acks, N, hash) stay true for ever, so they may be reordered or relayed. **News**
+//! (the other fields) counts only from an incarnation's header with the newest `sent`. Without the own-stream flag the
+//! three `own` fields are zero; without acknowledgements (no member, or fenced) `a` is zero.
 //!
 //! Replayed: its statements stay true, and its news is not the newest, so it shows nobody alive.
 //!
@@ -51,14 +51,14 @@ pub struct OwnPart {
     pub opened: Epoch,
     /// Its last frame.
     pub last: FrameNo,
-    /// Nothing at or below this follows `last`.
+    /// No entry after frame `last` has a time stamp at or below this.
     pub promise: Timestamp,
 }
 
 /// The flags of a header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeaderFlags {
-    /// Its incarnation stands in the configuration it has entered.
+    /// Its incarnation is named in the configuration that it has entered.
     pub member: bool,
     /// It has promised a ballot: no acknowledgements in this epoch any more.
     pub fenced: bool,
@@ -73,7 +73,7 @@ pub struct HeaderFlags {
 /// A header: statements and news of one server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
-    /// Whose statements these are, whoever brings them.
+    /// The server that made these statements, even if another relays them.
     pub from: ServerId,
     /// Its incarnation.
     pub inc: Incarnation,
@@ -115,13 +115,13 @@ impl Header {
         FIXED_LEN + 8 * (self.acks.len() + self.echo.len())
     }
 
-    /// Never: a header has a fixed part.
+    /// Always false: a header has a fixed part.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         false
     }
 
-    /// The stream its own part speaks of.
+    /// The stream that `own` refers to.
     #[must_use]
     pub fn own_stream(&self) -> Option<StreamId> {
         self.own.map(|own| StreamId { server: self.from, opened: own.opened })

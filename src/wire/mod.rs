@@ -4,16 +4,16 @@
 //! All integers are little-endian; nothing is aligned, nothing is padded beyond what is drawn. This version is
 //! [`VERSION`]; the set of messages belongs to the version, so an unknown message type is an error.
 //!
-//! | where | what is drawn there |
+//! | module | layouts specified there |
 //! |---|---|
 //! | [`envelope`] | the first 40 bytes and the tag, for servers and for clients |
-//! | [`speaks`] | what processes say of themselves in the bytes that version 1 reserves |
+//! | [`speaks`] | features that processes announce in the bytes that version 1 reserves |
 //! | [`bytes`] | the head of a message: type, aux, length |
 //! | [`auth`] | keys, principals, how the tag is made |
 //! | [`peer`], [`header`], [`frame`], [`config`], [`genesis`], [`change`], [`snapshot`] | messages among servers |
 //! | [`fresh`] | what tells a new datagram between servers from a recorded one |
 //! | [`clock`] | messages of the servers' clocks |
-//! | [`path`] | what a path between servers carries, and what is larger |
+//! | [`path`] | size probes between servers, and pieces of larger datagrams |
 //! | [`client`], [`answer`], [`records`], [`state`] | messages between clients and servers |
 //! | [`proof`] | how a client shows that it receives at its address |
 //! | [`forward`] | responses from a Tx host to a participant |

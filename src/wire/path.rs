@@ -1,4 +1,4 @@
-//! PROBE, PROBED, PIECE: how large a datagram one server's path to another carries, and what is larger in parts.
+//! PROBE, PROBED, PIECE: measure the largest datagram that a path between servers carries, and split larger ones.
 //!
 //! ```text
 //! PROBE   offset  0            8
@@ -13,10 +13,10 @@
 //! be shorter. Put together they are that body. Each of these messages is alone in its datagram, and goes only to a server
 //! that says that it speaks them ([`super::speaks`]).
 //!
-//! **Clients** and servers say no such thing to each other: their messages all fit [`super::PAYLOAD_MIN`] bytes. But a client says
-//! in bytes 4 and 5 of its envelope, which version 1 reserves, how long a datagram may be that comes back ([`room_of`]).
+//! **Clients** do not use these messages, because all theirs fit [`super::PAYLOAD_MIN`] bytes. But a client sets a size
+//! limit for replies in bytes 4 and 5 of its envelope, which version 1 reserves ([`room_of`]).
 //!
-//! **Why not the network's own fragments.** What drops a large datagram and says nothing of it often drops fragments too.
+//! **Why not the network's own fragments.** A network that silently drops large datagrams often drops fragments too.
 //! **Limits**: [`PARTS_MAX`] pieces. **Not here**: which size a path carries (`protocol::path`).
 use super::WireError;
 use super::bytes::{BodyWriter, Full, HEAD_LEN, Raw, Reader, fixed_message};
@@ -25,7 +25,7 @@ use super::bytes::{BodyWriter, Full, HEAD_LEN, Raw, Reader, fixed_message};
 pub const PARTS_MAX: usize = 32;
 const ZEROS: [u8; 64] = [0; 64];
 
-/// How long a datagram may be that answers this one of a client, which was opened; none: it does not say.
+/// The size limit for replies in a client's opened datagram, if it sets one.
 #[must_use]
 pub fn room_of(datagram: &[u8]) -> Option<u16> {
     let bytes = datagram.get(4..)?.first_chunk()?;
@@ -93,15 +93,15 @@ fixed_message! {
 /// Replayed: at most its whole datagram comes again, or another one loses its pieces and is sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece<'a> {
-    /// Which body of its sender's.
+    /// Identifies the body among those of this sender.
     pub id: u64,
     /// Which part of it, from 0.
     pub part: u8,
-    /// Of how many.
+    /// The number of parts.
     pub parts: u8,
     /// Bytes of the whole body.
     pub whole: u16,
-    /// This part of them.
+    /// The bytes of this part.
     pub bytes: &'a [u8],
 }
 
@@ -174,7 +174,7 @@ impl<'a> PathMessage<'a> {
         }
     }
 
-    /// Whether a body begins with such a message, and so is nothing else.
+    /// Whether a body begins with a path message, and therefore contains nothing else.
     #[must_use]
     #[inline]
     pub fn is_all_of(body: &[u8]) -> bool {

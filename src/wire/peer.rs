@@ -48,7 +48,7 @@ pub const PULL_MAX: u64 = 64;
 pub const SKETCH_POINTS: usize = 32;
 
 fixed_message! {
-    /// PULL: frames wanted, answered with FRAMEs or GONE.
+    /// PULL: requests frames; the reply is FRAMEs or GONE.
     ///
     /// ```text
     /// offset  0        8           16        24
@@ -84,7 +84,7 @@ fixed_message! {
 }
 
 fixed_message! {
-    /// ASK: the promise of a stream is wanted, whoever has it.
+    /// ASK: requests a stream's promise from any server that has it.
     ///
     /// ```text
     /// offset  0        8
@@ -99,7 +99,7 @@ fixed_message! {
 }
 
 fixed_message! {
-    /// OWN: the newest own-part held of a stream, whoever's it is; answers ASK.
+    /// OWN: the reply to ASK, with the newest promise that the sender holds for a stream, its own or another server's.
     ///
     /// ```text
     /// offset  0        8           16            24
@@ -110,15 +110,15 @@ fixed_message! {
     Own = 6, 24 {
         /// Which stream.
         stream: StreamId,
-        /// Its last frame then.
+        /// The stream's last frame at the time of the promise.
         last: FrameNo,
-        /// Nothing at or below this follows `last`.
+        /// No entry after frame `last` has a time stamp at or below this.
         promise: Timestamp,
     }
 }
 
 fixed_message! {
-    /// SNAP_REQ: rows of a snapshot wanted.
+    /// SNAP_REQ: requests rows of a snapshot.
     ///
     /// ```text
     /// offset  0         8           16                20
@@ -129,7 +129,7 @@ fixed_message! {
     SnapRequest = 22, 20 {
         /// Which snapshot, as its first SNAP named it; zero: a new one.
         id: u64,
-        /// From which place on.
+        /// The position in the snapshot to start from.
         from: u64,
         /// How many bytes may be sent before the next request.
         credit: u32,
@@ -179,7 +179,7 @@ impl ConfigRequest {
     }
 }
 
-/// SNAP: rows of a snapshot, from one place of it to another.
+/// SNAP: the rows between two positions of a snapshot.
 ///
 /// ```text
 /// offset  0         8           16        24         32
@@ -192,11 +192,11 @@ impl ConfigRequest {
 pub struct Snap<'a> {
     /// Which snapshot of the sender's.
     pub id: u64,
-    /// The first place that is told here.
+    /// The first position in this message.
     pub from: u64,
-    /// The place after the last.
+    /// The position after the last in this message.
     pub to: u64,
-    /// The place after the snapshot's last.
+    /// The position after the snapshot's last.
     pub end: u64,
     /// The rows, as [`super::snapshot`] draws them.
     pub rows: &'a [u8],

@@ -31,14 +31,15 @@
 //!                                                     36      parts: participant u32, sequence u64
 //! ```
 //!
-//! Numbers in `from` and `next` are of the kind asked for (sequence or order numbers; zero for a transaction). `from` is
-//! where this page begins; with `gone_below` the numbers asked for below `from` are past retention. With `more`, ask
-//! again from `next`; without it, this was all there is so far. No records, and `next` not above `from`: there are none yet,
-//! and `next` is the number that will be given next. An unknown participant is one of which this is 1. A transaction that
-//! is unknown, or past retention, is answered by no records. A page has as many records as fit, whole, `limit` at most.
+//! `from` and `next` are sequence or order numbers, as in the query, and zero for a transaction. `from` is where this
+//! page begins; with `gone_below`, the requested numbers below `from` are past retention. With `more`, ask again from
+//! `next`; without it, there is nothing further so far. An empty page with `next` not above `from` means that there are
+//! no records yet, and `next` is the number that will be given next: 1 for an unknown participant. A transaction that
+//! is unknown or past retention gets an empty page. A page has as many whole records as fit, at most `limit`.
 //!
-//! Only a record that no page has room for whole, in datagrams much shorter than the default, is split over two RECORDS,
-//! as an answer is: the first ends in it, with `more` and its own number as `next`; the second begins with the rest of it.
+//! A record is split over two RECORDS, like an answer, only if it fits no page, which needs datagrams much shorter than
+//! the default. The first page then ends within the record, with `more` and the record's own number as `next`; the
+//! second begins with the rest.
 //!
 //! **Replay.** A QUERY changes nothing, and [`super::proof`] limits its answer. Old RECORDS and refusals name another reader's
 //! session: a reader puts a random one into its envelope, and the server echoes it. Its own old pages name an old id, or numbers
@@ -83,7 +84,7 @@ pub enum Lookup {
 }
 
 impl Lookup {
-    /// The same, from another number on; a transaction has none.
+    /// The same lookup starting at `next`; a transaction lookup stays unchanged.
     #[must_use]
     pub const fn at(self, next: u64) -> Self {
         match self {
@@ -94,14 +95,14 @@ impl Lookup {
     }
 }
 
-/// QUERY: records, once.
+/// QUERY: requests one page of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Query {
-    /// Names the answer.
+    /// Echoed in the reply.
     pub id: u32,
     /// Records wanted at most, from 1.
     pub limit: u16,
-    /// Which.
+    /// Which records.
     pub lookup: Lookup,
 }
 
@@ -167,21 +168,22 @@ fixed_message! {
     ///         | id,u32 | credit, u32 | from, u64 |      credit 0: stop
     /// ```
     ///
-    /// Answered at once by RECORDS, of none if there is nothing new, and then whenever there is: at once if a millisecond
-    /// has passed since the last, else when a page is full or that time is over. Records from `from` to before
-    /// `from + credit` may be sent. One subscription for each address and principal.
+    /// The server replies at once with RECORDS, empty if there is nothing new. It then sends new records as they come:
+    /// at once if a millisecond has passed since the last page, otherwise when a page is full or that time is over. It
+    /// may send the records `from..from + credit`. Each address and principal has one subscription.
     ///
-    /// A client repeats it with `from` after what it has, before the credit is used up and every second at least;
-    /// a server forgets who has not repeated it for five seconds. A repetition sends nothing again: what is between is on
-    /// its way. If pages were lost, so that one begins above what the client expects, it sends FOLLOW with another id, and
-    /// the server begins anew from there. `gone_below` tells a client that has fallen behind retention where it goes on.
+    /// The client repeats FOLLOW, with `from` set to the next record that it lacks, before the credit is used up and at
+    /// least every second. The server drops a subscription that was not renewed for five seconds. A repetition resends
+    /// nothing, because the records in between are in transit. If a page begins above the expected number, pages were
+    /// lost: the client sends FOLLOW with another id, and the server restarts from there. `gone_below` shows a client
+    /// that has fallen behind retention where the records continue.
     ///
     /// Until a client has shown that it receives, it gets one page for each FOLLOW ([`super::proof`]).
     ///
     /// **Replay**: from another address it takes no follower's place. With the forged address of a live follower it can end or
     /// rewind that subscription until the follower's next FOLLOW. The follower loses no record.
     Follow = 0x44, 16 {
-        /// Names the answers; the same id goes on with the same subscription.
+        /// Echoed in the replies; the same id continues the same subscription.
         id: u32,
         /// Records that may be sent until the next FOLLOW.
         credit: u32,
@@ -267,13 +269,13 @@ impl<'b> RecordsWriter<'b> {
         self.count
     }
 
-    /// Whether a record with so many parts still fits whole.
+    /// Whether a record with this number of parts still fits whole.
     #[must_use]
     pub const fn has_room(&self, parts: u8) -> bool {
         RECORD_HEAD_LEN + RECORD_PART_LEN * parts as usize <= self.buf.len() - self.len
     }
 
-    /// Most records that still fit: of one part each.
+    /// How many more records fit, if each has one part.
     #[must_use]
     pub const fn records_max(&self) -> usize {
         (self.buf.len() - self.len) / (RECORD_HEAD_LEN + RECORD_PART_LEN)
@@ -286,14 +288,14 @@ impl<'b> RecordsWriter<'b> {
         let mut f = Fields::new(&mut self.buf[4..RECORDS_HEAD_LEN]);
         f.field(flags).field(0_u8).field(self.count).field(page.from).field(page.next).done();
         let Some(head) = self.head else { return self.len };
-        // No datagram is as long as this field can say.
+        // Every datagram's length fits this field.
         let length = u16::try_from(self.len).unwrap_or(u16::MAX);
         Fields::new(head).field(RECORDS).field(0_u8).field(length).done();
         HEAD_LEN + self.len
     }
 }
 
-/// Where a page of records stands.
+/// The position of a page of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     /// There is more: ask again from `next`.
@@ -302,7 +304,7 @@ pub struct Page {
     pub gone_below: bool,
     /// Number of the first record.
     pub from: u64,
-    /// Where to go on.
+    /// The number to continue from.
     pub next: u64,
 }
 
@@ -343,7 +345,7 @@ impl<'a> RecordsView<'a> {
     pub const fn id(&self) -> u32 {
         self.id
     }
-    /// Where it stands.
+    /// The page's position.
     #[must_use]
     pub const fn page(&self) -> Page {
         self.page

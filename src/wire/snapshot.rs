@@ -2,12 +2,12 @@
 //!
 //! | tag | row | bytes |
 //! |---|---|---|
-//! | 1 | [`Head`]: what all other rows add up to | 56, then [`COUNTED`] counters of 8 |
+//! | 1 | [`Head`]: the totals of all other rows | 56, then [`COUNTED`] counters of 8 |
 //! | 2 | [`NodeRow`]: a participant | 28 |
 //! | 3 | [`SessionRow`]: a session, and the first half of its window | 48, a mask of 4, then 8 for each slot in use |
 //! | 4 | [`RecordRow`]: up to [`PIECE_PARTS`] parts of a record | 27, then 24 for each part |
 //! | 5 | [`Slots`]: the second half of the window of the session before | a mask of 4, then 8 for each slot in use |
-//! | 6 | the configuration that its giver had entered | as [`super::config`] draws it |
+//! | 6 | the configuration that the sender had entered | as in [`super::config`] |
 //! | 7 | [`Moment`]: where the order stood | 25 |
 //! | 8 | [`StreamRow`]: a stream that is open, or not delivered to its end | 50 |
 //! | 9 | a session that its client ended | 16 |
@@ -15,8 +15,8 @@
 //! | 11 | [`QuotaRow`]: a principal's count of participant ids | 14 |
 //! | 12 | [`NodeRow`], then the [`QuotaRow::owner`] that the participant counts for | 30 |
 //!
-//! **Why rows.** Tables stand otherwise at every server (their seeds differ), so a table is told row by row, each of them
-//! whole. **Invariants**: every row fits the smallest datagram there may be. **Limits**: [`ROW_MAX`] bytes.
+//! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
+//! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
 //! **Not here**: which rows there are, and what they mean (`protocol::ledger`).
 use super::bytes::{Few, Field as _, Fields, Reader};
 use super::config::{CONFIG_LEN_MAX, ConfigBody};
@@ -26,7 +26,7 @@ use crate::types::{
     StreamId, Timestamp, TxId, WINDOW,
 };
 
-/// Message type of what carries rows, for errors.
+/// Message type of SNAP, for errors.
 const SNAP: u8 = 23;
 /// Most parts of a record in one row.
 pub const PIECE_PARTS: usize = 16;
@@ -57,7 +57,7 @@ const _: () = assert!(SESSION_LEN + HALF * 8 < ROW_MAX && HEAD_LEN < ROW_MAX);
 const _: () = assert!(1 + CONFIG_LEN_MAX < LONGEST_MAX && ROW_MAX < LONGEST_MAX);
 const _: () = assert!(LONGEST_MAX + 48 <= body_max(PAYLOAD_MIN));
 
-/// What a snapshot holds in all: the first row.
+/// The totals of a snapshot: the first row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Head {
     /// The last number given.
@@ -74,29 +74,29 @@ pub struct Head {
     pub nodes: u64,
     /// Sessions that follow.
     pub sessions: u64,
-    /// What the ledger has counted.
+    /// The ledger's counters.
     pub counters: [u64; COUNTED],
 }
 
 /// A participant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeRow {
-    /// Who.
+    /// The participant's id.
     pub id: NodeId,
     /// Where its newest anchors are.
     pub anchors: [u32; 2],
-    /// How far its sequence has come.
+    /// Its latest sequence number.
     pub seq: ParticipantSeq,
-    /// Its newest part: place above 56 bits of order number.
+    /// Its newest part: the order number in the low 56 bits, the index in that record above them.
     pub last: u64,
 }
 
 /// A session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionRow {
-    /// Which.
+    /// The session's id.
     pub id: SessionId,
-    /// Whose.
+    /// Its principal.
     pub principal: Principal,
     /// Ledger time of its last use.
     pub last_used: Timestamp,
@@ -104,20 +104,20 @@ pub struct SessionRow {
     pub touched: u64,
     /// The highest request number that was answered.
     pub highest: RequestNo,
-    /// What it remembers: the first half.
+    /// The first half of its window.
     pub slots: Slots,
 }
 
 /// A participant's place in a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PartFields {
-    /// Who.
+    /// The participant's id.
     pub id: NodeId,
-    /// Of an anchor, the one before.
+    /// If this part is an anchor: the previous anchor.
     pub jump: u32,
     /// Its number in the participant's sequence.
     pub seq: ParticipantSeq,
-    /// The part before it: place above 56 bits of order number.
+    /// The participant's previous part: the order number in the low 56 bits, the index in that record above them.
     pub before: u64,
 }
 
@@ -130,16 +130,16 @@ pub struct RecordRow {
     pub tx: TxId,
     /// How many parts it has.
     pub total: u8,
-    /// Which of them is the first here.
+    /// Index of the first part in this row.
     pub from: u8,
     /// The parts.
     pub parts: Few<PartFields, PIECE_PARTS>,
 }
 
-/// Where the order stood.
+/// The state of the order when the snapshot was taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
-    /// The largest time stamp that the giver had given, accepted or promised.
+    /// The largest time stamp that the sender had given, accepted or promised.
     pub hlc: Timestamp,
     /// The largest time stamp of any entry it ever held.
     pub max_ts: Timestamp,
@@ -150,7 +150,7 @@ pub struct Moment {
 /// A stream that is open, or not delivered to its end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamRow {
-    /// Which.
+    /// The stream's id.
     pub stream: StreamId,
     /// All its time stamps are above this.
     pub ts0: Timestamp,
@@ -164,12 +164,13 @@ pub struct StreamRow {
     pub done_ts: Timestamp,
 }
 
-/// What decides which requests a ledger numbers and what it forgets. It comes before the head, and only to who speaks of it.
+/// The limits that decide which requests a ledger numbers and what it forgets. Sent before the head, and only to
+/// servers that support this row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LimitsRow {
     /// The limits in force, as `protocol::ledger::Limits` lists them.
     pub limits: [u64; LIMITS],
-    /// What a ledger must have room for to hold all that follows.
+    /// The capacities that a ledger needs to hold the rows that follow.
     pub room: [u64; LIMITS],
     /// No session that is older can begin.
     pub oldest: Timestamp,
@@ -189,7 +190,7 @@ pub struct QuotaRow {
 /// A row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Row {
-    /// The first.
+    /// The totals.
     Head(Head),
     /// A participant.
     Node(NodeRow),
@@ -197,15 +198,15 @@ pub enum Row {
     Session(SessionRow),
     /// A record, or some of its parts.
     Record(RecordRow),
-    /// The second half of what the session before remembers.
+    /// The second half of the preceding session's window.
     Slots(Slots),
-    /// The configuration that its giver had entered.
+    /// The configuration that the sender had entered.
     Configuration(ConfigBody),
     /// Where the order stood.
     Moment(Moment),
     /// A stream.
     Stream(StreamRow),
-    /// A session that its client ended. There is none where a server does not speak of such.
+    /// A session that its client ended. Absent if a server does not support ending sessions.
     Ended(SessionId),
     /// The limits in force.
     Limits(LimitsRow),

@@ -1,4 +1,4 @@
-//! What a process can do beyond version 1, told in the bytes of the envelope that version 1 reserves.
+//! The features that a process supports beyond version 1, announced in the envelope bytes that version 1 reserves.
 //!
 //! ```text
 //! between servers, bytes 36..39                 from a server to a client, bytes 4..7
@@ -22,19 +22,19 @@
 //! other. An unknown message or flag is an error in version 1: nobody sends one before the receiver has said that it
 //! speaks it.
 //!
-//! **When a feature is in force.** Between servers: in a configuration whose every member is known to speak it, and while
-//! no process of another kind asks to join. So a cluster is upgraded one server after the other, and can go back the same
-//! way. A feature needs no vote: whoever speaks it understands it at any time, and only the sender has to hold back.
+//! **When a feature is in force.** Between servers: when every member of the configuration is known to support it, and
+//! no process without it asks to join. So a cluster can be upgraded, and downgraded, one server at a time. A feature
+//! needs no vote: a server that supports it accepts it at any time, and only the sender has to hold back.
 //!
 //! **Invariants**: these bytes are under the datagram's tag. Read them only after the datagram was opened.
-//! **Not here**: what a grant is worth (`flow`), when an entry ends a session (`protocol`).
+//! **Not here**: how large a grant is (`flow`), when an entry ends a session (`protocol`).
 
-/// Where a server's word to a client stands in the datagram.
+/// Offset of these bytes in a datagram to a client.
 const TO_CLIENT: usize = 4;
-/// Where a server's word to a server stands in the datagram.
+/// Offset of these bytes in a datagram between servers.
 const TO_PEER: usize = 36;
 
-/// What a server speaks with other servers beyond version 1, a bit each.
+/// The features between servers that a server supports beyond version 1, one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Speaks(u32);
 
@@ -56,17 +56,17 @@ impl Speaks {
     pub const QUIET: Self = Self(128);
     /// Probes of a path, and large datagrams in pieces.
     pub const PATHS: Self = Self(256);
-    /// All that this build speaks.
+    /// All features that this build supports.
     pub const ALL: Self =
         Self(Self::SESSION_END.0 | Self::FRESH.0 | Self::SETTINGS.0 | Self::QUOTA.0 | Self::QUIET.0 | Self::PATHS.0);
 
-    /// Whether all of `other` is spoken.
+    /// Whether all features of `other` are included.
     #[must_use]
     pub const fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// What both speak.
+    /// The features that both support.
     #[must_use]
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 & other.0)
@@ -78,31 +78,31 @@ impl Speaks {
         Self(self.0 | other.0)
     }
 
-    /// All of this but `other`.
+    /// These features without those of `other`.
     #[must_use]
     pub const fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// What the sender of an opened datagram between servers speaks.
+    /// The features announced in an opened datagram between servers.
     #[must_use]
     pub fn of(datagram: &[u8]) -> Self {
         let bytes = datagram.get(TO_PEER..).and_then(<[u8]>::first_chunk);
         Self(bytes.map_or(0, |bytes| u32::from_le_bytes(*bytes)))
     }
 
-    /// As it travels.
+    /// The value on the wire.
     pub(super) const fn word(self) -> u32 {
         self.0
     }
 }
 
-/// What a server tells a client beside its messages.
+/// The grant and the features that a server sends to a client in the envelope.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Notice {
-    /// How many requests of this client may be under way at this server; 0: it does not say; [`Notice::FREELY`]: any number.
+    /// How many requests this client may have in flight at this server; 0: not stated; [`Notice::FREELY`]: any number.
     pub grant: u16,
-    /// It takes END.
+    /// The server supports END.
     pub ends_sessions: bool,
 }
 
@@ -111,7 +111,7 @@ impl Notice {
     pub const FREELY: u16 = u16::MAX;
     const END: u8 = 1;
 
-    /// What the server said in this datagram, which was opened.
+    /// Reads the notice from an opened datagram.
     #[must_use]
     pub fn of(datagram: &[u8]) -> Self {
         let bytes = datagram.get(TO_CLIENT..).and_then(<[u8]>::first_chunk::<4>);
@@ -119,7 +119,7 @@ impl Notice {
         Self { grant: u16::from_le_bytes([low, high]), ends_sessions: speaks & Self::END != 0 }
     }
 
-    /// As it travels.
+    /// The value on the wire.
     pub(super) const fn word(self) -> u32 {
         let [low, high] = self.grant.to_le_bytes();
         u32::from_le_bytes([low, high, if self.ends_sessions { Self::END } else { 0 }, 0])

@@ -1,4 +1,4 @@
-//! What a server tells an operator about itself: one question, one datagram in answer.
+//! An operator's status request, and the server's reply in one datagram.
 //!
 //! LOOK, from a client. Only the principal `local`, whose key follows from the cluster key, is answered.
 //!
@@ -22,7 +22,7 @@
 //! **Replay.** An old LOOK changes nothing, but its sender reads today's figures, which are not encrypted. An old STATE has
 //! another nonce, and the operator's command ignores it.
 //! **Compatibility**: a server without LOOK refuses it as [`Fault::Unreadable`](super::client::Fault::Unreadable).
-//! **Not here**: which figures are told and how they are packed (`stats::digest`).
+//! **Not here**: which figures are sent and how they are packed (`stats::digest`).
 
 use super::bytes::{BodyWriter, Full, Reader};
 use super::{PAYLOAD_MAX, WireError};
@@ -32,7 +32,7 @@ pub const STATE_HEAD_LEN: usize = 28;
 /// Zeros to pad a question with.
 const ZEROS: [u8; PAYLOAD_MAX] = [0; PAYLOAD_MAX];
 
-/// LOOK: the sender wants to know what the server does.
+/// LOOK: requests the server's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Look {
     /// Matches the answer to the question.
@@ -61,10 +61,10 @@ impl Look {
     }
 }
 
-/// STATE: what a server does.
+/// STATE: a server's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateView<'a> {
-    /// That of LOOK.
+    /// The nonce of the LOOK.
     pub nonce: u32,
     /// Id of the server, 1..n.
     pub server: u8,

@@ -1,12 +1,12 @@
-//! How an operator has servers stop from afar.
+//! Messages with which an operator stops servers over the network.
 //!
-//! Only the principal `local`, whose key follows from the cluster key, is heard. STOP with the word zero asks for a word;
-//! STOP with that word, within ten seconds, stops the server. STOP_WORD answers both: the word to say, or zero once the
-//! server is about to end.
+//! Servers accept them only from the principal `local`, whose key is derived from the cluster key. STOP with `word`
+//! zero requests a token; STOP with that token, within ten seconds, stops the server. The reply to both is STOP_WORD:
+//! with the token, or with zero once the server is stopping.
 //!
-//! **Why a word.** A datagram that was recorded may come again months later, and must not stop anybody.
+//! **Why a token.** A recorded datagram may be replayed months later, and must not stop a server.
 //! **Compatibility**: a server without STOP refuses it as [`Fault::Unreadable`](super::client::Fault::Unreadable).
-//! **Not here**: what a word is made of (`server::ingress`).
+//! **Not here**: how a token is made (`server::ingress`).
 
 use super::bytes::fixed_message;
 
@@ -20,7 +20,7 @@ fixed_message! {
     ///
     /// **Replay**: only the process that gave a word takes it. The sender gets a new word, which it cannot seal without the key.
     Stop = 0x4e, 8 {
-        /// That of STOP_WORD; zero asks for one.
+        /// The token from STOP_WORD; zero requests one.
         word: u64,
     }
 }
@@ -35,7 +35,7 @@ fixed_message! {
     ///
     /// **Replay**: it echoes the session of STOP, which is random for each run of the operator's command.
     StopWord = 0x6e, 8 {
-        /// What STOP must say; zero: the server finishes what it holds, and ends.
+        /// The token that STOP must carry; zero if the server is finishing its work and will exit.
         word: u64,
     }
 }

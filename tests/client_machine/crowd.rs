@@ -1,8 +1,8 @@
-//! Hundreds of clients at servers that carry less than is asked: nobody starves, nobody comes back in waves, and a stall of the
-//! servers is followed by no storm.
+//! Hundreds of clients at overloaded servers: no client starves, retries do not come in waves, and no retry storm
+//! follows a stall.
 //!
-//! The servers are as simple as can be: one order for all, so much of it in a step of time, and a window each for what is under
-//! way. What is beyond the window is refused, with a time to come back that grows with the refusals.
+//! The mock servers share one order, which advances by a fixed number of requests in each time step. Each has a window
+//! of requests in flight. It refuses requests beyond that, and advises a wait that grows with the refusals.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -22,7 +22,7 @@ const WINDOW: usize = 60;
 /// One client, and what became of its requests.
 struct Site {
     rig: Rig,
-    /// Requests it would have in 1,000 steps.
+    /// Requests that it wants to send in 1,000 steps.
     eagerness: u64,
     ordered: u64,
 }
@@ -36,7 +36,7 @@ struct Crowd {
     /// Refusals in each of the latest steps.
     refusals: VecDeque<usize>,
     is_stalled: bool,
-    /// What came while they were stalled.
+    /// Requests that arrived during a stall.
     unread: Vec<(usize, Seen)>,
     numbers: u64,
     /// Entries that were ordered already.
@@ -75,7 +75,7 @@ impl Crowd {
         }
     }
 
-    /// What a client is granted: its part of the window among those that have something under way.
+    /// A client's grant: its share of the window among the clients with requests in flight.
     fn grant(&self, server: ServerId) -> Notice {
         let busy: HashSet<usize> = self.under_way[server.place()].iter().map(|(site, _)| *site).collect();
         let grant = u16::try_from(WINDOW / busy.len().max(1)).unwrap().max(1);
@@ -96,7 +96,7 @@ impl Crowd {
         }
         self.refused += 1;
         *self.refusals.back_mut().unwrap() += 1;
-        // One refusal for ten requests ordered is what it aims at.
+        // The server aims at one refusal for every ten requests ordered.
         let (lately, want) = (self.refusals.iter().sum::<usize>(), self.refusals.len() * CAPACITY / 10);
         let advice = u32::try_from((5_000 * lately / want).clamp(1_000, 50_000)).unwrap();
         self.sites[at].rig.refuse(&seen, Refusal::Overloaded, false, advice);
@@ -138,7 +138,7 @@ impl Crowd {
         }
     }
 
-    /// Runs for this long; how many were ordered.
+    /// Runs for `steps` steps and returns the number of requests ordered.
     fn run(&mut self, steps: usize) -> u64 {
         let before = self.numbers;
         self.sites.iter_mut().for_each(|site| site.ordered = 0);

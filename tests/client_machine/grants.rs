@@ -1,4 +1,5 @@
-//! A client keeps to what servers grant, asks a slow server again itself, moves away from a silent one, and ends its sessions.
+//! A client keeps to its grants, retries a slow request at the same server, leaves a silent server, and ends its
+//! sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +13,12 @@ fn grant(grant: u16) -> Notice {
     Notice { grant, ends_sessions: true }
 }
 
-/// In flight at all servers by turns, as much as is granted.
+/// Configures a client that uses all servers in turn, up to their grants.
 fn many(config: &mut Config) {
     (config.choice, config.sessions, config.in_flight_max) = (Choice::Spread, 30, 1_920);
 }
 
-/// Submits until there is no more room; what the servers then see.
+/// Submits until there is no more room; returns the requests that the servers see.
 fn fill(rig: &mut Rig) -> Vec<Seen> {
     while rig.submit_with(&[1], 0).is_ok() {}
     assert_eq!(rig.submit_with(&[1], 0), Err(SubmitError::Full));
@@ -156,7 +157,7 @@ fn refused_client_with_nothing_under_way_waits_as_advised() {
     assert!(rig.machine.held_back().is_none() && rig.submit_with(&[1], 0).is_ok());
 }
 
-/// A copy there joins the first; at another server it would be one more entry for all.
+/// A retry at the same server is merged with the first attempt; at another it would add an entry for all servers.
 #[test]
 fn slow_answer_is_asked_for_again_at_the_same_server_while_that_one_lives() {
     let mut rig = Rig::open_with(grant(Notice::FREELY), |config| config.in_flight_max = 64);
@@ -195,7 +196,7 @@ fn another_server_is_asked_after_several_attempts_in_vain() {
     assert_eq!(asked[..4], [1, 1, 1, 2]);
 }
 
-/// The servers speak all the time, and answer one request in ten: the others are not asked for again and again.
+/// The servers stay responsive but answer only one request in ten. The others must not be retried endlessly.
 #[test]
 fn answers_pay_for_retries() {
     let mut rig = Rig::open_with(grant(Notice::FREELY), |config| {
@@ -216,11 +217,11 @@ fn answers_pay_for_retries() {
         }
     }
     assert!(requests > 25_000 && answers > 2_500, "{requests} requests, {answers} answers");
-    // Beside the stock, an answer pays for four tenths of a copy at most, and one every 50 ms is free.
+    // Beyond the initial credit, an answer pays for at most 0.4 retries, and one retry every 50 ms is free.
     assert!(copies < 64 + answers * 4 / 10 + 60, "{copies} copies of {requests} requests, {answers} answers");
 }
 
-/// As quick as it ever was: all its requests move at once, also those that were sent just before it was last heard.
+/// All requests of a silent server move at once, including those sent just before it was last heard.
 #[test]
 fn requests_of_a_silent_server_move_at_once() {
     let mut rig = Rig::open_with(grant(Notice::FREELY), |config| {
@@ -293,7 +294,7 @@ fn requests_lost_in_an_outage_are_asked_for_soon_after_it() {
     assert!(rig.notes.ended.values().all(|end| matches!(end, Ended::Ordered(..))));
 }
 
-/// One at a time, one session; and each server has its turn.
+/// Requests sent one at a time need only one session, and still reach each server in turn.
 #[test]
 fn sessions_are_opened_when_they_are_needed_and_ended_with_the_client() {
     let mut rig = Rig::new(|config| {

@@ -136,7 +136,8 @@ fn refusal_of_one_of_two_attempts_at_a_server_proves_nothing() {
     assert_eq!(rig.notes.ended[&user], Ended::Unanswered);
 }
 
-/// Numbered, its answer lost, its record past retention: no server knows more, and asking on would order it twice or never.
+/// The request was ordered, its answer lost, and its record is past retention. More retries would order it twice or
+/// never.
 #[test]
 fn request_whose_place_is_forgotten_ends_at_once_and_undecided() {
     let mut rig = Rig::open(|_| ());
@@ -163,8 +164,8 @@ fn refusals_do_not_undo_backoff() {
     assert!((1..12).contains(&retries), "{retries} retries in two seconds");
 }
 
-/// Of participants that found no room a server lost once knew no more than the others: found by real servers whose table was
-/// full, where every request asked of the one that was killed waited for its deadline, and ended undecided.
+/// This includes `participants_full`: otherwise a request first sent to a killed server would wait for its deadline and
+/// end undecided.
 #[test]
 fn content_no_server_takes_is_final_however_often_it_was_sent() {
     for refusal in [Refusal::Malformed, Refusal::RequestDiffers, Refusal::TxDiffers, Refusal::ParticipantsFull] {
@@ -242,7 +243,7 @@ fn another_instance_ends_everything_and_the_old_one_is_not_listened_to() {
     assert!(matches!(rig.notes.ended[&user], Ended::Ordered(1, _)));
 }
 
-/// A request admitted nowhere loses nothing with its session: it gets a number in the next.
+/// If no server admitted a request, it survives the loss of its session and gets a number in the next one.
 #[test]
 fn session_a_server_does_not_know_is_opened_anew_and_its_requests_move() {
     let mut rig = Rig::open(|_| ());
@@ -279,8 +280,8 @@ fn request_is_moved_to_another_session_a_few_times_only() {
     assert_eq!(rig.counters().moved, 3);
 }
 
-/// A client that nobody asked anything for a minute: all its sessions are too old to be used for the first time, or evicted.
-/// Found by clients of the default size, whose first requests were refused after four sessions.
+/// After a client has been idle for a minute, all its sessions are evicted or too old for a first use. A request that
+/// tried them one by one would be refused after four.
 #[test]
 fn request_after_a_long_rest_does_not_try_every_forgotten_session() {
     let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (19, 1_024));
@@ -316,7 +317,7 @@ fn request_moves_from_a_forgotten_session_though_the_server_first_asked_is_lost(
     assert!(matches!(rig.notes.ended[&user], Ended::Ordered(1, _)));
 }
 
-/// One attempt may have been admitted: another number could give the transaction's answer to nobody.
+/// An attempt may have been admitted, so renumbering the request could lose its answer.
 #[test]
 fn request_that_may_be_admitted_keeps_its_number_when_its_session_is_unknown() {
     let mut rig = Rig::open(|_| ());
@@ -383,7 +384,8 @@ fn time_to_notice_a_silent_server_follows_its_answers_and_is_counted() {
     assert!(rig.machine.peer(place(1)).silent);
 }
 
-/// While nobody says anything, thousands of requests in flight are not sent again and again; the first word frees them.
+/// While all servers are silent, thousands of requests in flight are not retried endlessly; the first reply lifts the
+/// limit.
 #[test]
 fn retries_to_silent_servers_are_bounded_until_one_is_heard() {
     let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (40, 2_560));
@@ -401,7 +403,7 @@ fn retries_to_silent_servers_are_bounded_until_one_is_heard() {
     assert_eq!(rig.seen().len(), 512);
 }
 
-/// Old datagrams of the servers, recorded and sent again: they name an instance, and speak of nobody's sessions.
+/// Replays old datagrams of the servers, which name an instance but none of this client's sessions.
 #[test]
 fn instance_is_believed_only_of_what_concerns_this_client() {
     let mut old = Rig::open(|config| config.seed = 77);
@@ -427,7 +429,7 @@ fn instance_is_believed_only_of_what_concerns_this_client() {
     assert!(matches!(fresh.notes.ended[&user], Ended::Ordered(1, _)));
 }
 
-/// A Tx host that knows the instance it was served by is told if it is another now.
+/// A Tx host that expects a certain instance is notified if the cluster has another.
 #[test]
 fn instance_other_than_the_one_expected_is_told() {
     let rig = Rig::open(|config| config.instance = Instance::new(5));
@@ -494,7 +496,7 @@ fn garbage_and_other_keys_are_dropped_and_counted() {
     assert_eq!(rig.notes.ended.len(), 1);
 }
 
-/// A cluster of one mind behind a network that loses, repeats and delays, with refusals that tell the truth.
+/// A consistent cluster with truthful refusals, behind a network that loses, repeats and delays datagrams.
 #[test]
 fn every_request_ends_once_and_truly_whatever_the_network_does() {
     for seed in 0..20 {

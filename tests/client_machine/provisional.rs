@@ -1,4 +1,4 @@
-//! Answers told before they are certain: told once, held in flight, and settled by whoever knows.
+//! Provisional answers: each is reported once, stays in flight, and is settled by any server that knows the result.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use ordain::wire::client::Confirmed;
 
 use super::rig::{Ended, Rig, Seen, place, tx};
 
-/// An answer: its number, and everybody's sequence number.
+/// An answer: its order number, and the sequence number of all its participants.
 type Told = (u64, u64);
 
-/// As datagrams: one, or as many as it takes.
+/// Encodes an answer in as many datagrams as it needs.
 fn datagrams(rig: &Rig, seen: &Seen, kind: AnswerKind, provisional: bool, (order, seq): Told) -> Vec<Vec<u8>> {
     let head = AnswerHead { provisional, ..rig.head(seen, order) };
     let mut places = Rig::places(seen);
@@ -38,7 +38,7 @@ fn confirm(rig: &mut Rig, from: ServerId, seen: &Seen) {
     rig.say(from, seen.session, |body| Confirmed { request: seen.request }.put(body).unwrap());
 }
 
-/// One request to server 1, told provisionally to be number 5 and everybody's ninth.
+/// Sends one request to server 1, which answers provisionally with order number 5 and sequence number 9.
 fn told(rig: &mut Rig) -> (u64, Seen) {
     let user = rig.submit_with(&[5, 6], 2).unwrap();
     let seen = rig.seen().remove(0);
@@ -55,12 +55,12 @@ fn ended(order: u64, seq: u64) -> Ended {
 fn confirmed_answer_ends_its_request_whole_and_once() {
     let mut rig = Rig::open(|_| ());
     let (user, seen) = told(&mut rig);
-    // Repeated, it is not told again.
+    // A duplicate is not reported again.
     provisional(&mut rig, place(1), &seen, (5, 9));
     confirm(&mut rig, place(1), &seen);
     assert_eq!((&rig.notes.ended[&user], rig.notes.proofs[&user]), (&ended(5, 9), Proof::Confirmed));
     assert_eq!((rig.machine.in_flight(), rig.machine.deadline()), (0, LocalTime::NEVER));
-    // What comes late changes nothing, and a provisional answer contradicts nobody.
+    // Late messages change nothing, and a provisional answer is never a contradiction.
     confirm(&mut rig, place(1), &seen);
     provisional(&mut rig, place(2), &seen, (4, 8));
     let counters = rig.counters();
@@ -92,7 +92,7 @@ fn certain_answer_of_any_server_settles_a_provisional_one() {
     }
 }
 
-/// Its number is forgotten by the ledger a window later, and must be there to be asked again with.
+/// The ledger forgets a request number one window later, but a retry still needs it.
 #[test]
 fn request_that_is_not_certain_keeps_its_place_in_the_window() {
     let mut rig = Rig::open(|config| config.in_flight_max = 1_000);
@@ -117,7 +117,7 @@ fn another_server_is_asked_when_nobody_settles_it_in_time() {
     rig.pass(Span::new(1));
     let again = rig.seen().remove(0);
     assert_eq!(again, Seen { server: place(2), retry: true, ..seen });
-    // That one is not certain either, and says so; then it is, and knows better.
+    // That server also answers provisionally, and then corrects its answer.
     provisional(&mut rig, place(2), &again, (6, 9));
     correct(&mut rig, place(2), &again, (7, 9));
     assert_eq!((&rig.notes.ended[&user], rig.notes.proofs[&user]), (&ended(7, 9), Proof::Corrected));
@@ -184,7 +184,7 @@ fn refusal_is_the_truth_about_a_provisional_place_only_if_it_is_final() {
     rig.refuse(&seen, Refusal::TxDiffers, true, 0);
     assert_eq!(rig.notes.ended[&user], Ended::Refused(Refusal::TxDiffers, Span::default()));
     assert_eq!(rig.notes.proofs[&user], Proof::Corrected);
-    // It is in the order: a server that is no member any more will not settle it, and another one can.
+    // The request is in the order. A server that is no longer a member will not settle it, but another can.
     let mut rig = Rig::open(|_| ());
     let (user, seen) = told(&mut rig);
     rig.refuse(&seen, Refusal::NotMember, false, 0);
@@ -207,7 +207,7 @@ fn answers_in_parts_are_not_mixed() {
     let other = datagrams(&rig, &seen, AnswerKind::Answer, true, (5, 8));
     let truth = datagrams(&rig, &seen, AnswerKind::Corrected, false, (5, 10));
     assert!(early.len() > 10 && early.len() == truth.len());
-    // Half of one server's answer and half of another's are none.
+    // Halves from two different servers do not make an answer.
     other[..6].iter().for_each(|datagram| rig.hear(place(2), datagram));
     early[6..].iter().for_each(|datagram| rig.hear(place(1), datagram));
     assert!(rig.notes.told.is_empty());
@@ -230,7 +230,7 @@ fn answers_in_parts_are_not_mixed() {
     assert_eq!(rig.counters().duplicates, 0);
 }
 
-/// Longer than what is kept: told early all the same, and asked for again once it is confirmed.
+/// An answer too long to store is still reported provisionally, and is requested again once confirmed.
 #[test]
 fn long_answer_is_asked_for_again_when_it_is_confirmed() {
     let ids: Vec<u32> = (0..64).collect();

@@ -1,4 +1,4 @@
-//! The client's machine and a scripted cluster that speaks the wire, in one hand.
+//! A test rig: the client's machine and a scripted cluster that speaks the wire protocol.
 
 use std::collections::BTreeMap;
 
@@ -67,12 +67,12 @@ pub(crate) struct Rig {
     key: ClusterKey,
     principal: Principal,
     pub(crate) instance: Instance,
-    /// What the servers tell beside their messages; nothing, as those of older builds, if not set.
+    /// The notice that the servers send; empty by default, as with older builds.
     pub(crate) notice: Notice,
     pub(crate) now: LocalTime,
     /// Datagrams the machine sent and nobody looked at yet.
     pub(crate) sent: Vec<(ServerId, Vec<u8>)>,
-    /// Sessions that servers were told are over.
+    /// Sessions for which the client sent END.
     pub(crate) over: Vec<(ServerId, SessionId)>,
     pub(crate) notes: Notes,
     nonce: u64,
@@ -107,7 +107,7 @@ impl Rig {
         Self::open_with(Notice::default(), change)
     }
 
-    /// With all its sessions open, at servers that say this.
+    /// With all its sessions open, at servers that send this notice.
     pub(crate) fn open_with(notice: Notice, change: impl FnOnce(&mut Config)) -> Self {
         let mut rig = Self::new(change);
         rig.notice = notice;
@@ -157,7 +157,7 @@ impl Rig {
         self.submit_with(&[1, 2], 0).unwrap()
     }
 
-    /// A request that its first server does not answer: both attempts at it.
+    /// Submits a request that its first server does not answer; returns both attempts.
     pub(crate) fn submit_in_vain(&mut self) -> (u64, Seen, Seen) {
         let user = self.submit();
         let first = self.seen().remove(0);
@@ -253,13 +253,13 @@ impl Rig {
     }
 }
 
-/// What was told of requests, by the caller's mark.
+/// The reported results of requests, by the caller's mark.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
     pub(crate) ended: BTreeMap<u64, Ended>,
-    /// Order numbers told before they were certain.
+    /// Provisional order numbers.
     pub(crate) told: BTreeMap<u64, u64>,
-    /// What became of them.
+    /// Whether each provisional answer was confirmed.
     pub(crate) proofs: BTreeMap<u64, Proof>,
     pub(crate) instances: Vec<(Instance, Instance)>,
 }

@@ -74,11 +74,11 @@ struct Transaction {
     id: TxId,
     kind: Kind,
     first: usize,
-    /// Only of the last two kinds.
+    /// Set only for the last two kinds.
     second: Option<usize>,
 }
 
-/// What the first customer's part comes to.
+/// The effect of the first customer's part.
 #[derive(Clone, Copy, Debug)]
 struct Effect {
     first: Accounts,
@@ -127,7 +127,7 @@ fn home(customer: usize) -> u32 {
     u32::try_from(customer).unwrap_or(0) % PARTICIPANTS
 }
 
-/// What a participant hears.
+/// A message to a participant.
 enum Message {
     Contents(Transaction),
     /// Its part of a response, in its compact form.
@@ -138,11 +138,11 @@ enum Message {
     HostDone,
 }
 
-/// What a participant came to.
+/// A participant's final result.
 struct Outcome {
     accounts: BTreeMap<usize, Accounts>,
     from_outside: i64,
-    /// By transaction that waited for a predecessor's forwarding: how long.
+    /// How long each transaction waited for a predecessor's forward, if it did.
     waited: HashMap<TxId, Duration>,
     applied: u64,
 }
@@ -151,7 +151,7 @@ struct Outcome {
 struct Bank {
     me: u32,
     id: NodeId,
-    /// What each Tx host's forwards are opened with.
+    /// The key for each Tx host's forwards.
     keys: HashMap<Principal, ForwardKey>,
     peers: Vec<Sender<Message>>,
     gate: Participant,
@@ -160,7 +160,7 @@ struct Bank {
     told: HashMap<TxId, i64>,
     /// Released and not applied: the next may need what another participant reads.
     ready: VecDeque<TxId>,
-    /// Forwarded and not released: since when.
+    /// Arrival times of transactions that were forwarded but are not released yet.
     held: HashMap<TxId, Instant>,
     outcome: Outcome,
 }
@@ -234,7 +234,7 @@ impl Bank {
         }
     }
 
-    /// Applies the next transaction; `false` if another participant must tell something first.
+    /// Applies the next transaction; `false` if it needs a message from another participant first.
     fn apply(&mut self, tx: TxId) -> Result<bool, Failure> {
         let Some(transaction) = self.contents.get(&tx).copied() else {
             return Err(format!("{tx} was ordered before its contents came").into());
@@ -324,7 +324,7 @@ impl TxHost {
         let zipf = Zipf::new();
         let mut asked: HashMap<TxId, Transaction> = HashMap::new();
         let mut ordered = Vec::new();
-        // By due time: what is on its way to which participant.
+        // Forwards in transit, by due time, each with its participant.
         let mut under_way: BinaryHeap<Reverse<(Instant, usize, Vec<u8>)>> = BinaryHeap::new();
         let exponential = |rng: &mut fastrand::Rng, mean: Duration| mean.mul_f64(-(1.0 - rng.f64()).ln());
         let between = Duration::from_secs_f64(1.0 / RATE);
@@ -443,7 +443,7 @@ fn run(cluster: &LocalCluster, depth: u8, base: u32, count: u64) -> Result<Shown
     Ok(Shown { transactions: ordered.len(), waited: waited.len(), waits })
 }
 
-/// The balances of a serial execution in the order told, and all money accounted for.
+/// Checks the balances against a serial execution in Ordain's order, and that money is conserved.
 fn check(
     ordered: &mut [(OrderNo, Transaction)],
     found: &BTreeMap<usize, Accounts>,
@@ -497,7 +497,7 @@ fn shares(count: u64, out: &mut impl io::Write) -> Result<Vec<f64>, Failure> {
     Ok(shares)
 }
 
-/// What the paper claims, with forwarding that takes about as long as four transactions of a participant are apart.
+/// Checks the paper's claim, for a forwarding delay of about four of a participant's transactions.
 fn spares_waits(shares: &[f64]) -> bool {
     shares[0] >= 0.3 && shares[2] * 5.0 <= shares[0]
 }

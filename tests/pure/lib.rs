@@ -1,5 +1,5 @@
-//! Proof of purity: the pure parts of the house, compiled without std. A socket, a clock, a thread, a file or a
-//! `HashMap` in them does not compile here.
+//! Proof of purity: the pure modules, compiled without std. A socket, a clock, a thread, a file or a `HashMap` in them
+//! does not compile here.
 #![no_std]
 
 extern crate alloc;

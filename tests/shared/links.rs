@@ -1,8 +1,8 @@
-//! A network of a thread's own, in which links between servers can be cut one way.
+//! A private network for one thread, in which links between servers can be cut in one direction.
 //!
-//! **How.** The thread leaves the host's network namespace for a new one, which has a loopback and nothing else; what it starts
-//! is born there. Rules of nftables drop what one socket sends another. All of it is gone with the thread and its processes.
-//! **Limits**: it takes root, iproute2 and nftables. **Used** by the tests of whole systems too.
+//! **How.** The thread moves to a new network namespace that has only a loopback, and its child processes inherit it.
+//! nftables rules drop what one socket sends to another. All of it disappears with the thread and its processes.
+//! **Limits**: needs root, iproute2 and nftables. **Also used** by the tests of whole systems.
 #![expect(unsafe_code, reason = "unshare, which has no safe name")]
 use std::collections::HashMap;
 use std::fs;
@@ -11,14 +11,14 @@ use std::process::Command;
 /// Links between UDP ports in the network of this thread.
 pub(crate) struct Links(());
 
-/// Runs a command to its end; what it said if it failed.
+/// Runs a command to completion. If it fails, returns its error output.
 fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let output = Command::new(program).args(arguments).output().map_err(|cause| format!("{program}: {cause}"))?;
     let said = String::from_utf8_lossy(&output.stderr);
     if output.status.success() { Ok(()) } else { Err(format!("{program} {}: {said}", arguments.join(" "))) }
 }
 
-/// All UDP ports of the process that has this one, in the network of this thread; none if nobody has it.
+/// All UDP ports of the process that owns `port` in this thread's network; empty if no process owns it.
 fn ports_beside(port: u16) -> Vec<u16> {
     let table = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
     let socket = |line: &str| {
@@ -49,7 +49,7 @@ impl Links {
         Ok(Self(()))
     }
 
-    /// What the process at port `from` sends to port `to` is lost from now on: by whichever socket, since clocks have their own.
+    /// Drops what the process at port `from` sends to port `to`, from any of its sockets, since the clock has its own.
     pub(crate) fn cut(&self, from: u16, to: u16) -> Result<(), String> {
         let beside = ports_beside(from).into_iter().filter(|port| *port != from);
         std::iter::once(from)
@@ -57,7 +57,7 @@ impl Links {
             .try_for_each(|from| run("nft", &[&format!("add rule ip cut in udp sport {from} udp dport {to} drop")]))
     }
 
-    /// All links are there again.
+    /// Restores all links.
     pub(crate) fn heal(&self) -> Result<(), String> {
         run("nft", &["flush", "chain", "ip", "cut", "in"])
     }

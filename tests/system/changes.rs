@@ -51,7 +51,7 @@ fn settings_are_changed_server_by_server_under_load() {
     restart_with(&mut cluster, 3, &changed);
     assert_eq!(values(&cluster, KEY), [(old, old), (old, old), (old, new)], "one of three offers it");
     restart_with(&mut cluster, 1, &changed);
-    // Back half-way, and forth again.
+    // Roll back half-way, then forward again.
     restart_with(&mut cluster, 3, &[]);
     assert_eq!(values(&cluster, KEY), [(old, new), (old, old), (old, old)]);
     restart_with(&mut cluster, 2, &changed);
@@ -60,7 +60,7 @@ fn settings_are_changed_server_by_server_under_load() {
         let is_new = values(&cluster, KEY) == [(new, new); 3] && values(&cluster, "wire.payload") == [(1200, 1200); 3];
         (is_new && values(&cluster, "ledger.retain_entries") == [(5000, 5000); 3]).then_some(())
     });
-    // Who comes later with the old file applies what is in force, though its tables would be smaller.
+    // A server that restarts with the old file uses the limits in force, although its own are smaller.
     cluster.kill(2);
     cluster.spawn(2, &[]);
     wait_for("all to be members", || all_say(&cluster, |report| report["safe_to_stop"] == true).then_some(()));

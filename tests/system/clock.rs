@@ -1,7 +1,8 @@
 //! Real servers whose clocks are wrong in a known way: their cluster times stay within their bounds, whatever happens to the
 //! reference, and a wall clock that is set changes nothing.
 //!
-//! All processes share this host's clock, and each shows its cluster time as a line over that: so the truth is known.
+//! All processes share this host's clock, and each publishes its cluster time as a linear function of it, so the true
+//! error is known.
 use std::time::Duration;
 
 use ordain::engine::clock;
@@ -70,9 +71,9 @@ fn hold(lives: &[Live], places: &[usize], mut over: impl FnMut() -> bool) -> u64
     compared
 }
 
-/// The first server is the reference. Stopped, the second is it within 100 ms (here with some patience, on a busy machine);
-/// going on, the first follows or leads again; killed, the second again. All the while every two that trust their clocks are
-/// no further apart than they say, and none steps; and all is ordered once, under a load that goes on.
+/// Server 1 is the reference. When it is stopped, server 2 takes over within 100 ms (the test allows more on a busy
+/// machine). When it resumes, it follows or leads again; when it is killed, server 2 takes over again. Throughout, any
+/// two trusted clocks stay within their stated bounds, no clock steps, and a continuous load is ordered exactly once.
 #[test]
 fn wrong_oscillators_stay_within_their_bounds_though_the_reference_is_stopped_and_killed() {
     let (mut cluster, mut lives) = start();
@@ -120,8 +121,8 @@ fn stamp(cluster: &Cluster, number: u64) -> u64 {
     record["ts"].as_u64().unwrap_or_else(|| panic!("{output:?}"))
 }
 
-/// A cluster whose third server believes the wall clock a day off until it is set, so long after its start; and what that
-/// one's status told once its clock was trusted, if that was before.
+/// Starts a cluster whose third server's wall clock is a day off until `set_at` after its start. Also returns that
+/// server's status from when its clock became trusted, if that was earlier.
 fn day_off(set_at: &str) -> (Cluster, Option<Value>) {
     const DAY_NS: i64 = 86_400_000_000_000;
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
@@ -137,8 +138,8 @@ fn day_off(set_at: &str) -> (Cluster, Option<Value>) {
     (cluster, told)
 }
 
-/// How often a server saw its wall clock set by more than the machine's was, as the first one saw that: whoever keeps the
-/// machine's time may set it at any moment.
+/// How many more wall-clock steps a server saw than server 1. This excludes real steps of the machine's clock, which
+/// may happen at any time.
 fn planted_sets(cluster: &Cluster, told: &Value) -> i64 {
     told["wall_set"].as_i64().unwrap() - of(cluster, 1)["clock"]["wall_set"].as_i64().unwrap()
 }

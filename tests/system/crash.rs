@@ -1,4 +1,4 @@
-//! Servers are asked to stop, or stopped: the others go on.
+//! Servers are terminated or paused, and the others continue.
 use std::fs;
 use std::time::Duration;
 
@@ -32,8 +32,8 @@ fn told_to_stop_under_load_a_server_leaves_by_a_change_and_comes_back() {
     assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&verify.stdout));
 }
 
-/// SIGTERM to two of three at the same time, as when an upgrade does not wait: one ends; the other says that it is needed, and
-/// stays until the first, started anew, is a member again. So none of them comes back to an order that nobody may go on with.
+/// SIGTERM to two of three at once, as in an upgrade that does not wait. One exits; the other logs that it is needed,
+/// and stays until the first has restarted and is a member again. So the order is not lost.
 #[test]
 fn of_two_told_to_stop_at_once_the_second_stays_until_the_first_is_back() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -66,8 +66,8 @@ fn told_to_stop_at_once_all_servers_end_in_good_order() {
     }
 }
 
-/// SIGSTOP for longer than D: the others go on without the server, which is asked to write again once it is heard; a request
-/// it held is answered, once.
+/// SIGSTOP for longer than D: the others continue without the server, and reopen its stream once they hear it again. A
+/// request that it held is answered once.
 #[test]
 fn stopped_for_longer_than_d_a_server_is_closed_and_opened_again() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);

@@ -9,7 +9,7 @@ use super::losses::Load;
 use super::status::of;
 use super::support::{Cluster, RawClient, Said, assert_nothing_lost, ordain, wait_for};
 
-/// What a client was told of one request.
+/// The replies that a client got to one request.
 #[derive(Debug, Default)]
 struct Heard {
     provisional: Option<OrderNo>,
@@ -42,9 +42,9 @@ fn wait_until_whole(cluster: &Cluster) {
     });
 }
 
-/// With a server stopped, the client of another has its answer before the change of configuration makes it certain, is told
-/// that it was right, and hears the same of any server. (A server that is kept from its processor may find the answer certain
-/// before it could say more: then it is tried again.)
+/// While one server is stopped, a client of another gets a provisional answer before the configuration changes, then a
+/// confirmation, and the same answer from any server. (On a busy machine the first answer may already be certain; the
+/// test then tries again.)
 #[test]
 fn a_stopped_server_is_not_waited_for_and_the_answer_is_confirmed() {
     let cluster = Cluster::start_with(3, &["insurance.mode=deadline", "insurance.fixed_d=20ms"]);
@@ -74,8 +74,8 @@ fn a_stopped_server_is_not_waited_for_and_the_answer_is_confirmed() {
     assert_eq!(server["corrected"], 0);
 }
 
-/// Under load one server is stopped for 200 ms, another killed: clients are told places before these are certain, all become
-/// certain, and the trace of the certain ones holds. What clients counted is what the servers said.
+/// Under load one server is stopped for 200 ms and another is killed. Clients get provisional places, all become
+/// certain, and the trace verifies. The clients' counts match the servers'.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "how long a server is to be stopped")]
 fn places_told_early_under_load_all_become_certain() {

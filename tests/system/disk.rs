@@ -1,4 +1,4 @@
-//! A server whose disk is full: figures can do without, what it must remember cannot.
+//! A server whose disk is full: it can run without a stats file, but not without its instance file.
 use std::fs;
 use std::process::Command;
 
@@ -21,7 +21,7 @@ fn spawn_on_full_disk(cluster: &mut Cluster) {
     cluster.spawn_by(command, 3, &[]);
 }
 
-/// Started anew, it knows its instance, has the room of its old figures for the new ones, and is a member again.
+/// After a restart it knows its instance, reuses the space of its old stats file, and is a member again.
 #[test]
 fn started_anew_on_a_full_disk_a_server_serves() {
     in_own_network(|_| {
@@ -38,8 +38,8 @@ fn started_anew_on_a_full_disk_a_server_serves() {
     });
 }
 
-/// New to an instance, it takes no request before it has written down which one that is; then it does, without a new start.
-/// Figures need no room: they are in memory only, which it says.
+/// A server that is new to an instance takes no request until it has stored the instance's id; then it does, without a
+/// restart. It keeps its figures in memory only, and logs that.
 #[test]
 fn a_server_that_cannot_write_down_its_instance_takes_no_request_until_there_is_room() {
     in_own_network(|_| {

@@ -1,5 +1,5 @@
-//! Floods: ten times what a server's receive rings hold, of what it must drop, while it orders; and a noisy client
-//! (situations 1, 5 and 6 of the field).
+//! Floods a server with ten times more invalid datagrams than its receive rings hold, while it orders; and tests a
+//! noisy client.
 use std::net::{SocketAddr, UdpSocket};
 use std::process::{Child, Stdio};
 
@@ -68,7 +68,7 @@ impl Enemy {
         Self { socket: UdpSocket::bind("127.0.0.1:0").unwrap(), targets, sent: 0 }
     }
 
-    /// So many datagrams to each port.
+    /// Sends `count` datagrams to each port.
     fn flood(&mut self, count: u64) {
         for _ in 0..count / 2 {
             for (to, datagrams) in &self.targets {
@@ -107,7 +107,7 @@ fn a_flood_while_ordering_costs_no_request_and_no_memory() {
     let report = load.report();
     assert_nothing_lost(&report);
     let after = cluster.resident_kib(1);
-    // What the second load's own records touch of the tables taken at start: some 100 bytes each.
+    // Allow for the second load's records, which each touch about 100 bytes of the preallocated tables.
     assert!(after < before + 8_192, "memory grew from {before} to {after} KiB");
     assert_eq!(cluster.terminate(1).code(), Some(0), "{}", cluster.log(1));
     let (dropped, kernel) = (dropped(&cluster, 1), cluster.counted(1, "kernel_drops"));
@@ -117,8 +117,8 @@ fn a_flood_while_ordering_costs_no_request_and_no_memory() {
     assert!(dropped + kernel + 64 >= enemy.sent, "{dropped} and {kernel} by the kernel of {}", enemy.sent);
 }
 
-/// Situation 1: a burst of ten times the provided buffers at each port ends the multishot receives (ENOBUFS): they are armed
-/// again, that is counted, and ordering resumes at once.
+/// A burst of ten times the provided buffers at each port ends the multishot receives (ENOBUFS). The server rearms
+/// them, counts that, and resumes ordering at once.
 #[test]
 fn receive_buffers_that_run_dry_do_not_silence_a_server() {
     let mut cluster = Cluster::start_with(3, &["engine.receive_buffers=64", "ledger.profile=laptop"]);
@@ -127,7 +127,7 @@ fn receive_buffers_that_run_dry_do_not_silence_a_server() {
     client.open(to);
     let mut enemy = Enemy::of(&cluster, 1);
     let mut best = Span::secs(60);
-    // A server that is quick enough refills while the kernel takes from the socket: again until they did run dry.
+    // A fast server refills buffers while the kernel uses them, so repeat until they have run out.
     let ran_dry = || of(&cluster, 1)["metrics"]["io.order"]["no_buffers"].as_u64().unwrap() >= 2;
     for round in 1..=60 {
         if round > 5 && ran_dry() {
@@ -141,7 +141,7 @@ fn receive_buffers_that_run_dry_do_not_silence_a_server() {
         best = best.min(ordain::engine::clock::monotonic().since(begun));
         assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == round), "{said:?}");
     }
-    // The best of all: the others may have met a busy machine.
+    // Judge the best round: the machine may have been busy in the others.
     assert!(best < Span::millis(100), "ordering resumed after {best} at best");
     assert_eq!(cluster.terminate(1).code(), Some(0));
     let [dry, rearmed, lost] = ["no_buffers", "rearmed", "kernel_drops"].map(|name| cluster.counted(1, name));
@@ -226,8 +226,8 @@ fn a_noisy_principal_within_capacity_leaves_a_calm_one_its_answers() {
     }
 }
 
-/// Situation 5: numbers are dense, so nobody ever waits at a hole: across pauses of each server, the retries they cause, and
-/// a flood. `ordain verify` looks at every answer.
+/// Numbers stay dense across pauses of each server, the retries they cause, and a flood, so no reader waits at a gap.
+/// `ordain verify` checks every answer.
 #[test]
 fn numbers_have_no_gap_across_pauses_retries_and_a_flood() {
     let cluster = Cluster::start_with(3, &["engine.receive_buffers=64", "ledger.profile=laptop"]);

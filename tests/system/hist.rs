@@ -23,7 +23,8 @@ while (row := reader.get_next_interval_histogram()) is not None:
 print(json.dumps({tag: [rows, sum.get_total_count(), sum.get_value_at_percentile(100)] for tag, (rows, sum) in found.items()}))
 "#;
 
-/// A Python that has the package `hdrhistogram`: that of `ORDAIN_TEST_PYTHON`, which must have it, or the system's, if it has.
+/// A Python with the package `hdrhistogram`: `ORDAIN_TEST_PYTHON`, which must have it, or else the system's if that has
+/// it.
 fn python() -> Option<String> {
     if let Ok(python) = std::env::var("ORDAIN_TEST_PYTHON") {
         return Some(python);
@@ -96,7 +97,7 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
     assert!(page.contains("<svg") && page.contains(&format!("<td>{ordered}<")) && !page.contains("http://ordain"));
 
     let Some(python) = python() else {
-        // Not by a macro whose output is kept back when a test passes.
+        // Write directly, because the print macros are captured when a test passes.
         let text =
             "\nNOT TESTED with another reader: install the Python package hdrhistogram, or set ORDAIN_TEST_PYTHON\n";
         return drop(std::io::stderr().write_all(text.as_bytes()));
@@ -139,14 +140,14 @@ fn what_a_killed_load_had_measured_is_there() {
     assert!(lines >= 200 && trace.ends_with("}\n"), "{lines} lines, the last: {:?}", trace.lines().last());
 }
 
-/// Runs a command for which no file may grow past so many blocks of 512 bytes, as on a disk that is full.
+/// Runs a command with files limited to `blocks` blocks of 512 bytes, as on a full disk.
 fn with_little_room(command: &Command, blocks: u32) -> Output {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$@\"")).arg("sh").arg(command.get_program());
     shell.args(command.get_args()).current_dir(command.get_current_dir().unwrap()).output().unwrap()
 }
 
-/// A full disk costs the trace its end, not the run its figures; a key is whole or not there.
+/// A full disk truncates the trace but leaves the run's figures intact; a key file is complete or absent.
 #[test]
 fn a_full_disk_spoils_only_what_is_written_to_it() {
     let cluster = Cluster::start_with(1, &[]);
@@ -167,7 +168,7 @@ fn a_full_disk_spoils_only_what_is_written_to_it() {
     done(keygen);
 }
 
-/// Nothing that is there is lost to a load that does not start, or that was told the wrong file.
+/// A load that fails to start, or is given the wrong file, destroys no existing file.
 #[test]
 fn a_load_replaces_only_files_of_its_own_kind_and_only_when_it_runs() {
     let cluster = Cluster::start_with(1, &[]);

@@ -40,7 +40,7 @@ fn invalid_content_under_a_valid_key_is_refused_by_name() {
     assert!(matches!(said, Said::Ordered { order, .. } if order.get() == 1), "{said:?}");
 }
 
-/// Another version under a valid tag is told which one is spoken here.
+/// A client of another version with a valid tag gets the server's version in reply.
 #[test]
 fn another_version_is_refused_as_such() {
     let cluster = Cluster::start(1);

@@ -21,8 +21,8 @@ fn uptime_ns() -> u64 {
     ordain::engine::clock::monotonic().since(ordain::protocol::LocalTime::default()).get()
 }
 
-/// What each server spends of a processor in a window of rest. What others do on the machine makes the same work dearer (cold
-/// caches), so the least of several windows is what a server costs.
+/// Each server's share of a processor during one idle window. Other work on the machine inflates it (cold caches), so
+/// the test uses the minimum of several windows.
 fn share_of_a_window(cluster: &Cluster) -> [f64; 3] {
     let (begun, before) = (uptime_ns(), [1, 2, 3].map(|id| cpu_ns(cluster.pid(id))));
     wait_for("a window of rest", || (uptime_ns() - begun >= WINDOW_NS).then_some(()));

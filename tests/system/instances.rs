@@ -15,7 +15,7 @@ fn new_instance(cluster: &Cluster, id: u8, more: &[&str]) -> (Option<i32>, Strin
     (status.code(), [stdout, stderr].iter().map(|bytes| String::from_utf8_lossy(bytes)).collect())
 }
 
-/// The same, and it went well.
+/// Runs `ordain new-instance` and asserts that it succeeds.
 fn forget(cluster: &Cluster, id: u8, more: &[&str]) {
     let (code, text) = new_instance(cluster, id, more);
     assert_eq!(code, Some(0), "{text}");
@@ -48,9 +48,9 @@ fn assert_first(said: &Said) {
     assert!(matches!(said, Said::Ordered { order, .. } if order.get() == 1), "{said:?}");
 }
 
-/// S38: all servers are power-cycled. None forms an instance, nothing is ordered, every server says why and what to do;
-/// clients are told which instance is lost. After `new-instance` on each, numbers start again from 1; who was not told yet
-/// is named. A client of the old order is refused as such.
+/// S38: all servers are power-cycled. None forms an instance, nothing is ordered, and every server logs why and what to
+/// do; clients learn which instance is lost. After `new-instance` on each, numbers start again from 1; until then the
+/// logs name the servers that still need it. A client of the old order is refused as such.
 #[test]
 fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     let (mut cluster, mut client, before) = lost();
@@ -82,7 +82,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
         assert_eq!(code, Some(2), "{text}");
         assert!(text.contains(&id_of) && text.contains(said), "{text}");
     }
-    // Told for two of three: the third is in the way, and named.
+    // After `new-instance` on two of three, the third blocks them and is named.
     (1..=2).for_each(|id| forget(&cluster, id, &["--yes", &id_of]));
     (1..=3).for_each(|id| cluster.spawn(id, &[]));
     (1..=2).for_each(|id| cluster.wait_log(id, &format!("server 3 belongs to instance {before}")));
@@ -97,14 +97,14 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     fresh.open(cluster.client_address(3));
     assert_first(&fresh.order(cluster.client_address(3), 1, 1, &[9], 0));
     assert_ne!(fresh.instance, before);
-    // It still believes in the order before.
+    // The client still uses the old instance.
     client.instance = before;
     let refused = client.order(cluster.client_address(1), 4, 4, &[9], 0);
     assert_eq!(refused, Said::Refused { why: Refusal::WrongInstance, is_final: true, detail: 0 });
 }
 
-/// A host that is gone for good is left out, by the same list everywhere. A server that belongs to another instance than
-/// the one that lives says so loudly, joins nothing and harms nobody; told to give the old one up, it takes its place.
+/// A host that is gone for good is left out, by the same list everywhere. A server of an old instance logs that, does
+/// not join, and does no harm. After `new-instance` it takes its place.
 #[test]
 fn vacant_places_are_left_out_and_filled_later() {
     let (mut cluster, _, before) = lost();
@@ -141,14 +141,14 @@ fn vacant_places_are_left_out_and_filled_later() {
     state(&cluster, 3, "lost");
     let refused = client.order(cluster.client_address(3), 2, 2, &[9], 0);
     assert_eq!(refused, Said::Refused { why: Refusal::NotMember, is_final: false, detail: 1 });
-    // The word of a lost server names its instance, which this simple client takes for its own.
+    // A lost server's refusal names its instance, which this simple client adopts.
     client.instance = living;
     assert!(matches!(client.order(cluster.client_address(1), 2, 2, &[9], 0), Said::Ordered { .. }));
     assert_eq!(cluster.terminate(3).code(), Some(0));
     forget(&cluster, 3, &["--yes", &id_of]);
     cluster.spawn(3, &[]);
     wait_for("all three to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true).then_some(()));
-    // A member admits once it has written down what it belongs to.
+    // A member admits requests once it has stored its instance.
     let said = wait_for("server 3 to admit", || {
         let said = client.order(cluster.client_address(3), 3, 3, &[9], 0);
         (said != Said::Refused { why: Refusal::NotMember, is_final: false, detail: 0 }).then_some(said)
@@ -156,8 +156,8 @@ fn vacant_places_are_left_out_and_filled_later() {
     assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 3), "{said:?}");
 }
 
-/// A state file that is damaged, of another cluster, of another server or unreadable keeps a server from starting, with
-/// what is wrong and how to mend it; it is never taken for none, and stays as it was.
+/// A state file that is damaged, unreadable, or of another cluster or server stops the start with an error and advice.
+/// The file is never treated as absent, and stays unchanged.
 #[test]
 fn a_hostile_instance_file_is_refused_by_name() {
     let mut cluster = Cluster::start(1);
@@ -190,7 +190,7 @@ fn a_hostile_instance_file_is_refused_by_name() {
     fs::create_dir(&path).unwrap();
     refuses("directory");
     fs::remove_dir(&path).unwrap();
-    // Which instance a damaged file named is the operator's word; and one server alone begins again likewise.
+    // With a damaged file, the operator supplies the instance id. A single server begins a new instance the same way.
     fs::write(&path, "?").unwrap();
     forget(&cluster, 1, &["--yes", &id_of]);
     cluster.spawn(1, &[]);

@@ -36,7 +36,7 @@ pub(crate) fn in_own_network(test: impl FnOnce(&Network) + Send) {
         Err(why) => {
             let required = std::env::var("ORDAIN_TEST_LINKS").is_ok_and(|word| word == "required");
             assert!(!required, "{why}");
-            // Not by a macro whose output is kept back when a test passes.
+            // Write directly, because the print macros are captured when a test passes.
             let text = format!("\nNOT TESTED, since links cannot be cut here (run as root, install nftables): {why}\n");
             drop(std::io::stderr().write_all(text.as_bytes()));
         }
@@ -48,8 +48,8 @@ pub(crate) fn in_own_network(test: impl FnOnce(&Network) + Send) {
     });
 }
 
-/// From the field, 8. A firewall keeps a server from its peers at boot: all say whom they miss; once it lets them through they
-/// form an instance, and nobody need be started again.
+/// A firewall separates a server from its peers at boot, and all log which servers they miss. Once it opens, they form
+/// an instance without a restart.
 #[test]
 fn servers_behind_a_firewall_at_boot_join_when_it_opens() {
     in_own_network(|links| {
@@ -66,8 +66,8 @@ fn servers_behind_a_firewall_at_boot_join_when_it_opens() {
     });
 }
 
-/// Each server hears one other, and none hears it: nothing can be decided, and every client is told so at once instead of
-/// waiting; when the links are back the order goes on.
+/// The links form a one-way ring, so nothing can be decided and clients are refused at once. When the links are back,
+/// ordering continues.
 #[test]
 fn servers_that_hear_each_other_in_a_ring_refuse_for_want_of_a_quorum() {
     in_own_network(|links| {

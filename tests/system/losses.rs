@@ -1,8 +1,8 @@
-//! What may befall a server under load, in real processes: killed, stopped for a while, cut off.
+//! Real servers under load are killed, paused or cut off.
 //!
-//! Each time the others go on, and it comes back by itself. In the end every request was told how it ended, `ordain verify` finds
-//! nothing wrong in the traces of all generators together (numbers are dense: from the field, 5), and every server tells every
-//! answered transaction under its number.
+//! Each time the others continue, and the server rejoins by itself. In the end every request has a result, `ordain
+//! verify` accepts the traces of all generators together (numbers are dense), and every server returns every answered
+//! transaction under its number.
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,13 +33,13 @@ impl Load {
         Self::start(cluster, &more)
     }
 
-    /// What it says when it has ended.
+    /// Waits for the load to end and returns its report.
     pub(crate) fn report(mut self) -> Value {
         let output = self.0.take().unwrap().wait_with_output().unwrap();
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    /// Ends it: nothing more is asked, and what was is finished.
+    /// Ends the load, letting its requests in flight finish.
     pub(crate) fn finish(self) -> Value {
         let id = self.0.as_ref().unwrap().id().to_string();
         assert!(Command::new("kill").args(["-INT", &id]).status().unwrap().success());
@@ -65,7 +65,7 @@ struct Trial {
 }
 
 impl Trial {
-    /// So many requests a second in all.
+    /// Starts a trial with `rate` requests a second in total.
     fn begin(rate: u32) -> Self {
         let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
         let scratch = tempfile::tempdir().unwrap();
@@ -76,7 +76,7 @@ impl Trial {
         trial
     }
 
-    /// Both generators are answered some hundred times more.
+    /// Waits until both generators have got some hundred more answers.
     fn goes_on(&self) {
         let lens = || self.traces.iter().map(|trace| fs::metadata(trace).map_or(0, |file| file.len()));
         let before: Vec<u64> = lens().collect();
@@ -89,7 +89,7 @@ impl Trial {
         wait_for("all three to be members", || whole().then_some(()));
     }
 
-    /// One server is stopped for so long, and the others go on meanwhile if that is long enough to see.
+    /// Pauses one server for `long`; if that is long enough, checks that the others continue.
     #[expect(clippy::disallowed_methods, reason = "the pause is of that length")]
     fn pause(&self, id: u8, long: Duration) {
         self.cluster.stop(id);
@@ -105,7 +105,7 @@ impl Trial {
         self.goes_on();
     }
 
-    /// Ends the load, and looks at all that was said.
+    /// Ends the load and checks all results.
     fn end(mut self) {
         for load in self.loads.drain(..) {
             assert_nothing_lost(&load.finish());
@@ -120,7 +120,7 @@ impl Trial {
     }
 }
 
-/// Tells, when a test fails, what the servers said last.
+/// Prints the end of the servers' logs when a test fails.
 impl Drop for Trial {
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -133,7 +133,7 @@ impl Drop for Trial {
     }
 }
 
-/// A server tells every transaction that it retains under the number it was answered with, up to the last.
+/// Checks that a server returns every retained transaction under the number in its answer, up to the last.
 fn tells_all(cluster: &Cluster, id: u8, answered: &BTreeMap<u64, String>) {
     let last = *answered.last_key_value().unwrap().0;
     wait_for("the last to be delivered", || (of(cluster, id)["n_ordered"].as_u64() >= Some(last)).then_some(()));
@@ -155,7 +155,7 @@ fn tells_all(cluster: &Cluster, id: u8, answered: &BTreeMap<u64, String>) {
     assert!(found == retained && found >= 1_000, "server {id} tells {found} of {retained}");
 }
 
-/// From the field, 7. kill -9 of each server in turn, each started again when the others have gone on.
+/// Kills each server in turn with SIGKILL, and restarts it once the others have continued.
 fn killed_in_turn(rate: u32) {
     let mut trial = Trial::begin(rate);
     for id in 1..=3 {
@@ -179,8 +179,8 @@ fn each_server_killed_in_turn_at_20000_a_second_loses_nothing() {
     killed_in_turn(20_000);
 }
 
-/// From the field, 3. Servers are stopped for ever longer; after the longest pauses the others have dropped what the one that
-/// comes back lacks.
+/// Pauses servers for longer and longer; after the longest pauses the others have discarded what the returning server
+/// lacks.
 fn stopped_for_ever_longer(rate: u32) {
     let trial = Trial::begin(rate);
     for (id, ms) in [(1, 20), (2, 200), (3, 2_000), (1, 20_000)] {

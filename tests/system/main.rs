@@ -1,8 +1,8 @@
 //! Whole-system tests: real processes on the loopback, spoken to as clients and as enemies do.
 //!
-//! **From the field.** What people who run such systems reported in public, each a test here:
+//! Failures that operators of such systems have reported in public, each tested here:
 //!
-//! | | what befalls | where |
+//! | | failure | where |
 //! |---|---|---|
 //! | 1 | receive buffers run dry | `flood` |
 //! | 2 | the kernel's receive stamps do not come | `sockets` |

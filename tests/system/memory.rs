@@ -1,4 +1,4 @@
-//! Memory: what is stated at start is what is used, however much is ordered.
+//! A server uses the memory that it states at start, however much is ordered.
 use std::process::Stdio;
 
 use super::support::{Cluster, ordain};
@@ -40,7 +40,7 @@ fn memory_stays_within_the_stated_sum() {
     }
 }
 
-/// Its ledger full and going round, a `laptop` server has at most 64 MB of its own.
+/// A `laptop` server uses at most 64 MB of its own, even when its ledger is full and wraps around.
 #[test]
 fn laptop_profile_takes_at_most_64_mb() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);

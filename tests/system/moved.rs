@@ -1,12 +1,12 @@
-//! Hosts that come back with another address, and names that lead nowhere.
+//! Hosts that come back with another address, and names that do not resolve.
 use std::fs;
 
 use super::losses::Load;
 use super::status::of;
 use super::support::{Cluster, RawClient, Said, assert_nothing_lost, ordain, wait_for};
 
-/// A host dies under load, and another machine takes its place at another address, which the others' configuration does not
-/// have. They are told nothing: it speaks, and its datagrams verify. Nothing is lost, and it is a member again.
+/// A host dies under load and is replaced at an address that the others' configuration does not have. They accept it
+/// because its datagrams verify. Nothing is lost, and it is a member again.
 #[test]
 fn host_is_replaced_by_one_with_another_address_under_load() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -28,8 +28,8 @@ fn host_is_replaced_by_one_with_another_address_under_load() {
     assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&verify.stdout));
 }
 
-/// A name of one host leads nowhere: it costs that server alone. The others start and order, say which name it is, and a
-/// client does without it too.
+/// One host's name does not resolve. The other servers start, order and log that name, and a client works without it
+/// too.
 #[test]
 fn name_without_an_address_costs_only_its_own_server() {
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop", "server.3.host=no-such-host.invalid"]);

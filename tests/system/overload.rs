@@ -3,7 +3,7 @@ use std::process::Stdio;
 
 use super::support::{Cluster, ordain, wait_for};
 
-/// Each entry keeps every server busy for so long: some thousand a second are all that these can order, on any machine.
+/// Slows every entry down, so that the servers order only some thousand a second on any machine.
 const SLOW: [&str; 3] = ["engine.test.enabled=true", "engine.test.slow=150us", "ledger.sessions_per_key=64"];
 
 fn load(cluster: &Cluster, args: &[&str]) -> serde_json::Value {

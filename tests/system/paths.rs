@@ -1,4 +1,4 @@
-//! Paths that carry no long datagrams, and say nothing of it: the order goes on, and the log and status name the size.
+//! Paths that silently drop long datagrams: ordering continues, and the log and status name the size.
 //!
 //! Offloads are off, so that the rule judges every datagram by itself, as a tunnel does.
 use std::process::Command;
@@ -39,8 +39,8 @@ fn goes_on(cluster: &Cluster) {
     wait_for("the order to go on", || (ordered(cluster) > before + 1_000).then_some(()));
 }
 
-/// Few stayed without an answer, though the paths were found out only after they had begun to swallow datagrams. (How many are
-/// refused is a matter of the machine.)
+/// Asserts that few requests went unanswered, although a narrow path is detected only after it drops datagrams. (The
+/// number of refusals depends on the machine.)
 #[track_caller]
 fn few_are_unanswered(report: &Value) {
     let [unanswered, offered] = ["unanswered", "offered"].map(|name| report[name].as_u64().unwrap());

@@ -101,12 +101,12 @@ fn queries_tell_at_every_server_what_was_answered() {
     assert!(cluster.counted(2, "queries") >= 8 && cluster.counted(2, "query_refused") == 0, "{}", cluster.log(2));
 }
 
-/// A server that was started anew and is not admitted refuses, and does not say "unknown"; admitted, it tells all.
+/// A restarted server refuses queries until it is admitted, rather than reply "unknown"; then it returns all records.
 #[test]
 fn a_learner_refuses_queries_and_a_member_again_tells_all() {
     let mut cluster = Cluster::start(3);
     let (mut client, records) = order_twenty(&cluster);
-    // With one of three stopped no epoch admits anybody.
+    // With one of three stopped, no configuration change can admit a server.
     cluster.stop(2);
     cluster.kill(3);
     cluster.spawn(3, &[]);
@@ -140,7 +140,7 @@ fn follower_gets_what_was_ordered_and_what_comes_while_it_looks() {
     };
     for number in 21..=60 {
         records.push(more(&mut client, number));
-        // Repeated with what it has: the loopback loses nothing, and nothing comes twice.
+        // Renew from the current position: the loopback loses nothing, and nothing comes twice.
         let datagram = reader.seal(follow(next, 1_000));
         reader.send(cluster.client_address(3), &datagram);
         let told = wait_for("a page", || page(&mut reader, 4));
@@ -157,8 +157,8 @@ fn follower_gets_what_was_ordered_and_what_comes_while_it_looks() {
     assert_eq!(got, records[4..]);
 }
 
-/// Queries that no client of ours sends: what cannot be read is refused as such, what is past all numbers is answered,
-/// and a flood of them costs the order nothing but refusals.
+/// Unreadable queries are refused as such, numbers out of range are answered, and a flood of queries only causes
+/// refusals.
 #[test]
 fn hostile_queries_are_refused_or_answered_and_the_order_goes_on() {
     let mut cluster = Cluster::start(3);
@@ -193,7 +193,7 @@ fn hostile_queries_are_refused_or_answered_and_the_order_goes_on() {
         let said = client.said_within(0, Duration::from_secs(5));
         assert_eq!(said.as_ref(), Some(&unreadable), "{kind:#x} {payload:?}");
     }
-    // The ends of all numbers.
+    // The extreme numbers.
     let end = Page { more: false, gone_below: false, from: u64::MAX, next: 21 };
     assert_eq!(ask(&cluster, &mut client, 1, order(u64::MAX)), Told { page: end, records: vec![] });
     let end = Page { next: 21, ..end };
@@ -249,7 +249,7 @@ fn objects(bytes: &[u8]) -> Vec<Value> {
     text(bytes).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// What it said when the answer was no, or the question wrong.
+/// Runs a query that must fail with `status`, and returns its message.
 fn refused(cluster: &Cluster, args: &[&str], status: i32) -> String {
     let output = query(cluster, args);
     let (said, printed) = (text(&output.stderr), text(&output.stdout));
@@ -288,7 +288,7 @@ fn load(cluster: &Cluster, trace: &Path, duration: &str) -> Vec<Line> {
     lines
 }
 
-/// A line of a trace as a query tells it.
+/// A trace line in the form that a query prints.
 fn told(line: &Line) -> Value {
     let parts = line.parts.iter().map(|part| (part.id, part.seq)).collect();
     let mut text = Vec::new();
@@ -302,7 +302,7 @@ fn told(line: &Line) -> Value {
     value
 }
 
-/// Every server tells what the load was answered: the stream, participants' sequences, transactions; and so does the
+/// At every server, the stream, the participants' sequences and the transactions match the load's answers; so does the
 /// stream that was followed meanwhile.
 #[test]
 fn commands_agree_with_a_loads_trace_at_every_server() {
@@ -342,7 +342,7 @@ fn commands_agree_with_a_loads_trace_at_every_server() {
             assert_eq!(lines(&query(&cluster, &args)), [told(line)]);
         }
     }
-    // For people; by any server.
+    // Text output, from any server.
     let page = text(&query(&cluster, &["stream", "--limit", "2"]).stdout);
     assert!(page.lines().count() == 2 && page.contains(&trace[1].tx.to_string()), "{page}");
 }
@@ -383,7 +383,7 @@ fn what_can_not_be_answered_is_told_in_a_line() {
     says(&cluster, &["stream", "--follow", "--timeout", "300ms"], 69, &["no server answered"]);
 }
 
-/// A time in which the asker itself stood still is not silence of the servers: it goes on asking afterwards.
+/// Time during which the client itself was paused does not count as the servers' silence, so it keeps asking.
 #[test]
 fn an_asker_that_was_stopped_for_longer_than_its_patience_asks_again() {
     let mut cluster = Cluster::prepare(1, &[]);
@@ -403,8 +403,8 @@ fn an_asker_that_was_stopped_for_longer_than_its_patience_asks_again() {
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
 }
 
-/// Retention ends above what is asked for: it is told from where on there is an answer, also to one who follows and was
-/// stopped for too long; and one who stays silent is dropped.
+/// A query past retention gets the first available number, and so does a follower that was paused too long. A silent
+/// follower is dropped.
 #[test]
 fn retention_and_silence_end_a_reading_with_a_word() {
     let cluster = Cluster::start_with(1, &["ledger.retain_entries=1000"]);
@@ -420,7 +420,7 @@ fn retention_and_silence_end_a_reading_with_a_word() {
         let status = ordain().args(["status", "--json", "--config"]).arg(cluster.config()).output().unwrap();
         objects(&status.stdout)[0]["metrics"]["order"][name].clone()
     };
-    // On a machine that stood still for a while it was dropped before, and came again.
+    // If the machine stalled, the follower may have been dropped earlier and subscribed again.
     wait_for("the silent follower to be dropped", || {
         (metric("follower_silent").as_u64() >= Some(1) && metric("followers") == 0).then_some(())
     });
@@ -441,7 +441,7 @@ fn retention_and_silence_end_a_reading_with_a_word() {
     assert!(text(&output.stderr).contains(&format!("order numbers below {oldest} are past retention")));
     let early = more[0].tx.to_string();
     assert!(refused(&cluster, &["tx", &early], 1).contains("past retention"));
-    // Who follows from there on has them all.
+    // A follower that starts there gets all retained records.
     let limit = "1000";
     let output = query(&cluster, &["stream", "--follow", "--json", "--limit", limit]);
     assert_eq!(lines(&output), whole[whole.len() - 1_000..]);

@@ -1,4 +1,4 @@
-//! Servers as an operator meets them: started, stopped, killed, started anew.
+//! Servers as an operator meets them: started, stopped, killed, restarted.
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
@@ -63,7 +63,7 @@ fn ingress_and_order_run_on_threads_of_their_own() {
     }
 }
 
-/// `order` ends first and says so to `ingress`, which no datagram may come to wake.
+/// `order` ends first and must wake `ingress`, because no datagram may come to do so.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "how long the end takes is what is asked")]
 fn a_server_that_holds_nothing_ends_at_once() {
@@ -92,7 +92,7 @@ fn with_insurance_off_one_stopped_server_stops_the_order_until_it_goes_on() {
             let said = client.said_within(request, Duration::from_millis(400));
             assert_eq!(said, None, "server {stopped} stopped, asked at {id}");
         }
-        // What is answered already needs nobody.
+        // Repeating an earlier answer needs no other server.
         let other = if stopped == 1 { 2 } else { 1 };
         assert_eq!(order_of(&client.order(cluster.client_address(other), 1, 1, &[9], 0)), 1);
         cluster.signal(stopped, "-CONT");
@@ -175,9 +175,9 @@ fn what_a_killed_server_answered_is_in_a_survivors_streams() {
     });
 }
 
-/// Section 9: servers that are killed one after the other come back with nothing in their memory, are members again, know
-/// what was answered, and order. Two that come back at once find one member left, which is no majority and can never be one
-/// again: all say that the instance is lost, and nothing new is ordered.
+/// Servers that are killed one after the other restart with empty memory, rejoin, know the earlier answers, and order.
+/// If two restart at once, the one remaining member can never form a majority: all report that the instance is lost,
+/// and nothing new is ordered.
 #[test]
 fn s32_restarted_servers_are_members_again_one_after_the_other() {
     let mut cluster = Cluster::start(3);
@@ -195,13 +195,13 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
         cluster.kill(id);
         cluster.spawn(id, &[]);
         safe(&cluster);
-        // Whoever told it of the instance keeps that it was started anew.
+        // The server that informed it of the instance records the restart.
         let key = format!("peer_started_anew.{id}");
         wait_for("word of the restart", || {
             let tells = |at: u8| of(&cluster, at)["errors"].as_array().unwrap().iter().any(|error| error["key"] == key);
             (1..=3).any(|at| at != id && tells(at)).then_some(())
         });
-        // Told by both others, it says so once; once more, if it had to begin anew.
+        // It logs this once although both peers inform it, and once more each time it had to start over.
         let begun = 1 + of(&cluster, id)["metrics"]["order"]["given_up"].as_u64().unwrap();
         let said = cluster.log(id).matches("another life of this server").count();
         assert!((1..=begun).contains(&u64::try_from(said).unwrap()), "{said} times: {}", cluster.log(id));
@@ -212,7 +212,7 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
         let epochs: Vec<u64> = changes.iter().map(|change| change["epoch"].as_u64().unwrap()).collect();
         assert!(epochs.is_sorted() && epochs.last() == seen["epoch"].as_u64().as_ref(), "{changes:?}");
         assert!(changes.iter().all(|change| change["blocked_ns"].is_u64() && change["at"].as_u64() > Some(1 << 60)));
-        // It answers what it never heard asked, and orders what is new.
+        // It answers requests from before its restart, and orders new ones.
         assert_eq!(order_of(&client.order(cluster.client_address(id), asked, asked, &[9], 0)), asked);
         asked += 1;
         assert_eq!(order_of(&client.order(cluster.client_address(id), asked, asked, &[9], 0)), asked);
@@ -240,7 +240,7 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
     assert_eq!(refused, Said::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 });
 }
 
-/// A second SIGTERM hurries: what held nothing ends with 0 all the same, wherever it was when it was hurried.
+/// A second SIGTERM speeds up the stop. A server without requests still exits with 0, whenever the signal arrives.
 #[test]
 fn a_server_that_holds_nothing_and_is_hurried_ends_in_good_order() {
     for n in [1, 3] {

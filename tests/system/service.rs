@@ -1,5 +1,5 @@
 #![expect(unsafe_code, reason = "system calls that halt one thread of another process")]
-//! A server under a service manager: what it tells, when it counts as alive, and that it can be stopped while it starts.
+//! A server under a service manager: its notifications, its watchdog, and stopping it while it starts.
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ impl Manager {
         (Self { socket, told: Vec::new(), _dir: dir }, server)
     }
 
-    /// Takes what has come; whether one of it begins with `what`.
+    /// Reads pending notifications; returns whether one begins with `what`.
     fn hears(&mut self, what: &str) -> bool {
         let (mut buffer, from) = ([0; 4_096], self.told.len());
         while let Ok(len) = self.socket.recv(&mut buffer) {
@@ -79,7 +79,7 @@ fn service_manager_is_told_the_truth_and_the_watchdog_is_fed_by_turns_alone() {
     let mut cluster = Cluster::prepare(3, &[]);
     let (mut manager, server) = Manager::new();
     cluster.spawn_by(server, 1, &[]);
-    // Without a majority it asks for time, and lives.
+    // Without a majority it asks for more time, and stays alive.
     manager.wait("EXTEND_TIMEOUT_USEC=");
     manager.wait("STATUS=waits for");
     assert!(manager.count("WATCHDOG=1") >= 4, "{:?}", manager.told);

@@ -1,5 +1,5 @@
 #![expect(unsafe_code, reason = "system calls that take another process's socket and change it")]
-//! Sockets as unkind kernels give them: small buffers, no receive stamps (situations 2 and 4 of the field).
+//! Sockets that the kernel restricts: small buffers, no receive time stamps.
 use std::fs::{self, File};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::process::{Child, Command, Stdio};
@@ -47,7 +47,7 @@ fn unstamp(pid: u32) -> usize {
         .count()
 }
 
-/// Situation 2: where receive stamps do not come, datagrams are dated when they are read; one line says so, and order goes on.
+/// Without receive time stamps, datagrams are stamped when they are read. One log line says so, and ordering continues.
 #[test]
 fn without_receive_stamps_order_goes_on_and_one_line_says_so() {
     const LINE: &str = "without the kernel's receive stamps";
@@ -74,7 +74,7 @@ impl Drop for Ended {
     }
 }
 
-/// Situation 4: where the kernel cuts socket buffers, one warning names what was wanted, what was got, and the sysctl.
+/// If the kernel caps socket buffers, one warning names the requested size, the granted size and the sysctl.
 #[test]
 fn small_socket_buffers_are_warned_about_once() {
     let limit: u64 = fs::read_to_string("/proc/sys/net/core/rmem_max").unwrap().trim().parse().unwrap();

@@ -1,4 +1,4 @@
-//! `ordain status`: servers as their stats files show them, running, stopped, killed, started anew.
+//! `ordain status`: servers as their stats files show them, running, stopped, killed, restarted.
 use std::path::PathBuf;
 use std::process::Output;
 
@@ -134,8 +134,8 @@ fn status_shows_running_servers_with_every_field() {
     }
 }
 
-/// What is not known is null, and no zero: how far a clock is off that nobody has compared yet. And what is set is in force: the
-/// wait for acknowledgements is part of D.
+/// The error of a clock that has not been compared yet is null, not zero. A configured wait for acknowledgements shows
+/// as part of D.
 #[test]
 fn status_states_no_error_of_a_clock_that_is_not_trusted() {
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop", "broadcast.eta=3ms"]);
@@ -151,7 +151,7 @@ fn status_states_no_error_of_a_clock_that_is_not_trusted() {
     wait_for("all three to know their clocks", || (1..=3).all(|id| known(&of(&cluster, id))).then_some(()));
 }
 
-/// What is off has no figures: a window that holds nobody back would be taken for one that does.
+/// Disabled flow control shows no figures, because users would take its window for a real limit.
 #[test]
 fn status_shows_no_flow_control_where_it_is_off() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop", "flow.enabled=false"]);
@@ -179,7 +179,7 @@ fn status_shows_killed_and_stopped_servers_with_their_last_figures() {
     );
     assert!(dead["written_ago_ms"].as_f64().unwrap() >= 0.0);
     assert_eq!(of(&cluster, 1)["running"], true);
-    // Without it nobody but server 2 would remember the order, so it stays; hurried, it ends in good order.
+    // Only server 2 would remember the order without it, so it stays; after a second signal it exits cleanly.
     wait_for("it to miss server 3", || (of(&cluster, 1)["safe_to_stop"] == false).then_some(()));
     cluster.signal(1, "-TERM");
     cluster.wait_log(1, "server 1 stays for now");
@@ -194,14 +194,14 @@ fn status_shows_killed_and_stopped_servers_with_their_last_figures() {
     wait_for("server 2 to say so", || (of(&cluster, 2)["state"] == "no_quorum").then_some(()));
 }
 
-/// A server started anew has a new file, is a learner until it is admitted, and then safe to stop; it and the others keep
-/// that it was started anew, once however often it is said.
+/// A restarted server has a new file, is a learner until it is admitted, and is then safe to stop. All servers record
+/// the restart as one distinct error, however often it is reported.
 #[test]
 fn a_restart_replaces_the_file_and_is_a_distinct_error() {
     let mut cluster = Cluster::start(3);
     drop(order_ten(&cluster));
     let before = of(&cluster, 3);
-    // With one of three stopped no epoch admits anybody.
+    // With one of three stopped, no configuration change can admit a server.
     cluster.stop(2);
     cluster.kill(3);
     cluster.spawn(3, &[]);
@@ -254,7 +254,7 @@ fn what_cannot_be_read_is_told_and_the_rest_is_shown() {
     assert!(version.contains("stats file 1"), "{version}");
 }
 
-/// A state directory that cannot be had is named, with the setting that mends it.
+/// The error for an unusable state directory names it and the setting to change.
 #[test]
 fn a_server_that_cannot_keep_its_file_says_so() {
     let cluster = Cluster::prepare(1, &[]);

@@ -4,7 +4,7 @@ use ordain::wire::stop::Stop;
 
 use super::support::{Cluster, RawClient, Said, ordain, wait_for};
 
-/// All servers are told together, finish, and end in good order; what is lost by it is said before and after.
+/// All servers stop together and cleanly; the command warns of the consequences before and after.
 #[test]
 fn one_command_stops_all_servers_and_says_that_the_order_ends() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -32,7 +32,7 @@ fn one_command_stops_all_servers_and_says_that_the_order_ends() {
     );
 }
 
-/// Only who has the cluster key stops a server, and only by the word that it gave: a datagram of another time does nothing.
+/// Stopping a server needs the cluster key and a current token from that server; an old datagram does nothing.
 #[test]
 fn server_is_stopped_by_no_other_principal_and_by_no_old_datagram() {
     let mut cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
@@ -52,7 +52,7 @@ fn server_is_stopped_by_no_other_principal_and_by_no_old_datagram() {
     let word = wait_for("a word", || ask(&mut operator, 0));
     assert_ne!(word, 0);
     assert_eq!(ask(&mut stranger, word), None);
-    // Of eleven seconds ago, and of the future.
+    // Tokens from eleven seconds ago, and from the future.
     for other in [word - 11_000_000_000, word + 5_000_000_000] {
         assert_ne!(wait_for("another word", || ask(&mut operator, other)), 0);
     }

@@ -30,8 +30,8 @@ impl Drop for Stranger {
     }
 }
 
-/// A server with another cluster key: both sides say by its address whose datagrams do not verify, and where the key is
-/// probably wrong; what comes from anywhere else, whoever it says it is from, has nobody named.
+/// One server has another cluster key. Both sides name, by its address, the server whose datagrams do not verify, and
+/// say where the key is probably wrong. Datagrams from other addresses blame no server, whatever sender they claim.
 #[test]
 fn a_wrong_cluster_key_is_told_on_both_sides_with_the_server_that_has_it() {
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
@@ -62,9 +62,8 @@ fn a_wrong_cluster_key_is_told_on_both_sides_with_the_server_that_has_it() {
     assert!(errors.contains(&named(3)) && !errors.contains(&named(2)), "{errors}");
 }
 
-/// From the field, 10 and 11. Somebody copies configuration and key to another host, changes there where server 3 is, and
-/// starts it: so two processes have one id, and one of them speaks to servers it was not meant for. The others keep it out and
-/// say so, it says so itself, and the first is unharmed.
+/// An operator copies configuration and key to another host, changes the address of server 3 there, and starts it, so
+/// two processes have one id. The cluster keeps the second out, both sides log that, and the first is unharmed.
 #[test]
 fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_say_so() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -94,8 +93,8 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
     assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 2), "{said:?}");
 }
 
-/// From the field, 12. A host was given a file with more servers than the cluster has, and an id that the others do not know:
-/// both sides name the number of servers, at once, and the order goes on.
+/// A host has a file with more servers than the cluster, and an id that the others do not know. Both sides log the
+/// number of servers at once, and ordering continues.
 #[test]
 fn a_server_that_the_others_do_not_have_is_named_by_both_sides() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);

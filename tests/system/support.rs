@@ -1,6 +1,6 @@
 //! What whole-system tests share: a cluster of real processes, and a client made from the wire's documentation alone.
 //!
-//! Nothing here sleeps for luck: everything waits on a condition, with a deadline that fails the test.
+//! Nothing here relies on fixed sleeps: everything waits on a condition, with a deadline that fails the test.
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, UdpSocket};
@@ -56,8 +56,8 @@ pub(crate) struct Cluster {
     settings: Vec<String>,
 }
 
-/// Ports that no other test of this process, and nobody else now, uses. All lie below those that the system gives to sockets
-/// without a port of their own (32768 on): a server that is killed finds its ports free when it comes back.
+/// Finds ports that no other test of this process and no other process uses. All are below the ephemeral range (32768
+/// on), so a killed server finds its ports free when it restarts.
 fn free_ports(count: u16) -> u16 {
     const RANGE: std::ops::Range<u16> = 20_000..32_000;
     static NEXT: AtomicU16 = AtomicU16::new(0);
@@ -191,7 +191,7 @@ impl Cluster {
         assert!(status.success());
     }
 
-    /// SIGSTOP, and stopped: every thread of it, which takes the kernel a moment.
+    /// Sends SIGSTOP and waits until every thread has stopped, which takes the kernel a moment.
     pub(crate) fn stop(&self, id: u8) {
         self.signal(id, "-STOP");
         let tasks = format!("/proc/{}/task", self.pid(id));
@@ -202,14 +202,14 @@ impl Cluster {
         wait_for("every thread to stop", || fs::read_dir(&tasks).unwrap().flatten().all(stopped).then_some(()));
     }
 
-    /// SIGKILL, and gone.
+    /// Sends SIGKILL and waits for the exit.
     pub(crate) fn kill(&mut self, id: u8) {
         let mut child = self.servers[usize::from(id) - 1].take().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// SIGTERM, and its exit status.
+    /// Sends SIGTERM and returns the exit status.
     pub(crate) fn terminate(&mut self, id: u8) -> ExitStatus {
         self.signal(id, "-TERM");
         self.ended(id)
@@ -255,7 +255,7 @@ impl Drop for Cluster {
 /// A participant's id, sequence number and history.
 pub(crate) type Part = (NodeId, ParticipantSeq, Vec<(OrderNo, TxId)>);
 
-/// What a server said to a request.
+/// A server's reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Said {
     /// Its place, and for each participant id, sequence number and history.
@@ -349,7 +349,7 @@ impl RawClient {
         })
     }
 
-    /// What is said to `request` within `patience`, if anything.
+    /// The reply to `request`, if one comes within `patience`.
     #[expect(clippy::disallowed_methods, reason = "a deadline of the test")]
     pub(crate) fn said_within(&mut self, request: u64, patience: Duration) -> Option<Said> {
         let deadline = Instant::now() + patience;
@@ -371,7 +371,7 @@ impl RawClient {
         said
     }
 
-    /// Sends a request until something is said.
+    /// Sends a request until there is a reply.
     pub(crate) fn order(&mut self, to: SocketAddr, request: u64, tx: u64, participants: &[u32], depth: u8) -> Said {
         let datagram = self.request(request, tx, participants, depth);
         wait_for("an answer", || {

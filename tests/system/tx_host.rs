@@ -1,4 +1,4 @@
-//! The client of a Tx host while a server it asks is stopped and goes on: noticed, asked elsewhere, each ordered once.
+//! A Tx host's client notices that its server is paused and asks another; each request is ordered once.
 use ordain::client::cluster::Cluster as Target;
 use ordain::client::tx_host::{Ask, Choice, Client, Done, Options};
 use ordain::protocol::{NodeId, ServerId, Span};
@@ -55,7 +55,7 @@ fn stopped_server_is_noticed_and_costs_no_answer() {
     orders.sort_unstable();
     assert!(orders.into_iter().eq(1..=ALL), "each has one place");
     assert!(done.iter().filter(|done| done.user >= 200).any(|done| done.attempts >= 2));
-    // In its next life it asks again: the same places, at whichever server.
+    // After a restart it asks again, and gets the same places from any server.
     let spread = Options { timeout: Span::secs(20), ..Options::default() };
     let mut again = Client::connect(target(&cluster), spread).unwrap();
     for told in done.iter().step_by(19) {

@@ -1,5 +1,6 @@
-//! Servers of an older build and of this one form one cluster for as long as an upgrade takes, under load, and each can go
-//! back. Needs a build of the commit that promises hold since: `ORDAIN_TEST_BEFORE` names its program (`.ci/run` makes it).
+//! Servers of an older build and of this one form one cluster during an upgrade under load, and each can be downgraded.
+//! Needs a build of the oldest commit that compatibility is promised with: `ORDAIN_TEST_BEFORE` names its program
+//! (`.ci/run` makes it).
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::support::{Cluster, RawClient, Said, ordain, wait_for};
 
-/// `ordain status` of a whole cluster; `from_afar`: without a look at its files.
+/// Runs `ordain status` for a whole cluster; with `from_afar`, without access to its stats files.
 fn status(cluster: &Cluster, words: &[&str], from_afar: bool) -> Output {
     let mut command = ordain();
     command.arg("status").arg("--config").arg(cluster.config()).args(words);
@@ -39,8 +39,8 @@ fn check(cluster: &Cluster, from_afar: bool) -> (i32, String) {
     (output.status.code().unwrap(), line)
 }
 
-/// Whoever has the configuration sees all servers, also those of other hosts; then one after the other is killed: the check
-/// says what is missing, and the last server's log says it once, with the mend.
+/// The configuration is enough to see all servers, also on other hosts. As they are killed one by one, the check says
+/// what is missing, and the last server logs it once, with advice.
 #[test]
 fn a_look_from_afar_shows_every_server_and_a_lost_majority_is_said_once() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -98,7 +98,7 @@ fn cluster_says_no(client: &mut RawClient, cluster: &Cluster, request: u64) {
     assert_eq!(said, Said::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 });
 }
 
-/// Once most servers have lost their memory there is nothing to catch up with, and nobody takes requests again: no log says so.
+/// Once most servers have lost their memory, no log may promise that they will catch up or take requests again.
 #[test]
 fn a_lost_instance_is_said_once_and_nothing_is_promised_after_it() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -120,7 +120,7 @@ fn a_lost_instance_is_said_once_and_nothing_is_promised_after_it() {
     }
 }
 
-/// Who asks with another key than the servers' hears nothing, and is told that this may be why.
+/// A user with the wrong key gets no reply, and the error names the key as a possible cause.
 #[test]
 fn a_wrong_key_is_thought_of_when_no_server_answers() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
@@ -136,7 +136,7 @@ fn a_wrong_key_is_thought_of_when_no_server_answers() {
     assert!(output.status.code() == Some(69) && line.contains("whether the cluster key here is theirs"), "{line}");
 }
 
-/// A live view ends with its terminal, also where the signal of that is ignored: nobody could end it any more.
+/// A live view exits when its terminal closes, even if SIGHUP is ignored, because nobody could quit it any more.
 #[test]
 fn a_live_view_ends_when_its_terminal_has_gone() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
@@ -172,8 +172,8 @@ fn processes_of(line: &str) -> Vec<PathBuf> {
     fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).filter(is_it).collect()
 }
 
-/// A majority that is missed for a while and back: both are said, once each. (The second server stands still; the third is
-/// not there at first.)
+/// Losing and regaining a majority are each logged once. (The second server is paused; the third is not there at
+/// first.)
 #[test]
 fn a_majority_that_comes_back_is_said_too() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -191,7 +191,7 @@ fn a_majority_that_comes_back_is_said_too() {
     cluster.terminate(1);
 }
 
-/// How servers are is told to who has the cluster's own key, and never in more bytes than the question has.
+/// Only a holder of the cluster key gets a server's status, and the reply is never longer than the request.
 #[test]
 fn only_an_operator_is_told_and_no_more_than_was_asked() {
     let cluster = Cluster::start(1);
@@ -237,7 +237,7 @@ fn with_prometheus(test: impl FnOnce()) {
     }
     let required = std::env::var("ORDAIN_TEST_PROMETHEUS").is_ok_and(|word| word == "required");
     assert!(!required, "promtool or prometheus is missing");
-    // Not by a macro whose output is kept back when a test passes.
+    // Write directly, because the print macros are captured when a test passes.
     let text = "\nNOT TESTED, since promtool or prometheus is missing (Debian: apt-get install prometheus)\n";
     drop(std::io::stderr().write_all(text.as_bytes()));
 }
@@ -319,7 +319,7 @@ fn prometheus_takes_the_figures_and_every_query_of_the_dashboard_has_an_answer()
     });
 }
 
-/// The first value that Prometheus has for a query; none: no series, or only what is no number.
+/// The first value that Prometheus has for a query; none if there is no series or no numeric value.
 fn value_of(port: u16, query: &str) -> Option<f64> {
     let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
     let (_, body) = get(port, &format!("/api/v1/query?query={encoded}"))?;
@@ -335,7 +335,7 @@ fn port_of_metrics(from: u16) -> u16 {
     (from..from + 400).step_by(4).find(|port| (*port..*port + 4).all(is_free)).expect("four free ports in a row")
 }
 
-/// Where a server says that its figures are.
+/// The metrics port that a server has logged.
 fn metrics_port(cluster: &Cluster, id: u8) -> u16 {
     wait_for("its word of where its figures are", || {
         let log = cluster.log(id);

@@ -1,9 +1,9 @@
-//! What flow control costs where it has nothing to do: against servers of an older program, in pairs, and in instructions.
+//! The overhead of flow control below capacity, compared with an older build in paired runs and in instructions.
 //!
-//! **How two programs are told apart.** A pair is the same load at one and then at the other, in changing order. Of the ratios of
-//! all pairs, the median lies between two of them with a confidence of 95 % at least. If 1 lies there too, the programs are not
-//! told apart.
-//! **At a light load the servers are not slowed**: the time that an entry takes would hide what is looked for.
+//! **How two builds are compared.** A pair runs the same load on each build, in alternating order. The ratios of all
+//! pairs give an interval for their median with at least 95 % confidence. If it contains 1, the builds do not differ
+//! measurably.
+//! **At light load the servers are not slowed**, because the extra time per entry would hide the overhead.
 
 use std::path::Path;
 
@@ -50,7 +50,7 @@ impl Side {
     }
 }
 
-/// One round: some pairs at a light load, and some at 80 % of what slowed servers carry, which is `capacity`.
+/// One round: some pairs at light load, and some at 80 % of the slowed servers' `capacity`.
 pub(super) fn measure(before: &Path, capacity: f64, args: &Args, samples: &mut Samples) -> Result<(), Failure> {
     let duration = Span::millis(if args.quick { 500 } else { 800 });
     let loads = [("1,000/s", 1_000.0, vec![("engine.waiting", "park")]), ("80 %", capacity * 0.8, slowed(&[]))];
@@ -77,7 +77,7 @@ pub(super) fn measure(before: &Path, capacity: f64, args: &Args, samples: &mut S
     Ok(())
 }
 
-/// Instructions an entry, of this program and of the benchmark `stages` of an older commit.
+/// Counts instructions per entry, for this build and for the `stages` benchmark of an older commit.
 pub(super) fn count_instructions(before: Option<&Path>, samples: &mut Samples) -> Result<(), Failure> {
     let entries = 30_000;
     let Some(now) = stages::instructions_in(&std::env::current_exe()?, entries)? else { return Ok(()) };
@@ -86,9 +86,9 @@ pub(super) fn count_instructions(before: Option<&Path>, samples: &mut Samples) -
     samples.add(INSTRUCTIONS, [("now", now)].into_iter().chain(compared.into_iter().flatten()))
 }
 
-/// Between which of the sorted ratios of so many pairs their median lies, with a confidence of 95 % at least; `None`: too few.
+/// The indices of the sorted ratios that bound their median with at least 95 % confidence; `None` for too few pairs.
 fn places(pairs: usize) -> Option<(usize, usize)> {
-    // The number of ratios below the median is that of heads among as many coins.
+    // The number of ratios below the median is binomial, like the number of heads in coin tosses.
     let mut ways = 0.5_f64.powi(i32::try_from(pairs).ok()?);
     let (mut below, mut at) = (0.0, 0);
     while below + ways <= 0.025 {
@@ -99,7 +99,7 @@ fn places(pairs: usize) -> Option<(usize, usize)> {
     (at > 0).then(|| (at - 1, pairs - at))
 }
 
-/// Holds it against its targets.
+/// Compares the results with their targets.
 pub(super) fn judge(samples: &Samples, targets: &mut Targets) {
     for name in ["1,000/s", "80 %"] {
         for (figure, people) in COMPARED {

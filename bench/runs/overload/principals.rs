@@ -1,4 +1,4 @@
-//! A hundred principals: whether one that asks too much is noticed by the others, and whether equal demands get equal shares.
+//! A hundred principals: whether a greedy one affects the others, and whether equal demands get equal shares.
 
 use ordain::protocol::Span;
 
@@ -12,14 +12,14 @@ use crate::support::gauges::Gauges;
 use crate::support::settling::level;
 use crate::support::{Args, Failure};
 
-/// Its samples.
+/// The name of this part's samples.
 pub(super) const OF: &str = "principals";
 const PRINCIPALS: usize = 100;
-/// What the modest ask, of their share.
+/// The demand of a modest principal, as a fraction of its share.
 const MODEST: f64 = 0.9;
-/// What the greedy one asks, in shares.
+/// The demand of the greedy principal, in shares.
 const GREEDY: f64 = 20.0;
-/// What each asks when all ask the same, in hundredths of what the servers carry.
+/// Each principal's demand when all are equal, in percent of the servers' capacity.
 const EQUAL: f64 = 2.0;
 /// The beginning of each part is not counted.
 const SETTLE: Span = Span::millis(250);
@@ -39,7 +39,7 @@ pub(super) fn measure(capacity: f64, args: &Args, samples: &mut Samples) -> Resu
     let before = gauges.troubles();
     let equal = ask(capacity / 100.0, EQUAL, EQUAL);
     let all = level(&equal, SETTLE, until);
-    // So many clients share fewer datagrams, so a share is of what the servers carry for them.
+    // This many clients share fewer datagrams, so shares are based on the capacity measured with them.
     let share = all.ordered_per_s / 100.0;
     let calm = ask(share, MODEST, MODEST);
     let flooded = ask(share, GREEDY, MODEST);
@@ -77,7 +77,7 @@ fn jain(asked: &[Asked], until: Span) -> f64 {
     sum * sum / (count(PRINCIPALS as u64) * squares)
 }
 
-/// Holds it against its targets.
+/// Compares the results with their targets.
 pub(super) fn judge(samples: &Samples, targets: &mut Targets) {
     let of = |name| samples.spread(OF, name);
     targets.judge("one principal at 20 shares: rate that the others keep", of("others_rate_kept"), Target::Least(0.98));

@@ -1,4 +1,4 @@
-//! Figures of every round, by what they are of; kept in a file if they are to be added to later.
+//! The results of every round, by measurement. They can be kept in a file, to be extended later.
 //!
 //! **Why a file.** All rounds together take many minutes, and a machine may be free for one at a time.
 
@@ -16,21 +16,21 @@ use crate::support::figures::Spread;
 /// Figures by name.
 pub(super) type Named = BTreeMap<String, f64>;
 
-/// One round of one thing.
+/// One round of one measurement.
 #[derive(Debug, Deserialize, Serialize)]
 struct Sample {
     of: String,
     figures: Named,
 }
 
-/// All there are, in the order in which they were measured.
+/// All samples, in the order in which they were measured.
 pub(super) struct Samples {
     held: Vec<Sample>,
     file: Option<PathBuf>,
 }
 
 impl Samples {
-    /// Those of the file, if there is one.
+    /// Loads the samples from the file, if there is one.
     pub(super) fn open(file: Option<PathBuf>) -> Result<Self, Failure> {
         let text = match &file {
             Some(path) if path.exists() => fs::read_to_string(path)?,
@@ -40,7 +40,7 @@ impl Samples {
         Ok(Self { held: held?, file })
     }
 
-    /// One more round of `of`.
+    /// Adds a round of the measurement `of`.
     pub(super) fn add<N: Into<String>>(
         &mut self,
         of: impl Into<String>,
@@ -61,12 +61,12 @@ impl Samples {
         self.held.iter().filter(move |sample| sample.of == of).map(|sample| &sample.figures)
     }
 
-    /// One figure of every round; what a round does not name did not happen in it.
+    /// One figure from every round; 0 for a round that lacks it.
     pub(super) fn each<'a>(&'a self, of: &'a str, name: &'a str) -> impl Iterator<Item = f64> + 'a {
         self.rounds(of).map(move |figures| figures.get(name).copied().unwrap_or(0.0))
     }
 
-    /// The median of one figure, and between what it lay.
+    /// The median and range of one figure.
     pub(super) fn spread(&self, of: &str, name: &str) -> Spread {
         Spread::of(self.each(of, name))
     }

@@ -16,18 +16,18 @@ use crate::support::gauges::{Flow, Gauges, watched};
 use crate::support::settling::{level, settled_ms};
 use crate::support::throttle::throttle;
 
-/// Its samples.
+/// The name of this part's samples.
 pub(super) const OF: &str = "slow server";
-/// The server that slows down, and how many times longer everything takes it.
+/// The server that slows down, and by what factor.
 const VICTIM: u8 = 2;
 const TIMES: u32 = 3;
-/// Offered, in parts of what the servers carry.
+/// The offered load, as a fraction of the servers' capacity.
 const LOAD: f64 = 0.8;
-/// When it slows down, when it is itself again, when the load ends.
+/// When the server slows down, when it recovers, and when the load ends.
 const SLOW: Span = Span::millis(800);
 const WELL: Span = Span::millis(1_800);
 const END: Span = Span::millis(2_800);
-/// The beginning of each of the three is not counted.
+/// The time at the start of each of the three phases that is not counted.
 const SETTLE: u64 = 200_000_000;
 
 /// One round.
@@ -72,7 +72,7 @@ pub(super) fn measure(capacity: f64, samples: &mut Samples) -> Result<(), Failur
     )
 }
 
-/// Holds it against its targets.
+/// Compares the results with their targets.
 pub(super) fn judge(samples: &Samples, targets: &mut Targets) {
     let of = |name| samples.spread(OF, name);
     targets.judge("one server 3 times slower: suspicions", of("suspicions"), Target::Most(0.0));

@@ -1,4 +1,4 @@
-//! A load that jumps from a fifth of what the servers carry to three times as much, and back.
+//! A load that jumps from a fifth of the servers' capacity to three times their capacity, and back.
 
 use ordain::protocol::Span;
 
@@ -12,11 +12,11 @@ use crate::support::figures::Spread;
 use crate::support::gauges::{Gauges, watched};
 use crate::support::settling::{level, settled_ms};
 
-/// Its samples.
+/// The name of this part's samples.
 pub(super) const OF: &str = "step";
 const LOW: f64 = 0.2;
 const HIGH: f64 = 3.0;
-/// When it goes up, when it goes down, when it ends.
+/// When the load rises, when it falls, and when it ends.
 const UP: Span = Span::millis(800);
 const DOWN: Span = Span::millis(1_600);
 const END: Span = Span::millis(2_400);
@@ -27,7 +27,7 @@ pub(super) fn measure(capacity: f64, samples: &mut Samples) -> Result<(), Failur
     let gauges = Gauges::open(&cluster)?;
     let mut crowd = Crowd::connect(&cluster, &["steps".to_owned()], 96)?;
     let at = |until, load| Stretch { until, rate: capacity * load };
-    // Tables and branch predictors are warm on a real day.
+    // Warm up tables and branch predictors, as in production.
     crowd.run(&[vec![at(Span::millis(300), 0.5)]]);
     let before = gauges.troubles();
     let plan = [vec![at(UP, LOW), at(DOWN, HIGH), at(END, LOW)]];
@@ -57,7 +57,7 @@ pub(super) fn measure(capacity: f64, samples: &mut Samples) -> Result<(), Failur
     )
 }
 
-/// Holds it against its targets.
+/// Compares the results with their targets.
 pub(super) fn judge(samples: &Samples, targets: &mut Targets) {
     targets.judge("step up from 0.2x to 3x: settled, ms", samples.spread(OF, "up_settled_ms"), Target::Most(50.0));
     targets.judge("step down to 0.2x: settled, ms", samples.spread(OF, "down_settled_ms"), Target::Most(50.0));

@@ -1,7 +1,7 @@
-//! The sweep: from half of what the servers carry to ten times as much, with flow control and without.
+//! Sweeps the load from half to ten times the servers' capacity, with and without flow control.
 //!
-//! **How.** Each kind of load has a cluster of its own in each round, and its load rises point by point: what one point leaves
-//! behind, the next one meets, as on a real day.
+//! **How.** In each round, each kind of load has its own cluster. The load rises point by point, so each point starts
+//! from the state that the previous one left, as in production.
 
 use std::collections::BTreeMap;
 
@@ -20,15 +20,14 @@ use crate::support::gauges::{Gauges, Troubles};
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::{Args, Failure};
 
-/// Offered, in parts of what the servers carry.
+/// The offered loads, as multiples of the servers' capacity.
 const LOADS: [f64; 7] = [0.5, 0.8, 1.0, 1.5, 2.0, 3.0, 10.0];
 const LOADS_QUICK: [f64; 4] = [0.8, 1.0, 3.0, 10.0];
-/// The point that latency is held against.
+/// The load whose latency is the baseline.
 const CALM: f64 = 0.8;
 /// Time at a load before it is measured.
 const SETTLE: Span = Span::millis(200);
-/// A request without an answer after so long is given up: shorter than usual, or a cluster that answers nothing would be
-/// waited for at every point.
+/// The request timeout. It is shorter than usual, so that a cluster that answers nothing does not delay every point.
 const TIMEOUT: Span = Span::secs(2);
 
 /// A kind of load.
@@ -44,7 +43,7 @@ impl Kind {
         [96, 512, 4_000].into_iter().map(move |sessions| Self { sessions, is_controlled })
     }
 
-    /// Whether a run has time for it.
+    /// Whether this run includes this kind.
     pub(super) const fn is_in(self, args: &Args) -> bool {
         !args.quick || self.sessions == 96
     }
@@ -77,7 +76,7 @@ impl Kind {
         LOADS.into_iter().filter(move |load| samples.rounds(&self.point(*load)).next().is_some())
     }
 
-    /// The most that was ordered in each round, at whichever load.
+    /// The peak throughput of each round, at any load.
     fn peaks(self, samples: &Samples) -> Vec<f64> {
         let mut peaks = Vec::new();
         for load in self.loads(samples) {
@@ -91,20 +90,20 @@ impl Kind {
         peaks
     }
 
-    /// What was ordered at a load, in parts of the peak of the same round.
+    /// The throughput at a load, relative to the peak of the same round.
     fn to_peak(self, samples: &Samples, load: f64) -> Spread {
         let peaks = self.peaks(samples);
         Spread::of(samples.each(&self.point(load), "ordered_per_s").zip(peaks).map(|(ordered, peak)| ordered / peak))
     }
 
-    /// Latency of what was ordered at a load, in parts of that at [`CALM`] in the same round.
+    /// The latency of ordered requests at a load, relative to that at [`CALM`] in the same round.
     fn to_calm(self, samples: &Samples, load: f64) -> Spread {
         let calm = self.point(CALM);
         let calm = samples.each(&calm, "latency_p99_ms");
         Spread::of(samples.each(&self.point(load), "latency_p99_ms").zip(calm).map(|(at, calm)| at / calm))
     }
 
-    /// Something that is to happen at no load, added up over all of a round.
+    /// A count that should be zero at every load, summed over each round.
     fn at_any(self, samples: &Samples, name: &str) -> Spread {
         let mut sums: Vec<f64> = Vec::new();
         for load in self.loads(samples) {
@@ -118,7 +117,7 @@ impl Kind {
         Spread::of(sums)
     }
 
-    /// Holds it against its targets.
+    /// Compares the results with their targets.
     pub(super) fn judge(self, samples: &Samples, targets: &mut Targets) {
         if !self.is_controlled {
             return;
@@ -172,7 +171,7 @@ impl Kind {
         self.loads(samples).map(row).collect()
     }
 
-    /// Its lines of the plot: what is ordered, and the latency of that.
+    /// This kind's curves in the plot: throughput, and the latency of ordered requests.
     pub(super) fn curves(self, samples: &Samples, capacity: f64) -> (Curve, Curve) {
         let curve = |name: &str, unit: f64| Curve {
             name: self.name(),

@@ -1,17 +1,17 @@
-//! Figures beside what they are to be.
+//! Compares results with their targets.
 
 use serde_json::{Map, Value, json};
 
 use crate::support::figures::{Spread, judged};
 
-/// What a figure is to be.
+/// A lower or upper limit for a result.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Target {
     Least(f64),
     Most(f64),
 }
 
-/// All that have a target, by name.
+/// All results that have a target, by name.
 #[derive(Debug, Default)]
 pub(super) struct Targets(Map<String, Value>);
 
@@ -32,17 +32,17 @@ impl Targets {
         self.0.insert(name.into(), value);
     }
 
-    /// One that is not judged by its median.
+    /// Adds a result that is not judged by its median.
     pub(super) fn put(&mut self, name: impl Into<String>, value: Value) {
         self.0.insert(name.into(), value);
     }
 
-    /// The names of those that were missed.
+    /// The names of the missed targets.
     pub(super) fn missed(&self) -> Vec<&str> {
         self.0.iter().filter(|(_, value)| value["reached"] == json!(false)).map(|(name, _)| name.as_str()).collect()
     }
 
-    /// All, for the object that is printed.
+    /// All results, for the printed JSON object.
     pub(super) fn into_value(self) -> Value {
         Value::Object(self.0)
     }

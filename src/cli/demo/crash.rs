@@ -1,9 +1,9 @@
 //! `--crash`: one server is killed under the load and started again, and what that cost is read from the trace.
 //!
-//! **Which.** The first: it also leads the change that closes its place, so that its loss is the dearest.
-//! **When.** Half-way through the measured time; started again a second later (or an eighth of that time, if that is
-//! less), with the memory of nothing.
-//! **Limits**: D is what the survivors waited with when the server was killed, the longest of theirs, to 50 ms of age.
+//! **Which.** Server 1: it would also lead the configuration change that closes its place, so its loss costs the most.
+//! **When.** Half-way through the measured time. It restarts with empty memory a second later (or after an eighth of
+//! that time, if that is less).
+//! **Limits**: the reported D is the largest of the survivors' at the time of the kill, and up to 50 ms old.
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -24,27 +24,27 @@ use crate::types::{LocalTime, ServerId, Span};
 
 /// The server that is killed.
 const VICTIM: u8 = 1;
-/// How often is looked whether something has happened.
+/// Polling interval.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// What was done, and when.
+/// The timing of the kill and the restart.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Crash {
     killed: LocalTime,
-    /// D of the survivors then, in ns.
+    /// The survivors' D at the time of the kill, in ns.
     bound_ns: u64,
     /// How long from the restart until it was a member again; none: it was not.
     back: Option<Span>,
 }
 
-/// What it cost, as printed.
+/// The cost of the crash, as printed.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Cost {
     /// The server.
     killed: u8,
     /// The longest time without an answer for clients of the others.
     stall_ms: f64,
-    /// The same for its own, who had to ask elsewhere.
+    /// The same for clients of the killed server, which had to ask another.
     stall_killed_ms: f64,
     /// D, when it was killed.
     d_ms: f64,
@@ -53,7 +53,7 @@ pub(super) struct Cost {
 }
 
 impl Crash {
-    /// Waits for the half of a run that has `begun`, kills and restarts. None if the run `ended` before.
+    /// Waits until half of the run has passed, then kills and restarts the server. None if the run `ended` before.
     pub(super) fn run(
         servers: &mut Servers,
         begun: &OnceLock<LocalTime>,
@@ -67,7 +67,7 @@ impl Crash {
             return Ok(None);
         }
         let bound_ns = survivors(&config).filter_map(|id| order(&config, id, "d_ns")).max();
-        // Until enough is known they wait for the longest that is allowed.
+        // Until they have enough measurements, the servers use the largest allowed D.
         let bound_ns = bound_ns.unwrap_or(config.settings().bound.ceil.get());
         let killed = clock::monotonic();
         servers.kill(VICTIM)?;
@@ -92,7 +92,7 @@ impl Crash {
         Ok(Some(crash))
     }
 
-    /// What it cost, by the trace of the load.
+    /// Computes the cost of the crash from the load's trace.
     pub(super) fn cost(&self, lines: &[Line]) -> Cost {
         let Stalls { others, own } = of_loss(lines, VICTIM, self.killed);
         let ms = |span: Span| micros(span.get() / 1_000);
@@ -112,7 +112,7 @@ impl Cost {
         self.back_ms.is_some()
     }
 
-    /// For people.
+    /// The cost as a line of text.
     pub(super) fn text(&self) -> String {
         let Self { killed, stall_ms, stall_killed_ms, d_ms, back_ms } = self;
         let back = back_ms
@@ -124,7 +124,7 @@ impl Cost {
     }
 }
 
-/// False if the run ended before.
+/// Waits until `come` is true; returns false if the run ended first.
 fn wait_for(come: impl Fn() -> bool, ended: &dyn Fn() -> bool) -> bool {
     while !come() {
         if ended() {
@@ -147,7 +147,7 @@ fn order(config: &Config, id: ServerId, name: &str) -> Option<u64> {
     snapshot(config, id)?.block("order")?.value(name)
 }
 
-/// Whether the process with this number is a member, and all others count on it.
+/// Whether the process with this pid is a member, and all other servers count it as one.
 fn is_back(config: &Config, pid: u32) -> bool {
     let victim = config.servers().iter().map(|server| server.id).find(|id| id.id() == VICTIM);
     let own = victim.and_then(|id| snapshot(config, id)).filter(|own| own.process.pid == u64::from(pid));

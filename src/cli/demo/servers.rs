@@ -1,8 +1,8 @@
 //! The servers of a demonstration: processes on the loopback, which end with it.
 //!
 //! **Invariants**: a server ends with whoever owns it, also when this process is killed.
-//! **Limits**: a server must be started by a thread that outlives it: the system takes the end of that thread for the end
-//! of the whole process. **Not here**: what is done with them ([`super`]).
+//! **Limits**: a server must be started by a thread that outlives it, because the kernel treats the exit of that thread
+//! as the death of the parent. **Not here**: what is done with the servers ([`super`]).
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
 use std::net::UdpSocket;
@@ -20,7 +20,7 @@ use crate::engine::clock;
 use crate::server::config::Config;
 use crate::server::{keys, template};
 
-/// A directory that goes with its owner.
+/// A directory that is removed when dropped.
 pub(super) struct Scratch(pub(super) PathBuf);
 
 impl Scratch {
@@ -45,12 +45,12 @@ pub(super) struct Servers {
     set: Vec<String>,
 }
 
-/// Where ports of demonstrations begin, and how many such places there are.
+/// The first port of demonstrations, and the number of port ranges tried.
 const BASE_PORT: u16 = 7_100;
 const BASES: u16 = 200;
 
-/// Ports nobody uses now, as many in a row as wanted. Two demonstrations that start at once begin to look at different
-/// places: neither would see what the other has chosen and not bound yet.
+/// Finds `count` consecutive free ports. Concurrent demonstrations start searching at different ranges, because neither
+/// can see ports that the other has chosen but not bound yet.
 fn free_ports(count: u16) -> Result<u16, Error> {
     let first = u16::try_from(std::process::id() % u32::from(BASES)).unwrap_or(0);
     let bases = (0..BASES).map(|at| BASE_PORT + (first + at) % BASES * 24);
@@ -62,7 +62,7 @@ fn free_ports(count: u16) -> Result<u16, Error> {
 }
 
 impl Servers {
-    /// `n` servers, ready.
+    /// Starts `n` servers and waits until they are ready.
     pub(super) fn start(n: u8, set: &[String], stop: &Interrupt) -> Result<Self, Error> {
         let dir = Scratch::new()?;
         let hosts = vec!["127.0.0.1".to_owned(); usize::from(n)];
@@ -73,7 +73,7 @@ impl Servers {
         let text = template::render(&entries, &[("ledger.profile", "laptop")]);
         fs::write(servers.config(), text).map_err(|cause| Error::io(servers.config().display(), &cause))?;
         keys::create_cluster(&servers.dir.0.join("cluster.key"), &keys::generate()?)?;
-        // A setting that cannot be is told here, not by a server that does not start.
+        // Report an invalid setting here, rather than through a server that fails to start.
         servers.settings()?;
         for id in 1..=n {
             let child = servers.spawn(id)?;
@@ -93,7 +93,7 @@ impl Servers {
         load(&self.config(), &self.set)
     }
 
-    /// Whom a client talks to.
+    /// The target with which a client reaches these servers.
     pub(super) fn target(&self) -> Target {
         Target { config: Some(self.config()), set: self.set.clone(), servers: Vec::new(), key: None }
     }
@@ -116,19 +116,19 @@ impl Servers {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(file)
-            // A group of their own: Ctrl-C reaches the demonstration, which ends them in order.
+            // Use a separate process group, so that Ctrl-C reaches only the demonstration, which stops them cleanly.
             .process_group(0);
         server.spawn().map_err(|cause| Error::io(program.display(), &cause))
     }
 
-    /// SIGKILL: its memory is gone.
+    /// Kills a server with SIGKILL, so that it loses its memory.
     pub(super) fn kill(&mut self, id: u8) -> Result<(), Error> {
         let child = &mut self.children[usize::from(id) - 1];
         let killed = child.kill().and_then(|()| child.wait());
         killed.map(drop).map_err(|cause| Error::io(format_args!("server {id}"), &cause))
     }
 
-    /// Starts one that was killed anew; its process's number.
+    /// Restarts a killed server and returns its pid.
     pub(super) fn restart(&mut self, id: u8) -> Result<u32, Error> {
         let child = self.spawn(id)?;
         let pid = child.id();
@@ -153,8 +153,8 @@ impl Servers {
         Ok(())
     }
 
-    /// Ends them in good order: SIGTERM to all, then their exit statuses. False, with the end of its log, if one did not
-    /// end well.
+    /// Sends SIGTERM to all servers and waits for them. If one does not exit cleanly, prints the end of its log and
+    /// returns false.
     pub(super) fn end(&mut self) -> Result<bool, Error> {
         for child in &self.children {
             let pid = i32::try_from(child.id()).unwrap_or(0);
@@ -194,7 +194,7 @@ fn terminate(pid: i32) {
 impl Drop for Servers {
     fn drop(&mut self) {
         for child in &mut self.children {
-            // Ended already, in the ordinary course.
+            // Normally the child has exited already.
             drop(child.kill());
             drop(child.wait());
         }

@@ -19,7 +19,7 @@ Two single logs show a difference, but not whether it is more than noise: that t
 (old, new, old, new, ..), so that whatever else changes on the machine meets both sides alike. Equal sides are called slower \
 at most once in 200 times. Exit status 1: the later runs are slower.";
 
-/// Written out: the parser would show more than two logs without a flag as allowed.
+/// Written by hand, because the generated usage would allow more than two logs without a flag.
 const USAGE: &str = "ordain hist diff [--json] <BEFORE> <AFTER>
        ordain hist diff [--json] --before <FILE>... --after <FILE>...";
 
@@ -74,7 +74,7 @@ struct Json {
     schema: u32,
     /// `slower`, `faster`, `same` or `cannot_tell`.
     verdict: &'static str,
-    /// How often equal sides would differ as much, if that is the verdict.
+    /// For `slower` and `faster`: the probability that equal sides would differ this much.
     chance: Option<f64>,
     measures: Vec<Row>,
 }

@@ -1,7 +1,7 @@
 //! Processor time of the generator and of the servers on this host, as the kernel accounts it.
 //!
-//! **Why by socket.** A server is found by who holds the socket its clients talk to, so that no pid need be told; servers
-//! on other hosts, or of other users, are simply not known.
+//! **Why by socket.** A server is identified as the process that holds its client socket, so the user need not give a
+//! pid. Servers on other hosts, or of other users, are left out.
 //! **Limits.** Ticks of 10 ms. **Not here**: what they did in that time.
 
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ impl Processes {
 /// User and system time of a process.
 fn seconds(pid: &str) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name may hold anything; what follows its last parenthesis is plain.
+    // The process name may contain anything, so parse from its closing parenthesis.
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
     let user: f64 = fields.next()?.parse().ok()?;
     let system: f64 = fields.next()?.parse().ok()?;

@@ -26,7 +26,7 @@ pub(super) struct Page<'a> {
     pub(super) outcome: &'a Outcome,
     pub(super) log: &'a Log,
     pub(super) config: Option<&'a Config>,
-    /// What a reader of the figures must know.
+    /// Warnings to show with the figures.
     pub(super) warnings: &'a [String],
 }
 
@@ -85,7 +85,7 @@ impl Page<'_> {
         text + "</table>\n"
     }
 
-    /// The cluster, as far as its configuration says something that is not the default.
+    /// The table of servers and of settings that differ from the defaults.
     fn settings(&self) -> String {
         let Some(config) = self.config else { return String::new() };
         let servers = config.servers().iter().map(|server| (format!("server {}", server.id), server.host.clone()));
@@ -95,7 +95,7 @@ impl Page<'_> {
     }
 }
 
-/// The row of latencies that is known of requests without an answer too.
+/// Index of the lag row, the only one that also covers unanswered requests.
 const LAG: usize = 2;
 
 fn latencies(report: &Report) -> String {
@@ -152,7 +152,7 @@ fn counts(report: &Report) -> String {
     table("Counts", &rows)
 }
 
-/// What the host says of itself.
+/// Describes this host.
 fn machine() -> Vec<(String, String)> {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let field = |text: &str, name: &str| {
@@ -183,7 +183,7 @@ fn table(title: &str, rows: &[(String, String)]) -> String {
 /// Now, in UTC.
 fn now() -> String {
     let mut text = String::new();
-    // A String takes all.
+    // Writing to a String cannot fail.
     let _never_fails = SystemTime.format_time(&mut Writer::new(&mut text));
     text.split('.').next().unwrap_or_default().replace('T', " ") + " UTC"
 }

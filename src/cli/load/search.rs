@@ -1,4 +1,4 @@
-//! `--rate max`: the highest rate whose 99 % point stays under a target, found in a given time.
+//! `--rate max`: searches, within a given time, for the highest rate whose p99 latency stays under a target.
 //!
 //! **Why double, then halve.** Nothing is known of the cluster, so the rate is doubled until a step fails, then the gap
 //! between the best and the least that failed is halved, geometrically, as long as steps fit into the time.
@@ -11,14 +11,14 @@ use crate::types::Span;
 
 /// First rate tried.
 const FIRST: f64 = 10_000.0;
-/// Rates closer than this are the same.
+/// Rates within this factor count as equal.
 const CLOSE: f64 = 1.03;
 /// Steps the time is divided into.
 const STEPS: u64 = 12;
 /// Shortest step.
 const STEP_MIN: Span = Span::millis(300);
 
-/// Where a search stands.
+/// The state of a search.
 #[derive(Debug)]
 pub(super) struct Search {
     best: Option<f64>,
@@ -29,14 +29,14 @@ pub(super) struct Search {
     again: bool,
     /// The next step tries the rate that failed once more.
     retest: bool,
-    /// It was, and failed again.
+    /// The retest failed too.
     confirmed: bool,
     /// Steps passed since the last that failed twice.
     passes: u8,
 }
 
 impl Search {
-    /// A search in `time` in all.
+    /// A search that takes `time` in total.
     pub(super) fn new(time: Span) -> Self {
         Self {
             best: None,
@@ -60,7 +60,7 @@ impl Search {
         Some(Phase { rate: self.next, warmup, duration: Span::new(self.step.get() - warmup.get()) })
     }
 
-    /// Whether the best rate and the least that failed are the same, for all it matters.
+    /// Whether the best rate and the lowest failed rate count as equal.
     fn is_close(&self) -> bool {
         matches!((self.best, self.failed), (Some(best), Some(failed)) if failed / best < CLOSE)
     }

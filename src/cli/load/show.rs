@@ -33,7 +33,7 @@ impl Bar {
         Self(bar)
     }
 
-    /// Shows how it goes.
+    /// Updates the bar.
     pub fn show(&self, progress: &Progress) {
         if self.0.is_hidden() {
             return;
@@ -73,7 +73,7 @@ pub struct Step {
     pub rate: f64,
     /// Requests a second ordered.
     pub ordered_per_s: f64,
-    /// 99 % point of the latency.
+    /// 99th percentile of the latency.
     pub p99_us: f64,
     /// Whether it kept the target, and nothing was refused.
     pub passed: bool,
@@ -157,7 +157,7 @@ fn cell(us: f64, is_measured: bool) -> String {
     if is_measured { format!("{us:.1}") } else { "-".to_owned() }
 }
 
-/// The points of latency, service time and lag, a line each.
+/// The percentiles of latency, service time and lag, a line each.
 fn points(report: &Report) -> String {
     let (latency, service, lag) = (&report.latency_us, &report.service_us, &report.send_lag_us);
     let (told, sent) = (|us| cell(us, report.has_latency()), |us| cell(us, report.sent > 0));
@@ -209,7 +209,7 @@ pub fn table(report: &Report) -> String {
     text
 }
 
-/// What a reader of the figures must know.
+/// Warnings to show with the figures.
 #[must_use]
 pub fn warnings(report: &Report) -> Vec<String> {
     let mut warnings: Vec<String> = refusals(report).into_iter().chain(silence(report)).collect();
@@ -248,7 +248,7 @@ pub fn refusals(report: &Report) -> Option<String> {
     (refused > 0).then(|| format!("{refused} of {} requests were refused: {}", report.offered, reasons.join("; ")))
 }
 
-/// Why nothing was ordered, where requests ended without an answer; `None` if something was.
+/// A warning if no request was ordered and some were unanswered.
 fn silence(report: &Report) -> Option<String> {
     if report.ordered > 0 || report.unanswered == 0 {
         return None;
@@ -266,7 +266,7 @@ fn silence(report: &Report) -> Option<String> {
     Some(format!("nothing was ordered, and {} requests had no answer in time; {said}", report.unanswered))
 }
 
-/// What whoever loads, or runs the cluster, does about a refusal.
+/// Advice to the user for a refusal.
 fn mend(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some("the servers took no more when these were due: lower --rate");

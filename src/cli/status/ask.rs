@@ -1,4 +1,4 @@
-//! Asking servers how they are, wherever they run ([`crate::wire::state`]).
+//! Asks servers for their status over the network ([`crate::wire::state`]).
 //!
 //! **Why a thread and a socket for each.** All are asked at once, and the kernel tells a connected socket that nobody listens
 //! at the other end, so a server that is down is known at once and not after [`PATIENCE`].
@@ -25,10 +25,10 @@ use crate::wire::{
 
 /// How long an answer is waited for.
 pub(super) const PATIENCE: Span = Span::millis(1_000);
-/// When the question is sent again.
+/// Interval between retries.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// What each of these servers says, server by server; `places` count from 0.
+/// The status of each of these servers; `places` count from 0.
 pub(super) fn all(cluster: &Cluster, places: &[usize]) -> Vec<Report> {
     std::thread::scope(|scope| {
         let asked: Vec<_> = places.iter().map(|place| scope.spawn(|| one(cluster, *place))).collect();
@@ -49,7 +49,7 @@ fn one(cluster: &Cluster, place: usize) -> Report {
     }
 }
 
-/// Asks until there is an answer; without one, why.
+/// Asks until the server replies, or returns why it did not.
 fn exchange(cluster: &Cluster, server: SocketAddr) -> Result<Report, &'static str> {
     let silent = |_| "no_answer";
     let socket = UdpSocket::bind(Cluster::local_for(server)).map_err(silent)?;
@@ -68,7 +68,7 @@ fn exchange(cluster: &Cluster, server: SocketAddr) -> Result<Report, &'static st
             _ => {}
         }
         socket.set_read_timeout(Some(AGAIN.min(left))).map_err(silent)?;
-        // Until nothing comes for a while; then the question may have been lost.
+        // Receive until the read times out, then ask again: the request may have been lost.
         loop {
             match socket.recv(&mut buffer) {
                 Ok(len) => match answer(cluster, nonce, &buffer[..len]) {
@@ -97,7 +97,7 @@ fn question(cluster: &Cluster, nonce: u32) -> Option<Vec<u8>> {
     Some(datagram)
 }
 
-/// What a datagram says: none if it is not about this question.
+/// Parses a reply; none if the datagram does not answer this request.
 fn answer(cluster: &Cluster, nonce: u32, datagram: &[u8]) -> Option<Result<Report, &'static str>> {
     let (envelope, body) = match open_server(datagram, principal_id(&cluster.name).ok()?, &cluster.key).ok()? {
         Opened::Body(envelope, body) => (envelope, body),
@@ -105,7 +105,7 @@ fn answer(cluster: &Cluster, nonce: u32, datagram: &[u8]) -> Option<Result<Repor
     };
     parse_to_client(body, envelope.session).ok()?.find_map(|(_, message)| match message {
         ToClient::State(state) if state.nonce == nonce => Some(Ok(report(&state))),
-        // A server that does not know the question cannot read its datagram.
+        // A server that does not support LOOK refuses the datagram.
         ToClient::Refused(refused) if matches!(refused.reason, Refusal::Malformed | Refusal::Version) => {
             Some(Err("older_version"))
         }

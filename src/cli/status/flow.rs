@@ -6,26 +6,26 @@ use crate::stats::read::{ReadBlock, Share};
 /// Flow control: what is admitted follows from how late entries are delivered.
 #[derive(Debug, Serialize)]
 pub struct Flow {
-    /// Own clients' requests that may be under way.
+    /// Maximum number of requests in flight from this server's clients.
     pub window: u64,
-    /// How much older than at light load entries may be when they are delivered.
+    /// The allowed lag: how much later than at light load entries may be delivered.
     pub target_ns: u64,
-    /// How much older they are here.
+    /// The lag at this server.
     pub lag_ns: u64,
-    /// ... at the server where they are oldest, which governs.
+    /// The largest lag of any server, which governs admission.
     pub governing_ns: u64,
-    /// That server.
+    /// The server with the largest lag.
     pub slowest: Option<u64>,
-    /// How many principals asked of late.
+    /// Number of principals that sent requests recently.
     pub principals: u64,
-    /// Those that ask most.
+    /// The principals that send the most requests.
     pub shares: Vec<Share>,
 }
 
 impl Flow {
     pub(super) fn of(order: &ReadBlock) -> Option<Self> {
         Some(Self {
-            // All ones: it is off.
+            // All ones means that flow control is off.
             window: order.value("flow_window").filter(|window| *window != u64::MAX)?,
             target_ns: order.value("flow_target_ns")?,
             lag_ns: order.value("flow_lag_ns")?,

@@ -6,13 +6,13 @@ use std::fmt::Display;
 use super::report::Report;
 use super::verdict::{Absence, Verdict, is_live};
 
-/// What stands above the columns of [`row`].
+/// The headings of the columns of [`row`].
 pub(in crate::cli) const HEADINGS: [&str; 9] =
     ["server", "state", "epoch", "ordered", "orders/s", "answers/s", "p50 us", "p99 us", "D us"];
 /// How wide each column is.
 pub(in crate::cli) const WIDTHS: [usize; 9] = [6, 9, 6, 11, 9, 9, 7, 8, 7];
 
-/// The page.
+/// Formats the cluster overview.
 pub(super) fn cluster(servers: &[Report]) -> String {
     let mut page = format!("{}\n{}\n", Verdict::of(servers).line, aligned(&HEADINGS));
     for server in servers {
@@ -22,7 +22,7 @@ pub(super) fn cluster(servers: &[Report]) -> String {
     page
 }
 
-/// Words in columns: those on the left begin where their heading does, numbers end there.
+/// Formats one line: the first two columns aligned left, the numbers right.
 fn aligned(cells: &[impl AsRef<str> + Display]) -> String {
     let cell = |(at, (cell, width)): (usize, (_, &usize))| {
         if at < 2 { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
@@ -54,7 +54,7 @@ pub(in crate::cli) fn row(server: &Report) -> [String; 9] {
     ]
 }
 
-/// What a server is, in a word.
+/// A server's state, in one word.
 pub(in crate::cli) fn state(server: &Report) -> &'static str {
     if is_live(server) {
         return server.state.unwrap_or("unknown");

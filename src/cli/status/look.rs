@@ -1,8 +1,8 @@
-//! One look at servers: from their stats files where those lie on this host, else by asking them.
+//! Collects the status of servers: from their stats files if those are on this host, otherwise by asking them.
 //!
-//! **Why files first.** Reading one costs a server nothing, says more than an answer, and also tells how a dead server ended.
-//! A file only counts alone while its server runs: another host may run the server now.
-//! **Invariants**: of a cluster there is one report a server, in the order of their ids, whatever could be learnt.
+//! **Why files first.** Reading a file costs the server nothing, gives more than a reply, and shows how a dead server
+//! ended. If the file's process is not running, the server is asked too, because it may run on another host now.
+//! **Invariants**: a cluster always yields one report for each server, in the order of their ids.
 //! **Not here**: what reports mean ([`super::report`], [`super::verdict`]).
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ use crate::server::config::Config;
 use crate::stats::file_name;
 use crate::stats::read::{ReadError, Snapshot};
 
-/// Whose servers.
+/// The flags that select the servers.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Files {
     /// The configuration of the cluster: all its servers, wherever they run
@@ -26,16 +26,16 @@ pub(in crate::cli) struct Files {
     /// Override a setting of the configuration; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE", requires = "config")]
     set: Vec<String>,
-    /// Stats files: only these servers, and nobody is asked
+    /// Stats files: show only these servers, and ask none
     #[arg(value_name = "STATSFILE")]
     files: Vec<PathBuf>,
 }
 
-/// Where to look.
+/// Where the status comes from.
 pub(in crate::cli) enum Source {
-    /// Into these files.
+    /// These stats files.
     Files(Vec<PathBuf>),
-    /// At a whole cluster; without its key nobody can be asked.
+    /// A whole cluster; without its key no server can be asked.
     Cluster(Box<Config>, Option<Cluster>),
 }
 
@@ -50,7 +50,7 @@ impl Files {
     }
 }
 
-/// What was seen.
+/// The collected status of the servers.
 pub(in crate::cli) struct Seen {
     /// The servers.
     pub(in crate::cli) servers: Vec<Report>,
@@ -75,7 +75,7 @@ impl Source {
         Ok(Self::Cluster(Box::new(config), cluster))
     }
 
-    /// What is looked at, for people.
+    /// The source's name, for display.
     pub(in crate::cli) fn name(&self) -> String {
         match self {
             Self::Files(_) => "stats files".to_owned(),
@@ -83,7 +83,7 @@ impl Source {
         }
     }
 
-    /// Looks once.
+    /// Collects the status once.
     pub(in crate::cli) fn look(&self) -> Seen {
         match self {
             Self::Files(files) => {
@@ -100,7 +100,7 @@ impl Source {
         }
     }
 
-    /// Why there is nothing to see: no server answers, and none has run on this host.
+    /// An error if no server answers and none has run on this host.
     pub(in crate::cli) fn nobody(&self, seen: &Seen) -> Option<Error> {
         let Self::Cluster(config, _) = self else { return None };
         if !seen.unread.is_empty() || seen.servers.iter().any(|server| server.running.is_some()) {
@@ -117,7 +117,7 @@ impl Source {
                 format!("{} to {}", first.display(), last.display())
             }
         });
-        // Where nobody listens is known at once: what stays silent may be there.
+        // A closed port is reported at once, so a silent server may still be running.
         let others = if seen.servers.iter().any(|server| server.not_told == Some("no_answer")) {
             ". If servers run on other hosts, look whether this one reaches their client ports (UDP), and whether the cluster key \
              here is theirs"
@@ -145,7 +145,7 @@ fn read(file: &Path) -> Result<Report, ReadError> {
 }
 
 fn look_at(config: &Config, cluster: Option<&Cluster>) -> Seen {
-    // What is there and cannot be read is told by name.
+    // A file that exists but cannot be read is reported by name.
     let files = files(config).map(|file| (file.symlink_metadata().is_ok()).then(|| (read(&file), file)));
     let mut local: Vec<Option<(Result<Report, ReadError>, PathBuf)>> = files.collect();
     let is_known = |found: &Option<(Result<Report, ReadError>, PathBuf)>| {
@@ -161,7 +161,7 @@ fn look_at(config: &Config, cluster: Option<&Cluster>) -> Seen {
     for (at, found) in local.iter_mut().enumerate() {
         let answer = asked.next_if(|(of, _)| *of == at).map(|(_, answer)| answer);
         let server = match (answer, found.take()) {
-            // Who answers, runs; a file here is of an earlier life.
+            // A server that replies is running, so the local file is from an earlier incarnation.
             (Some(answer), _) if answer.running.is_some() => answer,
             (answer, Some((Ok(report), _))) => Report { not_told: answer.and_then(|answer| answer.not_told), ..report },
             (answer, Some((Err(error), file))) => {

@@ -10,7 +10,7 @@ use crate::stats::read::{ReadBlock, Snapshot};
 /// Gauges that may be below zero.
 const SIGNED: [&str; 4] = ["clock_drift_ppb", "clock_offset_ns", "rate_ppb", "slew_ppb"];
 
-/// A count or gauge as it is meant: below zero where it can be, null where it says that it is not known.
+/// A counter or gauge as JSON: signed where it can be negative, null where it is unknown.
 fn number(name: &str, value: Option<u64>) -> Value {
     match value {
         Some(value) if SIGNED.contains(&name) => json!(value.cast_signed()),

@@ -24,11 +24,11 @@ use crate::stats::rare::Share;
 use crate::stats::read::{ReadBlock, Snapshot};
 use crate::types::Instance;
 
-/// A peer not heard for so long, or that has not heard this server for so long, does not count for a majority.
+/// A peer does not count for a majority if it or this server has not heard the other for this long.
 const HEARD_WITHIN_MS: f64 = 1_000.0;
 /// A server of another process namespace is taken to run if its file is as fresh as this.
 const FRESH_MS: f64 = 1_000.0;
-/// How long a server may take from its start to its first look at its figures.
+/// How long a server may take from its start to first writing its figures.
 const START_MS: f64 = 10_000.0;
 
 /// Where requests spend their time on a server; `majority_wait` and `promise_wait` are parts of `order`.
@@ -43,16 +43,16 @@ pub struct Moment {
     pub local_ns: u64,
 }
 
-/// A server.
+/// The status of one server.
 #[derive(Debug, Serialize)]
 pub struct Report {
     /// The version of these fields.
     pub schema: u8,
     /// The stats file; null of a server that was asked.
     pub file: Option<String>,
-    /// Who tells this: `file`, or `server`, which was asked and tells less; null: nobody does.
+    /// The source: `file`, or `server` if it was asked, which gives fewer fields; null if there is none.
     pub told_by: Option<&'static str>,
-    /// Why nobody tells: `no_answer`, `port_closed` or `older_version`.
+    /// Why the server gave no status: `no_answer`, `port_closed` or `older_version`.
     pub not_told: Option<&'static str>,
     /// The server, 1..n.
     pub id: Option<u64>,
@@ -62,12 +62,12 @@ pub struct Report {
     pub instance: Option<String>,
     /// The configuration it is in; null before genesis.
     pub epoch: Option<u64>,
-    /// What it is; of a dead server: was.
+    /// Its state; for a dead server, the last one.
     pub state: Option<&'static str>,
-    /// Whether its process lives; null: nobody tells.
+    /// Whether its process is running; null if unknown.
     pub running: Option<bool>,
-    /// Whether that process does nothing, since it is stopped or its host is overloaded: it has not looked at its figures for a
-    /// second; null of a server that does not run.
+    /// Whether its process has not updated its figures for a second, because it is stopped or its host is overloaded;
+    /// null if it is not running.
     pub frozen: Option<bool>,
     /// Its process, on its own host; null of a server that was asked.
     pub pid: Option<u64>,
@@ -81,7 +81,7 @@ pub struct Report {
     pub written_ago_ms: Option<f64>,
     /// The program's version.
     pub version: Option<String>,
-    /// How datagrams are moved.
+    /// The I/O backend.
     pub engine: Option<String>,
     /// How its cores wait.
     pub waiting: Option<String>,
@@ -91,15 +91,15 @@ pub struct Report {
     pub streams: Vec<Stream>,
     /// The other servers.
     pub peers: Vec<Peer>,
-    /// D: how long a server's word is waited for.
+    /// D: how long it waits for a silent server.
     pub d_ns: Option<u64>,
-    /// What it is made of.
+    /// The components of D.
     pub d_parts: Option<BoundReport>,
     /// By how much cluster time here and at any server heard may differ, added to D once; null while it is not trusted here.
     pub eps_ns: Option<u64>,
     /// The clock.
     pub clock: Clock,
-    /// What happened in the last full second.
+    /// Rates over the last full second.
     pub rates: BTreeMap<String, u64>,
     /// Requests refused, by reason.
     pub refused: BTreeMap<String, u64>,
@@ -107,28 +107,28 @@ pub struct Report {
     pub flow: Option<Flow>,
     /// Its cluster keys, and who uses an old one.
     pub keys: Option<Keys>,
-    /// What waits, what ever waited, what may.
+    /// Each queue's depth, high-water mark and capacity.
     pub queues: Vec<Queue>,
     /// Datagrams the kernel dropped.
     pub kernel_drops: Option<u64>,
     /// The last configurations this process entered after its first, oldest first; at most 32.
     pub epoch_changes: Vec<EpochChange>,
-    /// All that it entered after its first.
+    /// The total number of configurations that it entered after its first.
     pub epoch_changes_total: Option<u64>,
     /// Entries delivered later than D after their time stamp.
     pub over_d: Option<u64>,
-    /// ... of so many.
+    /// The number of entries that `over_d` was counted among.
     pub completions: Option<u64>,
-    /// What insures the order against a silent server now: `off`, `quorum`, `deadline`; or `deadline_without_clock` or
-    /// `deadline_without_bound` while there are no provisional answers for want of either.
+    /// How a silent server is handled now: `off`, `quorum`, `deadline`; or `deadline_without_clock` or
+    /// `deadline_without_bound` while a missing clock or bound prevents provisional answers.
     pub insurance: Option<&'static str>,
     /// What the paper's rule would have got wrong; null while none was judged.
     pub case2: Option<Case2>,
     /// Provisional answers given.
     pub provisional: Option<u64>,
-    /// ... of them, those whose client was told another answer, or a refusal.
+    /// Provisional answers that were replaced by another answer or a refusal.
     pub corrected: Option<u64>,
-    /// Times the certain order was another than the one that provisional answers are told from.
+    /// How often the certain order differed from the order used for provisional answers.
     pub misorders: Option<u64>,
     /// Settings that can be changed on one server after the other: in force here, and offered by this server. Times in ns.
     pub settings: BTreeMap<String, Setting>,
@@ -138,7 +138,7 @@ pub struct Report {
     pub syscalls: BTreeMap<&'static str, Option<u64>>,
     /// Latencies by stage.
     pub stages_us: BTreeMap<&'static str, Option<Latency>>,
-    /// The same of the last full second; 0 where there was nothing.
+    /// Latencies by stage in the last full second; 0 where there were no samples.
     pub recent_us: BTreeMap<&'static str, Option<BTreeMap<String, f64>>>,
     /// The loops of its cores.
     #[serde(rename = "loop")]
@@ -156,16 +156,16 @@ pub struct Report {
 /// Entries that the paper's rule (order at ts + D + eps) would have ordered before a smaller one was known.
 #[derive(Debug, Serialize)]
 pub struct Case2 {
-    /// How many.
+    /// Number of such entries.
     pub found: u64,
-    /// Of so many.
+    /// Number of entries checked.
     pub judged: u64,
     /// As a share, with its bounds at 95 % confidence.
     #[serde(flatten)]
     pub share: Share,
     /// By what made the smaller one late: `sender`, `link` or `crash`.
     pub by_cause: BTreeMap<String, u64>,
-    /// How late that was at most.
+    /// The largest lateness of a smaller entry.
     pub late_max_us: f64,
 }
 
@@ -182,7 +182,7 @@ impl Case2 {
 /// A setting.
 #[derive(Debug, Serialize)]
 pub struct Setting {
-    /// What holds.
+    /// The value in force.
     pub in_force: u64,
     /// What the server is configured with: in force once all servers offer the same.
     pub offered: u64,
@@ -195,7 +195,7 @@ pub struct EpochChange {
     pub epoch: u64,
     /// `suspected`, `admit`, `drain` or `reopen`.
     pub reason: String,
-    /// How long the entry that had waited longest at this server had waited then.
+    /// The longest time that any entry at this server had waited when the configuration was entered.
     pub blocked_ns: u64,
     /// When, by the wall clock, in nanoseconds.
     pub at: u64,
@@ -216,7 +216,7 @@ impl EpochChange {
 /// A stream.
 #[derive(Debug, Serialize)]
 pub struct Stream {
-    /// Whose.
+    /// The server that writes it.
     pub server: u64,
     /// Frames held without a gap.
     pub frames: u64,
@@ -227,12 +227,12 @@ pub struct Stream {
 /// D by part: both hops, 2 eta, omega, and by how much relaying may be put off.
 #[derive(Debug, Serialize)]
 pub struct BoundReport {
-    /// The way to a server that relays, and from there to here; null while no delay is known, so that D is the longest
-    /// allowed.
+    /// The delay to a relaying server plus the delay from there to here; null while no delay is known, so that D is the
+    /// longest allowed.
     pub hops_ns: Option<u64>,
     /// The wait for an acknowledgement; counted twice.
     pub eta_ns: u64,
-    /// The wait for what may be on its way.
+    /// The wait for a frame that may still be in transit.
     pub omega_ns: u64,
     /// By how much a relay may be put off.
     pub relay_ns: u64,
@@ -256,17 +256,17 @@ impl BoundReport {
 /// Another server, as seen from this one.
 #[derive(Debug, Serialize)]
 pub struct Peer {
-    /// Which.
+    /// The peer's id.
     pub id: u64,
     /// How long its datagrams take.
     pub delay_us: Option<Delay>,
-    /// How long its datagrams took in the last full second: half of them, and the slowest; null: none came.
+    /// Median and maximum delay of its datagrams in the last full second; null if none came.
     pub recent_delay_us: Option<RecentDelay>,
     /// By how much its cluster time and this server's can differ; null: one of the two is not trusted.
     pub eps_ns: Option<u64>,
-    /// The share of what was asked of it, or of its answers, that was lost in the last half minute.
+    /// The share of requests to it, or of its replies, that was lost in the last half minute.
     pub loss: Option<f64>,
-    /// How long before the last look it was heard last, in ms.
+    /// Time from when it was last heard until the figures were written, in ms.
     pub heard: Option<f64>,
     /// It is heard, and has not heard this server for a second; none: it is not heard itself, or has not said yet whom it hears.
     pub one_way_fault: Option<bool>,
@@ -279,18 +279,18 @@ pub struct Peer {
 /// One-way delays.
 #[derive(Debug, Serialize)]
 pub struct Delay {
-    /// Half of them take at most this.
+    /// The median.
     pub p50: f64,
-    /// All but one of ten thousand.
+    /// The 99.99th percentile.
     pub p9999: f64,
 }
 
 /// One-way delays of a second.
 #[derive(Debug, Serialize)]
 pub struct RecentDelay {
-    /// Half of them took at most this.
+    /// The median.
     pub p50: f64,
-    /// All.
+    /// The maximum.
     pub max: f64,
 }
 
@@ -299,9 +299,9 @@ pub struct RecentDelay {
 pub struct Clock {
     /// `trusted`, or `not_trusted`.
     pub state: Option<&'static str>,
-    /// Why it is not.
+    /// Why it is not trusted.
     pub distrust: Option<&'static str>,
-    /// The server cluster time is taken from; itself, if that is its own doing.
+    /// The server that cluster time is taken from, which may be this one.
     pub reference: Option<u64>,
     /// How far this server's cluster time can be from that one's.
     pub error_ns: Option<u64>,
@@ -309,11 +309,12 @@ pub struct Clock {
     pub offset_ns: Option<i64>,
     /// How much faster than cluster time this host's oscillator runs.
     pub drift_ppb: Option<i64>,
-    /// Who dates datagrams that come: `hardware` (the network device), `kernel`, `read` (when they are read), or `mixed`.
+    /// Source of receive time stamps: `hardware` (the network device), `kernel`, `read` (when a datagram is read), or
+    /// `mixed`.
     pub stamps: Option<&'static str>,
-    /// Who dates the clock's when they leave: `kernel`, or `written` (when they are written).
+    /// Source of send time stamps for clock messages: `kernel`, or `written` (when they are written).
     pub sent_stamps: Option<&'static str>,
-    /// Whether the network device dates what comes, and why not.
+    /// Whether the network device stamps received datagrams, or why it does not.
     pub hardware_stamps: Option<&'static str>,
     /// How often this host's wall clock was set.
     pub wall_set: Option<u64>,
@@ -322,30 +323,30 @@ pub struct Clock {
 /// A queue.
 #[derive(Debug, Serialize)]
 pub struct Queue {
-    /// Which.
+    /// The queue's name.
     pub name: String,
-    /// How much waited when it was last looked at.
+    /// Its depth when last sampled.
     pub depth: Option<u64>,
-    /// The most that ever waited.
+    /// Its largest depth so far.
     pub high_water: Option<u64>,
-    /// The most that may.
+    /// Its capacity.
     pub capacity: Option<u64>,
 }
 
 /// A stage's latency.
 #[derive(Debug, Serialize)]
 pub struct Latency {
-    /// How many.
+    /// Number of samples.
     pub count: u64,
-    /// Of them half take at most this.
+    /// The median.
     pub p50: f64,
-    /// 99 of 100.
+    /// The 99th percentile.
     pub p99: f64,
-    /// 999 of 1,000.
+    /// The 99.9th percentile.
     pub p999: f64,
-    /// 9,999 of 10,000.
+    /// The 99.99th percentile.
     pub p9999: f64,
-    /// All.
+    /// The maximum.
     pub max: f64,
 }
 
@@ -356,36 +357,36 @@ pub struct Loop {
     pub core: String,
     /// Turns.
     pub turns: u64,
-    /// ... that found nothing to do.
+    /// Turns that found nothing to do.
     pub idle: u64,
-    /// ... that did something.
+    /// Turns that did something.
     pub busy: u64,
-    /// ... of these, those under pressure.
+    /// Busy turns under pressure.
     pub pressed: u64,
     /// Time in busy turns.
     pub busy_ms: f64,
-    /// ... of it, under pressure.
+    /// Time in turns under pressure.
     pub pressed_ms: f64,
     /// Times it slept.
     pub sleeps: u64,
     /// Its longest busy turn.
     pub longest_turn_us: f64,
-    /// Its busy turns.
+    /// The durations of its busy turns.
     pub turn_us: Option<Latency>,
 }
 
 /// A distinct error.
 #[derive(Debug, Serialize)]
 pub struct ErrorReport {
-    /// What it is.
+    /// The key that identifies it.
     pub key: String,
-    /// How often it came.
+    /// How often it occurred.
     pub count: u64,
-    /// When first, in ms since 1970.
+    /// When it first occurred, in ms since 1970.
     pub first_unix_ms: u64,
-    /// When last.
+    /// When it last occurred.
     pub last_unix_ms: u64,
-    /// Its newest words.
+    /// Its latest message.
     pub text: String,
 }
 
@@ -426,20 +427,20 @@ impl From<&Noted> for ErrorReport {
 }
 
 impl Report {
-    /// What a file says that was read at `now`.
+    /// The report from a stats file that was read at `now`.
     #[must_use]
     pub fn new(file: &Path, read: &Snapshot, now: Moment) -> Self {
         let told = Self::of(&View { read, now, is_asked: false });
         Self { file: Some(file.display().to_string()), told_by: Some("file"), pid: Some(read.process.pid), ..told }
     }
 
-    /// What a server said when it was asked; `now` is by its own clocks.
+    /// The report from a server's reply; `now` is by that server's clocks.
     #[must_use]
     pub fn asked(read: &Snapshot, now: Moment) -> Self {
         Self { told_by: Some("server"), ..Self::of(&View { read, now, is_asked: true }) }
     }
 
-    /// Server `id` of so many, of which nobody tells anything.
+    /// An empty report for server `id` of `servers`, whose status is unavailable.
     #[must_use]
     pub fn untold(id: u8, servers: usize, why: &'static str) -> Self {
         let labels = [("id".to_owned(), json!(id)), ("servers".to_owned(), json!(servers))];
@@ -489,7 +490,7 @@ impl Report {
             flow: read.block("order").and_then(Flow::of),
             keys: read.block("house").and_then(Keys::of),
             queues: view.queues(),
-            // The sockets' own word, and that of the datagrams that came since `house` asked.
+            // The larger of the sockets' own count, and the count carried by datagrams since `house` read that.
             kernel_drops: read.sum("io", "kernel_drops").max(read.sum("house", "kernel_drops")),
             epoch_changes: read.changes.iter().filter_map(EpochChange::of).collect(),
             epoch_changes_total: order("epochs").map(|entered| entered.saturating_sub(1)),
@@ -501,7 +502,7 @@ impl Report {
             corrected: order("corrected"),
             misorders: order("misorders"),
             settings: view.settings(),
-            // What a server that stands still said last is no ground to stop another.
+            // A frozen server's stale figures must not justify stopping another.
             safe_to_stop: order("safe_to_stop").filter(|_| running).map(|safe| safe == 1 && view.is_fresh()),
             syscalls: ["enters", "waits"].into_iter().map(|name| (name, read.sum("io", name))).collect(),
             stages_us: view.stages(),
@@ -519,8 +520,8 @@ fn in_force(number: u64) -> Option<&'static str> {
     InForce::ALL.into_iter().find(|known| *known as u64 == number).map(InForce::name)
 }
 
-/// The state's word. A member that is in touch, both ways, with too few for a majority can order nothing, nor end a change of
-/// configuration.
+/// The state's name. A member without two-way contact with a majority shows as `no_quorum`: it can neither order nor
+/// finish a change of configuration.
 fn state_name(state: u64, peers: &[Peer], servers: Option<u64>) -> Option<&'static str> {
     let state = State::ALL.into_iter().find(|known| known.number() == state)?;
     let in_touch = |peer: &&Peer| peer.heard.is_some_and(|ms| ms < HEARD_WITHIN_MS) && peer.one_way_fault != Some(true);
@@ -549,11 +550,11 @@ fn core_loop(core: &ReadBlock) -> Loop {
     }
 }
 
-/// A file at a moment.
+/// A stats snapshot and the time at which it was read.
 struct View<'a> {
     read: &'a Snapshot,
     now: Moment,
-    /// The server itself told this, so it runs.
+    /// The snapshot is the server's own reply, so the server is running.
     is_asked: bool,
 }
 
@@ -573,8 +574,8 @@ impl View<'_> {
         }
     }
 
-    /// Whether the file was written of late. (The monotonic clock is the whole boot's.) One of a server that has just begun was
-    /// not written yet.
+    /// Whether the file was written recently. (All processes of one boot share the monotonic clock.) A server that has
+    /// just started has not written its file yet.
     fn is_fresh(&self) -> bool {
         match self.house("written_local_ns") {
             Some(0) => ms(self.now.wall_ns.saturating_sub(self.read.started_ns)) < START_MS,
@@ -593,14 +594,14 @@ impl View<'_> {
         ms(until.saturating_sub(self.read.started_ns))
     }
 
-    /// What the cores run, as they began, and what was refused since.
+    /// The cores' I/O backend at start, with a note if GSO was refused since.
     fn engine(&self) -> Option<String> {
         let refused = self.read.sum("io", "batches_refused").is_some_and(|batches| batches > 0);
         let began = self.of_cores("engine")?;
         Some(if refused { format!("{began}; gso refused since: datagrams leave singly there") } else { began })
     }
 
-    /// What all cores say alike, or one after the other.
+    /// The cores' values of one label: once if they agree, otherwise as a list.
     fn of_cores(&self, name: &str) -> Option<String> {
         let cores = self.read.labels.get("cores")?.as_array()?;
         let mut said: Vec<&str> = cores.iter().filter_map(|core| core.get(name)?.as_str()).collect();
@@ -626,7 +627,7 @@ impl View<'_> {
             let delay = delays
                 .and_then(|delays| delays.distribution(at))
                 .and_then(|delay| Some(Delay { p50: us(delay.quantile(0.5)?), p9999: us(delay.quantile(0.9999)?) }));
-            // Before the first configuration nobody says whom it hears.
+            // Before the first configuration, servers do not report which peers they hear.
             let hears = hears.and_then(|hears| hears.value(at)).filter(|hears| *hears > 0);
             let hears = hears.map(|hears| ms(written.saturating_sub(hears)));
             let heard = heard.map(|heard| ms(written.saturating_sub(heard)));
@@ -697,7 +698,7 @@ impl View<'_> {
         rates.filter_map(|metric| Some((metric.entry.name.clone(), metric.value(0)?))).collect()
     }
 
-    /// Counts by reason, those that are not 0, of several metrics.
+    /// Sums the non-zero counts of several metrics by reason.
     fn reasons(&self, metrics: &[(&str, &str, &str)]) -> BTreeMap<String, u64> {
         let mut found = BTreeMap::new();
         for (kind, name, prefix) in metrics {

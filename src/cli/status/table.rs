@@ -1,4 +1,4 @@
-//! `ordain status` for people.
+//! The text output of `ordain status` for one server.
 //!
 //! **Not here**: what the fields mean ([`super::report`]).
 use std::fmt::Write as _;
@@ -62,7 +62,7 @@ fn head(report: &Report, page: &mut Page) {
         (Some(false), Some("drained")) => "ended in good order",
         (Some(false), Some("cut")) => "ended with requests unanswered",
         (Some(false), Some(_)) => "ended by a defect",
-        (Some(false), None) => "dead: killed, or its host was",
+        (Some(false), None) => "dead: killed, or its host failed",
         (None, _) => return page.line(format_args!("server {id} of {servers}: {}", Absence::of(report).words())),
     };
     let state = report.state.unwrap_or("unknown");
@@ -99,7 +99,7 @@ fn head(report: &Report, page: &mut Page) {
     page.line(format_args!("  engine     {}; {}", or_dash(report.engine.as_ref()), or_dash(report.waiting.as_ref())));
 }
 
-/// Settings that are not in force yet as this server offers them.
+/// Lists the settings whose offered value is not in force yet.
 fn settings(report: &Report, page: &mut Page) {
     for (key, setting) in report.settings.iter().filter(|(_, setting)| setting.in_force != setting.offered) {
         let [in_force, offered] = [setting.in_force, setting.offered].map(|value| as_written(key, value));

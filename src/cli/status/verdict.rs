@@ -1,30 +1,31 @@
-//! Whether a cluster orders, whether it could do without one of its servers, and if not, why and what to do: one line and an
-//! exit status for a monitor, and a few words on each server for people.
+//! Decides whether a cluster orders and whether it could lose a server; if not, says why and what to do. The result is
+//! one line and an exit status for a monitor, and a short description of each server.
 //!
 //! **Why from all servers.** One server cannot know why another one is silent, and a server that was just killed still looks
 //! well in the others' figures for a moment.
 //! **Invariants**: "orders" needs a live member that is in touch, both ways, with a majority.
-//! **Not here**: how the reports are had (`status/look.rs`).
+//! **Not here**: collecting the reports (`status/look.rs`).
 use std::fmt::Write as _;
 
 use super::super::Status;
 use super::report::{Peer, Report};
 
-/// What is said when servers are asked, and none says anything: a server does not answer who has another key.
+/// The message when no server replies. It mentions the key because servers ignore a client with the wrong one.
 pub(super) const UNREACHED: &str = "no server answers; look whether this host reaches their client ports (UDP), and whether the \
                                     cluster key here is theirs";
 
-/// What is said of a cluster.
+/// The health of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// Done: it orders, and may lose any one server. No: it orders, but. Unreachable: it does not order.
+    /// Done: it orders, and may lose any one server. No: it orders, but something is wrong. Unreachable: it does not
+    /// order.
     pub status: Status,
     /// Why, in one line.
     pub line: String,
 }
 
 impl Verdict {
-    /// Of all servers of a cluster, in the order of their ids.
+    /// Judges the reports of all servers of a cluster, given in the order of their ids.
     #[must_use]
     pub fn of(servers: &[Report]) -> Self {
         let orders = servers.iter().any(|server| is_live(server) && matches!(server.state, Some("member" | "fenced")));
@@ -57,12 +58,12 @@ impl Verdict {
     }
 }
 
-/// Whether a server runs and does something.
+/// Whether a server is running and not frozen.
 pub(in crate::cli) fn is_live(server: &Report) -> bool {
     server.running == Some(true) && server.frozen == Some(false)
 }
 
-/// Whether it answers at least, though it does not say how it is.
+/// Whether the server replies, but is too old a version to report its status.
 fn is_older(server: &Report) -> bool {
     server.not_told == Some("older_version")
 }
@@ -81,7 +82,7 @@ pub(in crate::cli) enum Absence {
 }
 
 impl Absence {
-    /// Of a server that is not live.
+    /// Classifies a server that is not live.
     pub(in crate::cli) fn of(server: &Report) -> Self {
         match (server.running, server.ended, server.not_told) {
             (Some(true), ..) => Self::Frozen,
@@ -117,14 +118,14 @@ impl Absence {
             Self::Defect => "ended by a defect",
             Self::Killed => "was killed",
             Self::Down => "is down: nobody listens at its client port",
-            Self::Older => "runs an older version, which does not tell how it is",
+            Self::Older => "runs an older version, which does not report its status",
             Self::NotAsked => "was not asked, for want of the cluster key",
             Self::Silent => "does not answer, since it is not reached or has another cluster key",
         }
     }
 }
 
-/// How a server that is not live is, in a few words.
+/// A short description of why a server is not live.
 fn absence(server: &Report) -> &'static str {
     Absence::of(server).words()
 }
@@ -134,7 +135,7 @@ pub(in crate::cli) const LOOK_HERE: &str = "look whether its address in the conf
                                             from this host, at the firewall of its client port, and whether the cluster key \
                                             here is that server's";
 
-/// Who hears a server that does not answer here.
+/// The id of a server that hears this one, although this one does not answer here.
 pub(in crate::cli) fn heard_by(server: &Report, all: &[Report]) -> Option<u64> {
     let id = server.id.filter(|_| server.running.is_none())?;
     let heard = |by: &&Report| {
@@ -175,7 +176,7 @@ fn trouble(server: &Report, all: &[Report]) -> Option<String> {
     Some(format!("server {} does not hear server {id}, which hears it: look at the network between them", deaf.id))
 }
 
-/// A path on which large datagrams vanish: that costs processor time, and nobody has to wait with anything for it.
+/// Describes a path that drops large datagrams, if there is one. It costs processor time, but holds nothing up.
 fn narrow_path(servers: &[Report]) -> Option<String> {
     let narrow = |peer: &&Peer| peer.path_narrow == Some(true);
     let (from, to) = servers.iter().find_map(|server| Some((server.id?, server.peers.iter().find(narrow)?)))?;
@@ -185,7 +186,7 @@ fn narrow_path(servers: &[Report]) -> Option<String> {
     ))
 }
 
-/// Who does not run yet, if a server waits for them to begin a first instance.
+/// The servers that are not running yet, if another waits for them to form a first instance.
 fn missing_at_the_start(servers: &[Report]) -> Option<String> {
     let told = |server: &Report, name: &str| server.metrics.get("order")?.get(name)?.as_u64();
     let waits = |server: &&Report| is_live(server) && told(server, "remembered") == Some(0);
@@ -210,7 +211,8 @@ fn why_not(servers: &[Report]) -> String {
     let (live, needed) = (servers.iter().filter(|server| is_live(server)).count(), servers.len() / 2 + 1);
     let older = servers.iter().filter(|server| is_older(server)).count();
     if live < needed && live + older >= needed {
-        return "not known: most servers run an older version, which does not tell how it is; upgrade them".to_owned();
+        return "not known: most servers run an older version, which does not report its status; upgrade them"
+            .to_owned();
     }
     let mut text = String::new();
     for server in servers.iter().filter(|server| !is_live(server)) {
@@ -317,7 +319,7 @@ mod tests {
         assert!(line.contains("2 of 3 are needed"), "{line}");
     }
 
-    /// As for who has another key: servers do not answer that.
+    /// A user with the wrong key sees this, because servers do not reply.
     #[test]
     fn nobody_is_called_dead_where_all_are_silent() {
         let (status, line) = said(&[1, 2, 3].map(|id| Report::untold(id, 3, "no_answer")));
@@ -335,7 +337,7 @@ mod tests {
         assert!(moved.is_some() && moved < firewall, "{line}");
     }
 
-    /// Who starts them without `new-instance` finds them all `lost`.
+    /// Started without `new-instance`, they would all be `lost`.
     #[test]
     fn a_cluster_that_is_down_as_a_whole_needs_a_new_instance_first() {
         let (_, line) = said(&[1, 2, 3].map(|id| Report::untold(id, 3, "port_closed")));

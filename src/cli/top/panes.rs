@@ -10,7 +10,7 @@ use super::super::status::{long, micros, or_dash};
 /// A pane's lines.
 type Pane = fn(&Report) -> Vec<String>;
 
-/// Their names and what they say.
+/// Each pane's name and function.
 pub(super) const PANES: &[(&str, Pane)] = &[
     ("latency", latency),
     ("links", links),
@@ -23,8 +23,8 @@ pub(super) const PANES: &[(&str, Pane)] = &[
     ("errors", errors),
 ];
 
-/// What is said where a server that was asked tells less than its file does.
-const ONLY_THERE: &str = "(Told by the server itself; `ordain top` on its own host shows more.)";
+/// The note shown where a server's reply has less detail than its stats file.
+const ONLY_THERE: &str = "(From the server's reply; `ordain top` on its own host shows more.)";
 
 fn latency(server: &Report) -> Vec<String> {
     let mut lines =
@@ -109,9 +109,9 @@ fn bound(server: &Report) -> Vec<String> {
         lines.push(String::new());
         lines.push("D is made of".to_owned());
         for (words, ns) in [
-            ("the way to a server that relays, and on", parts.hops_ns),
+            ("both hops through a relaying server", parts.hops_ns),
             ("twice the wait for an acknowledgement", Some(2 * parts.eta_ns)),
-            ("what may still be on its way", Some(parts.omega_ns)),
+            ("the wait for frames in transit", Some(parts.omega_ns)),
             ("how long a relay may be put off", Some(parts.relay_ns)),
         ] {
             lines.push(format!("  {words:<42}{:>12} us", us(ns)));

@@ -1,7 +1,7 @@
-//! What `ordain top` draws where: whether the cluster orders, a line a server, and below one pane about one of them.
+//! The layout of `ordain top`: the cluster's health, a line for each server, and a pane about the selected one.
 //!
 //! **Limits**: made for 80 columns and 24 lines; a larger terminal shows more of a pane, a smaller one less.
-//! **Not here**: what a pane says ([`super::panes`]), keys' way here ([`super`]).
+//! **Not here**: the panes' contents ([`super::panes`]), reading keys ([`super`]).
 use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -18,7 +18,7 @@ use super::panes::PANES;
 const HEADING: Style = Style::new().add_modifier(Modifier::BOLD);
 const CHOSEN: Style = Style::new().add_modifier(Modifier::REVERSED);
 
-/// What is shown, and what is chosen.
+/// The status being shown, and the selected server and pane.
 pub(super) struct Screen {
     name: String,
     seen: Seen,
@@ -27,17 +27,17 @@ pub(super) struct Screen {
 }
 
 impl Screen {
-    /// Of what was seen first.
+    /// A screen that shows the first status.
     pub(super) fn new(name: String, seen: Seen) -> Self {
         Self { name, seen, server: 0, pane: 0 }
     }
 
-    /// Shows what was seen since.
+    /// Replaces the status with a newer one.
     pub(super) fn show(&mut self, seen: Seen) {
         self.seen = seen;
     }
 
-    /// Takes a key; false: that was the end.
+    /// Handles a key; returns false to quit.
     pub(super) fn take(&mut self, key: KeyCode) -> bool {
         let (servers, panes) = (self.seen.servers.len().max(1), PANES.len());
         match key {
@@ -74,7 +74,7 @@ impl Screen {
         frame.render_widget(Paragraph::new(help).style(Style::new().add_modifier(Modifier::DIM)), keys);
     }
 
-    /// Whether the cluster orders, in as many lines as that takes; of files alone, how many there are.
+    /// The cluster's health, wrapped to the width; if only files were named, the number of servers.
     fn verdict(&self, width: u16) -> Vec<Line<'static>> {
         let name = Span::styled(format!("{}: ", self.name), HEADING);
         if !self.seen.is_cluster {
@@ -122,7 +122,7 @@ impl Screen {
                 color
             })
         });
-        // What does not fit is left out from the right, rather than every column cut.
+        // Drop columns from the right if they do not fit, rather than truncate all.
         let mut room = usize::from(area.width) + 1;
         let widths = WIDTHS.iter().map_while(|width| {
             room = room.checked_sub(width + 1)?;

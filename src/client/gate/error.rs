@@ -1,4 +1,4 @@
-//! Why a response was not taken.
+//! Why the gate rejected a response.
 
 use std::error::Error;
 use std::fmt;
@@ -6,20 +6,20 @@ use std::fmt;
 use super::Place;
 use crate::types::{Instance, NodeId, ParticipantSeq, TxId};
 
-/// Why a response was not taken. Those that [stop the gate](GateError::stops) are contradictions: what was applied may be
-/// wrong, and no later response can mend that.
+/// Why the gate rejected a response. Errors that [stop the gate](GateError::stops) are contradictions: what was applied
+/// may be wrong, and no later response can repair that.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum GateError {
-    /// The numbers began anew: another instance, or another cluster. Stops the gate.
+    /// The response comes from another instance or another cluster, so the numbering has restarted. Stops the gate.
     ///
-    /// What was applied under the old instance and what is numbered under the new one have no order between them. Decide
-    /// what the participant's state is worth, then begin a new gate.
+    /// Transactions of the old instance and of the new one are not ordered relative to each other. Decide whether the
+    /// participant's state is still usable, then create a new gate.
     OtherInstance {
         /// The participant.
         me: NodeId,
-        /// The gate's.
+        /// The gate's instance.
         ours: Instance,
-        /// The response's.
+        /// The response's instance.
         told: Instance,
     },
     /// One place was given to two transactions, or one transaction two order numbers. Stops the gate.
@@ -28,9 +28,9 @@ pub enum GateError {
         me: NodeId,
         /// The place.
         seq: ParticipantSeq,
-        /// What was told first.
+        /// The first report.
         held: Place,
-        /// What was told then.
+        /// The later report.
         told: Place,
     },
     /// One transaction was given two places. Stops the gate.
@@ -39,9 +39,9 @@ pub enum GateError {
         me: NodeId,
         /// The transaction.
         tx: TxId,
-        /// The place told first.
+        /// The place reported first.
         held: ParticipantSeq,
-        /// The place told then.
+        /// The place reported later.
         told: ParticipantSeq,
     },
     /// Order numbers do not rise along the sequence. Stops the gate.
@@ -53,8 +53,7 @@ pub enum GateError {
         /// The larger place, whose order number is not larger.
         later: Place,
     },
-    /// The response has a shape that no response has: it was altered on its way, or is not the service's. Nothing was taken
-    /// of it.
+    /// The response is invalid: it was altered in transit, or does not come from the service. The gate used none of it.
     Malformed {
         /// The participant.
         me: NodeId,
@@ -63,8 +62,8 @@ pub enum GateError {
         /// What is wrong with it.
         what: &'static str,
     },
-    /// The place is further ahead than the window. Nothing was taken of it; offer it again when the gate has come nearer:
-    /// something before it is missing ([`super::Participant::missing`]).
+    /// The place is beyond the window, because earlier places are missing ([`super::Participant::missing`]). The gate
+    /// used none of the response; offer it again when the gate has advanced.
     FarAhead {
         /// The participant.
         me: NodeId,
@@ -75,14 +74,14 @@ pub enum GateError {
         /// How far ahead a place may be.
         window: usize,
     },
-    /// The service no longer has what comes next. It can only come from a Tx host that still has the response, or the
-    /// participant's state must be taken from elsewhere.
+    /// The service no longer retains the next place. Get it from a Tx host that still has the response, or restore the
+    /// participant's state from elsewhere.
     PastRetention {
         /// The participant.
         me: NodeId,
-        /// What is needed.
+        /// The place needed next.
         needed: ParticipantSeq,
-        /// From where on the service can answer.
+        /// The first place that the service retains.
         from: ParticipantSeq,
     },
 }

@@ -1,4 +1,4 @@
-//! From a Tx host's answer to a participant's gate: what is written into a forward, what is read from one.
+//! Converts a Tx host's answer into a forward, and a forward into a response for a participant's gate.
 //!
 //! ```
 //! use ordain::client::gate::{Participant, Response};
@@ -42,7 +42,7 @@ use crate::client::tx_host;
 use crate::types::{OrderNo, TxId};
 use crate::wire::forward::{ForwardHead, Forwarded};
 
-/// What a Tx host forwards to the participant of `part` about transaction `tx`, whose place the client told.
+/// Builds the forward of transaction `tx` for the participant of `part`, from the place that the client returned.
 #[must_use]
 pub fn forwarded<'a>(
     tx: TxId,
@@ -60,7 +60,7 @@ pub fn forwarded<'a>(
 }
 
 impl<H> Response<H> {
-    /// What a forward tells the gate.
+    /// Converts a received forward into a response for the gate.
     #[must_use]
     pub fn forwarded(head: &ForwardHead, told: Forwarded<H>) -> Self {
         let Forwarded { seq, order, tx, provisional, history, .. } = told;

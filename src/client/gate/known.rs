@@ -1,5 +1,5 @@
-//! Which places ahead of the last released one are known for certain: one bit each, so that the nearest known one on either
-//! side of a place is found in a few words, however wide the gap.
+//! A bitmap of the places after the last released one that are known for certain. With one bit a place, finding the
+//! nearest known place on either side reads only a few words, however wide the gap.
 use crate::types::ParticipantSeq;
 
 /// One bit for every slot of the gate's ring, whose length is a power of two and at least 64.
@@ -18,7 +18,7 @@ impl Known {
         self.words[word] = self.words[word] & !(1 << bit) | u64::from(known) << bit;
     }
 
-    /// The least known place in `from..=to`, fewer than the ring has slots.
+    /// The lowest known place in `from..=to`. The range must be shorter than the ring.
     pub(super) fn first(&self, from: ParticipantSeq, to: ParticipantSeq) -> Option<ParticipantSeq> {
         let mut at = from.get();
         while at <= to.get() {
@@ -33,7 +33,7 @@ impl Known {
         None
     }
 
-    /// The greatest known place in `from..=to`, fewer than the ring has slots.
+    /// The highest known place in `from..=to`. The range must be shorter than the ring.
     pub(super) fn last(&self, from: ParticipantSeq, to: ParticipantSeq) -> Option<ParticipantSeq> {
         let mut at = to.get();
         while at >= from.get() {
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Against a set, wherever in the numbers the ring stands.
+        /// Compares the bitmap with a set, at any position of the ring.
         #[test]
         fn finds_the_nearest(base in 1_u64..1_000_000, places in prop::collection::vec((0_u64..256, any::<bool>()), 0..40),
                              (from, to) in (0_u64..256, 0_u64..256)) {

@@ -1,8 +1,9 @@
-//! A participant's gate: responses in, in any order; this participant's transactions out, in its own sequence's order.
+//! A participant's gate: takes responses in any order and releases the participant's transactions in sequence order.
 //!
-//! **The problem.** Several Tx hosts forward to a participant the places its transactions got. They come late, out of order,
-//! more than once, or never, if a Tx host dies. A participant that waits for each predecessor's own response waits in a
-//! cascade: for Tx hosts that wait for others. The history in a response ends that: it says which transactions precede.
+//! **The problem.** Several Tx hosts forward the places of their transactions to a participant. Forwards arrive late,
+//! out of order, more than once, or never, if a Tx host dies. If a participant waits for each predecessor's own
+//! response, the waits cascade: it waits for Tx hosts that wait for others. The history in a response prevents that,
+//! because it names the preceding transactions.
 //!
 //! **What may be applied when.** [`Participant::next`] releases place s when s - 1 was released and the identity (transaction
 //! and order number) of s is known: from a response for s, from the history of a response for a later place (a history of
@@ -10,27 +11,28 @@
 //! participant has executed that transaction already, or will when its Tx host sends it: what it lacked was only its place.
 //! So a response that overtakes others waits for none of them, as long as fewer are missing than its history is deep.
 //!
-//! *Why this is right.* The service gives each participant a dense sequence whose order is that of the one global order,
-//! and never gives a place twice. Every place below a released one was released before it (the gate counts, it does not
-//! skip), so by induction what was released is exactly the beginning of the service's sequence. A response, a history and
-//! a record are three tellings of the same function from places to transactions; if two tellings differ, one of them is not
-//! the service's, and the gate stops for good rather than guess ([`GateError::stops`]).
+//! *Why this is right.* The service gives each participant a dense sequence that agrees with the global order, and
+//! never assigns a place twice. The gate never skips a place, so by induction the released places are exactly a prefix
+//! of the service's sequence. Responses, histories and records all report the same mapping from places to transactions.
+//! If two reports differ, one of them does not come from the service, and the gate stops permanently rather than guess
+//! ([`GateError::stops`]).
 //!
-//! **Provisional places** (`insurance.mode = deadline`, and a Tx host that passes such places on). A response may come before its
-//! place is certain. It is released in its turn, with [`Released::provisional`], and so are places known from its history only.
-//! The Tx host tells the certain place later: offer that too; taken without an error, it is the place. Before the release it
-//! replaces what was wrong; after it, what was applied is in the wrong order, which nothing here can mend: the gate stops with
-//! a contradiction. That is the price of this mode, and who will not pay it has his Tx hosts hold provisional places, as they
-//! do if not told otherwise. A provisional response that contradicts what is certain is ignored: its correction is on its way.
+//! **Provisional places** (`insurance.mode = deadline`, and a Tx host that passes such places on). A response may
+//! arrive before its place is certain. The gate releases it in its turn with [`Released::provisional`] set, and does
+//! the same for places known only from its history. The Tx host sends the certain place later. Offer that too: if the
+//! gate accepts it, it is final. A correction that arrives before the release replaces the wrong place. After the
+//! release, transactions have been applied in the wrong order, which the gate cannot repair: it stops with a
+//! contradiction. To avoid that risk, let the Tx hosts hold back provisional places, as they do by default. The gate
+//! ignores a provisional response that contradicts a certain place, because its correction is on its way.
 //!
-//! **What it costs.** Nothing is allocated after construction; an offer costs about one table lookup a place that it tells
-//! for the first time. Memory is bounded by the window: places further ahead are refused ([`GateError::FarAhead`]), and as
-//! many released ones are remembered, to notice that they are told otherwise. What is older is not compared.
+//! **What it costs.** Nothing is allocated after construction. An offer costs about one table lookup for each new place
+//! in it. The window bounds memory: the gate refuses places further ahead ([`GateError::FarAhead`]), and remembers one
+//! window of released places to detect contradictions. Older places are not compared.
 //!
-//! **Restart.** A participant that keeps the instance and the last applied place with its state begins with
-//! [`Participant::resume`]. What it missed meanwhile comes from histories, or from the service, which
-//! [`Participant::catch_up`] asks for all that follows, as [`Participant::fetch`] does for what [`Participant::missing`]
-//! names. Whoever asks in a way of his own feeds what he got to [`Participant::record`] and [`Participant::retained_from`].
+//! **Restart.** A participant that stores the instance and the last applied place with its state starts with
+//! [`Participant::resume`]. It gets the places that it missed from histories or from the service:
+//! [`Participant::catch_up`] fetches all later places, and [`Participant::fetch`] those in [`Participant::missing`]. If
+//! you query the service yourself, pass the results to [`Participant::record`] and [`Participant::retained_from`].
 //!
 //! ```
 //! use ordain::client::gate::{Participant, Place, Response};
@@ -78,10 +80,10 @@ pub use self::error::GateError;
 pub use self::forward::forwarded;
 use crate::types::{HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, TxId};
 
-/// The widest window: a gate of this takes about 200 MB.
+/// The largest window. A gate of this size takes about 200 MB.
 pub const WINDOW_MAX: usize = 1 << 20;
 
-/// One place of a participant's sequence, and who has it.
+/// One place of a participant's sequence, and the transaction that has it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Place {
     /// The place, from 1.
@@ -99,19 +101,19 @@ pub struct Response<H> {
     pub instance: Instance,
     /// The participant's place for the transaction.
     pub place: Place,
-    /// It may be corrected yet, and so may its history: see the [module's text](self).
+    /// The place and its history may still be corrected: see the [module documentation](self).
     pub provisional: bool,
-    /// What precedes it, newest first: the places seq - 1, seq - 2 ..
+    /// The preceding transactions, newest first: the places seq - 1, seq - 2 ..
     pub history: H,
 }
 
-/// What told a place.
+/// Where the gate learned of a place.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Source {
     /// Its own response.
     #[default]
     Response,
-    /// The history of a later one.
+    /// The history of a later response.
     History,
     /// A record of the service.
     Record,
@@ -122,13 +124,14 @@ pub enum Source {
 pub struct Released {
     /// Its place.
     pub place: Place,
-    /// What told it first.
+    /// Where the gate first learned of it.
     pub source: Source,
-    /// It may be corrected yet: apply it only so that it can be undone, or wait. See the [module's text](self).
+    /// The place may still be corrected: wait, or apply the transaction so that it can be undone. See the [module
+    /// documentation](self).
     pub provisional: bool,
 }
 
-/// A place in the ring; number zero: nothing.
+/// A slot of the ring; empty if its sequence number is zero.
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
     place: Place,
@@ -142,7 +145,7 @@ pub struct Participant {
     me: NodeId,
     instance: Instance,
     window: usize,
-    /// Places by number, modulo its length of twice the window: what is ahead, and as many that were released.
+    /// Places, indexed by sequence number modulo twice the window: one window ahead and one of released places.
     ring: Box<[Slot]>,
     /// Which places after `released` are known and not provisional.
     known: known::Known,
@@ -171,7 +174,7 @@ impl Participant {
             window,
             ring: vec![Slot::default(); 2 * window].into_boxed_slice(),
             known: known::Known::new(2 * window),
-            // Twice what it ever holds: then removals never make it grow.
+            // Twice the maximum number of entries, so that removals never make the map grow.
             places: HashMap::with_capacity(4 * window),
             released: applied,
             highest: applied,
@@ -219,17 +222,17 @@ impl Participant {
         self.window
     }
 
-    /// Whether it is known who has a place; the gate remembers some released ones too.
+    /// Whether the gate knows which transaction has this place. It also remembers some released places.
     #[must_use]
     pub fn knows(&self, seq: ParticipantSeq) -> bool {
         // An empty slot has the number zero, which is no place.
         seq.get() > 0 && self.slot(seq).is_some()
     }
 
-    /// The service is of this instance, whatever it told.
+    /// Checks the instance named in a reply of the service against the gate's own.
     ///
     /// # Errors
-    /// [`GateError::OtherInstance`], which stops the gate, if the gate is of another; what stopped it before.
+    /// [`GateError::OtherInstance`], which stops the gate, if they differ; or the error that stopped the gate earlier.
     pub fn heard_from(&mut self, instance: Instance) -> Result<(), GateError> {
         if let Some(stopped) = self.stopped {
             return Err(stopped);
@@ -240,11 +243,11 @@ impl Participant {
         Err(self.stop(GateError::OtherInstance { me: self.me, ours: self.instance, told: instance }))
     }
 
-    /// Takes a response. What it tells again changes nothing, in whatever order.
+    /// Takes a response. Repeated places change nothing, in whatever order they arrive.
     ///
     /// # Errors
-    /// [`GateError`]: nothing was taken of the response. If it [stops the gate](GateError::stops), or something did
-    /// before, nothing will be released any more.
+    /// [`GateError`]: the gate used none of the response. After an error that [stops the gate](GateError::stops),
+    /// nothing is released any more.
     pub fn offer<H>(&mut self, response: &Response<H>) -> Result<(), GateError>
     where
         H: Clone + IntoIterator<Item = (OrderNo, TxId)>,
@@ -263,7 +266,7 @@ impl Participant {
             let before = told[count - 1];
             let seq = ParticipantSeq::new(before.seq.get().saturating_sub(1));
             if count > HISTORY_MAX {
-                return Err(malformed("its history is deeper than any is"));
+                return Err(malformed("its history exceeds the maximum depth"));
             }
             if seq == ParticipantSeq::default() {
                 return Err(malformed("its history goes back beyond place 1"));
@@ -280,11 +283,11 @@ impl Participant {
             return Err(malformed("places and order numbers begin at 1"));
         }
         self.check_window(place.seq)?;
-        // What is known already is told again by every history: it is neither compared with the rest nor taken.
+        // Every history repeats places that are already known. Skip those: they need no check and no storing.
         let mut new = [Slot::default(); HISTORY_MAX + 1];
         let mut count = 0;
         for (at, place) in told.iter().enumerate() {
-            // A provisional response lacks a transaction that nobody knew in time: its history is no more certain than itself.
+            // A provisional response may lack a transaction that arrived late, so its history is provisional too.
             let slot =
                 Slot { place: *place, source: if at == 0 { Source::Response } else { Source::History }, provisional };
             if self.is_known(&slot) {
@@ -296,7 +299,7 @@ impl Participant {
             }
             match self.conflict(place) {
                 None => {}
-                // Known to be wrong already, all of it: the correction is on its way.
+                // The whole response is already known to be wrong; its correction is on its way.
                 Some(_) if provisional => return Ok(()),
                 Some(error) => return Err(self.stop(error)),
             }
@@ -308,7 +311,7 @@ impl Participant {
         Ok(())
     }
 
-    /// Takes a record of the service, as a query for this participant's sequence tells it.
+    /// Takes a record returned by a query for this participant's sequence.
     ///
     /// # Errors
     /// As [`Participant::offer`].
@@ -327,7 +330,7 @@ impl Participant {
         Ok(())
     }
 
-    /// The service answers places from `from` on only.
+    /// Checks whether the gate can continue when the service retains only the places from `from` on.
     ///
     /// # Errors
     /// [`GateError::PastRetention`] if the place needed next is before that and not known. The gate goes on: a Tx host may
@@ -352,7 +355,8 @@ impl Participant {
         Some(Released { place, source, provisional })
     }
 
-    /// The places that hold up known ones: below the highest known, not released and not known. Rising, as ranges.
+    /// The gaps that block known places, as ascending ranges: unknown places between the last released one and the
+    /// highest known one.
     pub fn missing(&self) -> impl Iterator<Item = RangeInclusive<ParticipantSeq>> + '_ {
         let mut at = self.released.next();
         std::iter::from_fn(move || {
@@ -397,17 +401,17 @@ impl Participant {
         Ok(())
     }
 
-    /// Known just so, and not to be confirmed by this.
+    /// Whether the gate already holds this exact place, with at least the same certainty.
     fn is_known(&self, told: &Slot) -> bool {
         self.slot(told.place.seq).is_some_and(|held| held.place == told.place && held.provisional <= told.provisional)
     }
 
-    /// Known, provisional and not released: may be told otherwise.
+    /// Whether the place is provisional and not released yet, so that a correction may replace it.
     fn is_replaceable(&self, seq: ParticipantSeq) -> bool {
         seq > self.released && self.slot(seq).is_some_and(|slot| slot.provisional)
     }
 
-    /// What is known and cannot be true together with `told`.
+    /// The contradiction between `told` and the known places, if there is one.
     fn conflict(&self, told: &Place) -> Option<GateError> {
         let (me, told) = (self.me, *told);
         if let Some(&Slot { place: held, provisional, .. }) = self.slot(told.seq) {
@@ -435,19 +439,19 @@ impl Participant {
         None
     }
 
-    /// The nearest places on either side that are known for certain: among all that are, order numbers rise, so these two
-    /// contradict what any would.
+    /// The nearest certain places on either side. Order numbers rise across all certain places, so checking these two
+    /// finds every contradiction.
     fn neighbours(&self, seq: ParticipantSeq) -> [Option<Place>; 2] {
         let place = |seq| self.slot(seq).map(|slot| slot.place);
         let (before, after) = (ParticipantSeq::new(seq.get() - 1), seq.next());
-        // All that is remembered of the past is known without a gap.
+        // The remembered released places have no gaps.
         let past = before.min(self.released);
         let before = self.known.last(self.released.next(), before).unwrap_or(past);
         let after = if after <= self.released { Some(after) } else { self.known.first(after, self.highest) };
         [place(before), after.and_then(place)]
     }
 
-    /// Keeps what was checked. Places up to the last released one are of the past: remembered ones stay as they are.
+    /// Stores a place that has been checked. Released places are never changed.
     fn take(&mut self, new: Slot) {
         let Place { seq, tx, .. } = new.place;
         if seq <= self.released || self.conflict(&new.place).is_some() {
@@ -460,7 +464,7 @@ impl Participant {
             self.known.set(seq, !self.ring[at].provisional);
             return;
         }
-        // What stood here is another lap's, released more than a window ago and forgotten now; or it was provisional.
+        // The slot's old place was either released more than a window ago or provisional.
         self.forget(held.place);
         if let Some(elsewhere) = self.places.get(&tx).copied() {
             let other = self.index(elsewhere);

@@ -1,4 +1,4 @@
-//! What a phase records: every request once, in the figures if it was due in the measured time, in the trace always.
+//! Records each request of a phase once: always in the trace, and in the figures if it was due in the measured time.
 //!
 //! **Not here**: figures ([`crate::client::stats`]), files ([`Files`]).
 
@@ -13,23 +13,23 @@ use crate::types::{LocalTime, ServerId, Span};
 
 /// Longest row of the log.
 const ROW: Span = Span::millis(1_000);
-/// In a request's mark, beside its intended start: it was due in the measured time.
+/// Flag in a request's mark, beside its intended start: the request was due in the measured time.
 const MEASURED: u64 = 1 << 63;
 
-/// How a phase goes, for people who wait.
+/// The progress of a phase, for display.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
-    /// Since its start.
+    /// Time since the phase started.
     pub elapsed: Span,
-    /// How long it will be: warm-up and measured time.
+    /// Planned length: warm-up plus measured time.
     pub planned: Span,
     /// Requests due in the measured time so far.
     pub offered: u64,
-    /// Of them, ordered.
+    /// How many of those were ordered.
     pub ordered: u64,
     /// Requests in flight.
     pub in_flight: usize,
-    /// 99 % point of the latency so far.
+    /// 99th percentile of the latency so far.
     pub latency_p99: Span,
     /// Requests a second that are offered.
     pub rate: f64,
@@ -40,7 +40,7 @@ pub(super) struct Book {
     start: LocalTime,
     /// When the measured time begins, and when it is to end.
     measured: (LocalTime, LocalTime),
-    /// When it was ended before its time.
+    /// When the phase was stopped early, if it was.
     stopped: Option<LocalTime>,
     recorder: Recorder,
     last_answer: LocalTime,
@@ -82,28 +82,28 @@ impl Book {
         if start < self.measured.0 { start.get() } else { start.get() | MEASURED }
     }
 
-    /// A request is due.
+    /// Counts a request that became due.
     pub(super) fn due(&mut self, start: LocalTime) {
         if start >= self.measured.0 {
             self.recorder.due(start);
         }
     }
 
-    /// It was handed over.
+    /// Counts a request that was submitted.
     pub(super) fn asked(&mut self, server: ServerId, start: LocalTime) {
         if start >= self.measured.0 {
             self.recorder.asked(server, start);
         }
     }
 
-    /// A request was due for so long that nobody waits for it any more.
+    /// Counts a request that timed out before it could be submitted.
     pub(super) fn never_asked(&mut self, start: LocalTime, now: LocalTime) {
         if start >= self.measured.0 {
             self.recorder.never_asked(now);
         }
     }
 
-    /// The servers took no more when it was due: it was dropped.
+    /// Counts a request that was dropped because the servers accepted no more when it was due.
     pub(super) fn held_back(&mut self, start: LocalTime, now: LocalTime) {
         if start >= self.measured.0 {
             self.recorder.held_back(now);
@@ -118,7 +118,7 @@ impl Book {
         }
     }
 
-    /// A request was told its place before that is certain: its user waits no longer.
+    /// Records a provisional answer, which ends the user's wait.
     fn told(&mut self, now: LocalTime, done: &Completion<'_>) {
         let due = LocalTime::new(done.user & !MEASURED);
         if done.user & MEASURED != 0 {
@@ -168,7 +168,8 @@ impl Book {
         }
     }
 
-    /// Writes the rows of the log that are complete, each after the trace of its second: whoever reads a row finds its requests.
+    /// Writes the completed rows of the log. Flushes the trace first, so that a reader of a row finds its requests
+    /// there.
     pub(super) fn rows(&mut self, now: LocalTime) {
         let is_complete = now >= self.row_start.plus(ROW);
         if is_complete || now >= self.flush_at {
@@ -198,8 +199,8 @@ impl Book {
         }
     }
 
-    /// The end: last row, files, figures. The time measured reaches to the last answer, if that came after its end, so
-    /// that a backlog worked off later does not look like throughput.
+    /// Writes the last row, flushes the files and builds the report. The measured time extends to the last answer if
+    /// that came later, so that a backlog worked off after the end does not inflate the throughput.
     pub(super) fn close(mut self, now: LocalTime, end: LocalTime, servers: usize) -> (Files, Report) {
         if now > self.row_start && !self.row.is_empty() {
             self.write_row(now.since(self.row_start));

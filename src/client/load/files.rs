@@ -1,7 +1,7 @@
-//! What a load run writes beside its report: a trace, an interval log, and for a picture what the log has.
+//! The outputs of a load run besides its report: a trace, an interval log, and the log's data for a picture.
 //!
-//! **Why the load goes on.** A disk that fills up spoils a file, not the measurement: the file is given up, ends with a whole line,
-//! and the run says so at its end ([`Files::lost`]).
+//! **Why the load goes on.** A full disk spoils a file, not the measurement. The run stops writing that file, leaves it
+//! ending in a whole line, and reports the failure at the end ([`Files::lost`]).
 //! **Not here**: the files' formats ([`trace`], [`crate::hist`]), which files may be replaced ([`Output`]).
 
 use std::fs::File;
@@ -17,7 +17,7 @@ use crate::hist::sum;
 use crate::hist::write::Writer;
 use crate::types::{LocalTime, Span, Timestamp};
 
-/// A file that is opened when a run begins, and closed when it takes no more.
+/// A file that is opened when a run begins, and closed when a write fails.
 #[derive(Debug)]
 struct Sink<W> {
     output: Output,
@@ -46,7 +46,7 @@ pub struct Files {
     trace: Option<Sink<trace::Writer>>,
     log: Option<Sink<Writer>>,
     kept: Option<Log>,
-    /// Where the log's time begins, by both clocks; known once the files are open.
+    /// The log's start time on the monotonic and the wall clock; set when the files are opened.
     base: Option<(LocalTime, Timestamp)>,
     lost: Vec<OutputError>,
 }
@@ -73,19 +73,19 @@ impl Files {
         self
     }
 
-    /// What was kept, if it was wanted.
+    /// The log kept in memory, if that was requested.
     #[must_use]
     pub const fn kept(&self) -> Option<&Log> {
         self.kept.as_ref()
     }
 
-    /// Files that took no more, and why.
+    /// The errors of files that could not be written to the end.
     #[must_use]
     pub fn lost(&self) -> &[OutputError] {
         &self.lost
     }
 
-    /// Notes what happened during the run, by the wall clock; what was before or will be after it is left out.
+    /// Records an event at a wall-clock time. Ignores events before or after the run.
     pub fn event(&mut self, at: Timestamp, text: &str) {
         let Some((base, wall)) = self.base else { return };
         let after = Span::new(at.get().saturating_sub(wall.get()));
@@ -100,7 +100,7 @@ impl Files {
         }
     }
 
-    /// Opens them, once; the log's time begins at `base`.
+    /// Opens the files unless they are open already; the log's time begins at `base`.
     pub(super) fn open(&mut self, base: LocalTime) -> Result<(), OutputError> {
         if self.base.is_some() {
             return Ok(());
@@ -115,26 +115,26 @@ impl Files {
         self.log.as_mut().map_or(Ok(()), |log| log.open(|file| Writer::begin(file, wall)))
     }
 
-    /// Whether ended requests are wanted.
+    /// Whether a trace is being written.
     pub(super) fn is_traced(&self) -> bool {
         self.trace.as_ref().is_some_and(|trace| trace.writer.is_some())
     }
 
-    /// A request has ended.
+    /// Writes the trace line of a finished request.
     pub(super) fn line(&mut self, line: &Line) {
         if let Some(trace) = &mut self.trace {
             trace.write(&mut self.lost, |writer| writer.push(line));
         }
     }
 
-    /// Hands what was traced to the kernel, so that whoever reads the file meanwhile finds it.
+    /// Flushes the trace to the kernel, so that readers see it during the run.
     pub(super) fn flush(&mut self) {
         if let Some(trace) = &mut self.trace {
             trace.write(&mut self.lost, trace::Writer::flush);
         }
     }
 
-    /// A second is over.
+    /// Writes the log's row for one second.
     pub(super) fn row(&mut self, from: LocalTime, length: Span, recorded: &Histogram<u64>) {
         let Self { log, kept, base, lost, .. } = self;
         let Some((base, wall)) = *base else { return };

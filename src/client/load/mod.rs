@@ -1,14 +1,14 @@
-//! An open-loop load generator: requests start when they are due, whatever became of those before.
+//! An open-loop load generator: requests start when they are due, whether or not earlier ones have finished.
 //!
-//! One thread, one ring, one socket a server. A [`Generator`] opens its sessions once and then runs phases: a warm-up and
-//! a measured time at one rate, then whatever is still in flight.
+//! It uses one thread, one ring, and one socket for each server. A [`Generator`] opens its sessions once and then runs
+//! phases. A phase is a warm-up and a measured time at one rate; then it waits for the requests still in flight.
 //!
 //! **Why open.** A closed loop waits for the servers and so hides their stalls. Here latency counts from the intended
-//! start ([`super::stats`]); what could not be sent in time is late, not forgotten, and what could not be sent at all
-//! within the timeout is `unanswered`. What the servers take no more of when it is due is dropped there and counted as refused
-//! ([`HELD_BACK`]), as a program that is told to wait would do.
-//! **Provisional answers** (`insurance.mode = deadline`) are what a user waits for, so latency is until then; a request is over, and
-//! in the trace, when its place is certain.
+//! start ([`super::stats`]). A request that cannot be sent on time is sent late; one that cannot be sent within the
+//! timeout is `unanswered`. A request that is due while the servers accept no more is dropped and counted as refused
+//! ([`HELD_BACK`]), as a program under backpressure would do.
+//! **Provisional answers** (`insurance.mode = deadline`) end a user's wait, so latency is measured up to them. A
+//! request is finished and traced only when its place is certain.
 //! **Why parked.** The generator shares processors with what it measures; it sleeps until the next start, an answer or a
 //! retry. At low rates, where a late wake-up would be most of the latency, it wakes early and spins the last stretch.
 //! **Invariants.** After construction a phase allocates nothing but for progress, rows of the log and the trace's file.
@@ -39,31 +39,32 @@ use crate::wire::auth::NameError;
 
 /// Most requests in flight at once.
 pub const IN_FLIGHT_MAX: usize = 1 << 16;
-/// Datagrams handled before requests that are due are looked at again.
+/// Maximum number of datagrams handled before checking for due requests again.
 const RECEIVE_BATCH: usize = 64;
 /// Requests started in one turn, so that answers are not left waiting while a backlog is worked off.
 const SUBMIT_BATCH: u32 = 256;
-/// Up to this rate the last stretch before a start is spun.
+/// Up to this rate the generator spins just before each start.
 const SPIN_RATE_MAX: f64 = 2_000.0;
-/// How early a spinning generator wakes: what a timer is late by.
+/// How early a spinning generator wakes, to cover the timer's lateness.
 const SPIN: Span = Span::micros(40);
-/// From this rate on, starts are looked at every [`PACE`] at most: those of one turn share a datagram and a system call.
+/// From this rate on, due requests are submitted at most once every [`PACE`], so that they share a datagram and a
+/// system call.
 const PACE_RATE_MIN: f64 = 5_000.0;
 /// See [`PACE_RATE_MIN`].
 const PACE: Span = Span::micros(64);
-/// How often progress is told.
+/// Interval between progress reports.
 const PROGRESS: Span = Span::millis(200);
-/// Socket buffers asked for.
+/// Requested size of the socket buffers.
 const SOCKET_BYTES: usize = 4 << 20;
 
-/// What to load a cluster with.
+/// The settings of a load run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The cluster.
     pub cluster: Cluster,
     /// Sessions.
     pub sessions: usize,
-    /// Participants of a transaction, from and to.
+    /// Minimum and maximum number of participants of a transaction.
     pub participants: (usize, usize),
     /// How many participants there are in all.
     pub participant_space: u32,
@@ -71,48 +72,48 @@ pub struct Plan {
     pub skew: Skew,
     /// History depth.
     pub depth: u8,
-    /// Whom to ask first.
+    /// Which server to ask first.
     pub choice: Choice,
     /// Requests in one datagram at most.
     pub per_datagram: usize,
-    /// Whether datagrams to one server pass the network stack as one.
+    /// Whether datagrams to one server are coalesced on their way through the network stack.
     pub offload: Coalesce,
     /// How starts are spread.
     pub arrival: Arrival,
-    /// How long a server is waited for to settle a provisional answer.
+    /// How long to wait for a server to confirm or correct a provisional answer.
     pub confirm_wait: Span,
-    /// After it a request is unanswered.
+    /// Time after which a request counts as unanswered.
     pub timeout: Span,
-    /// Of starts and participants; sessions and transactions are new in every run.
+    /// Seed for start times and participants; sessions and transactions are new in every run.
     pub seed: u64,
-    /// Drawn for this run: makes its transactions its own.
+    /// A random number that makes this run's transaction ids unique.
     pub run: u64,
 }
 
-/// One rate for a while.
+/// A period of load at one rate.
 #[derive(Clone, Copy, Debug)]
 pub struct Phase {
     /// Requests a second.
     pub rate: f64,
-    /// Time before the measured one.
+    /// Time before measuring begins.
     pub warmup: Span,
     /// The measured time.
     pub duration: Span,
 }
 
-/// Why there can be no load.
+/// Why the load cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// No principal has such a name.
+    /// The principal's name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// No socket.
+    /// A socket could not be created.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    /// No ring.
+    /// The ring could not be created.
     #[error(transparent)]
     Ring(#[from] UringError),
-    /// The system refused something else.
+    /// Another system call failed.
     #[error("io_uring: {0}")]
     Io(#[from] io::Error),
     /// A file cannot be opened.
@@ -123,19 +124,19 @@ pub enum LoadError {
     Unreachable {
         /// The servers' addresses.
         servers: String,
-        /// How long it was waited.
+        /// How long the generator waited.
         waited: Span,
     },
     /// Sessions were refused.
     #[error("sessions are refused: {open} of {wanted} are open; {said}{}", mend(verdict.refusal))]
     Refused {
-        /// Why, the last time.
+        /// The latest refusal.
         verdict: Verdict,
         /// What each server said.
         said: Said,
-        /// How many are open.
+        /// Number of open sessions.
         open: usize,
-        /// How many should be.
+        /// Number of sessions wanted.
         wanted: usize,
     },
     /// A server speaks another version of the wire.
@@ -179,18 +180,18 @@ pub struct Generator {
     files: Files,
 }
 
-/// What stays behind of what is due.
+/// Whether due requests are still waiting to be submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Backlog {
-    /// Nothing.
+    /// None are waiting.
     None,
-    /// Something, until an answer makes room.
+    /// Some wait until an answer makes room.
     Blocked,
-    /// Something, for the next turn.
+    /// Some wait for the next turn.
     More,
 }
 
-/// The backend, and its sockets as servers.
+/// The backend, with one socket for each server.
 struct Ring(Uring);
 
 impl std::fmt::Debug for Ring {
@@ -199,7 +200,7 @@ impl std::fmt::Debug for Ring {
     }
 }
 
-/// Its sessions make room for those of the next run.
+/// Ends the sessions, to make room for those of the next run.
 impl Drop for Generator {
     fn drop(&mut self) {
         let Self { machine, backend: Ring(backend), plan, .. } = self;
@@ -214,10 +215,10 @@ impl Drop for Generator {
 }
 
 impl Generator {
-    /// Makes sockets and memory, and opens the sessions, for `patience` at most.
+    /// Creates the sockets, allocates memory and opens the sessions. Waits at most `patience`.
     ///
     /// # Errors
-    /// [`LoadError`]: what is missing, and what helps.
+    /// [`LoadError`], which says what failed and how to fix it.
     pub fn connect(plan: Plan, files: Files, patience: Span, stop: &dyn Fn() -> bool) -> Result<Self, LoadError> {
         let Cluster { servers, name, key, payload_max } = &plan.cluster;
         let mut config = Config::new(servers.len(), name.clone(), *key, plan.run);
@@ -250,25 +251,25 @@ impl Generator {
         Ok(generator)
     }
 
-    /// The files, and what became of them.
+    /// The output files and their errors.
     #[must_use]
     pub const fn files(&self) -> &Files {
         &self.files
     }
 
-    /// The files, to note in them what else is known of the run.
+    /// The output files, for recording further events of the run.
     #[must_use]
     pub const fn files_mut(&mut self) -> &mut Files {
         &mut self.files
     }
 
-    /// How datagrams are moved.
+    /// A description of the I/O backend.
     #[must_use]
     pub fn engine(&self) -> String {
         self.backend.0.describe()
     }
 
-    /// Datagrams moved since the start.
+    /// Datagrams sent and received since the start.
     fn moved(&self) -> Datagrams {
         let counters = self.backend.0.counters();
         Datagrams { sent: counters.sent, received: counters.received, syscalls: counters.enters }
@@ -307,7 +308,8 @@ impl Generator {
         }
     }
 
-    /// Runs a phase to its end, or until `stop`, and reports it; `watch` is told how it goes a few times a second.
+    /// Runs a phase to its end, or until `stop`, and returns its report. Calls `watch` with the progress a few times a
+    /// second.
     ///
     /// # Errors
     /// [`LoadError::File`] if the trace or the log cannot be opened.
@@ -375,7 +377,7 @@ impl Generator {
         }
     }
 
-    /// What to do about nothing to do.
+    /// Sleeps until there is work, or only flushes if work is due now or very soon.
     fn sleep(&mut self, now: LocalTime, start: LocalTime, end: LocalTime, progress: LocalTime, rate: f64) {
         let mut until = start.min(self.machine.deadline()).min(progress);
         if now < end {
@@ -394,7 +396,7 @@ impl Generator {
         }
     }
 
-    /// Starts what is due.
+    /// Submits the requests that are due.
     fn hand_over(
         &mut self,
         now: LocalTime,
@@ -437,8 +439,8 @@ impl Generator {
         Backlog::More
     }
 
-    /// Takes what has come in, and what is due in the machine. The clock is read once a datagram is there, so that no
-    /// answer is dated before it came.
+    /// Handles received datagrams and the machine's timers. Reads the clock after each datagram has arrived, so that no
+    /// answer is dated too early.
     fn take(&mut self, sink: &mut impl FnMut(LocalTime, Event<'_>)) -> LocalTime {
         let Self { machine, backend: Ring(backend), plan, .. } = self;
         backend.fetch();

@@ -1,7 +1,7 @@
-//! When requests are due and whom they name: from a seed, so that a run can be repeated.
+//! Generates the start times and participants of requests from a seed, so that a run can be repeated.
 //!
-//! **Why a schedule that can be cloned.** What is due is counted by one cursor, what was handed over by another; a backlog
-//! of any length is the distance between the two and takes no memory.
+//! **Why a schedule that can be cloned.** One cursor counts the due requests, another the submitted ones. A backlog of
+//! any length is the distance between the two and takes no memory.
 //! **Not here**: sending ([`super::Generator`]).
 
 use crate::types::{LocalTime, NodeId, Span};
@@ -22,12 +22,12 @@ pub struct Schedule {
     arrival: Arrival,
     gap_ns: f64,
     start: LocalTime,
-    /// Nanoseconds from the start to the next one.
+    /// The next intended start, in nanoseconds after `start`.
     next_ns: f64,
 }
 
 impl Schedule {
-    /// From `start` on, `rate` a second.
+    /// A schedule of `rate` requests a second, beginning at `start`.
     #[must_use]
     pub fn new(seed: u64, arrival: Arrival, rate: f64, start: LocalTime) -> Self {
         let mut schedule =
@@ -47,7 +47,7 @@ impl Schedule {
         self.start.plus(Span::new(self.next_ns as u64))
     }
 
-    /// Goes on to the one after.
+    /// Advances to the following start.
     pub fn advance(&mut self) {
         self.next_ns += match self.arrival {
             Arrival::Uniform => self.gap_ns,
@@ -60,7 +60,7 @@ impl Schedule {
 /// How participants are drawn.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Skew {
-    /// All alike.
+    /// All with the same probability.
     Uniform,
     /// The k-th with weight `1 / k^s`.
     Zipf(f64),
@@ -73,15 +73,15 @@ pub struct Participants {
     least: usize,
     most: usize,
     space: u32,
-    /// Walker's tables for a skewed draw: with which probability an id stands for itself, and for whom else.
+    /// Walker's tables for a skewed draw: for each id, the probability of keeping it, and the alias to use otherwise.
     alias: Option<Box<[(f32, u32)]>>,
 }
 
 impl Participants {
-    /// `least..=most` distinct ones of `1..=space`.
+    /// A generator that draws `least..=most` distinct ids from `1..=space`.
     ///
     /// # Panics
-    /// If there are fewer ids than `most`, or none are to be drawn: the caller has checked.
+    /// If `space` is below `most`, or no ids are to be drawn. The caller must check this.
     #[must_use]
     pub fn new(seed: u64, least: usize, most: usize, space: u32, skew: Skew) -> Self {
         let enough = usize::try_from(space).is_ok_and(|space| space >= most);
@@ -94,7 +94,7 @@ impl Participants {
     pub fn draw(&mut self, ids: &mut Vec<NodeId>) {
         let count = self.random.usize(self.least..=self.most);
         ids.clear();
-        // A heavy skew draws the same ids again and again; after so many tries, neighbours are taken.
+        // A heavy skew draws the same ids again and again. When the tries run out, take neighbouring ids.
         let mut tries = 16 * count;
         while ids.len() < count {
             let mut id = NodeId::new(self.one());

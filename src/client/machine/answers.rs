@@ -1,4 +1,4 @@
-//! Answers that came in parts, put together again.
+//! Reassembles answers that arrive in parts.
 //!
 //! **Why a few slots.** Nearly every answer fits a datagram; only many participants with deep histories do not. A slot
 //! takes 50 KB, so there are few, and an answer that finds none is dropped: its request is retried and answered again.
@@ -13,7 +13,7 @@ use crate::wire::answer::{
 };
 use crate::wire::bytes::HEAD_LEN;
 
-/// Answers that can be in the making.
+/// Maximum number of answers being reassembled at once.
 pub(super) const SLOTS: u8 = 64;
 const WHOLE_LEN_MAX: usize = HEAD_LEN + ANSWER_HEAD_LEN + PARTICIPANTS_MAX * PART_LEN_MAX;
 const STEPS: usize = PARTICIPANTS_MAX * HISTORY_MAX;
@@ -21,7 +21,7 @@ const STEPS: usize = PARTICIPANTS_MAX * HISTORY_MAX;
 #[derive(Debug)]
 struct Slot {
     assembly: Assembly,
-    /// Whose first part it was.
+    /// The server that sent the first part.
     from: ServerId,
     parts: Box<[PartHead]>,
     steps: Box<[(OrderNo, TxId)]>,
@@ -51,7 +51,7 @@ impl AnswerSource for Slot {
     }
 }
 
-/// Answers in the making. A slot's memory is taken the first time it is used, and kept.
+/// Answers being reassembled. A slot's memory is allocated on first use and then kept.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     slots: Vec<Slot>,
@@ -60,10 +60,10 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    /// Takes a part for the answer in `held`, or begins one; `held` is `None` after it if there is no room.
+    /// Adds a part to the answer in slot `held`, or starts a new answer. Leaves `held` as `None` if no slot is free.
     ///
     /// # Errors
-    /// If certain parts contradict each other.
+    /// If parts that are not provisional contradict each other.
     pub(super) fn take(
         &mut self,
         held: &mut Option<u8>,
@@ -117,7 +117,7 @@ impl Answers {
         AnswerView::parse(AnswerKind::Answer, &self.whole[HEAD_LEN..len]).ok()
     }
 
-    /// The request of this answer is finished.
+    /// Frees the slot when its request has finished.
     pub(super) fn give_back(&mut self, at: u8) {
         self.free.push(at);
     }

@@ -1,24 +1,25 @@
-//! What may be asked again: answers pay for it, so that retries never multiply load.
+//! The retry budget: answers earn credit and retries spend it, so that retries never multiply load.
 //!
-//! A copy at the server that has the request already joins it there and costs little; a copy at another server is an entry for
-//! all servers. So the second costs [`ELSEWHERE`], the first [`HERE`], and an answer brings [`ANSWER`].
+//! A retry at the server that already has the request is merged with it and is cheap: it costs [`HERE`]. A retry at
+//! another server creates an entry that all servers must process: it costs [`ELSEWHERE`]. An answer earns [`ANSWER`].
 //!
-//! **Limits**: [`MOST`] is saved up. One copy every [`TRICKLE`] is free, so that a client whose requests were all lost goes on.
-//! **Not here**: requests that left a server which fell silent, or refused them: `retries` bounds those.
+//! **Limits**: credit is capped at [`MOST`]. One retry every [`TRICKLE`] is free, so that a client whose requests were
+//! all lost can continue.
+//! **Not here**: retries after a server fell silent or refused; `retries` bounds those.
 
 use crate::types::{LocalTime, Span};
 
-/// What an answer brings: a tenth of an entry.
+/// Credit for an answer: a tenth of the cost of an entry.
 const ANSWER: u32 = 4;
-/// What a copy at the same server costs.
+/// Cost of a retry at the same server.
 pub(super) const HERE: u32 = 10;
-/// What a copy at another server costs.
+/// Cost of a retry at another server.
 pub(super) const ELSEWHERE: u32 = 40;
-/// What a client begins with: 16 copies elsewhere.
+/// Initial credit: 16 retries at another server.
 const STOCK: u32 = 16 * ELSEWHERE;
-/// What is saved up at most: 100 copies elsewhere.
+/// Maximum credit: 100 retries at another server.
 const MOST: u32 = 100 * ELSEWHERE;
-/// How often a copy is free.
+/// Interval between free retries.
 const TRICKLE: Span = Span::millis(50);
 
 #[derive(Clone, Copy, Debug)]
@@ -34,15 +35,15 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// A request was answered.
+    /// Adds the credit for an answer.
     pub(super) fn answered(&mut self) {
         self.saved = (self.saved + ANSWER).min(MOST);
     }
 
-    /// Pays for a copy.
+    /// Pays for a retry.
     ///
     /// # Errors
-    /// When to try again, if nothing is answered before.
+    /// If credit is short: the time to try again, unless an answer arrives first.
     pub(super) fn pay(&mut self, now: LocalTime, price: u32) -> Result<(), LocalTime> {
         if let Some(left) = self.saved.checked_sub(price) {
             self.saved = left;

@@ -1,8 +1,8 @@
 //! Requests in flight: a pool of fixed size, and lists threaded through it.
 //!
 //! **Why lists through the pool.** A request is in one queue (to be sent to a server, or waiting for an answer), and in
-//! one list by age. It leaves them from the middle when its answer comes, which is the rule, not the exception; so both
-//! are doubly linked by index, and nothing is searched, moved or allocated.
+//! one list by age. Its answer usually removes it from the middle of both. So both are doubly linked by index, and
+//! nothing is searched, moved or allocated.
 //! **Invariants.** A slot is in the free list or holds a request; never both.
 //! **Not here**: when a request moves ([`super::Machine`]).
 
@@ -28,7 +28,7 @@ impl List {
     }
 }
 
-/// What threads one kind of list through the pool.
+/// The previous and next index of every slot, for one kind of list.
 #[derive(Debug)]
 pub(super) struct Links(Box<[(u32, u32)]>);
 
@@ -69,13 +69,13 @@ impl Links {
     }
 }
 
-/// A slot as an index.
+/// Converts an index to a slot number.
 #[expect(clippy::cast_possible_truncation, reason = "a pool has at most u32::MAX slots")]
 pub(super) const fn slot(index: usize) -> u32 {
     index as u32
 }
 
-/// An index of a slot.
+/// Converts a slot number to an index.
 pub(super) const fn place(slot: u32) -> usize {
     slot as usize
 }
@@ -86,12 +86,12 @@ pub(super) enum Queue {
     /// None: it is being moved.
     #[default]
     Nowhere,
-    /// To be sent to the server it is `asked` of.
+    /// Waiting to be sent to the server in `asked`.
     Out,
-    /// Waiting for an answer of the server it was `asked` of, at this level of backoff; or, at level [`super::TOLD`], for its
-    /// word on the provisional answer it gave.
+    /// Waiting for an answer from the server in `asked`, at this backoff level. At level [`super::TOLD`], waiting for
+    /// that server to confirm or correct its provisional answer.
     Wait(u8),
-    /// Refused for now, to be asked again later; at this level of waiting.
+    /// Refused for now and waiting for a retry, at this level of delay.
     Refused(u8),
     /// Waiting for a session: none had room yet, or the one it had is not known any more.
     Homeless,
@@ -104,7 +104,7 @@ impl Queue {
     }
 }
 
-/// Servers, a bit each.
+/// A set of servers, one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Servers(u8);
 
@@ -138,16 +138,16 @@ pub(super) struct Flight {
     pub(super) sent: LocalTime,
     /// Latest send.
     pub(super) resent: LocalTime,
-    /// When the latest send is given up.
+    /// When the latest attempt times out.
     pub(super) expires: LocalTime,
     /// The server first asked.
     pub(super) first: ServerId,
     /// The server asked last, or to be asked next.
     pub(super) asked: ServerId,
     pub(super) attempts: u32,
-    /// How far into its datagram the latest attempt reached: that was as long or longer.
+    /// Where the latest attempt ended in its datagram: a lower bound on the datagram's length.
     pub(super) reach: u16,
-    /// Of them, those at the server asked last since it was chosen.
+    /// Attempts at the current server since it was chosen.
     pub(super) here: u8,
     /// Servers asked at least once.
     pub(super) once: Servers,
@@ -155,19 +155,19 @@ pub(super) struct Flight {
     pub(super) again: Servers,
     /// Servers that refused.
     pub(super) refused: Servers,
-    /// What it was last refused with.
+    /// The latest refusal.
     pub(super) said: Option<Verdict>,
     /// How often it was moved to another session.
     pub(super) moves: u8,
     pub(super) assembly: Option<u8>,
-    /// What it was told before that was certain.
+    /// Its provisional answer, if it got one.
     pub(super) early: Option<Provisional>,
     pub(super) queue: Queue,
     pub(super) generation: u32,
 }
 
 impl Flight {
-    /// Servers of which an attempt may have been admitted: asked, and not known to have refused every attempt.
+    /// Servers that may have admitted an attempt: they were asked, and are not known to have refused every attempt.
     pub(super) const fn may_be_admitted_at(&self) -> Servers {
         self.once.without(self.refused.without(self.again))
     }
@@ -179,7 +179,7 @@ impl Flight {
         self.once.without(asked).is_empty()
     }
 
-    /// When the attempt was sent that an answer of this server is to, or one before it; `None` if that is not known.
+    /// The send time of the attempt that this server is answering, or of an earlier one; `None` if unknown.
     pub(super) fn asked_at(&self, server: ServerId) -> Option<LocalTime> {
         match () {
             () if server == self.asked && !self.again.has(server) => Some(self.resent),
@@ -193,7 +193,7 @@ impl Flight {
 #[derive(Debug)]
 pub(super) struct Pool {
     flights: Box<[Flight]>,
-    /// Participants as they travel, `stride` bytes a slot.
+    /// Participants in wire format, `stride` bytes a slot.
     participants: Box<[u8]>,
     stride: usize,
     free: Vec<u32>,
@@ -222,7 +222,7 @@ impl Pool {
         !self.free.is_empty()
     }
 
-    /// A slot with this request in it, in no list.
+    /// Stores the request in a free slot, which is not in any list yet.
     #[inline(always)]
     pub(super) fn take(&mut self, flight: &Flight, participants: &[NodeId]) -> Option<u32> {
         let slot = self.free.pop()?;

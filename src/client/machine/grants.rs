@@ -1,39 +1,41 @@
-//! How many requests each server takes of this client at a time.
+//! How many requests each server accepts from this client at a time.
 //!
-//! A server grants a number with everything it sends ([`Notice`]), and refuses what is beyond it as `overloaded`. A client that
-//! keeps to the number learns at once that it must wait, and costs the server nothing.
+//! A server sends a grant along with its datagrams ([`Notice`]), and refuses requests beyond it as `overloaded`. A
+//! client that keeps to its grant learns at once that it must wait, at no cost to the server.
 //!
-//! **Light load never waits.** With nothing under way at a server one request may always be sent there, except right after a
-//! refusal. A client that comes back when the grant is older than [`FRESH`] may send [`FLOOR`] at least: the server may have
-//! recovered long ago. One that waits for answers may not: the server is slow.
-//! **After a refusal** the server was asked too much although the client kept to its grant: others of the same principal use
-//! the share too. So what the server still has then becomes the client's own limit, which grows by one with every answer. If
-//! the server has nothing left, nothing is sent there before the time it advised; nor anywhere, if no server has anything left.
-//! **Invariants.** A server that grants nothing, as one of an older build, is limited by nothing here.
+//! **Light load never waits.** With nothing in flight at a server, the client may always send one request there, except
+//! right after a refusal. An idle client whose grant is older than [`FRESH`] may send at least [`FLOOR`] requests,
+//! because the server may have recovered long ago. A client that still waits for answers may not, because the server is
+//! slow.
+//! **A refusal** means that the server got too many requests although the client kept to its grant: other clients of
+//! the same principal use the same share. The client then limits itself to the number of its requests still at that
+//! server, and raises the limit by one with every answer. If none are left there, it sends nothing to that server
+//! before the advised time. If none are left at any server, it sends nothing at all before then.
+//! **Invariants.** No limit applies to a server that sends no grants, such as one of an older build.
 //! **Not here**: which server a request goes to (`retries`).
 
 use crate::types::{LocalTime, Span};
 use crate::wire::Notice;
 
-/// How long a grant is taken at its word.
+/// How long a grant stays valid.
 pub(super) const FRESH: Span = Span::millis(100);
-/// What an older one is worth at least.
+/// An expired grant is raised to at least this.
 const FLOOR: u32 = 64;
 const NO_LIMIT: u32 = u32::MAX;
 
-/// What may be under way at one server, and what is.
+/// How many requests are in flight at one server, and how many may be.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Room {
     under_way: u32,
-    /// What the server granted last; `None`: it does not say.
+    /// The server's latest grant; `None` if it sends no grants.
     granted: Option<u32>,
-    /// When it did.
+    /// When that grant arrived.
     told: LocalTime,
-    /// What the latest refusal left of it.
+    /// The client's own limit, set by the latest refusal.
     limit: u32,
     /// The time that the latest refusal advised.
     closed_until: LocalTime,
-    /// The server takes END.
+    /// The server supports END.
     pub(super) ends_sessions: bool,
 }
 
@@ -45,11 +47,11 @@ impl Default for Room {
 }
 
 impl Room {
-    /// The server sent something, and this with it.
+    /// Records the notice that came with a datagram of the server.
     pub(super) fn hear(&mut self, now: LocalTime, notice: Notice) {
         self.ends_sessions = notice.ends_sessions;
         match notice.grant {
-            // Not every datagram brings a grant; a server that sends none for long has none to keep to.
+            // Not every datagram carries a grant. Lift the limit only when none has come for a long time.
             0 if notice.ends_sessions && now.since(self.told) < FRESH => return,
             0 => self.granted = None,
             Notice::FREELY => self.granted = Some(NO_LIMIT),
@@ -63,7 +65,7 @@ impl Room {
         self.under_way += 1;
     }
 
-    /// One less.
+    /// One request has left the server's count.
     pub(super) const fn leave(&mut self) {
         self.under_way -= 1;
     }
@@ -73,23 +75,23 @@ impl Room {
         self.limit = self.limit.saturating_add(1);
     }
 
-    /// The server refused a request as `overloaded`, which has left already; it is to be asked again at `until`.
+    /// Records an `overloaded` refusal with the advised time `until`. The refused request is already uncounted.
     pub(super) fn refused(&mut self, until: LocalTime) {
         self.limit = self.under_way.max(1);
         self.close(until);
     }
 
-    /// Nothing new is sent there before this time, unless something is under way.
+    /// Blocks new requests to the server until this time, unless some are in flight there.
     pub(super) fn close(&mut self, until: LocalTime) {
         self.closed_until = self.closed_until.max(until);
     }
 
-    /// Whether nothing is under way there.
+    /// Whether no request is in flight at the server.
     pub(super) const fn is_empty(&self) -> bool {
         self.under_way == 0
     }
 
-    /// Forgets what was said too long ago.
+    /// Relaxes an expired grant and limit, if nothing is in flight.
     pub(super) fn refresh(&mut self, now: LocalTime) {
         if self.is_empty() && self.told.plus(FRESH) <= now {
             self.granted = self.granted.map(|granted| granted.max(FLOOR));
@@ -97,12 +99,12 @@ impl Room {
         }
     }
 
-    /// Whether the server tells what it grants.
+    /// Whether the server sends grants.
     pub(super) const fn is_told(&self) -> bool {
         self.granted.is_some()
     }
 
-    /// From when on one more request may be sent if nothing is heard until then; [`LocalTime::NEVER`]: once one is answered.
+    /// When one more request may be sent, unless a datagram changes that; [`LocalTime::NEVER`] means after an answer.
     pub(super) fn opens_at(&self) -> LocalTime {
         let Some(granted) = self.granted else { return LocalTime::default() };
         match self.under_way {

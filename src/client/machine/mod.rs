@@ -1,32 +1,33 @@
-//! A client without I/O: time and datagrams go in; datagrams, what became of requests, and the next deadline come out.
+//! A client without I/O. It takes time and datagrams, and returns datagrams, request outcomes and the next deadline.
 //!
-//! A turn of whoever drives it, in this order, with one reading of the clock after receiving began:
+//! In each turn the caller takes these steps in order, with one clock reading taken after receiving began:
 //! 1. [`Machine::receive`] for each datagram that came in;
 //! 2. [`Machine::tick`]: retries, timeouts;
-//! 3. [`Machine::submit`] for what is to be ordered; [`SubmitError::Full`] is backpressure, and [`Machine::held_back`] says whose;
+//! 3. [`Machine::submit`] for each new request; [`SubmitError::Full`] is backpressure, and [`Machine::held_back`] says
+//!    whether it comes from the servers;
 //! 4. while [`Machine::output`] names a server: [`Machine::fill`] a datagram and send it there;
 //! 5. sleep until something comes in, or [`Machine::deadline`].
 //!
 //! **Why one core.** The blocking client, the load generator and the tests drive the same code, so what is measured and
 //! tested is what users run. Requests of a turn share datagrams; a lone one leaves at the end of its turn.
 //!
-//! **Under load** a client keeps to what each server grants it (`grants`), so that what is too much is told at once, and asks a
-//! slow server again itself (`retries`), so that it adds no load.
+//! **Under load** a client keeps to each server's grant (`grants`), so that the caller learns of overload at once. It
+//! retries a slow request at the same server (`retries`), so that it adds no load.
 //!
-//! **Retries** carry the same number in the same session, so that a request cannot be ordered twice. A server that falls silent
-//! loses its requests to the others. A request is refused for good only if every attempt at it was refused ([`End::Refused`]); a
-//! server asked twice may have admitted either attempt, so its refusal then proves nothing. With [`Config::insist`] a refusal
-//! that time may mend is retried too. A request whose session turns out to be too old, and that was admitted nowhere, moves to
-//! another with a new number.
+//! **Retries** carry the same number in the same session, so that a request cannot be ordered twice. When a server
+//! falls silent, its requests move to the others. A request ends as [`End::Refused`] only if every attempt was refused.
+//! A server that was asked twice may have admitted either attempt, so its refusal proves nothing. With
+//! [`Config::insist`] temporary refusals are retried too. If a request's session has expired and no server admitted the
+//! request, it moves to another session with a new number.
 //!
-//! **Provisional answers** are told early and settled later: `provisional` says how.
+//! **Provisional answers** are reported at once, and confirmed or corrected later: see `provisional`.
 //!
-//! **Instances.** Another instance is believed only of a datagram that speaks of a session or an opening of this client,
-//! so that an old one sent again by somebody who recorded it changes nothing.
+//! **Instances.** The client switches to another instance only for a datagram about one of its own sessions or OPENs,
+//! so that a replayed old datagram changes nothing.
 //!
-//! **Invariants.** Every submitted request ends exactly once. The clock reading of a send is taken before it, that of an
-//! answer after it came, so that times recorded here never claim more than is true. After construction nothing is
-//! allocated, but for sessions' ids and answers that come in parts (bounded, and kept).
+//! **Invariants.** Every submitted request ends exactly once. The clock is read before a send and after an answer
+//! arrives, so that the recorded times enclose the true ones. After construction nothing is allocated, except for
+//! session ids and answers that come in parts (bounded, and kept).
 //!
 //! **Limits** are in [`Config`]. **Not here**: queries, sockets.
 //!
@@ -76,17 +77,18 @@ pub use self::types::{
     Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, PeerView, Proof, SubmitError, Verdict,
 };
 
-/// Longest pause between two attempts: what was lost in a stall is asked again soon after it. (Storms are bounded in `peers`.)
+/// Longest pause between two attempts, so that requests lost in a stall are retried soon after it. (`peers` bounds
+/// retry storms.)
 const PAUSE_MAX: Span = Span::millis(500);
 /// Levels of backoff: each waits twice as long as the one before.
 const LEVELS: u8 = 8;
-/// Beside them: provisional answers whose server is to settle them.
+/// An extra level, for provisional answers that wait to be confirmed or corrected.
 const TOLD: u8 = LEVELS;
 /// Queues of requests that wait for a server.
 const WAITS: usize = LEVELS as usize + 1;
-/// Instances that were left, and whose late datagrams are dropped.
+/// Number of former instances remembered in order to drop their late datagrams.
 const RETIRED: usize = 8;
-/// Sessions that a request is moved to at most, when servers do not know the one it had.
+/// Maximum number of times that a request moves to a new session because the servers do not know its old one.
 const MOVES_MAX: u8 = 3;
 
 /// The client. See the module for how to drive it.
@@ -100,9 +102,9 @@ pub struct Machine {
     sessions: Sessions,
     pool: Pool,
     out: [List; SERVERS_MAX],
-    /// Sessions to be asked for, by server.
+    /// Sessions whose OPEN is still to be sent, by server.
     opens: [VecDeque<u32>; SERVERS_MAX],
-    /// Sessions asked for, in the order of asking.
+    /// Sessions whose OPEN was sent, oldest first.
     opening: VecDeque<(u32, LocalTime)>,
     /// Attempts to open a session since one was opened.
     open_attempts: u8,
@@ -122,7 +124,7 @@ pub struct Machine {
     /// The CHALLENGE of each server that is still to be answered.
     challenges: [Option<Challenge>; SERVERS_MAX],
     budget: Budget,
-    /// No server had room for the latest request offered; when it is worth trying again at the latest.
+    /// Set if no server had room for the last request offered: the latest time at which to try again.
     held_back: Option<LocalTime>,
     /// Retries that are due wait until then, or until a server is heard.
     held_until: LocalTime,
@@ -135,7 +137,7 @@ impl Machine {
     /// A client that will ask for its first sessions in its first turn. All memory is taken here.
     ///
     /// # Errors
-    /// If no principal can have the name.
+    /// If the principal's name is invalid.
     ///
     /// # Panics
     /// If a number of the configuration is out of its range: a defect of the caller.
@@ -196,7 +198,7 @@ impl Machine {
     /// [`SubmitError`]: nothing was taken.
     ///
     /// # Panics
-    /// Never: there is room when it is looked for.
+    /// Never: it checks for a free slot before it takes one.
     pub fn submit(&mut self, now: LocalTime, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
         let (got, most) = (ask.participants.len(), self.config.participants_max);
         if got == 0 || got > most {
@@ -212,7 +214,7 @@ impl Machine {
         if self.sessions.open() == 0 {
             return Err(SubmitError::NoSession);
         }
-        // Those who wait for a session come first.
+        // Requests that already wait for a session come first.
         let room = self.sessions.next().filter(|_| self.homeless.first().is_none());
         if room.is_none() && self.sessions.open() == self.sessions.len() {
             return Err(SubmitError::Full);
@@ -260,7 +262,7 @@ impl Machine {
         }
         let Ok(messages) = parse_to_client(body, envelope.session) else { return self.drop(DropReason::Malformed) };
         let other = envelope.instance != Instance::NONE && envelope.instance != self.instance;
-        // Who names an instance to say that it is lost tells of no other.
+        // A report that an instance is lost does not announce a new instance.
         if other && !tells_loss(body, envelope.session) {
             let ours = parse_to_client(body, envelope.session)
                 .is_ok_and(|mut messages| messages.any(|(session, message)| self.concerns(session, &message)));
@@ -290,7 +292,7 @@ impl Machine {
         }
     }
 
-    /// Retries and gives up what is due.
+    /// Handles the retries and timeouts that are due.
     pub fn tick(&mut self, now: LocalTime, sink: &mut impl FnMut(Event<'_>)) {
         while let Some(slot) = self.age.first().filter(|slot| self.times_out(*slot) <= now) {
             self.time_out(slot, sink);
@@ -338,7 +340,7 @@ impl Machine {
             && self.config.choice == Choice::Spread
             && self.sessions.open() < self.sessions.len().min(self.config.servers)
         {
-            // Few sessions: so that all servers have their turn, the session changes its home.
+            // With fewer sessions than servers, rotate the session's home so that all servers get requests.
             let it = self.sessions.get_mut(last);
             it.home = next(it.home, self.config.servers);
         }
@@ -372,7 +374,7 @@ impl Machine {
         seal_client_proving(buf, &envelope, room, len, &self.config.key)
     }
 
-    /// When [`Machine::tick`] has something to do, [`LocalTime::NEVER`] if only a datagram or a request can bring it.
+    /// When [`Machine::tick`] next has work; [`LocalTime::NEVER`] if only a datagram or a request can cause any.
     #[must_use]
     pub fn deadline(&self) -> LocalTime {
         let waits = (0..self.config.servers * WAITS).filter_map(|at| self.next_due(at / WAITS, at % WAITS));
@@ -384,14 +386,14 @@ impl Machine {
         waits.chain(age).chain(opening).chain(others).min().unwrap_or(LocalTime::NEVER)
     }
 
-    /// After [`SubmitError::Full`]: if the servers take no more now, the time at which it makes sense to try again, at the
-    /// latest; an answer may make room before. `None` if the client's own limits are the reason, or there is room again.
+    /// After [`SubmitError::Full`]: the latest time at which to try again, if the servers accept no more now. An answer
+    /// may make room earlier. `None` if the client's own limits are the reason, or there is room again.
     #[must_use]
     pub const fn held_back(&self) -> Option<LocalTime> {
         self.held_back
     }
 
-    /// The server that a request just submitted is first asked of.
+    /// The server that a newly submitted request goes to first.
     #[must_use]
     pub fn first_server(&self, handle: Handle) -> ServerId {
         self.pool.get(handle.slot).first
@@ -409,13 +411,13 @@ impl Machine {
         self.sessions.open()
     }
 
-    /// Sessions there may be.
+    /// Maximum number of sessions.
     #[must_use]
     pub fn sessions(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Why an attempt to open a session was refused, the latest that was.
+    /// The latest refusal of an attempt to open a session.
     #[must_use]
     pub const fn open_refused(&self) -> Option<Verdict> {
         self.open_refused
@@ -445,7 +447,7 @@ impl Machine {
         self.instance
     }
 
-    /// What was done so far.
+    /// The client's counters.
     #[must_use]
     pub const fn counters(&self) -> Counters {
         self.counters
@@ -469,7 +471,7 @@ impl Machine {
         self.pool.get(slot).submitted.plus(self.config.timeout)
     }
 
-    /// Its time is up: what is known of it is told.
+    /// Ends a request that timed out: as refused if no server can have admitted it, otherwise as unanswered.
     fn time_out(&mut self, slot: u32, sink: &mut impl FnMut(Event<'_>)) {
         let flight = self.pool.get(slot);
         let nowhere = flight.attempts > 0 && flight.may_be_admitted_at().is_empty();
@@ -529,7 +531,7 @@ impl Machine {
             };
             let whole = body.len();
             let fits = put_session(body, &mut in_force, session).and_then(|()| request.put(body)).is_ok();
-            // A copy begins a datagram of its own, if this one is too long for copies.
+            // A retry starts a new datagram if this one would exceed the size limit for retries.
             let is_long = request.retry && whole > 0 && body.len() + OVERHEAD > longest;
             if !fits || is_long {
                 return body.truncate(whole);
@@ -543,7 +545,7 @@ impl Machine {
     fn note_sent(&mut self, slot: u32, now: LocalTime, server: ServerId) {
         let attempts = self.pool.get(slot).attempts;
         self.counters.retries += u64::from(attempts > 0);
-        // The first copy at a server that lives is no sign of trouble there.
+        // The first retry at a live server does not raise the backoff level.
         let is_copy = self.pool.get(slot).here > 0 && !self.peers[server.place()].avoid;
         let level = u8::try_from(attempts - u32::from(is_copy)).unwrap_or(LEVELS).min(LEVELS - 1);
         let expires = now.plus(self.attempt_pause(server, level));
@@ -628,7 +630,8 @@ impl Machine {
         }
     }
 
-    /// How long the server took for its first answer to a request, and those that it outran at least.
+    /// Records the server's response time for the first answer to a request, and a lower bound for the other servers
+    /// asked.
     #[inline]
     fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
@@ -638,7 +641,7 @@ impl Machine {
         for outrun in [flight.first, flight.asked].into_iter().filter(|outrun| *outrun != server) {
             if let Some(sent) = flight.asked_at(outrun).filter(|_| flight.attempts > 1) {
                 let peer = &mut self.peers[outrun.place()];
-                // Who was silent was asked only to see whether it lives: that tells nothing of how long its answers take.
+                // A silent server was only probed for liveness, which says nothing about its response time.
                 let was_silent = peer.silent_since.is_some_and(|since| since <= sent);
                 peer.at_least(now, if was_silent { Span::default() } else { now.since(sent) });
             }
@@ -665,7 +668,7 @@ impl Machine {
         sink(Event::InstanceChanged { from, to });
     }
 
-    /// Tells how a request ended, and forgets it.
+    /// Reports how a request ended, and frees its slot.
     fn finish(&mut self, slot: u32, end: End<'_>, order: OrderNo, sink: &mut impl FnMut(Event<'_>)) {
         let queue = self.pool.get(slot).queue;
         self.dequeue(slot);
@@ -688,7 +691,7 @@ impl Machine {
         }
     }
 
-    /// What is known of a request that ends so, or is told so.
+    /// Builds the report for a request that ends, or is answered provisionally, with `end`.
     #[inline(always)]
     fn completion<'a>(&'a self, slot: u32, end: End<'a>) -> Completion<'a> {
         let flight = self.pool.get(slot);
@@ -720,7 +723,7 @@ impl Machine {
         }
     }
 
-    /// The number is done with.
+    /// Frees a request number in its session's window.
     fn release(&mut self, session: u32, request: RequestNo, order: OrderNo) {
         self.sessions.arrive(session, request, order);
         if self.sessions.renewable(session) {
@@ -739,7 +742,7 @@ fn next(after: ServerId, servers: usize) -> ServerId {
     server((after.place() + 1) % servers)
 }
 
-/// How long an attempt at this level is waited for.
+/// The timeout of an attempt at this backoff level.
 const fn pause(first: Span, level: u8) -> Span {
     let wide = first.get().saturating_mul(1 << level);
     Span::new(if wide < PAUSE_MAX.get() { wide } else { PAUSE_MAX.get() })

@@ -1,12 +1,12 @@
 //! How sessions begin and end.
 //!
-//! One session is asked for at the start ([`super::Config::sessions_at_once`]); each further one when requests need it, a little
-//! before all windows are full. A request that comes sooner waits for its session.
+//! The client opens one session at the start ([`super::Config::sessions_at_once`]), and more as requests need them, a
+//! little before all windows are full. A request that arrives sooner waits for its session.
 //!
-//! **Why the nonce stays.** A session that nobody opened in time is asked of the next server with the same nonce, so that the
-//! first OPENED counts, whichever server it is from. Pauses between attempts double.
-//! **Invariants.** END is sent only for a session that was used and has no request in flight, and only to a server that says it
-//! takes it.
+//! **Why the nonce stays.** An OPEN that times out goes to the next server with the same nonce, so that the first
+//! OPENED counts, whichever server sent it. Pauses between attempts double.
+//! **Invariants.** END is sent only for a session that was used and has no request in flight, and only to a server that
+//! supports END.
 
 use super::sessions::State;
 use super::{Machine, next, pause};
@@ -15,7 +15,7 @@ use crate::wire::client::{Open, OpenedSession, put_end, put_session};
 use crate::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, PAYLOAD_MIN, body_max, seal_client};
 
 impl Machine {
-    /// Has as many sessions asked for as there should be.
+    /// Starts to open as many sessions as the requests need.
     pub(super) fn want_enough(&mut self) {
         let needed = 1 + self.pool.in_use() / (WINDOW / 2);
         while self.sessions.begun() < needed && self.want_another() {}
@@ -24,12 +24,12 @@ impl Machine {
         }
     }
 
-    /// Has one more session asked for, if there may be one.
+    /// Starts to open one more session, if the limit allows it.
     pub(super) fn want_another(&mut self) -> bool {
         self.sessions.begin().map(|session| self.want(session)).is_some()
     }
 
-    /// Has a session asked for.
+    /// Queues an OPEN for the session.
     pub(super) fn want(&mut self, session: u32) {
         let nonce = (u64::from(self.random.u32(1..)) << 32) | u64::from(session);
         let it = self.sessions.get_mut(session);
@@ -45,13 +45,13 @@ impl Machine {
         (asked.nonce == nonce && matches!(asked.state, State::Opening(_))).then_some(session)
     }
 
-    /// How long an OPEN is waited for.
+    /// The timeout of an OPEN.
     pub(super) fn open_pause(&self) -> Span {
         let most = pause(self.config.retry_after, 1);
         pause(self.config.notice_min, 1 + self.open_attempts).min(most)
     }
 
-    /// The session whose OPEN is unanswered for longest, and since when; forgets those before it that were answered.
+    /// The session with the oldest unanswered OPEN, and its send time. Removes older, answered ones from the queue.
     fn opening_longest(&mut self) -> Option<(u32, LocalTime)> {
         loop {
             let (session, asked) = *self.opening.front()?;
@@ -62,7 +62,7 @@ impl Machine {
         }
     }
 
-    /// Asks the next server for what was not opened in time.
+    /// Retries each OPEN that timed out at the next server.
     pub(super) fn reopen(&mut self, now: LocalTime) {
         let (pause, mut late) = (self.open_pause(), false);
         while let Some((session, sent)) = self.opening_longest()
@@ -103,8 +103,8 @@ impl Machine {
         self.opening_longest();
     }
 
-    /// The server to be told that sessions are over: one that takes it, if a session was used and has no request in flight.
-    /// What nobody is told ends by itself (`ledger.session_ttl`).
+    /// A server that supports END, if there is a used session with no request in flight. A session that is not ended
+    /// expires by itself (`ledger.session_ttl`).
     #[must_use]
     pub fn ends_at(&self) -> Option<ServerId> {
         let takes = |server: &ServerId| self.rooms[server.place()].ends_sessions;
@@ -113,8 +113,8 @@ impl Machine {
         self.sessions.all().any(|session| self.sessions.may_end(session)).then_some(server)
     }
 
-    /// Ends sessions that were used and have no request in flight, so that they make room at the servers at once: writes a
-    /// datagram that says so, for the server of [`Machine::ends_at`], which may name one again after it. Returns its length.
+    /// Writes a datagram that ends used sessions with no request in flight, so that the servers free them at once.
+    /// Returns its length. Send it to the server from [`Machine::ends_at`], and repeat while that returns a server.
     pub fn fill_ends(&mut self, buf: &mut [u8]) -> usize {
         let payload = self.config.payload_max.min(buf.len());
         if payload < PAYLOAD_MIN {

@@ -1,29 +1,30 @@
-//! What is known of each server: when it was last heard, how long its answers take, and from when on it counts as silent.
+//! Tracks each server: when it was last heard, how long its answers take, and when it counts as silent.
 //!
-//! **Time to notice.** An attempt is waited for for twice the longest that an answer of this server took in the last one to
-//! two seconds ([`WINDOW`]), within [`super::Config::notice_min`] and [`super::Config::notice_max`]. Measured are attempts
-//! whose server was asked once, so that it is known which of them was answered; of a server asked twice the time since the
-//! first, which errs towards patience; and of one that another outran, how long it had been asked by then. So a cluster that
-//! slows down is not made slower by retries, and one that is quick is missed quickly. A server that owes an answer and says
-//! nothing for that long counts as silent.
+//! **Time to notice.** An attempt times out after twice the server's longest response time of the last one to two
+//! seconds ([`WINDOW`]), clamped to [`super::Config::notice_min`] and [`super::Config::notice_max`]. If the server was
+//! asked once, the response time is exact. If it was asked twice, the time counts from the first attempt, which errs
+//! towards waiting longer. If another server answered first, the time waited until then counts. So retries do not slow
+//! a slow cluster further, and a failure in a fast one is noticed quickly. A server counts as silent if it owes an
+//! answer and sends nothing for the length of the timeout.
 //!
-//! **Why the longest, not a mean with its deviation.** Answers come in bursts: thousands of quick ones make a mean forget
-//! within milliseconds the stall before, and the next stall is then answered with a storm. (Measured on two processors
-//! shared with compilers, 60,000 requests a second: 13 % of requests retried after twice the mean and four deviations.)
+//! **Why the longest, not a mean with its deviation.** Answers come in bursts. Thousands of quick ones erase the last
+//! stall from a mean within milliseconds, and the next stall then causes a retry storm. (Measured on two processors
+//! shared with compilers, at 60,000 requests a second: a timeout of twice the mean plus four deviations retried 13 % of
+//! requests.)
 //!
-//! **A bound on retries.** While all servers are silent (the cluster stalls), retries help nobody. To a server that says
-//! nothing at most [`RETRIES_MAX`] are sent in [`RETRIES_SPAN`]; whatever it says frees the rest.
+//! **A bound on retries.** Retries do not help while all servers are silent (the cluster stalls). A silent server gets
+//! at most [`RETRIES_MAX`] retries in [`RETRIES_SPAN`]; any datagram from it resets the count.
 //!
 //! **Not here**: which server is asked next (`retries`).
 
 use super::Config;
 use crate::types::{LocalTime, Span};
 
-/// The longest of this and of the span before it counts.
+/// The longest response time is taken over the current and the previous window of this length.
 const WINDOW: Span = Span::secs(1);
 /// How long a silent server is passed over before it is tried again.
 const PROBE: Span = Span::secs(1);
-/// Retries sent to a server within [`RETRIES_SPAN`] while it says nothing.
+/// Maximum number of retries sent to a silent server within [`RETRIES_SPAN`].
 pub(super) const RETRIES_MAX: u32 = 512;
 /// See [`RETRIES_MAX`].
 pub(super) const RETRIES_SPAN: Span = Span::millis(50);
@@ -35,18 +36,18 @@ pub(super) struct Peer {
     pub(super) heard: LocalTime,
     /// Its usual round trip; zero: none was measured.
     mean: Span,
-    /// The longest since `window`, and in the window before.
+    /// The longest response time since `window`, and in the window before.
     longest: [Span; 2],
     window: LocalTime,
     /// It did not answer in time, or is about to stop.
     pub(super) avoid: bool,
-    /// It has said nothing for longer than an answer is waited for, and was found out then.
+    /// When it was found to be silent for longer than the timeout.
     pub(super) silent_since: Option<LocalTime>,
-    /// When it last spoke again after it had been quiet.
+    /// When it was last heard again after a quiet period.
     pub(super) back: LocalTime,
-    /// From then on it counts as speaking steadily, and is asked again for what was sent before it was back.
+    /// From this time it counts as steady again, and requests sent before `back` are retried.
     pub(super) steady: LocalTime,
-    /// When it is next asked all the same, by one request.
+    /// When one request next probes it although it is avoided.
     probe_at: LocalTime,
     /// Retries sent since `since`, and since it was last heard.
     retries: u32,
@@ -54,29 +55,29 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// It said something.
+    /// Records a datagram from the server.
     pub(super) fn hear(&mut self, now: LocalTime) {
         (self.heard, self.avoid, self.silent_since, self.retries) = (now, false, None, 0);
     }
 
-    /// It speaks again after it had been quiet; `notice` is how long its answers were waited for before.
+    /// Records that the server is back after a quiet period; `notice` is the timeout that applied before.
     pub(super) fn come_back(&mut self, now: LocalTime, notice: Span) {
         (self.back, self.steady) = (now, now.plus(Span::new(notice.get() / 2)));
     }
 
-    /// It owes answers and says nothing.
+    /// Marks the server as silent: it owes answers and sends nothing.
     pub(super) fn fall_silent(&mut self, now: LocalTime) {
         self.silent_since = Some(now);
         self.avoid(now);
     }
 
-    /// It is passed over from now on.
+    /// Avoids the server from now on.
     pub(super) fn avoid(&mut self, now: LocalTime) {
         self.avoid = true;
         self.probe_at = now.plus(PROBE);
     }
 
-    /// Whether it is avoided and may be tried; then only this once for a while.
+    /// Whether the server is avoided and a probe is due. If so, schedules the next probe.
     pub(super) fn probe(&mut self, now: LocalTime) -> bool {
         let due = self.avoid && self.probe_at <= now;
         if due {
@@ -85,7 +86,7 @@ impl Peer {
         due
     }
 
-    /// An answer of it took this long.
+    /// Records a response time.
     pub(super) fn measure(&mut self, now: LocalTime, took: Span) {
         let took = took.max(Span::new(1));
         let mean = if self.mean == Span::default() { took.get() } else { self.mean.get() };
@@ -93,7 +94,7 @@ impl Peer {
         self.at_least(now, took);
     }
 
-    /// An answer of it that has not come yet takes this long or longer.
+    /// Records a lower bound on the response time, for an answer that has not arrived yet.
     pub(super) fn at_least(&mut self, now: LocalTime, took: Span) {
         if now.since(self.window) >= WINDOW {
             self.longest = [Span::default(), self.longest[0]];
@@ -107,7 +108,7 @@ impl Peer {
         (self.mean != Span::default()).then_some(self.mean)
     }
 
-    /// How long the first attempt at it is waited for.
+    /// The timeout of a first attempt at this server.
     pub(super) fn notice(&self, config: &Config) -> Span {
         if self.mean == Span::default() {
             return config.retry_after;
@@ -116,7 +117,7 @@ impl Peer {
         Span::new(longest.get().saturating_mul(2)).min(config.notice_max).max(config.notice_min)
     }
 
-    /// Whether one more retry may go to it now; if not, from when on.
+    /// Counts one more retry to this server, or fails with the time at which the next is allowed.
     pub(super) fn takes_retry(&mut self, now: LocalTime) -> Result<(), LocalTime> {
         let end = self.since.plus(RETRIES_SPAN);
         if self.retries < RETRIES_MAX {

@@ -1,15 +1,17 @@
-//! Answers told before they are certain (`insurance.mode = deadline`), and how each becomes certain.
+//! Provisional answers (`insurance.mode = deadline`), and how each becomes certain.
 //!
-//! The first provisional answer to a request is told at once ([`Event::Provisional`]), and no other one. The request stays in
-//! flight: its number, its place in the session's window and its slot are free only when it is certain. Its server then says
-//! CONFIRMED, or CORRECTED with the true answer. If it falls silent, or says neither in [`super::Config::confirm_wait`],
-//! another is asked by the same number, and has the answer in its ledger as soon as the transaction is delivered there.
+//! The machine reports the first provisional answer to a request at once ([`Event::Provisional`]), and no later one.
+//! The request stays in flight: it keeps its number, its place in the session's window and its slot until the answer is
+//! certain. Its server then sends CONFIRMED, or CORRECTED with the true answer. If the server falls silent, or sends
+//! neither within [`super::Config::confirm_wait`], the machine asks another server with the same request number. That
+//! server has the answer in its ledger as soon as it has delivered the transaction.
 //!
-//! **Why CONFIRMED is not always enough.** It names a request and no answer. So it counts only if this server was asked once,
-//! and the one answer it gave is the one that was told; else the server is asked for the answer itself. Two answers are
-//! compared whole, with their histories: they may differ there and agree in the order number.
-//! **Why answers are kept.** So that the end of a request tells its place, whole, in every case, and nobody has to keep what
-//! he was told early. An answer that finds no room, or is longer than [`BLOCK_LEN`], is asked for again once confirmed.
+//! **Why CONFIRMED is not always enough.** It names a request, not an answer. So it counts only if this server was
+//! asked once and gave the answer that was reported; otherwise the machine asks the server for the answer itself.
+//! Answers are compared in full, because two with the same order number may have different histories.
+//! **Why answers are kept.** The final event of a request always carries the whole place, so callers need not store the
+//! provisional one. An answer that does not fit into the store, or is longer than [`BLOCK_LEN`], is requested again
+//! once confirmed.
 //! **Limits**: [`BLOCKS_MAX`] answers kept.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -19,7 +21,7 @@ use super::{End, Event, Machine, TOLD};
 use crate::types::{LocalTime, RequestNo, ServerId, SessionId};
 use crate::wire::answer::{AnswerKind, AnswerView};
 
-/// Answers kept at most: what the servers of a cluster leave unconfirmed at once.
+/// Maximum number of answers kept: as many as a cluster's servers leave unconfirmed at once.
 const BLOCKS_MAX: usize = 4_096;
 /// Longest answer kept: two participants with the deepest histories, or eight with four steps each.
 const BLOCK_LEN: usize = 1_024;
@@ -27,11 +29,11 @@ const BLOCK_LEN: usize = 1_024;
 /// What is known of a request that was answered provisionally.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Provisional {
-    /// When that was told.
+    /// When the answer was reported.
     pub(super) told: LocalTime,
-    /// Of the answer told: [`digest`].
+    /// The [`digest`] of the reported answer.
     pub(super) digest: u64,
-    /// Where it is kept, if it is.
+    /// Where the answer is stored, if it is.
     pub(super) kept: Option<Kept>,
     /// Servers that gave this answer, and servers that gave another one.
     same: Servers,
@@ -39,7 +41,7 @@ pub(super) struct Provisional {
 }
 
 impl Provisional {
-    /// The request has a new number: what was said of the old one confirms nothing.
+    /// The request has a new number, so answers to the old number no longer count towards a confirmation.
     pub(super) fn renumber(&mut self) {
         self.same = Servers::default();
     }
@@ -52,8 +54,8 @@ pub(super) struct Kept {
     len: u16,
 }
 
-/// Answers told and not certain yet, as they came. (The system gives the memory when it is first written to: a cluster that
-/// gives no provisional answers costs none.)
+/// Stores provisional answers in wire format. (The kernel maps the memory on first write, so the store costs none if
+/// the cluster gives no provisional answers.)
 #[derive(Debug, Default)]
 pub(super) struct Store {
     bytes: Box<[u8]>,
@@ -87,7 +89,7 @@ impl Store {
     }
 }
 
-/// All that an answer says, in a number: whether two are the same.
+/// A hash of the whole answer, for comparing two answers.
 pub(super) fn digest(view: &AnswerView<'_>) -> u64 {
     let (mut hasher, head) = (DefaultHasher::new(), view.head());
     (head.instance, head.order, head.ts, view.total()).hash(&mut hasher);
@@ -99,7 +101,7 @@ pub(super) fn digest(view: &AnswerView<'_>) -> u64 {
 }
 
 impl Machine {
-    /// A provisional answer came: the first, whole; or, after it, any, or a part of one.
+    /// Handles a provisional answer. The first one is always whole; later ones may be parts.
     pub(super) fn told(
         &mut self,
         now: LocalTime,
@@ -123,14 +125,14 @@ impl Machine {
             self.counters.provisional += 1;
             sink(Event::Provisional(self.completion(slot, End::Ordered(*view))));
         }
-        // From now on this server's word is waited for.
+        // From now on, wait for this server to confirm or correct it.
         self.dequeue(slot);
         let flight = self.pool.get_mut(slot);
         (flight.asked, flight.expires) = (server, now.plus(self.config.confirm_wait));
         self.enqueue(slot, Queue::Wait(TOLD));
     }
 
-    /// The provisional answer that this server gave to a request was right.
+    /// Handles CONFIRMED: this server's provisional answer to the request was right.
     pub(super) fn confirmed(
         &mut self,
         server: ServerId,
@@ -146,7 +148,7 @@ impl Machine {
         let asked_once = !flight.again.has(server);
         let meant = |early: &&mut Provisional| asked_once && early.same.has(server) && !early.others.has(server);
         let Some(kept) = flight.early.as_mut().filter(meant).and_then(|early| early.kept.take()) else {
-            // It is certain there now: so is the next answer.
+            // The place is now certain at this server, so asking again returns a certain answer.
             return self.ask(slot, server);
         };
         let mut store = std::mem::take(&mut self.store);

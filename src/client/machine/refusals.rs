@@ -1,7 +1,7 @@
 //! What a machine does about refusals: ends the request, asks elsewhere, waits, or moves it to another session.
 //!
-//! **Invariants.** A request ends as refused only if no attempt at it can be admitted any more, or if what it asks for can
-//! not be ordered by anybody. It gets a new number only if no attempt with the old one can be admitted.
+//! **Invariants.** A request ends as refused only if none of its attempts can still be admitted, or if no server could
+//! order it. It gets a new number only if no attempt with the old one can be admitted.
 //! **Not here**: what each refusal means to a user of the library ([`crate::client::tx_host`]).
 
 use super::flight::{Queue, Servers};
@@ -11,7 +11,7 @@ use super::{End, Event, MOVES_MAX, Machine, TOLD, Verdict, next};
 use crate::types::{Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
 use crate::wire::client::{Refused, ToClient, parse_to_client};
 
-/// Whether a server says in this body that the memory of the instance it names is lost.
+/// Whether this body reports that the instance named in its envelope is lost.
 pub(super) fn tells_loss(body: &[u8], session: SessionId) -> bool {
     let is_loss = |(_, message): (SessionId, ToClient<'_>)| match message {
         ToClient::Refused(refused) => refused.tells_loss(),
@@ -20,7 +20,8 @@ pub(super) fn tells_loss(body: &[u8], session: SessionId) -> bool {
     parse_to_client(body, session).is_ok_and(|mut messages| messages.any(is_loss))
 }
 
-/// No server forgets a session so soon after its use: `ledger.session_ttl` is at least as long, and another second is added.
+/// Servers remember a session at least this long after its use: `ledger.session_ttl` is no shorter, and they add
+/// another second.
 const KNOWN_LEAST: Span = Span::secs(1);
 
 fn verdict(refused: &Refused) -> Verdict {
@@ -29,7 +30,7 @@ fn verdict(refused: &Refused) -> Verdict {
 }
 
 impl Machine {
-    /// Whether a message speaks of a session or an opening of this client.
+    /// Whether a message is about one of this client's sessions or OPENs.
     pub(super) fn concerns(&self, session: SessionId, message: &ToClient<'_>) -> bool {
         if let ToClient::Opened(opened) = message {
             return self.opening_of(opened.nonce).is_some();
@@ -59,16 +60,17 @@ impl Machine {
         };
         let flight = self.pool.get_mut(slot);
         flight.said = Some(verdict);
-        // A number is used again only once the one a window below is done with, so it is no window that closed on this
-        // request: it was numbered, and its record is past retention. Asking on would bring nothing else, at no server.
+        // The client uses a number only after the one a window below has finished, so it cannot have overrun the
+        // window. The request was ordered and its record is past retention. Every server would give the same reply.
         if refused.reason == Refusal::WindowExceeded {
             return self.finish(slot, End::Unanswered, OrderNo::default(), sink);
         }
-        // A provisional answer proves that an attempt was admitted: only a last word can be the truth about it.
+        // A provisional answer proves that an attempt was admitted, so after one only a final refusal counts.
         if refused.is_final || flight.early.is_none() {
             flight.refused.add(server);
         }
-        // A session that an attempt had used would still be there, and one that is too old stays too old.
+        // No attempt was ordered: the session would still be known if one had been, and an expired session stays
+        // expired.
         let never_was = refused.reason == Refusal::SessionUnknown
             && refused.is_final
             && flight.early.is_none()
@@ -78,8 +80,8 @@ impl Machine {
             let moved = flight.moves > 0;
             self.forget(known, moved);
         }
-        // Content that no server takes, or that the ledger holds against: no attempt at it was ever good. Nor will one be for
-        // which there was no room when the first was looked at: the ledger remembers that, and says the same of all.
+        // These refusals apply to every attempt: the content is invalid or contradicts the ledger, or there was no room
+        // for the first attempt, which the ledger remembers and repeats for all others.
         let never = matches!(
             refused.reason,
             Refusal::Malformed | Refusal::RequestDiffers | Refusal::TxDiffers | Refusal::ParticipantsFull
@@ -97,7 +99,7 @@ impl Machine {
             self.finish(slot, End::Refused(verdict), OrderNo::default(), sink);
         } else if self.pool.get(slot).asked == server {
             match self.pool.get(slot).queue {
-                // It will not settle what it told.
+                // This server will not confirm or correct its provisional answer.
                 Queue::Wait(TOLD) => self.ask(slot, self.up_from(next(server, self.config.servers))),
                 Queue::Wait(_) => self.put_off(slot, now, wait),
                 Queue::Out | Queue::Refused(_) | Queue::Homeless | Queue::Nowhere => {}
@@ -112,8 +114,8 @@ impl Machine {
         }
     }
 
-    /// Has a session that no server knows any more opened anew. Servers forget what was long unused: when a request meets the
-    /// second such session, all that are idle are opened anew, or it would be refused in one after the other.
+    /// Reopens a session that the servers have forgotten after long disuse. When a request hits a second such session,
+    /// reopens all idle ones; otherwise the request would be refused in one after the other.
     fn forget(&mut self, session: u32, is_second: bool) {
         if is_second && self.sessions.get(session).state == State::Open {
             for other in self.sessions.all() {
@@ -127,7 +129,7 @@ impl Machine {
         }
     }
 
-    /// If another server that was not asked yet may be of another mind, asks it at once.
+    /// Retries at once at a server not asked yet, if that server might not refuse for the same reason.
     fn elsewhere(&mut self, slot: u32, now: LocalTime, refusal: Refusal) -> bool {
         if !matches!(refusal, Refusal::NoQuorum | Refusal::NotMember) {
             return false;
@@ -141,8 +143,8 @@ impl Machine {
         true
     }
 
-    /// How long a refused request waits: as advised. A server that grants nothing advises the same whatever happens, or nothing:
-    /// there, pauses double.
+    /// How long a refused request waits: as the server advised. A server that sends no grants gives constant advice or
+    /// none, so for such a server the pauses double.
     fn wait_after(&mut self, slot: u32, server: ServerId, advice: Span) -> Span {
         let reached = match self.pool.get(slot).queue {
             Queue::Wait(level) if !self.rooms[server.place()].is_told() => level,
@@ -152,8 +154,8 @@ impl Machine {
         self.spread_out(least.max(advice))
     }
 
-    /// Takes a request out of its session, which no server knows any more, to be given another; false if it was moved
-    /// too often.
+    /// Takes a request out of a session that the servers have forgotten, to wait for another. Returns false if it was
+    /// moved too often.
     fn evict(&mut self, slot: u32) -> bool {
         if self.pool.get(slot).moves == MOVES_MAX {
             return false;
@@ -170,7 +172,7 @@ impl Machine {
         true
     }
 
-    /// Gives those without a session a number in one that has room.
+    /// Assigns requests without a session to sessions that have room.
     pub(super) fn rehouse(&mut self, now: LocalTime) {
         while let Some(slot) = self.homeless.first()
             && let Some((session, request)) = self.sessions.next()

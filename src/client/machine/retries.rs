@@ -1,14 +1,15 @@
-//! Which server a request is asked of, and when it is asked again.
+//! Which server a request goes to, and when it is retried.
 //!
 //! **First** a request goes to its session's home, if that has room (`grants`), else to another server that has.
-//! **A slow answer** is asked for again at the same server while that server lives: the copy joins the first there, where at
-//! another server it would be one more entry for all. Only after [`ATTEMPTS_HERE`] attempts is another server asked. Answers pay
-//! for all of these copies (`budget`).
-//! **A silent server** is one that said nothing for as long as an answer is waited for (`peers`). Its requests move to servers
-//! that speak steadily, all at once and at no cost: there are only so many, and each moves so once. While nobody speaks, a move
-//! would help nobody and be one more entry, so it is paid for.
-//! **After a stall** the servers speak again one after the other, and answer what they have. So nothing moves to them before they
-//! speak steadily, nor are they asked again for what they had before. Then they are, once and at no cost: it may have been lost.
+//! **A slow request** is retried at the same server while that server is alive. There the retry is merged with the
+//! first attempt; at another server it would create one more entry for all servers. The request moves only after
+//! [`ATTEMPTS_HERE`] attempts. All these retries are charged to the `budget`.
+//! **A silent server** has sent nothing for the length of the timeout (`peers`). Its requests all move at once to
+//! servers that respond steadily. These moves are free, because the number of requests is bounded and each has one free
+//! move. While all servers are silent, a move would only add an entry, so it is charged.
+//! **After a stall** the servers come back one after the other and answer the requests that they hold. So until a
+//! server responds steadily, no request moves to it and its earlier requests are not retried. Then those get one free
+//! retry, because they may have been lost.
 //! **A refused request** waits for as long as the server advised and a random part of that time more, so that clients which were
 //! refused together do not come back together.
 //!
@@ -21,7 +22,7 @@ use super::peers::RETRIES_SPAN;
 use super::{Choice, LEVELS, Machine, TOLD, next, pause, server};
 use crate::types::{LocalTime, ServerId, Span};
 
-/// Attempts at a server that lives before another one is asked.
+/// Number of attempts at a live server before the request moves to another.
 const ATTEMPTS_HERE: u8 = 3;
 /// Queues of refused requests: each waits twice as long as the one before, the first for a millisecond.
 pub(super) const REFUSED: usize = 10;
@@ -41,7 +42,7 @@ impl Machine {
     /// The server to ask, `home` if it has room.
     ///
     /// # Errors
-    /// From when on one has room if nothing is heard until then.
+    /// If no server has room: the time at which one will, unless a datagram changes that.
     #[inline]
     pub(super) fn pick(&mut self, home: ServerId, now: LocalTime) -> Result<ServerId, LocalTime> {
         self.rooms[..self.config.servers].iter_mut().for_each(|room| room.refresh(now));
@@ -54,25 +55,26 @@ impl Machine {
         self.turn_from(home).find(open).ok_or_else(|| self.opens_at())
     }
 
-    /// Whether requests may go there: all servers, if all are to be avoided.
+    /// Whether requests may go to this server: it is not avoided, or all servers are.
     fn is_eligible(&self, server: ServerId) -> bool {
         let avoid = |server: ServerId| self.peers[server.place()].avoid;
         !avoid(server) || self.turn_from(server).all(avoid)
     }
 
-    /// From when on some server has room for one more request if nothing is heard until then.
+    /// When some server will have room for one more request, unless a datagram changes that.
     pub(super) fn opens_at(&self) -> LocalTime {
         let eligible = self.turn_from(ServerId::default()).filter(|server| self.is_eligible(*server));
         eligible.map(|server| self.rooms[server.place()].opens_at()).min().unwrap_or(LocalTime::NEVER)
     }
 
-    /// How long an attempt of this level at this server is waited for. (It may change between two requests of a level,
-    /// which are then retried in the order they were sent.)
+    /// The timeout of an attempt of this level at this server. (It may change between two requests of a level; they are
+    /// still retried in the order they were sent.)
     pub(super) fn attempt_pause(&self, server: ServerId, level: u8) -> Span {
         pause(self.peers[server.place()].notice(&self.config), level)
     }
 
-    /// Since when each level of requests at this server waits without a word of it, and how long it may.
+    /// For each backoff level at this server: since when its oldest request has heard nothing from the server, and the
+    /// timeout.
     fn waits_at(&self, at: usize) -> impl Iterator<Item = (LocalTime, Span)> {
         (0..LEVELS).filter_map(move |level| {
             let slot = self.wait[at][usize::from(level)].first()?;
@@ -109,12 +111,12 @@ impl Machine {
         }
     }
 
-    /// What waits for this server at this level and is due first, and when.
+    /// The first request that waits for this server at this level, and when its retry is due.
     pub(super) fn next_due(&self, at: usize, level: usize) -> Option<(u32, LocalTime)> {
         let slot = self.wait[at][level].first()?;
         let (flight, peer) = (self.pool.get(slot), &self.peers[at]);
         let due = match peer.silent_since {
-            // It settles nothing that it told provisionally.
+            // An avoided server will not confirm or correct its provisional answers.
             _ if level == usize::from(TOLD) => {
                 if peer.avoid {
                     LocalTime::default()
@@ -122,7 +124,7 @@ impl Machine {
                     flight.expires
                 }
             }
-            // What was sent later is to find out whether it still is.
+            // Requests sent after it fell silent are probes, and wait for their own timeout.
             Some(since) if flight.resent < since => LocalTime::default(),
             None if flight.resent < peer.back => flight.expires.max(peer.steady),
             _ => flight.expires,
@@ -130,7 +132,7 @@ impl Machine {
         Some((slot, due))
     }
 
-    /// Asks again for what waits for this server at this level and is due, as far as that is allowed now.
+    /// Retries the due requests that wait for this server at this level, as far as the limits allow.
     pub(super) fn retry_due(&mut self, at: usize, level: usize, now: LocalTime) {
         while let Some((slot, _)) = self.next_due(at, level).filter(|(_, due)| *due <= now) {
             let target = if level == usize::from(TOLD) { self.settler(slot, now) } else { self.helper(slot, now) };
@@ -148,7 +150,7 @@ impl Machine {
         }
     }
 
-    /// The server to ask for an answer that was told provisionally by one that does not settle it.
+    /// The server to ask when another has neither confirmed nor corrected its provisional answer.
     fn settler(&mut self, slot: u32, now: LocalTime) -> Result<ServerId, LocalTime> {
         let to = self.up_from(next(self.pool.get(slot).asked, self.config.servers));
         self.peers[to.place()].takes_retry(now).map(|()| to)
@@ -184,13 +186,13 @@ impl Machine {
         if let Some(opens) = opens {
             return Err(opens);
         }
-        // Nobody speaks.
+        // No other server is responding.
         let to = self.up_from(next(asked, self.config.servers));
         self.budget.pay(now, if to == asked { HERE } else { ELSEWHERE })?;
         self.peers[to.place()].takes_retry(now).map(|()| to)
     }
 
-    /// Has a request sent again, to this server.
+    /// Queues a request to be sent again, to this server.
     pub(super) fn ask(&mut self, slot: u32, server: ServerId) {
         self.dequeue(slot);
         let flight = self.pool.get_mut(slot);
@@ -200,7 +202,7 @@ impl Machine {
         self.enqueue(slot, Queue::Out);
     }
 
-    /// How long to wait after a refusal: a random part longer than advised.
+    /// Adds random jitter to the advised wait after a refusal.
     pub(super) fn spread_out(&mut self, wait: Span) -> Span {
         Span::new(wait.get().saturating_add(self.random.u64(0..=wait.get() / 2)))
     }
@@ -213,7 +215,7 @@ impl Machine {
         self.enqueue(slot, Queue::Refused(u8::try_from(level).unwrap_or(0)));
     }
 
-    /// Asks again for what was refused and is due, as far as servers have room; who waited longest comes first.
+    /// Retries the refused requests that are due, as far as servers have room; the longest waits come first.
     pub(super) fn ask_refused(&mut self, now: LocalTime) {
         for level in (0..REFUSED).rev() {
             while let Some(slot) = self.refused[level].first().filter(|slot| self.pool.get(*slot).expires <= now) {
@@ -223,7 +225,7 @@ impl Machine {
         }
     }
 
-    /// When refused requests are due and have room, if nothing is heard until then.
+    /// When the next refused request is due and a server has room, unless a datagram changes that.
     pub(super) fn refused_due(&self) -> Option<LocalTime> {
         let due = self.refused.iter().filter_map(|list| Some(self.pool.get(list.first()?).expires)).min()?;
         Some(due.max(self.opens_at()))

@@ -1,4 +1,4 @@
-//! Sessions: opened at servers, each with a window of request numbers.
+//! The client's sessions, each with a window of request numbers.
 //!
 //! **Why a window by number.** The ledger forgets a request number once one `window` higher was ordered. So a number is
 //! used only when the one `window` below it is finished, whatever became of those between.
@@ -10,17 +10,17 @@ use std::collections::{HashMap, VecDeque};
 use super::flight::{NONE, place, slot};
 use crate::types::{LocalTime, OrderNo, RequestNo, ServerId, SessionId, WINDOW};
 
-/// How far a session is.
+/// The state of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     /// Not needed yet.
     Spare,
-    /// To be asked for.
+    /// Its OPEN is still to be sent.
     Wanted,
-    /// Asked for at this time.
+    /// Its OPEN was sent at this time.
     Opening(LocalTime),
     Open,
-    /// A server does not know it any more; it is opened anew once its last request is done.
+    /// A server has forgotten it; it is reopened once its last request has finished.
     Lost,
     /// It is over.
     Ended,
@@ -30,9 +30,9 @@ pub(super) enum State {
 pub(super) struct Session {
     pub(super) id: SessionId,
     pub(super) state: State,
-    /// What it was last asked for with.
+    /// The nonce of its latest OPEN.
     pub(super) nonce: u64,
-    /// The server its requests are first asked of.
+    /// The server that its requests go to first.
     pub(super) home: ServerId,
     /// The server it is to be opened at.
     pub(super) opens_at: ServerId,
@@ -51,12 +51,12 @@ pub(super) struct Sessions {
     found: Option<(SessionId, u32)>,
     /// Slots of requests in flight, by session and request number modulo [`WINDOW`].
     slots: Box<[u32]>,
-    /// Order numbers of finished requests, likewise; zero: none was told.
+    /// Order numbers of finished requests, indexed the same way; zero if the request got none.
     told: Box<[u64]>,
     ready: VecDeque<u32>,
     current: Option<u32>,
     open: usize,
-    /// Those that are not spare any more.
+    /// Number of sessions that are no longer spare.
     begun: u32,
 }
 
@@ -93,11 +93,11 @@ impl Sessions {
     pub(super) fn open(&self) -> usize {
         self.open
     }
-    /// How many were ever asked for, or are to be.
+    /// Number of sessions that are no longer spare.
     pub(super) fn begun(&self) -> usize {
         place(self.begun)
     }
-    /// A spare one, which is to be asked for now.
+    /// Takes a spare session and marks it to be opened.
     pub(super) fn begin(&mut self) -> Option<u32> {
         let session = Some(self.begun).filter(|session| self.all().contains(session))?;
         self.begun += 1;
@@ -161,14 +161,14 @@ impl Sessions {
         it.in_flight += 1;
     }
 
-    /// The turn is over: another session comes first in the next. Returns the one of this turn.
+    /// Ends the turn, so that the next turn starts with another session. Returns this turn's session.
     pub(super) fn rotate(&mut self) -> Option<u32> {
         let last = self.current.take()?;
         self.ready.push_back(last);
         Some(last)
     }
 
-    /// Notes that a request is finished, with the number it was told, if any.
+    /// Records that a request has finished, with its order number if it got one.
     #[inline]
     pub(super) fn arrive(&mut self, session: u32, request: RequestNo, order: OrderNo) {
         let at = Self::at(session, request.get());
@@ -201,7 +201,8 @@ impl Sessions {
         request.get() > 0 && request.get() < next && request.get() + wide(WINDOW) >= next
     }
 
-    /// Another answer to a finished request: the number it was told before, if it is remembered. Notes this one if none.
+    /// Handles a late answer to a finished request: returns its earlier order number, if still remembered. Stores this
+    /// number if it had none.
     pub(super) fn told(&mut self, session: u32, request: RequestNo, order: OrderNo) -> Option<OrderNo> {
         if !self.is_recent(session, request) {
             return None;
@@ -213,7 +214,7 @@ impl Sessions {
         Some(OrderNo::new(*told))
     }
 
-    /// A server has opened it.
+    /// Records that a server has opened the session.
     pub(super) fn opened(&mut self, session: u32, id: SessionId, window: u16) {
         self.by_id.insert(id, session);
         self.found = None;
@@ -231,7 +232,7 @@ impl Sessions {
         self.get(session).state == State::Open && self.get(session).in_flight == 0
     }
 
-    /// It is not known any more; true if it can be asked for anew at once.
+    /// Records that the servers have forgotten the session. Returns true if it can be reopened at once.
     pub(super) fn lost(&mut self, session: u32) -> bool {
         if self.get(session).state == State::Open {
             self.open -= 1;
@@ -259,7 +260,7 @@ impl Sessions {
         self.is_idle(session) && self.get(session).next > 1
     }
 
-    /// It is over: it cannot be used any more.
+    /// Ends the session; it cannot be used any more.
     pub(super) fn end(&mut self, session: u32) {
         self.open -= 1;
         self.get_mut(session).state = State::Ended;

@@ -1,47 +1,48 @@
-//! How large datagrams are, to and from each server: smaller once large ones are seen to vanish on the way.
+//! Chooses the datagram size to and from each server, and reduces it when large datagrams get lost.
 //!
-//! **Why by evidence, not by probes.** Requests and answers are acknowledged by each other, so a client sees what gets through
-//! without a word more. A copy of a request goes in a smaller datagram than the first, and its answer may come in one as
-//! small: so whatever vanished with its datagram gets through at the second try, at every server of version 1 too.
-//! **How.** For each way of a path: when [`MISSES`] attempts went unanswered, and nothing nearly as large as is in use got
-//! through meanwhile, the next smaller of [`STEPS`] is used. After some seconds the largest has another chance, later each time,
-//! and loses it after [`MISSES_AGAIN`]. A busy server may look so for a while: that costs some datagrams more.
-//! **Not here**: what is told of the size to the server ([`crate::wire::path`]).
+//! **Why by evidence, not by probes.** Requests and answers acknowledge each other, so a client sees what gets through
+//! without extra messages. A retry uses a smaller datagram than the first attempt, and so may its answer. A request
+//! lost for its datagram's size therefore gets through at the second try, also with servers of version 1.
+//! **How.** Each direction of a path drops to the next smaller of [`STEPS`] when [`MISSES`] attempts went unanswered
+//! and no datagram near the current size got through meanwhile. The largest size is tried again after some seconds, at
+//! growing intervals, and dropped again after [`MISSES_AGAIN`] misses. A busy server can trigger this too, which only
+//! costs some extra datagrams.
+//! **Not here**: how the server learns the size ([`crate::wire::path`]).
 use super::Machine;
 use crate::types::{LocalTime, ServerId, Span};
 use crate::wire::PAYLOAD_MIN;
 
-/// What is tried below the size configured: what every IPv6 path carries, and what every message fits.
+/// Sizes tried below the configured one: the size that every IPv6 path carries, and the size that every message fits.
 const STEPS: [usize; 2] = [1_232, PAYLOAD_MIN];
 /// Attempts without an answer after which the next smaller size is used.
 const MISSES: u32 = 16;
 /// The same when a smaller size had been used before.
 const MISSES_AGAIN: u32 = 4;
-/// What is shorter than the size in use by less than this speaks for that size.
+/// A datagram within this many bytes of the current size shows that the size works.
 const NEAR: usize = 64;
-/// The first time that a smaller size is used for, and the longest.
+/// Initial and maximum time for which a smaller size is used.
 const PAUSE: Span = Span::secs(4);
 const PAUSE_MAX: Span = Span::secs(60);
 
-/// One way of a path: to a server, or from it.
+/// One direction of a path: to a server, or from it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Way {
-    /// How many of the steps down.
+    /// Number of steps below the configured size.
     level: usize,
     misses: u32,
-    /// When the largest size has another chance, and how long that took.
+    /// When the largest size is tried again, and the length of that wait.
     again: LocalTime,
     pause: Span,
 }
 
 impl Way {
-    /// The longest datagram, of those up to `full`; of what is sent again, a step smaller.
+    /// The current size limit, at most `full`; one step smaller for retries.
     pub(super) fn limit(&self, full: usize, is_again: bool) -> usize {
         let down = self.level + usize::from(is_again);
         down.checked_sub(1).map_or(full, |at| full.min(STEPS[at.min(STEPS.len() - 1)]))
     }
 
-    /// One so long came through, where `full` is configured.
+    /// Records that a datagram of `bytes` got through; `full` is the configured size.
     pub(super) fn came(&mut self, bytes: usize, full: usize) {
         if bytes + NEAR > self.limit(full, false) {
             self.misses = 0;
@@ -51,7 +52,7 @@ impl Way {
         }
     }
 
-    /// An attempt went unanswered whose datagram may have been so long.
+    /// Records an unanswered attempt whose datagram may have been `bytes` long.
     pub(super) fn missed(&mut self, bytes: usize, now: LocalTime) {
         self.look(now);
         if STEPS.get(self.level).is_none_or(|next| bytes <= *next) {
@@ -77,7 +78,7 @@ impl Way {
     }
 }
 
-/// Both ways of a path.
+/// Both directions of a path.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sizes {
     pub(super) there: Way,
@@ -85,8 +86,8 @@ pub(super) struct Sizes {
 }
 
 impl Machine {
-    /// Whether the next datagram for a server is to pass the network's stack by itself: where long ones vanish, so do many that
-    /// pass it as one.
+    /// Whether to send the next datagram to this server without coalescing. A path that loses long datagrams also loses
+    /// coalesced ones.
     #[must_use]
     pub fn sends_alone(&self, server: ServerId) -> bool {
         let Sizes { there, back } = &self.sizes[server.place()];
@@ -94,7 +95,7 @@ impl Machine {
         there.level + back.level > 0 || is_again()
     }
 
-    /// A request was answered: if it was sent once, so long a datagram arrives.
+    /// Records an answer. If the request was sent only once, datagrams of its length get through.
     pub(super) fn got_through(&mut self, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
         if flight.attempts == 1 && flight.asked == server {
@@ -102,7 +103,7 @@ impl Machine {
         }
     }
 
-    /// A request goes again, for its server lives and did not answer it: either way may have lost it for its length.
+    /// Records a retry because a live server did not answer: the datagram may have been too long in either direction.
     pub(super) fn may_be_too_long(&mut self, slot: u32, now: LocalTime) {
         let flight = self.pool.get(slot);
         let at = flight.asked.place();

@@ -14,7 +14,7 @@ use crate::wire::answer::AnswerView;
 use crate::wire::auth::PrincipalKey;
 use crate::wire::{DropReason, PAYLOAD_DEFAULT, Participants};
 
-/// Which server a session's requests are first asked of.
+/// Which server a session's requests go to first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
     /// This one.
@@ -23,50 +23,51 @@ pub enum Choice {
     Spread,
 }
 
-/// What a [`super::Machine`] is made for.
+/// The settings of a [`super::Machine`].
 #[derive(Clone, Debug)]
 pub struct Config {
     /// How many servers there are, 1..[`crate::types::SERVERS_MAX`].
     pub servers: usize,
-    /// Whom to ask first.
+    /// Which server to ask first.
     pub choice: Choice,
     /// The principal's name.
     pub name: String,
     /// The principal's key.
     pub key: PrincipalKey,
-    /// Sessions at most; each has up to [`WINDOW`] requests in flight.
+    /// Maximum number of sessions; each has up to [`WINDOW`] requests in flight.
     pub sessions: usize,
-    /// Of them, those opened at the start; each further one is opened when requests need it.
+    /// Number of sessions opened at the start; more are opened when requests need them.
     pub sessions_at_once: usize,
-    /// Requests in flight in all.
+    /// Maximum number of requests in flight, over all sessions.
     pub in_flight_max: usize,
     /// Participants of a request, at most [`PARTICIPANTS_MAX`].
     pub participants_max: usize,
-    /// Longest datagram to send, in bytes of UDP payload; the servers may tell a shorter one.
+    /// Longest datagram to send, in bytes of UDP payload; the servers may lower it.
     pub payload_max: usize,
-    /// Requests in one datagram at most; what fits, if larger.
+    /// Maximum number of requests in one datagram; its size limits them too.
     pub requests_per_datagram: usize,
     /// Pause before the first retry while no answer of a server was measured; doubled for each later one.
     pub retry_after: Span,
-    /// Least time an attempt is waited for, however quick a server's answers are.
+    /// Minimum timeout of an attempt, however fast the server is.
     pub notice_min: Span,
-    /// Longest time a first attempt is waited for, however slow.
+    /// Maximum timeout of a first attempt, however slow the server is.
     pub notice_max: Span,
-    /// Keep asking after a refusal that time may mend (`overloaded`, `no_quorum`, `not_member`), until the timeout.
+    /// Keep retrying after a temporary refusal (`overloaded`, `no_quorum`, `not_member`), until the timeout.
     pub insist: bool,
-    /// How long a server is waited for to confirm or correct a provisional answer before another is asked.
+    /// How long to wait for a server to confirm or correct a provisional answer before asking another.
     pub confirm_wait: Span,
-    /// After it a request is [`End::Unanswered`].
+    /// Time after which a request ends as [`End::Unanswered`].
     pub timeout: Span,
-    /// The instance to be found; [`Instance::NONE`]: whichever it is.
+    /// The expected instance; [`Instance::NONE`] accepts any.
     pub instance: Instance,
-    /// For nonces; two clients with the same principal should differ in it.
+    /// Seed for nonces; two clients with the same principal should use different seeds.
     pub seed: u64,
 }
 
 impl Config {
-    /// One session with its window, in flight at whichever of `servers` servers; 50 ms to the first retry while nothing is
-    /// known, then 5 ms to 250 ms; 5 s in all; a refusal is told at once.
+    /// The defaults: one session with one window of requests, sent to any of `servers` servers. The first retry comes
+    /// after 50 ms until a response time is measured, then after 5 ms to 250 ms. Requests time out after 5 s. Refusals
+    /// are reported at once.
     #[must_use]
     pub const fn new(servers: usize, name: String, key: PrincipalKey, seed: u64) -> Self {
         Self {
@@ -92,42 +93,42 @@ impl Config {
     }
 }
 
-/// What is to be ordered.
+/// A request to order a transaction.
 #[derive(Clone, Copy, Debug)]
 pub struct Ask<'a> {
     /// The transaction.
     pub tx: TxId,
-    /// Who takes part.
+    /// Its participants.
     pub participants: &'a [NodeId],
-    /// How much history to tell each of them.
+    /// The history depth for each participant.
     pub depth: u8,
-    /// The caller's mark; comes back with the end.
+    /// The caller's mark, returned when the request ends.
     pub user: u64,
 }
 
-/// Why a request was not taken. Nothing was sent; each says what a Tx host does about it.
+/// Why a request was not accepted. Nothing was sent. Each variant says what a Tx host should do.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum SubmitError {
-    /// As many requests are in flight, or ended and not taken, as may be, or the servers take no more now: backpressure. Take
-    /// what ended, and try again when one ended, or at the time that [`crate::client::tx_host::Client::held_back`] tells;
-    /// meanwhile have fewer transactions begin.
+    /// Backpressure: too many requests are in flight or finished but not collected, or the servers accept no more now.
+    /// Collect the finished ones. Try again when a request has ended, or at the time that
+    /// [`crate::client::tx_host::Client::held_back`] returns. Meanwhile start fewer transactions.
     Full,
     /// No session is open yet, or none is any more: try again after the next turn. If it goes on for seconds, no server
     /// can be reached that is a member of the cluster.
     NoSession,
-    /// The cluster began a new order, and nobody has said that this is known: see
-    /// [`crate::client::tx_host::Client::accept_instance`]. Nothing is taken before.
+    /// The cluster began a new order. The client accepts no requests until the program calls
+    /// [`crate::client::tx_host::Client::accept_instance`].
     InstanceChanged(Instance),
     /// More participants than this client was made for, or none: a defect of the Tx host.
     Participants {
-        /// How many there were.
+        /// The number given.
         got: usize,
-        /// How many there may be.
+        /// The maximum.
         most: usize,
     },
-    /// A deeper history than there is: a defect of the Tx host.
+    /// The history depth exceeds the maximum: a defect of the Tx host.
     Depth {
-        /// What was asked for.
+        /// The requested depth.
         got: u8,
     },
 }
@@ -151,17 +152,17 @@ impl Error for SubmitError {}
 
 debug_as_text!(SubmitError);
 
-/// A request in flight, to give it up.
+/// Identifies a request in flight, so that the caller can abandon it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handle {
     pub(super) slot: u32,
     pub(super) generation: u32,
 }
 
-/// A place that was told before it was certain.
+/// The status of a provisional answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Early {
-    /// When it was told.
+    /// When it was reported.
     pub told: LocalTime,
     /// What is known of it now.
     pub proof: Proof,
@@ -170,30 +171,30 @@ pub struct Early {
 /// What a provisional answer turned out to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proof {
-    /// Nothing is known yet; or ever, if the request ended so: then asking for the transaction again tells it.
+    /// Not known yet. If the request ended in this state, ask for the transaction again to find out.
     Open,
-    /// Right: the end tells the same place.
+    /// It was right: the final result has the same place.
     Confirmed,
-    /// Wrong: the end tells what is true.
+    /// It was wrong: the final result replaces it.
     Corrected,
 }
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug)]
 pub enum End<'a> {
-    /// It has its place; the view is whole, and certain but in [`Event::Provisional`].
+    /// The transaction has its place. The view is complete, and certain except in [`Event::Provisional`].
     Ordered(AnswerView<'a>),
-    /// Nobody said anything final in time: it may have a place, and asking for the transaction again tells it. Or its place
-    /// is forgotten: then [`Completion::said`] is [`Refusal::WindowExceeded`].
+    /// No final reply came in time. The transaction may have a place; ask for it again to find out. Also used when its
+    /// place is no longer retained: then [`Completion::said`] is [`Refusal::WindowExceeded`].
     Unanswered,
     /// It has no place, and no attempt at it can get one any more.
     Refused(Verdict),
-    /// The cluster's memory was lost and numbers begin anew; what place it had in the old order, if any, is void.
+    /// The cluster lost its memory and the numbering restarts. Any place in the old order is void.
     InstanceChanged(Instance),
 }
 
 impl End<'_> {
-    /// The word for it in a trace.
+    /// The outcome to write into a trace.
     #[must_use]
     pub const fn outcome(&self) -> Outcome {
         match self {
@@ -208,9 +209,9 @@ impl End<'_> {
 /// A refusal, with what the server advised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// Why.
+    /// The reason.
     pub refusal: Refusal,
-    /// When to come again; zero: no advice.
+    /// How long to wait before a retry; zero if the server gave no advice.
     pub retry_after: Span,
     /// For [`Refusal::Malformed`] the code of a [`crate::wire::client::Fault`].
     pub detail: u8,
@@ -225,34 +226,34 @@ pub struct Completion<'a> {
     pub user: u64,
     /// Its session.
     pub session: SessionId,
-    /// Its number there.
+    /// Its number in the session.
     pub request: RequestNo,
     /// The transaction.
     pub tx: TxId,
     /// The history depth asked for.
     pub depth: u8,
-    /// Who takes part.
+    /// Its participants.
     pub participants: Participants<'a>,
     /// The server first asked.
     pub server: ServerId,
     /// The instance known when it ended.
     pub instance: Instance,
-    /// When it was taken.
+    /// When it was submitted.
     pub submitted: LocalTime,
     /// When it was first sent; [`LocalTime::NEVER`] if it was not.
     pub sent: LocalTime,
     /// How often it was sent.
     pub attempts: u32,
-    /// What it was last refused with, if it was; the end tells whether that was all there was to it.
+    /// Its latest refusal, if any; `end` says whether that was the final result.
     pub said: Option<Refusal>,
-    /// What it was told before that was certain.
+    /// The status of its provisional answer, if it got one.
     pub early: Option<Early>,
     /// How it ended.
     pub end: End<'a>,
 }
 
 impl Completion<'_> {
-    /// Writes it into a trace line, as ended at `done`, or told provisionally then.
+    /// Fills a trace line; `done` is when the request ended or was answered provisionally.
     ///
     /// # Panics
     /// Never: a history is at most [`HISTORY_MAX`] deep.
@@ -284,19 +285,19 @@ impl Completion<'_> {
     }
 }
 
-/// What a [`super::Machine`] has to tell.
+/// An event that a [`super::Machine`] reports.
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
     /// A request ended.
     Done(Completion<'a>),
-    /// A request is told its place before that is certain, once at most. It stays in flight, and ends as any other: with its
-    /// certain place, whether that is the same or not.
+    /// A request got a provisional place; reported at most once. The request stays in flight and ends like any other,
+    /// with its certain place, which may differ.
     Provisional(Completion<'a>),
-    /// Another instance than before: every request in flight has ended, numbers begin anew.
+    /// The instance changed: every request in flight has ended, and the numbering restarts.
     InstanceChanged {
-        /// The one that is gone.
+        /// The old instance.
         from: Instance,
-        /// The one in force.
+        /// The new instance.
         to: Instance,
     },
     /// A server speaks another version of the wire.
@@ -312,16 +313,16 @@ pub struct PeerView {
     pub silent: bool,
     /// Its usual round trip, if it was measured.
     pub round_trip: Option<Span>,
-    /// How long a first attempt at it is waited for.
+    /// The timeout of a first attempt at this server.
     pub notice: Span,
 }
 
-/// What was done, and what went wrong.
+/// Counts of the client's traffic and failures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Datagrams that came in.
     pub received: u64,
-    /// Of them, dropped, by [`DropReason::index`].
+    /// Received datagrams that were dropped, by [`DropReason::index`].
     pub dropped: [u64; DropReason::COUNT],
     /// Datagrams to be sent.
     pub sent: u64,
@@ -329,18 +330,18 @@ pub struct Counters {
     pub retries: u64,
     /// Answers to requests that had ended, or that nobody asked.
     pub late: u64,
-    /// How often a server was found silent: nothing heard of it since it was asked, for as long as is waited.
+    /// How often a server was found silent: it sent nothing between a request and its timeout.
     pub noticed: u64,
-    /// How long that took the last time.
+    /// How long it took to notice the latest silence.
     pub notice_last: Span,
-    /// How long it took at most.
+    /// The longest time it took to notice a silence.
     pub notice_longest: Span,
     /// Requests moved to another session, as servers did not know theirs any more.
     pub moved: u64,
-    /// Requests that were told a place before it was certain.
+    /// Requests that got a provisional place.
     pub provisional: u64,
-    /// Of them, those that have another place, or none.
+    /// Requests whose provisional place turned out wrong.
     pub corrected: u64,
-    /// Requests that were told two different places as certain: never, unless the cluster is broken.
+    /// Requests that got two different certain places; zero unless the cluster is broken.
     pub duplicates: u64,
 }

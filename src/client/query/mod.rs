@@ -44,10 +44,11 @@
 //! # }
 //! ```
 //!
-//! **Freshness.** A server tells what it has delivered: at least all that it has answered, and what others answered a
-//! moment later. Another server may be ahead or behind, never in contradiction.
-//! **Why no session.** Reading changes nothing, so there is nothing to remember; it is asked again as often as needed.
-//! **Invariants**: a page is of one server at one moment; a follower hands on every record once, in order, or says why not.
+//! **Freshness.** A server returns what it has delivered. That includes everything it has answered itself, and, a
+//! moment later, what other servers have answered. Servers may be ahead of each other, but never contradict each other.
+//! **Why no session.** Reading changes nothing, so a query can be repeated as often as needed.
+//! **Invariants**: a page comes from one server at one moment; a follower returns every record once and in order, or
+//! fails.
 //! **Limits**: one page, or [`pages::CREDIT_MAX`] records on their way.
 //! **Not here**: gaps of a participant (`gate`), ordering (`tx_host`).
 
@@ -76,27 +77,28 @@ use pages::{Following, Joiner, Took};
 
 /// How long one server is given to answer before another is asked.
 const PATIENCE: Span = Span::millis(250);
-/// How long a server that is followed may say nothing, though asked every quarter of a second.
+/// How long a followed server may stay silent, although it is asked every quarter of a second.
 const SILENCE: Span = Span::secs(1);
-/// The longest wait for a datagram of a follower, and what counts of a longer time between two looks.
+/// A follower's receive timeout, and the most that the time between two polls counts as silence.
 const LOOK: Span = Span::millis(50);
 const LOOK_MAX: Span = Span::millis(100);
 
-/// How long pages may be, one after the other while none comes: on some paths long datagrams vanish. 0: as long as servers like.
+/// Size limits for pages, tried in turn while no reply comes, because some paths drop long datagrams. 0 leaves the size
+/// to the server.
 const ROOMS: [u16; 3] = [0, 1_232, 592];
 const _: () = assert!(ROOMS[2] as usize == PAYLOAD_MIN);
 
-/// Why there is no answer; each says what to do.
+/// Why a query failed; each variant says what to do.
 pub enum QueryError {
     /// No server answered in time. Check addresses, servers and key; ask again later.
     Unreachable,
-    /// The servers reached are not members of the cluster, so that they cannot tell. Ask another, or later.
+    /// The servers reached are not members of the cluster, so they cannot answer. Ask another, or later.
     NotMember(ServerId),
     /// The server has too many readers. Ask another, or later.
     Overloaded(ServerId),
-    /// What was to come next is past retention: begin again at `from`. What lies before it can not be had any more.
+    /// The next record is past retention. Start again at `from`; earlier records are no longer available.
     Gone {
-        /// The oldest number that can be had.
+        /// The oldest available number.
         from: u64,
     },
     /// The cluster lost its memory and began a new order: everything read before is void.
@@ -110,7 +112,7 @@ pub enum QueryError {
     },
     /// With [`Refusal::Malformed`]: this principal may not read that; see the servers' `read.allowed`. Otherwise a defect.
     Refused(ServerId, Refusal),
-    /// No principal can have this name.
+    /// The principal's name is invalid.
     Name(NameError),
     /// The socket failed.
     Io(io::Error),
@@ -168,7 +170,7 @@ pub struct Reader {
     cluster: Cluster,
     principal: Principal,
     socket: UdpSocket,
-    /// Whom it asks, and whether it may ask others.
+    /// The server being asked, and whether the reader must stay with it.
     server: usize,
     is_fixed: bool,
     timeout: Span,
@@ -176,12 +178,12 @@ pub struct Reader {
     /// Random, and echoed by the servers, so that a recorded answer to another reader is not believed.
     session: SessionId,
     id: u32,
-    /// Which of [`ROOMS`] it tells the servers.
+    /// Index in [`ROOMS`] of the size limit sent to the servers.
     room: usize,
     buffer: Vec<u8>,
 }
 
-/// What one datagram of the server that is asked said.
+/// What one datagram from the current server contained.
 enum Heard {
     Nothing,
     Refused(Refused),
@@ -192,7 +194,7 @@ impl Reader {
     /// A reader that asks `server`, or any that answers; it gives up after `timeout` without an answer.
     ///
     /// # Errors
-    /// If there is no socket, no server, or no principal of this name.
+    /// If no socket can be created, the server does not exist, or the principal's name is invalid.
     pub fn new(cluster: Cluster, server: Option<ServerId>, timeout: Span) -> Result<Self, QueryError> {
         let place = server.map_or(0, ServerId::place);
         let address = *cluster.servers.get(place).ok_or(QueryError::Unreachable)?;
@@ -215,7 +217,7 @@ impl Reader {
         })
     }
 
-    /// In which life of the order the numbers read are; none before the first answer.
+    /// The instance that the numbers read belong to; none before the first answer.
     #[must_use]
     pub const fn instance(&self) -> Instance {
         self.instance
@@ -231,10 +233,10 @@ impl Reader {
         Ok(records.pop())
     }
 
-    /// One page: appends its records, `limit` at most, whole and in order, and returns where it stands.
+    /// Reads one page: appends at most `limit` records, whole and in order, and returns the page's position.
     ///
     /// # Errors
-    /// [`QueryError`]; nothing is appended then. Retention is no error here, but told by the page.
+    /// [`QueryError`]; nothing is appended then. Records past retention are no error here: the page reports them.
     pub fn page(&mut self, lookup: Lookup, limit: u16, records: &mut Vec<Record>) -> Result<Page, QueryError> {
         let had = records.len();
         let (mut last, mut waited) = (QueryError::Unreachable, Span::default());
@@ -246,7 +248,7 @@ impl Reader {
                 Ok(Some(page)) => return Ok(page),
                 Ok(None) => {}
                 Err(error @ (QueryError::NotMember(_) | QueryError::Overloaded(_))) => {
-                    // Another may know better; this one is asked again in a moment.
+                    // Another server may be able to answer; this one is asked again in a moment.
                     last = error;
                     std::thread::park_timeout(Duration::from_millis(5));
                 }
@@ -255,7 +257,7 @@ impl Reader {
                     return Err(error);
                 }
             }
-            // A time in which this process was stopped is not silence of theirs.
+            // Time during which this process was stopped does not count as the servers' silence.
             waited = sum(waited, clock::monotonic().since(begun).min(PATIENCE));
             self.turn_to_next();
             self.room = (self.room + 1) % ROOMS.len();
@@ -264,7 +266,7 @@ impl Reader {
         Err(last)
     }
 
-    /// Follows the order from a number on, or from the oldest that can be had.
+    /// Follows the order from a given number, or from the oldest retained one.
     ///
     /// # Errors
     /// If the socket fails.
@@ -277,7 +279,7 @@ impl Reader {
         Ok(Follower { reader: self, following, looked: now, silent, waited, last: QueryError::Unreachable })
     }
 
-    /// Asks one server once; `None` if it does not answer in time, or not whole.
+    /// Asks one server once; `None` if its reply is late or incomplete.
     fn attempt(
         &mut self,
         lookup: Lookup,
@@ -298,7 +300,8 @@ impl Reader {
                     broken |= joiner.join(view, records).is_err();
                     let page = view.page();
                     let whole = *first.get_or_insert(page);
-                    // Of a record that was cut, the first page says where it begins, the last where it goes on.
+                    // If a record is split across pages, take the start from the first page and the continuation from
+                    // the last.
                     done =
                         (!joiner.is_cut()).then_some(Page { from: whole.from, gone_below: whole.gone_below, ..page });
                 }
@@ -306,7 +309,7 @@ impl Reader {
             match (heard, done) {
                 (Heard::Refused(refused), _) => return Err(self.refusal(&refused)),
                 (_, Some(page)) if !broken => return Ok(Some(page)),
-                // What came in time is read, also if this process came late to it.
+                // Read all datagrams that have arrived, even if this process is late.
                 (Heard::Nothing, _) if now >= until => return Ok(None),
                 _ if broken => return Ok(None),
                 _ => {}
@@ -345,9 +348,9 @@ impl Reader {
         let len = seal_client_proving(&mut datagram, &envelope, ROOMS[self.room], len, &self.cluster.key);
         match self.socket.send_to(&datagram[..len], self.address()) {
             Ok(_) => Ok(()),
-            // A server whose name has no address is as good as one that is silent.
+            // Treat a server whose name did not resolve as silent.
             Err(_) if self.address().port() == 0 => Ok(()),
-            // An earlier datagram found nobody there: that shows in silence.
+            // An earlier datagram hit a closed port; treat the server as silent.
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -411,7 +414,7 @@ const fn sum(one: Span, other: Span) -> Span {
     Span::new(one.get() + other.get())
 }
 
-/// No datagram, for reasons that pass.
+/// Whether a receive error is temporary.
 const fn is_lull(kind: ErrorKind) -> bool {
     use ErrorKind::{ConnectionRefused, Interrupted, TimedOut, WouldBlock};
     matches!(kind, ConnectionRefused | Interrupted | TimedOut | WouldBlock)
@@ -422,13 +425,13 @@ const fn is_lull(kind: ErrorKind) -> bool {
 pub struct Follower<'a> {
     reader: &'a mut Reader,
     following: Following,
-    /// When it last looked.
+    /// When it last polled.
     looked: LocalTime,
-    /// How long the server followed, and how long any server, has told nothing. A time in which this process did not look,
-    /// because it was stopped or busy, is not silence of theirs.
+    /// How long the followed server, and how long all servers, have sent no page. Time during which this process was
+    /// stopped or busy does not count.
     silent: Span,
     waited: Span,
-    /// Why the last one did not.
+    /// Why the last server sent none.
     last: QueryError,
 }
 
@@ -439,10 +442,10 @@ impl Follower<'_> {
         OrderNo::new(self.following.next())
     }
 
-    /// Waits for a moment for what comes next, and appends it: nothing, if nothing new was ordered meanwhile.
+    /// Waits briefly for the next records and appends them; appends none if nothing new was ordered.
     ///
     /// # Errors
-    /// [`QueryError`]: [`QueryError::Gone`] if retention overtook this follower; it is at its end then.
+    /// [`QueryError`]: [`QueryError::Gone`] if the next record is past retention; the follower cannot continue then.
     pub fn poll(&mut self, records: &mut Vec<Record>) -> Result<(), QueryError> {
         let Self { reader, following, .. } = self;
         if let Some(follow) = following.ask(clock::monotonic()) {
@@ -484,7 +487,7 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Goes on at another server, if it may, from where it is.
+    /// Continues from the current position at another server, unless the server is fixed.
     fn turn_to_next(&mut self) {
         self.silent = Span::default();
         if !self.reader.is_fixed {

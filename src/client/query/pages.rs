@@ -1,6 +1,6 @@
-//! Pages put together: what a reading still lacks, and what a follower asks for next. No socket, no clock.
+//! Joins pages into records, and decides what a follower requests next. Uses no socket and no clock.
 //!
-//! **Why apart.** What is lost, late, twice or cut is told apart here, where tests can say what comes in which order.
+//! **Why apart.** Lost, late, duplicate and split pages are handled here, where tests can control their order.
 //! **Invariants**: a record is handed on whole, once, in the order of its numbers.
 //! **Limits**: one record under construction; [`CREDIT_MAX`] records on their way.
 //! **Not here**: sending and waiting ([`super::Reader`]).
@@ -8,10 +8,10 @@
 use crate::types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span, Timestamp, TxId};
 use crate::wire::records::{Follow, RecordsView};
 
-/// Most records on their way to a follower: what a socket's usual buffer holds.
+/// Maximum number of records in transit to a follower: as many as a usual socket buffer holds.
 pub const CREDIT_MAX: u32 = 2_048;
 const CREDIT_MIN: u32 = 64;
-/// How often a follower says that it is there.
+/// Interval between a follower's keep-alives.
 const REPEAT: Span = Span::millis(250);
 
 /// A transaction's place in the order.
@@ -19,7 +19,7 @@ const REPEAT: Span = Span::millis(250);
 pub struct Record {
     /// The position in the one order.
     pub order: OrderNo,
-    /// When, in cluster time.
+    /// Its time stamp, in cluster time.
     pub ts: Timestamp,
     /// The transaction.
     pub tx: TxId,
@@ -28,18 +28,18 @@ pub struct Record {
 }
 
 impl Record {
-    /// The position in a participant's sequence, if it is one.
+    /// The position in the sequence of `id`, if `id` is one of the participants.
     #[must_use]
     pub fn seq(&self, id: NodeId) -> Option<ParticipantSeq> {
         self.parts.iter().find(|part| part.0 == id).map(|part| part.1)
     }
 }
 
-/// A page does not go on where the one before ended.
+/// A page does not continue where the previous one ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Broken;
 
-/// Joins the records of pages, of which one may be cut.
+/// Collects records from pages, and joins a record that is split across them.
 #[derive(Debug, Default)]
 pub(super) struct Joiner {
     cut: Option<Record>,
@@ -70,31 +70,31 @@ impl Joiner {
     }
 }
 
-/// What became of a page that came to a follower.
+/// How a follower handled a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Took {
-    /// It goes on where the one before ended.
+    /// It continues where the previous page ended.
     Next,
-    /// Of an earlier subscription, or here already.
+    /// It belongs to an earlier subscription, or is a duplicate.
     Old,
-    /// Something before it was lost: to be asked for again.
+    /// An earlier page was lost and must be requested again.
     Gap,
-    /// What was to come next is past retention; it goes on from this number.
+    /// The next record is past retention; records are available from this number.
     Gone(u64),
 }
 
-/// One who follows the order: what it has, and what it has asked for.
+/// A follower's state: what it has received, and what it has requested.
 #[derive(Debug)]
 pub(super) struct Following {
     id: u32,
     next: u64,
-    /// It has nothing yet, and begins wherever retention does.
+    /// It has received nothing yet, and starts at the oldest retained record.
     is_anywhere: bool,
     joiner: Joiner,
     credit: u32,
-    /// Where the credit in force began.
+    /// The number from which the current credit counts.
     asked_from: u64,
-    /// When it last asked; `None`: it must, at once.
+    /// When it last sent a request; `None` if one is due at once.
     asked_at: Option<LocalTime>,
 }
 
@@ -111,7 +111,7 @@ impl Following {
         self.next
     }
 
-    /// Begins anew from what it has, under another id: what is on its way is of no use.
+    /// Restarts from the current position under a new id, so that pages in transit are ignored.
     pub(super) fn restart(&mut self) {
         self.id = self.id.wrapping_add(1);
         self.joiner = Joiner::default();
@@ -142,14 +142,14 @@ impl Following {
         Took::Next
     }
 
-    /// Fewer at a time: the socket's buffer may be too small for so many.
+    /// Handles a lost page. Halves the credit, because the socket's buffer may be too small.
     fn lost(&mut self) -> Took {
         self.credit = (self.credit / 2).max(CREDIT_MIN);
         self.restart();
         Took::Gap
     }
 
-    /// What to ask for now, if anything: half the credit is used, or it is time to say that one is there.
+    /// The request to send now, if half the credit is used or a keep-alive is due.
     pub(super) fn ask(&mut self, now: LocalTime) -> Option<Follow> {
         let used = self.next - self.asked_from.min(self.next);
         let is_half = used >= u64::from(self.credit / 2);
@@ -166,7 +166,7 @@ impl Following {
         Some(Follow { id: self.id, credit: self.credit, from: OrderNo::new(self.next) })
     }
 
-    /// What tells the server that it ends.
+    /// The message that ends the subscription.
     pub(super) const fn end(&self) -> Follow {
         Follow { id: self.id, credit: 0, from: OrderNo::new(self.next) }
     }
@@ -257,7 +257,7 @@ mod tests {
     fn retention_that_overtook_is_told() {
         let mut following = Following::new(7, Some(1));
         assert_eq!(take(&mut following, &page(7, 90, 3, true)), (Took::Gone(90), vec![]));
-        // Whoever begins with the oldest is not behind, but only then.
+        // Only a follower that starts at the oldest record may skip what is past retention.
         let mut following = Following::new(7, None);
         assert_eq!(take(&mut following, &page(7, 90, 3, true)), (Took::Next, vec![90, 91, 92]));
         assert_eq!(take(&mut following, &page(7, 99, 3, true)), (Took::Gone(99), vec![]));

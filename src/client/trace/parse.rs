@@ -3,7 +3,8 @@
 //! **Why two parsers.** A trace has millions of lines, nearly all exactly as [`Line::write_to`] writes them: these are read digit by
 //! digit into memory that is used again. Any other line goes through a JSON parser: fields in another order, spaces, objects over
 //! several lines, as `jq` prints them, numbers with an exponent.
-//! **Limits.** A line of more than [`LINE_MAX`] bytes is none. **Invariants.** Both parsers agree on every line that both take.
+//! **Limits.** A line of more than [`LINE_MAX`] bytes is rejected. **Invariants.** Both parsers agree on every line
+//! that both accept.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -39,13 +40,13 @@ pub enum Reason {
     /// An unknown status.
     #[error("status {0:?} is none of: ordered, unanswered, the refusals")]
     Status(String),
-    /// More history than there can be.
+    /// A history is too long.
     #[error("a history of {0} entries is longer than any that can be asked for")]
     History(usize),
     /// An ordered line lacks its answer.
     #[error("status is ordered, but order, ts or parts is missing")]
     Incomplete,
-    /// Not one JSON object after the other.
+    /// The text is not a sequence of JSON objects.
     #[error("{0}")]
     Text(&'static str),
 }
@@ -74,7 +75,7 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// The same of a text that begins so many lines further on.
+    /// Adds `lines` to the error's line number.
     pub(in crate::client) fn further_on(mut self, lines: u64) -> Self {
         if let Self::Line { line, .. } = &mut self {
             *line += lines;
@@ -89,7 +90,7 @@ pub struct Reader<'a> {
     input: BufReader<Box<dyn Read + 'a>>,
     text: Vec<u8>,
     line: Line,
-    /// Bytes before the line read last, and up to its end.
+    /// Start and end offset of the line read last.
     place: (u64, u64),
     /// Lines of text read.
     number: u64,
@@ -106,7 +107,7 @@ impl std::fmt::Debug for Reader<'_> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads from `input`; `path` is what to call it.
+    /// Reads from `input`; `path` names it in errors.
     #[must_use]
     pub fn new(path: &Path, input: impl Read + 'a) -> Self {
         Self {
@@ -130,7 +131,7 @@ impl<'a> Reader<'a> {
         self
     }
 
-    /// Passes over histories where that is quicker than to read them: then they are missing.
+    /// Skips histories where that is faster than parsing them; such lines then have none.
     #[must_use]
     pub const fn without_histories(mut self) -> Self {
         self.with_histories = false;
@@ -161,7 +162,7 @@ impl<'a> Reader<'a> {
         &self.line
     }
 
-    /// Hands out the line read last, for one whose memory is used again.
+    /// Swaps the line read last with `line`, whose memory is then reused.
     pub(in crate::client) const fn swap(&mut self, line: &mut Line) {
         std::mem::swap(&mut self.line, line);
     }
@@ -171,7 +172,7 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`ReadError`].
     pub fn advance(&mut self) -> Result<bool, ReadError> {
-        // Nearly every line lies in the buffer whole: it is read where it is.
+        // Nearly every line is complete in the buffer, and is parsed in place.
         if let Some(bytes) = self.line.read_whole_line(self.input.buffer(), self.with_histories) {
             self.input.consume(bytes);
             self.place = (self.place.1, self.place.1 + bytes as u64);
@@ -224,7 +225,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Adds the other lines of an object over several, as `jq` prints it without -c: up to the brace that closes its first.
+    /// Appends the remaining lines of a multi-line object, as `jq` prints it without -c, up to its closing brace.
     fn rest_of_object(&mut self) -> Result<(), ReadError> {
         let (mut open, mut from) = (0_usize, 0);
         loop {
@@ -257,7 +258,7 @@ fn trimmed(text: &[u8]) -> &[u8] {
     text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text).trim_ascii()
 }
 
-/// Without what an array has around its elements, if each is on a line of its own.
+/// Strips an array's brackets and comma from an element that is on a line of its own.
 fn element(text: &[u8]) -> &[u8] {
     let text = text.strip_prefix(b"[").map_or(text, <[u8]>::trim_ascii_start);
     let last = text.strip_suffix(b"]").map(<[u8]>::trim_ascii_end).filter(|last| last.ends_with(b"}"));
@@ -321,15 +322,16 @@ impl Line {
         Ok(line)
     }
 
-    /// Reads the line that `text` begins with, if it is there whole and plain; returns its length with its end.
+    /// Parses the first line of `text`, if it is complete and in the exact format. Returns its length, line ending
+    /// included.
     fn read_whole_line(&mut self, text: &[u8], with_histories: bool) -> Option<usize> {
         let rest = self.read_plain(text, with_histories)?;
         let after = rest.strip_prefix(b"\n").or_else(|| rest.strip_prefix(b"\r\n"))?;
         Some(text.len() - after.len())
     }
 
-    /// Reads a line that is exactly as [`Line::write_to`] writes it, and returns what follows it; `None`: it is not, and what is in
-    /// `self` means nothing. Of histories that are passed over, only the form is looked at.
+    /// Parses a line in the exact format of [`Line::write_to`], and returns the text after it. Returns `None` for any
+    /// other line, and leaves `self` unspecified. Skipped histories are checked only for their form.
     fn read_plain<'t>(&mut self, text: &'t [u8], with_histories: bool) -> Option<&'t [u8]> {
         let mut at = Cursor(text);
         self.parts.clear();
@@ -407,7 +409,7 @@ impl Line {
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
-    /// Passes over these bytes; `None`, and nothing is passed over, if others come.
+    /// Skips these bytes; returns `None` and skips nothing if the text does not begin with them.
     #[inline]
     fn after(&mut self, bytes: &[u8]) -> Option<&mut Self> {
         self.0 = self.0.strip_prefix(bytes)?;
@@ -416,7 +418,7 @@ impl<'a> Cursor<'a> {
 
     #[inline]
     fn number(&mut self) -> Option<u64> {
-        /// So many digits always fit.
+        /// A number with up to this many digits cannot overflow.
         const FIT: usize = 19;
         let digit = |at: usize| self.0.get(at).map(|byte| byte.wrapping_sub(b'0')).filter(|digit| *digit < 10);
         let (mut value, mut len) = (u64::from(digit(0)?), 1);
@@ -544,7 +546,7 @@ impl<'de, T: TryFrom<u64>> Deserialize<'de> for Whole<T> {
             }
         }
         let value = input.deserialize_any(Visitor)?;
-        let large = |_| serde::de::Error::custom(format_args!("{value} is larger than this number can be"));
+        let large = |_| serde::de::Error::custom(format_args!("{value} is too large for this field"));
         T::try_from(value).map(Self).map_err(large)
     }
 }

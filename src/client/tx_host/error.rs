@@ -1,4 +1,4 @@
-//! Why a transaction has no place, or none that is known: for each, what a Tx host does about it.
+//! The client's errors, and what a Tx host should do about each.
 //!
 //! **Not here**: which refusal ends a request and which is retried ([`crate::client::machine`]).
 
@@ -14,36 +14,36 @@ use crate::types::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
 use crate::wire::auth::NameError;
 use crate::wire::client::Fault;
 
-/// Why there can be no client.
+/// Why a client could not be opened.
 pub enum OpenError {
-    /// No principal can have this name: a defect of whoever wrote the key.
+    /// The principal's name is invalid: the key was written wrongly.
     Name(NameError),
-    /// No socket, and why; its text says what helps.
+    /// The socket could not be created; the message says how to fix that.
     Socket(SocketError),
-    /// No servers, or more than a cluster has: mend the list.
+    /// The list of servers is empty or too long: correct it.
     Servers(usize),
     /// Addresses of IPv4 and of IPv6: one socket cannot reach both. Give all in one family.
     Families,
-    /// A limit of the options is out of its range: mend it.
+    /// A limit in the options is out of range: correct it.
     Limit {
-        /// Which.
+        /// The option's name.
         what: &'static str,
-        /// What was asked for.
+        /// The value given.
         got: usize,
-        /// The least.
+        /// The minimum.
         least: usize,
-        /// The most.
+        /// The maximum.
         most: usize,
     },
-    /// A time of the options is out of its range: mend it.
+    /// A duration in the options is out of range: correct it.
     Time {
-        /// Which.
+        /// The option's name.
         what: &'static str,
-        /// What was asked for.
+        /// The value given.
         got: Span,
-        /// The least.
+        /// The minimum.
         least: Span,
-        /// The most.
+        /// The maximum.
         most: Span,
     },
 }
@@ -75,17 +75,18 @@ impl Error for OpenError {
 
 error_from!(OpenError: Name(NameError), Socket(SocketError));
 
-/// Why a transaction has no place, or none that is known; each says what a Tx host does about it.
+/// Why a transaction has no place, or no known one. Each variant says what a Tx host should do.
 ///
-/// In short: where [`OrderError::is_undecided`] says so (after [`OrderError::Deadline`], above all) the transaction **may have its place**: ask again with
-/// the same id, until the answer is one or the other, and neither commit nor abort before. After any other it has none,
-/// and whether to ask again or to abort is said with each ([`OrderError::may_mend`]).
+/// In short: if [`OrderError::is_undecided`] is true (mainly after [`OrderError::Deadline`]), the transaction **may
+/// have its place**. Ask again with the same id until you get a place or a refusal, and neither commit nor abort
+/// before. After any other error it has no place, and the variant says whether to ask again or to abort
+/// ([`OrderError::may_mend`]).
 pub enum OrderError {
-    /// Nobody said anything final in time. The transaction may have its place: **ask again with the same id**, as often as
-    /// needed; it gets one place, however often it is asked while its record is retained (`ledger.retain_entries`). If it
-    /// goes on, an operator must see to the servers.
+    /// No final reply came in time. The transaction may have its place: **ask again with the same id**, as often as
+    /// needed. It gets only one place while its record is retained (`ledger.retain_entries`). If the error persists, an
+    /// operator must check the servers.
     Deadline(
-        /// What the last server that said anything said.
+        /// The latest refusal from any server.
         Option<Refusal>,
     ),
     /// No server could be reached, nothing was sent. Check addresses, servers and key; ask again later.
@@ -93,16 +94,16 @@ pub enum OrderError {
     /// No server opens a session, as none is a member of a cluster with a majority. Nothing was sent. Ask again later; an
     /// operator must see to the servers.
     NoSession(Said),
-    /// The servers had more to do than they could, for the whole time. Nothing was ordered. Wait for the time advised, then
-    /// ask again; have fewer requests in flight.
+    /// The servers were overloaded the whole time. Nothing was ordered. Wait for the advised time, then ask again; keep
+    /// fewer requests in flight.
     Overloaded(Span),
     /// The servers reached hear no majority. Nothing was ordered. Ask again later; an operator must bring servers back.
     NoQuorum,
     /// The servers reached are not members of the cluster, yet or any more. Nothing was ordered. Ask again later.
     NotMember,
-    /// The transaction was ordered, and the answer lost for so long that the servers retain its record no more
-    /// (`ledger.retain_entries`, which the rate uses up). **Do not ask again**: it could get a second place. Its participants
-    /// can tell its place, once they were told of later ones. Have the limit raised, or a shorter timeout.
+    /// The transaction was ordered, but the answer was lost for so long that the servers no longer retain its record
+    /// (`ledger.retain_entries`; a higher rate uses it up sooner). **Do not ask again**: it could get a second place.
+    /// Its participants know its place once they have received later ones. Raise the limit, or shorten the timeout.
     WindowExceeded,
     /// Servers open sessions and then do not know them. Nothing was ordered; the client tried several. Ask again later; if it
     /// goes on, the servers' clocks or tables are at fault: an operator must look.
@@ -118,8 +119,9 @@ pub enum OrderError {
     TxDiffers,
     /// The content is not allowed: a defect of the Tx host. Abort; asking again is of no use.
     Malformed(Option<Fault>),
-    /// The cluster lost its memory and began a new order: places told before are void, and this transaction has none. Have
-    /// the participants drop what they know of the old order, then [`super::Client::accept_instance`] and ask again.
+    /// The cluster lost its memory and began a new order: earlier places are void, and this transaction has none. Make
+    /// the participants discard what they know of the old order, then call [`super::Client::accept_instance`] and ask
+    /// again.
     InstanceChanged(Instance),
     /// Servers speak another version of the wire. Nothing was ordered. Use the client of their release.
     Version {
@@ -130,7 +132,7 @@ pub enum OrderError {
     },
     /// The request was not taken; nothing was sent.
     Submit(SubmitError),
-    /// There can be no client.
+    /// The client could not be opened.
     Open(OpenError),
     /// The socket failed; requests stay in flight, and may be ordered. Make a new client, and ask again with the same ids.
     Io(io::Error),
@@ -201,13 +203,13 @@ error_from!(OrderError: Submit(SubmitError), Open(OpenError), Io(io::Error));
 
 debug_as_text!(OpenError, OrderError);
 
-/// What a server said, for a sentence.
+/// Formats the latest refusal for an error message.
 fn last(said: Option<Refusal>) -> String {
     said.map(|refusal| format!(" (a server said {refusal} last)")).unwrap_or_default()
 }
 
 impl OrderError {
-    /// The error a refusal is.
+    /// Converts a refusal into an error.
     #[must_use]
     pub fn from_verdict(verdict: Verdict, server: ServerId) -> Self {
         match verdict.refusal {
@@ -226,14 +228,14 @@ impl OrderError {
         }
     }
 
-    /// Whether the transaction may have a place all the same. Only asking again, with the same id, can tell, or after
-    /// [`OrderError::WindowExceeded`] its participants.
+    /// Whether the transaction may have a place despite the error. To find out, ask again with the same id; after
+    /// [`OrderError::WindowExceeded`], ask its participants instead.
     #[must_use]
     pub const fn is_undecided(&self) -> bool {
         matches!(self, Self::Deadline(_) | Self::WindowExceeded | Self::Io(_))
     }
 
-    /// Whether the same request may be answered later. If not, it is the program, or the configuration, that must change.
+    /// Whether the same request may succeed later. If not, the program or the configuration must change.
     #[must_use]
     pub const fn may_mend(&self) -> bool {
         match self {
@@ -253,7 +255,7 @@ impl OrderError {
 mod tests {
     use super::*;
 
-    /// As Rust prints what `main` returns.
+    /// Formats the error the way Rust prints an error returned from `main`.
     #[test]
     fn error_is_its_text_also_where_a_program_ends_with_it() {
         let error: Box<dyn Error> = OrderError::Unreachable.into();

@@ -23,8 +23,8 @@
 //! ```
 //!
 //! # Many at once
-//! [`Client::try_submit`] until it says [`SubmitError::Full`], [`Client::poll`] to send, wait and hear, [`Client::next`] for
-//! what ended. What is submitted between two polls shares datagrams.
+//! Call [`Client::try_submit`] until it returns [`SubmitError::Full`], [`Client::poll`] to send, wait and receive, and
+//! [`Client::next`] to collect the results. Requests submitted between two polls share datagrams.
 //! ```
 //! # use ordain::{Ask, Client, Cluster, NodeId, Options, Span, SubmitError, TxId};
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -53,10 +53,11 @@
 //! ```
 //!
 //! # When there is too much to do
-//! [`SubmitError::Full`] says at once that a transaction has to wait: nothing was sent, and nothing is queued. Either this client
-//! has [`Options::in_flight_max`] requests in flight, or the servers take no more of it now: then [`Client::held_back`] says how
-//! long to wait at most. Whoever sleeps until [`Client::sleep_max`], or in [`Client::poll`], wakes up in time. Pass it on to
-//! whoever begins transactions: a queue here would only make all of them late.
+//! [`SubmitError::Full`] says at once that a transaction has to wait: nothing was sent, and nothing is queued. Either
+//! this client has [`Options::in_flight_max`] requests in flight, or the servers accept no more from it now: then
+//! [`Client::held_back`] says how long to wait at most. A caller that sleeps for [`Client::sleep_max`], or in
+//! [`Client::poll`], wakes up in time. Pass the backpressure on to the code that starts transactions: a queue here
+//! would only make all of them late.
 //! ```
 //! # use ordain::{Ask, Client, Cluster, NodeId, Options, SubmitError, TxId};
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -109,13 +110,14 @@
 //! ```
 //!
 //! # What is its job, and what is yours
-//! Its: sessions, request numbers, packing, keeping to what the servers take, retries with the same number, the time to notice a
-//! dead server ([`crate::client::machine`] says how long that is), the deadline, and that every request ends exactly once.
-//! Yours: ids that no two transactions share; to ask again with the same id after [`OrderError::Deadline`], also in your next
-//! life if you restart: the transaction has one place however often it is asked, while its record is retained, so let a
-//! restart cost less than that; and to pass places on to participants.
+//! The client handles sessions, request numbers, packing, flow control, retries with the same number, noticing a dead
+//! server ([`crate::client::machine`] says how long that takes), and the deadline. It ends every request exactly once.
 //!
-//! # Places told before they are certain
+//! You must give every transaction a unique id, pass places on to participants, and ask again with the same id after
+//! [`OrderError::Deadline`], also after a restart of your own. Asking again returns the same place only while the
+//! record is retained, so a restart must take less time than that.
+//!
+//! # Provisional places
 //! Servers with `insurance.mode = deadline` answer in time even while one of them is silent, and such an answer is provisional:
 //! nearly always right, and confirmed or corrected shortly after. A client holds it back until then, unless
 //! [`Options::provisional`] says otherwise: [`Provisional::PassOn`] says what may be done with it, and what that costs.
@@ -145,11 +147,11 @@
 //!
 //! **Why one socket.** A server tells clients apart by session and key, not by port.
 //! **Why no ring.** A library must run where `io_uring` is forbidden, and be driven by its host's loop.
-//! **Invariants.** [`Client::order`] returns within the timeout, give or take one datagram. What is not a server's datagram
-//! of this principal is dropped and counted, and no answer of another instance than the one in force is told as a place.
-//! Once the cluster is another instance, nothing is taken until [`Client::accept_instance`].
-//! **Limits**: [`Options`]; nothing is taken while requests in flight and results not taken together are
-//! [`Options::in_flight_max`]. A request whose place is not certain yet is in flight.
+//! **Invariants.** [`Client::order`] returns within the timeout, give or take one datagram. Datagrams that are not from
+//! a server to this principal are dropped and counted. Only answers of the current instance are reported as places.
+//! After the instance changes, the client accepts no request until [`Client::accept_instance`].
+//! **Limits**: see [`Options`]. Requests in flight plus uncollected results are limited to [`Options::in_flight_max`].
+//! A request whose place is still provisional counts as in flight.
 //! **Not here**: participants ([`crate::client`]), queries, reading configurations (`cli::target`).
 
 mod error;
@@ -176,15 +178,15 @@ use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 
 /// Most requests in flight of one client.
 pub const IN_FLIGHT_MAX: usize = 1 << 16;
-/// Least and longest [`Options::timeout`].
+/// The allowed range of [`Options::timeout`].
 const TIMEOUT: (Span, Span) = (Span::millis(1), Span::secs(3_600));
-/// Least and most of [`Options::notice`]: a retry sooner than a quick round trip would only double the load.
+/// The allowed range of [`Options::notice`]: a retry sooner than a quick round trip would only double the load.
 const NOTICE: (Span, Span) = (Span::micros(100), Span::secs(60));
-/// Least and longest [`Options::confirm_wait`].
+/// The allowed range of [`Options::confirm_wait`].
 const CONFIRM_WAIT: (Span, Span) = (Span::millis(1), Span::secs(60));
 /// Datagrams read before retries and sends have their turn.
 const RECEIVE_BATCH: usize = 256;
-/// When a datagram that the system did not take is offered again.
+/// Delay before retrying a send that would have blocked.
 const SEND_AGAIN: Span = Span::millis(1);
 /// Room in the socket for answers, for each request in flight.
 const ANSWER_ROOM: usize = 1_024;
@@ -192,7 +194,7 @@ const ANSWER_ROOM: usize = 1_024;
 /// What a client does with an answer that is not certain yet (`insurance.mode = deadline`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Provisional {
-    /// Holds it until it is certain. Only certain places are ever told.
+    /// Holds it until it is certain. Only certain places are reported.
     #[default]
     Hold,
     /// Passes it on: the place comes at once as a [`Done`] with [`Place::provisional`], and later, exactly once, another `Done`
@@ -213,31 +215,34 @@ pub enum Provisional {
     PassOn,
 }
 
-/// What a client is to be.
+/// The settings of a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Requests in flight and results not taken, in all: 1 to [`IN_FLIGHT_MAX`]; 1,024 if not set. One session is opened at
-    /// first, and one more whenever another 32 are in flight. Each that was used counts against `ledger.sessions_per_key`
-    /// until the client ends, or was killed and `ledger.session_ttl` has passed.
+    /// Maximum number of requests in flight plus uncollected results: 1 to [`IN_FLIGHT_MAX`]; 1,024 if not set. The
+    /// client opens one session at first, and one more for every 32 requests in flight. Each used session counts
+    /// against `ledger.sessions_per_key` until the client ends or, if it was killed, until `ledger.session_ttl` has
+    /// passed.
     pub in_flight_max: usize,
-    /// Participants of a transaction at most, 1 to [`PARTICIPANTS_MAX`], which is the default: memory is taken for them.
+    /// Maximum number of participants of a transaction: 1 to [`PARTICIPANTS_MAX`], which is the default. Memory is
+    /// reserved for them.
     pub participants_max: usize,
     /// How long a request is tried, 1 ms to 1 h; 5 s if not set.
     pub timeout: Span,
-    /// Whom to ask first: the nearest server, if there is one, else all in turn (the default).
+    /// Which server to ask first: name the nearest if there is one, or use all in turn (the default).
     pub choice: Choice,
-    /// Keep asking after a refusal that time may mend, until the timeout (the default); else it is told at once.
+    /// Keep retrying after a temporary refusal, until the timeout (the default). If false, refusals are reported at
+    /// once.
     pub insist: bool,
-    /// The instance whose places are known already, from an earlier life: another is told as
-    /// [`OrderError::InstanceChanged`]. [`Instance::NONE`] (the default): whichever it is.
+    /// The instance that the program knows from an earlier run; any other causes [`OrderError::InstanceChanged`].
+    /// [`Instance::NONE`] (the default) accepts any.
     pub instance: Instance,
-    /// Bounds of how long a server's first answer is waited for before another is asked, within 100 us and 60 s; 5 ms and
-    /// 250 ms if not set.
+    /// Minimum and maximum time to wait for a server's first answer before asking another, within 100 us and 60 s; 5 ms
+    /// and 250 ms if not set.
     pub notice: (Span, Span),
     /// What is done with places that are not certain yet; they are held if not set.
     pub provisional: Provisional,
-    /// How long a server is waited for to confirm or correct such a place before another is asked, 1 ms to 60 s; 1 s if not
-    /// set. One that fell silent is not waited for.
+    /// How long to wait for a server to confirm or correct a provisional place before asking another, 1 ms to 60 s; 1 s
+    /// if not set. The client does not wait for a silent server.
     pub confirm_wait: Span,
 }
 
@@ -278,7 +283,7 @@ impl Options {
             within("choice", usize::from(server.id()), (1, servers))?;
         }
         config.in_flight_max = within("in_flight_max", self.in_flight_max, (1, IN_FLIGHT_MAX))?;
-        // A slow request holds up those of its session a window behind it: an eighth more than needed.
+        // A slow request blocks its session's window, so allow an eighth more sessions than needed.
         config.sessions = self.in_flight_max.div_ceil(WINDOW - WINDOW / 8).max(servers);
         config.sessions_at_once = 1;
         config.participants_max = within("participants_max", self.participants_max, (1, PARTICIPANTS_MAX))?;
@@ -294,7 +299,7 @@ impl Options {
     }
 }
 
-/// What a client did, and what went wrong.
+/// Counts of a client's traffic and failures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Requests, retries, and how long it took to notice silent servers.
@@ -305,7 +310,7 @@ pub struct Counters {
     pub send_failed: u64,
 }
 
-/// What a turn hears and tells; apart from the machine, which is borrowed meanwhile.
+/// Collects the events of a turn. Separate from the machine, which is borrowed meanwhile.
 #[derive(Debug, Default)]
 struct TurnResults {
     done: VecDeque<Done>,
@@ -313,7 +318,7 @@ struct TurnResults {
     /// The request that [`Client::order`] waits for, and how it ended.
     awaited: Option<Handle>,
     found: Option<Done>,
-    /// An instance that nobody has accepted.
+    /// A new instance that the program has not accepted yet.
     changed: Option<Instance>,
     other_version: Option<(ServerId, u8)>,
 }
@@ -334,7 +339,7 @@ impl TurnResults {
     }
 }
 
-/// A client. The module tells how to use it, and what is its job.
+/// The client of a Tx host. See the module documentation for how to use it.
 #[derive(Debug)]
 pub struct Client {
     machine: Machine,
@@ -344,7 +349,7 @@ pub struct Client {
     timeout: Span,
     told: TurnResults,
     buffer: Vec<u8>,
-    /// A datagram that the system did not take yet: for whom, how long, when to offer it again.
+    /// A datagram whose send would have blocked: its server, its length, and when to try again.
     unsent: Option<(ServerId, usize, LocalTime)>,
     out: Vec<u8>,
     counters: Counters,
@@ -362,7 +367,7 @@ impl Client {
         if cluster.servers.iter().any(|server| server.is_ipv4() != first.is_ipv4()) {
             return Err(OpenError::Families);
         }
-        // On the loopback only if all are there.
+        // Bind to the loopback only if all servers are on it.
         let locals = cluster.servers.iter().copied().map(Cluster::local_for);
         let local = locals.clone().find(|local| !local.ip().is_loopback()).unwrap_or(Cluster::local_for(first));
         let room = (options.in_flight_max * ANSWER_ROOM).clamp(256 << 10, 4 << 20);
@@ -377,7 +382,7 @@ impl Client {
             in_flight_max: options.in_flight_max,
             timeout: options.timeout,
             told: TurnResults {
-                // A request that is told early may wait here twice.
+                // A request with a provisional answer may have two results queued.
                 done: VecDeque::with_capacity(options.in_flight_max * (1 + usize::from(passes_on))),
                 provisional: options.provisional,
                 ..TurnResults::default()
@@ -412,8 +417,8 @@ impl Client {
         }
     }
 
-    /// Has a transaction ordered: its place, and for each participant the last `depth` transactions before it. Returns
-    /// within the timeout, and certain places only. Requests submitted before go on meanwhile; what ends of them waits in [`Client::next`].
+    /// Orders a transaction. Returns its certain place, with each participant's last `depth` transactions before it,
+    /// within the timeout. Requests submitted earlier continue meanwhile; collect their results with [`Client::next`].
     ///
     /// # Errors
     /// [`OrderError`]: see there whether the transaction may have its place all the same.
@@ -475,18 +480,18 @@ impl Client {
         self.machine.submit(clock::monotonic(), ask)
     }
 
-    /// After [`SubmitError::Full`]: how long it makes no sense to try again, at most, if the servers take no more now; whenever a
-    /// request ends there may be room before. `None` if there are as many in flight as [`Options::in_flight_max`] allows, or
-    /// once the servers take more.
+    /// After [`SubmitError::Full`]: the longest time to wait before trying again, if the servers accept no more now.
+    /// There may be room earlier whenever a request ends. `None` if [`Options::in_flight_max`] is the reason, or once
+    /// the servers accept more.
     #[must_use]
     pub fn held_back(&self) -> Option<Duration> {
         let until = self.machine.held_back()?;
         Some(Duration::from_nanos(until.since(clock::monotonic()).get()))
     }
 
-    /// Sends what was submitted and is due, and waits until something ended, for `wait` at most; tells how many results
-    /// there are to take. With results there already it does not wait. It returns sooner, with 0, when the servers take more
-    /// after they had [held back](Client::held_back) the latest request.
+    /// Sends submitted requests and due retries, then waits at most `wait` for a result. Returns the number of results
+    /// to collect, without waiting if there are some already. Returns 0 early when the servers have room again after
+    /// the latest request was [held back](Client::held_back).
     ///
     /// # Errors
     /// If the socket failed: see [`OrderError::Io`].
@@ -508,8 +513,8 @@ impl Client {
         self.told.done.pop_front()
     }
 
-    /// A turn that does not wait: hears what has come in, retries what is due, sends what is to be sent. True if more may
-    /// have come in: then call it again before sleeping, as a loop that is told of changes only would not be told of that.
+    /// Receives, retries and sends, without waiting. Returns true if more datagrams may be queued: then call it again
+    /// before sleeping, because an edge-triggered event loop would not wake up for them.
     ///
     /// # Errors
     /// If the socket failed: see [`OrderError::Io`].
@@ -536,7 +541,7 @@ impl Client {
         (deadline != LocalTime::NEVER).then(|| Duration::from_nanos(deadline.since(clock::monotonic()).get()))
     }
 
-    /// Ends a request as [`OrderError::Deadline`], if it is still in flight: for deadlines of one's own.
+    /// Ends a request as [`OrderError::Deadline`], if it is still in flight. Use it to enforce your own deadlines.
     pub fn give_up(&mut self, handle: Handle) {
         let (Self { machine, told, .. }, now) = (self, clock::monotonic());
         machine.give_up(handle, &mut |event| told.take(now, event));
@@ -569,14 +574,14 @@ impl Client {
         self.machine.in_flight()
     }
 
-    /// The instance the places told are of; [`Instance::NONE`] before a server was heard.
+    /// The instance that reported places belong to; [`Instance::NONE`] before a server has replied.
     #[must_use]
     pub fn instance(&self) -> Instance {
         self.machine.instance()
     }
 
-    /// The Tx host knows that the cluster began a new order, and that places told before are void. True if `instance` is
-    /// the one in force now; requests are taken again.
+    /// Acknowledges that the cluster began a new order, and that earlier places are void. Returns true if `instance` is
+    /// the current one; the client then accepts requests again.
     pub fn accept_instance(&mut self, instance: Instance) -> bool {
         let is_current = self.machine.instance() == instance;
         if is_current {
@@ -592,7 +597,7 @@ impl Client {
         (0..self.cluster.servers.len()).map(move |place| self.machine.peer(server(place)))
     }
 
-    /// What was done so far.
+    /// The client's counters.
     #[must_use]
     pub fn counters(&self) -> Counters {
         Counters { machine: self.machine.counters(), ..self.counters }
@@ -621,8 +626,8 @@ impl Client {
         Ok(())
     }
 
-    /// Takes what has come in, a batch at most, and does what is due; true if more may be there. The clock is read once a
-    /// datagram is there, so that no answer is dated before it came.
+    /// Handles at most one batch of datagrams, then the timers; returns true if more may be queued. Reads the clock
+    /// after each datagram has arrived, so that no answer is dated too early.
     fn receive(&mut self) -> io::Result<bool> {
         let Self { machine, cluster, socket, told, buffer, counters, .. } = self;
         let mut taken = 0;
@@ -648,8 +653,8 @@ impl Client {
         Ok(taken == RECEIVE_BATCH)
     }
 
-    /// Sends all there is, as far as the system takes it. What it refuses to send to one server is as good as lost: another
-    /// is asked.
+    /// Sends until nothing is left or the socket would block. A failed send counts as a lost datagram, so another
+    /// server is asked.
     fn send(&mut self) {
         let Self { machine, cluster, socket, unsent, out, counters, .. } = self;
         let now = clock::monotonic();
@@ -671,7 +676,7 @@ impl Client {
     }
 }
 
-/// Its sessions make room for others at once, as far as the servers take that.
+/// Ends the sessions, so that servers which support this free them at once.
 impl Drop for Client {
     fn drop(&mut self) {
         while let Some(server) = self.machine.ends_at() {

@@ -1,6 +1,7 @@
-//! Servers that moved: a silent one's name is looked up again.
+//! Finds servers that changed their address, by resolving a silent server's name again.
 //!
-//! **Limits**: a lookup of each silent server every [`LOOK_UP_EVERY`], by a thread that ends with it; none without names.
+//! **Limits**: one lookup of each silent server every [`LOOK_UP_EVERY`], on a short-lived thread; none if no names were
+//! given.
 //! **Not here**: which server is silent ([`crate::client::machine`]).
 
 use std::time::Duration;
@@ -20,13 +21,13 @@ pub(super) struct Lookout {
 }
 
 impl Client {
-    /// Tells the client by which names its servers go, each with its client port, server 1 first. One that falls silent is
-    /// looked up again from then on, so that it is found when its host has come back with another address.
+    /// Gives the client its servers' host names and client ports, server 1 first. The client then resolves the name of
+    /// a silent server again, and so finds a host that has come back with another address.
     pub fn follow_names(&mut self, names: impl IntoIterator<Item = (String, u16)>) {
         self.lookout = Some(Lookout { names: Names::new(names), again: LocalTime::default() });
     }
 
-    /// Takes the addresses that were found, and has silent servers looked up. Waits for nothing.
+    /// Applies finished lookups and starts new ones for silent servers. Does not block.
     pub(super) fn look_for_silent(&mut self, now: LocalTime) {
         let Self { machine, cluster, lookout: Some(lookout), .. } = self else { return };
         while let Some((at, found)) = lookout.names.next(Duration::ZERO) {

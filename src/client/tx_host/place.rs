@@ -17,13 +17,13 @@ use crate::wire::answer::AnswerView;
 pub struct Place {
     /// The transaction.
     pub tx: TxId,
-    /// In which life of the order. If it differs from an earlier answer's, numbers have begun anew.
+    /// The instance of the order. If it differs from an earlier answer's, the numbering has restarted.
     pub instance: Instance,
     /// The position in the one order.
     pub order: OrderNo,
-    /// When, in cluster time.
+    /// The transaction's time stamp, in cluster time.
     pub ts: Timestamp,
-    /// Told before it is certain: it may still be corrected, also the histories. Only set if [`super::Options::provisional`] says
+    /// The place and its histories may still be corrected. Only set if [`super::Options::provisional`] is
     /// [`super::Provisional::PassOn`], which also says what may be done with such a place.
     pub provisional: bool,
     parts: Vec<(NodeId, ParticipantSeq, u8)>,
@@ -67,7 +67,7 @@ impl Place {
     }
 }
 
-/// A request that ended; or, if that was asked for, one that was told its place early and ends later.
+/// The result of a request: its final one or, if the options ask for it, a provisional place.
 #[derive(Debug)]
 pub struct Done {
     /// What [`super::Client::try_submit`] returned.
@@ -78,13 +78,13 @@ pub struct Done {
     pub tx: TxId,
     /// Its place, or why it has none that is known.
     pub result: Result<Place, OrderError>,
-    /// If its place was told before it was certain: when, and what is known of it now.
+    /// If it got a provisional answer: when, and whether that was confirmed.
     pub early: Option<Early>,
     /// The history depth asked for.
     pub depth: u8,
-    /// Its session, and its number there.
+    /// Its session.
     pub session: SessionId,
-    /// See `session`.
+    /// Its number in the session.
     pub request: RequestNo,
     /// The server first asked.
     pub server: ServerId,
@@ -129,7 +129,7 @@ impl Done {
         }
     }
 
-    /// Whether this is the last that is told of the request. If not, its place is provisional, and one more of the same
+    /// Whether this is the request's final result. If not, its place is provisional, and one more result with the same
     /// handle follows.
     #[must_use]
     pub fn is_last(&self) -> bool {

@@ -1,4 +1,4 @@
-//! The lines of all traces, without their histories: what the judge holds in memory.
+//! The lines of all traces as the verifier holds them in memory: without their histories.
 //!
 //! **Why without.** Histories are most of a trace, and are compared with an order that is known only once all lines are. So traces
 //! are read twice: first for the order, then for the histories, line by line. A pipe, which can be read once only, is copied to a
@@ -18,7 +18,7 @@ use super::pieces::Source;
 use crate::client::trace::{Line, Outcome, ReadError, Reason};
 use crate::types::{NodeId, ParticipantSeq, SessionId, TxId};
 
-/// A trace, and what to call it.
+/// A trace and its name.
 #[derive(Debug)]
 pub struct Trace {
     name: String,
@@ -26,7 +26,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// A file, or a pipe, which is copied first.
+    /// Opens a file. A pipe is first copied to a temporary file.
     ///
     /// # Errors
     /// If it cannot be read.
@@ -56,7 +56,7 @@ impl Trace {
         Self { name: name.to_owned(), source: Source::Memory(text) }
     }
 
-    /// What to call it.
+    /// The trace's name in reports.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -67,7 +67,7 @@ impl Trace {
     }
 }
 
-/// A line, by its place among all.
+/// The index of a line among the lines of all traces.
 pub(super) type At = u32;
 
 /// No line.
@@ -84,7 +84,7 @@ pub(super) struct Entry {
     pub(super) req: u64,
     /// Where in its trace it begins.
     offset: u64,
-    /// Which session, by the order of their first lines.
+    /// Index of its session; sessions are numbered in order of first appearance.
     pub(super) session: u32,
     first_part: u32,
     /// The next line of the same transaction.
@@ -114,9 +114,10 @@ pub(super) struct Lines<'a> {
     txs: HashTable<At>,
     hasher: DefaultHashBuilder,
     pub(super) sessions: Vec<SessionId>,
-    /// Lines of a request that an earlier line has too: that one, and them.
+    /// Requests with several lines, as pairs of the first line and a later one.
     pub(super) requests_twice: Vec<(At, At)>,
-    /// From which line on a line's number in its file is so much more than its place in the trace.
+    /// Pairs of a line and a shift: from that line on, line numbers in the file exceed positions in the trace by the
+    /// shift.
     shifts: Vec<(At, u64)>,
     /// The first line of each trace.
     starts: Vec<At>,
@@ -187,7 +188,8 @@ impl<'a> Lines<'a> {
         });
         let (txs, again) = txs;
         for (first, again) in again {
-            // Behind the first: the others' order does not matter, and most have none.
+            // Insert after the first line: the order of the others does not matter, and most transactions have no
+            // others.
             let next = std::mem::replace(&mut self.entries[first as usize].next, again);
             self.entries[again as usize].next = next;
         }
@@ -254,7 +256,7 @@ impl<'a> Lines<'a> {
         std::iter::successors(first.copied(), |at| Some(self.entry(*at).next).filter(|next| *next != NONE))
     }
 
-    /// Whether no other line is of the same transaction; for the first one of it.
+    /// Whether `first`, the first line of its transaction, is the only one.
     pub(super) fn is_alone(&self, first: At) -> bool {
         self.entry(first).next == NONE
     }
@@ -264,9 +266,8 @@ impl<'a> Lines<'a> {
         0..self.end()
     }
 
-    /// Gives every line the time at which its transaction was first asked for, and that at which its number was first known,
-    /// by any line. Times of several hosts say nothing of each other: then one that was asked for on several may have been sent
-    /// at any time.
+    /// Gives all lines of a transaction its earliest send time and its earliest answer time. Clocks of different hosts
+    /// are not comparable, so a transaction that was sent from several hosts may have been sent at any time.
     pub(super) fn share_times(&mut self, clock_per_trace: bool) {
         let several: Vec<At> = self.txs().filter(|first| !self.is_alone(*first)).collect();
         for first in several {
@@ -329,7 +330,7 @@ impl<'a> Lines<'a> {
     }
 }
 
-/// The first line with each `key`; and those that share it with an earlier one: that one, and them.
+/// Returns the first line with each `key`, and a pair (first line, later line) for each repetition of a key.
 fn alike<K: Hash + Eq>(
     entries: &[Entry],
     hasher: &DefaultHashBuilder,

@@ -2,18 +2,18 @@
 //!
 //! Each [`Kind`] is one promise. The order is rebuilt from the answered lines; everything else follows from it.
 //!
-//! **Why with holes.** A request without an answer may have got a number, so a number nobody has is a contradiction only
-//! if there are more of them than unanswered requests; likewise in a participant's sequence, and a history may name
-//! such a transaction, and no other that is unknown. Numbers before the first one seen belong to earlier runs: they
-//! are counted, not judged, unless [`Options::from`] says that the traces begin at a given number.
-//! **Provisional answers.** A line that never became certain (`insurance.mode = deadline`) proves nothing: it counts as one
-//! without an answer, whatever it was told.
+//! **Why with holes.** An unanswered request may have got a number. So missing numbers are a contradiction only if
+//! there are more of them than unanswered requests; the same holds in a participant's sequence. A history may name an
+//! unanswered transaction, but no unknown one. Numbers before the first one seen belong to earlier runs: they are
+//! counted, not checked, unless [`Options::from`] says that the traces begin at a given number.
+//! **Provisional answers.** An answer that never became certain (`insurance.mode = deadline`) proves nothing: its line
+//! counts as unanswered.
 //! **Why equal timestamps pass.** Two servers may stamp the same nanosecond; the order is by (timestamp, server), so as
 //! many equal ones in a row as there are servers are right, and they never fall.
 //! **Invariants.** Sound: a trace of a correct cluster, whole, is never rejected, whatever was lost or retried.
 //! **Why rounded timestamps pass.** They are greater than 2^53, and programs that know only floating-point numbers, such as `jq` 1.6
 //! and JavaScript, round them when they pass a trace on. Rounding never turns an order round, so that is still checked.
-//! **Limits.** Of each kind the first [`SHOWN_MAX`] are kept, all counted.
+//! **Limits.** All contradictions are counted; the first [`SHOWN_MAX`] of each kind are kept.
 //! **Not here**: reading lines ([`super::trace`]), printing (`cli::verify`).
 
 mod lines;
@@ -33,26 +33,26 @@ use crate::types::{Instance, OrderNo, TxId};
 /// Contradictions of one kind that are kept with their lines; more are only counted.
 pub const SHOWN_MAX: u64 = 20;
 
-/// Instances, each counted once a trace, that are kept; what is beyond them is in [`Report::contradiction_counts`].
+/// Maximum number of (instance, trace) pairs kept; further ones show only in [`Report::contradiction_counts`].
 pub const INSTANCES_MAX: usize = 32;
 
-/// What the reader of the report knows beyond the traces.
+/// Facts that the caller knows and the traces do not show.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     /// The number the traces begin at: all from here on must be there. `None`: the smallest seen.
     pub from: Option<OrderNo>,
     /// The traces come from different hosts: times are compared within each only.
     pub clock_per_trace: bool,
-    /// How many records the servers retain at least: a history may end where its next step lies further back than that
-    /// from the last number. `None`: no history may end early.
+    /// The minimum number of records that the servers retain. A history may end early if its next entry is further than
+    /// this behind the last number. `None`: no history may end early.
     pub retained: Option<u64>,
 }
 
-/// A promise that can be broken.
+/// The kind of a contradiction: which guarantee was broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// Two instances in the traces: numbers began anew.
+    /// The traces contain two instances: the numbering restarted.
     Instance,
     /// A request with two transactions, two sets of participants, or two numbers.
     RequestTwice,
@@ -62,9 +62,9 @@ pub enum Kind {
     NumberTwice,
     /// More numbers missing than there are unanswered requests.
     NumberHole,
-    /// The same transaction, told with another timestamp, other participants or other sequence numbers.
+    /// Two answers for one transaction differ in time stamp, participants or sequence numbers.
     AnswerDiffers,
-    /// None, too many, or one twice; or others than asked for.
+    /// An answer has no participants, too many, a duplicate, or others than requested.
     Participants,
     /// A participant's sequence number with two transactions, or zero.
     SequenceTwice,
@@ -76,13 +76,13 @@ pub enum Kind {
     HistoryLength,
     /// A history does not say what the order says.
     HistoryWrong,
-    /// A history names a transaction that nobody can have ordered: refused, or of no line.
+    /// A history names a transaction that cannot have been ordered: it was refused, or is in no line.
     HistoryUnknown,
     /// A later transaction has an earlier timestamp, or more share one than there can be servers.
     Timestamp,
-    /// Answered before the other was sent, and yet after it in the order.
+    /// A transaction was answered before another was sent, yet comes after it in the order.
     RealTime,
-    /// Done before it was sent.
+    /// A request ended before it was sent.
     Backwards,
 }
 
@@ -108,21 +108,22 @@ pub struct Report {
     pub unanswered: u64,
     /// Lines refused, by reason.
     pub refused: BTreeMap<&'static str, u64>,
-    /// Lines that were told a place which never became certain; they count as without an answer too.
+    /// Lines whose provisional place never became certain; they also count as unanswered.
     pub provisional: u64,
     /// The number the traces are judged from; numbers before it belong to earlier runs.
     pub order_first: u64,
     /// The largest number seen.
     pub order_last: u64,
-    /// Numbers between the two that no line has.
+    /// Numbers between `order_first` and `order_last` that no line has.
     pub holes: u64,
     /// Different participants in the answers.
     pub participants: u64,
     /// History entries compared with the order.
     pub history_entries: u64,
-    /// A trace of the same time seems to be missing: numbers are, and histories name transactions that no line asked for.
+    /// A trace of the same period seems to be missing: numbers are missing, and histories name transactions that are in
+    /// no line.
     pub seems_incomplete: bool,
-    /// Each instance in each trace, the first [`INSTANCES_MAX`]; of more than one, the numbers cannot be compared.
+    /// The first [`INSTANCES_MAX`] pairs of instance and trace. Numbers of different instances cannot be compared.
     #[serde(skip)]
     pub instances: Vec<(Instance, String)>,
     /// Traces whose timestamps another program has rounded.
@@ -176,7 +177,7 @@ pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
         }
         numbers::line(&mut Judge { lines, report: &mut report }, at, line, &mut first);
     })?;
-    // Fewer lines may look so by chance, and cannot share one timestamp too often.
+    // Fewer lines may look rounded by chance, and are too few to break the limit on equal time stamps.
     let rounded = traces.iter().zip(rounded).filter(|(_, (seen, all))| *all && *seen > crate::types::SERVERS_MAX);
     report.rounded = rounded.map(|(trace, _)| trace.name().to_owned()).collect();
     let named = |(instance, trace): (Instance, u16)| (instance, traces[usize::from(trace)].name().to_owned());
@@ -195,7 +196,7 @@ pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
     Ok(report)
 }
 
-/// The lines, and the report in the making.
+/// The lines, and the report being built.
 struct Judge<'a> {
     lines: &'a Lines<'a>,
     report: &'a mut Report,
@@ -241,11 +242,11 @@ impl Known {
 
 /// The order, rebuilt.
 struct Index {
-    /// By number, each number once: the first line that tells it, which speaks for all.
+    /// The first line with each order number, sorted by number.
     order: Vec<At>,
     /// Numbers before it are not judged.
     from: u64,
-    /// Transactions that may have a number nobody was told.
+    /// Number of unanswered transactions, which may have an unreported number.
     may_be_placed: u64,
     /// Numbers before it may have left retention.
     retained_from: u64,
@@ -289,7 +290,7 @@ impl Index {
         Self { order, from, may_be_placed, retained_from }
     }
 
-    /// Numbers from the first judged one up to before the one at `position` that no line has.
+    /// How many numbers are missing between `from` and the number at `position`.
     fn holes_before(&self, lines: &Lines<'_>, position: usize) -> u64 {
         let known = u64::try_from(position).unwrap_or(u64::MAX);
         lines.entry(self.order[position]).order.saturating_sub(self.from).saturating_sub(known)
@@ -305,7 +306,8 @@ impl Index {
     }
 }
 
-/// The first of `len` places of which `is_before` does not hold, if it holds of all up to some place; quick if that is near `guess`.
+/// Finds the first index below `len` for which `is_before` is false; it must be true for a prefix only. Fast if the
+/// result is near `guess`.
 fn first_not(len: usize, guess: usize, is_before: impl Fn(usize) -> bool) -> usize {
     let (guess, mut step) = (guess.min(len), 1);
     let (mut low, mut high);

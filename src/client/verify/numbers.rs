@@ -1,4 +1,4 @@
-//! The order itself: one instance, one number each, dense, in time.
+//! Checks the order itself: one instance, one number for each transaction, no gaps, and agreement with real time.
 //!
 //! **Why one pass each.** Lines are sorted by number once; real time needs only the latest send among smaller numbers.
 //! **Not here**: what each participant sees of it ([`super::sequences`]).
@@ -7,7 +7,7 @@ use super::{At, End, Index, Judge, Kind, Options};
 use crate::client::trace::{Line, Outcome};
 use crate::types::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Timestamp};
 
-/// A line by itself: times, participants, and the instance that `first` has.
+/// Checks one line by itself: its times, its participants, and that its instance is that of `first`.
 pub(super) fn line(judge: &mut Judge<'_>, at: At, line: &Line, first: &mut Option<(At, Instance)>) {
     if line.done_ns < line.sent_ns {
         judge.against(Kind::Backwards, &[at], || format!("done {} ns before it was sent", line.sent_ns - line.done_ns));
@@ -40,7 +40,7 @@ fn participants(judge: &mut Judge<'_>, at: At, line: &Line) {
     }
 }
 
-/// One transaction and one number a request.
+/// Checks that each request has one transaction and one number.
 pub(super) fn requests(judge: &mut Judge<'_>) {
     for (first, again) in judge.lines.requests_twice.iter().copied() {
         let (one, two) = (judge.lines.entry(first), judge.lines.entry(again));
@@ -57,8 +57,8 @@ pub(super) fn requests(judge: &mut Judge<'_>) {
     }
 }
 
-/// Whether a timestamp has the trailing zeros that a program leaves which knows only floating-point numbers: in binary, or in
-/// decimal, as far as it prints them.
+/// Whether a time stamp has the trailing zeros, binary or decimal, left by a program that stores numbers as floating
+/// point.
 pub(super) fn looks_rounded(ts: u64) -> bool {
     ts > 1 << 53 && (ts.is_multiple_of(100) || whole(float(ts)) == ts)
 }
@@ -73,12 +73,12 @@ const fn float(ts: u64) -> f64 {
     ts as f64
 }
 
-/// How two timestamps compare, as far as they are known: one that was rounded may be any that rounds to the same.
+/// Compares two time stamps; at floating-point precision if either looks rounded.
 fn compared(one: u64, two: u64) -> std::cmp::Ordering {
     if looks_rounded(one) || looks_rounded(two) { float(one).total_cmp(&float(two)) } else { one.cmp(&two) }
 }
 
-/// Two lines with one number: the same transaction, told alike?
+/// Checks that two lines with the same number have the same transaction and the same answer.
 pub(super) fn same_number(judge: &mut Judge<'_>, first: At, again: At) {
     let lines = judge.lines;
     let (one, two) = (lines.entry(first), lines.entry(again));
@@ -89,12 +89,12 @@ pub(super) fn same_number(judge: &mut Judge<'_>, first: At, again: At) {
         || lines.seqs(first) != lines.seqs(again)
     {
         judge.against(Kind::AnswerDiffers, &[first, again], || {
-            format!("number {} is told with different timestamps, participants or sequences", one.order)
+            format!("number {} is reported with different timestamps, participants or sequences", one.order)
         });
     }
 }
 
-/// Dense: holes only as many as transactions that may have got a number unseen.
+/// Checks that no more numbers are missing than unanswered transactions can explain.
 pub(super) fn dense(judge: &mut Judge<'_>, index: &Index) {
     let Some(last) = index.order.len().checked_sub(1) else { return };
     let lines = judge.lines;
@@ -110,7 +110,7 @@ pub(super) fn dense(judge: &mut Judge<'_>, index: &Index) {
     }
     let say = |from: u64, to: u64| {
         let unanswered = index.may_be_placed;
-        format!("{from}..{to} missing; {holes} numbers are, and {unanswered} unanswered requests could have them")
+        format!("{from}..{to} missing; {holes} in all, and only {unanswered} unanswered requests could have them")
     };
     if number(first) > index.from {
         judge.against(Kind::NumberHole, &[first], || say(index.from, number(first) - 1));
@@ -123,7 +123,7 @@ pub(super) fn dense(judge: &mut Judge<'_>, index: &Index) {
     }
 }
 
-/// Never falling, and equal only as often as servers can have stamped the same instant.
+/// Checks that time stamps never fall, and that no more are equal than there can be servers.
 pub(super) fn timestamps(judge: &mut Judge<'_>, index: &Index) {
     let (mut equal, lines) = (1, judge.lines);
     let is_rounded = !judge.report.rounded.is_empty();
@@ -143,7 +143,7 @@ pub(super) fn timestamps(judge: &mut Judge<'_>, index: &Index) {
     }
 }
 
-/// Answered before the other was sent: the smaller number.
+/// Checks that a transaction answered before another was sent has the smaller number.
 pub(super) fn real_time(judge: &mut Judge<'_>, index: &Index, options: Options) {
     let lines = judge.lines;
     let mut latest_sent: Vec<Option<(u64, At)>> = Vec::new();

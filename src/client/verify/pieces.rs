@@ -1,8 +1,8 @@
 //! Reads a trace on all processors: threads read pieces of it, and the caller sees every line, one after the other.
 //!
-//! **Why pieces.** Most of the work is to turn text into numbers, and lines do not need each other for that. A piece begins at a brace
-//! that opens a line, after one that closes the line before. That is never within a request, also not within one over several lines.
-//! A text without such a place is one piece.
+//! **Why pieces.** Most of the work is parsing, and lines can be parsed independently. A piece begins where one line
+//! ends with a closing brace and the next starts with an opening one. That never happens inside a request, even a
+//! multi-line one. A text without such a boundary is one piece.
 //! **Limits.** A thread is at most [`AHEAD`] batches of [`BATCH_LINES`] lines ahead of the caller, and there are at most [`THREADS_MAX`].
 //! **Not here**: what a line is ([`crate::client::trace`]), and what the lines say together.
 
@@ -21,16 +21,16 @@ const PIECE_BYTES: u64 = 512 << 10;
 /// Lines handed over at once.
 const BATCH_LINES: usize = 1_024;
 
-/// Batches of a thread that wait for the caller.
+/// Maximum number of batches that one thread queues for the caller.
 const AHEAD: usize = 2;
 
-/// More would wait for the caller.
+/// Maximum number of threads; more would only wait for the caller.
 const THREADS_MAX: usize = 8;
 
 /// What a trace is read from.
 #[derive(Debug)]
 pub(super) enum Source {
-    /// A file, as far as it went when it was opened.
+    /// A file, and its length when it was opened.
     File(File, u64),
     /// Lines that are in memory.
     Memory(Vec<u8>),
@@ -54,12 +54,12 @@ impl Source {
         }
     }
 
-    /// Reads from `offset` on, whoever else reads elsewhere.
+    /// A reader that starts at `offset`, independent of other readers.
     pub(super) fn reader(&self, path: &Path, offset: u64) -> Reader<'_> {
         Reader::new(path, Part { source: self, offset, end: self.len() }).part(offset, true)
     }
 
-    /// Where the first request begins of which the line before ends between this multiple of [`PIECE_BYTES`] and the next.
+    /// The offset of the first boundary between requests from this multiple of [`PIECE_BYTES`] to the next.
     fn first_in(&self, piece: u64) -> io::Result<Option<u64>> {
         if piece == 0 {
             return Ok(Some(0));
@@ -77,13 +77,13 @@ impl Source {
             if read < text.len() {
                 break;
             }
-            // The next look sees these bytes again: a line may end there.
+            // Overlap the next read, because a boundary may span both.
             from += read as u64 - 3;
         }
         Ok(None)
     }
 
-    /// A piece: from where to where; `None` if the one before goes on.
+    /// The start and end of a piece; `None` if the previous piece covers it.
     fn piece(&self, piece: u64) -> io::Result<Option<(u64, u64)>> {
         let Some(begin) = self.first_in(piece)? else { return Ok(None) };
         for next in piece + 1..self.pieces() {
@@ -157,10 +157,10 @@ pub(super) struct LinePosition {
     pub(super) number: u64,
 }
 
-/// Lines on their way to the caller, and back as memory to use again.
+/// Parsed lines sent to the caller, which returns the batch for reuse.
 #[derive(Default)]
 struct Batch {
-    /// Of each line; there may be more lines than places, which mean nothing.
+    /// The position of each line. Entries of `lines` beyond these are stale.
     places: Vec<LinePosition>,
     lines: Vec<Line>,
     /// The piece ends with this batch.
@@ -172,7 +172,7 @@ enum End {
     Wrong(ReadError),
 }
 
-/// Reads every so manyth piece.
+/// One of n threads, which reads every n-th piece.
 struct Worker<'a> {
     source: &'a Source,
     path: &'a Path,
@@ -240,7 +240,7 @@ impl Batch {
     }
 }
 
-/// What lies between two places of a source.
+/// A byte range of a source.
 struct Part<'a> {
     source: &'a Source,
     offset: u64,
@@ -264,7 +264,7 @@ mod tests {
     /// Enough requests for several pieces.
     const REQUESTS: u64 = 12_000;
 
-    /// Their numbers, the lines they are on, and what a reader finds there; and whether the last was cut.
+    /// Returns each request's number and line number, and whether the last line was cut short.
     fn read(text: &str) -> Result<(Vec<(u64, u64)>, bool), String> {
         let (source, path) = (Source::Memory(text.as_bytes().to_vec()), Path::new("trace"));
         assert!(source.pieces() > 3, "{} bytes", text.len());

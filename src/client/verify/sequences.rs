@@ -15,7 +15,7 @@ use crate::types::{NodeId, TxId};
 struct Row {
     /// Position in [`Index::order`].
     position: u32,
-    /// Its sequence number, counted from the participant's smallest; what is further on than 2^32 counts as that.
+    /// Its sequence number minus the participant's smallest; saturates at 32 bits.
     step: u32,
 }
 
@@ -35,7 +35,7 @@ impl Own<'_> {
 /// The transactions of all participants.
 struct Participants {
     rows: Vec<Row>,
-    /// Of each: where its rows begin and end, and its smallest sequence number.
+    /// For each participant: where its rows begin and end, and its smallest sequence number.
     of: HashMap<NodeId, (u32, u32, u64)>,
 }
 
@@ -75,7 +75,7 @@ impl Participants {
     }
 }
 
-/// What histories told of transactions that no line places: by participant and sequence, and by number.
+/// What histories report about transactions without an answered line: by participant and sequence, and by number.
 #[derive(Default)]
 struct Heard {
     by_seq: HashMap<(NodeId, u64), (Earlier, At)>,
@@ -101,10 +101,10 @@ pub(super) fn check(judge: &mut Judge<'_>, index: &Index) -> Result<(), ReadErro
     })
 }
 
-/// How many transactions may have taken a participant's number unseen.
+/// How many unanswered transactions may have taken a number in each participant's sequence.
 struct Budget {
     by_participant: HashMap<NodeId, u64>,
-    /// Those that do not say whom they named.
+    /// Unanswered transactions whose lines list no participants.
     anybody: u64,
 }
 
@@ -224,7 +224,7 @@ fn histories(
     }
 }
 
-/// The entry is of a transaction that has a line: it must be that one.
+/// Checks a history entry against the line that has its place.
 fn says_the_order(judge: &mut Judge<'_>, at: At, place: (Part, u64), said: Earlier, truth: At) {
     let lines = judge.lines;
     let line = lines.entry(truth);
@@ -281,7 +281,7 @@ impl Unplaced {
         }
     }
 
-    /// Nothing speaks against the entry by itself: it must agree with whom it names and with all other histories.
+    /// Checks a plausible entry against its transaction's participants and against all other histories.
     fn agrees(&self, judge: &mut Judge<'_>, unanswered: Option<At>, heard: &mut Heard, says: &str) {
         if let Some(line) = unanswered {
             let asked = judge.lines.ids(line);

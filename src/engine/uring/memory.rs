@@ -86,7 +86,7 @@ impl BufferRing {
         Ok(buffers)
     }
 
-    /// Memory that takes.
+    /// The memory needed for `count` buffers, in bytes.
     pub(super) fn bytes(count: u16, buffer_len: usize) -> usize {
         let count = usize::from(count);
         (count * size_of::<types::BufRingEntry>()).next_multiple_of(PAGE) + (count * buffer_len).next_multiple_of(PAGE)
@@ -114,7 +114,7 @@ impl BufferRing {
         self.tail = self.tail.wrapping_add(1);
     }
 
-    /// Shows the kernel what was put back.
+    /// Makes the returned buffers available to the kernel.
     pub(super) fn publish(&self) {
         let first = self.entries.start.as_ptr().cast::<types::BufRingEntry>();
         // SAFETY: the first entry exists.

@@ -1,5 +1,5 @@
 #![expect(unsafe_code, reason = "a message header is all zeroes but for two lengths")]
-//! What the kernel writes into a receive buffer, taken apart.
+//! Parses what the kernel writes into a receive buffer.
 //!
 //! ```text
 //! 0   16              44                 156
@@ -12,7 +12,7 @@
 //! drop counter (`SO_RXQ_OVFL`, a `u32`, only once something was dropped) and, where several datagrams came as one, the
 //! length of each but the last (`UDP_GRO`, an `int`).
 //!
-//! **Why** by hand and on bytes: nothing here needs alignment or trust, and a control message cut short is ignored.
+//! **Why** it parses bytes by hand: that needs neither alignment nor trust, and a truncated control message is ignored.
 //! **Limits**: the lengths above. **Not here**: buffers (`memory`). Source: recvmsg(2), cmsg(3), socket(7).
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -40,12 +40,12 @@ pub(super) struct Shape(Box<libc::msghdr>);
 // SAFETY: its pointers are null.
 unsafe impl Send for Shape {}
 
-/// A buffer taken apart.
+/// A parsed receive buffer.
 #[derive(Debug)]
 pub(super) struct Message<'a> {
     pub(super) from: SocketAddr,
     pub(super) stamp: Option<Timestamp>,
-    /// The device's, by its own clock.
+    /// The device's time stamp, by its own clock.
     pub(super) device_stamp: Option<Timestamp>,
     /// The socket's drop counter, if anything was ever dropped.
     pub(super) drops: Option<u32>,
@@ -73,14 +73,14 @@ impl Shape {
         (HEADER + Address::SIZE_MAX + self.0.msg_controllen + payload_max).next_multiple_of(64)
     }
 
-    /// Takes a buffer apart; `None` if the sender's address makes no sense.
+    /// Parses a buffer; `None` if the sender's address is invalid.
     pub(super) fn parse<'a>(&self, buffer: &'a [u8], payload_max: usize) -> Option<Message<'a>> {
         let out = RecvMsgOut::parse(buffer, &self.0).ok()?;
         let from = address(out.name_data())?;
         let Control { stamp, device_stamp, drops, segment } = control(out.control_data());
         let start = HEADER + Address::SIZE_MAX + self.0.msg_controllen;
         let data = buffer.get(start..)?;
-        // A buffer is rounded up, so a payload a little too long may fit it whole; it is too long all the same.
+        // Buffer sizes are rounded up, so a slightly oversized payload may fit. It is still rejected.
         let segment = segment.unwrap_or(data.len()).min(data.len());
         let truncated = out.is_payload_truncated() || segment > payload_max;
         Some(Message { from, stamp, device_stamp, drops, truncated, data, segment })
@@ -113,7 +113,7 @@ impl Message<'_> {
     }
 }
 
-/// What control messages say.
+/// The parsed control messages.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Control {
     stamp: Option<Timestamp>,

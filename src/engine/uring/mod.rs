@@ -1,25 +1,26 @@
 #![expect(unsafe_code, reason = "submission entries carry pointers into this module's own memory")]
 //! The io_uring engine: multishot receive into provided buffers, batched sends, one system call a turn.
 //!
-//! **Why.** One ring per core, issued by one thread (`SINGLE_ISSUER`), whose completions are worked off only when that
-//! thread asks (`DEFER_TASKRUN`): nothing interrupts a turn. A multishot receive stays armed over any number of datagrams
-//! and takes its buffers from a ring in shared memory. Sends carry `MSG_DONTWAIT`, so that each is over, copied or failed,
-//! when the submit returns, and `CQE_SKIP_SUCCESS`, so that only failures come back: no completion need be awaited before a
-//! buffer is used again. Each socket has its own buffers, so that a flood at one costs no other a datagram.
+//! **Why.** Each worker has one ring, to which only its thread submits (`SINGLE_ISSUER`). Completions are processed
+//! only when that thread asks (`DEFER_TASKRUN`), so nothing interrupts a turn. A multishot receive stays armed for any
+//! number of datagrams and takes its buffers from a ring in shared memory. Sends carry `MSG_DONTWAIT`, so each has been
+//! copied or has failed when the submit returns, and `CQE_SKIP_SUCCESS`, so only failures come back. A send buffer can
+//! therefore be reused without waiting for a completion. Each socket has its own buffers, so a flood at one causes no
+//! loss at another.
 //!
-//! Datagrams of one turn to one destination leave as one batch (`outbox`, GSO); what came so is received as one and cut here
-//! (`message`, GRO). The ring's descriptor is not registered: the library forgets the registration from one call to the next.
+//! A turn's datagrams to one destination leave as one batch (`outbox`, GSO). Such a batch is received as one and split
+//! here (`message`, GRO). The ring's descriptor is not registered, because the library forgets the registration between
+//! calls.
 //!
 //! **Invariants.** A send buffer is reused only after the kernel took its entry. A receive buffer is the kernel's from
 //! `put_back` + `publish` until its completion, and ours from then until `put_back`. The completion ring has room for
 //! everything that can be outstanding, so it never overflows. The submission ring has room for every send buffer and every
 //! arming.
 //!
-//! **Registered**: the sockets, and their receive buffers as rings. Send buffers are not: a registered one only spares its
-//! pages from being pinned for a zero-copy send, which over UDP copies all the same on loopback and veth and answers with
-//! two completions.
-//! **Limits.** [`UringConfig`]; payloads up to [`PAYLOAD_MAX`]. Linux 6.0 at least, 6.1 for deferred task work (falling back
-//! is said by `describe`).
+//! **Registered**: the sockets, and their receive buffers as rings. Send buffers are not. That would only save pinning
+//! their pages for a zero-copy send, which for UDP still copies on loopback and veth, and produces two completions.
+//! **Limits.** [`UringConfig`]; payloads up to [`PAYLOAD_MAX`]. Needs Linux 6.0, or 6.1 for deferred task work
+//! (`describe` reports a fallback).
 //!
 //! **Not here**: sockets (`net`), sleeping protocol (`wake`). Source: io_uring(7), io_uring_setup(2), io_uring_enter(2).
 
@@ -48,14 +49,14 @@ use super::wake::Bell;
 use crate::types::{LocalTime, Span};
 
 const KIND_SHIFT: u32 = 32;
-/// In a send's data: its number of datagrams stands above its socket, and their length above its kind.
+/// A send's user data holds, from the low bits up: socket, number of datagrams, kind, datagram length.
 const COUNT_SHIFT: u32 = 16;
 const SEGMENT_SHIFT: u32 = 40;
 const RECEIVE: u64 = 1;
 const SEND: u64 = 2;
 const BELL: u64 = 3;
 
-/// When a receive that the kernel ended with an error is armed again: at once would be a system call every turn.
+/// Backoff for re-arming a receive that failed. Re-arming at once would cost a system call every turn.
 #[derive(Clone, Copy, Debug, Default)]
 struct Retry {
     failures: u32,
@@ -80,19 +81,19 @@ impl Retry {
 
 /// Which datagrams of one turn to one destination leave as one batch.
 ///
-/// **Why a length and a time.** The kernel refuses to cut a batch into datagrams that are longer than the path's packets; those
-/// that are shorter it still cuts, and the path may be another later.
+/// **Why a length and a time.** The kernel refuses to split a batch into datagrams longer than the path's packets.
+/// Shorter datagrams still work, and the path may change later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Gathering {
-    /// Those shorter than this.
+    /// Only datagrams shorter than this are batched.
     below: usize,
-    /// That holds until then.
+    /// When the limit `below` expires.
     until: LocalTime,
     refusals: u32,
 }
 
 impl Gathering {
-    /// How long refused batches are not tried again; each further refusal doubles it, to about a minute.
+    /// How long to wait before retrying refused batches. Each further refusal doubles it, up to about a minute.
     const PAUSE: Span = Span::secs(1);
     const DOUBLINGS_MAX: u32 = 6;
 
@@ -105,14 +106,14 @@ impl Gathering {
         self.below == usize::MAX
     }
 
-    /// A batch of datagrams of this length was refused.
+    /// Records that a batch of datagrams of length `segment` was refused.
     fn refused(&mut self, segment: usize, now: LocalTime) {
         let pause = Self::PAUSE.get() << self.refusals.min(Self::DOUBLINGS_MAX);
         let (below, refusals) = (self.below.min(segment), self.refusals.saturating_add(1));
         *self = Self { below, until: now.plus(Span::new(pause)), refusals };
     }
 
-    /// Datagrams shorter than this are gathered now.
+    /// The length below which datagrams are currently batched.
     #[inline]
     fn below(&mut self, now: impl FnOnce() -> LocalTime) -> usize {
         if !self.is_on() && self.refusals > 0 && now() >= self.until {
@@ -122,7 +123,7 @@ impl Gathering {
     }
 }
 
-/// One of the core's sockets and what receives for it.
+/// One of the worker's sockets, with its receive state.
 #[derive(Debug)]
 struct Port {
     socket: Socket,
@@ -145,17 +146,17 @@ pub struct Uring {
     shape: Shape,
     bell: Bell,
     bell_armed: bool,
-    /// The kernel said that it holds work back, and had none when asked for it. It raises that flag after it has queued the
-    /// work, so that a thread that takes the work in between finds the flag up with nothing behind it until the next
-    /// datagram; who believed it would spin until then. A sleep looks for work first, whatever the flag says.
+    /// Whether the kernel flagged deferred work but had none. The kernel sets its flag after queueing the work, so if
+    /// this thread takes the work in between, the flag stays set until the next datagram. Trusting it would make the
+    /// thread spin until then. A sleep always checks for work first, whatever the flag says.
     empty_flag: bool,
     features: Features,
     counters: Counters,
 }
 
 impl Uring {
-    /// Makes a ring over `sockets` ([`SocketId`]: their places) that `bell`'s wakers wake; all memory is taken here. It works
-    /// from [`Backend::start`] on, on the thread that calls that.
+    /// Creates a ring over `sockets` (indexed by [`SocketId`]) that `bell`'s wakers can wake, and allocates all memory.
+    /// The ring works after [`Backend::start`], on the thread that calls it.
     ///
     /// # Errors
     /// [`UringError`]: what the kernel refused, why, and what helps.
@@ -192,7 +193,7 @@ impl Uring {
         })
     }
 
-    /// The sockets, by place.
+    /// The sockets, in index order.
     pub fn sockets(&self) -> impl Iterator<Item = &Socket> {
         self.ports.iter().map(|port| &port.socket)
     }
@@ -247,7 +248,7 @@ impl Uring {
         }
     }
 
-    /// One system call: submits everything queued, works off what is deferred, and sleeps if `until` says so.
+    /// One system call: submits everything queued, runs deferred work, and sleeps if `sleep` says so.
     fn enter(&mut self, sleep: Option<Option<Duration>>) {
         self.queue_sends();
         self.counters.enters += 1;
@@ -262,7 +263,7 @@ impl Uring {
             }
         };
         if let Err(error) = result {
-            // Time is up, a signal came, or the kernel wants completions reaped or memory back: the next turn goes on.
+            // Transient errors: a timeout, a signal, unreaped completions or lack of memory. The next turn continues.
             let passing = [libc::ETIME, libc::EINTR, libc::EBUSY, libc::EAGAIN, libc::ENOMEM];
             assert!(
                 error.raw_os_error().is_some_and(|errno| passing.contains(&errno)),
@@ -270,7 +271,7 @@ impl Uring {
             );
         }
         if self.ring.submission().is_empty() && !self.sends.waits() {
-            // Every queued send was taken, and `MSG_DONTWAIT` let none linger.
+            // The kernel took every queued send, and with `MSG_DONTWAIT` none is still pending.
             self.sends.release_all();
         }
     }
@@ -282,14 +283,14 @@ impl Uring {
         unsafe { self.ring.submitter().enter::<libc::sigset_t>(queued, 0, flags, None) }
     }
 
-    /// Whether the kernel holds work back that only an `enter` does.
+    /// Whether the kernel has deferred work that only an `enter` runs.
     fn deferred(&mut self) -> bool {
         let queue = self.ring.submission();
         queue.taskrun() || queue.cq_overflow()
     }
 
-    /// A send of `count` datagrams failed, each `segment` long but perhaps the last. What the kernel or the device cannot cut is
-    /// gathered no more for a while.
+    /// Counts a failed send of `count` datagrams of length `segment` (the last may be shorter). If the kernel or the
+    /// device could not split the batch, such datagrams are not batched for a while.
     fn send_failed(&mut self, place: usize, count: u64, segment: u64, errno: i32) {
         let uncut = [libc::EINVAL, libc::EIO, libc::EOPNOTSUPP, libc::EMSGSIZE];
         if count > 1 && uncut.contains(&errno) {
@@ -314,7 +315,7 @@ impl Uring {
         }
     }
 
-    /// A completion of a receive; how many datagrams were handed on.
+    /// Handles the completion of a receive. Returns the number of datagrams passed on.
     fn received(&mut self, place: usize, done: &cqueue::Entry, take: &mut dyn FnMut(Received<'_>)) -> usize {
         let Some(port) = self.ports.get_mut(place) else { return 0 };
         if !cqueue::more(done.flags()) {
@@ -348,7 +349,7 @@ impl Uring {
                 }
                 self.counters.truncated += u64::from(message.truncated);
                 let (mut handed, from, stamp) = (0, message.from, message.stamp);
-                // Of datagrams that came as one the device dated the first.
+                // The device's stamp applies only to the first of several coalesced datagrams.
                 let device_stamp = message.device_stamp.filter(|_| message.datagrams().nth(1).is_none());
                 for data in message.datagrams().take_while(|_| !message.truncated) {
                     self.counters.received += 1;
@@ -568,7 +569,7 @@ mod tests {
     #[test]
     fn batch_that_cannot_be_cut_is_counted_and_such_datagrams_leave_singly_for_a_while() {
         let socket = socket();
-        // Without a checksum to compute per segment the kernel cuts nothing: EINVAL, as from a device that cannot.
+        // With checksums off the kernel refuses to segment. It returns EINVAL, as for a device without support.
         let (on, length) = (1_i32, libc::socklen_t::try_from(size_of::<i32>()).expect("four"));
         let fd = socket.as_raw_fd();
         // SAFETY: the value is an int and its length is given.
@@ -592,7 +593,7 @@ mod tests {
         let mut buffer = [0; 16];
         (0..5).for_each(|_| assert_eq!(peer.recv(&mut buffer).expect("a datagram"), 8));
         assert_eq!((uring.counters().batches, uring.counters().send_failed), (1, 5));
-        // The pause is over: it is tried again, refused again, and left for longer.
+        // After the pause, batching is tried again, refused again, and paused for longer.
         let until = uring.ports[0].gathering.until;
         uring.ports[0].gathering.until = LocalTime::default();
         send(&mut uring);
@@ -615,7 +616,7 @@ mod tests {
 
     #[test]
     fn probe_finds_that_stamps_come_where_they_do() {
-        // Of this kernel it is known that they do: `datagrams_carry_the_kernels_stamp`, beside this, shows each one's.
+        // This kernel is known to provide stamps: `datagrams_carry_the_kernels_stamp` checks each datagram's.
         assert_eq!(super::probe::stamps_come(), Some(true));
     }
 

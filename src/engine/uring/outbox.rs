@@ -1,9 +1,9 @@
 #![expect(unsafe_code, reason = "memory the kernel reads: payloads, addresses, message headers")]
-//! Datagrams queued for sending, those to one destination gathered into one super-datagram (UDP GSO).
+//! The send queue. Datagrams to one destination are batched into one super-datagram (UDP GSO).
 //!
-//! **Why.** Most of a datagram's cost is its way through the stack. Handed over as one message with `UDP_SEGMENT`, several
-//! to one destination take that way once: half the processor time for twenty of 1400 bytes. What a turn queues for
-//! other destinations in between does not matter: a batch is a list of slots, made into one vector when it leaves.
+//! **Why.** Most of a datagram's cost is its trip through the network stack. Several datagrams passed as one message
+//! with `UDP_SEGMENT` make that trip once, which halves the processor time for twenty of 1400 bytes. Datagrams to other
+//! destinations may be queued in between: a batch is a list of slots, turned into one I/O vector when it is sent.
 //!
 //! **Invariants.** Datagrams to one destination leave in the order queued. A batch's segments are equal, only its last may
 //! be shorter: a longer one begins a new batch, a shorter one ends it. One datagram alone is a plain send. Memory is not
@@ -21,11 +21,11 @@ use super::setup::UringError;
 use crate::engine::backend::SocketId;
 use crate::engine::net::Address;
 
-/// Most datagrams in one batch: what every kernel with GSO takes.
+/// Maximum number of datagrams in one batch. Every kernel with GSO accepts this many.
 pub(super) const SEGMENTS_MAX: u16 = 64;
-/// Most payload bytes in one batch: the longest UDP payload of IPv4.
+/// Maximum payload bytes in one batch: the longest UDP payload of IPv4.
 pub(super) const BYTES_MAX: usize = 65_507;
-/// Destinations remembered at a time, as a power of two; one that is forgotten begins a new batch.
+/// Log2 of the number of cached destinations. A datagram to an evicted destination begins a new batch.
 const RECENT_BITS: u32 = 6;
 /// Slots of `recent` that a destination may use: enough for all peers of a server, even if their hashes are equal.
 const PROBES: usize = 8;
@@ -59,7 +59,7 @@ struct Batch {
     first: u16,
     last: u16,
     count: u16,
-    /// Length of the first; the others have it too, but for a shorter last one.
+    /// Length of the first datagram. All have this length, except that the last may be shorter.
     segment: usize,
     bytes: usize,
     ended: bool,
@@ -123,7 +123,7 @@ pub(super) struct Outbox {
     /// Batches begun, and how many of them are in the submission ring.
     begun: usize,
     submitted: usize,
-    /// The last batch of some destinations; whether it still is one's must be looked up there.
+    /// Caches the latest batch by destination. An entry may be stale, so the batch itself must be checked.
     recent: [u16; 1 << RECENT_BITS],
     vectors: Box<[libc::iovec]>,
     vectors_used: usize,
@@ -152,7 +152,7 @@ impl Outbox {
         })
     }
 
-    /// Memory that takes.
+    /// The memory needed for `count` send buffers, in bytes.
     pub(super) fn bytes(count: u16, payload_max: usize) -> usize {
         let each = size_of::<Slot>() + size_of::<Batch>() + size_of::<libc::iovec>();
         (usize::from(count) * payload_max).next_multiple_of(PAGE) + usize::from(count) * each
@@ -166,8 +166,8 @@ impl Outbox {
         usize::from(self.used) == self.slots.len()
     }
 
-    /// Has `fill` write the next datagram and queues it, with others to the same destination if it is shorter than `gathered`; its
-    /// length, 0 if there is none after all. `None` if every buffer is in use.
+    /// Lets `fill` write the next datagram and queues it. It may join a batch if it is shorter than `gathered`. Returns
+    /// its length, which is 0 if `fill` wrote nothing, or `None` if every buffer is in use.
     #[inline]
     pub(super) fn add(
         &mut self,
@@ -180,8 +180,9 @@ impl Outbox {
             return None;
         }
         let start = self.data.at(self.filled);
-        // SAFETY: `payload_max` bytes for each of the slots, of which at most as many are filled as slots are in use, so the
-        // buffer lies in `data`; it is initialised (zeroed pages), and no entry the kernel may still read covers it.
+        // SAFETY: `data` has `payload_max` bytes per slot, each used slot takes at most that, and a slot is free, so
+        // the buffer lies in `data`. It is initialised (zeroed pages), and no entry that the kernel may still read
+        // covers it.
         let buffer = unsafe { std::slice::from_raw_parts_mut(start, self.payload_max) };
         let len = fill(buffer);
         assert!(len <= self.payload_max, "a role wrote {len} bytes into a buffer of {}", self.payload_max);
@@ -193,7 +194,7 @@ impl Outbox {
         (self.used, self.filled) = (slot + 1, self.filled + len);
         let place = self.recent_slot(socket, to);
         let latest = usize::from(self.recent[place]);
-        // Port 0 is refused like a batch that cannot be cut: such an address, which anyone can forge, must not look like one.
+        // Never batch to port 0: anyone can forge that address, and its error looks like a refusal to split a batch.
         let gather = len < gathered && to.port() != 0;
         if gather && latest >= self.submitted && latest < self.begun && self.batches[latest].takes(socket, to, len) {
             let batch = &mut self.batches[latest];
@@ -224,8 +225,8 @@ impl Outbox {
         self.submitted < self.begun
     }
 
-    /// The next batch's entry, its flags and user data aside, with its socket, number of datagrams and their length. It is given
-    /// again until `entry_queued`.
+    /// The next batch's submission entry (without flags and user data), its socket, and the number and length of its
+    /// datagrams. Returns the same batch until `entry_queued` is called.
     pub(super) fn entry(&mut self) -> Option<(squeue::Entry, SocketId, u16, u16)> {
         if !self.waits() {
             return None;
@@ -255,21 +256,21 @@ impl Outbox {
         Some((entry, batch.socket, batch.count, segment))
     }
 
-    /// The entry last given is in the submission ring.
+    /// Records that the entry last returned is in the submission ring.
     pub(super) fn entry_queued(&mut self) {
         let batch = &self.batches[self.submitted];
         self.vectors_used += if batch.count == 1 { 0 } else { batch.header.msg_iovlen };
         self.submitted += 1;
     }
 
-    /// The kernel is done with all of them.
+    /// Frees all buffers, once the kernel is done with them.
     pub(super) fn release_all(&mut self) {
         (self.filled, self.used, self.begun, self.submitted, self.vectors_used) = (0, 0, 0, 0, 0);
         self.recent.fill(NO_BATCH);
     }
 }
 
-/// Writes where a batch's payloads lie, those back to back as one; returns how many vectors that took.
+/// Fills `vectors` with a batch's payloads, merging adjacent ones. Returns the number of vectors used.
 fn gather(batch: &Batch, slots: &[Slot], data: &Pages, vectors: &mut [libc::iovec]) -> usize {
     let (mut used, mut end) = (0, usize::MAX);
     let mut place = batch.first;
@@ -316,7 +317,7 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], port))
     }
 
-    /// Lengths and destinations queued; gives (destination, number of datagrams, vectors) of each batch.
+    /// Queues (destination, length) pairs. Returns (destination, number of datagrams, vectors) for each batch.
     fn batches(count: u16, queued: &[(u16, usize)]) -> Vec<(u16, u16, usize)> {
         let mut outbox = Outbox::new(count, 8_972).expect("memory");
         for (port, len) in queued {

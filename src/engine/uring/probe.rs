@@ -10,13 +10,13 @@ use crate::engine::net::{Socket, SocketOptions};
 use crate::engine::wake::Bell;
 use crate::types::Span;
 
-/// Stamping is switched on for the whole host a moment after it was first asked for: the first datagrams may lack it.
+/// The kernel enables stamping for the host shortly after the first request, so the first datagrams may lack stamps.
 const TRIES: usize = 20;
 const PATIENCE: Span = Span::millis(10);
-/// On a busy host that moment is some milliseconds.
+/// The pause between tries. On a busy host, enabling stamps takes some milliseconds.
 const PAUSE: Span = Span::millis(5);
 
-/// Whether stamps come; `None`: it could not be tried (what is missing for that will be told by what needs it).
+/// Whether datagrams carry stamps. `None` if the probe could not run; code that needs the same resource reports why.
 #[must_use]
 pub fn stamps_come() -> Option<bool> {
     let socket = Socket::bind(([127, 0, 0, 1], 0).into(), SocketOptions::default()).ok()?;

@@ -1,9 +1,9 @@
 #![expect(unsafe_code, reason = "one system call for a limit")]
 //! Opening a ring: sizes, features of this kernel, and errors that say what to do.
 //!
-//! **Why.** A ring asks for locked memory and for kernel features that may be missing or forbidden; each refusal has its
-//! own mend, and a lesser engine than expected must not be used silently. **Invariants**: the ring is opened disabled, so
-//! that errors come before any thread starts and the thread that enables it becomes its only issuer.
+//! **Why.** A ring needs locked memory and kernel features that may be missing or forbidden. Each failure has its own
+//! remedy, and a fallback must not be silent. **Invariants**: the ring is opened disabled, so that errors come before
+//! any thread starts and the thread that enables it becomes its only issuer.
 //! **Limits**: the constants here. **Not here**: use of the ring.
 
 use std::fmt;
@@ -20,23 +20,23 @@ use crate::engine::wake::Bell;
 
 /// Longest payload: that of a jumbo frame of 9000 bytes.
 pub const PAYLOAD_MAX: usize = 8_972;
-/// Most sockets of one ring.
+/// Maximum number of sockets per ring.
 pub const SOCKETS_MAX: usize = 64;
-/// Most receive buffers of one socket, and most send buffers: what the kernel's rings take.
+/// Maximum number of receive buffers per socket, and of send buffers: the limit of the kernel's rings.
 pub const BUFFERS_MAX: u16 = 1 << 15;
 
-/// Most entries of the kernel's submission ring, and of its completion ring.
+/// Maximum number of entries in the kernel's submission ring, and in its completion ring.
 const SUBMISSIONS_MAX: u32 = 1 << 15;
 const COMPLETIONS_MAX: u32 = 2 * SUBMISSIONS_MAX;
 
-/// Most receive buffers of a socket that receives several datagrams as one.
+/// Maximum number of receive buffers for a socket that receives several datagrams as one.
 pub const MERGING_BUFFERS_MAX: u16 = 64;
 /// Longest payload of several datagrams received as one.
 const MERGED_MAX: usize = 65_535;
 
 const _: () = assert!(SOCKETS_MAX * (BUFFERS_MAX as usize + 2) < u32::MAX as usize);
 
-/// Sizes of a ring. Everything is taken at construction.
+/// Sizes of a ring. All memory is allocated at construction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UringConfig {
     /// Receive buffers of each socket, a power of two: how many datagrams may come in while the core is busy before the
@@ -55,7 +55,7 @@ impl Default for UringConfig {
 }
 
 impl UringConfig {
-    /// Receive buffers of a socket and the payload each is for: fewer and longer ones where datagrams come merged.
+    /// The number and payload size of a socket's receive buffers. They are fewer and larger if datagrams are coalesced.
     pub(super) fn receive(&self, merges: bool) -> (u16, usize) {
         if merges {
             (self.receive_buffers.min(MERGING_BUFFERS_MAX), MERGED_MAX)
@@ -64,9 +64,9 @@ impl UringConfig {
         }
     }
 
-    /// Bytes of memory a ring over `sockets` sockets takes at most; socket buffers are the kernel's and come on top. A socket
-    /// that receives merged ([`crate::engine::net::Coalesce::Both`]) has 64 buffers of 64 KiB, one that does not the
-    /// configured ones: the larger is counted.
+    /// Maximum memory in bytes for a ring over `sockets` sockets, excluding the kernel's socket buffers. A socket that
+    /// coalesces ([`crate::engine::net::Coalesce::Both`]) has 64 buffers of 64 KiB, and any other has the configured
+    /// ones; the larger total is counted.
     #[must_use]
     pub fn bytes(&self, sockets: usize) -> usize {
         let receive = |merges| {
@@ -107,24 +107,24 @@ impl UringConfig {
     }
 }
 
-/// How far down the ladder of features this kernel made us go.
+/// When the kernel processes completions, from the best mode to the last fallback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TaskWork {
-    /// Completions are worked off when the issuing thread asks (Linux 6.1).
+    /// Completions are processed when the issuing thread asks (Linux 6.1).
     Deferred,
-    /// ... whenever it enters the kernel (Linux 5.19).
+    /// Completions are processed whenever the thread enters the kernel (Linux 5.19).
     Cooperative,
-    /// ... by interrupting it.
+    /// The kernel interrupts the thread to process completions.
     Interrupting,
 }
 
-/// What a ring uses of what the kernel offers.
+/// The kernel features that a ring uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Features {
-    /// Who decides when completions are worked off.
+    /// When completions are processed.
     pub task_work: TaskWork,
-    /// A sleep can be marked as no wait for a disk (Linux 6.15). Else every idle server counts as a task that waits for one, in
-    /// `/proc/pressure/io` and in the share `iowait` of its processor.
+    /// Whether a sleep can be marked as not waiting for a disk (Linux 6.15). Otherwise an idle server counts as waiting
+    /// for one, in `/proc/pressure/io` and in its processor's `iowait`.
     pub no_iowait: bool,
 }
 
@@ -138,10 +138,10 @@ impl fmt::Display for Features {
     }
 }
 
-/// Why there is no ring.
+/// Why a ring could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum UringError {
-    /// Sizes of buffers.
+    /// An invalid number of buffers.
     #[error(
         "receive_buffers = {receive}, send_buffers = {send}: each must be a power of two, at most {max}",
         max = BUFFERS_MAX
@@ -162,22 +162,22 @@ pub enum UringError {
         receive: u16,
         /// As configured.
         send: u16,
-        /// On this core.
+        /// The number of sockets of this worker.
         sockets: usize,
     },
-    /// Size of payloads.
+    /// An invalid payload size.
     #[error("payload_max = {payload_max}: must be 1 to {max}", max = PAYLOAD_MAX)]
     Payload {
         /// As configured.
         payload_max: usize,
     },
-    /// Number of sockets.
+    /// Too many sockets.
     #[error("{sockets} sockets for one core: at most {max}", max = SOCKETS_MAX)]
     Sockets {
         /// As asked.
         sockets: usize,
     },
-    /// Locked memory.
+    /// Not enough locked memory.
     #[error(
         "io_uring: {what} needs {bytes} bytes, and the memory this user may lock (RLIMIT_MEMLOCK) is {limit} bytes, rings \
          of its other processes included; raise it (`ulimit -l`, in a unit LimitMEMLOCK=), or give the process \
@@ -197,7 +197,7 @@ pub enum UringError {
          profile must allow io_uring_setup, io_uring_enter and io_uring_register"
     )]
     Forbidden,
-    /// Too old.
+    /// The kernel is too old.
     #[error("this kernel's io_uring lacks multishot receive: Linux 6.0 or later is needed, this is {0}")]
     TooOld(String),
     /// Too many descriptors.
@@ -218,7 +218,7 @@ impl UringError {
         match cause.raw_os_error() {
             Some(libc::ENOMEM) => Self::Memory { what, bytes, limit: memlock() },
             Some(libc::EPERM | libc::EACCES) => Self::Forbidden,
-            // What filters say too, for a call that the kernel has.
+            // System call filters also return this, for a call that the kernel has.
             Some(libc::ENOSYS) => Self::missing().unwrap_or(Self::Forbidden),
             Some(libc::EMFILE | libc::ENFILE) => Self::TooManyFiles,
             _ => Self::Other { what, cause },
@@ -227,7 +227,7 @@ impl UringError {
 }
 
 impl UringError {
-    /// That the kernel is too old, if it is.
+    /// Returns `TooOld` if the kernel is too old.
     fn missing() -> Option<Self> {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let major: Option<u32> = release.split('.').next().and_then(|major| major.parse().ok());
@@ -260,7 +260,7 @@ pub(super) fn open(config: &UringConfig, sockets: &[Socket], bell: &Bell) -> Res
 }
 
 fn build(config: &UringConfig, sockets: usize) -> Result<(IoUring, TaskWork), UringError> {
-    // The same choice first without the index array between ring and entries (Linux 6.6), then with it.
+    // Try the best mode first without the submission index array (Linux 6.6), then with it.
     let ladder = [
         (TaskWork::Deferred, false),
         (TaskWork::Deferred, true),

@@ -1,20 +1,21 @@
-//! Delays of one link, counted log-linearly over two windows.
+//! A log-linear histogram of one link's delays, over two time windows.
 //!
-//! **Why.** The bound rests on the far tail of delays, so every sample counts and none is kept; old ones must be forgotten
-//! without a moment in which nothing is known. So two windows alternate: one fills, the one before still speaks, and what
-//! is said rests on one to two lengths of a window.
-//! **Invariants**: a value read back is at least the sample and at most 1/32 above it. **Limits**: delays beyond
-//! [`DELAY_MAX`] count as that; a bucket stays at `u32::MAX`. **Not here**: quantiles beyond what was seen (`quantile`).
+//! **Why.** The bound depends on the far tail of the delays, so every sample is counted, though none is stored. Old
+//! samples must expire without ever leaving the histogram empty. So two windows alternate: one fills while the previous
+//! one still counts, and results cover one to two window lengths.
+//! **Invariants**: a value read back is at least the sample and at most 1/32 above it. **Limits**: delays are capped at
+//! [`DELAY_MAX`]; a bucket saturates at `u32::MAX`. **Not here**: extrapolating quantiles beyond the samples
+//! (`quantile`).
 
 use alloc::boxed::Box;
 use alloc::vec;
 
 use super::super::{LocalTime, Span};
 
-/// Longest delay told apart from longer ones: far above any [`super::Limits::ceil`].
+/// The cap on recorded delays, far above any [`super::Limits::ceil`].
 pub const DELAY_MAX: Span = Span::new((1 << 33) - 1);
 
-/// Parts of each power of two: the resolution is one of so many.
+/// The resolution: each power of two is divided into 2 ^ `PARTS_BITS` buckets.
 const PARTS_BITS: u32 = 5;
 const PARTS: usize = 1 << PARTS_BITS;
 const BUCKETS: usize = (33 - PARTS_BITS as usize + 1) * PARTS;
@@ -65,7 +66,7 @@ pub struct Delays {
 }
 
 impl Delays {
-    /// No samples, in windows that fill for `length` each; all memory is taken here.
+    /// Creates an empty histogram whose windows last `length` each. Allocates all memory here.
     #[must_use]
     pub fn new(length: Span) -> Self {
         Self { windows: [Window::new(), Window::new()], length, filling: 0, since: None, last: None }
@@ -88,7 +89,7 @@ impl Delays {
         self.last = Some(now);
     }
 
-    /// Windows change places when the filling one is full of time; after a longer silence both are out of date.
+    /// Swaps the windows when the current one has lasted `length`. After a longer silence, clears both.
     fn turn(&mut self, now: LocalTime) {
         let since = *self.since.get_or_insert(now);
         let age = now.since(since).get();
@@ -104,13 +105,13 @@ impl Delays {
         self.since = Some(now);
     }
 
-    /// Forgets all: what was measured by a clock that was not trusted says nothing.
+    /// Discards all samples. Those measured by an untrusted clock are meaningless.
     pub fn restart(&mut self) {
         self.windows.iter_mut().for_each(Window::clear);
         (self.since, self.last) = (None, None);
     }
 
-    /// How many samples speak.
+    /// The number of samples in both windows.
     #[must_use]
     pub fn samples(&self) -> u64 {
         self.windows.iter().map(|window| window.samples).sum()
@@ -122,8 +123,8 @@ impl Delays {
         self.last
     }
 
-    /// For each of `above`, falling: the least delay that at most so many samples exceed, as the ceiling of its bucket.
-    /// All zeros if there are no samples.
+    /// For each count in `above` (in descending order): the smallest delay that at most that many samples exceed,
+    /// rounded up to its bucket's ceiling. All zeros if there are no samples.
     #[must_use]
     pub fn exceeded_by<const N: usize>(&self, above: &[u64; N]) -> [u64; N] {
         let mut found = [0; N];
@@ -134,7 +135,7 @@ impl Delays {
                 continue;
             }
             seen += here;
-            // From the largest delay down: this bucket is the answer to all that the ones above it left open.
+            // Scanning from the largest delay down, this bucket answers every count that `seen` has just exceeded.
             while at > 0 && above[at - 1] < seen {
                 at -= 1;
                 found[at] = ceiling(place);
@@ -143,7 +144,7 @@ impl Delays {
         found
     }
 
-    /// Sum over the samples beyond `delay` of how far beyond they are.
+    /// The sum of the amounts by which samples exceed `delay`.
     #[must_use]
     pub fn excess(&self, delay: u64) -> u64 {
         let first = bucket(delay) + 1;

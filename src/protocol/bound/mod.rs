@@ -1,23 +1,23 @@
 //! D: how long after its time stamp the broadcast of an entry may take, when its sender dies in the middle of it.
 //!
-//! **Why.** The insurance acts when an entry has waited for ts + D + eps. Too short a D suspects servers that are well (or, in
-//! deadline mode, answers wrongly); too long a D is the stall of every crash. So D is neither configured nor guessed, but
-//! measured all the time, for a schedule that is pessimistic on purpose: the sender dies during its first copy, which
-//! reached one server r after X1; r waits eta + omega + J for the second copy, then makes both copies itself; its *second*
-//! one arrives here after X2:
+//! **Why.** The insurance acts when an entry is still waiting at ts + D + eps. If D is too short, healthy servers are
+//! suspected (or, in deadline mode, answers are wrong). If it is too long, every crash stalls the order for that long.
+//! So D is measured continuously instead of configured, for a deliberately pessimistic scenario. The sender dies while
+//! sending its first copy, which reaches one server r after X1. Server r waits eta + omega + J for the second copy,
+//! then sends both copies itself. Its *second* copy arrives here after X2:
 //!
 //! ```text
 //! D = Q(X1 (+) X2) + 2 eta + omega + J      Q: the point missed once in 10,000;   J = (n - 2) slot + jitter_max
 //! ```
 //!
-//! X1 is the delay of the link from the sender to r as r measured it, X2 that of the link from r to here; the worst pair of
-//! sender and relay counts. How often D may be missed is a setting ([`Missed`]): one in 10,000 unless something is compared.
-//! `(+)` convolves the two ([`Hops::Independent`]), or adds the points that each misses half as often ([`Hops::AnyDependence`]:
-//! right when bursts strike both).
+//! X1 is the delay of the link from the sender to r, as r measured it. X2 is the delay of the link from r to here. The
+//! worst pair of sender and relay counts. A setting ([`Missed`]) says how often D may be exceeded: once in 10,000,
+//! except in comparisons. `(+)` either convolves the two delays ([`Hops::Independent`]) or adds the quantiles that each
+//! exceeds half as often ([`Hops::AnyDependence`], which is correct even if bursts hit both links).
 //!
-//! **Rules.** Each server measures its incoming links and publishes a sketch of each every [`PUBLISH_EVERY`]; in its headers
-//! it states d, the 99.99 % point of its worst link, which stands in until a sketch has come. Links not heard for
-//! [`SILENT_AFTER`] do not count. Unknown ones are left out; if all are unknown, D is the ceiling.
+//! **Rules.** Each server measures its incoming links and publishes a sketch (a set of quantiles) of each every
+//! [`PUBLISH_EVERY`]. Its headers state d, the 99.99 % quantile of its worst link, which peers use until a sketch
+//! arrives. Links that are unknown, or silent for [`SILENT_AFTER`], are ignored. If all are unknown, D is the ceiling.
 //! **Invariants**: floor <= D <= ceiling. **Limits**: [`SERVERS_MAX`] links, all memory taken at construction.
 //! **Not here**: when to suspect; clock error (eps is added once, by whoever uses D).
 
@@ -33,7 +33,7 @@ use super::{LocalTime, SERVERS_MAX, ServerId, Span};
 
 /// How often sketches are made and published.
 pub const PUBLISH_EVERY: Span = Span::millis(100);
-/// A link, or a sketch, not heard of for so long does not count.
+/// A link or a sketch is ignored after this long without an update.
 pub const SILENT_AFTER: Span = Span::secs(1);
 
 /// The constants in D.
@@ -41,24 +41,24 @@ pub const SILENT_AFTER: Span = Span::secs(1);
 pub struct Limits {
     /// D is at least this.
     pub floor: Span,
-    /// ... and at most this.
+    /// D is at most this.
     pub ceil: Span,
     /// How long a receiver waits, beyond eta, before it relays.
     pub omega: Span,
     /// The distance in time between relays of neighbouring rank.
     pub slot: Span,
-    /// The most by which a relay is put off at random.
+    /// The maximum random delay of a relay.
     pub jitter_max: Span,
     /// How often D may be missed.
     pub missed: Missed,
-    /// Delays of so long count at least, and of twice as long at most.
+    /// D is based on the delays of the last one to two windows of this length.
     pub window: Span,
-    /// How long a peer's acknowledgement may take; none: as long as they took of late.
+    /// How long a peer's acknowledgement may take; `None` to use recent measurements.
     pub eta: Option<Span>,
 }
 
 impl Limits {
-    /// What the protocol's text gives.
+    /// The values from the protocol's specification.
     pub const DEFAULT: Self = Self {
         floor: Span::micros(250),
         ceil: Span::millis(100),
@@ -70,7 +70,7 @@ impl Limits {
         eta: None,
     };
 
-    /// J: how long relaying may be put off among `servers`.
+    /// J: the maximum delay of a relay in a cluster of `servers`.
     #[must_use]
     pub fn put_off(&self, servers: usize) -> Span {
         let others = u64::try_from(servers.saturating_sub(2)).unwrap_or(u64::MAX);
@@ -105,22 +105,22 @@ pub struct BoundTerms {
 /// Why a sketch was not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SketchRefused {
-    /// It is of this server's own links, of a link from a server to itself, or of a place that does not exist.
+    /// It describes one of this server's own links, a link from a server to itself, or a place that does not exist.
     NoSuchLink,
     /// It rests on fewer than [`SAMPLES_MIN`] samples.
     TooFew,
-    /// Its points fall somewhere.
+    /// Its quantiles are not in ascending order.
     NotRising,
 }
 
-/// A sketch as another server told it.
+/// A sketch received from another server.
 #[derive(Clone, Copy, Debug)]
 struct PeerSketch {
     points: Points,
     at: LocalTime,
 }
 
-/// What is known of delays, and D.
+/// The measured and reported delays from which D is computed.
 #[derive(Debug)]
 pub struct Bound {
     me: ServerId,
@@ -154,8 +154,8 @@ impl Bound {
         }
     }
 
-    /// A datagram of `from` took `delay` (receive stamp here minus send stamp there, in cluster time), and at most
-    /// `round_trip`, if its header's echo shows one: what one way took longer than both is a clock's error.
+    /// Records that a datagram from `from` took `delay` (receive stamp minus send stamp, in cluster time). Caps it at
+    /// `round_trip`, if the header's echo shows one: any excess is clock error.
     pub fn sample(&mut self, from: ServerId, delay: Span, round_trip: Option<Span>, now: LocalTime) {
         if from == self.me {
             return;
@@ -166,7 +166,7 @@ impl Bound {
         }
     }
 
-    /// Clocks are trusted again: what was measured before says nothing, here or elsewhere.
+    /// Discards all earlier measurements, local and reported, when the clock becomes trusted again.
     pub fn restart(&mut self) {
         self.links.iter_mut().for_each(Delays::restart);
         self.mine = [None; SERVERS_MAX];
@@ -175,7 +175,7 @@ impl Bound {
         self.refreshed = None;
     }
 
-    /// Another process is at this place, or its clock was set: what is known of links to and from it says nothing.
+    /// Discards the measurements of all links to and from a server that has restarted or whose clock was stepped.
     pub fn restart_link(&mut self, server: ServerId) {
         let place = server.place();
         if let Some(link) = self.links.get_mut(place) {
@@ -201,7 +201,7 @@ impl Bound {
         }
     }
 
-    /// `from` publishes the delays of the link to it from `link`.
+    /// Stores the sketch that `from` published for its incoming link from `link`.
     ///
     /// # Errors
     /// [`SketchRefused`]: nothing is changed then.
@@ -232,7 +232,7 @@ impl Bound {
         self.refreshed.map_or(LocalTime::new(0), |at| at.plus(PUBLISH_EVERY))
     }
 
-    /// Makes the sketches of the own links anew.
+    /// Recomputes the sketches of this server's incoming links.
     pub fn refresh(&mut self, now: LocalTime) {
         let largest_counts = self.hops == Hops::AnyDependence;
         for (link, mine) in self.links.iter().zip(&mut self.mine) {
@@ -242,7 +242,7 @@ impl Bound {
         self.refreshed = Some(now);
     }
 
-    /// The sketches to publish: of which link, of how many samples, its points.
+    /// The sketches to publish, as (link, number of samples, quantiles).
     pub fn sketches(&self) -> impl Iterator<Item = (ServerId, u64, &Points)> {
         self.mine
             .iter()
@@ -251,7 +251,8 @@ impl Bound {
             .filter_map(|(place, (mine, link))| Some((ServerId::from_place(place)?, link.samples(), mine.as_ref()?)))
     }
 
-    /// d of this server, for its headers: the 99.99 % point of its worst link, or whichever D is for, in ns; 0: unknown.
+    /// This server's d for its headers, in ns: the configured quantile (99.99 % by default) of its worst link; 0 if
+    /// unknown.
     #[must_use]
     pub fn own_d(&self) -> u32 {
         self.mine.iter().flatten().map(|points| points[self.limits.missed.point()]).max().unwrap_or(0)
@@ -278,8 +279,8 @@ impl Bound {
         BoundTerms { d, hops, eta, omega, put_off }
     }
 
-    /// The two hops from `sender` by `relay` to here. With one other server left there is nobody to relay: what it sends
-    /// again itself comes in its place.
+    /// The delay of the two hops from `sender` via `relay` to here. With only one other server left there is no relay,
+    /// so that server's own resend takes its place.
     fn pair(&self, sender: usize, relay: usize, now: LocalTime) -> Option<Span> {
         let second = self.mine[relay].as_ref();
         let fresh = |told: &&PeerSketch| now.since(told.at) < SILENT_AFTER;
@@ -350,7 +351,8 @@ mod tests {
         assert!((160_000..=165_000).contains(&hops), "what server 2 sends twice: {hops}");
     }
 
-    /// D follows the point asked for: a delay that comes once in 500 is in the 99.9 % point and not in the 99 % one.
+    /// D follows the configured quantile: a delay that occurs once in 500 affects the 99.9 % quantile but not the 99 %
+    /// one.
     #[test]
     fn d_covers_as_many_delays_as_it_is_asked_to() {
         let d = |missed| {

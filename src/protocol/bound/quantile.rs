@@ -1,21 +1,23 @@
-//! Quantiles of a link's delay on a fixed grid, bounded by how much was seen, and of the sum of two such delays.
+//! Upper bounds for the quantiles of a link's delay on a fixed grid, and for the sum of two such delays.
 //!
-//! **Why bounded.** The largest of N samples is above the q-point with 95 % confidence only if N >= ln 0.05 / ln q: 29,956
-//! for 99.99 %. With fewer, the tail beyond the 99 % point is taken as exponential, its mean excess raised by two standard
-//! errors; and so is the tail beyond the 99.5 % point, and the longer of the two counts, since delays with two causes (the
-//! wire, a time slice of some neighbour) bend just there. With more samples, the order statistic two standard deviations
-//! of the count above the q-point is taken, so that chance makes the bound longer rather than shorter.
-//! **Invariants**: points never fall along the grid. Integers only: the same everywhere, at every optimisation.
-//! **Limits**: fewer than [`SAMPLES_MIN`] samples say nothing. **Not here**: where samples come from (`super`).
+//! **Why bounds.** The largest of N samples exceeds the q-quantile with 95 % confidence only if N >= ln 0.05 / ln q,
+//! which is 29,956 for 99.99 %. With fewer samples, the tail beyond the 99 % quantile is modelled as exponential, with
+//! its mean excess raised by two standard errors. The same is done from the 99.5 % quantile, and the longer tail is
+//! used, because the distribution of delays with two causes (the wire, another process's time slice) bends just there.
+//! With more samples, the bound is the order statistic whose rank is two standard deviations above the q-quantile, so
+//! that chance tends to lengthen it.
+//! **Invariants**: quantiles never decrease along the grid. Only integers are used, so results are the same on every
+//! platform and at every optimisation level.
+//! **Limits**: at least [`SAMPLES_MIN`] samples are needed. **Not here**: where samples come from (`super`).
 
 use super::super::Span;
 use super::histogram::Delays;
 
-/// Points of a sketch.
+/// The number of quantiles in a sketch.
 pub const POINTS: usize = 32;
 /// With fewer samples a link's delay is unknown.
 pub const SAMPLES_MIN: u64 = 100;
-/// Whole of the probabilities below: parts per billion.
+/// Probability 1, in the unit used here: parts per billion.
 pub const WHOLE: u64 = 1_000_000_000;
 
 /// How many deadlines may be missed.
@@ -33,20 +35,21 @@ impl Missed {
     /// All of them.
     pub const ALL: [Self; 3] = [Self::Hundredth, Self::Thousandth, Self::TenThousandth];
 
-    /// The point of a sketch beyond which so many delays lie.
+    /// The index of the quantile that this share of delays exceeds.
     #[must_use]
     pub const fn point(self) -> usize {
         TAIL + 3 * self as usize
     }
 
-    /// So many, in parts per billion.
+    /// This share, in parts per billion.
     #[must_use]
     pub const fn share(self) -> u64 {
         BEYOND[self.point()]
     }
 }
 
-/// By point: the share of delays beyond it, in parts per billion. The last point is beyond all that can be told.
+/// For each grid point: the share of delays beyond it, in parts per billion. The last point is beyond anything
+/// measurable.
 pub const BEYOND: [u64; POINTS] = [
     950_000_000,
     900_000_000,
@@ -83,7 +86,7 @@ pub const BEYOND: [u64; POINTS] = [
 ];
 /// The point beyond which 1 % lies: where the tail begins.
 const TAIL: usize = 17;
-/// Samples that a tail begun further out must rest on.
+/// Minimum number of samples for fitting a tail that starts beyond `TAIL`.
 const FURTHER_MIN: u64 = 10;
 /// From the tail's first point on: ln(0.01 / beyond), times 65,536.
 const LOGS: [u64; POINTS - TAIL] = [
@@ -97,7 +100,8 @@ const _: () = {
     let (mut at, mut share) = (0, WHOLE / 100);
     while at < Missed::ALL.len() {
         let point = Missed::ALL[at].point();
-        // Two delays that each miss the next point are missed together by no more, however they depend.
+        // The next point has half the share, so two delays together exceed it no more often than `share`, whatever
+        // their dependence.
         assert!(BEYOND[point] == share && BEYOND[point + 1] * 2 == share);
         (at, share) = (at + 1, share / 10);
     }
@@ -106,13 +110,14 @@ const _: () = {
 /// Quantiles of a delay, in ns, at [`BEYOND`].
 pub type Points = [u32; POINTS];
 
-/// Whether `samples` show the point beyond which `beyond` lies: N * beyond >= ln 20, since -ln(1 - p) is p or more.
+/// Whether there are enough samples to measure the quantile with tail share `beyond`: N * beyond >= ln 20, since
+/// -ln(1 - p) >= p.
 fn shown(samples: u64, beyond: u64) -> bool {
     u128::from(samples) * u128::from(beyond) * u128::from(LN20.1) >= u128::from(LN20.0) * u128::from(WHOLE)
 }
 
-/// How many samples may lie above the value that bounds the point beyond which `beyond` lies: the number expected there
-/// less two standard deviations.
+/// How many samples may exceed the bound for the quantile with tail share `beyond`: the expected number minus two
+/// standard deviations.
 fn allowed(samples: u64, beyond: u64) -> u64 {
     let expected = u64::try_from(u128::from(samples) * u128::from(beyond) / u128::from(WHOLE)).unwrap_or(u64::MAX);
     // ceil(2 sqrt(m)) = ceil(sqrt(4 m)).
@@ -132,10 +137,11 @@ struct Tail {
 }
 
 impl Tail {
-    /// From the samples beyond a point of the grid; `None` if there are too few for one so far out.
+    /// Fits a tail to the samples beyond grid point `from`; `None` if there are too few.
     ///
-    /// The delay there is the plain point, not the bounded one, which with few samples is the largest itself. A sample in
-    /// the point's own bucket counts, with nothing beyond: or one spike among equal delays would be the whole tail.
+    /// The tail starts at the plain quantile, not at its bound, which with few samples is the maximum itself. Samples
+    /// in the quantile's own bucket count with zero excess. Otherwise one spike among equal delays would be the whole
+    /// tail.
     fn fit(delays: &Delays, samples: u64, from: usize) -> Option<Self> {
         let count =
             u64::try_from(u128::from(samples) * u128::from(BEYOND[from]) / u128::from(WHOLE)).unwrap_or(u64::MAX);
@@ -156,15 +162,16 @@ impl Tail {
     }
 }
 
-/// The points of a link's delay; `None` with fewer than [`SAMPLES_MIN`] samples. `largest_counts`: no point that the
-/// samples do not show is below the largest seen (deadline mode, where too short a bound costs a wrong answer).
+/// The quantiles of a link's delay; `None` with fewer than [`SAMPLES_MIN`] samples. With `largest_counts`, every
+/// extrapolated quantile is at least the largest sample. Deadline mode uses that, because too short a bound causes
+/// wrong answers.
 #[must_use]
 pub fn points(delays: &Delays, largest_counts: bool) -> Option<Points> {
     let samples = delays.samples();
     if samples < SAMPLES_MIN {
         return None;
     }
-    // One spike must not cost quorum mode a minute of slow suspicion: there, one sample may always be above.
+    // Quorum mode may always ignore one sample, so that a single spike does not slow down suspicion for a minute.
     let spared = u64::from(!largest_counts);
     let seen = delays.exceeded_by(&BEYOND.map(|beyond| allowed(samples, beyond).max(spared)));
     let [largest] = delays.exceeded_by(&[0]);
@@ -190,14 +197,14 @@ fn mass(at: usize) -> u64 {
     if at == POINTS - 1 { before } else { before - BEYOND[at] }
 }
 
-/// The point that the sum of two independent delays exceeds in so many cases at most: the convolution of the two, each delay
-/// taken as the upper end of its interval.
+/// The value that the sum of two independent delays exceeds at most as often as `missed` allows. Convolves the two,
+/// taking each delay as the upper end of its interval.
 #[must_use]
 pub fn sum_point(first: &Points, second: &Points, missed: Missed) -> Span {
     let allowed = missed.share() * WHOLE;
     let beyond = |limit: u64| {
         let mut missed = 0_u64;
-        // Points rise: the further the first, the fewer of the second still fit under the limit.
+        // Both lists ascend, so as the first delay grows, fewer values of the second fit under the limit.
         let mut fits = POINTS;
         for (at, one) in first.iter().enumerate() {
             while fits > 0 && u64::from(*one) + u64::from(second[fits - 1]) > limit {
@@ -222,7 +229,7 @@ pub fn sum_point(first: &Points, second: &Points, missed: Missed) -> Span {
     Span::new(low)
 }
 
-/// The same whatever the dependence of the two: the sum of the points that each exceeds in half as many.
+/// Like `sum_point`, but valid under any dependence: adds the quantiles that each delay exceeds half as often.
 #[must_use]
 pub fn sum_point_dependent(first: &Points, second: &Points, missed: Missed) -> Span {
     let half = missed.point() + 1;

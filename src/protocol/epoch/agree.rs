@@ -1,10 +1,10 @@
-//! R-PROPOSE, R-AGREE, R-LEARN: one value an epoch, accepted only by who holds its bases.
+//! R-PROPOSE, R-AGREE, R-LEARN: members agree on one value per epoch, and accept it only once they hold its bases.
 //!
-//! **Why the bases first.** A value whose frames only its proposer holds can be decided and then never be entered, if the
-//! proposer dies (S9); so who accepts it holds them, and they are at a majority before anybody enters.
-//! **Invariants**: the value of the highest ballot that any report of a majority shows is carried on unchanged; accepted
-//! is nothing below the fence; votes count for one ballot only (S10).
-//! **Limits**: the highest ACCEPT that waits for its bases; one vote a place.
+//! **Why the bases first.** If only the proposer held a value's frames and then died, the value could be decided but
+//! never entered (S9). So every acceptor holds the frames, and a majority has them before any server enters.
+//! **Invariants**: the value with the highest ballot in a majority's reports is adopted unchanged; no ballot below the
+//! fence is accepted; votes count for one ballot only (S10).
+//! **Limits**: only the highest ACCEPT waits for its bases; one vote per place.
 use super::super::config::Configuration;
 use super::super::machine::{Core, Now, Outbox, To};
 use super::super::plant::RemovedRule;
@@ -15,14 +15,14 @@ use crate::wire::config::{CONFIG_LEN_MAX, ConfigBody};
 use crate::wire::peer::{Accept, Reason, Value, ValueRequest};
 
 impl<W: Copy> Core<W> {
-    /// A value that can follow the configuration entered.
+    /// Decodes a value, if it is a valid successor of the current configuration.
     pub(super) fn valid(&self, body: &ConfigBody) -> Option<Configuration> {
         let value = Configuration::from_body(body)?;
         let entered = self.configuration.as_ref()?;
         value.follows(entered).then_some(value)
     }
 
-    /// R-CHOOSE: with the reports of a majority, the owner of the ballot has a value.
+    /// R-CHOOSE: the ballot's owner picks a value once a majority has reported.
     pub(super) fn try_choose(&mut self, now: Now) {
         let change = &self.change;
         if !change.needs_value() {
@@ -44,7 +44,7 @@ impl<W: Copy> Core<W> {
             }
         };
         let Some(value) = value else { return };
-        // A step for nothing: more reports may yet show whom a majority suspects.
+        // If the value would change nothing, wait: further reports may show that a majority suspects a server.
         if carried.is_none() && is_idle(&entered, &value) && change.is_fresh_suspicion(now.local, self.again()) {
             let all = self.settings.servers - usize::try_from(self.watch.suspects.count_ones()).unwrap_or(0);
             if reported < all {
@@ -81,7 +81,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// R-AGREE: accepts what was asked for, if its ballot is not below the fence and every base is held.
+    /// R-AGREE: accepts the pending proposal if its ballot is not below the fence and every base is held.
     pub(super) fn try_accept(&mut self, now: Now) {
         let plant = self.settings.plant;
         let holds = |value: &Configuration| self.streams.holds(value) || plant.is(RemovedRule::AcceptWithoutBase);
@@ -113,7 +113,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// VALUE_REQ: who has accepted it tells it.
+    /// Handles VALUE_REQ: sends the value if this server has accepted it.
     pub(super) fn tell_value(&mut self, to: ServerId, digest: u64, out: &mut impl Outbox<W>) {
         let Some(acc) = self.change.accepted().filter(|acc| acc.digest == digest) else { return };
         let epoch = self.epoch();
@@ -125,7 +125,7 @@ impl<W: Copy> Core<W> {
         });
     }
 
-    /// VALUE.
+    /// Handles VALUE.
     pub(super) fn take_value(&mut self, from: ServerId, body: &ConfigBody, out: &mut impl Outbox<W>) {
         match self.valid(body) {
             Some(value) => self.change.note_fetched(body.digest(), value),
@@ -133,7 +133,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// The length of a stream that a decided next configuration or one under way needs here; zero if none does.
+    /// The length of a stream that a decided or proposed next configuration requires; zero if there is none.
     #[must_use]
     pub fn wanted_base(&self, row: usize) -> FrameNo {
         let Some(id) = self.streams.get(row).map(|stream| stream.id) else { return FrameNo::default() };

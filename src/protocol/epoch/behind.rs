@@ -4,15 +4,15 @@ use super::super::peer::Peer;
 use super::super::{Epoch, LocalTime, ServerId, Span};
 use super::CHAIN;
 
-/// So long a server whose others went on tries to hold what it needs to follow, without getting any further.
+/// How long a server may make no progress towards a configuration that the others have entered, before it gives up.
 const STANDS_MAX: Span = Span::secs(1);
 
-/// A later epoch was heard of: of whom, and when to ask for its configuration.
+/// The state of a lagging server: which peer is in a later epoch, and when to ask for the next configuration.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) struct Behind {
     of: Option<ServerId>,
     ask_at: LocalTime,
-    /// How much was held and delivered when that last grew, and since when it has not.
+    /// A progress count (frames held plus entries delivered), and when it last changed.
     stands: (u64, LocalTime),
 }
 

@@ -24,7 +24,7 @@ struct Asked {
     from: ServerId,
 }
 
-/// The change from the configuration entered to the next: all of it ends with the epoch.
+/// The state of the change to the next configuration. It is reset with every epoch.
 #[derive(Debug, Default)]
 pub(in super::super) struct Change {
     /// The highest ballot promised; 0: none, so that acknowledgements may be given.
@@ -36,7 +36,7 @@ pub(in super::super) struct Change {
     /// The ballot this server leads; 0: none.
     mine: u32,
     reports: [Option<Reported>; SERVERS_MAX],
-    /// What this server proposes under `mine`, and whether it has.
+    /// The value that this server proposes under `mine`, and whether it has proposed it yet.
     value: Option<Configuration>,
     proposed: bool,
     /// By place: the highest ballot it accepted, and the value's digest.
@@ -45,11 +45,11 @@ pub(in super::super) struct Change {
     fetched: Option<(u64, Configuration)>,
     /// The decided next configuration.
     next: Option<Configuration>,
-    /// Who can be asked for its bases.
+    /// A server from which the value's bases can be pulled.
     holder: Option<ServerId>,
     reason: Option<Reason>,
     fenced_at: LocalTime,
-    /// When to say again what there is to say.
+    /// When to repeat the message of the current phase.
     repeat_at: LocalTime,
     /// When to take the change over under a ballot of one's own.
     handover_at: LocalTime,
@@ -180,7 +180,7 @@ impl Change {
         self.next.as_ref()
     }
 
-    /// ACCEPTED: the highest of each place counts.
+    /// Records an ACCEPTED. Only the highest ballot of each place counts.
     pub(super) fn vote(&mut self, from: ServerId, ballot: u32, digest: u64) {
         let vote = &mut self.votes[from.place()];
         if ballot >= vote.0 {

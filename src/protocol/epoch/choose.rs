@@ -1,11 +1,11 @@
 //! R-CHOOSE: the next configuration, from a majority's reports.
 //!
-//! **Why any choice is safe.** What was decided in this epoch was acknowledged by a majority before it was fenced, so one
-//! of these reports counts it: the largest length reported is a base, or a cut, that no decided frame lies past. A new
-//! stream begins above every time stamp that any reporter ever accepted.
-//! **What is good**: close what a majority of reports suspects, what asked to leave, and what is replaced; never a stream
-//! whose owner reported, unless it asked; open for members that ask.
-//! **Not here**: values carried on from an earlier ballot (`agree`).
+//! **Why any choice is safe.** A majority acknowledged every decided frame of this epoch before fencing, so at least
+//! one report includes it. Hence no decided frame lies past the largest reported length, which becomes the base or cut.
+//! A new stream begins above every time stamp that any reporter ever accepted.
+//! **Policy**: close the stream of a server that a majority of reports suspects, that asked to leave, or that is
+//! replaced. Never close the stream of a server that reported, unless it asked. Open streams for members that ask.
+//! **Not here**: values adopted from an earlier ballot (`agree`).
 use super::super::config::{Configuration, Row};
 use super::super::plant::{Plant, RemovedRule};
 use super::super::{FrameNo, Incarnation, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp};
@@ -18,7 +18,7 @@ pub struct Wishes {
     pub open: u8,
     /// Bit k: place k leaves.
     pub drain: u8,
-    /// Who is to fill a place; zero: nobody new.
+    /// By place: the incarnation to admit, or zero for none.
     pub admit: [Incarnation; SERVERS_MAX],
 }
 
@@ -38,7 +38,7 @@ pub fn choose(
         let own = reports.get(proposer).and_then(Option::as_ref).and_then(|report| report.lens.get(row));
         if plant.is(RemovedRule::CutAtOwnLength) { own.copied().unwrap_or_default() } else { largest }
     };
-    // Who reported lives: nobody takes its place.
+    // A server that reported is alive, so it is not replaced.
     let has_reported = |place: usize| reports.get(place).is_some_and(Option::is_some);
     let admitted = |place: usize| wishes.admit.get(place).is_some_and(|inc| inc.get() != 0) && !has_reported(place);
     let closes = |server: ServerId| {
@@ -77,7 +77,7 @@ pub fn choose(
     Configuration::new(epoch, current.instance, incarnations.get(..current.servers())?, rows.get(..count)?)
 }
 
-/// It closes, opens and admits nothing: a step for nothing.
+/// Whether `value` changes nothing: it closes no stream, opens none, and admits no server.
 #[must_use]
 pub fn is_idle(current: &Configuration, value: &Configuration) -> bool {
     value.open_places() == current.open_places()

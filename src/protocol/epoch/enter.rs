@@ -1,10 +1,10 @@
-//! R-ENTER: from the configuration entered to the next, and who lags.
+//! R-ENTER: moves from the current configuration to the next, and helps lagging servers catch up.
 //!
-//! **Why nothing is flushed.** Streams that stay open keep their numbering, their frames and their unfinished entries; a
-//! header sent at once acknowledges in the new epoch all that is held, so what travelled meanwhile is decided.
+//! **Why nothing is flushed.** Streams that stay open keep their numbering, frames and unfinished entries. An immediate
+//! header acknowledges all held frames in the new epoch, which decides those sent during the change.
 //! **Invariants**: every base is held on entering (I3), so a closed stream is complete up to its cut; nothing past a cut
 //! is delivered or acknowledged again; one configuration an epoch (I1), asserted against what is known.
-//! **Limits**: twice as many streams as places; entering waits while all are taken by closed ones not delivered yet.
+//! **Limits**: twice as many streams as places. Entering waits while undelivered closed streams occupy all spare slots.
 use super::super::acks::Acks;
 use super::super::config::{Configuration, Row};
 use super::super::ledger::Participants;
@@ -27,8 +27,8 @@ impl<W: Copy> Core<W> {
         self.install(now, next, out)
     }
 
-    /// Puts a configuration in force: the first, or the one after that in force. False, and nothing has changed, if there
-    /// is no room for the streams it opens.
+    /// Puts the first or the next configuration in force. Returns false, and changes nothing, if there is no room for
+    /// the streams it opens.
     pub(in super::super) fn install(&mut self, now: Now, entered: Configuration, out: &mut impl Outbox<W>) -> bool {
         if !self.streams.has_room_for(&entered) {
             return false;
@@ -37,7 +37,7 @@ impl<W: Copy> Core<W> {
         if is_named {
             self.streams.note_named(entered.epoch);
         }
-        // What is stamped belongs to the stream that it was stamped for.
+        // Entries that are already stamped belong to the old stream.
         self.streams.close_frame(now.local);
         let step = self.configuration.as_ref().map(|before| self.step_to(now, before, &entered));
         let own_before = self.streams.own_id();
@@ -64,7 +64,8 @@ impl<W: Copy> Core<W> {
         self.copies.enter(&entered);
         self.memory.goes_on();
         let before = self.configuration.replace(entered);
-        // At once: a ballot may be promised in this very round, and others must know that the bases are held here.
+        // Acknowledge now: a ballot may be promised in this same round, and peers must know that the bases are held
+        // here.
         self.acknowledge();
         self.counters.epochs += 1;
         self.flow.excuse(now.local);
@@ -94,7 +95,7 @@ impl<W: Copy> Core<W> {
         if server == self.settings.me { self.draining } else { self.peers[server.place()].news.leaves }
     }
 
-    /// What a step is for, and how long entries had waited for it here.
+    /// The reason for a change, and how long entries had waited for it here.
     fn step_to(&self, now: Now, before: &Configuration, entered: &Configuration) -> Step {
         let is_admitted = |row: &Row| before.incarnation(row.stream.server) != entered.incarnation(row.stream.server);
         let is_replaced = entered.rows().iter().any(is_admitted);
@@ -105,22 +106,23 @@ impl<W: Copy> Core<W> {
             false if is_replaced => Reason::Admit,
             false => Reason::Reopen,
         };
-        // Not what lies past a cut: it was stamped anew long ago.
+        // Entries past a cut do not count: they were stamped again long ago.
         let since = self.streams.live().iter().filter_map(Stream::head_accepted).min();
         Step { reason, blocked: since.map_or(Span::default(), |since| now.local.since(since)) }
     }
 
-    /// A configuration that was entered, if it is one of the last.
+    /// The configuration of an epoch, if it is recent enough to be kept.
     #[must_use]
     pub fn kept(&self, epoch: Epoch) -> Option<&Configuration> {
         self.chain.get(epoch)
     }
 
-    /// Entries of the own stream that its cut left out, or that were left out before, are stamped into the stream that is
-    /// open now. Those of the latest closed stream come first: they had been stamped from what is left of older ones.
+    /// Stamps this server's entries that lie past a cut again, into its open stream. Entries of the latest closed
+    /// stream go first, because they were taken from the front of what remains in older streams.
     pub(in super::super) fn stamp_pending(&mut self, now: Now) {
         self.streams.set_backlog(false);
-        // Without an open stream they stay where they are: stamped into the closed one they would change places.
+        // Without an open stream, leave the entries where they are. Stamping them into the closed stream would reorder
+        // them.
         while self.streams.own_row().is_some() {
             let Some(at) = self.streams.next_to_restamp() else { return };
             let Some((entry, next)) = self.streams[at].pending_entry() else { return };
@@ -147,7 +149,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Headers of this epoch that came before it was entered.
+    /// Processes the headers of this epoch that arrived before it was entered.
     fn take_later(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
         for place in 0..self.settings.servers {
@@ -159,7 +161,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Asks who has shown a later epoch for the configuration after this server's, now and then until it has come.
+    /// Requests the next configuration from a peer that is in a later epoch, and retries until it arrives.
     pub(super) fn ask_configuration(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let Some(of) = self.behind.of().filter(|_| self.change.next().is_none() && now.local >= self.behind.due())
         else {
@@ -175,7 +177,7 @@ impl<W: Copy> Core<W> {
         });
     }
 
-    /// CONFIG to who has entered `have`: the configuration after it. False if that is not kept any more.
+    /// Sends the configuration after `have` in a CONFIG. Returns false if it is no longer kept.
     pub(in super::super) fn tell_next(&mut self, to: ServerId, have: Epoch, out: &mut impl Outbox<W>) -> bool {
         let Some(held) = self.kept(have.next()) else { return have >= self.epoch() };
         let config = held.body();
@@ -186,7 +188,8 @@ impl<W: Copy> Core<W> {
         true
     }
 
-    /// CONFIG from who has entered it: the next configuration, if it is the one after this server's.
+    /// Handles a CONFIG that its sender has entered. If it directly follows this server's, it is the decided next
+    /// configuration.
     pub(in super::super) fn take_configuration(
         &mut self,
         now: Now,

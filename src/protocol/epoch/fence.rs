@@ -1,10 +1,10 @@
-//! R-FENCE: ballots, fences, reports, and who leads a change when its leader does not.
+//! R-FENCE: ballots, fences, reports, and taking over a change whose leader has stalled.
 //!
-//! **Why.** A member that has promised a ballot gives no acknowledgement in this epoch any more, and only then reports
-//! what it holds: so nothing is decided in the epoch that a majority of reports does not show.
-//! **Invariants**: a fence never falls within an epoch; a ballot has one owner, `ballot mod n`; a report is made after
-//! the fence, never from memory (S4, S28).
-//! **Limits**: a report brings at most [`FRAMES_MAX`] frames a stream along; the rest is pulled.
+//! **Why.** A member that promises a ballot stops acknowledging in this epoch (the *fence*), and only then reports what
+//! it holds. So the reports of a majority cover everything decided in the epoch.
+//! **Invariants**: a fence never falls within an epoch; a ballot has one owner, `ballot mod n`; a report is built after
+//! the fence, never from cached values (S4, S28).
+//! **Limits**: at most [`FRAMES_MAX`] frames per stream accompany a report; the rest is pulled.
 use super::super::machine::{Core, Now, Outbox, To};
 use super::super::plant::RemovedRule;
 use super::super::{FrameNo, ROWS_MAX, ServerId, Span};
@@ -13,7 +13,7 @@ use crate::wire::Few;
 use crate::wire::config::CONFIG_LEN_MAX;
 use crate::wire::peer::{Accept, Accepted, Prepare, Reason, Refuse, Report};
 
-/// Most frames of a stream that come along with a REPORT or an ACCEPT.
+/// Maximum number of frames per stream that accompany a REPORT or an ACCEPT.
 pub(super) const FRAMES_MAX: u64 = 64;
 
 /// The first ballot of `place`, of `servers` places.
@@ -23,7 +23,7 @@ fn first_ballot(place: usize, servers: usize) -> u32 {
 }
 
 impl<W: Copy> Core<W> {
-    /// Who owns a ballot, and alone may lead a change under it.
+    /// The server that owns a ballot. Only it may lead a change under that ballot.
     pub(super) fn owner(&self, ballot: u32) -> Option<ServerId> {
         let place = usize::try_from(ballot).unwrap_or(0) % self.settings.servers;
         ServerId::from_place(place)
@@ -41,8 +41,8 @@ impl<W: Copy> Core<W> {
         self.ballot_above(self.change.highest_ballot(), self.settings.me.place())
     }
 
-    /// A majority suspects the writer of one open stream: all that see it promise the smallest ballot whose owner none of
-    /// these suspects.
+    /// If a majority suspects the writer of an open stream, promises the smallest ballot whose owner none of that
+    /// majority suspects. Every member that sees the suspicion does the same.
     pub(super) fn consider_fence(&mut self, now: Now) {
         if self.change.fence() != 0 || self.change.next().is_some() {
             return;
@@ -84,7 +84,7 @@ impl<W: Copy> Core<W> {
         Reported { lens, max_ts: self.streams.max_ts(), suspects: self.watch.suspects, accepted }
     }
 
-    /// PREPARE: promises the ballot if it is the highest, and reports; made anew for the ballot promised already.
+    /// Handles PREPARE: promises the ballot if it is the highest, and reports. A repeated PREPARE gets a fresh report.
     pub(super) fn prepare(&mut self, now: Now, from: ServerId, got: &Prepare, out: &mut impl Outbox<W>) {
         if self.owner(got.ballot) != Some(from) {
             self.defect(from, out);
@@ -99,7 +99,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// REFUSE: a higher ballot is promised here.
+    /// Sends REFUSE, because this server has promised a higher ballot.
     pub(super) fn refuse_ballot(&mut self, to: ServerId, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
         let refuse = Refuse { epoch, ballot: self.change.fence(), entered: epoch };
@@ -109,8 +109,8 @@ impl<W: Copy> Core<W> {
         });
     }
 
-    /// REPORT: survivors that count apart meet on one ballot, since an owner that gets a report for its ballot promises
-    /// it, and tells all.
+    /// Handles REPORT. An owner that gets a report for its ballot promises it and tells all members, so survivors that
+    /// chose different ballots converge on one.
     pub(super) fn report(&mut self, now: Now, from: ServerId, got: &Report<'_>, out: &mut impl Outbox<W>) {
         if self.owner(got.ballot) != Some(self.settings.me) || got.lens.len() != self.streams.listed().len() {
             self.defect(from, out);
@@ -136,8 +136,8 @@ impl<W: Copy> Core<W> {
         self.change.take_report(from, got.ballot, reported);
     }
 
-    /// Who leads next, and when: after two ways there and back and as many more as one stands behind the owner; doubling,
-    /// with some chance in it, so that two do not keep in step.
+    /// Sets when this server takes over the change: after two round trips, plus one for each place it is behind the
+    /// owner. The timeout doubles on retries and has random jitter, so that two servers do not stay in lockstep.
     fn set_handover(&mut self, now: Now) {
         let (n, me) = (self.settings.servers, self.settings.me.place());
         let owner = self.owner(self.change.fence()).map_or(0, ServerId::place);
@@ -147,8 +147,8 @@ impl<W: Copy> Core<W> {
         self.change.set_handover(now.local, Span::new((2 + distance as u64) * pair), Span::new(jitter));
     }
 
-    /// Takes the change over: at once when a majority suspects the owner of the ballot and this server's is the next of
-    /// an owner that is not suspected; else when the time has come. Never without a majority in touch.
+    /// Takes over the change at once if a majority suspects the ballot's owner and this server has the next ballot
+    /// among the unsuspected servers; otherwise on timeout. Never takes over unless a majority is reachable.
     pub(super) fn consider_handover(&mut self, now: Now) {
         if self.change.fence() == 0 || self.change.next().is_some() {
             return;
@@ -177,8 +177,8 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Says what there is to say in this phase: PREPARE or ACCEPT to who has not answered, ACCEPTED to all, else a REPORT
-    /// made now.
+    /// Sends or repeats the message of the current phase: PREPARE or ACCEPT to the members that have not replied,
+    /// ACCEPTED to all, or else a fresh REPORT.
     pub(super) fn say_again(&mut self, now: Now, out: &mut impl Outbox<W>) {
         self.change.repeat_at(now.local.plus(self.again()));
         let (epoch, ballot) = (self.epoch(), self.change.fence());
@@ -235,7 +235,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Frames of `row` past `acked`, not too many.
+    /// Sends up to `FRAMES_MAX` frames of `row` after `acked`.
     fn send_along(&mut self, now: Now, to: ServerId, row: usize, acked: FrameNo, out: &mut impl Outbox<W>) {
         let last = self.streams[row].len().min(FrameNo::new(acked.get() + FRAMES_MAX));
         if acked < last && self.streams[row].id.server != to {

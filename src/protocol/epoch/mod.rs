@@ -1,16 +1,17 @@
-//! Epoch change: what can change about a cluster changes in one step, from configuration e to e + 1. The rules by name are
-//! in the table of `protocol`.
+//! Epoch change: every change to a cluster is one step from configuration e to e + 1. The table in `protocol` states
+//! the rules.
 //!
-//! **Why one step.** Which streams are open, where a closed one ends and who fills a place is one value, on which the
-//! members of e agree by single-decree Paxos (Lamport, "The Part-Time Parliament"). A member that has promised a ballot
-//! acknowledges nothing in e any more; so what a majority reports covers all that was ever decided in e.
-//! **How it goes**: `suspect` (who is silent), `fence` (R-FENCE: ballots, reports), `choose` (R-CHOOSE), `agree`
-//! (R-PROPOSE, R-AGREE, R-LEARN), `enter` (R-ENTER), `reopen` (who may write again, and when). Messages only change
-//! state; a round's [`Core::turn`] says what there is to say, so a report is made after the fence it speaks for.
-//! **Invariants**: a ballot has one owner; a fence never falls within an epoch; a value is accepted, proposed or entered
-//! only by who holds its bases.
-//! **Limits**: one value and one report a place; the last [`CHAIN`] configurations are kept for who lags.
-//! **Not here**: who lags more than [`CHAIN`] epochs, or lacks what all have dropped: it begins anew (`join`).
+//! **Why one step.** The open streams, the cuts of closed ones and the incarnation at each place form one value. The
+//! members of e agree on it by single-decree Paxos (Lamport, "The Part-Time Parliament"). A member that has promised a
+//! ballot stops acknowledging in e, so a majority's reports cover everything decided in e.
+//! **Phases**: `suspect` (detects silent servers), `fence` (R-FENCE: ballots, reports), `choose` (R-CHOOSE), `agree`
+//! (R-PROPOSE, R-AGREE, R-LEARN), `enter` (R-ENTER), `reopen` (when a server gets a new stream). Incoming messages only
+//! change state, and [`Core::turn`] sends the resulting messages, so a report is always built after its fence.
+//! **Invariants**: a ballot has one owner; a fence never falls within an epoch; a server accepts, proposes or enters a
+//! value only if it holds the value's bases.
+//! **Limits**: one value and one report per place. The last [`CHAIN`] configurations are kept for lagging servers.
+//! **Not here**: a server that lags by more than [`CHAIN`] epochs, or needs frames that all have discarded, discards
+//! its state and rejoins (`join`).
 use super::config::Configuration;
 use super::machine::{Core, Event, GaveUp, Now, Outbox, Sender};
 use super::plant::RemovedRule;
@@ -57,7 +58,7 @@ impl<W: Copy> Core<W> {
         self.change.fence()
     }
 
-    /// Where a change stands, in words for people.
+    /// A human-readable description of the change in progress.
     #[must_use]
     pub fn changing(&self) -> String {
         alloc::format!(
@@ -71,17 +72,17 @@ impl<W: Copy> Core<W> {
         )
     }
 
-    /// How long to wait for a peer's word in a change: the way there and back, as far as that is known.
+    /// How long to wait for a peer's reply during a change: the estimated round trip.
     fn pair(&self) -> Span {
         self.bound().unwrap_or(Span::millis(100))
     }
 
-    /// How often what was not answered is said again.
+    /// The retry interval for unanswered messages.
     fn again(&self) -> Span {
         Span::new((self.eta().get() * 4).clamp(Span::millis(1).get(), self.pair().get().max(1_000_000)))
     }
 
-    /// Whether `from` is the member of the configuration entered that it says it is (I9).
+    /// Whether the current configuration names the sender's incarnation at its place (I9).
     pub(super) fn is_named(&self, from: Sender) -> bool {
         self.configuration.as_ref().and_then(|held| held.incarnation(from.server)) == Some(from.incarnation)
     }
@@ -147,8 +148,8 @@ impl<W: Copy> Core<W> {
         self.configuration.as_ref().map(|held| held.epoch).unwrap_or_default()
     }
 
-    /// A part of every round: suspects, fences, reports, proposes, accepts, learns and enters, as far as it goes now.
-    /// Returns when to look again.
+    /// Runs every round, and advances the change as far as possible: suspects, fences, reports, proposes, accepts,
+    /// learns and enters. Returns when to call again.
     pub(super) fn change_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let watch_at = self.watch(now, out);
         self.ask_configuration(now, out);
@@ -173,7 +174,7 @@ impl<W: Copy> Core<W> {
         watch_at.min(self.change.due()).min(ask_at).min(self.reopening_due(now))
     }
 
-    /// A later epoch than this server's is there: its configuration will be asked for.
+    /// Notes that a peer is in a later epoch, so that the next configuration will be requested.
     pub(super) fn lags(&mut self, of: ServerId) {
         self.behind.note(of);
     }
@@ -183,8 +184,9 @@ impl<W: Copy> Core<W> {
         self.behind.of().is_some() || self.change.next().is_some()
     }
 
-    /// Whether the others went on to the next configuration long ago, and this server can not: what it has to hold first finds no
-    /// room beside what it can not deliver. A majority has what was ordered, so it loses nothing by beginning anew.
+    /// Whether the others entered the next configuration long ago and this server is stuck: undeliverable frames leave
+    /// no room for the bases it needs. A majority holds everything that was ordered, so nothing is lost if it discards
+    /// its state and rejoins.
     fn stands_still(&mut self, now: Now) -> bool {
         let Some(next) = self.change.next().map(|next| next.epoch) else {
             self.behind.forget_progress();
@@ -197,21 +199,22 @@ impl<W: Copy> Core<W> {
         is_long && self.peers.iter().filter(beyond).count() >= self.majority()
     }
 
-    /// How many frames of `row`, one of the open ones, the decided next configuration builds on; zero if there is none.
+    /// The base of the open stream `row` in the decided next configuration; zero if there is none.
     pub(super) fn next_base(&self, row: usize) -> FrameNo {
         let next = self.change.next().zip(self.streams.open().get(row));
         let listed = next.and_then(|(next, stream)| next.rows().get(next.row_of(stream.id)?));
         listed.map_or(FrameNo::default(), |row| row.base)
     }
 
-    /// The bases of `value` will be pulled, without waiting: they exist, and whoever sent them would have by now.
+    /// Schedules an immediate pull of the bases of `value`. These frames exist, and would have arrived by now if they
+    /// had been sent.
     fn want(&mut self, now: Now, value: &Configuration, holder: ServerId) {
         self.change.note_holder(holder);
         self.streams.want(now.local, value);
     }
 
-    /// Who may hold frame `s` of `row`, as far as the change tells: who reported it, and of a base, who proposed,
-    /// accepted or entered its configuration.
+    /// The servers that may hold frame `s` of `row`, judging by the change: those that reported it and, if it is within
+    /// a base, those that proposed, accepted or entered that configuration.
     pub(super) fn base_holders(&self, row: usize, s: FrameNo) -> u8 {
         let mut places = self.change.reporters_of(row, s);
         if s <= self.wanted_base(row) {
@@ -223,7 +226,7 @@ impl<W: Copy> Core<W> {
         places
     }
 
-    /// A peer proposes or tells what cannot follow: it does not keep to the protocol.
+    /// Reports a peer that violates the protocol, for example with an invalid next configuration.
     fn defect(&mut self, of: ServerId, out: &mut impl Outbox<W>) {
         self.counters.messages_refused += 1;
         out.event(Event::PeerDefect { server: of });

@@ -1,25 +1,25 @@
-//! Who may write again, and when: a member whose stream was closed asks for a new one. And who leaves: a member that was asked
-//! to stop has its stream closed, once all of it is delivered, so that nobody waits for it.
+//! Opens and closes streams on request. A member whose stream was closed asks for a new one. A member that was asked to
+//! stop has its stream closed once all of it is delivered, so that no server waits for it.
 //!
-//! **Why a back-off.** A step costs everybody a stall of about a round trip and a half; a server that flaps must cost a
-//! bounded share of the time (S35). The first re-opening in a quiet minute is immediate.
-//! **Limits**: waits from 10 ms to 10 s, doubling, halved per quiet minute. Proposed by the lowest unsuspected member
-//! with an open stream; the others only when that one does not.
+//! **Why a back-off.** A change stalls all servers for about one and a half round trips, and a flapping server must
+//! cost only a bounded share of the time (S35). The first reopening after a quiet minute is immediate.
+//! **Limits**: the back-off doubles from 10 ms to 10 s, and halves with every quiet minute. The lowest unsuspected
+//! member with an open stream proposes the change; the others do so only if it fails to.
 use super::super::config::Configuration;
 use super::super::machine::{Core, Now};
 use super::super::{LocalTime, SERVERS_MAX, Span};
 use super::choose::Wishes;
 use crate::wire::peer::Reason;
 
-/// Why a server that was asked to leave is to stay for now.
+/// Why a server that was asked to leave must keep running for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stays {
-    /// It need not: its stream is closed, or all leave, or nobody is there to go on.
+    /// It may stop: its stream is closed, or all servers are leaving, or none could continue.
     No,
     /// A change is about to close its stream.
     UntilClosed,
-    /// Without it too few would be left to remember the order: one that left before it, or was killed, must be a member
-    /// again first. Or the instance would be lost, though a server that remembers all of it goes on.
+    /// Without it, too few servers would hold the order. A server that left or was killed must rejoin first. Otherwise
+    /// the instance would be lost, although a server with the full state keeps running.
     UntilReplaced,
 }
 
@@ -27,7 +27,7 @@ const WAIT_MIN: Span = Span::millis(10);
 const WAIT_MAX: Span = Span::secs(10);
 const QUIET: Span = Span::secs(60);
 
-/// What is known of a place's openings.
+/// The reopening back-off of one place.
 #[derive(Clone, Copy, Debug, Default)]
 struct Openings {
     last: Option<LocalTime>,
@@ -35,7 +35,7 @@ struct Openings {
     wait: Span,
 }
 
-/// Of every place; and since when somebody may have a stream.
+/// The back-off of every place, and since when a request for a stream has been pending.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) struct Reopening {
     of: [Openings; SERVERS_MAX],
@@ -50,14 +50,15 @@ impl Reopening {
         self.left
     }
 
-    /// A configuration was entered in which these are closed because they leave, and these are open.
+    /// Updates the set on entering a configuration. `closed` are the places that left, and `open` those with an open
+    /// stream.
     pub(super) fn note_left(&mut self, closed: u8, open: u8) {
         self.left = (self.left | closed) & !open;
     }
 }
 
 impl<W: Copy> Core<W> {
-    /// A configuration was entered: which streams it opened and closed.
+    /// Records which streams a newly entered configuration opened and closed.
     pub(super) fn note_openings(&mut self, now: Now, entered: &Configuration) {
         self.reopening.wished = None;
         for row in entered.rows() {
@@ -103,8 +104,9 @@ impl<W: Copy> Core<W> {
         (0..self.settings.servers).filter(leaves).fold(0, |bits, place| bits | (1 << place))
     }
 
-    /// Bit k: place k leaves, its stream is open, and a majority of places stays that writes, is not suspected, and has entered
-    /// the configuration: who has only been admitted to it remembers nothing yet. Of several that leave at once, the lowest do.
+    /// The leaving places whose open streams may be closed now, as a bit mask. A majority must remain that writes, is
+    /// unsuspected, and has entered the configuration; a server that was only admitted does not count yet. If several
+    /// leave at once, the lowest places go first.
     pub(in super::super) fn drains(&self) -> u8 {
         let entered = self.acks.as_ref().map_or(0, |acks| acks.entered()) | (1 << self.settings.me.place());
         let writers = self.writers() & entered;
@@ -119,7 +121,7 @@ impl<W: Copy> Core<W> {
         drains
     }
 
-    /// Why a server that was asked to leave is to stay for now.
+    /// Why this server, which was asked to leave, must keep running for now.
     #[must_use]
     pub fn stays(&self, now: Now) -> Stays {
         let me = 1 << self.settings.me.place();
@@ -136,14 +138,14 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Whether the order ends with this server, which leaves: so does everybody else who writes.
+    /// Whether the order ends when this server leaves, because all other writers are leaving too.
     #[must_use]
     pub fn ends_order(&self) -> bool {
         let me = 1 << self.settings.me.place();
         self.is_member() && self.writers() & me != 0 && self.writers() & !self.leavers() & !me == 0
     }
 
-    /// What a change proposed now should bring beside what is suspected.
+    /// The openings, departures and admissions that a change proposed now should include.
     pub(super) fn wishes(&self, now: Now) -> Wishes {
         let may = |place: &usize| self.may_open(*place).is_some_and(|at| at <= now.local);
         let open = (0..self.settings.servers).filter(may).fold(0, |bits, place| bits | (1 << place));
@@ -165,7 +167,7 @@ impl<W: Copy> Core<W> {
         (before + ahead) as u64
     }
 
-    /// When this server proposes to open or close what is asked for, if nobody does before.
+    /// When this server will propose the requested openings and closings, unless another does first.
     pub(super) fn reopening_due(&self, now: Now) -> LocalTime {
         if self.change.fence() != 0 || self.change.next().is_some() || !self.is_member() || self.bound().is_none() {
             return LocalTime::NEVER;

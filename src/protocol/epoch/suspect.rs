@@ -1,58 +1,59 @@
-//! R-SUSPECT: who keeps the order waiting for longer than D, and whether a majority is there.
+//! R-SUSPECT: detects servers that keep the order waiting for longer than D, and whether a majority is reachable.
 //!
-//! **Why by the wait.** A server is suspected when an entry held here waits for its promise longer than any promise took,
-//! and when it was not heard at all for that long; one server's suspicion does nothing, a majority's begins a change.
-//! **Invariants**: a suspicion only ever costs time. What this process slept through is not held against others, nor what
-//! has come in and is not read yet.
-//! **Limits**: looked at when the earliest deadline has come, and at every round while somebody is suspected.
+//! **Why waiting time counts.** A server is suspected when an entry held here has waited for its promise for longer
+//! than promises take, or when it has been silent for that long. One server's suspicion has no effect; a majority's
+//! starts a change.
+//! **Invariants**: a suspicion only ever costs time. Time in which this process was stalled, or left its input unread,
+//! does not count against peers.
+//! **Limits**: the check runs at the earliest deadline, and in every round while a server is suspected.
 use super::super::broadcast::REST_BEATS;
 use super::super::machine::{Core, Event, Now, Outbox};
 use super::super::{LocalTime, SERVERS_MAX, ServerId, Span};
 
-/// Silence for so many beats of a cluster at rest is suspicion too, if that is longer than D. What an entry waits for, it
-/// waits for no longer than D, however long the beat.
+/// A server is suspected after this many idle beats of silence, or after D if that is longer. An entry never waits
+/// longer than D, whatever the beat.
 const BEATS: u64 = 4;
-/// Fewer than a majority heard within so many times D, or so many beats if that is longer: there is no quorum. (A D of a
-/// few hundred microseconds is no measure of how long an idle server may be unheard.)
+/// The quorum is lost if no majority was heard within this multiple of D or of the beat, whichever is longer. (A D of a
+/// few hundred microseconds says nothing about how long an idle server may be silent.)
 const QUORUM_BOUNDS: u64 = 20;
 
-/// How long somebody had been waited for when it was suspected.
+/// How long this server had waited for a peer when it began to suspect it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Waited {
-    /// For so long.
+    /// The time waited.
     pub waited: Span,
-    /// D and the clocks' error, which that is beyond.
+    /// The timeout that was exceeded: D plus the clock error.
     pub bound: Span,
-    /// It had not been heard at all; else it had not promised what an entry waits for.
+    /// True if the peer was completely silent; false if only its promise for a waiting entry was missing.
     pub silent: bool,
 }
 
-/// What is kept of the watch over the others.
+/// The state of the failure detector.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) struct Watch {
     /// Bit k: this server suspects place k.
     pub(super) suspects: u8,
     /// Bit k: it suspects place k, and does not hear it either.
     silent: u8,
-    /// When the configuration was entered, or this process last went on after a pause: no wait began before.
+    /// When the configuration was entered, or this process last resumed after a stall. No timeout starts earlier.
     pub(super) since: LocalTime,
     /// When the earliest deadline comes.
     check_at: LocalTime,
-    /// When the earliest deadline of somebody's silence or of an entry that waited at the last look comes.
+    /// The earliest deadline for a peer's silence, or for an entry that was waiting at the last check.
     silent_at: LocalTime,
     /// When this server asked to be called.
     expected: Option<LocalTime>,
-    /// By place: the wait behind the last suspicion in the configuration entered.
+    /// By place: the wait that caused the last suspicion in the current configuration.
     waits: [Option<Waited>; SERVERS_MAX],
-    /// By place: when the suspicion that stands was raised, and under which D.
+    /// By place: when the current suspicion was raised, and the D at that time.
     raised: [(LocalTime, Span); SERVERS_MAX],
-    /// All that had come in by then was looked at.
+    /// The time up to which all received datagrams have been processed.
     heard: LocalTime,
 }
 
 impl Watch {
-    /// A configuration was entered: waits begin anew. Who has no open stream in it (`closed`) stays suspected until it
-    /// is heard.
+    /// Restarts the timeouts on entering a configuration. A server without an open stream (`closed`) stays suspected
+    /// until it is heard.
     pub(in super::super) fn enter(&mut self, now: LocalTime, closed: u8) {
         self.suspects &= closed;
         self.silent &= closed;
@@ -120,14 +121,14 @@ impl<W: Copy> Core<W> {
             && self.change.fence() == 0
     }
 
-    /// How long that is waited for: D and the clocks' error; twice D where this server's clock is not trusted.
+    /// The timeout: D plus the clock error. D is doubled if this server's clock is not trusted.
     fn patience(&self, bound: Span) -> Span {
         let bound = if self.clock_is_trusted() { bound.get() } else { 2 * bound.get() };
         Span::new(bound + self.settings.eps.get())
     }
 
-    /// Whether a majority, this server included, was in touch of late: was heard, and has heard this server. (Servers that
-    /// each hear another one, and none that hears them, decide nothing: whoever asks them is to be told.)
+    /// Whether a majority, including this server, was recently reachable in both directions. (Servers with only one-way
+    /// links decide nothing, and their clients must be told so.)
     #[must_use]
     pub fn has_quorum(&self, now: Now) -> bool {
         let Some(bound) = self.bound() else { return true };
@@ -143,14 +144,14 @@ impl<W: Copy> Core<W> {
         self.peers[server.place()].hears.unwrap_or_default().max(self.watch.since)
     }
 
-    /// When a peer last showed that it hears this server, whatever this process slept through since; of one that never did,
-    /// when the configuration was entered.
+    /// When a peer last showed that it hears this server, without allowance for stalls of this process. If it never
+    /// did, when the configuration was entered.
     #[must_use]
     pub fn last_heard_by(&self, server: ServerId) -> LocalTime {
         self.peers[server.place()].hears.unwrap_or(self.watch.since)
     }
 
-    /// Looks at all deadlines that may have come. Returns when the next one does.
+    /// Checks all deadlines, and returns the next one.
     pub(super) fn watch(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Some(bound) = self.bound().filter(|_| self.is_member()) else { return LocalTime::NEVER };
         let slept = self.watch.expected.is_some_and(|at| now.local.since(at).get() * 2 > bound.get());
@@ -161,7 +162,7 @@ impl<W: Copy> Core<W> {
         if self.watch.suspects == 0 && now.local < self.watch.check_at {
             return self.watch_again_at();
         }
-        // What was once known to have been read stays read.
+        // This time never moves backwards.
         self.watch.heard = self.watch.heard.max(now.heard);
         let heard = self.watch.heard;
         let Some(configuration) = &self.configuration else { return LocalTime::NEVER };
@@ -188,7 +189,7 @@ impl<W: Copy> Core<W> {
                 next = next.min(due);
             }
         }
-        // Who has no stream keeps nobody waiting; but whoever is to fill its place must know whether it lives.
+        // A server without a stream blocks no entry, but admitting a successor depends on whether it is alive.
         let without =
             self.others().filter(|server| !configuration.open_places() & !vacant & (1 << server.place()) != 0);
         for server in without {
@@ -208,22 +209,22 @@ impl<W: Copy> Core<W> {
             }
         }
         (self.watch.suspects, self.watch.silent) = (suspects, silent);
-        // What is accepted after now waits for D from then on.
+        // An entry accepted later cannot time out before D from now.
         self.watch.silent_at = next;
         self.watch.check_at = next.min(now.local.plus(self.patience(bound)));
         self.watch_again_at()
     }
 
-    /// When to look at the deadlines again: while no entry waits, only somebody's silence has one, and a server at rest
-    /// is not woken for what may never be accepted.
+    /// When to check the deadlines again. While no entry waits, only silence can time out, so an idle server is not
+    /// woken for entries that may never arrive.
     fn watch_again_at(&self) -> LocalTime {
         let waits = self.streams.has_undelivered() && !self.quiet.is_on();
         if waits { self.watch.check_at } else { self.watch.silent_at }
     }
 
-    /// Under which D a place is judged; `None`: it is suspected, and nothing of it was heard since. A suspicion ends with
-    /// what is heard, not with a D that has grown meanwhile or with a sleep of this process: a change that has begun
-    /// because of it would find nothing to close, and all would wait for D again.
+    /// The D that applies to a place; `None` if it is suspected and has not been heard since. Only a message ends a
+    /// suspicion, not a grown D or a stall of this process. Otherwise a change that is already running would find no
+    /// stream to close, and all servers would wait for D again.
     fn unheard_since(&self, place: usize, bound: Span) -> Option<Span> {
         if self.watch.suspects & (1 << place) == 0 {
             return Some(bound);
@@ -254,8 +255,8 @@ impl<W: Copy> Core<W> {
         let mut due = LocalTime::NEVER;
         for stream in self.streams.live() {
             let Some((accepted, ts)) = stream.undelivered_above(promise) else { continue };
-            // When the cluster's clock shows its time stamp, by the local one.
-            // A clock that is not trusted says nothing: what counts is when the entry came.
+            // Convert the entry's time stamp to local time. If the clock is not trusted, use the entry's arrival time
+            // instead.
             let most =
                 if self.clock_is_trusted() { self.settings.max_ahead.get() + self.settings.eps.get() } else { 0 };
             let ahead = accepted.plus(Span::new(most));
@@ -266,7 +267,7 @@ impl<W: Copy> Core<W> {
         due
     }
 
-    /// How many members suspect the place of this bit, as far as is known, and whom any of these suspect.
+    /// How many members are known to suspect the place `bit`, and the union of their suspects.
     pub(super) fn suspected_by(&self, bit: u8) -> (usize, u8) {
         let (mut count, mut whom) = (0, 0);
         for (place, peer) in self.peers.iter().enumerate().take(self.settings.servers) {

@@ -1,8 +1,8 @@
-//! Admission: who has caught up gets its place back, by an epoch that names it.
+//! Admission: a learner that has caught up gets its place back, through an epoch that names it.
 //!
-//! **Why a challenge.** A JOIN that was long on its way speaks for a process that may be gone; so only an incarnation
-//! that echoed a nonce of this very proposer of late is proposed. And only for a place that is vacant, or whose process
-//! has left or is suspected by this proposer: a second process of a living server is not let in.
+//! **Why a challenge.** A delayed JOIN may come from a process that is gone. So a member proposes only an incarnation
+//! that recently echoed that member's nonce. The place must also be vacant, or its process must have left or be
+//! suspected by the proposer. This keeps out a second process of a live server.
 //! **Limits**: one incarnation a place; no admission within `epoch.min_gap` of the last change.
 use super::super::machine::{Core, Now, Outbox, Sender, To};
 use super::super::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span};
@@ -10,12 +10,12 @@ use crate::wire::peer::{Challenge, Join as JoinMessage};
 
 /// How often a learner asks each member.
 const ASK_EVERY: Span = Span::millis(5);
-/// A nonce is replaced after so long, and good for twice as long.
+/// A nonce is replaced after this time, and stays valid for twice as long.
 const NONCE_TTL: Span = Span::millis(500);
-/// What stands for D where there is none: how far back a joiner's progress is looked at.
+/// How far a joiner may lag behind, if there is no D to use for that.
 const PROGRESS: Span = Span::millis(50);
 
-/// Who asks for a place.
+/// A learner that has asked for a place.
 #[derive(Clone, Copy, Debug)]
 struct Joiner {
     inc: Incarnation,
@@ -24,22 +24,22 @@ struct Joiner {
     at: LocalTime,
 }
 
-/// What is asked, by place.
+/// The pending requests for admission, by place.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) struct Admission {
-    /// This server's nonces, and when they were drawn; those of others to this process.
+    /// The nonces that this server issued, with their creation times, and the nonces that peers issued to it.
     nonces: [(u64, LocalTime); SERVERS_MAX],
     theirs: [u64; SERVERS_MAX],
     joiners: [Option<Joiner>; SERVERS_MAX],
     ask_at: LocalTime,
-    /// How many entries were delivered here, then, and some time before.
+    /// Two samples of (time, entries delivered here), the newer one first.
     progress: [(LocalTime, u64); 2],
     /// When the configuration was entered.
     changed: LocalTime,
 }
 
 impl<W: Copy> Core<W> {
-    /// A configuration was entered: what was asked before is asked again.
+    /// Records when a configuration was entered.
     pub(in super::super) fn note_change(&mut self, now: Now) {
         self.join.admission.changed = now.local;
     }
@@ -49,7 +49,7 @@ impl<W: Copy> Core<W> {
         self.join.admission.changed
     }
 
-    /// Remembers how far this server was about one D ago: who is as far has caught up.
+    /// Records this server's progress of about one D ago. A learner that has reached it counts as caught up.
     pub(super) fn note_progress(&mut self, now: Now) {
         let bound = self.bound().unwrap_or(PROGRESS);
         let delivered = self.ledger.delivered();
@@ -77,14 +77,14 @@ impl<W: Copy> Core<W> {
         self.join.admission.ask_at
     }
 
-    /// CHALLENGE.
+    /// Handles CHALLENGE.
     pub(in super::super) fn challenged(&mut self, now: Now, from: ServerId, got: Challenge) {
         self.join.admission.theirs[from.place()] = got.nonce;
         self.join.admission.ask_at = now.local;
         self.seek_again(now, from);
     }
 
-    /// JOIN: noted if it echoes a nonce of late; else challenged.
+    /// Handles JOIN: records the joiner if it echoes a recent nonce, and otherwise challenges it.
     pub(in super::super) fn joins(&mut self, now: Now, from: Sender, got: &JoinMessage, out: &mut impl Outbox<W>) {
         if !self.is_member() || got.inc != from.incarnation || self.terms_differ(now, from, &got.terms, out) {
             return;
@@ -101,13 +101,13 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Whether a nonce is the one told to `server` of late.
+    /// Whether `echoed` is the nonce recently sent to `server`.
     fn is_echo(&self, now: Now, server: ServerId, echoed: u64) -> bool {
         let (nonce, drawn) = self.join.admission.nonces[server.place()];
         nonce != 0 && nonce == echoed && now.local.since(drawn).get() < 2 * NONCE_TTL.get()
     }
 
-    /// Tells a server this member's nonce for it: a new one, if there is none of late.
+    /// Sends a server its nonce, after creating a new one if there is no recent one.
     pub(super) fn challenge(&mut self, now: Now, server: ServerId, out: &mut impl Outbox<W>) {
         let (nonce, drawn) = &mut self.join.admission.nonces[server.place()];
         if *nonce == 0 || now.local.since(*drawn) >= NONCE_TTL {
@@ -120,7 +120,7 @@ impl<W: Copy> Core<W> {
         });
     }
 
-    /// Whether a nonce is the one told to `server` of late; it is good for nothing more then.
+    /// Whether `echoed` is the nonce recently sent to `server`. If so, invalidates the nonce.
     pub(super) fn spends_nonce(&mut self, now: Now, server: ServerId, echoed: u64) -> bool {
         let is_echo = self.is_echo(now, server, echoed);
         if is_echo {
@@ -129,12 +129,12 @@ impl<W: Copy> Core<W> {
         is_echo
     }
 
-    /// What `server` challenged this process with; zero: nothing yet.
+    /// The nonce that `server` sent to this process; zero if none yet.
     pub(super) fn nonce_of(&self, server: ServerId) -> u64 {
         self.join.admission.theirs[server.place()]
     }
 
-    /// When whoever asks for `place` may be proposed, if it may: it has caught up, and its predecessor is gone.
+    /// The joiner for `place` and the earliest time to propose it, if it has caught up and its predecessor is gone.
     pub(in super::super) fn admissible(&self, now: Now, place: usize) -> Option<(Incarnation, LocalTime)> {
         let joiner = self.join.admission.joiners.get(place).copied().flatten()?;
         let standing = self.configuration.as_ref()?.incarnation(ServerId::from_place(place)?)?;

@@ -1,11 +1,13 @@
-//! Giving a snapshot: what this member has, as it is at one moment, told while the order goes on.
+//! Sends a snapshot of this member's state at one moment, while ordering continues.
 //!
-//! **Why whole.** A ledger of one moment with streams of another would miss entries or number some twice (S21, S26): so
-//! configuration, clock, streams and ledger are those of one round. The taker pulls the frames after it like anybody.
-//! **Why a nonce.** A request that begins one echoes a nonce of this very member, good for one: else anybody could keep a
-//! server out by sending its old request again and again.
-//! **Limits**: one at a time; [`DATAGRAMS`] datagrams a round, and in each so many places looked at that a round stays
-//! short; over when its taker asks to be admitted, forgotten when it asks for no more for [`PATIENCE`].
+//! **Why one moment.** A ledger from one moment with streams from another would miss entries or number some twice (S21,
+//! S26). So configuration, clock, streams and ledger all come from the same round. The receiver pulls later frames in
+//! the normal way.
+//! **Why a nonce.** The request that starts a snapshot must echo a single-use nonce from this member. Otherwise anybody
+//! could keep a server out by replaying its old request.
+//! **Limits**: one snapshot at a time. A round sends [`DATAGRAMS`] datagrams and scans a limited number of positions
+//! for each, so that it stays short. A snapshot ends when its receiver asks for admission, or requests no more for
+//! [`PATIENCE`].
 use super::super::config::Configuration;
 use super::super::ledger::Snapshot;
 use super::super::machine::{Core, Now, Outbox, Sender, To};
@@ -16,16 +18,16 @@ use crate::wire::bytes::HEAD_LEN;
 use crate::wire::peer::{Snap, SnapRequest};
 use crate::wire::snapshot::{LimitsRow, Moment, Row, StreamRow};
 
-/// Most datagrams of a snapshot in one round.
+/// Maximum number of snapshot datagrams per round.
 const DATAGRAMS: usize = 8;
-/// Most places looked at for one datagram.
+/// Maximum number of snapshot positions scanned for one datagram.
 const PLACES: u64 = 1024;
-/// A snapshot of which nobody has asked for more for so long is over.
+/// A snapshot is abandoned if its receiver requests no more for this long.
 const PATIENCE: Span = Span::millis(1_000);
-/// Most streams of a server.
+/// Maximum number of streams that a server holds.
 const STREAMS_MAX: usize = 2 * SERVERS_MAX;
 
-/// A snapshot being given.
+/// A snapshot that is being sent.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Giving {
     to: Sender,
@@ -33,17 +35,17 @@ pub(in super::super) struct Giving {
     configuration: Configuration,
     moment: Moment,
     streams: Few<StreamRow, STREAMS_MAX>,
-    /// Told to who speaks of it.
+    /// The ledger's limits, if the receiver supports them.
     limits: Option<LimitsRow>,
     at: u64,
-    /// The furthest place asked for, and when it was.
+    /// The furthest position requested, and when it was requested.
     furthest: u64,
     asked: LocalTime,
     credit: usize,
 }
 
 impl Giving {
-    /// Places before those of the ledger: configuration, moment, streams, limits.
+    /// The number of positions before the ledger's: configuration, moment, streams, limits.
     const fn before(&self) -> u64 {
         3 + self.streams.len() as u64
     }
@@ -65,7 +67,7 @@ impl Giving {
 }
 
 impl<W: Copy> Core<W> {
-    /// SNAP_REQ.
+    /// Handles SNAP_REQ.
     pub(in super::super) fn snapshot_wanted(
         &mut self,
         now: Now,
@@ -83,7 +85,8 @@ impl<W: Copy> Core<W> {
             |giving: &&mut Giving| giving.to == from && got.id == giving.snapshot.number() && got.from <= giving.end();
         if let Some(giving) = self.join.giving.as_mut().filter(of_this) {
             if got.from > giving.furthest {
-                // It got on: what it asks for is more than is under way. A request heard before is no sign that it lives.
+                // The receiver made progress, so this credit adds to what is in flight. A repeated request would not
+                // prove it alive.
                 (giving.furthest, giving.asked) = (got.from, now.local);
                 (giving.at, giving.credit) = (giving.at.max(got.from), (giving.credit + credit).min(2 * credit));
             } else if got.from == giving.furthest {
@@ -92,14 +95,15 @@ impl<W: Copy> Core<W> {
         } else if got.id != 0 {
             self.snapshot_over(from, got.id, out);
         } else if is_busy {
-            // Asked again soon.
+            // The requester will retry soon.
         } else if let Some(giving) = self.join.giving.as_mut().filter(|giving| giving.to == from) {
-            // Its first request was late, or the rows are on their way: another snapshot would end the one it takes.
+            // The first request was delayed, or the rows are in transit. A new snapshot would abort the current one.
             if giving.furthest == 0 {
                 (giving.at, giving.credit) = (0, credit);
             }
         } else if self.spends_nonce(now, from.server, got.from) {
-            // Whoever echoes a nonce of late is the process at its place now: another's snapshot there is over.
+            // A recent nonce proves that this is the current process at its place, so abort any snapshot for a
+            // predecessor.
             self.begin_giving(now, from, got);
         } else {
             self.challenge(now, from.server, out);
@@ -110,7 +114,8 @@ impl<W: Copy> Core<W> {
         let Some(configuration) = self.configuration else { return };
         let mut streams = Few::new();
         for (row, stream) in self.streams.live().iter().enumerate() {
-            // Of the rows all, since they are counted by; of others what is not delivered yet.
+            // Include all rows, because they are addressed by index, and other streams only if they have undelivered
+            // entries.
             if row < self.streams.listed().len() || !stream.is_delivered() {
                 let fits = streams.push(stream.told());
                 assert!(fits.is_ok(), "more streams than there is memory for");
@@ -126,7 +131,8 @@ impl<W: Copy> Core<W> {
         self.counters.snapshots_given += 1;
     }
 
-    /// Whoever asks to be admitted is whole: what it took is given no more, and the next may ask.
+    /// Ends the snapshot for a learner that asks for admission and so has all of it. Another learner may then request
+    /// one.
     pub(super) fn snapshot_taken(&mut self, by: Sender) {
         if self.join.giving.as_ref().is_some_and(|giving| giving.to == by) {
             self.join.giving = None;
@@ -142,7 +148,7 @@ impl<W: Copy> Core<W> {
         });
     }
 
-    /// Sends as much of the snapshot as was asked for, a little a round. Returns when to go on.
+    /// Sends the requested part of the snapshot, a little in each round. Returns when to continue.
     pub(super) fn give(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Some(mut giving) = self.join.giving.take() else { return LocalTime::NEVER };
         if now.local.since(giving.asked) >= PATIENCE {
@@ -182,7 +188,7 @@ impl<W: Copy> Core<W> {
         again
     }
 
-    /// Rows from where the snapshot stands, as many as fit; `None` if it was overtaken.
+    /// Writes as many of the snapshot's next rows as fit; `None` if the order has overtaken the snapshot.
     fn fill(&self, giving: &mut Giving, bytes: &mut [u8]) -> Option<usize> {
         let mut len = 0;
         let mut put = |row: &Row| {

@@ -1,11 +1,12 @@
 //! How a process that remembers nothing becomes a member again (R-SNAP, R-REMOVED).
 //!
-//! **Why as a learner.** A restart is a new incarnation: it votes for nothing until an epoch names it, so that losing all
-//! memory is the same as a crash for good. It takes a whole snapshot from one member (`take`; `give` is the other end),
-//! follows the order from there, and asks to be admitted; a member that suspects its predecessor proposes it (`admit`).
-//! **Here refined**: who is a member but lacks what no other holds any more, or more epochs than are kept, or finds no room
-//! for the frames with which it could follow the others, does not take a snapshot over what it has: it gives itself up, which
-//! is what a crash is, and joins anew. So a snapshot is only ever taken by who has nothing.
+//! **Why as a learner.** A restarted process is a new incarnation, and does not vote until an epoch names it. So losing
+//! all memory is equivalent to a permanent crash. The process fetches a complete snapshot from one member (`take`
+//! receives, `give` sends), follows the order from there, and asks for admission. A member that suspects its
+//! predecessor proposes it (`admit`).
+//! **Refinement**: a member never installs a snapshot over existing state. It may lack frames that no peer still holds,
+//! lag by more epochs than are kept, or have no room for the frames it needs to catch up. It then discards its state,
+//! which is equivalent to a crash, and rejoins.
 //! **Invariants**: a learner acknowledges, reports and accepts nothing; it delivers nothing before its ledger is whole.
 //! **Limits**: one snapshot is given at a time. **Not here**: genesis.
 use alloc::boxed::Box;
@@ -24,12 +25,12 @@ pub(super) use admit::Admission;
 pub(super) use give::Giving;
 pub(super) use take::Seek;
 
-/// Why a process gave up what it had, to begin anew as another incarnation.
+/// Why a process discarded its state, to rejoin as a new incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GaveUp {
-    /// A configuration was decided that names another in its place.
+    /// A decided configuration names another incarnation in its place.
     Replaced,
-    /// Nobody in touch has a frame any more that is missing here.
+    /// No reachable peer still has a frame that is missing here.
     Gone {
         /// Of which stream.
         stream: StreamId,
@@ -38,38 +39,38 @@ pub enum GaveUp {
     },
     /// The others are more configurations ahead than anybody keeps.
     Outrun {
-        /// Theirs.
+        /// The epoch that the others are in.
         epoch: Epoch,
     },
-    /// The others have gone on to this configuration, and the frames to be held before it find no room here.
+    /// The others have entered the next configuration, and there is no room here for its bases.
     NoRoom {
-        /// It.
+        /// The epoch of that configuration.
         epoch: Epoch,
     },
-    /// The snapshot being taken was overtaken by the order, and is given no more.
+    /// The order overtook the snapshot being received, so its sender aborted it.
     Overtaken,
-    /// The server that gave a snapshot was silent.
+    /// The snapshot's sender fell silent.
     Unanswered,
     /// The snapshot taken contradicts itself.
     Refused,
-    /// Too few are left of an instance in which nothing was ordered.
+    /// Too few members remain in an instance that has ordered nothing.
     Unused,
     /// Its virtual machine was restored from a snapshot, so it has forgotten what it said after that.
     Restored {
         /// The server that has heard more; none: the hypervisor says so.
         witness: Option<ServerId>,
     },
-    /// The others keep more than there is memory for here.
+    /// The other servers' ledger needs more memory than is available here.
     NoMemory {
         /// How many bytes more.
         bytes: usize,
     },
 }
 
-/// The learner's side, and the member's.
+/// The state of joining, on both the learner's and the member's side.
 #[derive(Debug)]
 pub(super) struct Join {
-    /// The snapshot being taken, from the first word of an instance on.
+    /// The snapshot being received. Set as soon as this process hears of a running instance.
     pub(super) seek: Option<Seek>,
     pub(super) taking: super::ledger::Taking,
     /// The snapshot being given.
@@ -79,7 +80,7 @@ pub(super) struct Join {
     pub(super) rows: Box<[u8]>,
     /// This process was named by the configuration it had entered.
     pub(super) was_member: bool,
-    /// No snapshot is asked for before.
+    /// No snapshot is requested before this time.
     pub(super) rests_until: LocalTime,
 }
 
@@ -98,7 +99,7 @@ impl Join {
 }
 
 impl<W: Copy> Core<W> {
-    /// Whether the ledger is a part of one only, as long as a snapshot is being taken.
+    /// Whether a snapshot is being received, so that the ledger is incomplete.
     #[must_use]
     pub fn is_taking(&self) -> bool {
         self.join.seek.is_some()
@@ -109,7 +110,7 @@ impl<W: Copy> Core<W> {
         self.join.seek.as_ref().map(|seek| seek.instance)
     }
 
-    /// A part of every round: takes, gives, asks to be admitted. Returns when to look again.
+    /// Runs every round: receives or sends a snapshot, or asks for admission. Returns when to call again.
     pub(super) fn join_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if self.is_member() {
             self.join.was_member = true;
@@ -133,11 +134,12 @@ impl<W: Copy> Core<W> {
         self.give_up(GaveUp::Restored { witness }, out);
     }
 
-    /// Becomes a fresh process: another incarnation, nothing remembered. To all others the one before is dying.
+    /// Discards all state and becomes a new incarnation. To the other servers, this looks like a crash.
     pub(super) fn give_up(&mut self, why: GaveUp, out: &mut impl Outbox<W>) {
         out.event(Event::GaveUp { why });
         while let Some(Waiting { key, waiter, told, .. }) = self.inflight.pop() {
-            // Who was told provisionally asks another server, and a refusal would say that it was wrong.
+            // A refusal would tell a client that its provisional answer was wrong. Send none; the client will ask
+            // another server.
             if let Some(waiter) = waiter.filter(|_| told != AnswerState::Provisionally) {
                 self.turn_away(key, waiter, out);
             }
@@ -181,8 +183,8 @@ impl<W: Copy> Core<W> {
         self.everybody() & !(1 << self.settings.me.place())
     }
 
-    /// GONE: a frame that is missing here is not held there any more. When nobody in touch who may have it does, this
-    /// process can not go on from what it has.
+    /// Handles GONE: the peer has discarded a frame that is missing here. Once every reachable holder has said so, this
+    /// process must discard its state.
     pub(super) fn gone(&mut self, now: Now, from: ServerId, got: &crate::wire::peer::Gone, out: &mut impl Outbox<W>) {
         let Some(row) = self.streams.row_of(got.stream) else { return };
         let without = self.streams[row].gone_at(got.s, from, now.local);
@@ -198,7 +200,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// EXISTS of this instance, to a member that asked for a configuration which is not kept any more.
+    /// Handles an EXISTS of this instance, which is the reply when a requested configuration is no longer kept.
     pub(super) fn outrun(&mut self, exists: &crate::wire::peer::Exists, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
         if exists.instance == self.instance() && exists.epoch > epoch.next() {

@@ -1,9 +1,11 @@
-//! Taking a snapshot: a process that has nothing becomes a learner.
+//! Receives a snapshot, which turns a process without state into a learner.
 //!
-//! **How.** Rows come in the order of their places, a window of them for each request; the next is asked for when half of it
-//! has come, so that rows are always under way, and from one that is lost on all are asked for again. With the first rows the
-//! streams are known, so frames are held while the ledger is still coming; nothing is delivered before it is whole.
-//! **Limits**: one and a half times [`WINDOW`] bytes under way; [`TRIES`] requests without an answer, and another member is asked.
+//! **How.** Rows arrive in order of position, one window per request. The next window is requested when half has
+//! arrived, so rows are always in flight. After a loss, all rows from the lost one on are requested again. The first
+//! rows describe the streams, so frames can be stored while the ledger is still arriving. Nothing is delivered until
+//! the ledger is complete.
+//! **Limits**: one and a half times [`WINDOW`] bytes in flight. After [`TRIES`] unanswered requests, another member is
+//! asked.
 use super::super::acks::Acks;
 use super::super::config::Configuration;
 use super::super::ledger::SnapshotError;
@@ -15,26 +17,26 @@ use crate::wire::Few;
 use crate::wire::peer::{Exists, Snap, SnapRequest};
 use crate::wire::snapshot::{Moment, Row, StreamRow, rows};
 
-/// Bytes asked for at once. What is under way at most is less than a socket holds by default.
+/// The number of bytes per request. The maximum in flight fits a default socket buffer.
 const WINDOW: u32 = 96 * 1024;
 const HALF: usize = WINDOW as usize / 2;
 /// Requests without an answer before another member is asked.
 const TRIES: u32 = 8;
-/// How long a process waits that had no memory for a snapshot.
+/// The retry delay after there was not enough memory for a snapshot.
 const REST: Span = Span::secs(5);
 const WAIT_MIN: Span = Span::millis(5);
 const WAIT_MAX: Span = Span::millis(100);
 const STREAMS_MAX: usize = 2 * super::super::SERVERS_MAX;
 
-/// How far a snapshot has come.
+/// The progress of receiving a snapshot.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Seek {
     pub(super) instance: Instance,
     source: Sender,
-    /// Which of its snapshots; zero before the first answer.
+    /// The id of the source's snapshot; zero before the first reply.
     id: u64,
     at: u64,
-    /// Bytes that may still come of what was asked for.
+    /// Bytes requested but not yet received.
     due: usize,
     ask_at: LocalTime,
     tries: u32,
@@ -44,7 +46,7 @@ pub(in super::super) struct Seek {
 }
 
 impl<W: Copy> Core<W> {
-    /// EXISTS: an instance lives in which this process has no place: it takes what a member of it has.
+    /// Starts fetching a snapshot from a member whose EXISTS shows a running instance without this process.
     pub(in super::super) fn seek(&mut self, now: Now, from: Sender, exists: &Exists) {
         if self.join.seek.is_some() || self.configuration.is_some() || now.local < self.join.rests_until {
             return;
@@ -77,10 +79,10 @@ impl<W: Copy> Core<W> {
         let wait = Span::new((wait.get() << seek.tries).min(WAIT_MAX.get()));
         seek.tries += 1;
         seek.ask_at = now.local.plus(wait);
-        // What was due and did not come is lost.
+        // Requested bytes that did not arrive in time count as lost.
         seek.due = if seek.due > HALF { 2 * HALF } else { seek.due + 2 * HALF };
         let (to, id, again) = (seek.source.server, seek.id, seek.ask_at);
-        // Before the first row there is no place to go on from: the source's nonce is there.
+        // The first request has no position, so that field carries the source's nonce.
         let from = if id == 0 { self.nonce_of(to) } else { self.join.seek.as_ref().map_or(0, |seek| seek.at) };
         let request = SnapRequest { id, from, credit: WINDOW };
         self.send(To::One(to), out, |body, _| {
@@ -90,14 +92,14 @@ impl<W: Copy> Core<W> {
         again
     }
 
-    /// CHALLENGE from the source, before its first row: it gives to who echoes it.
+    /// Repeats the first request at once when the source sends a CHALLENGE, whose nonce must be echoed.
     pub(super) fn seek_again(&mut self, now: Now, from: ServerId) {
         if let Some(seek) = self.join.seek.as_mut().filter(|seek| seek.id == 0 && seek.source.server == from) {
             (seek.ask_at, seek.tries) = (now.local, seek.tries.saturating_sub(1));
         }
     }
 
-    /// SNAP: the next rows, or word that there are no more of this snapshot.
+    /// Handles SNAP, which carries the next rows or says that the snapshot was aborted.
     pub(in super::super) fn snapshot_came(&mut self, now: Now, from: Sender, got: &Snap<'_>, out: &mut impl Outbox<W>) {
         let Some(seek) = self.join.seek.as_mut().filter(|seek| seek.source == from) else { return };
         if got.end == 0 {
@@ -116,7 +118,7 @@ impl<W: Copy> Core<W> {
         seek.ask_at = now.local.plus(wait);
         let bytes = rows(got.rows).flatten().map(|row| self.room_lacking(&row)).sum();
         if bytes > 0 && !out.has_memory(bytes) {
-            // Others may want one of the same member meanwhile.
+            // Back off, so that other learners can get a snapshot from that member meanwhile.
             self.join.rests_until = now.local.plus(REST);
             return self.give_up(GaveUp::NoMemory { bytes }, out);
         }
@@ -180,7 +182,7 @@ impl<W: Copy> Core<W> {
         Some(())
     }
 
-    /// With the rows before those of the ledger: the streams as they stood, in the order of the configuration's rows.
+    /// Installs the snapshot rows that precede the ledger: restores the streams, in the configuration's row order.
     fn learn_from(&mut self, now: Now) -> Option<()> {
         let Seek { configuration, moment, streams, .. } = self.join.seek.as_ref()?.clone();
         let (entered, moment) = (configuration?, moment?);

@@ -1,11 +1,11 @@
-//! Sessions that their clients ended: what keeps a late copy of a request from beginning one of them anew.
+//! Remembers the sessions that clients have ended, so that a late copy of a request cannot create one again.
 //!
-//! **Why.** A session is created by its first request. Once it has ended, and its place is another's, a copy of a request that
-//! was long on its way would create it again and be numbered a second time. So the ids of ended sessions are remembered
-//! until they are too old to be created at all.
-//! **Why a ring.** Sessions are forgotten in the order in which they ended: every server drops the same ones, and a snapshot
-//! tells them by position while the order goes on.
-//! **Limits**: [`SPARE`] times as many as there may be sessions. When it is full no session ends before its time to live.
+//! **Why.** A session is created by its first request. After it has ended and its slot is reused, a delayed copy of a
+//! request would create it again and get a second number. So the ids of ended sessions are kept until they are too old
+//! to be created.
+//! **Why a ring.** Sessions are forgotten in the order in which they ended. So every server drops the same ones, and a
+//! snapshot can read them by position while ordering continues.
+//! **Limits**: [`SPARE`] times the session limit. While the ring is full, no session ends before its time to live.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -14,10 +14,10 @@ use super::hash::Places;
 use super::index::{self, Index};
 use crate::types::SessionId;
 
-/// How many ended sessions are remembered for each that there may be.
+/// The capacity for ended sessions, as a multiple of the session limit.
 const SPARE: usize = 4;
 
-/// The ids, oldest end first.
+/// The ids of ended sessions, in the order they ended.
 #[derive(Debug)]
 pub(super) struct Ended {
     ids: Vec<SessionId>,
@@ -59,7 +59,7 @@ impl Ended {
         }
     }
 
-    /// Remembers a session that is not there yet; false if there are too many for a ledger of so many sessions.
+    /// Adds a session that is not in the ring yet. Returns false if the ring is full for a session limit of `sessions`.
     pub(super) fn push(&mut self, places: Places, id: SessionId, sessions: usize) -> bool {
         if self.len() >= (SPARE * sessions).min(self.ids.len()) {
             return false;
@@ -75,7 +75,7 @@ impl Ended {
         usize::try_from(self.next - self.first).expect("no more than there is room for")
     }
 
-    /// For how many sessions a ledger must have room to remember these.
+    /// The smallest session limit whose ring holds all current ids.
     pub(super) fn sessions(&self) -> usize {
         self.len().div_ceil(SPARE)
     }

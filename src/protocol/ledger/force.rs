@@ -1,14 +1,16 @@
-//! The limits in force: what decides which requests are numbered and what is forgotten, from one place of the order on.
+//! The limits in force. From a given position in the order, they decide which requests are numbered and what is
+//! evicted.
 //!
-//! **Why apart from the tables.** Servers are configured one after the other, so their tables differ in size for a while, and
-//! none of that may show in the order. So a ledger has room for at least what is in force, and decides by that alone.
-//! **Lowering.** Records beyond the new limit go at once. Sessions and participants beyond it stay, and no more come before
-//! there are fewer; participants never leave.
-//! **Raising.** What was forgotten stays forgotten: a session that could not begin any more can not by a longer time to live
-//! ([`LimitsRow::oldest`]), or a late copy of its request would be numbered again.
-//! **Growing.** Members have room before a limit is raised, since they have all offered it; whoever joins makes room before it
-//! takes a snapshot. Only who fits neither moves its ledger into larger tables while the order waits: nothing is lost, it
-//! takes as long as a snapshot.
+//! **Why separate from the table sizes.** Servers are reconfigured one at a time, so their tables differ in size for a
+//! while, and that must not affect the order. So a ledger's tables are at least as large as the limits in force, and
+//! only those limits affect its decisions.
+//! **Lowering.** Records beyond the new limit are dropped at once. Excess sessions and participants stay, and no new
+//! ones are added until the count is below the limit. Participants are never removed.
+//! **Raising.** A longer time to live does not revive a session that was already too old ([`LimitsRow::oldest`]).
+//! Otherwise a late copy of its request would be numbered again.
+//! **Growing.** Members already have room when a limit is raised, since they all offered it, and a learner makes room
+//! before it installs a snapshot. In any other case a server copies its ledger into larger tables while the order
+//! waits. That loses nothing, and takes as long as a snapshot.
 //! **Not here**: who proposes new limits, and when (`protocol::offers`).
 use super::sessions::Sessions;
 use super::snapshot::Taking;
@@ -29,7 +31,7 @@ impl Ledger {
         &self.room
     }
 
-    /// Takes the next entry of the total order, which puts these limits in force; none, if they were no limits.
+    /// Delivers an entry that puts `limits` in force; `None` if the entry's limits were invalid.
     ///
     /// # Panics
     /// As [`Ledger::deliver`].
@@ -51,17 +53,17 @@ impl Ledger {
         self.limits = limits;
     }
 
-    /// Whether a server that knows one set of limits, and is told nothing of these, would go on as this one does.
+    /// Whether a server with fixed limits, which knows of no earlier change, would continue exactly as this one does.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         let row = self.limits_row();
-        // The youngest session that can not begin for another reason than its age.
+        // The youngest session that is barred by `oldest` rather than by the current time to live.
         let youngest = row.oldest.get().checked_sub(1).map(Timestamp::new);
         let is_old = youngest.is_none_or(|created| self.time.since(created) >= self.limits.session_ttl);
         row.room == self.limits.words() && is_old
     }
 
-    /// What a taker must know before the first row.
+    /// The limits that a snapshot's receiver needs before the first ledger row.
     #[must_use]
     pub fn limits_row(&self) -> LimitsRow {
         let held = Limits {
@@ -75,13 +77,13 @@ impl Ledger {
         LimitsRow { limits: self.limits.words(), room: held.or_larger(&self.limits).words(), oldest }
     }
 
-    /// The tables that a ledger needs for a snapshot before which `row` came; `None` if there are no such tables.
+    /// The table sizes needed for the snapshot that `row` announces; `None` if they are invalid.
     #[must_use]
     pub fn room_for(&self, row: &LimitsRow) -> Option<Limits> {
         Some(Limits::from_words(row.room)?.or_larger(&self.room))
     }
 
-    /// Prepares an empty ledger for a snapshot before which `row` came. False if it makes no sense.
+    /// Prepares an empty ledger for the snapshot that `row` announces. Returns false if the row is invalid.
     pub fn prepare(&mut self, row: &LimitsRow) -> bool {
         let (Some(limits), Some(room)) = (Limits::from_words(row.limits), self.room_for(row)) else { return false };
         if self.delivered() > 0 {
@@ -95,7 +97,7 @@ impl Ledger {
         true
     }
 
-    /// Empty tables of another size. The old ones go first, so that both are never there together.
+    /// Replaces the tables with empty ones of another size. Frees the old ones first, so that both never exist at once.
     fn make_tables(&mut self, room: Limits) {
         let least = Limits { retain_entries: 1, retain_parts: 64, sessions: 1, sessions_per_key: 1, ..room };
         self.sessions = Sessions::new(&least, self.places);
@@ -107,7 +109,7 @@ impl Ledger {
         self.room = room;
     }
 
-    /// The same ledger in larger tables. A snapshot being told of it is over.
+    /// Copies the ledger into larger tables. This aborts any snapshot that is being sent.
     fn move_into(&mut self, room: Limits) {
         let mut larger = Self::with_places(room, self.places);
         larger.configured = self.configured;
@@ -163,7 +165,7 @@ mod tests {
         at * 1_000_000_000
     }
 
-    /// Tables of any size decide alike, whether they had room at first or are moved into larger ones in the middle.
+    /// Table size does not affect decisions, whether the tables were large from the start or grew midway.
     #[test]
     fn ledgers_with_other_tables_answer_alike_whatever_is_put_in_force() {
         for seed in 0..200 {
@@ -207,7 +209,7 @@ mod tests {
         }
     }
 
-    /// A session that was evicted can not begin anew by a longer time to live: its request would get a second number.
+    /// A longer time to live does not revive an evicted session: its request would get a second number.
     #[test]
     fn a_longer_time_to_live_brings_no_session_back() {
         let mut ledger = Ledger::new(Limits { sessions: 1, sessions_per_key: 1, retain_entries: 1, ..SMALL });
@@ -231,7 +233,7 @@ mod tests {
             let outcome = deliver(&mut giver, sec(5) + at, at % 4 + 1, at, u32::try_from(at).unwrap());
             assert_eq!(outcome, Outcome::Numbered(OrderNo::new(at)));
         }
-        // Lowered, so that there is more of some than there may be.
+        // Lower the limits, so that some tables hold more than they allow.
         giver.put_in_force(Timestamp::new(sec(6)), Some(Limits { sessions: 2, sessions_per_key: 1, ..SMALL }));
         let (row, snapshot) = (giver.limits_row(), giver.begin_snapshot());
         assert!(taker.prepare(&row));

@@ -1,9 +1,9 @@
-//! Mixing words: the prefix hash, fingerprints, and where a key stands in a table.
+//! Hash functions for the prefix hash, fingerprints and hash tables.
 //!
 //! **Why our own.** The prefix hash and the fingerprints must be the same on every platform and in every version, so
-//! they are written out here: the folded 64 by 64 bit product of wyhash (Wang Yi, 2020), some 4 cycles a word.
-//! Tables take a seed that differs from process to process, so that nobody can choose ids that meet in one place;
-//! no result depends on it. **Not here**: authentication; nothing of this withstands one who knows the seed.
+//! they are implemented here: the folded 64 by 64 bit product of wyhash (Wang Yi, 2020), about 4 cycles per word.
+//! Tables use a different seed in each process, so that nobody can choose colliding ids; no result depends on the seed.
+//! **Not here**: authentication. These hashes do not resist an attacker who knows the seed.
 
 use super::Participants;
 use crate::types::{NodeId, Principal, RequestNo, SessionId, TxId};
@@ -37,7 +37,7 @@ pub(super) const fn tx_words(tx: TxId) -> [u64; 2] {
     [low(whole), low(whole >> 64)]
 }
 
-/// What a request asks for, in 56 bits: its transaction and its participants in their order. The same at all servers.
+/// A 56-bit digest of a request's body: its transaction and its participants in order. The same at all servers.
 #[inline]
 pub(in crate::protocol) fn body(tx: TxId, participants: Participants<'_>) -> u64 {
     let [one, two] = tx_words(tx);
@@ -45,7 +45,7 @@ pub(in crate::protocol) fn body(tx: TxId, participants: Participants<'_>) -> u64
     fold(digest, participants.len() as u64) >> 8
 }
 
-/// Where keys stand in tables: seeded.
+/// The seeded hash functions of the tables.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::protocol) struct Places {
     /// One for each factor of a product, so that nobody can make a factor zero.

@@ -1,15 +1,15 @@
-//! From a key's hash to a row of some table: open addressing, fixed size, deletion by shifting back.
+//! A hash index from keys to table rows: open addressing, fixed size, backward-shift deletion.
 //!
-//! **Why our own.** The core has no std, nothing may grow after start, and tables whose rows come and go for ever must
-//! not fill with tombstones. A slot holds 32 bits of the hash beside the row, so a key that is not there is
-//! nearly always told apart without touching a row (Knuth, TAOCP 3, 6.4, algorithms L and R).
+//! **Why our own.** The core has no std, nothing may grow after start, and tables with constant turnover must not fill
+//! with tombstones. A slot stores 32 bits of the hash beside the row number, so looking up an absent key rarely touches
+//! a row (Knuth, TAOCP 3, 6.4, algorithms L and R).
 //! **Invariants**: never more than half full; a probe from a key's home meets no empty slot before the key.
 //! **Limits**: rows below 2^31. **Not here**: the keys; the caller compares them.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// Bytes an index over so many rows takes.
+/// The size in bytes of an index for `rows` rows.
 pub(super) const fn bytes(rows: usize) -> usize {
     slots(rows) * size_of::<u64>()
 }
@@ -18,7 +18,7 @@ const fn slots(rows: usize) -> usize {
     (rows * 2).next_power_of_two()
 }
 
-/// Rows by hash. A slot is zero, or the hash above the row plus one.
+/// Maps hashes to rows. A slot is zero, or holds the hash in its upper half and row + 1 in its lower half.
 #[derive(Debug)]
 pub(super) struct Index {
     slots: Vec<u64>,
@@ -38,7 +38,7 @@ impl Index {
         self.len = 0;
     }
 
-    /// The row of this hash for which `is` says that it has the key.
+    /// Finds the row with this hash whose key matches according to `is`.
     #[inline]
     pub(super) fn find(&self, hash: u32, is: impl Fn(u32) -> bool) -> Option<u32> {
         let mut at = self.home(hash);
@@ -54,7 +54,7 @@ impl Index {
         }
     }
 
-    /// Reads the slot that a hash belongs to, and tells the row in it, if any.
+    /// Prefetches a hash's home slot, and returns the row in it, if any.
     #[inline]
     pub(super) fn warm(&self, hash: u32) -> Option<u32> {
         let slot = self.slots[self.home(hash)];
@@ -76,7 +76,7 @@ impl Index {
     /// Takes a row out.
     ///
     /// # Panics
-    /// If it is not there: the tables have come apart.
+    /// If the row is not in the index: the tables are inconsistent.
     #[inline]
     pub(super) fn remove(&mut self, hash: u32, row: u32) {
         let wanted = slot(hash, row);
@@ -131,7 +131,7 @@ mod tests {
     use super::Index;
     use alloc::collections::BTreeMap;
 
-    /// Hashes from a few values, so that nearly all keys share homes with others, at the wrap as well.
+    /// Uses only a few hash values, so that nearly all keys collide, also where the table wraps around.
     #[test]
     fn index_agrees_with_a_map_whatever_comes_and_goes() {
         let mut random = fastrand::Rng::with_seed(7);

@@ -1,10 +1,10 @@
 //! How much a ledger keeps: all of it allocated when the ledger is made, none of it grown afterwards.
 //!
-//! **Why part of the protocol.** What is evicted or refused follows from these figures, so servers that applied different
-//! ones would number differently. Which ones are in force is therefore said by the order itself: an entry that brings new
-//! ones ([`Limits::entry`]) applies at its place, the same at every server.
+//! **Why part of the protocol.** These limits determine what is evicted or refused, so servers with different limits
+//! would number differently. The order itself therefore sets them: an entry with new limits ([`Limits::entry`]) takes
+//! effect at the same position at every server.
 //! **Invariants**: a ledger is made only of limits that pass [`Limits::check`].
-//! **Limits** of the limits: [`ROWS_MAX`] rows of any table, since rows are named by 32 bits.
+//! **Limits**: a table has at most [`ROWS_MAX`] rows, since row numbers have 32 bits.
 //! **Not here**: the configuration file's keys (`server`).
 
 use thiserror::Error;
@@ -14,7 +14,7 @@ use super::{CREATED_AHEAD_MAX, Entry, Participants, nodes, quota, records, sessi
 use crate::types::{PARTICIPANTS_MAX, Principal, RequestNo, SessionId, Span, Timestamp, TxId, WINDOW};
 use crate::wire::snapshot::LIMITS;
 
-/// Most rows of any table of a ledger.
+/// Maximum number of rows in any table of a ledger.
 pub const ROWS_MAX: usize = 1 << 30;
 
 /// What a ledger keeps, the same on all servers of a cluster.
@@ -22,15 +22,16 @@ pub const ROWS_MAX: usize = 1 << 30;
 pub struct Limits {
     /// Records kept; the oldest goes first.
     pub retain_entries: usize,
-    /// Participants of all kept records together; a record goes earlier than by `retain_entries` when these are full.
+    /// Participants of all retained records together. At this limit, records are dropped before `retain_entries` is
+    /// reached.
     pub retain_parts: usize,
     /// Sessions of all principals.
     pub sessions: usize,
     /// Sessions of one principal.
     pub sessions_per_key: usize,
-    /// A session older than this is not created; one unused for this and a second more may be evicted.
+    /// A session older than this is not created. A session unused for this long plus one second may be evicted.
     pub session_ttl: Span,
-    /// Distinct participant ids, for ever.
+    /// Distinct participant ids. They are never evicted.
     pub participants: usize,
 }
 
@@ -47,10 +48,10 @@ impl Default for Limits {
     }
 }
 
-/// Which limit cannot be, and why.
+/// Which limit is invalid, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum LimitsError {
-    /// Outside what the tables can be.
+    /// A limit is outside the range that the tables support.
     #[error("{name} = {value} is out of range: {least}..={most}")]
     OutOfRange {
         /// The limit.
@@ -68,8 +69,8 @@ pub enum LimitsError {
 }
 
 impl Limits {
-    /// For small machines: a fifth of the records and a sixth of their participants, a quarter of the sessions, of all and of
-    /// one principal, and of the participants.
+    /// Limits for small machines: a fifth of the default records, a sixth of their parts, and a quarter of the sessions
+    /// (in total and per principal) and of the participants.
     #[must_use]
     pub fn laptop() -> Self {
         Self {
@@ -82,7 +83,7 @@ impl Limits {
         }
     }
 
-    /// Each as a number, in the order of the fields.
+    /// The limits as numbers, in field order.
     #[must_use]
     pub const fn words(&self) -> [u64; LIMITS] {
         [
@@ -95,7 +96,7 @@ impl Limits {
         ]
     }
 
-    /// From [`Limits::words`]; `None` if no ledger can be made of them.
+    /// The inverse of [`Limits::words`]; `None` if the limits are invalid.
     #[must_use]
     pub fn from_words(words: [u64; LIMITS]) -> Option<Self> {
         let [retain_entries, retain_parts, sessions, sessions_per_key, session_ttl, participants] = words;
@@ -111,7 +112,7 @@ impl Limits {
         limits.check().is_ok().then_some(limits)
     }
 
-    /// The larger of each.
+    /// The field-by-field maximum.
     #[must_use]
     pub fn or_larger(&self, other: &Self) -> Self {
         Self {
@@ -124,7 +125,7 @@ impl Limits {
         }
     }
 
-    /// The entry that puts these in force: they stand where else a session and a transaction do.
+    /// The entry that puts these limits in force. They are encoded in its session and transaction fields.
     #[must_use]
     pub fn entry(&self, ts: Timestamp) -> Entry<'static> {
         let [entries, parts, sessions, per_key, ttl, participants] = self.words();
@@ -136,7 +137,7 @@ impl Limits {
         Entry { ts, principal, session, request, tx, participants }
     }
 
-    /// What an entry puts in force; `None` if no ledger can be made of that.
+    /// Decodes the limits of an entry; `None` if they are invalid.
     #[must_use]
     pub fn of_entry(entry: &Entry<'_>) -> Option<Self> {
         let (low, high) = (|word: u64| word & u64::from(u32::MAX), |word: u64| word >> 32);
@@ -146,10 +147,10 @@ impl Limits {
         Self::from_words([low(records), high(records), low(sessions), high(sessions), ttl, participants])
     }
 
-    /// Whether a ledger can be made of these.
+    /// Checks that the limits are valid.
     ///
     /// # Errors
-    /// The first limit that cannot be.
+    /// The first invalid limit.
     pub fn check(&self) -> Result<(), LimitsError> {
         let in_range = |name, value, least, most| {
             if (least..=most).contains(&value) {
@@ -170,7 +171,8 @@ impl Limits {
         }
     }
 
-    /// A digest of all that decides what is numbered, evicted or refused: the same at all servers at one place of the order.
+    /// A digest of all parameters that decide what is numbered, evicted or refused. All servers have the same one at
+    /// the same position in the order.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         // The first word is the version of the ledger's rules: raise it when they change.

@@ -1,7 +1,7 @@
-//! Lists of rows by when they were last used, linked through arrays of numbers.
+//! Least-recently-used lists of rows, linked by array indices.
 //!
-//! **Why.** Ledger time rises strictly, so the longest unused is whoever was moved to the end longest ago: no search,
-//! no clock. Sessions stand in two such lists, that of all and that of their principal.
+//! **Why.** Ledger time rises strictly, so moving a row to the end on every use keeps the least recently used row at
+//! the front, without a search or a clock. Each session is in two such lists: the global one and its principal's.
 //! **Invariants**: a row is in at most one list over the same links. **Limits**: none of its own; no allocation.
 
 /// No row.

@@ -1,30 +1,33 @@
-//! Ledger: what delivery does. Numbers, retries, sequences, histories, all from the delivered sequence alone.
+//! The ledger derives order numbers, answers to retries, sequences and histories from the delivered entries alone.
 //!
-//! **Why here.** Every server feeds its ledger the same entries in the same order and so answers the same, without
-//! another word between them. Nothing in it knows of time but the entries' own stamps, nor of chance: a table's seed
-//! only says where rows stand.
+//! **Why here.** Every server feeds its ledger the same entries in the same order, so all give the same answers without
+//! further messages. The ledger's only time is the entries' time stamps. It is deterministic: a table's seed affects
+//! only where rows are stored.
 //!
-//! **What is asked of an entry, in this order**; the first that speaks decides, and only the last uses a number:
+//! **An entry passes these steps in order.** The first that yields an outcome decides, and only the last uses a number:
 //! 1. Content: request number from 1, 1 to 64 distinct participants. Else `malformed`, and the session is not touched.
-//! 2. Session: found, and of this principal (else `session_unknown`); or created, if it is young enough
-//!    (`session_unknown`) and there is room (`sessions_full`). From here on it counts as used, whatever comes out.
-//! 3. Window: `window_exceeded` below it. In it, a number once answered keeps its answer (`Repeated`) for the same
-//!    transaction and participants; with others it is `request_differs`; and if the record that answered is past
-//!    retention, `window_exceeded`. A number once refused is refused the same way for the same body; with another
-//!    body it is looked at afresh. What a slot remembers is the last refusal.
-//! 4. Transaction: a retained record of it answers (`Repeated`), and the request remembers that. With other
-//!    participants or another order of them, `tx_differs`, remembered.
+//! 2. Session: an existing session must belong to this principal (else `session_unknown`). A new one is created if it
+//!    is young enough (else `session_unknown`) and there is room (else `sessions_full`). The session now counts as
+//!    used, whatever the outcome.
+//! 3. Window: a request number below the window gets `window_exceeded`. An answered number in the window gets the same
+//!    answer (`Repeated`) for the same transaction and participants, `request_differs` for others, and
+//!    `window_exceeded` if its record is past retention. A refused number gets the same refusal for the same body, and
+//!    is evaluated afresh for another body. A slot remembers only the last refusal.
+//! 4. Transaction: if it has a retained record, that is the answer (`Repeated`). If the participants or their order
+//!    differ, the outcome is `tx_differs`. The session remembers either outcome.
 //! 5. Participants: room for all new ones, within the principal's share (`quota`), else `participants_full`, remembered.
-//! 6. The next order number, and the next sequence number of each participant.
+//! 6. The entry gets the next order number, and the next sequence number of each participant.
 //!
-//! Before a session exists a refusal can not be remembered, nor need it be: a session that was too old stays too old;
-//! `sessions_full`, and `session_unknown` for one too far ahead, are about a moment, and a retry may do better.
+//! Without a session, a refusal cannot be remembered, and need not be. A session that was too old stays too old.
+//! `sessions_full`, and `session_unknown` for a session too far in the future, are temporary, so a retry may succeed.
 //!
 //! **Invariants**, asserted in release: stamps rise from delivery to delivery; order numbers and sequences are dense;
 //! a request has at most one number, and so has a transaction within retention.
-//! **Limits**: [`Limits`], all allocated by [`Ledger::new`]; nothing grows but by an entry that says so (`force`).
-//! **Reading it** is [`Ledger::page`]: a transaction's record, a participant's sequence, the order. **Giving it** to a
-//! server that has none is [`Ledger::begin_snapshot`]. What the next entries would get is [`Overlay::foresee`].
+//! **Limits**: [`Limits`], all allocated by [`Ledger::new`]. Tables grow only through an entry that raises a limit
+//! (`force`).
+//! **Reading**: [`Ledger::page`] returns a transaction's record, a participant's sequence, or the order.
+//! [`Ledger::begin_snapshot`] copies the ledger to a server that has none. [`Overlay::foresee`] predicts the outcomes
+//! of the next entries.
 //! **Not here**: bytes of answers (`wire`), when an entry is delivered.
 
 use alloc::vec;
@@ -32,7 +35,7 @@ use alloc::vec::Vec;
 
 use super::{OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId};
 use crate::types::NodeId;
-/// A request as it is delivered: as it stands in a stream.
+/// A delivered request, in the form in which a stream stores it.
 pub use crate::wire::frame::EntryView as Entry;
 use crate::wire::frame::IdShare;
 
@@ -64,7 +67,7 @@ use quota::Quota;
 use records::{Records, Spare};
 use sessions::{Memory, Sessions};
 
-/// How far ahead of ledger time a session's creation may be: it is told by a server's clock, not by the ledger's.
+/// How far a session's creation time may be ahead of ledger time. It comes from a server's clock, not from the ledger.
 pub const CREATED_AHEAD_MAX: Span = Span::secs(1);
 /// How many of the last prefix hashes are kept for comparison with other servers.
 pub const HASHES_KEPT: usize = 1024;
@@ -94,7 +97,7 @@ pub enum Lookup {
     Answered(OrderNo),
     /// It can not be numbered any more: delivering it would refuse it, now and later.
     Refused(Refusal),
-    /// It has to be ordered to know.
+    /// The outcome is unknown until the request is ordered.
     Unknown,
 }
 
@@ -118,7 +121,7 @@ pub struct Counters {
 /// The ledger of one server. See the module for what it does with an entry.
 #[derive(Debug)]
 pub struct Ledger {
-    /// What is in force; what the tables have room for; what it was made for.
+    /// The limits in force, the capacity of the tables, and the limits given at construction.
     limits: Limits,
     room: Limits,
     configured: Limits,
@@ -149,8 +152,8 @@ impl Ledger {
         Self::seeded(limits, 0)
     }
 
-    /// As [`Ledger::new`], with tables that nobody who does not know `seed` can fill unevenly. Nothing else depends
-    /// on it: servers have different ones.
+    /// Like [`Ledger::new`], with a hash seed that keeps clients from causing collisions in the tables. Nothing else
+    /// depends on `seed`, and each server has a different one.
     ///
     /// # Panics
     /// If the limits do not pass [`Limits::check`].
@@ -188,8 +191,8 @@ impl Ledger {
     /// Takes the next entry of the total order (R-DELIVER).
     ///
     /// # Panics
-    /// If its stamp is below the last one's: the order is no longer to be trusted, so the server must stop. (Equal
-    /// stamps are of different servers; that they come in order of the servers is the merge's to assert.)
+    /// If the entry's time stamp is below the previous one: the order can no longer be trusted, so the server must
+    /// stop. (Equal time stamps come from different servers; the merge asserts their order.)
     pub fn deliver(&mut self, entry: &Entry<'_>) -> Outcome {
         self.deliver_with(entry, IdShare::ALL)
     }
@@ -212,8 +215,8 @@ impl Ledger {
         outcome
     }
 
-    /// Takes the next entry of the total order, which ends a session: its place is free at once, and a copy of one of its
-    /// requests that comes later is refused (`session_unknown`).
+    /// Delivers an entry that ends a session. Its slot is freed at once, and later copies of its requests are refused
+    /// (`session_unknown`).
     ///
     /// # Panics
     /// As [`Ledger::deliver`].
@@ -241,11 +244,11 @@ impl Ledger {
         forgotten as u64
     }
 
-    /// Brings what [`Ledger::deliver`] will read of an entry near: changes nothing, and nothing depends on it.
+    /// Prefetches the memory that [`Ledger::deliver`] will read for these entries. Affects only speed.
     ///
-    /// A ledger is larger than caches, so an entry costs some misses, one after the other. Here the processor overlaps
-    /// those of several entries that will be delivered next. The transactions first and by themselves: these miss nearly
-    /// always, and the less there is to do between them, the more of them a processor has under way at once.
+    /// A ledger is larger than the caches, so each entry costs several cache misses in a row. Prefetching lets the
+    /// processor overlap the misses of the next few entries. Transactions get a loop of their own: they nearly always
+    /// miss, and a tighter loop keeps more misses in flight.
     #[inline]
     pub fn warm<'a>(&self, entries: impl Iterator<Item = Entry<'a>> + Clone) {
         let txs = entries.clone().fold(0, |read, entry| read ^ self.records.warm(entry.tx));
@@ -259,11 +262,11 @@ impl Ledger {
         core::hint::black_box(rest);
     }
 
-    /// What is known of a request already, for a server that is asked and need not order it again. Changes nothing.
+    /// Looks up a request's known outcome, so that a server need not order it again. Changes nothing.
     ///
-    /// Only what has been remembered under this very request is told. A transaction that has a place under another
-    /// request is [`Lookup::Unknown`] here: it must be ordered, or this request would not remember its answer, and
-    /// could be numbered once the record is past retention.
+    /// Returns only outcomes remembered for this same request. A transaction that got its place under another request
+    /// is [`Lookup::Unknown`]. The request must be ordered so that its session remembers the answer; otherwise it could
+    /// get a new number once the record is past retention.
     #[must_use]
     #[inline]
     pub fn lookup(
@@ -292,13 +295,13 @@ impl Ledger {
         }
     }
 
-    /// Whether there is this session, and it is this principal's.
+    /// Whether this session exists and belongs to this principal.
     #[must_use]
     pub fn has_session(&self, principal: Principal, session: SessionId) -> bool {
         matches!(self.sessions.find(principal, session), Some(Ok(_)))
     }
 
-    /// Whether its client has ended this session, and it could still be created.
+    /// Whether the client has ended this session, and it is still young enough to be created again.
     pub(in crate::protocol) fn has_ended(&self, session: SessionId) -> bool {
         self.sessions.has_ended(session)
     }
@@ -310,8 +313,7 @@ impl Ledger {
         self.records.record(order)
     }
 
-    /// What a participant did before the record that `part` is of: at most `depth` records back, newest first, to the
-    /// end of retention.
+    /// The participant's transactions before `part`, newest first: at most `depth`, and only within retention.
     #[must_use]
     #[inline]
     pub fn history(&self, part: Part, depth: usize) -> History<'_> {
@@ -324,7 +326,7 @@ impl Ledger {
         self.records.find(tx)
     }
 
-    /// How far a participant's sequence has come, and in which record (which may be past retention).
+    /// A participant's latest sequence number, and the order number of its record (which may be past retention).
     #[must_use]
     pub fn participant(&self, id: NodeId) -> Option<(ParticipantSeq, OrderNo)> {
         self.nodes.stand(id).map(|stand| (stand.seq, stand.last.order()))
@@ -454,7 +456,7 @@ impl Ledger {
         }
     }
 
-    /// What the session says of a request; `None` if it is to be looked at afresh. Changes nothing.
+    /// The outcome that the session remembers for a request; `None` if it must be evaluated afresh. Changes nothing.
     #[inline(always)]
     fn recall(
         &self,

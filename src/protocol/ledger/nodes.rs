@@ -1,11 +1,11 @@
-//! Participants: how far each one's sequence has come, and where its last part stands.
+//! The participant table: each participant's latest sequence number, and the location of its latest part.
 //!
-//! **Why lines.** A participant is looked up in every delivery, so key and row stand together, three to a cache line:
-//! one miss, not two. A full line passes on to the next.
-//! **Anchors.** Whoever reads a sequence from some number on must find that number, and parts only name the part before
-//! them. So every 128th part of a participant also names the one 128 before it, and every 16,384th the one as far before;
-//! where the newest of each stands is kept beside the lines, touched by these parts alone. Delivery pays next to nothing,
-//! and any number of a million is found in some three hundred steps.
+//! **Why lines.** Every delivery looks up participants, so keys and rows are stored together, three per cache line. A
+//! look-up then costs one cache miss instead of two. A full line overflows into the next.
+//! **Anchors.** Reading a sequence from a given number requires finding that number, but each part links only to the
+//! previous one. So every 128th part of a participant also links 128 parts back, and every 16,384th links 16,384 back.
+//! The newest anchor of each level is stored outside the lines, and only anchors touch it. Delivery pays almost
+//! nothing, and any number among a million is found in about three hundred steps.
 //! **Invariants**: never shrinks, except by [`Nodes::forget`], since a participant's numbers are dense for ever; a list of participants is counted
 //! whole or not at all. **Limits**: [`Limits::participants`](super::Limits), then `participants_full`. If that is lowered below
 //! how many there are, all of these stay.
@@ -19,7 +19,7 @@ use super::hash::Places;
 use super::records::{Link, PartRow};
 use crate::types::{NodeId, OrderNo, ParticipantSeq};
 
-/// Bytes a table of so many participants takes.
+/// The size in bytes of a table for this many participants.
 pub(super) const fn bytes(participants: usize) -> usize {
     lines(participants) * (size_of::<Line>() + ROWS * (size_of::<Anchors>() + size_of::<u16>()))
 }
@@ -30,7 +30,7 @@ const fn lines(participants: usize) -> usize {
 
 const ROWS: usize = 3;
 
-/// Three rows in one cache line, filled from the first; a sequence number of zero: no row.
+/// Three rows in one cache line, filled from the first. Sequence number zero marks an empty row.
 #[derive(Clone, Copy, Debug)]
 #[repr(align(64))]
 struct Line {
@@ -51,8 +51,8 @@ pub(super) const LEVELS: usize = 2;
 /// How far apart the anchors of each level are, in numbers of the sequence: a power of two.
 const STRIDES: [u64; LEVELS] = [128, 128 * 128];
 
-/// The low halves of order numbers: the newest anchor of each level; zero before the first. They may be past
-/// retention, so whoever follows one must see whether the part that it wants is there.
+/// The low 32 bits of the order number of each level's newest anchor; zero before the first. An anchor may be past
+/// retention, so a reader must check that it finds the expected part.
 pub(super) type Anchors = [u32; LEVELS];
 
 /// How far apart anchors of this level are.
@@ -60,8 +60,8 @@ pub(super) const fn stride(level: usize) -> u64 {
     STRIDES[level]
 }
 
-/// The level that a number of a sequence is an anchor of. Those of level 1 follow on one of level 0, so that one step back
-/// leads from level to level.
+/// The level at which `seq` is an anchor, if any. Each level 1 anchor directly follows a level 0 anchor, so one step
+/// back descends a level.
 pub(super) const fn level_of(seq: ParticipantSeq) -> Option<usize> {
     if seq.get() & (STRIDES[0] - 1) == 0 {
         return Some(0);
@@ -78,7 +78,7 @@ pub(super) const fn anchor_below(seq: ParticipantSeq, level: usize) -> u64 {
     }
 }
 
-/// Where a participant's sequence stands.
+/// The current end of a participant's sequence.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stand {
     pub(super) seq: ParticipantSeq,
@@ -86,7 +86,7 @@ pub(super) struct Stand {
     pub(super) anchors: Anchors,
 }
 
-/// Where a list's participants stand: four times the line and the row in it; [`NEW`] for those that have no row yet.
+/// The row addresses (4 * line + row) of a list's participants; [`NEW`] for those without a row.
 pub(super) struct Found {
     /// Only of the first [`NOTED`]: room for all would cost short lists more than a second search costs long ones.
     noted: [u32; NOTED],
@@ -101,13 +101,13 @@ const NEW: u32 = u32::MAX;
 #[derive(Debug)]
 pub(super) struct Nodes {
     lines: Vec<Line>,
-    /// Three to each line, as its rows.
+    /// Three per line, one for each row.
     anchors: Vec<Anchors>,
     /// For each row, the owner in `quota` that it counts for; 0: none.
     owners: Vec<u16>,
     mask: usize,
     len: usize,
-    /// How many there may be, and how many find room.
+    /// The limit in force, and the table's capacity.
     limit: usize,
     most: usize,
     places: Places,
@@ -129,19 +129,19 @@ impl Nodes {
         }
     }
 
-    /// How many there may be from now on; those that are there stay.
+    /// Sets the limit. Existing participants stay.
     pub(super) const fn limit(&mut self, limit: usize) {
         self.limit = limit;
     }
 
-    /// Reads the lines that participants belong to.
+    /// Prefetches the participants' lines.
     #[inline]
     pub(super) fn warm(&self, participants: Participants<'_>) -> u64 {
         let line = |id| &self.lines[self.places.node(id) as usize & self.mask];
         participants.iter().fold(0, |sum, id| sum ^ line(id).seqs[0].get())
     }
 
-    /// Finds the rows of all; `None` if those who have none would not all find room. Changes nothing.
+    /// Finds the participants' rows; `None` if there is no room for all the new ones. Changes nothing.
     #[inline(always)]
     pub(super) fn find_all(&self, participants: Participants<'_>) -> Option<Found> {
         let mut found = Found { noted: [NEW; NOTED], new: 0 };
@@ -174,7 +174,7 @@ impl Nodes {
         PartRow { id, jump, seq, before }
     }
 
-    /// How far the participant's sequence has come, in which record, and where its anchors are.
+    /// The participant's latest sequence number, latest record and anchors.
     pub(super) fn stand(&self, id: NodeId) -> Option<Stand> {
         let row = self.find(id);
         let line = self.lines.get(row as usize >> 2).filter(|_| row != NEW)?;
@@ -186,7 +186,7 @@ impl Nodes {
         self.len
     }
 
-    /// How many more there may be.
+    /// How many more participants the limit allows.
     pub(super) const fn room(&self) -> usize {
         self.limit.saturating_sub(self.len)
     }
@@ -196,19 +196,19 @@ impl Nodes {
         self.lines.len() * ROWS
     }
 
-    /// What stands in a row of the table, if anything does.
+    /// The participant in a row of the table, if any.
     pub(super) fn row(&self, at: usize) -> Option<(NodeId, Stand)> {
         let (line, row) = (self.lines.get(at / ROWS)?, at % ROWS);
         let stand = Stand { seq: line.seqs[row], last: line.lasts[row], anchors: self.anchors[at] };
         (stand.seq.get() != 0).then_some((line.ids[row], stand))
     }
 
-    /// Puts a participant where it stood in another server's table. False if it is there, or there is no room for it.
+    /// Restores a participant from a snapshot. Returns false if it already exists or there is no room.
     pub(super) fn restore(&mut self, id: NodeId, stand: Stand) -> bool {
         stand.seq.get() != 0 && self.find(id) == NEW && self.set(id, stand)
     }
 
-    /// Says where a participant stands, whatever was known of it. False if there is no room for it.
+    /// Inserts or overwrites a participant's state. Returns false if there is no room.
     pub(super) fn set(&mut self, id: NodeId, stand: Stand) -> bool {
         let row = match self.find(id) {
             NEW if self.len == self.most => return false,
@@ -338,7 +338,7 @@ mod tests {
     use super::{Nodes, Participants, Places};
     use crate::types::{NodeId, OrderNo};
 
-    /// Every seed spreads them otherwise, so lines overflow, and past the last line too.
+    /// Each seed spreads the participants differently, so lines overflow, including the last one.
     #[test]
     fn full_table_keeps_every_participant_apart() {
         for seed in 0..200 {

@@ -1,15 +1,16 @@
-//! Overlay: what the next entries will get if nothing comes before them, over a ledger that has not got them yet.
+//! The overlay predicts the outcomes of the next undelivered entries, assuming that no other entry comes before them.
 //!
-//! **Why not a second ledger.** That would be as large as the first, and cost every entry as much again. Here lie only the
-//! records foreseen, numbered on from the ledger's last, and how far their participants come by them; all else is read
-//! from the ledger.
-//! **It never guesses.** What the certain order would refuse, or might (a full table, an eviction, a window, the end of
-//! retention), is [`Overlay::foresee`]'s `None`: nobody is answered past it before it is delivered.
-//! **Invariants**: if the ledger is then delivered these very entries and no other, it says of each what was foreseen
-//! (tested against it). Of histories that holds but for their end, which retention may have moved.
-//! **Limits**: the entries given at construction, [`PARTS`] participants for each of them, as many distinct ones; all
-//! allocated by [`Overlay::new`]. A look at an entry passes over all that are foreseen: half a microsecond for 1,024.
-//! **Not here**: which entries come next, who is told, what is done when it was wrong (`provisional`).
+//! **Why not a second ledger.** That would double the memory and the cost per entry. The overlay holds only the
+//! predicted records, numbered on from the ledger's last, and their participants' sequence numbers. Everything else is
+//! read from the ledger.
+//! **It never guesses.** If the ledger would or might refuse an entry (a full table, an eviction, a window, the end of
+//! retention), [`Overlay::foresee`] returns `None`. No later entry is answered until that one is delivered.
+//! **Invariants**: if exactly these entries are then delivered, the ledger produces the predicted outcomes (a test
+//! checks this). Histories match too, except that retention may have shortened them.
+//! **Limits**: the number of entries given at construction, [`PARTS`] parts per entry, and as many distinct
+//! participants; [`Overlay::new`] allocates all of it. Each prediction scans all predicted entries, which takes half a
+//! microsecond for 1,024.
+//! **Not here**: choosing the next entries, answering clients, and handling wrong predictions (`provisional`).
 use alloc::collections::VecDeque;
 
 use super::hash::{self, Places};
@@ -20,39 +21,39 @@ use super::{Entry, Ledger, Outcome};
 use crate::types::{OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Timestamp, WINDOW};
 use crate::wire::frame::IdShare;
 
-/// Participants an entry has, on average, when all places for them are taken.
+/// The average number of participants per entry that there is room for.
 pub(super) const PARTS: usize = 4;
 
-/// An entry and what it will get.
+/// An entry and its predicted outcome.
 #[derive(Clone, Copy, Debug)]
 pub struct Foreseen {
     /// Its place in the merge.
     pub place: (Timestamp, ServerId),
     /// What will become of it: never a refusal.
     pub outcome: Outcome,
-    /// Its client was told.
+    /// Whether its client got a provisional answer.
     pub told: bool,
     principal: Principal,
     session: SessionId,
     request: RequestNo,
-    /// It opens its session; so many of its participants are new.
+    /// Whether it creates its session, and how many of its participants are new.
     opens: bool,
     newcomers: u8,
 }
 
-/// Only the certain order can tell.
+/// The outcome cannot be predicted.
 struct Unsure;
 
-/// What is foreseen.
+/// The predicted entries and their records.
 #[derive(Debug)]
 pub struct Overlay {
     most: usize,
     entries: VecDeque<Foreseen>,
     records: Records,
-    /// Participants of these records, and some of earlier ones: whoever was last in a record that the ledger has stands
-    /// there as in the ledger, or did.
+    /// The participants of these records, and some of earlier ones. If a participant's last record is already in the
+    /// ledger, its row here is a copy of the ledger's, possibly stale.
     nodes: Nodes,
-    /// Of all entries: sessions they open, participants that are new.
+    /// Totals over all entries: the sessions they create, and their new participants.
     opened: usize,
     newcomers: usize,
 }
@@ -62,7 +63,7 @@ const fn parts(most: usize) -> usize {
 }
 
 impl Overlay {
-    /// Room for `most` entries at a time, laid out by `seed`.
+    /// Creates an overlay for `most` entries at a time, hashed with `seed`.
     #[must_use]
     pub fn new(most: usize, seed: u64) -> Self {
         let places = Places::new(seed);
@@ -94,11 +95,11 @@ impl Overlay {
         self.entries.back()
     }
 
-    /// Foresees the entry after all that are, which `server` stamped. `None`: only the certain order can tell, or there
-    /// is no room; nothing has changed.
+    /// Predicts the outcome of the next entry, which `server` stamped. Returns `None`, and changes nothing, if the
+    /// outcome is unpredictable or there is no room.
     ///
     /// # Panics
-    /// If the ledger has gone another way than foreseen: [`Overlay::clear`] was due.
+    /// If the ledger has diverged from the predictions and [`Overlay::clear`] was not called.
     pub fn foresee(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare, server: ServerId) -> Option<Outcome> {
         if self.entries.len() == self.most || entry.request.get() == 0 || entry.participants.check().is_err() {
             return None;
@@ -121,14 +122,14 @@ impl Overlay {
         Some(outcome)
     }
 
-    /// The client of the last entry foreseen is told.
+    /// Marks the last predicted entry as answered.
     pub fn tell_last(&mut self) {
         if let Some(last) = self.entries.back_mut() {
             last.told = true;
         }
     }
 
-    /// The first entry was delivered, as foreseen.
+    /// Removes the first entry, which was delivered as predicted.
     pub fn settle(&mut self) {
         let Some(settled) = self.entries.pop_front() else { return };
         self.opened -= usize::from(settled.opens);
@@ -151,7 +152,7 @@ impl Overlay {
         self.records.record(order)
     }
 
-    /// What a participant will have done before the record that `part` is of, as [`Ledger::history`] tells it.
+    /// The participant's predicted history before `part`, as [`Ledger::history`] would return it.
     #[must_use]
     pub fn history<'a>(&'a self, ledger: &'a Ledger, part: Part, depth: usize) -> History<'a> {
         History::over(&self.records, &ledger.records, part, depth)
@@ -164,7 +165,7 @@ impl Overlay {
         }
     }
 
-    /// The record that answers an entry already, if one will, and whether it opens its session.
+    /// The existing or predicted record that will answer an entry, if any, and whether the entry creates its session.
     fn recall(&self, ledger: &Ledger, entry: &Entry<'_>) -> Result<(Option<OrderNo>, bool), Unsure> {
         let Entry { principal, session, request, .. } = *entry;
         let (mut copy, mut highest) = (None, None);
@@ -213,12 +214,13 @@ impl Overlay {
             && record.is_some_and(|record| record.answers(entry.tx, entry.participants))
     }
 
-    /// Gives the next number, if all participants find room here and will in the ledger; and how many of them are new.
+    /// Assigns the next number, if all participants fit both here and in the ledger. Also returns how many of them are
+    /// new.
     fn number(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare) -> Option<(Outcome, u8)> {
         let participants = entry.participants;
         let mut newcomers = 0;
         for id in participants {
-            // Where it came by a record foreseen, the ledger knows less.
+            // If a predicted record advanced this participant, the overlay is ahead of the ledger.
             let is_ahead = |stand: nodes::Stand| stand.last.order() > ledger.last_order();
             if self.nodes.stand(id).is_some_and(is_ahead) {
                 continue;
@@ -250,7 +252,7 @@ mod tests {
     use crate::types::{Span, TxId};
     use alloc::vec::Vec;
 
-    /// A ledger so small that everything in it runs out, and entries that repeat and contradict each other.
+    /// Draws random entries that repeat and contradict each other, for a ledger so small that every table fills up.
     fn drawn(random: &mut fastrand::Rng, at: u64, ids: &mut Vec<[u8; 4]>) -> Entry<'static> {
         ids.clear();
         let first = random.u32(0..12);
@@ -326,7 +328,7 @@ mod tests {
         assert!(foreseen > 10_000 && repeated > 1_000 && deepest > 4, "{foreseen} {repeated} {deepest}");
     }
 
-    /// Of one session and one participant.
+    /// An entry with a fixed session and participant.
     fn entry(at: u64, request: u64) -> Entry<'static> {
         const IDS: &[[u8; 4]] = &[[1, 0, 0, 0]];
         Entry {
@@ -339,7 +341,7 @@ mod tests {
         }
     }
 
-    /// A client numbers its requests as it likes: the last numbers there are must end no server.
+    /// Clients choose their request numbers, so the largest ones must not crash a server.
     #[test]
     fn the_largest_request_numbers_are_foreseen_as_any() {
         let (mut ledger, mut overlay) = (Ledger::new(Limits::laptop()), Overlay::new(8, 1));
@@ -354,7 +356,7 @@ mod tests {
         assert_eq!(entries.map(|entry| ledger.deliver(&entry)), foreseen);
     }
 
-    /// A history goes on from what is foreseen into the ledger, and nothing of it stays once it is dropped.
+    /// A history continues from the predicted records into the ledger, and cleared predictions leave no trace.
     #[test]
     fn histories_lead_from_the_foreseen_into_the_ledger() {
         let (mut ledger, mut overlay) = (Ledger::new(Limits::laptop()), Overlay::new(4, 1));

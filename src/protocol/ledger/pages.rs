@@ -1,12 +1,13 @@
-//! Pages of records: a transaction's, a participant's sequence from a number on, the order from a number on.
+//! Builds pages of records: the record of one transaction, or a participant's sequence or the order from a given
+//! number.
 //!
-//! **Why.** Whoever missed an answer reads the order instead: a participant whose Tx host died, a Tx host that started
-//! anew, whoever follows. A page is one message; what it may cost is known before it is made, so a role can answer between
+//! **Why.** A client that missed an answer reads the order instead: a participant whose Tx host died, a restarted Tx
+//! host, or a follower. A page is one message whose maximum cost is known in advance, so a role can build it between
 //! its other work.
-//! **How a sequence is read forwards**, though parts only lead backwards: the last number wanted is found by the anchors
-//! (`nodes`), and from it as many steps back as the page has records.
-//! **Invariants**: the numbers of a page follow on one another, its records are whole, and `next` follows on the last. Only
-//! a record that no page could hold whole stands alone, cut; the rest of it is the next page.
+//! **Reading a sequence forwards.** Parts link only backwards. So the anchors (`nodes`) locate the page's last number,
+//! and the reader walks back from there, one step per record.
+//! **Invariants**: a page's numbers are consecutive, its records are complete, and `next` follows the last. Only a
+//! record too large for any page is split: it gets a page to itself and continues on the next.
 //! **Limits**: [`PAGE_RECORDS_MAX`] records a page; [`Filled::looked`] says what it cost. Nothing is allocated.
 //! **Not here**: the layout (`wire::records`), who asks (`server`).
 
@@ -17,7 +18,7 @@ use crate::types::NodeId;
 use crate::wire::PAYLOAD_MAX;
 use crate::wire::records::{Lookup, Page, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordSource, RecordsWriter};
 
-/// Most records of a page, however long its datagram.
+/// Maximum number of records in a page, for any datagram size.
 pub const PAGE_RECORDS_MAX: usize = PAYLOAD_MAX / (RECORD_HEAD_LEN + RECORD_PART_LEN);
 
 /// A page that was made.
@@ -27,7 +28,7 @@ pub struct Filled {
     pub len: usize,
     /// Records in it.
     pub count: u16,
-    /// Where it stands.
+    /// The range that the page covers.
     pub page: Page,
     /// The part of record `page.next` to go on with; zero unless that record was cut.
     pub part: u8,
@@ -50,14 +51,14 @@ impl RecordSource for Record<'_> {
     }
 }
 
-/// A participant's part, and the record it is of.
+/// A participant's part, and the order number of its record.
 #[derive(Clone, Copy)]
 struct Spot {
     order: OrderNo,
     part: Part,
 }
 
-/// How a record went into a page.
+/// How much of a record fitted into a page.
 enum Put {
     Whole,
     /// As far as this part.
@@ -68,7 +69,8 @@ enum Put {
 
 fn put(page: &mut RecordsWriter<'_>, record: &Record<'_>, first: u8) -> Put {
     let total = record.total();
-    // A record that changed hands: it has fewer parts than were told before. Only another ledger could be so.
+    // Start over if the record has fewer parts than the client has already read. Those must have come from another
+    // ledger.
     let first = if first < total { first } else { 0 };
     if page.count() > 0 && !page.has_room(total - first) {
         return Put::Full;
@@ -80,8 +82,8 @@ fn put(page: &mut RecordsWriter<'_>, record: &Record<'_>, first: u8) -> Put {
     }
 }
 
-/// Puts records until one finds no room for all of it; the first goes on at `part`. Returns how many are told to their end,
-/// and where the next one goes on.
+/// Adds records until one does not fit completely. The first starts at `part`. Returns the number of completed records,
+/// and the part at which the next one continues.
 fn put_all<'a>(page: &mut RecordsWriter<'_>, records: impl Iterator<Item = Record<'a>>, mut part: u8) -> (u64, u8) {
     let mut whole = 0;
     for record in records {
@@ -95,11 +97,11 @@ fn put_all<'a>(page: &mut RecordsWriter<'_>, records: impl Iterator<Item = Recor
 }
 
 impl Ledger {
-    /// Makes a page of what is looked for: at most `limit` records (from 1), whole ones, as many as fit; the first from its part
-    /// `part` on, which is zero unless the page before ended in it.
+    /// Builds a page for `lookup` with as many complete records as fit, up to `limit` (at least 1). The first record
+    /// starts at `part`, which is zero unless the previous page ended inside it.
     ///
-    /// Numbers asked for that are past retention are left out, and the page says so. What is past the end is answered by
-    /// no records, and a `next` of where it is going to go on: below `from`, if more than the next number was asked for.
+    /// Requested numbers that are past retention are skipped, and the page says so. A request past the end gets no
+    /// records, and `next` is the next number to be assigned, which may be below `from`.
     #[must_use]
     pub fn page(&self, lookup: Lookup, part: u8, limit: u16, page: RecordsWriter<'_>) -> Filled {
         let limit = limit.max(1);
@@ -144,7 +146,7 @@ impl Ledger {
         let wanted = usize::from(limit).min(page.records_max()).min(PAGE_RECORDS_MAX);
         let mut links = [Link::NONE; PAGE_RECORDS_MAX];
         let (first, found, looked) = self.links(id, ParticipantSeq::new(asked), &mut links[..wanted]);
-        // All of it past retention: it goes on after the last number.
+        // If the whole sequence is past retention, continue after its last number.
         let gone = asked <= last && first.is_none_or(|first| first.get() > asked);
         let from = first.map_or(if gone { last + 1 } else { asked }, ParticipantSeq::get);
         let records = links[..found].iter().rev().map_while(|link| self.record(link.order()));
@@ -154,19 +156,19 @@ impl Ledger {
         Filled { count: page.count(), len: page.finish(&at), page: at, part, looked: looked + found }
     }
 
-    /// Where the participant's numbers from `from` on stand, or from the oldest retained: as many as `links` has room for,
-    /// newest first. Returns the least of these numbers, how many they are, and the records looked at.
+    /// Fills `links`, newest first, with the participant's records starting at `from` or at the oldest retained one.
+    /// Returns the lowest sequence number found, the number of links, and the number of records examined.
     fn links(&self, id: NodeId, from: ParticipantSeq, links: &mut [Link]) -> (Option<ParticipantSeq>, usize, usize) {
         let (least, found, looked) = self.links_down_to(id, from, links);
         let Some(oldest) = least.filter(|least| *least > from && found < links.len()) else {
             return (least, found, looked);
         };
-        // Retention ends in between: there is room for more from there on.
+        // Retention cut the range short, so fill the page from the oldest retained number.
         let (least, found, again) = self.links_down_to(id, oldest, links);
         (least, found, looked + again)
     }
 
-    /// The same, with nothing in place of what is past retention.
+    /// Like `links`, but does not make up for records that are past retention.
     fn links_down_to(
         &self,
         id: NodeId,
@@ -186,14 +188,14 @@ impl Ledger {
         (least, found, looked)
     }
 
-    /// The participant's part with number `wanted`; the last one, if it has not come so far; the oldest retained, if that
-    /// is later. `None` if none at or above `from` is retained. And how many records were looked at.
+    /// Finds the participant's part with number `wanted`, clamped between its oldest retained part and its latest;
+    /// `None` if no part at or above `from` is retained. Also returns the number of records examined.
     fn seek(&self, id: NodeId, from: ParticipantSeq, wanted: ParticipantSeq) -> (Option<Spot>, usize) {
         let Some(stand) = self.nodes.stand(id).filter(|stand| stand.seq >= from) else { return (None, 0) };
         let Some(part) = self.records.linked(stand.last) else { return (None, 1) };
         let mut spot = Spot { order: stand.last.order(), part };
         let (mut anchored, mut looked) = (false, 1);
-        // By the widest strides that do not lead too far, then by the narrower ones, then by single steps.
+        // Take the widest strides that do not overshoot, then narrower ones, then single steps.
         for level in (0..LEVELS).rev() {
             if !anchored {
                 let seq = anchor_below(stand.seq, level);
@@ -219,7 +221,7 @@ impl Ledger {
         (Some(spot), looked)
     }
 
-    /// The anchor with number `seq`, if it does not lead too far, and its record is retained.
+    /// The anchor with number `seq`, if it is not below `wanted` and its record is retained.
     fn anchor(&self, id: NodeId, low: u32, seq: u64, wanted: ParticipantSeq) -> Option<Spot> {
         if seq < wanted.get() || seq == 0 {
             return None;

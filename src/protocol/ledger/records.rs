@@ -1,13 +1,14 @@
-//! The records still retained: two rings, and the transactions in them by id.
+//! The retained records: two ring buffers, and an index by transaction id.
 //!
-//! **Why two rings.** A record has 1 to 64 parts; rows of one size waste nothing and nothing is ever moved. A part
-//! names the part before it of the same participant by order number and place, so a history is a walk from record to
-//! record that needs no table, and ends by itself where retention does.
-//! **Why longer than what is retained.** A snapshot tells the records that were retained when it began, while new ones come:
-//! the oldest must outlast their own end for as long as that takes ([`Records::held`]).
-//! **Invariants**, asserted in release: numbers are dense. What goes is always the oldest, in the order it came.
+//! **Why two rings.** A record has 1 to 64 parts, one per participant. With separate rings for records and parts, all
+//! rows have a fixed size, waste no space and never move. Each part links to the same participant's previous part by
+//! order number and index. So a history is a walk along these links, which needs no table and stops where retention
+//! ends.
+//! **Why the rings exceed retention.** A snapshot sends the records that were retained when it began, while new ones
+//! arrive. So the oldest records must outlive their retention until they are sent ([`Records::held`]).
+//! **Invariants**, asserted in release: numbers are dense. Records are dropped oldest first.
 //! **Limits**: `retain_entries` records, `retain_parts` parts; whichever is full first evicts.
-//! **Not here**: who may have a number (`mod`).
+//! **Not here**: which entries get a number (`mod`).
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -18,7 +19,7 @@ use super::hash::Places;
 use super::txs::{self, Retained, Txs};
 use crate::types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 
-/// Bytes the rings and the index take, where so many records and parts are still held after their end.
+/// The size in bytes of the rings, including their spare rows, and of the index.
 pub(super) const fn bytes(entries: usize, parts: usize, spare: Spare) -> usize {
     spare.with(entries) * size_of::<Row>() + spare.with(parts) * size_of::<PartRow>() + txs::bytes(entries)
 }
@@ -41,7 +42,7 @@ impl Spare {
     }
 }
 
-/// A part of a record: by order number, and place among its parts. Eight bytes: the place above 56 bits of number.
+/// A reference to a part: its index within the record in the top 8 bits, and the order number in the low 56 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Link(u64);
 
@@ -57,11 +58,11 @@ impl Link {
         assert!(order.get() >> Self::ORDER_BITS == 0, "order number {} is past the last one", order.get());
         Self((u64::from(place) << Self::ORDER_BITS) | order.get())
     }
-    /// As it travels.
+    /// Encodes the link for the wire.
     pub(super) const fn word(self) -> u64 {
         self.0
     }
-    /// From what travelled.
+    /// Decodes a link from the wire.
     pub(super) const fn from_word(word: u64) -> Self {
         Self(word)
     }
@@ -84,7 +85,7 @@ pub(super) struct PartRow {
     pub(super) seq: ParticipantSeq,
     pub(super) before: Link,
     pub(super) id: NodeId,
-    /// Of an anchor, the low half of the order number of the anchor before (`nodes`); else zero.
+    /// For an anchor, the low half of the previous anchor's order number (`nodes`); otherwise zero.
     pub(super) jump: u32,
 }
 
@@ -161,7 +162,7 @@ impl Records {
         self.by_tx.find(self.places.tx(tx), self.retained(), is)
     }
 
-    /// Reads the line of the index that a transaction belongs to.
+    /// Prefetches a transaction's line of the index.
     #[inline]
     pub(super) fn warm(&self, tx: TxId) -> u64 {
         self.by_tx.warm(self.places.tx(tx))
@@ -181,14 +182,14 @@ impl Records {
         Some(Record { records: self, row: &self.rows[self.row(back)], order })
     }
 
-    /// The row of the record so many before the newest.
+    /// The row of the record that is `back` records before the newest.
     #[inline]
     const fn row(&self, back: usize) -> usize {
         if back <= self.newest { self.newest - back } else { self.newest + self.rows.len() - back }
     }
 
-    /// Adds the record of the next number, after making room by dropping the oldest: returns how many went.
-    /// `next_part` gives each participant's part, in the order of the request.
+    /// Appends the record with the next number, dropping the oldest records to make room. Returns how many were
+    /// dropped. `next_part` supplies each participant's part, in request order.
     #[inline(always)]
     pub(super) fn append(
         &mut self,
@@ -201,7 +202,7 @@ impl Records {
         self.put(ts, tx, participants.len(), parts)
     }
 
-    /// As [`Records::append`], with `wanted` parts that are made already: a snapshot's.
+    /// Like [`Records::append`], but with `wanted` ready-made parts, such as those of a snapshot.
     #[inline(always)]
     pub(super) fn put(&mut self, ts: Timestamp, tx: TxId, wanted: usize, parts: impl Iterator<Item = PartRow>) -> u64 {
         let mut dropped = 0;
@@ -247,7 +248,7 @@ impl Records {
         self.parts_len
     }
 
-    /// Whether one more record, of so many parts, would find room without dropping any.
+    /// Whether a record with `parts` parts fits without dropping another.
     pub(super) const fn has_room(&self, parts: usize) -> bool {
         self.len < self.most && self.parts_most - self.parts_len >= parts
     }
@@ -257,26 +258,26 @@ impl Records {
         let row = self.record(order)?.row;
         let records = usize::try_from(self.last.get() - order.get()).expect("retained, so within the ring") + 1;
         let parts = match (self.parts_next + self.parts.len() - row.first_part as usize) % self.parts.len() {
-            // Every record has parts, so these fill the ring.
+            // Every record has parts, so zero means that the ring is full.
             0 => self.parts.len(),
             parts => parts,
         };
         Some((records, parts))
     }
 
-    /// Whether what was numbered so many records and parts ago is retained.
+    /// Whether a record that is `records` records and `parts` parts from the end is retained.
     pub(super) const fn keeps(&self, (records, parts): (usize, usize)) -> bool {
         records <= self.most && parts <= self.parts_most
     }
 
-    /// How many records and parts are retained from now on; returns how many go at once.
+    /// Sets the retention limits. Returns how many records that drops.
     pub(super) fn limit(&mut self, most: usize, parts_most: usize) -> u64 {
         (self.most, self.parts_most) = (most, parts_most);
         let parts_since = |len: usize| {
             let first = OrderNo::new(self.last.get() - len as u64 + 1);
             if len == 0 { 0 } else { self.since(first).map_or(0, |(_, parts)| parts) }
         };
-        // The more records, the more parts: the most that fit are found by halves.
+        // Binary search for the largest number of records whose parts fit.
         let (mut fits, mut beyond) = (0, self.len.min(most) + 1);
         while beyond - fits > 1 {
             let middle = fits + (beyond - fits) / 2;
@@ -327,7 +328,8 @@ impl Records {
     }
 }
 
-/// A transaction's place in the order: what every answer about it is made of, the same at any server at any time.
+/// A transaction's place in the order. Every answer about the transaction is built from it, and it is the same at any
+/// server at any time.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
     records: &'a Records,
@@ -367,10 +369,10 @@ impl<'a> Record<'a> {
         self.row.parts
     }
 
-    /// The part at a place of the request's list.
+    /// The part at an index of the request's participant list.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If the index is out of range.
     #[must_use]
     #[inline]
     pub fn part_at(&self, place: u8) -> Part {
@@ -378,14 +380,14 @@ impl<'a> Record<'a> {
         self.records.part(self.row, usize::from(place))
     }
 
-    /// The part of one participant, if it is one.
+    /// The part of participant `id`, if the record has one.
     #[must_use]
     #[inline]
     pub fn part(&self, id: NodeId) -> Option<Part> {
         self.parts().find(|part| part.id == id)
     }
 
-    /// Whether it was given for this body: the same transaction with the same participants in the same order.
+    /// Whether the record matches this body: the same transaction with the same participants in the same order.
     #[must_use]
     pub fn answers(&self, tx: TxId, participants: Participants<'_>) -> bool {
         self.row.tx == tx
@@ -397,7 +399,7 @@ impl<'a> Record<'a> {
 /// One participant's place in a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Who.
+    /// The participant.
     pub id: NodeId,
     /// The record's number in this participant's own sequence, dense from 1.
     pub seq: ParticipantSeq,
@@ -442,12 +444,12 @@ impl Iterator for RecordParts<'_> {
 impl ExactSizeIterator for RecordParts<'_> {}
 impl FusedIterator for RecordParts<'_> {}
 
-/// What a participant did before a part: newest first, ending at the depth asked for, at the participant's first
-/// record, or where retention ends.
+/// Iterates over a participant's transactions before a part, newest first. Stops at the requested depth, at the
+/// participant's first record, or where retention ends.
 #[derive(Clone, Debug)]
 pub struct History<'a> {
     records: &'a Records,
-    /// Where it goes on when it has left these.
+    /// The older records to continue in when `records` is exhausted.
     below: Option<&'a Records>,
     next: Link,
     left: usize,
@@ -480,7 +482,7 @@ impl Iterator for History<'_> {
             }
         };
         self.left -= 1;
-        // The parts are in another place of memory: not read for the last step, which needs nothing of them.
+        // Parts are stored elsewhere in memory, so skip that read on the last step, which does not need it.
         if self.left > 0 {
             self.next = self.records.part(record.row, self.next.place()).before;
         }

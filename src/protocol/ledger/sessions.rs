@@ -1,17 +1,17 @@
-//! Sessions: which request numbers are answered, and how. What makes a retry get its first answer.
+//! The session table remembers the outcome of each request number, so that a retry gets the original answer.
 //!
-//! **Why a window of slots.** A client has at most [`WINDOW`] requests in flight in a session, so 64 slots, by request
-//! number modulo 64, remember all that can still be retried. A slot is one word: zero, not answered yet; an order
-//! number; or, with the top bit set, why it was refused (7 bits) and a 56-bit fingerprint of the body that was, so that
-//! a refusal once given is final for that body.
-//! **Invariants**: slots speak of (highest - 64, highest]; a session evicted can not be created again, since it has
-//! been unused for its time to live and the second by which its creation may have been ahead of ledger time.
-//! **Limits**: `sessions` in all, `sessions_per_key` of a principal. A principal at its limit may lose its own longest
-//! unused session, on the same condition as the table when it is full: else one that opens sessions anew for every run
-//! would shut itself out for ever.
-//! **Snapshots** tell every session as it was at one position of the order, while the order goes on: a row that changes
-//! for the first time since then is kept aside before it does. That costs a delivery one comparison, and now and then a
-//! copy of half a kilobyte. **Not here**: what answers are (`records`), how a snapshot travels (`snapshot`).
+//! **Why a window of slots.** A client has at most [`WINDOW`] requests in flight per session, so 64 slots, indexed by
+//! request number modulo 64, cover every possible retry. A slot is one word. It holds zero (not answered yet), an order
+//! number, or, with the top bit set, a refusal code (7 bits) and a 56-bit fingerprint of the refused body. The
+//! fingerprint makes the refusal final for that body.
+//! **Invariants**: the slots cover (highest - 64, highest]. An evicted session cannot be created again: it was unused
+//! for its time to live, plus the second by which its creation may have been ahead of ledger time.
+//! **Limits**: `sessions` in total, `sessions_per_key` per principal. A principal at its limit may lose its own least
+//! recently used session, on the same condition as in a full table. Otherwise a client that opens new sessions for
+//! every run would lock itself out for ever.
+//! **Snapshots** see every session as it was at one position of the order, by copy-on-write: a row is copied before its
+//! first change. That costs a delivery one comparison, and occasionally a copy of half a kilobyte. **Not here**: the
+//! contents of answers (`records`), how a snapshot is sent (`snapshot`).
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -24,7 +24,7 @@ use super::{CREATED_AHEAD_MAX, Limits};
 use crate::types::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW};
 use crate::wire::snapshot::{HALF, SessionRow, Slots};
 
-/// Bytes the tables for so many sessions take.
+/// The size in bytes of the tables for this many sessions.
 pub(super) const fn bytes(sessions: usize) -> usize {
     let row = 2 * size_of::<Kept>() + size_of::<u64>() + 2 * size_of::<Link>() + size_of::<KeyRow>();
     sessions * (row + 3 * size_of::<u32>()) + 2 * index::bytes(sessions) + Ended::bytes(sessions)
@@ -53,13 +53,13 @@ struct Row {
     last_used: Timestamp,
     highest: RequestNo,
     principal: Principal,
-    /// The delivery that used it last: of two with the same time, which came later.
+    /// The position of the last delivery that used it. Breaks ties in `last_used`.
     touched: u64,
     key: u32,
     used: bool,
 }
 
-/// All that there is of a session.
+/// A session's complete state.
 type Kept = (Row, [u64; WINDOW]);
 
 #[derive(Clone, Copy, Debug)]
@@ -81,7 +81,7 @@ impl Row {
     };
 }
 
-/// All sessions. A row's `last_used` is the time of the delivery that last touched it: as good as its position.
+/// All sessions. A row's `last_used` is the time of the last delivery that touched it, and so follows delivery order.
 #[derive(Debug)]
 pub(super) struct Sessions {
     rows: Vec<Row>,
@@ -90,23 +90,23 @@ pub(super) struct Sessions {
     index: Index,
     by_use: List,
     links: Vec<Link>,
-    /// Principals that have sessions, and the lists of these.
+    /// The principals that have sessions, each with a list of its sessions.
     keys: Vec<KeyRow>,
     keys_free: Vec<u32>,
     keys_index: Index,
     key_links: Vec<Link>,
     places: Places,
-    /// How many there may be, in all and of a principal.
+    /// The session limits: in total and per principal.
     most: usize,
     per_key: usize,
     ttl: Span,
-    /// A session created before is too old, whatever the time to live.
+    /// A session created before this time is too old, whatever the time to live.
     oldest: Timestamp,
     evicted: u64,
     ended: Ended,
     #[cfg(test)]
     forgets_ends: bool,
-    /// The snapshot under way; zero: none. Rows as they were when it began, of those marked with it.
+    /// The number of the snapshot in progress, or zero. `kept` holds the original of each row whose mark equals it.
     keeping: u64,
     kept: Vec<Kept>,
     marks: Vec<u64>,
@@ -153,25 +153,26 @@ impl Sessions {
         self.evicted
     }
 
-    /// What holds from `now` on; more sessions than there may be stay until they are unused for long enough.
+    /// Sets the limits from `now` on. Excess sessions stay until they have been unused for long enough.
     pub(super) fn limit(&mut self, limits: &Limits, now: Timestamp) {
-        // Sessions were evicted, and ended ones forgotten, since they could not begin anew: a longer time to live leaves it so.
+        // Sessions were evicted or forgotten because they were too old to be created again. A longer time to live must
+        // not undo that.
         let too_old = now.get().checked_sub(self.ttl.get()).map_or(0, |created| created + 1);
         self.oldest = self.oldest.max(Timestamp::new(too_old));
         (self.most, self.per_key, self.ttl) = (limits.sessions, limits.sessions_per_key, limits.session_ttl);
     }
 
-    /// Since when sessions that begin must have been created.
+    /// The earliest creation time that a new session may have.
     pub(super) const fn oldest(&self) -> Timestamp {
         self.oldest
     }
 
-    /// The same, as another server tells it.
+    /// Restores `oldest` from a snapshot.
     pub(super) const fn restore_oldest(&mut self, oldest: Timestamp) {
         self.oldest = oldest;
     }
 
-    /// The session for delivery `pos`, at `now`: found, or created. Either way it is now the one used last.
+    /// Finds or creates the session for delivery `pos` at time `now`, and marks it as most recently used.
     #[inline(always)]
     pub(super) fn enter(
         &mut self,
@@ -222,8 +223,8 @@ impl Sessions {
         Some(if self.rows[row as usize].principal == principal { Ok(row) } else { Err(Refusal::SessionUnknown) })
     }
 
-    /// A snapshot begins, of number `number`, never used before: rows as they are now can be told until another begins.
-    /// Zero: none is wanted any more.
+    /// Starts copy-on-write for the snapshot `number`, which must be new. The current rows stay readable until another
+    /// snapshot begins. Zero stops it.
     pub(super) const fn keep_for(&mut self, number: u64) {
         self.keeping = number;
     }
@@ -246,7 +247,7 @@ impl Sessions {
         used.then_some((told, halves[1]))
     }
 
-    /// Puts a session where another server has it. `None` if it is there, or there is no room for it.
+    /// Restores a session from a snapshot. Returns `None` if it already exists or there is no room.
     pub(super) fn restore(&mut self, told: &SessionRow) -> Option<u32> {
         let SessionRow { id, principal, last_used, touched, highest, slots } = *told;
         if self.index.find(self.places.session(id), |row| self.rows[row as usize].id == id).is_some() {
@@ -265,13 +266,14 @@ impl Sessions {
         Some(row)
     }
 
-    /// The second half of the window of a session just restored. False if these are no slots.
+    /// Restores the second half of a just restored session's window. Returns false if the slots are invalid.
     pub(super) fn restore_slots(&mut self, row: u32, slots: &Slots) -> bool {
         self.windows[row as usize][HALF..].copy_from_slice(slots);
         slots.iter().all(is_memory)
     }
 
-    /// All sessions are restored: they stand in the lists in the order of their use. False if that cannot be.
+    /// Rebuilds the least-recently-used lists after all sessions are restored. Returns false if their order of use is
+    /// inconsistent.
     pub(super) fn settle(&mut self, evicted: u64) -> bool {
         self.evicted = evicted;
         self.sorted.clear();
@@ -307,7 +309,7 @@ impl Sessions {
         (self.evicted, self.keeping, self.oldest) = (0, 0, Timestamp::new(0));
     }
 
-    /// Reads the session that an id probably has, and the slot of the request in it.
+    /// Prefetches the session's probable row, and the request's slot in it.
     #[inline]
     pub(super) fn warm(&self, id: SessionId, request: RequestNo) -> u64 {
         self.index
@@ -335,8 +337,8 @@ impl Sessions {
         self.forgets_ends = planted;
     }
 
-    /// Its client ends a session, by the entry of time `now`: its place is free, and no copy of a request begins it anew. What
-    /// is not there, or finds no room among the ended ones, is left as it is.
+    /// Ends a session by an entry with time `now`: frees its row, and keeps copies of its requests from creating it
+    /// again. Does nothing if the session does not exist or the ring of ended sessions is full.
     pub(super) fn end(&mut self, principal: Principal, id: SessionId, now: Timestamp) {
         let Some(Ok(row)) = self.find(principal, id) else { return };
         self.forget_ended(now);
@@ -345,7 +347,7 @@ impl Sessions {
         }
     }
 
-    /// Forgets ended sessions that are too old to be created. What is asked of this table is the same before and after.
+    /// Forgets ended sessions that are too old to be created. This changes no outcome.
     pub(super) fn forget_ended(&mut self, now: Timestamp) {
         let (ttl, oldest) = (self.ttl, self.oldest);
         let is_too_old = |id: SessionId| now.since(id.created) >= ttl || id.created < oldest;
@@ -357,12 +359,12 @@ impl Sessions {
         &self.ended
     }
 
-    /// An ended session of another server's table. False if it finds no room, or was told before.
+    /// Restores an ended session from a snapshot. Returns false if there is no room or it is a duplicate.
     pub(super) fn restore_ended(&mut self, id: SessionId) -> bool {
         !self.has_ended(id) && self.ended.push(self.places, id, self.rows.len())
     }
 
-    /// Whether this session would be created at `now`, after `others` more, without another's eviction.
+    /// Whether this session could be created at `now` without an eviction, after `others` more sessions.
     pub(super) fn has_room(&self, principal: Principal, id: SessionId, now: Timestamp, others: usize) -> bool {
         let own = self.find_key(principal).map_or(0, |key| self.keys[key as usize].sessions as usize);
         let is_timely = !self.too_old(id.created, now) && id.created.since(now) <= CREATED_AHEAD_MAX;
@@ -424,7 +426,7 @@ impl Sessions {
         if self.too_old(id.created, now) || id.created.since(now) > CREATED_AHEAD_MAX || self.has_ended(id) {
             return Err(Refusal::SessionUnknown);
         }
-        // Once, unless there are more than there may be by now.
+        // This loops more than once only after the limit was lowered.
         while let Some(victim) = self.in_the_way(principal) {
             let unused = now.since(self.rows[victim as usize].last_used).get();
             if unused < self.ttl.get() + CREATED_AHEAD_MAX.get() {
@@ -432,7 +434,7 @@ impl Sessions {
             }
             self.evict(victim);
         }
-        // Asked again: the evicted one may have been the principal's only session.
+        // Look the principal up again: the evicted session may have been its only one.
         let key = self.find_key(principal).unwrap_or_else(|| self.add_key(principal));
         let row = self.free.pop().expect("room was made");
         let at = row as usize;
@@ -445,7 +447,7 @@ impl Sessions {
         Ok(row)
     }
 
-    /// The session that must go before this principal can have another, if one must.
+    /// The session that must be evicted before this principal can create another, if any.
     fn in_the_way(&self, principal: Principal) -> Option<u32> {
         let own = self.find_key(principal).map(|key| &self.keys[key as usize]);
         match own.filter(|own| own.sessions as usize >= self.per_key) {
@@ -454,7 +456,7 @@ impl Sessions {
         }
     }
 
-    /// The session in this row is the one used last, of all and of its principal's.
+    /// Adds a session to the global list and to its principal's list, as the most recently used.
     fn list(&mut self, row: u32) {
         self.by_use.push(&mut self.links, row);
         let own = &mut self.keys[self.rows[row as usize].key as usize];
@@ -462,7 +464,7 @@ impl Sessions {
         own.sessions += 1;
     }
 
-    /// The row is about to change: a snapshot may want it as it is.
+    /// Copies a row before it changes, if a snapshot may need the original.
     #[inline]
     fn keep(&mut self, row: u32) {
         let at = row as usize;
@@ -506,7 +508,7 @@ impl Sessions {
     }
 }
 
-/// A slot that says something which a ledger says.
+/// Whether a slot holds a valid value.
 fn is_memory(slot: &u64) -> bool {
     slot & REFUSED == 0 || u8::try_from((slot & !REFUSED) >> BODY_BITS).ok().and_then(Refusal::from_code).is_some()
 }

@@ -1,21 +1,22 @@
-//! A whole ledger as it was at one position of the order, for a server that has none: told row by row while the order
-//! goes on.
+//! A snapshot of the whole ledger at one position of the order, for a server that has none. It is read row by row while
+//! ordering continues.
 //!
-//! **Why no copy.** A copy of a hundred megabytes would hold everybody up. Instead every table can tell what it was:
-//! - records never change, so those up to the snapshot's last number are told as they are; they are held for a while after
-//!   retention has dropped them, or the oldest would be gone as soon as the next entry comes;
-//! - a participant's sequence leads backwards from part to part, so what has been added since is undone by walking back;
-//! - a session that changes for the first time since then is kept aside (`sessions`).
+//! **Why no copy.** Copying a hundred megabytes would stall all servers. Instead, every table can reproduce its earlier
+//! state:
+//! - Records never change, so those up to the snapshot's last number are sent as they are. They are kept for a while
+//!   past retention, or the next entry would drop the oldest.
+//! - A participant's parts link backwards, so walking back undoes later additions.
+//! - A session is copied before its first change (`sessions`).
 //!
 //! **How it goes.** [`Ledger::begin_snapshot`] fixes the position. [`Ledger::tell`] gives rows from any place on, as often
 //! as asked: places count the head, then pieces of records, the oldest first since they go first, then rows of participants,
 //! then of sessions, which wait, then ids of ended sessions, then the counts of the quota. The taker, [`Taking`], fills an empty ledger in the order of the places and checks that what
 //! has come adds up; then it delivers what followed the position.
-//! **Invariants**: a ledger taken equals one that delivered everything itself, in all that is ever asked of it, but for
-//! prefix hashes older than the snapshot.
-//! **Limits**: one snapshot at a time; it is [`Overtaken`] when a record that it still needs is gone: when records come faster
-//! than they are told, or as many as are retained before all participants are.
-//! **Not here**: who gives and who takes, and the entries after the position (`join`).
+//! **Invariants**: a restored ledger behaves exactly like one that delivered everything itself, except that it lacks
+//! the prefix hashes from before the snapshot.
+//! **Limits**: one snapshot at a time. It is [`Overtaken`] when a record that it still needs is gone. That happens if
+//! records arrive faster than they are sent, or if a full retention's worth arrives before all participants are sent.
+//! **Not here**: which servers send and receive, and the entries after the snapshot (`join`).
 
 use alloc::boxed::Box;
 use alloc::vec;
@@ -30,17 +31,17 @@ use crate::wire::Few;
 use crate::wire::frame::IdShare;
 use crate::wire::snapshot::{COUNTED, Head, NodeRow, PIECE_PARTS, PartFields, RecordRow, Row};
 
-/// Rows of a session: itself with the first half of its window, and the other half.
+/// A session takes two rows: its fields with the first half of its window, then the second half.
 const SESSION_ROWS: u64 = 2;
 /// Rows that a record may need.
 const RECORD_ROWS: u64 = PARTICIPANTS_MAX.div_ceil(PIECE_PARTS) as u64;
 
-/// A snapshot being given.
+/// A snapshot that is being sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     number: u64,
     head: Head,
-    /// One past the last place of records, of participants, of all.
+    /// The end positions (exclusive) of the records, the participants, the sessions, and the whole snapshot.
     records_end: u64,
     nodes_end: u64,
     sessions_end: u64,
@@ -57,7 +58,7 @@ impl Snapshot {
         self.number
     }
 
-    /// One past its last place.
+    /// One past its last position.
     #[must_use]
     pub const fn end(&self) -> u64 {
         self.end
@@ -70,18 +71,18 @@ impl Snapshot {
     }
 }
 
-/// The order went on so far that a record which the snapshot needs is not held any more: begin another.
+/// The order has advanced so far that a record needed by the snapshot is gone. Start a new snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the snapshot was overtaken by the end of retention")]
 pub struct Overtaken;
 
-/// Why rows are no snapshot that fits here. What was taken is no ledger: begin again.
+/// Why received rows do not form a usable snapshot. The partial ledger is invalid, so start again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SnapshotError {
-    /// A row where another kind was due.
-    #[error("a row of the snapshot is out of its turn")]
+    /// A row arrived out of order.
+    #[error("a row of the snapshot is out of order")]
     OutOfTurn,
-    /// It does not fit the limits here, or was there before, or says what no ledger says.
+    /// A row exceeds the limits here, is a duplicate, or has invalid contents.
     #[error("a {0} of the snapshot does not fit")]
     DoesNotFit(&'static str),
     /// The rows do not add up to what the head said.
@@ -90,7 +91,7 @@ pub enum SnapshotError {
 }
 
 impl Ledger {
-    /// Begins to tell this ledger as it is now; another snapshot under way ends.
+    /// Starts a snapshot of the ledger's current state, and aborts any earlier one.
     pub fn begin_snapshot(&mut self) -> Snapshot {
         self.snapshots += 1;
         self.sessions.forget_ended(self.time);
@@ -115,13 +116,13 @@ impl Ledger {
         Snapshot { number: self.snapshots, head, records_end, nodes_end, sessions_end, ended_end, end, ended }
     }
 
-    /// No snapshot is wanted any more.
+    /// Ends the current snapshot.
     pub const fn end_snapshot(&mut self) {
         self.sessions.keep_for(0);
     }
 
-    /// Gives `put` the rows of a snapshot from place `from` on, until it has no room for one or `most` places were looked
-    /// at. Returns the place to go on from.
+    /// Passes a snapshot's rows to `put`, starting at position `from`, until `put` has no room or `most` positions were
+    /// scanned. Returns the position to continue from.
     ///
     /// # Errors
     /// [`Overtaken`], also if another snapshot has begun since.
@@ -148,7 +149,7 @@ impl Ledger {
         Ok(at)
     }
 
-    /// The row at a place, if there is one.
+    /// The row at a position, if there is one.
     fn row(&self, snapshot: &Snapshot, at: u64) -> Result<Option<Row>, Overtaken> {
         let narrow = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
         if at == 0 {
@@ -186,7 +187,7 @@ impl Ledger {
         ))
     }
 
-    /// The parts of a record from `from` on, as many as a row holds; `None` if it has not so many.
+    /// A row with as many of a record's parts as fit, starting at `from`; `None` if no parts remain.
     fn piece(&self, order: OrderNo, from: usize) -> Result<Option<Row>, Overtaken> {
         let record = self.records.held(order).ok_or(Overtaken)?;
         let mut parts = Few::new();
@@ -200,7 +201,7 @@ impl Ledger {
         Ok((!parts.is_empty()).then_some(Row::Record(row)))
     }
 
-    /// Where a participant stood when `last` was the last number; `None` if it was not there yet.
+    /// A participant's state when `last` was the last order number; `None` if it did not exist yet.
     fn as_it_was(&self, now: Stand, last: OrderNo) -> Result<Option<Stand>, Overtaken> {
         let Stand { mut seq, last: mut newest, mut anchors } = now;
         while newest.order() > last {
@@ -213,7 +214,7 @@ impl Ledger {
         Ok((seq.get() != 0).then_some(Stand { seq, last: newest, anchors }))
     }
 
-    /// Forgets everything: no number given, as when it was made.
+    /// Resets the ledger to its initial, empty state.
     pub fn clear(&mut self) {
         self.sessions.clear();
         self.nodes.clear();
@@ -228,7 +229,7 @@ impl Ledger {
     }
 }
 
-/// What a head carries: counters, in this order.
+/// The counters, in the order in which a head carries them.
 fn counted(counters: &Counters, evicted: u64) -> [u64; COUNTED] {
     let Counters { delivered, numbered, requests_repeated, txs_repeated, refused, records_dropped } = *counters;
     let mut counted = [0; COUNTED];
@@ -238,11 +239,11 @@ fn counted(counters: &Counters, evicted: u64) -> [u64; COUNTED] {
     counted
 }
 
-/// A snapshot being taken, into a ledger that nothing else touches.
+/// Restores a snapshot into a ledger that nothing else touches meanwhile.
 #[derive(Clone, Debug, Default)]
 pub struct Taking {
     head: Option<Head>,
-    /// What came last: rows come in the order head, records, participants, sessions.
+    /// The stage of the last row. Rows come in the order head, records, participants, sessions.
     stage: u8,
     /// The row of the session whose other half is due.
     session: Option<u32>,
@@ -259,15 +260,15 @@ impl Taking {
         Self { held: vec![PartFields::default(); PARTICIPANTS_MAX].into_boxed_slice(), ..Self::default() }
     }
 
-    /// Begins anew; the ledger must be empty ([`Ledger::clear`]).
+    /// Starts over. The ledger must be empty ([`Ledger::clear`]).
     pub fn clear(&mut self) {
         (self.head, self.stage, self.session, self.record, self.parts) = (None, 0, None, None, 0);
     }
 
-    /// The next row.
+    /// Applies the next row.
     ///
     /// # Errors
-    /// If it cannot be the next row of a snapshot that fits: the ledger is no ledger then, and must be cleared.
+    /// If the row is out of order or does not fit. The ledger is then invalid and must be cleared.
     pub fn row(&mut self, ledger: &mut Ledger, row: &Row) -> Result<(), SnapshotError> {
         let (Some(head), stage) = (self.head, stage_of(row)) else {
             return self.begin(ledger, row);
@@ -349,7 +350,7 @@ impl Taking {
         if dropped == 0 { Ok(()) } else { Err(NO_FIT) }
     }
 
-    /// All places were told: the ledger is whole, and stands where the snapshot was taken.
+    /// Completes the ledger after the last row. It then stands at the snapshot's position in the order.
     ///
     /// # Errors
     /// If the rows do not add up.
@@ -377,7 +378,7 @@ impl Taking {
     }
 }
 
-/// When a row comes.
+/// The stage of the snapshot that a row belongs to.
 const fn stage_of(row: &Row) -> u8 {
     match row {
         Row::Head(_) | Row::Configuration(_) | Row::Moment(_) | Row::Stream(_) | Row::Limits(_) => 0,
@@ -408,8 +409,8 @@ mod tests {
         });
     }
 
-    /// Walking back from what was added since finds a participant's number, newest part and anchors as they were, those
-    /// of both levels.
+    /// Walking back over later additions recovers a participant's sequence number, newest part, and anchors of both
+    /// levels.
     #[test]
     fn participants_are_told_as_they_were_with_their_anchors() {
         let limits = Limits { retain_entries: 2_000, retain_parts: 4_000, participants: 10, ..Limits::laptop() };
@@ -439,9 +440,9 @@ mod tests {
         assert!(ledger.nodes.stand(NodeId::new(1)).unwrap().anchors.iter().all(|anchor| *anchor != 0));
     }
 
-    /// A ledger that is full drops a record for each that comes: it can be taken all the same, though its other tables are so
-    /// large that a quarter of all records goes while they are told. Found by real servers that ran for longer than they
-    /// retain; who was started anew there never became a member again.
+    /// A full ledger drops a record for each new one. Its snapshot must still succeed, even if a quarter of all records
+    /// expires while the other tables are sent. Found on real servers that ran past their retention: a restarted server
+    /// never became a member again.
     #[test]
     fn a_full_ledger_is_taken_while_the_order_goes_on() {
         let limits = Limits { retain_entries: 8_000, participants: 10, sessions: 10_000, ..Limits::laptop() };

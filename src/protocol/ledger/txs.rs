@@ -1,13 +1,14 @@
 //! Retained records by transaction: a hash table that nothing is ever deleted from.
 //!
-//! **Why.** A slot names its record's order number, and records leave in the order they came: a slot is stale once its
-//! number is below the oldest retained, which is seen from the slot alone. So a new transaction costs one cache line,
-//! looked up and written, and one that leaves costs none: at a million records, a miss each would cost more than all
-//! else that delivery does. A line that was full passes on to the next; it says up to which number it did so, and
-//! once that number is stale the search ends there again.
-//! **Why swept.** Of a number only the low half is kept, so a stale slot would look live again after 2^32 records, and slots
-//! never used once the numbers pass such a multiple: no room would be found, for as long as a retention lasts. So they are
-//! marked anew with a number that left of late, a line now and then.
+//! **Why.** A slot holds its record's order number, and records expire in order. So the slot alone shows that it is
+//! stale: its number is below the oldest retained. Adding a transaction touches one cache line, and expiring one
+//! touches none. With a million records, a cache miss per expiry would cost more than the rest of delivery. A full line
+//! overflows into the next and notes the last number that did so. Once that number is stale, searches stop at the line
+//! again.
+//! **Why sweep.** A slot stores only the low 32 bits of a number. So a stale slot would look live again after 2^32
+//! records, and an unused slot whenever the numbers pass a multiple of 2^32. Inserts would then find no room for a
+//! whole retention period. So from time to time the stale slots of one line are overwritten with a recently expired
+//! number.
 //! **Invariants**: a retained number is in the line of its hash, or in a later one with all lines between marked with
 //! this number or a later one; no slot is older than 2^31 records and a retention. **Limits**: live slots never above 4/7 of all.
 //! **Not here**: the transactions; the caller compares them.
@@ -18,10 +19,10 @@ use alloc::vec::Vec;
 use crate::types::OrderNo;
 
 const SLOTS: usize = 7;
-/// Numbers within which all lines are swept: a power of two, and more than there are lines.
+/// Every line is swept once within this many order numbers. It is a power of two and exceeds the number of lines.
 const SWEPT_WITHIN: u64 = 1 << 31;
 
-/// Bytes an index over so many records takes.
+/// The size in bytes of an index for this many records.
 pub(super) const fn bytes(records: usize) -> usize {
     lines(records) * size_of::<Line>()
 }
@@ -62,7 +63,7 @@ impl Retained {
         if back < self.len { Some(back) } else { None }
     }
 
-    /// A slot of the last number that left.
+    /// A slot value that holds the most recently expired number.
     const fn stale(self) -> Slot {
         Slot { hash: 0, order: low(self.last - self.len) }
     }
@@ -93,7 +94,7 @@ impl Txs {
         self.lines.fill(Line { slots: [slot; SLOTS], passed_on: 0 });
     }
 
-    /// The retained number of this hash for which `is` says that it is the one.
+    /// Finds the retained number with this hash that matches according to `is`.
     #[inline(always)]
     pub(super) fn find(&self, hash: u32, retained: Retained, is: impl Fn(OrderNo) -> bool) -> Option<OrderNo> {
         let line = &self.lines[self.home(hash)];
@@ -107,7 +108,7 @@ impl Txs {
     #[inline(never)]
     fn search(&self, hash: u32, retained: Retained, is: impl Fn(OrderNo) -> bool) -> Option<OrderNo> {
         let mut at = self.home(hash);
-        // In a small table all lines may be marked at once: it is searched once around, no further.
+        // In a small table every line may have overflowed, so stop after one full cycle.
         for _ in 0..self.lines.len() {
             let line = &self.lines[at];
             let backs = line.slots.iter().filter(|slot| slot.hash == hash).filter_map(|slot| retained.back(*slot));
@@ -122,13 +123,13 @@ impl Txs {
         None
     }
 
-    /// Reads the line of a hash, so that it is near when it is needed.
+    /// Prefetches the line of a hash.
     #[inline]
     pub(super) fn warm(&self, hash: u32) -> u64 {
         self.lines[self.home(hash)].passed_on
     }
 
-    /// Adds a number, the one after the last of `retained`, in place of one that is not retained.
+    /// Inserts the number after `retained.last` into a stale slot.
     #[inline(always)]
     pub(super) fn insert(&mut self, hash: u32, retained: Retained) {
         let order = retained.last + 1;
@@ -150,7 +151,7 @@ impl Txs {
         panic!("no room for transaction {order} among {} lines", self.lines.len());
     }
 
-    /// Marks stale slots anew, in one line for each so many numbers that all have their turn within 2^31.
+    /// Refreshes the stale slots of one line, at intervals such that every line has its turn within 2^31 numbers.
     #[cold]
     fn sweep(&mut self, order: u64, retained: Retained) {
         let lines = self.lines.len() as u64;
@@ -178,7 +179,7 @@ mod tests {
     use crate::types::OrderNo;
     use alloc::collections::VecDeque;
 
-    /// Two lines, eight records: seven of one line, an eighth that it passes on, seven of the other line, an eighth.
+    /// With two lines and eight retained records, each line in turn is filled with seven and overflows on the eighth.
     #[test]
     fn search_ends_though_every_line_has_passed_on() {
         let mut txs = Txs::new(8);
@@ -189,8 +190,8 @@ mod tests {
         assert_eq!(txs.find(2, Retained { last: 15, len: 8 }, |_| true), None);
     }
 
-    /// A table is made anew for each snapshot that is taken, and for each look ahead: nothing in it may look like a number
-    /// that is retained, wherever the order stands.
+    /// The table is cleared for every received snapshot and for the overlay. No cleared slot may look like a retained
+    /// number, at any position of the order.
     #[test]
     fn numbers_find_room_where_their_low_halves_begin_again() {
         for before in 0..24 {
@@ -203,15 +204,15 @@ mod tests {
         }
     }
 
-    /// Seven slots a line, of which a load that has little retained uses few; then the order has gone on by 2^32, and as many
-    /// are retained as there may be.
+    /// A load with little retention uses few of each line's seven slots. After 2^32 numbers, retention rises to its
+    /// maximum.
     #[test]
     fn slots_that_were_not_used_for_2_to_the_32_records_find_room_again() {
         let (mut txs, first) = (Txs::new(16), 1_000_000);
         txs.clear(OrderNo::new(first - 1));
         let apart = usize::try_from(SWEPT_WITHIN / txs.lines.len() as u64).unwrap();
         for last in (first..first + (1 << 32) - 8).step_by(apart / 2) {
-            // Each number that is a multiple comes, and others.
+            // Visit every number that triggers a sweep, and some others.
             let last = last | (apart as u64 / 2 - 1);
             txs.insert(fastrand::u32(..), Retained { last, len: 0 });
         }

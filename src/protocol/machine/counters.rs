@@ -15,31 +15,31 @@ macro_rules! with_counters {
         frames_sent: Counter, "";
         /// Datagrams that carried own frames.
         frame_datagrams: Counter, "";
-        /// Headers broadcast with no frame to ride on.
+        /// Headers broadcast without a frame.
         headers_alone: Counter, "";
         /// Headers sent only to the author of the frame that they acknowledge, at light load.
         headers_to_author: Counter, "";
-        /// Headers broadcast at the beat.
+        /// Headers broadcast as heartbeats.
         headers_beat: Counter, "";
         /// Frames of others accepted.
         frames_accepted: Counter, "";
-        /// Frames held already.
+        /// Received frames that this server already held.
         frame_duplicate: Counter, "";
         /// Frames that came before an earlier one.
         frame_early: Counter, "";
         /// Frames there was no room for.
         frame_no_room: Counter, "";
-        /// Frames of streams not known here: not opened yet, or over.
+        /// Frames of unknown streams, which are not opened yet or have ended.
         frames_unknown: Counter, "";
         /// Frames past the end of a closed stream.
         frames_past_cut: Counter, "";
-        /// Frames no protocol-following server sends.
+        /// Frames that violate the protocol.
         frame_defect: Counter, "";
-        /// Headers taken.
+        /// Headers received and processed.
         headers_taken: Counter, "";
         /// Own frames sent a second time, to peers that had not acknowledged them in time; counted for every peer.
         frames_again: Counter, "";
-        /// Frames of others sent in their stead; counted for every peer.
+        /// Frames relayed for other servers; counted for every peer.
         frames_relayed: Counter, "";
         /// PULLs sent.
         pulls_sent: Counter, "";
@@ -53,11 +53,11 @@ macro_rules! with_counters {
         datagrams_cut: Counter, "";
         /// Datagrams of another instance.
         other_instance: Counter, "";
-        /// Messages that did not parse, or belong to rules this version has not.
+        /// Messages that did not parse, or that this version does not support.
         messages_refused: Counter, "";
         /// Answers given.
         answered: Counter, "";
-        /// Retries that found their request under way.
+        /// Retries of a request that was still being ordered.
         retries_joined: Counter, "";
         /// Configurations entered.
         epochs: Counter, "";
@@ -65,35 +65,36 @@ macro_rules! with_counters {
         suspicions: Counter, "";
         /// Entries delivered here.
         completions: Counter, "";
-        /// ... of them, those that took longer than D: the deadline would have passed them by.
+        /// Delivered entries that took longer than D, and so would have missed the deadline.
         over_d: Counter, "";
-        /// ... of them, those delivered while the paper's rule (order at ts + D + eps) could be used: its clock trusted, D known.
+        /// Entries delivered while the paper's rule (order at ts + D + eps) was usable: clock trusted and D known.
         judged: Counter, "";
-        /// ... of these, those that rule would have ordered before a smaller one was known here (Case 2), by what made that late.
+        /// Entries that the paper's rule would have ordered before a smaller one arrived (Case 2), by cause of the
+        /// delay.
         case2: Counter of CAUSES, "";
-        /// The latest that such a smaller one ever was known after that.
+        /// The longest time by which the smaller entry of a Case 2 was late.
         case2_late_ns: Gauge, "ns";
         /// Times cluster time was seen to step here, while it was not trusted.
         clock_steps: Counter, "";
-        /// Changes of configuration led from here, every attempt counted.
+        /// Attempts to change the configuration that this server led.
         ballots: Counter, "";
-        /// Own entries stamped anew, since their stream was closed before them.
+        /// This server's entries that were stamped again because their stream was closed before them.
         restamped: Counter, "";
         /// Idle participants that the ledger forgot because ids ran short.
         ids_forgotten: Counter, "";
-        /// Snapshots begun for servers that remember nothing.
+        /// Snapshot transfers started for servers without state.
         snapshots_given: Counter, "";
-        /// Snapshots taken whole here.
+        /// Snapshots that this server received completely.
         snapshots_taken: Counter, "";
-        /// Times this process began anew, since what it lacked nobody had any more.
+        /// Times this process discarded its state and rejoined because no server still had the data it lacked.
         given_up: Counter, "";
         /// Provisional answers given.
         provisional: Counter, "";
-        /// ... of them, those that were right, and whose client was told so.
+        /// Provisional answers that were confirmed to the client.
         confirmed: Counter, "";
-        /// ... those whose client was told another answer, or a refusal.
+        /// Provisional answers that were replaced by another answer or a refusal.
         corrected: Counter, "";
-        /// Times the certain order was another than the one foreseen.
+        /// Times the final order differed from the provisional one.
         misorders: Counter, "";
         /// Requests refused by the core, by reason.
         refused: Counter of REFUSALS, "";
@@ -103,7 +104,7 @@ pub(crate) use with_counters;
 
 macro_rules! declare {
     (and { $($(#[$help:meta])+ $name:ident: $cell:ident $(of $elements:ident)?, $unit:literal;)* }) => {
-        /// What is counted. All only ever grow.
+        /// The core's counters. They never decrease.
         #[derive(Clone, Copy, Debug, Default)]
         pub struct Counters {
             $($(#[$help])+ pub $name: declare!(@type $($elements)?),)*
@@ -115,7 +116,7 @@ macro_rules! declare {
 
 self::with_counters!(declare);
 
-/// The words of refusals, by code less one.
+/// The names of refusals, indexed by code minus one.
 pub(crate) const REFUSALS: [&str; Refusal::ALL.len()] = {
     let mut names = [""; Refusal::ALL.len()];
     let mut at = 0;

@@ -8,16 +8,16 @@ use crate::{protocol::ledger::Limits, wire::peer::Terms};
 /// One step from a configuration to a later one, as a server saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// What it was for; of several, what others had to wait for most.
+    /// The reason for the change. If there are several, the one that delayed the other servers most.
     pub reason: Reason,
-    /// How long the entry that had waited longest here had waited when it was entered; 0 if none waited.
+    /// How long the oldest waiting entry had waited here when the configuration was entered; 0 if none waited.
     pub blocked: Span,
 }
 
 /// A change of state worth telling an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A server left in good order: its stream is closed at its full length.
+    /// A server shut down gracefully: its stream is closed at its full length.
     Left {
         /// Which server.
         server: ServerId,
@@ -28,36 +28,36 @@ pub enum Event {
     Entered {
         /// The configuration's number.
         epoch: Epoch,
-        /// The life of the numbering.
+        /// The instance.
         instance: Instance,
-        /// What changed; `None`: it is this process's first.
+        /// What changed; `None` for this process's first configuration.
         step: Option<Step>,
     },
-    /// An instance lives in which this process has no place: it was restarted, and begins as a learner.
+    /// This process has no place in the running instance: it was restarted, and begins as a learner.
     NotNamed {
-        /// The instance that lives.
+        /// The running instance.
         instance: Instance,
-        /// The life that fills this server's place in it.
+        /// The incarnation that fills this server's place in it.
         standing: Incarnation,
     },
-    /// This process could not go on from what it had: it begins anew, as another incarnation.
+    /// This process could not continue from its state. It discards the state and rejoins as a new incarnation.
     GaveUp {
-        /// What it lacked.
+        /// The reason.
         why: GaveUp,
     },
-    /// The memory of this server's instance is lost: no majority of members can be in touch any more.
+    /// This server's instance is lost: its members can no longer form a majority.
     Lost {
         /// The instance.
         instance: Instance,
     },
-    /// Another instance lives than the one this server belongs to.
+    /// The running instance is not the one this server belongs to.
     OtherInstance {
         /// The one it belongs to.
         remembered: Instance,
-        /// The one that lives.
+        /// The running instance.
         living: Instance,
     },
-    /// A peer without a configuration belongs to another instance than this server does: it helps to form none.
+    /// A peer without a configuration belongs to a different instance, so it takes no part in genesis.
     PeerRemembers {
         /// Which server.
         server: ServerId,
@@ -68,9 +68,9 @@ pub enum Event {
     PeerNotNamed {
         /// Which server.
         server: ServerId,
-        /// The life that asked.
+        /// The incarnation that asked.
         incarnation: Incarnation,
-        /// The process that has its place was heard meanwhile: there are two.
+        /// The member at that place was also heard since, so two processes run as this server.
         is_second: bool,
     },
     /// A server is configured differently, and so kept out.
@@ -96,18 +96,18 @@ pub enum Event {
         /// Which server.
         server: ServerId,
     },
-    /// All members offered another limit of the ledger: from this place of the order on it is in force.
+    /// All members offered a new value for a ledger limit. It is in force from this position in the order.
     InForce {
-        /// Which: its place in [`Limits::words`].
+        /// The limit's index in [`Limits::words`].
         limit: usize,
-        /// The limit.
+        /// The new value.
         value: u64,
     },
     /// This server has waited for another for longer than D; alone that changes nothing.
     Suspected {
         /// Which server.
         server: ServerId,
-        /// For how long, if it has a stream.
+        /// How long this server has waited, if the suspect has a stream.
         waited: Option<Waited>,
     },
     /// A configuration closed a server's stream: it is not waited for any more.
@@ -131,7 +131,7 @@ pub enum Event {
         /// Which server.
         server: ServerId,
     },
-    /// It was found that the path to a peer carries more or less than before.
+    /// The largest datagram size that reaches a peer has changed.
     PathCarries {
         /// Which server.
         server: ServerId,

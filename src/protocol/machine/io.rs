@@ -14,20 +14,20 @@ pub struct Now {
     pub clock: Timestamp,
     /// This host's monotonic clock.
     pub local: LocalTime,
-    /// By the same clock: all that had come in by then was handed over. Who is silent is judged by that.
+    /// The local time up to which all received datagrams have been passed in. A peer's silence is measured against it.
     pub heard: LocalTime,
 }
 
-/// Who a datagram is from: what the envelope says of its sender.
+/// The sender of a datagram, as its envelope states it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sender {
     /// The place.
     pub server: ServerId,
-    /// The life.
+    /// The incarnation.
     pub incarnation: Incarnation,
     /// The instance it belongs to; none before genesis.
     pub instance: Instance,
-    /// What it speaks beyond wire version 1.
+    /// The features it supports beyond wire version 1.
     pub speaks: Speaks,
 }
 
@@ -66,7 +66,7 @@ pub struct Request<'a> {
     pub participants: Participants<'a>,
     /// How deep a history the answer shall have.
     pub depth: u8,
-    /// The instance the client believes in; none if it does not know yet.
+    /// The instance that the client expects; none if it does not know yet.
     pub instance: Instance,
     /// It may have been sent before.
     pub is_retry: bool,
@@ -79,9 +79,9 @@ pub struct Refused {
     pub key: RequestKey,
     /// Why.
     pub why: Refusal,
-    /// Asking again, here or elsewhere, cannot end otherwise.
+    /// A retry would get the same result at any server.
     pub is_final: bool,
-    /// When to ask again, if it is not.
+    /// When to retry, if the refusal is not final.
     pub retry_after: Span,
     /// How many requests the client may have under way here; 0: that is not said.
     pub grant: u16,
@@ -89,30 +89,31 @@ pub struct Refused {
 
 /// Where a core's output goes.
 pub trait Outbox<W> {
-    /// A datagram to peers: an envelope that says `sender`, and this body.
+    /// Sends `body` to peers, in an envelope that names `sender`.
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]);
-    /// The answer for who waits.
+    /// Sends an answer to a waiting client.
     fn answer(&mut self, waiter: W, answer: &Answer<'_>);
-    /// For who waits: the provisional answer was right.
+    /// Tells a waiting client that its provisional answer was right.
     fn confirm(&mut self, waiter: W, key: &RequestKey);
-    /// A refusal for who waits.
+    /// Sends a refusal to a waiting client.
     fn refuse(&mut self, waiter: W, refused: &Refused);
-    /// Something for the log.
+    /// Reports an event for the log.
     fn event(&mut self, event: Event);
-    /// Whether this process can have so many more bytes of memory.
+    /// Whether this process may allocate the given number of additional bytes.
     fn has_memory(&mut self, _bytes: usize) -> bool {
         true
     }
-    /// How many more datagrams to `to` would leave in this round; what is beyond would be lost.
+    /// How many more datagrams can be sent to `to` in this round. Further ones would be lost.
     fn room(&self, _to: To) -> usize {
         usize::MAX
     }
-    /// Whether the next entry may be delivered in this round, after so many: there is time for it, and room for its answer.
+    /// Whether this round has time to deliver another entry, and room for its answer, given the number delivered so
+    /// far.
     fn goes_on(&mut self, _delivered: u32) -> bool {
         true
     }
-    /// An entry got its number here: every server tells this, in the total order.
+    /// Called at every server, in the total order, when an entry gets its number.
     fn delivered(&mut self, _order: OrderNo, _ledger: &Ledger) {}
-    /// An entry was delivered here, numbered or not: the next of the total order.
+    /// Called for every delivered entry, numbered or not, in the total order.
     fn merged(&mut self, _stream: StreamId, _ts: Timestamp) {}
 }

@@ -7,39 +7,39 @@ use crate::wire::Speaks;
 use crate::wire::frame::IdShare;
 use crate::wire::peer::{SETTINGS_MAX, Terms};
 
-/// What a core is told at construction.
+/// The settings that a core is constructed with.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// This server's place.
     pub me: ServerId,
     /// How many places there are: 1, 3, 5 or 7.
     pub servers: usize,
-    /// Randomness: incarnations and the instance are drawn from it. Never the same twice in production.
+    /// The random seed for incarnations and the instance. It must never repeat in production.
     pub seed: u64,
     /// Lays out the hash tables. It must be independent of `seed`, because clients see numbers that are drawn from that.
     pub table_seed: u64,
     /// Largest body of a datagram to a peer: the payload less envelope and tag.
     pub body_max: usize,
-    /// A header when nothing else was sent for so long.
+    /// The heartbeat interval: a server sends a header when it has sent nothing for this long.
     pub beat: Span,
-    /// Waits of repair and relays, and what D is at least and at most. Its omega is how long what is missing may still be on
-    /// its way.
+    /// The timeouts of repair and relays, and the minimum and maximum of D. Includes omega: how long a missing frame
+    /// may still be in transit.
     pub delays: bound::Limits,
-    /// How long an acknowledgement may wait for a frame to ride on, under load.
+    /// How long an acknowledgement may wait to be sent along with a frame, under load.
     pub ack_delay: Span,
-    /// Who is sent a frame twice.
+    /// Which peers get a second copy of a frame.
     pub redundancy: Redundancy,
     /// What is done about a server that keeps the order waiting.
     pub insurance: Insurance,
-    /// Most provisional answers that are neither confirmed nor corrected; 0: none is given.
+    /// Maximum number of provisional answers that await confirmation or correction; 0 disables them.
     pub provisional_max: usize,
     /// How far two clocks may be apart: added to D once.
     pub eps: Span,
     /// How far, beyond eps, time stamps may lie ahead of the others' clocks.
     pub max_ahead: Span,
-    /// An admission waits so long after the last change of configuration.
+    /// Minimum time between a change of configuration and the next admission.
     pub min_gap: Span,
-    /// Most own requests under way.
+    /// Maximum number of this server's requests in flight.
     pub inflight: usize,
     /// Bytes of frames held, all streams together.
     pub frames: usize,
@@ -49,15 +49,15 @@ pub struct Settings {
     pub id_share: IdShare,
     /// How long a participant must be idle before it may be forgotten; `None`: never.
     pub participant_ttl: Option<Span>,
-    /// How many requests are admitted, and whose.
+    /// The settings of flow control.
     pub flow: flow::Settings,
-    /// What this server says it speaks beyond wire version 1.
+    /// The features beyond wire version 1 that this server advertises.
     pub speaks: Speaks,
-    /// What this server is configured with, as far as others are told.
+    /// The settings that this server sends to its peers.
     pub terms: Terms,
-    /// What follows if others are configured differently, for each of the terms' settings.
+    /// For each setting in `terms`: the consequence if a peer has a different value.
     pub differ: [Differs; SETTINGS_MAX],
-    /// The instance this server belongs to by what an earlier life of it left; none: it may help to form one.
+    /// The instance that an earlier incarnation recorded. If there is none, this server may take part in genesis.
     pub remembered: Instance,
     /// A rule removed, in tests.
     pub plant: Plant,

@@ -39,14 +39,14 @@ use crate::wire::peer::Terms;
 use crate::wire::{Few, PAYLOAD_MAX, Speaks, body_max};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Divided by `drift_ppm`, the time in which two oscillators drift apart by 12.5 us at most.
+/// This value divided by `drift_ppm` is the time in which two oscillators drift apart by at most 12.5 us.
 const AGING: u64 = 12_500 * 1_000_000 / 2;
-/// Who is not heard for so long has no part in cluster time; or for seven beats, if that is longer.
+/// A server that is silent for this long (or seven heartbeats, if longer) no longer counts for cluster time.
 const SILENCE: Span = Span::millis(70);
-/// How long a spinning core looks before it sleeps, when `hybrid` is asked for.
+/// How long a worker spins before it sleeps, in `hybrid` mode.
 const HYBRID: Span = Span::micros(50);
 
-/// The sizes and places of one server, read from its configuration.
+/// The sizes and thread layout of one server, read from its configuration.
 pub(super) struct Plan<'a> {
     pub(super) config: &'a Config,
     pub(super) id: ServerId,
@@ -76,7 +76,7 @@ impl<'a> Plan<'a> {
         UringConfig {
             receive_buffers: count(self.engine().receive_buffers),
             send_buffers: count(self.engine().send_buffers),
-            // Other servers may be configured for longer datagrams, and their frames may have to be sent on.
+            // Other servers may be configured for longer datagrams, and this one may have to relay their frames.
             payload_max: PAYLOAD_MAX,
         }
     }
@@ -147,7 +147,7 @@ impl<'a> Plan<'a> {
                 settings::Mode::Quorum | settings::Mode::Off => 0,
             },
             delays: bound::Limits {
-                // A floor above the ceiling is the ceiling.
+                // Clamp the floor to the ceiling.
                 floor: held.bound.floor.min(held.bound.ceil),
                 ceil: held.bound.ceil,
                 omega: held.broadcast.omega,
@@ -161,7 +161,7 @@ impl<'a> Plan<'a> {
                 window: held.bound.window,
                 eta: held.broadcast.eta,
             },
-            // The clock says, once it knows.
+            // The clock sets this once it has a measurement.
             eps: Span::default(),
             max_ahead: held.broadcast.max_ahead,
             min_gap: held.epoch.min_gap,
@@ -184,7 +184,7 @@ impl<'a> Plan<'a> {
         Ok(flow::Settings { is_on: held.enabled, target: held.target, weights: held.weights.0.clone() })
     }
 
-    /// What keeps cluster time. Faults for tests begin with the server.
+    /// The setup of the timekeeper. Clock faults for tests are timed from the server's start.
     pub(super) fn clock(
         &self,
         address: SocketAddr,
@@ -221,7 +221,7 @@ impl<'a> Plan<'a> {
         Ok(timekeeper::TimekeeperSetup { settings, hook, stamps: Stamps::new(wall, device), socket, shown })
     }
 
-    /// Where the others are, by place; [`NOWHERE`] where a name has no address yet, which is looked up again.
+    /// The peers' addresses, by place. A name that does not resolve yet gets [`NOWHERE`] and is looked up again.
     pub(super) fn peers(&self) -> [Option<SocketAddr>; SERVERS_MAX] {
         let mut peers = [None; SERVERS_MAX];
         let servers = self.config.servers();
@@ -235,14 +235,14 @@ impl<'a> Plan<'a> {
         peers
     }
 
-    /// Where they are later.
+    /// Sets up tracking of later changes to the peers' addresses.
     pub(super) fn whereabouts(&self, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, Lookout) {
         let hosts = self.config.servers().iter().map(|server| (server.host.clone(), server.peer_port));
         whereabouts(Names::new(hosts), peers)
     }
 
-    /// Where this server listens. A name that leads to the loopback here, though others are elsewhere, says nothing of where
-    /// they reach it: then that is every address of this host.
+    /// The address this server listens on. If its name resolves to the loopback while peers are on other hosts, the
+    /// name does not show where they reach it, so it listens on all addresses of this host.
     pub(super) fn own_address(&self, peers: &[Option<SocketAddr>]) -> Result<IpAddr, StartError> {
         let server = self.config.server(self.id);
         let found = server.peer_address();
@@ -261,7 +261,7 @@ impl<'a> Plan<'a> {
         Ok(if found.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() })
     }
 
-    /// Where figures are served. Servers of one host take one port after the other.
+    /// The address at which metrics are served. Servers on the same host use consecutive ports.
     pub(super) fn metrics(&self) -> Result<Option<SocketAddr>, StartError> {
         let (held, server) = (&self.config.settings().metrics, self.config.server(self.id));
         let before =
@@ -278,7 +278,7 @@ impl<'a> Plan<'a> {
         Ok(Some(SocketAddr::new(host, port)))
     }
 
-    /// What each core is called, by what it runs.
+    /// Names each worker after the roles it runs.
     pub(super) fn core_names(&self) -> Vec<String> {
         let mut ingresses = 0;
         let name = |place: &crate::server::map::CorePlan| {
@@ -295,7 +295,7 @@ impl<'a> Plan<'a> {
         Planned::new(&self.core_names(), self.map.ingresses())
     }
 
-    /// Words about this server that do not change, for its stats file.
+    /// Constant labels that describe this server in its stats file.
     pub(super) fn labels(&self, cores: &[Running]) -> serde_json::Value {
         let limits = &self.config.settings().limits;
         serde_json::json!({
@@ -329,7 +329,7 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// How much of the memory each of the settings asks for that can ask for much.
+/// How much memory each of the memory-intensive settings accounts for.
 pub(super) fn shares(plan: &Plan<'_>, protocol: &Settings) -> Vec<(&'static str, usize)> {
     let all = plan.bytes(protocol);
     let without = |change: fn(&mut Settings)| {

@@ -1,13 +1,14 @@
-//! What `order` shows of itself: the figures of its core, written for whoever watches.
+//! Publishes the state of the `order` role and its core as metrics.
 //!
-//! **Not here**: what is counted where it happens, and what the figures mean ([`metrics`](crate::stats::metrics)).
+//! **Not here**: counters updated where the event happens, and what the metrics mean
+//! ([`metrics`](crate::stats::metrics)).
 use super::{Core, Order, Waiter, wide};
 use crate::engine::cores::Now as EngineNow;
 use crate::flow::shares::Asker;
 use crate::stats::metrics::{NAME_WORDS, SHARES, State};
 use crate::types::{Instance, LocalTime, ServerId, Span, Timestamp};
 
-/// How often the figures say who asks most.
+/// How often the shares of the busiest principals are published.
 const SHARES_EVERY: Span = Span::millis(250);
 
 impl Order {
@@ -66,7 +67,7 @@ impl Order {
         counts.flow_governing_ns.set(view.governing.get());
         counts.flow_slowest.set(u64::from(view.slowest) + 1);
         counts.flow_principals.set(u64::from(view.principals));
-        // With every look: a server that has just become a member must not show what its file says for what is in force.
+        // Update these every time: a new member must not show its file's values as the limits in force.
         counts.settings_in_force.iter().zip(limits).for_each(|(to, limit)| to.set(limit));
         if now.since(self.shares_told) < SHARES_EVERY {
             return;
@@ -84,7 +85,7 @@ impl Order {
     }
 }
 
-/// What this server is, as far as it knows itself.
+/// This server's state, as far as it knows.
 fn state(core: &Core<Waiter>, is_stopping: bool) -> State {
     match (core.not_named(), core.is_member()) {
         _ if core.is_lost() => State::Lost,

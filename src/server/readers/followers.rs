@@ -13,7 +13,7 @@ use crate::wire::records::Follow;
 /// Most followers that have not shown that they receive.
 pub(super) const UNPROVED_MAX: usize = 64;
 
-/// One who follows the order.
+/// A client that follows the order.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Follower {
     pub(super) desk: usize,
@@ -26,7 +26,7 @@ pub(super) struct Follower {
     pub(super) page_end: Option<u64>,
     /// The first record that there is no credit for.
     pub(super) until: u64,
-    /// It asked since it was last sent anything: it is told where it stands, also if nothing is new.
+    /// The follower sent a request since its last page, so it is sent its position even if nothing is new.
     pub(super) asked: bool,
     pub(super) heard: LocalTime,
     pub(super) sent: LocalTime,
@@ -41,7 +41,7 @@ impl Follower {
         self.reply.trust == Trust::Proved
     }
 
-    /// When it is to be sent a page, if ever, with the order at `end`.
+    /// When the follower's next page is due, if ever, given that the order ends at `end`.
     pub(super) fn due(&self, end: u64, full: u64) -> LocalTime {
         if !self.asked && !self.has_place() {
             return LocalTime::NEVER;
@@ -54,7 +54,7 @@ impl Follower {
     }
 }
 
-/// Takes a FOLLOW: a new reader, one that goes on, one that begins anew, or one that ends.
+/// Handles a FOLLOW, with which a follower starts, continues, restarts or ends.
 pub(super) fn enrol(
     followers: &mut Vec<Follower>,
     per_key: usize,
@@ -81,7 +81,7 @@ pub(super) fn enrol(
     if has_place || page_end == Some(from) {
         reply.trust = Trust::Proved;
     }
-    // What lies between is on its way to it, or lost: then it begins anew, under another id.
+    // Records from `from` to `next` are in flight. If they were lost, the follower restarts with a new id.
     let (next, part) = goes_on.filter(|known| from <= known.next).map_or((from, 0), |known| (known.next, known.part));
     let until = from.saturating_add(u64::from(credit));
     let follower = Follower { desk, reply, id, next, part, page_end, until, asked: true, heard: now, sent };

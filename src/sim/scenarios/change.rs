@@ -38,9 +38,9 @@ fn s13_with_late_frames_taken_a_closed_stream_grows() {
     assert_eq!(s13(Some(RemovedRule::TakeFramesPastCut)), 2);
 }
 
-/// R-SUSPECT: a replay says nothing of who lives. B and C fall silent, and all that A ever got of them comes to it again
-/// and again, as anybody on the network may send it: it suspects both and has no quorum, as if nothing came. A new word
-/// of B's ends the suspicion; that B hears A too is known by its next.
+/// R-SUSPECT: a replay does not prove a server alive. B and C fall silent, and their old datagrams are replayed to A,
+/// as anybody on the network could do. A still suspects both and has no quorum. A new header from B ends the suspicion,
+/// and the next shows that B also hears A.
 #[test]
 fn r_suspect_a_replay_says_nothing_of_who_lives() {
     let mut lab = Lab::formed(3, None);
@@ -75,7 +75,8 @@ fn r_suspect_a_replay_says_nothing_of_who_lives() {
     assert_eq!(words(&lab), (0b100, true));
 }
 
-/// S10 (e). Under the first ballot, which is A's, A proposes to B that all goes on, and C to A that C's stream is closed.
+/// S10 (e). Under the first ballot, which A owns, A proposes to B that nothing changes, and C proposes to A that C's
+/// stream closes.
 fn s10e(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(3, fault);
     let entered = *lab.cores[A].configuration().unwrap();
@@ -101,7 +102,7 @@ fn s10_what_another_than_the_ballots_owner_proposes_is_not_accepted() {
     assert!(first(A).is_some() && first(A) == first(B) && first(B) == first(C));
 }
 
-/// The same taken from anybody: there are two configurations of one epoch.
+/// If any server may propose under a ballot, one epoch gets two configurations.
 #[test]
 fn s10_under_one_ballot_of_two_owners_there_are_two_configurations() {
     let lab = s10e(Some(RemovedRule::TakeForeignBallots));

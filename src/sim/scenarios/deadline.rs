@@ -5,7 +5,7 @@ use crate::types::Span;
 
 /// D of these scripts.
 const D: Span = Span::micros(100);
-/// Who waits for c, asked of C as request 2.
+/// The waiter for c, which is sent to C as request 2.
 const WAITER: u32 = 2_002;
 
 /// A stamps a, and only B gets it. C stamps c above it, decided by B and C, and answers at its deadline, knowing nothing of a.
@@ -26,7 +26,7 @@ fn s31(fault: Option<RemovedRule>) -> Lab {
     lab
 }
 
-/// What that waiter was told.
+/// The replies that `WAITER` received.
 fn told(lab: &Lab) -> Vec<End> {
     lab.ends.iter().filter(|(waiter, _)| *waiter == WAITER).map(|(_, end)| *end).collect()
 }
@@ -105,7 +105,7 @@ fn an_answer_that_was_right_is_confirmed() {
     assert_eq!((lab.answers.len(), lab.order(A)), (0, "c"));
 }
 
-/// A second attempt wants to know for certain: so no two servers ever answer one request provisionally.
+/// A retry gets only a certain answer, so no two servers ever answer one request provisionally.
 #[test]
 fn who_asks_again_is_told_what_is_certain_and_only_that() {
     let mut lab = Lab::formed_to_answer_in(D, None);

@@ -52,7 +52,7 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
                 lab.cores.iter().map(|core| core.changing()).collect::<Vec<_>>()
             );
         }
-        // What it took is not delivered once more.
+        // Entries in the snapshot are not delivered again.
         lab.delivered.insert(victim, expected.clone());
         for server in [A, B, C] {
             assert_eq!(lab.order(server), expected, "server {}", server + 1);
@@ -62,7 +62,7 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
     }
 }
 
-/// Whether it brings anything of a server's stream.
+/// Whether a datagram carries a frame or an OWN of a server's stream.
 fn is_of(letter: &Letter, server: usize) -> bool {
     letter.has(|message| match message {
         PeerMessage::Own(own) => own.stream.server.place() == server,
@@ -71,8 +71,8 @@ fn is_of(letter: &Letter, server: usize) -> bool {
     })
 }
 
-/// D is not heard at B, so B holds a, b and c of A and has not delivered them when A dies and is closed. Told with it:
-/// what B does not hear.
+/// B does not hear D, so it still holds A's entries a, b and c undelivered when A dies and its stream is closed. Also
+/// returns a filter for the datagrams that B does not hear.
 fn carried_at_b(fault: Option<RemovedRule>) -> (Lab, impl Fn(&Letter) -> bool + Copy, Vec<Letter>) {
     let mut lab = Lab::formed(5, fault);
     lab.insure(Span::millis(100));
@@ -84,7 +84,7 @@ fn carried_at_b(fault: Option<RemovedRule>) -> (Lab, impl Fn(&Letter) -> bool + 
         lab.pass_if(|letter| !unheard(letter));
     }
     assert_eq!((lab.order(B), lab.order(C)), ("", "abc"));
-    // A dies, and does not speak yet.
+    // A dies, and its successor is not heard yet.
     lab.restart(A);
     lab.delivered.insert(A, String::new());
     while lab.epoch(B) == 0 {
@@ -119,7 +119,7 @@ fn s39(fault: Option<RemovedRule>, held: usize) -> (Lab, String) {
     (lab, then)
 }
 
-/// With nothing in the way A', which may have begun anew, has what all have.
+/// With all links working, A' (which may have had to rejoin) reaches the same state as the others.
 fn comes_to_the_same(lab: &mut Lab) {
     (0..10).for_each(|_| lab.settle());
     assert_eq!(lab.order(B), "abcd");
@@ -143,7 +143,7 @@ fn s39_nothing_is_delivered_past_a_carried_stream_of_which_the_first_frames_are_
     comes_to_the_same(&mut lab);
 }
 
-/// Without that line A' passes over what it lacks, in each of its lives.
+/// Without that condition, every incarnation of A' skips the entries it lacks.
 #[test]
 fn s39_without_it_what_is_lacking_is_passed_over() {
     assert!(s39(Some(RemovedRule::DeliverPastLacking), 0).1.starts_with('d'));
@@ -177,14 +177,15 @@ fn s22_carried_streams_take_frames_below_their_cut() {
     assert_eq!(s22(None).order(A), "abc");
 }
 
-/// The same with such frames refused: A' never delivers what it was told to exist.
+/// If such frames are refused, A' never delivers the entries that its snapshot announced.
 #[test]
 fn s22_with_frames_refused_nothing_is_delivered() {
     assert_eq!(s22(Some(RemovedRule::RefuseCarried)).order(A), "");
 }
 
-/// S33. Of five servers A dies and B is not heard. C leads the change that closes both; D and E accept, and C alone learns that
-/// they did. A' takes it all from C, and C dies: the others, with B again, must come to the configuration that A' follows.
+/// S33. Of five servers, A dies and B is unreachable. C leads the change that closes both streams. D and E accept, but
+/// only C learns that. A' takes a snapshot from C, and C dies. The others, now including B, must reach the
+/// configuration that A' follows.
 fn s33(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(5, fault);
     lab.insure(Span::millis(100));
@@ -218,7 +219,7 @@ fn s33(fault: Option<RemovedRule>) -> Lab {
     lab
 }
 
-/// R-CHOOSE: what may have been decided is carried on, so whoever follows C's word follows everybody's.
+/// R-CHOOSE: a value that may have been decided is adopted, so a learner that follows C agrees with all others.
 #[test]
 fn s33_what_one_server_learnt_before_it_died_is_what_all_come_to() {
     let mut lab = s33(None);
@@ -309,20 +310,21 @@ fn s24(fault: Option<RemovedRule>) -> u64 {
     told.expect("C' reported")
 }
 
-/// R-SNAP: a snapshot brings its source's largest time stamp: who took it reports no less, whatever its own clock shows.
+/// R-SNAP: a snapshot carries its source's largest time stamp. The receiver reports at least that, whatever its own
+/// clock shows.
 #[test]
 fn s24_a_snapshot_raises_the_clock_of_who_takes_it() {
     assert!(s24(None) >= 900_000);
 }
 
-/// The same with a snapshot that says nothing of it.
+/// The same with a snapshot that omits that time stamp.
 #[test]
 fn s24_without_it_less_is_reported_than_was_delivered() {
     assert!(s24(Some(RemovedRule::SnapshotWithoutClock)) < 900_000);
 }
 
-/// Section 9: what begins a snapshot echoes a nonce that is good for one; so old requests, sent again, begin none and keep
-/// nobody out.
+/// Section 9: a request must echo a single-use nonce to start a snapshot, so replayed requests start none and keep no
+/// server out.
 #[test]
 fn replayed_requests_for_a_snapshot_begin_none_and_keep_nobody_out() {
     let mut lab = Lab::formed(3, None);
@@ -355,8 +357,8 @@ fn replayed_requests_for_a_snapshot_begin_none_and_keep_nobody_out() {
     }
 }
 
-/// Section 9: a snapshot that was taken whole is over, so that the next server that comes back need not wait for it. Found by
-/// how long it took, in simulation, until all were members again: in one of forty schedules about a second.
+/// Section 9: a snapshot ends once it is fully received, so the next restarted server need not wait for it. Found in
+/// simulation, where one schedule in forty took about a second until all were members again.
 #[test]
 fn restarted_server_does_not_wait_for_the_snapshot_that_another_has_taken() {
     let mut lab = Lab::formed(3, None);
@@ -367,7 +369,7 @@ fn restarted_server_does_not_wait_for_the_snapshot_that_another_has_taken() {
     for victim in [C, A] {
         lab.restart(victim);
         let begun = lab.local;
-        // All that it hears is B, which so gives both what they take.
+        // The restarted server hears only B, so B sends both snapshots.
         let hears_b = |letter: &Letter| letter.to != victim || letter.from == B;
         while !lab.cores[victim].is_member() {
             (0..3).for_each(|server| lab.beat(server));

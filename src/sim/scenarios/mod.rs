@@ -1,5 +1,6 @@
-//! The scripted scenarios, listed in the head of `sim`; each passes, and fails with its rule removed. Here those that need no change
-//! of epoch; `change`: those that do; `deadline`: provisional answers; `join`: those of restarts, snapshots and admissions.
+//! The scripted scenarios that the documentation of `sim` lists. Each passes with all rules, and fails with its rule
+//! removed. This file has those without a change of epoch; `change` has those with one, `deadline` provisional answers,
+//! and `join` restarts, snapshots and admissions.
 mod change;
 mod deadline;
 mod join;
@@ -13,7 +14,7 @@ use crate::types::{Epoch, FrameNo, Incarnation, Timestamp};
 use crate::wire::header::{Header, OwnPart};
 use crate::wire::peer::{PeerMessage, messages};
 
-/// What three servers delivered at the end, all the same.
+/// Asserts that all three servers end up having delivered `expected`.
 fn all_delivered(lab: &mut Lab, expected: &str) {
     lab.settle();
     for server in [A, B, C] {
@@ -188,7 +189,7 @@ fn s16(fault: Option<RemovedRule>) -> Lab {
     lab
 }
 
-/// R-TAKE: a promise past frame `last` counts only for who holds the stream up to `last`.
+/// R-TAKE: a promise past frame `last` counts only at a server that holds the stream up to `last`.
 #[test]
 fn s16_a_promise_is_not_taken_without_the_prefix_it_speaks_of() {
     let mut lab = s16(None);
@@ -202,7 +203,7 @@ fn s16_with_the_promise_alone_a_missing_entry_is_passed_over() {
     assert_eq!(s16(Some(RemovedRule::PromiseWithoutPrefix)).order(A), "c");
 }
 
-/// A header as B would send it in this instance, with another life of its stream or process where told.
+/// A header as B would send it in this instance. Callers override its stream or incarnation.
 fn header_of_b(lab: &Lab) -> Header {
     Header {
         from: lab.cores[B].sender().server,
@@ -212,7 +213,7 @@ fn header_of_b(lab: &Lab) -> Header {
     }
 }
 
-/// S29 as far as there is one life of each stream: C has c, decided with A, and hears a promise of the stream (B, 7).
+/// S29 without reopening a stream: C has c, decided with A, and receives a promise for the stream (B, 7).
 fn s29(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(3, fault);
     lab.clocks = vec![3_000, 1_000, 2_000];
@@ -226,7 +227,7 @@ fn s29(fault: Option<RemovedRule>) -> Lab {
     lab
 }
 
-/// R-TAKE: a promise speaks for the stream it names and for no other life of it.
+/// R-TAKE: a promise applies only to the stream it names, not to other streams of the same server.
 #[test]
 fn s29_a_promise_does_not_speak_for_another_life_of_the_stream() {
     let mut lab = s29(None);
@@ -234,7 +235,7 @@ fn s29_a_promise_does_not_speak_for_another_life_of_the_stream() {
     all_delivered(&mut lab, "c");
 }
 
-/// R-TAKE of any promise of the server: C delivers on the word of a stream that is not open.
+/// If R-TAKE takes any promise of the server, C delivers on the promise of a stream that is not open.
 #[test]
 fn s29_taken_for_the_open_stream_it_delivers_too_early() {
     assert_eq!(s29(Some(RemovedRule::PromiseOfOtherStream)).order(C), "c");
@@ -315,8 +316,8 @@ fn wait_for_pledges_to_end(lab: &mut Lab) {
     lab.table.clear();
 }
 
-/// Genesis: a pledge is given to one incarnation; only when it has been given up, and its giver's incarnation with it,
-/// can another instance form. The first one's CONFIG, late, then names nobody.
+/// Genesis: a pledge goes to one incarnation. Another instance can form only after the pledging server has abandoned
+/// the pledge and its own incarnation. A late CONFIG of the first instance then names no live process.
 #[test]
 fn s37_a_second_instance_forms_only_when_nobody_of_the_first_can_live() {
     let mut lab = s37(None);
@@ -341,7 +342,8 @@ fn s37_a_second_instance_forms_only_when_nobody_of_the_first_can_live() {
     assert!(lab.cores.iter().all(|core| core.instance() == lab.cores[A].instance() && core.instance() != first));
 }
 
-/// The same, but B has the first instance before A's process dies: it lives, C enters it too, A's new process is told.
+/// The same, but B enters the first instance before A dies. That instance survives, C enters it too, and A's new
+/// process learns of it.
 #[test]
 fn s37_an_instance_with_a_living_member_is_the_only_one() {
     let mut lab = s37(None);
@@ -361,8 +363,7 @@ fn s37_an_instance_with_a_living_member_is_the_only_one() {
     assert_eq!(lab.cores[A].not_named(), Some(first));
 }
 
-/// One pledge is given up: the instance that names it forms all the same, lives where its other members are, and the
-/// one that gave up never enters it.
+/// One server abandons its pledge. The instance still forms with its other members, and that server never enters it.
 #[test]
 fn s37_who_gave_its_pledge_up_never_enters() {
     let mut lab = s37(None);
@@ -378,13 +379,13 @@ fn s37_who_gave_its_pledge_up_never_enters() {
     assert_eq!(lab.cores[C].not_named(), Some(lab.cores[A].instance()));
 }
 
-/// In how many instances members live.
+/// The number of instances that have live members.
 fn instances(lab: &Lab) -> usize {
     let members = lab.cores.iter().filter(|core| core.is_member());
     members.map(|core| core.instance().get()).collect::<BTreeSet<_>>().len()
 }
 
-/// A's next process asks for pledges at once; and only then the first instance is told to B.
+/// A's next process asks for pledges at once. Only afterwards does B receive the first instance's CONFIG.
 fn s37_asked_again(fault: Option<RemovedRule>) -> Lab {
     let mut lab = s37(fault);
     let late = lab.take(A, B);
@@ -431,7 +432,7 @@ fn s37_a_majority_that_remembers_nothing_forms_no_instance() {
     assert_eq!((instances(&lab), lab.cores[C].is_member()), (1, true));
 }
 
-/// The same where a majority's pledges do: its instance lives beside the third server's.
+/// If a majority's pledges are enough, a second instance runs beside the third server's.
 #[test]
 fn s37_with_a_majoritys_pledges_two_instances_live() {
     assert_eq!(instances(&s37_forgotten_by_two(Some(RemovedRule::FormByMajority))), 2);

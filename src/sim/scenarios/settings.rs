@@ -8,7 +8,7 @@ use crate::wire::frame::IdShare;
 
 const WIDER: Limits = Limits { retain_entries: 200, sessions: 20, participants: 40, ..LIMITS };
 
-/// A server starts anew with this file; true once all are members again.
+/// Restarts a server with these limits. Returns true once all servers are members again.
 fn restart(lab: &mut Lab, server: usize, file: Limits) -> bool {
     lab.file = Some(file);
     lab.restart(server);
@@ -31,14 +31,14 @@ fn s51_limits_are_in_force_once_all_offer_them() {
     lab.pass_all();
     assert!(restart(&mut lab, C, WIDER) && restart(&mut lab, A, WIDER));
     assert_eq!(in_force(&lab), [LIMITS; 3]);
-    // Back half-way, and another of the limits changes.
+    // Revert half-way, and change a different limit.
     assert!(restart(&mut lab, C, Limits { participants: 3, ..LIMITS }));
     assert!(restart(&mut lab, B, WIDER));
     assert_eq!(in_force(&lab), [LIMITS; 3]);
     assert!(restart(&mut lab, C, WIDER));
     (0..200).for_each(|_| lab.settle());
     assert_eq!(in_force(&lab), [WIDER; 3]);
-    // Lowered by all: who has larger tables goes by the lower limits too.
+    // All servers lower the limits. Those with larger tables apply the lower limits too.
     for server in [B, C, A] {
         assert_eq!(in_force(&lab), [WIDER; 3]);
         assert!(restart(&mut lab, server, LIMITS));
@@ -52,7 +52,7 @@ fn s51_limits_are_in_force_once_all_offer_them() {
     assert!(lab.cores.iter().all(|core| stands(core) == stands(&lab.cores[A])));
 }
 
-/// Who has no memory for what is in force joins later, rather than apply less.
+/// A server without enough memory for the limits in force joins later, instead of applying lower limits.
 #[test]
 fn who_has_no_memory_for_what_is_in_force_joins_once_it_has() {
     let mut lab = Lab::formed_with(3, WIDER);
@@ -70,8 +70,8 @@ fn who_has_no_memory_for_what_is_in_force_joins_once_it_has() {
     assert_eq!(in_force(&lab), [WIDER; 3]);
 }
 
-/// An older build compares all settings and numbers by its own. While one takes part, who is configured otherwise is kept
-/// out, and told why.
+/// An older build compares all settings, and numbers entries by its own. While one takes part, a server with different
+/// settings is kept out and is told why.
 #[test]
 fn while_an_older_build_takes_part_all_must_be_configured_alike() {
     let mut lab = Lab::formed_with(3, LIMITS);
@@ -93,7 +93,7 @@ fn while_an_older_build_takes_part_all_must_be_configured_alike() {
     assert!(restart(&mut lab, C, WIDER), "all speak of settings again");
 }
 
-/// A cluster begins with one file.
+/// All servers must have the same limits to form an instance.
 #[test]
 fn servers_with_other_limits_form_no_instance() {
     let mut lab = Lab::fresh(3, None);

@@ -1,4 +1,4 @@
-//! S52: links that lose every datagram above a length, and say nothing of it.
+//! S52: links that silently drop every datagram above a length.
 use super::{MS, Timed, US};
 use crate::protocol::machine::Event;
 use crate::sim::lab::{A, B, C, Lab};
@@ -20,7 +20,7 @@ impl Timed {
         self.collect();
     }
 
-    /// So many rounds of such requests, a millisecond apart, at all servers in turn.
+    /// Runs `count` rounds of such requests, a millisecond apart, at all servers in turn.
     fn rounds(&mut self, count: usize) {
         for server in [A, B, C].into_iter().cycle().take(count) {
             self.ask_together(server);
@@ -34,7 +34,7 @@ impl Timed {
         timed
     }
 
-    /// What each server was told of the path to another, in order.
+    /// The sizes that `from` reported for its path to `to`, in order.
     fn found(&self, from: usize, to: usize) -> Vec<usize> {
         let to = ServerId::from_place(to).unwrap();
         let of = |(at, event): &(usize, Event)| match event {
@@ -45,7 +45,7 @@ impl Timed {
     }
 }
 
-/// On all links at once, under load: the frames that were built too long arrive all the same, and the order goes on.
+/// All links become narrow at once, under load. Frames that were built too long still arrive, and ordering continues.
 #[test]
 fn s51_order_goes_on_when_no_link_carries_its_frames_any_more() {
     let mut timed = Timed::probing();
@@ -57,7 +57,7 @@ fn s51_order_goes_on_when_no_link_carries_its_frames_any_more() {
         assert_eq!(timed.found(from, to), [CARRIES], "from {from} to {to}");
     }
     timed.run(timed.now + 100 * MS);
-    // Requests are refused while a server is without a stream, which the first tenth of a second brings about.
+    // Requests are refused while a server has no stream, which happens in the first tenth of a second.
     let answered = timed.took.len() - before;
     assert!(answered >= 800 * TOGETHER, "{answered} answered of {}", 1_000 * TOGETHER);
     assert!(timed.counters(|counters| counters.datagrams_cut) > 0);
@@ -67,8 +67,7 @@ fn s51_order_goes_on_when_no_link_carries_its_frames_any_more() {
     assert_eq!(timed.took.len() - last, 100 * TOGETHER, "all is well again");
 }
 
-/// On one link: its two servers and the third go on as before, and only that link is said to be narrow. When it is mended, that
-/// is found out.
+/// One link becomes narrow. All servers continue, and only that link is reported. Its repair is detected too.
 #[test]
 fn s51_one_narrow_link_is_found_and_so_is_its_mend() {
     let mut timed = Timed::probing();
@@ -81,7 +80,7 @@ fn s51_one_narrow_link_is_found_and_so_is_its_mend() {
     assert_eq!(timed.lab.cores[A].narrow_paths(), 0);
 }
 
-/// A whole cluster at rest sends no probe.
+/// A healthy, idle cluster sends no probes.
 #[test]
 fn s51_paths_at_rest_cost_nothing() {
     let mut timed = Timed::probing();

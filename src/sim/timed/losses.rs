@@ -1,16 +1,16 @@
-//! What it costs the others, in time, when servers die, cannot be heard or have wrong clocks.
+//! Tests how long the other servers are delayed when a server dies, is unreachable or has a wrong clock.
 use super::{MS, Timed, US};
 use crate::protocol::machine::{Core, Event, Insurance};
 use crate::protocol::plant::RemovedRule;
 use crate::sim::lab::{A, B, C, D, E, Lab};
 use crate::types::Refusal;
 
-/// One way, of all links.
+/// The one-way delay of all links.
 const WAY: u64 = 25 * US;
 const ROUND_TRIP: u64 = 2 * WAY;
 /// Requests of [`Timed::settled`].
 const SETTLED: usize = 5_000;
-/// A client takes a server to be silent after so long at least (`client::machine`).
+/// The minimum time after which a client considers a server silent (`client::machine`).
 const NOTICE: u64 = 5 * MS;
 
 impl Timed {
@@ -25,19 +25,19 @@ impl Timed {
         timed
     }
 
-    /// Nobody hears it any more, nor does it hear anybody; what is under way arrives.
+    /// Cuts all links of a server. Datagrams in transit still arrive.
     fn lose(&mut self, server: usize) {
         (0..self.delay.len()).for_each(|other| self.cut(server, other));
     }
 
-    /// All its links are there again.
+    /// Restores all links of a server.
     fn connect(&mut self, server: usize) {
         for other in 0..self.delay.len() {
             (self.delay[server][other], self.delay[other][server]) = (Some(WAY), Some(WAY));
         }
     }
 
-    /// A process that remembers nothing takes its place.
+    /// Restarts a server without state.
     fn replace(&mut self, server: usize) {
         self.lab.restart(server);
         self.lab.cores[server].set_insurance(Insurance::Measured);
@@ -46,7 +46,7 @@ impl Timed {
         self.connect(server);
     }
 
-    /// Requests at these servers in turn until something has happened; looked at every few microseconds.
+    /// Sends requests to these servers in turn until `done`, which is checked every few microseconds.
     fn load_until(&mut self, servers: &[usize], done: impl Fn(&Self) -> bool) {
         for server in servers.iter().cycle().take(20_000) {
             self.ask(*server);
@@ -65,7 +65,7 @@ impl Timed {
         of.iter().map(|server| self.lab.cores[*server].bound().unwrap().get()).max().unwrap()
     }
 
-    /// The longest that any request asked of these took.
+    /// The highest latency of any request sent to these servers.
     fn longest(&self, of: &[usize]) -> u64 {
         self.took.iter().filter(|(server, _)| of.contains(server)).map(|(_, took)| *took).max().unwrap()
     }
@@ -80,8 +80,8 @@ impl Timed {
     }
 }
 
-/// A crash with a core a role and a network of 50 us a round trip: clients of the survivors wait for less than 10 ms, once,
-/// those of the server lost, which ask elsewhere when it does not answer, for at most three times that.
+/// A crash, with one core per role and a 50 us round trip. Clients of the survivors wait less than 10 ms, once. Clients
+/// of the crashed server retry elsewhere, and wait at most three times that.
 #[test]
 fn on_dedicated_hosts_a_crash_costs_less_than_ten_milliseconds() {
     for victim in [A, B, C] {
@@ -89,7 +89,7 @@ fn on_dedicated_hosts_a_crash_costs_less_than_ten_milliseconds() {
         let rest: Vec<usize> = (0..3).filter(|server| *server != victim).collect();
         let bound = timed.bound(&rest);
         timed.lose(victim);
-        // Asked of the one that is gone, and NOTICE later of another, under the same number.
+        // Send a request to the dead server, and retry it at another after NOTICE, with the same number.
         let request = timed.asked.len();
         timed.ask(victim);
         timed.load(&rest, 200 * US, NOTICE);
@@ -101,7 +101,7 @@ fn on_dedicated_hosts_a_crash_costs_less_than_ten_milliseconds() {
         assert_eq!(timed.took.len(), timed.asked.len() - SETTLED, "everything is answered, once");
         let longest = timed.longest(&rest);
         assert!((ROUND_TRIP..10 * MS).contains(&longest), "{longest} ns");
-        // Section 6: D and two and a half round trips; and the way of the entry itself.
+        // Section 6: D, plus two and a half round trips, plus the entry's own latency.
         assert!(longest <= bound + 4 * ROUND_TRIP, "{longest} ns with D {bound} ns");
         let own = timed.longest(&[victim]);
         assert!((NOTICE..30 * MS).contains(&own), "{own} ns");
@@ -121,8 +121,9 @@ fn an_admission_keeps_its_distance_from_the_last_change() {
     assert!((49 * MS..60 * MS).contains(&gap), "{gap} ns");
 }
 
-/// Cut 1 to 2, 2 to 3, 3 to 1: each hears one other, and none that hears it. Nothing can be decided, and all say so, instead of
-/// letting requests wait; when the links are back everything is answered. A status of such a link says which way it fails.
+/// The links 1 to 2, 2 to 3 and 3 to 1 are cut, so no pair is connected both ways. Nothing can be decided, and all
+/// servers refuse requests instead of letting them wait. When the links return, everything is answered. A link's status
+/// shows which direction fails.
 #[test]
 fn servers_that_hear_each_other_one_way_only_have_no_quorum_and_say_so() {
     let mut timed = Timed::settled(3, None);
@@ -152,7 +153,8 @@ fn servers_that_hear_each_other_one_way_only_have_no_quorum_and_say_so() {
     assert!(timed.took.len() >= timed.asked.len() - before, "{} answers", timed.took.len());
 }
 
-/// One link that fails one way: nobody is closed, all have their quorum, and relays and ASK carry what lacks within D.
+/// One link fails in one direction. No stream is closed, all servers keep their quorum, and relays and ASK fill the
+/// gaps within D.
 #[test]
 fn one_link_that_fails_one_way_costs_no_epoch() {
     let mut timed = Timed::settled(3, None);
@@ -165,9 +167,9 @@ fn one_link_that_fails_one_way_costs_no_epoch() {
     assert!(timed.longest(&[A, B, C]) <= bound, "{} ns with D {bound} ns", timed.longest(&[A, B, C]));
 }
 
-/// R-DISCARD: C is heard by nobody for half a second, and hears both others, or one. It is closed, and does not get on, but it
-/// lives: that others keep for it what it lacks must not stop the order when their memory is full. It finds that frames are gone,
-/// begins anew, and is a member again. Found by real servers at 20,000 a second.
+/// R-DISCARD: for half a second nobody hears C, while C hears one or both others. Its stream is closed and it makes no
+/// progress, but it is alive. Keeping frames for it must not stop the order when the others' memory is full. C finds
+/// that frames are gone, discards its state and rejoins. Found on real servers at 20,000 requests a second.
 #[test]
 fn a_server_that_nobody_hears_stops_nobody_and_is_a_member_again() {
     for hears_a in [Some(WAY), None] {
@@ -183,12 +185,12 @@ fn a_server_that_nobody_hears_stops_nobody_and_is_a_member_again() {
     }
 }
 
-/// R-DISCARD: C hears nobody for a while, or is not heard either, and the others' memory fills with what it lacks. A dies, and then
-/// C is back. B alone holds all of the order, and keeps it for C, however little room it has: had C to begin anew, nobody could
-/// admit it.
+/// R-DISCARD: C hears nobody for a while (and may be unheard too), so the others' memory fills with frames that it
+/// lacks. A dies, then C returns. Only B holds the whole order, and must keep it for C however full its memory is: if C
+/// had to rejoin, no majority could admit it.
 #[test]
 fn who_lacks_what_one_other_holds_gets_it_though_memory_is_full() {
-    // There is room for 102: what goes before A is missed is gone.
+    // There is room for 102 frames. Frames discarded before A is suspected are lost.
     for (held, is_heard) in [(50, true), (70, true), (90, true), (50, false), (70, false)] {
         let mut timed = Timed::settled(3, None);
         timed.lose(C);
@@ -211,9 +213,9 @@ fn who_lacks_what_one_other_holds_gets_it_though_memory_is_full() {
     }
 }
 
-/// R-SNAP: a server that begins anew asks for a snapshot again while its first request still waits at a busy host, which looks at
-/// both in one round. It is given one snapshot, and is a member again at the first try, though the owner of a stream may have
-/// dropped what the snapshot's source still held.
+/// R-SNAP: a restarted server repeats its snapshot request while the first still waits at a busy host, which reads both
+/// in one round. It gets one snapshot and rejoins at the first try, even if a stream's owner has discarded frames that
+/// the snapshot's source still held.
 #[test]
 fn who_looks_late_at_what_came_gives_one_snapshot_all_the_same() {
     for every in [1, 3, 10, 30] {
@@ -308,8 +310,8 @@ fn s36_without_it_everybody_is_taken_along() {
     assert!(s36(Some(RemovedRule::StampFarAhead), 1_000 * MS).0 > 900 * MS);
 }
 
-/// S42: A's clock steps 7 ms ahead, and before anybody knows of that C dies. A and B go on: in no more than the ceiling of D,
-/// since A's delays are not known for a while.
+/// S42: A's clock steps 7 ms ahead, and C dies before any server notices the step. A and B continue within the ceiling
+/// of D, which applies because A's delays are unknown for a while.
 #[test]
 fn s42_a_crash_just_after_a_clock_stepped_is_survived() {
     let mut timed = Timed::settled(3, None);
@@ -321,8 +323,8 @@ fn s42_a_crash_just_after_a_clock_stepped_is_survived() {
     assert!(timed.longest(&[A, B]) < 110 * MS, "{} ns", timed.longest(&[A, B]));
 }
 
-/// S40: C' is admitted and dies before it has entered. The others wait for it as for any other: D and a change. What they
-/// know of delays is as it was.
+/// S40: C' is admitted and dies before it enters. As with any crash, the others wait for D and a change. Their delay
+/// statistics are unaffected.
 #[test]
 fn s40_a_joiner_that_dies_before_it_has_entered_costs_one_more_wait() {
     let mut timed = Timed::settled(3, None);
@@ -343,8 +345,8 @@ fn s40_a_joiner_that_dies_before_it_has_entered_costs_one_more_wait() {
     assert!(after <= bound + bound / 4, "D was {bound} ns, and is {after} ns");
 }
 
-/// S41: of five servers one dies, and the owner of the ballot right after it has asked for reports. The others do not begin to
-/// wait anew for the second: what waits for both had begun to wait for both.
+/// S41: one of five servers dies, and the ballot's owner dies right after asking for reports. The others do not restart
+/// their timeout for the second crash, because entries were already waiting for both servers.
 #[test]
 fn s41_the_leader_of_a_change_dies_in_the_middle_of_it() {
     let mut timed = Timed::settled(5, None);
@@ -379,8 +381,8 @@ fn s44_who_hears_a_later_epoch_before_the_votes_does_not_wait_for_a_beat() {
     assert!(timed.lab.cores[B].acks().unwrap().entered() & 1 != 0, "A's header was kept for it");
 }
 
-/// Section 10, drain: B and C are asked to leave at the same time. One is closed and goes; the other stays, since A alone could
-/// admit nobody, until the first is back; then it goes too. Both are members again, and the order is the one that was.
+/// Section 10, drain: B and C are asked to leave at the same time. One is closed and stops. The other stays until the
+/// first is back, because A alone could admit nobody, and then stops too. Both rejoin, and the order is preserved.
 #[test]
 fn of_two_that_leave_at_once_the_second_stays_until_the_first_is_back() {
     use crate::protocol::epoch::Stays;
@@ -398,7 +400,7 @@ fn of_two_that_leave_at_once_the_second_stays_until_the_first_is_back() {
     assert_eq!(timed.took.len(), timed.asked.len() - SETTLED, "A answered all the time");
     let last = timed.lab.cores[A].ledger().last_order();
     assert!(timed.lab.cores.iter().all(|core| core.ledger().last_order() == last && !core.is_lost()));
-    // All at once: nobody is left for whom to stay.
+    // If all leave at once, none has a reason to stay.
     (0..3).for_each(|server| timed.lab.cores[server].drain());
     timed.run(timed.now + 50 * MS);
     assert!((0..3).all(|server| stays(&timed, server) == Stays::No));

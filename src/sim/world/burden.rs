@@ -1,16 +1,17 @@
-//! Load beyond capacity, sessions that end, servers of an older build, settings that change: what a schedule may have beside its
-//! faults.
+//! Conditions that a schedule may have besides its faults: overload, ended sessions, older builds and changing
+//! settings.
 //!
-//! **Load.** Each entry that a server delivers keeps it busy for a while, so that all clients together ask for more than the
-//! servers can order. When the faults cease, so does this, and everything must be well again as soon as after any other fault.
+//! **Load.** Each delivered entry keeps its server busy for a while, so the clients ask for more than the servers can
+//! order. The overload ends with the faults, and recovery must be as fast as after any other fault.
 //! **Ends.** A client that has all its answers ends its session; copies of its requests are still on their way then.
-//! **Older builds.** Every server begins as a process that does not understand the end of a session, and its next life does.
-//! None may ever be sent what it does not understand.
+//! **Older builds.** Every server starts as a build that does not support ending sessions, and restarts as one that
+//! does. No process may ever be sent something it does not understand.
 //! **Settings.** An operator edits the file, and restarts one server after the other; sometimes half-way the file is edited once
 //! more. In the end the limits in it must be in force.
 //! **Quota.** In a quarter of the schedules principals have a share of the participant ids; a restart changes it.
 //! Idle participants are forgotten there.
-//! **Why by the seed.** These draw from generators of their own, so that schedules which once found a fault stay as they were.
+//! **Why separate generators.** These conditions use their own random generators, so that the schedules that once found
+//! a bug stay unchanged.
 use super::{Happening, Input, Letter, Server, World};
 use crate::protocol::ledger::Limits;
 use crate::protocol::machine::{Differs, Settings};
@@ -22,12 +23,12 @@ use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::snapshot::LIMITS;
 use crate::wire::{Few, PAYLOAD_MIN, Speaks, body_max};
 
-/// What one schedule has of this.
+/// The extra conditions of one schedule.
 #[derive(Debug)]
 pub(super) struct Burden {
     /// How long a delivered entry keeps its server busy, by place; zero: no time at all.
     cost_ns: Vec<u64>,
-    /// Most entries that a server delivers in one go; zero: all there are.
+    /// Maximum number of entries delivered per step; zero for no limit.
     slice: u32,
     /// Clients end their sessions.
     ends: bool,
@@ -35,11 +36,11 @@ pub(super) struct Burden {
     is_upgrade: bool,
     /// Servers limit the participant ids of each principal.
     has_quota: bool,
-    /// What the file says, and who edits it; none: nobody.
+    /// The configuration file that an operator edits; `None` if settings never change.
     file: Option<File>,
 }
 
-/// The file of all servers, and how far its operator has come.
+/// The servers' configuration file, and the progress of the rolling restart.
 #[derive(Debug)]
 struct File {
     random: fastrand::Rng,
@@ -47,7 +48,7 @@ struct File {
     body_max: usize,
     /// The longest bodies in this schedule.
     longest: usize,
-    /// Who is restarted next, since the file was edited last; as many as there are servers: all were.
+    /// The next server to restart after the last edit. Equals the number of servers when all have restarted.
     next: usize,
     edits: u32,
 }
@@ -89,7 +90,7 @@ impl Burden {
         .with_settings(can_be && random.u32(0..8) == 0, random, settings)
     }
 
-    /// An older build would keep out who is configured otherwise.
+    /// Enables changes of settings, except with older builds, which would keep reconfigured servers out.
     fn with_settings(self, is_wanted: bool, random: fastrand::Rng, settings: &mut Settings) -> Self {
         if !is_wanted || self.is_upgrade || settings.servers == 1 {
             return self;
@@ -115,7 +116,7 @@ impl Burden {
         settings.terms.settings = Few::from_slice(&limits.words()).unwrap_or_default();
     }
 
-    /// What the first process of every place speaks.
+    /// The features of each server's first incarnation.
     pub(super) fn first_speech(&self) -> Speaks {
         if self.is_upgrade { Speaks::NOTHING } else { Speaks::ALL }
     }
@@ -150,14 +151,14 @@ impl World {
             if file.edits == 0 || (file.edits < 3 && file.random.u32(0..8) == 0) {
                 file.edit();
             }
-            // After an edit half-way, the rest comes first, and then all once more.
+            // An edit half-way makes the rolling restart begin again from the first server.
             file.next = if file.next == next { next + 1 } else { 0 };
             if file.random.bool() { self.ask_to_leave(next) } else { self.kill(next) }
         }
         self.put(self.now + 5_000_000, Happening::Change);
     }
 
-    /// All servers have read the file, and go by it.
+    /// Whether all servers have read the file and its limits are in force.
     pub(super) fn is_settled(&self) -> bool {
         let goes_by = |file: &File| {
             let limits = |server: &Server| *server.core.ledger().limits() == file.limits;
@@ -166,7 +167,7 @@ impl World {
         self.burden.file.as_ref().is_none_or(goes_by)
     }
 
-    /// A server has delivered so many entries in a step: until when it is busy with them.
+    /// Until when a server is busy with the `delivered` entries of a step.
     pub(super) fn busy_until(&mut self, server: usize, delivered: usize) -> u64 {
         let cost = self.burden.cost_ns[server];
         if cost == 0 || delivered == 0 {

@@ -1,9 +1,9 @@
-//! What servers send each other: sealed and opened now and then, and lost where a link carries no datagram of that length.
+//! Carries datagrams between servers. Some are really sealed and opened, and those too long for their link are dropped.
 //!
-//! **Holes.** In some schedules some links lose every datagram above a length and say nothing of it, from some time on. Usually
-//! they stay so when the other faults cease: the order must go on all the same.
-//! **Why only in some, and by the seed.** Only there do servers look for such paths, which draws on what all else is drawn from;
-//! schedules which once found a fault stay as they were.
+//! **Holes.** In some schedules, some links start to silently drop every datagram above a length. These black holes
+//! usually remain when the other faults stop, and ordering must continue regardless.
+//! **Why only for some seeds.** Servers probe paths only in these schedules, because probes consume values of the
+//! shared random generator. So the schedules that once found a bug stay unchanged.
 use std::rc::Rc;
 
 use super::replays::Address;
@@ -26,14 +26,14 @@ pub(super) struct Letter {
     pub(super) written: Option<u64>,
 }
 
-/// A link that loses what is longer than this, from then on.
+/// A link that drops datagrams longer than `carries`, starting at time `from`.
 #[derive(Clone, Copy, Debug)]
 struct Hole {
     carries: usize,
     from: u64,
 }
 
-/// Those of a schedule.
+/// The holes of a schedule.
 #[derive(Debug)]
 pub(super) struct Holes {
     is_on: bool,
@@ -55,12 +55,12 @@ impl Holes {
         Self { is_on, stays, of }
     }
 
-    /// What servers speak in this schedule.
+    /// The servers' features in this schedule.
     pub(super) const fn speech(&self) -> Speaks {
         if self.is_on { Speaks::ALL } else { Speaks::ALL.without(Speaks::PATHS) }
     }
 
-    /// The other faults cease. Who is of an older build never finds a hole, so that none may stay.
+    /// Called when the other faults stop. An older build cannot detect holes, so none may remain in an upgrade.
     pub(super) fn heal(&mut self, is_upgrade: bool) {
         if is_upgrade || !self.stays {
             self.of = [[None; SERVERS_MAX]; SERVERS_MAX];
@@ -73,7 +73,7 @@ impl Holes {
 }
 
 impl World {
-    /// Hands what a server said to others to the network.
+    /// Passes a server's outgoing datagrams to the network.
     pub(super) fn post_letters(&mut self, server: usize, sent: Timestamp, letters: &[(To, Sender, Rc<[u8]>)]) {
         for (to, sender, body) in letters {
             let letter = self.write(server, *to, *sender, sent, body);

@@ -1,7 +1,7 @@
-//! How servers end, by a crash or in good order, and come back with nothing in their memory.
+//! Crashes or gracefully stops simulated servers, and restarts them without state.
 //!
-//! **Invariants**: a majority that holds the order is left whenever one ends here.
-//! **Not here**: when that happens (`world`), what else befalls them.
+//! **Invariants**: a server is stopped only if a majority that holds the order remains.
+//! **Not here**: when that happens (`world`), and other faults.
 use super::{Happening, World};
 use crate::protocol::machine::{Core, Settings};
 use crate::protocol::plant::RemovedRule;
@@ -27,7 +27,8 @@ impl World {
         }
     }
 
-    /// Kills a server, which returns without memory, if at most f are down then; it is down until it is a member again.
+    /// Kills a server, which later restarts without state, if at most f would then be down. A server counts as down
+    /// until it is a member again.
     pub(super) fn kill(&mut self, server: usize) {
         if !self.can_spare(server) {
             return;
@@ -55,7 +56,7 @@ impl World {
         self.put(at, Happening::Leave { server });
     }
 
-    /// What was asked to leave ends, once it can be spared: it admits nothing in the meantime.
+    /// Stops a draining server once it can be spared. It admits no requests meanwhile.
     pub(super) fn leave(&mut self, server: usize) {
         if self.servers[server].dead || !self.servers[server].core.is_draining() {
             // It was killed meanwhile, and may have been started again.
@@ -76,8 +77,9 @@ impl World {
         self.end(server);
     }
 
-    /// Whether a majority is up without it that has entered; where memory is short, one that holds all it does: what a majority
-    /// holds may be dropped then, and whoever lacks it is down too.
+    /// Whether a majority is up, and has entered the configuration, without this server. If memory is short, that
+    /// majority must also hold all frames that this server holds: frames held by a majority may then be discarded, so a
+    /// server that lacks them counts as down.
     pub(super) fn can_spare(&self, server: usize) -> bool {
         let all = self.servers[server].core.streams();
         let lacks = |core: &Core<u32>| {
@@ -101,7 +103,7 @@ impl World {
         self.put(at, Happening::Restart { server });
     }
 
-    /// What a process did in its life.
+    /// Adds a process's counters to the tally.
     pub(super) fn count_life(&mut self, server: usize) {
         let counters = self.servers[server].core.counters();
         self.tally.snapshots += counters.snapshots_taken;
@@ -112,7 +114,7 @@ impl World {
         let Some(me) = ServerId::from_place(server) else { return };
         let seed = self.rng.u64(..);
         let mut settings = Settings { me, seed, table_seed: seed, ..self.settings.clone() };
-        // A cluster begins with one file.
+        // All servers need the same settings to form an instance.
         if self.checks.ordered() > 0 {
             self.burden.configure(&mut settings);
         }

@@ -1,16 +1,16 @@
-//! When a schedule gets no further: what each server waits for, in words, and the one case in which it may.
+//! Describes what each server waits for in a stuck schedule, and detects the one case in which being stuck is allowed.
 use super::{Broken, Faults, World};
 use crate::protocol::stream::Stream;
 
 impl World {
-    /// Where memory is short, who lacks what others have dropped begins anew, as if it had been killed; beside servers that were,
-    /// that can be one too many, and then the instance is over.
+    /// If memory is short, a server that needs discarded frames loses its state, as in a crash. Together with real
+    /// crashes, that can cost the majority, which ends the instance.
     pub(super) fn is_majority_lost(&self) -> bool {
         let members = self.servers.iter().filter(|server| !server.dead && server.core.is_member()).count();
         self.schedule.faults == Faults::Long && members * 2 <= self.servers.len()
     }
 
-    /// What to tell of a schedule that stands still.
+    /// Builds the violation report for a stuck schedule.
     pub(super) fn stuck(&self, why: &str) -> Broken {
         let open = self.desk.asks.iter().filter(|ask| ask.done.is_none()).map(|ask| (ask.client, ask.request));
         let open: Vec<_> = open.collect();
