@@ -5,7 +5,7 @@
 use loom::sync::atomic::AtomicU32;
 use loom::sync::{Arc, Notify};
 
-use self::doze::Doze;
+use self::doze::SleepState;
 use self::ring::ring;
 use self::sync::Ordering;
 
@@ -77,7 +77,7 @@ fn sleeper_sees_all(wakers: u32) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(3);
     model.check(move || {
-        let doze = Arc::new(Doze::new());
+        let doze = Arc::new(SleepState::new());
         let event = Arc::new(Notify::new());
         let pushed: Vec<_> = (0..wakers).map(|_| Arc::new(AtomicU32::new(0))).collect();
         let threads: Vec<_> = pushed

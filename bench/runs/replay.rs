@@ -11,7 +11,7 @@
 //! **Limits**: three servers; no delay is longer than the longest recorded. **Not here**: recording (`case2`).
 
 use ordain::protocol::bound::{Bound, Hops, Limits, PUBLISH_EVERY};
-use ordain::protocol::case2::{Came, Case2, Cause};
+use ordain::protocol::case2::{Case2, Cause, FrameArrival};
 use ordain::protocol::{LocalTime, ServerId, Span};
 use ordain::stats::cells::{BUCKETS, Distribution, bucket, bucket_end};
 use ordain::stats::rare::Share;
@@ -249,7 +249,7 @@ impl World {
                 is_over |= at - ts > server.d.get() + self.eps.get();
                 is_judged &= server.counter.is_in_force();
                 if server.counter.is_late(Span::new(server.complete - ts)) {
-                    let came = Came { at: LocalTime::new(at), unread_ns: 0, cause: Cause::Link };
+                    let came = FrameArrival { at: LocalTime::new(at), unread_ns: 0, cause: Cause::Link };
                     if let Some(miss) = server.counter.delivered(LocalTime::new(ts), came) {
                         tally.found += 1;
                         tally.late_max = tally.late_max.max(miss.late.get());

@@ -33,9 +33,9 @@ use ordain::protocol::plant::Plant;
 use ordain::protocol::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, Span, TxId};
 use ordain::server::ingress::{self, About, Ingress};
 use ordain::server::keys::{Identity, LOCAL};
-use ordain::server::order::{self, Gate, Order};
-use ordain::server::readers::{self, Desk};
-use ordain::server::slots::{Done, Kept};
+use ordain::server::order::{self, IngressLink, Order};
+use ordain::server::readers::{self, ReaderLink};
+use ordain::server::slots::{Done, SavedInstance};
 use ordain::server::stamps::{Device, Stamps};
 use ordain::server::timekeeper;
 use ordain::server::whereabouts::whereabouts;
@@ -145,7 +145,7 @@ struct Host {
     from_clients: Vec<Vec<u8>>,
     from_peers: Vec<(SocketAddr, Vec<u8>)>,
     counts: View<metrics::Order>,
-    kept: Kept,
+    kept: SavedInstance,
     _events: Consumer<Option<CoreEvent>>,
 }
 
@@ -227,7 +227,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
     let settings = protocol_settings(me, servers, insured)?;
     let is_peer = |place: usize| place < servers && place != me.place();
     let peers: [_; SERVERS_MAX] = std::array::from_fn(|place| is_peer(place).then(|| peer_address(place)));
-    let kept = Kept::of(Instance::NONE);
+    let kept = SavedInstance::of(Instance::NONE);
     let order = Order::new(order::OrderSetup {
         settings,
         kept: kept.clone(),
@@ -236,7 +236,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
         whereabouts: whereabouts(Names::new([]), peers).0,
         keys: PeerKeys::new(&keyring),
         payload_max: PAYLOAD_DEFAULT,
-        gates: vec![Gate { asked, told: told_in, desk: Desk { inquiries, sheets: sheets_in } }],
+        gates: vec![IngressLink { asked, told: told_in, desk: ReaderLink { inquiries, sheets: sheets_in } }],
         read: readers::ReadRules::default(),
         events: events_in,
         counts: counted,

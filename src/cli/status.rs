@@ -23,7 +23,7 @@ pub mod report;
 mod table;
 pub mod verdict;
 
-use look::Seen;
+use look::ServerReports;
 pub(super) use look::{Files, Source};
 use report::Report;
 pub(super) use table::{long, micros, or_dash};
@@ -162,7 +162,7 @@ pub(super) fn ask_all(cluster: &Cluster) -> Vec<Report> {
 }
 
 /// Formats the status as text: a cluster overview, and a page for each server with `details` or if files were named.
-pub(super) fn plain(seen: &Seen, details: bool) -> String {
+pub(super) fn plain(seen: &ServerReports, details: bool) -> String {
     let mut pages =
         if seen.is_cluster { vec![line::cluster(&seen.servers) + &keys::lines(&seen.servers)] } else { Vec::new() };
     if details || !seen.is_cluster {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 
 use super::serve::count_signals;
-use super::status::look::Seen;
+use super::status::look::ServerReports;
 use super::status::{Files, Source, plain};
 use super::target::span;
 use super::{Error, out};
@@ -79,7 +79,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 }
 
 /// Polls the servers `pages` times on a separate thread; the first result says whether there is anything to show.
-fn look(source: Source, every: Span, pages: u64) -> Result<Receiver<Result<Seen, Error>>, Error> {
+fn look(source: Source, every: Span, pages: u64) -> Result<Receiver<Result<ServerReports, Error>>, Error> {
     // Queue only one result: older ones would be stale.
     let (to, from) = mpsc::sync_channel(1);
     let looking = move || {
@@ -108,7 +108,7 @@ fn look(source: Source, every: Span, pages: u64) -> Result<Receiver<Result<Seen,
 }
 
 /// Draws on the terminal and takes keys.
-fn live(looks: &Receiver<Result<Seen, Error>>, name: String) -> Result<(), Error> {
+fn live(looks: &Receiver<Result<ServerReports, Error>>, name: String) -> Result<(), Error> {
     // Wait for the first result before taking over the terminal, so that an error prints normally.
     let Ok(first) = looks.recv() else { return Ok(()) };
     let mut screen = Screen::new(name, first?);

@@ -28,9 +28,9 @@ pub type RefusedSession = (Refusal, Option<Instance>);
 
 /// Each server's reply to the request for a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said(Vec<(SocketAddr, Option<RefusedSession>)>);
+pub struct SessionRefusals(Vec<(SocketAddr, Option<RefusedSession>)>);
 
-impl fmt::Display for Said {
+impl fmt::Display for SessionRefusals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (place, (address, said)) in self.0.iter().enumerate() {
             let comma = if place > 0 { ", " } else { "" };
@@ -57,8 +57,8 @@ impl Cluster {
 
     /// Pairs each server's address with its refusal, server 1 first.
     #[must_use]
-    pub fn said(&self, refusals: &[Option<RefusedSession>]) -> Said {
-        Said(self.servers.iter().copied().zip(refusals.iter().copied()).collect())
+    pub fn said(&self, refusals: &[Option<RefusedSession>]) -> SessionRefusals {
+        SessionRefusals(self.servers.iter().copied().zip(refusals.iter().copied()).collect())
     }
 
     /// The server that listens at this address.

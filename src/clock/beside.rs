@@ -79,14 +79,14 @@ impl Stretch {
 
 /// What is known of the other clock.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Beside {
+pub struct ForeignClock {
     now: Option<Stretch>,
     before: Option<Stretch>,
     last: Option<Look>,
     set: u64,
 }
 
-impl Beside {
+impl ForeignClock {
     /// Adds a sample.
     pub fn look(&mut self, look: &Look) {
         self.last = Some(*look);
@@ -168,7 +168,7 @@ mod tests {
     fn dated(seed: u64, steps: i64, ppb: i64, age: u64) -> (Vec<u64>, u64) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut clock = Steered { since: 0, ahead: 1_000_000_000_000, ppb: ppb / 2 };
-        let (mut beside, mut now, mut steered_at) = (Beside::default(), 10_000 * MS, 0);
+        let (mut beside, mut now, mut steered_at) = (ForeignClock::default(), 10_000 * MS, 0);
         let (mut widths, mut none) = (Vec::new(), 0);
         for _ in 0..50_000 {
             now += rng.u64(10 * US..20 * MS);
@@ -221,7 +221,7 @@ mod tests {
             shown: Timestamp::new(shown),
             after: Reading::new(at + 50),
         };
-        let (mut beside, day) = (Beside::default(), 86_400_000 * MS);
+        let (mut beside, day) = (ForeignClock::default(), 86_400_000 * MS);
         (100..150).for_each(|ms| beside.look(&look(ms * MS, day + ms * MS)));
         assert_eq!(beside.set(), 0);
         (150..400).for_each(|ms| beside.look(&look(ms * MS, ms * MS)));

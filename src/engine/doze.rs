@@ -7,7 +7,7 @@
 //! then looks at "asleep") needs a store-load fence on both sides (Dekker). Here every step on the state is a
 //! read-modify-write of one location, and those are totally ordered:
 //! - the waker, after its push, swaps in `RUNG` (Release); if it finds `ASLEEP` it signals;
-//! - the sleeper begins each turn with `Doze::hear`, which clears `RUNG` with a swap (Acquire), so this turn's polls
+//! - the sleeper begins each turn with `SleepState::hear`, which clears `RUNG` with a swap (Acquire), so this turn's polls
 //!   see everything pushed before;
 //! - it sleeps only after exchanging `AWAKE` for `ASLEEP`. A wake-up since the turn began makes the exchange fail, and
 //!   another turn follows. A later wake-up finds `ASLEEP` and signals. There is no third case.
@@ -26,9 +26,9 @@ const ASLEEP: u8 = 2;
 
 /// The state shared by a sleeper and its wakers.
 #[derive(Debug)]
-pub(crate) struct Doze(AtomicU8);
+pub(crate) struct SleepState(AtomicU8);
 
-impl Doze {
+impl SleepState {
     pub(crate) fn new() -> Self {
         Self(AtomicU8::new(AWAKE))
     }

@@ -9,12 +9,12 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-use super::doze::Doze;
+use super::doze::SleepState;
 use super::sync::Arc;
 
 #[derive(Debug)]
 struct Shared {
-    doze: Doze,
+    doze: SleepState,
     event: File,
 }
 
@@ -32,7 +32,7 @@ impl Bell {
     /// # Errors
     /// If no event descriptor can be created.
     pub fn new() -> io::Result<Self> {
-        Ok(Self(Arc::new(Shared { doze: Doze::new(), event: event()? })))
+        Ok(Self(Arc::new(Shared { doze: SleepState::new(), event: event()? })))
     }
 
     /// A waker for this bell.

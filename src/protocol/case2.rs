@@ -9,7 +9,7 @@
 //! reached its time stamp + D + eps, and would have been wrong if a smaller entry was read after that. So only the
 //! smaller entry that was read last matters, and only if it was late itself. All other entries cost one comparison.
 //! **Not counted as errors**: entries that had arrived but were still unread. A server reads its input before it acts
-//! on a deadline, so after a short stall it orders nothing until it has caught up ([`Came::unread_ns`]).
+//! on a deadline, so after a short stall it orders nothing until it has caught up ([`FrameArrival::unread_ns`]).
 //! **Limits**: the last 16 values of D are kept, which covers more than a second. An entry that was due earlier counts
 //! as due at the start of that period. **Not here**: whether the rule is usable at all (`measure`).
 use super::{LocalTime, Span};
@@ -47,7 +47,7 @@ impl Cause {
 
 /// When and how a frame arrived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Came {
+pub struct FrameArrival {
     /// When it was accepted.
     pub at: LocalTime,
     /// How long input had been waiting unread at that time. Everything that arrived earlier had been read.
@@ -56,7 +56,7 @@ pub struct Came {
     pub cause: Cause,
 }
 
-impl Came {
+impl FrameArrival {
     /// The arrival of a frame that this server wrote itself, without delay.
     #[must_use]
     pub const fn own(at: LocalTime) -> Self {
@@ -94,12 +94,12 @@ pub struct Case2 {
     /// The shortest `patience` in `terms`; infinite while the rule is not in force.
     least: Span,
     /// Of the late entries delivered, the one that was read last.
-    latest: Came,
+    latest: FrameArrival,
 }
 
 impl Default for Case2 {
     fn default() -> Self {
-        Self { terms: [Term::default(); TERMS], held: 0, least: Span::new(u64::MAX), latest: Came::default() }
+        Self { terms: [Term::default(); TERMS], held: 0, least: Span::new(u64::MAX), latest: FrameArrival::default() }
     }
 }
 
@@ -132,7 +132,7 @@ impl Case2 {
 
     /// Checks a [late](Self::is_late) entry on delivery, after all smaller ones. `shown` is the local time at which
     /// cluster time reached its time stamp.
-    pub fn delivered(&mut self, shown: LocalTime, came: Came) -> Option<Miss> {
+    pub fn delivered(&mut self, shown: LocalTime, came: FrameArrival) -> Option<Miss> {
         let latest = self.latest;
         if came.at > latest.at {
             self.latest = came;
@@ -228,7 +228,7 @@ mod tests {
                     next += 1;
                 }
                 let unread_ns = u32::try_from(came.1 - came.0).unwrap();
-                let came = Came { at: LocalTime::new(came.1), unread_ns, cause: Cause::Link };
+                let came = FrameArrival { at: LocalTime::new(came.1), unread_ns, cause: Cause::Link };
                 let late = counter.is_late(Span::new(delivered - ts));
                 found.push(if late { counter.delivered(LocalTime::new(*ts), came) } else { None }.map(|miss| miss.late.get()));
             }
@@ -242,7 +242,7 @@ mod tests {
         let mut counter = Case2::default();
         assert!(!counter.is_in_force() && !counter.is_late(Span::secs(9)));
         counter.set(at(0), Some(Span::new(10)));
-        let came = |at| Came { at, unread_ns: 0, cause: Cause::Crash };
+        let came = |at| FrameArrival { at, unread_ns: 0, cause: Cause::Crash };
         assert_eq!(counter.delivered(at(1), came(at(50))), None);
         let wrong = Miss { cause: Cause::Crash, late: Span::new(38) };
         assert_eq!(counter.delivered(at(2), came(at(3))), Some(wrong));

@@ -6,7 +6,7 @@
 //! **Invariants**: an entry of the own stream and its waiter leave together, first in, first out.
 //! **Limits**: the capacity is fixed at construction. When the table is full, requests are refused as `overloaded`.
 //! **Not here**: whether a request was answered before (the ledger knows).
-use super::ledger::hash::Places;
+use super::ledger::hash::TableHasher;
 use super::{Principal, RequestNo, SessionId, TxId};
 use crate::flow::shares::Share;
 use alloc::boxed::Box;
@@ -70,7 +70,7 @@ pub struct Inflight<W> {
     head: usize,
     len: usize,
     /// Seeded: a client names its sessions and numbers its requests, and must not be able to make them meet in one bucket.
-    places: Places,
+    places: TableHasher,
 }
 
 impl<W: Copy> Inflight<W> {
@@ -86,7 +86,7 @@ impl<W: Copy> Inflight<W> {
             index: vec![NONE; (most * 2).next_power_of_two()].into_boxed_slice(),
             head: 0,
             len: 0,
-            places: Places::new(seed),
+            places: TableHasher::new(seed),
         }
     }
 

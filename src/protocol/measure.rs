@@ -14,7 +14,7 @@
 use super::bound::histogram::Delays;
 use super::bound::quantile::SAMPLES_MIN;
 use super::bound::{Bound, BoundTerms, Hops, PUBLISH_EVERY};
-use super::case2::{Came, Case2, Cause};
+use super::case2::{Case2, Cause, FrameArrival};
 use super::config::Configuration;
 use super::machine::{Core, Now, Outbox, Sender, Settings, To};
 use super::stream::Stream;
@@ -170,7 +170,7 @@ impl Measure {
         stamps: Stamps,
         frame: &FrameView<'_>,
         stream: &Stream,
-    ) -> Came {
+    ) -> FrameArrival {
         let lay = stamps.sent.since(frame.last_ts());
         let cause = if from != stream.id.server || stream.fin().is_some() {
             Cause::Crash
@@ -181,7 +181,7 @@ impl Measure {
             // late.
             Cause::Link
         };
-        Came { at: now.local, unread_ns: self.unread_ns.unwrap_or_default(), cause }
+        FrameArrival { at: now.local, unread_ns: self.unread_ns.unwrap_or_default(), cause }
     }
 
     /// Memory it takes.
@@ -210,7 +210,7 @@ impl Measure {
 
 /// What the entries of one frame share when their delivery is counted.
 pub(super) struct Timing {
-    came: Came,
+    came: FrameArrival,
     /// D and eps, in nanoseconds.
     patience: u64,
     /// For how many nanoseconds the frame has been here.
@@ -428,7 +428,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// Works out what the entries of one frame share, if they are delivered now.
-    pub(super) fn timing(&self, now: Now, came: Came, is_own: bool) -> Timing {
+    pub(super) fn timing(&self, now: Now, came: FrameArrival, is_own: bool) -> Timing {
         let bound = self.bound().unwrap_or(self.measure.parts.d);
         Timing {
             came,

@@ -241,7 +241,7 @@ impl<W: Copy> Core<W> {
         }
         let against = self.peers.iter().filter(|peer| peer.hash_differs).count();
         let majority = self.settings.servers / 2 + 1;
-        // Section 11: a server whose hash differs from f + 1 others' is the one that erred, and stops.
+        // A server whose hash differs from f + 1 others' is the one that erred, and stops.
         assert!(against < majority, "this server's order differs from a majority's at number {}", header.ordered);
     }
 

@@ -5,7 +5,7 @@
 //! **Invariants**: frames are dense; each lies in one piece; nothing is overwritten before it is dropped.
 //! **Limits**: the bytes and the number of frames are fixed at construction. The return value reports a full store.
 //! **Not here**: which frames are acceptable, when they may be dropped.
-use super::case2::{Came, Cause};
+use super::case2::{Cause, FrameArrival};
 use super::{FrameNo, LocalTime, Timestamp};
 use alloc::boxed::Box;
 use alloc::vec;
@@ -40,8 +40,8 @@ impl Held {
 
     /// When and how the frame arrived.
     #[must_use]
-    pub const fn came(&self) -> Came {
-        Came { at: self.accepted, unread_ns: self.unread_ns, cause: self.cause }
+    pub const fn came(&self) -> FrameArrival {
+        FrameArrival { at: self.accepted, unread_ns: self.unread_ns, cause: self.cause }
     }
 }
 
@@ -151,7 +151,7 @@ impl Store {
     }
 
     /// Appends the next frame of the stream. Returns false, and changes nothing, if there is no room.
-    pub fn push(&mut self, frame: &[u8], last_ts: Timestamp, came: Came) -> bool {
+    pub fn push(&mut self, frame: &[u8], last_ts: Timestamp, came: FrameArrival) -> bool {
         // A frame from a datagram always fits a `u16`.
         let Ok(len) = u16::try_from(frame.len()) else { return false };
         let Some(start) = self.place(frame.len()) else { return false };
@@ -160,7 +160,7 @@ impl Store {
         let s = self.last.next();
         let slot = self.slot(s);
         if let Some(held) = self.frames.get_mut(slot) {
-            let Came { at: accepted, unread_ns, cause } = came;
+            let FrameArrival { at: accepted, unread_ns, cause } = came;
             *held = Held { start, last_ts, accepted, unread_ns, len, cause };
         }
         self.last = s;
@@ -226,11 +226,11 @@ mod tests {
     #[test]
     fn a_full_store_refuses_and_changes_nothing() {
         let mut store = Store::new(100);
-        assert!(store.push(&[1; 60], Timestamp::new(1), Came::default()));
-        assert!(!store.push(&[2; 60], Timestamp::new(2), Came::default()));
+        assert!(store.push(&[1; 60], Timestamp::new(1), FrameArrival::default()));
+        assert!(!store.push(&[2; 60], Timestamp::new(2), FrameArrival::default()));
         assert_eq!(store.len(), FrameNo::new(1));
         store.drop_through(FrameNo::new(1));
-        assert!(store.push(&[2; 60], Timestamp::new(2), Came::default()));
+        assert!(store.push(&[2; 60], Timestamp::new(2), FrameArrival::default()));
         assert_eq!(store.bytes(FrameNo::new(2)), Some(&[2; 60][..]));
         assert_eq!(store.bytes(FrameNo::new(1)), None);
     }
@@ -248,7 +248,7 @@ mod tests {
                     first += 1;
                 } else {
                     let frame = vec![u8::try_from(n % 251).unwrap(); len];
-                    if store.push(&frame, Timestamp::new(n as u64), Came::default()) {
+                    if store.push(&frame, Timestamp::new(n as u64), FrameArrival::default()) {
                         plain.push_back(frame);
                     } else {
                         prop_assert!(plain.iter().map(Vec::len).sum::<usize>() + 2 * len + 90 > 400 || plain.len() >= 16);

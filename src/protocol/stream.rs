@@ -8,7 +8,7 @@
 //! **Not here**: which streams there are (`config`), when an entry may be delivered (`merge`).
 //!
 //! **Budget**: 450 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
-use super::case2::Came;
+use super::case2::FrameArrival;
 use super::plant::{Plant, RemovedRule};
 use super::store::{Held, Store};
 use super::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
@@ -401,7 +401,7 @@ impl Stream {
 
     /// How the frame of the first undelivered entry came.
     #[must_use]
-    pub fn head_came(&self) -> Option<Came> {
+    pub fn head_came(&self) -> Option<FrameArrival> {
         self.head?;
         self.store.held(self.next).map(Held::came)
     }
@@ -488,7 +488,7 @@ impl Stream {
     /// R-ACCEPT: stores the frame if and only if it is the stream's next one and its time stamps are above those held.
     /// The caller must check that the stream accepts frames at all. `Early` and `NoRoom` never affect acknowledgements
     /// (S15).
-    pub fn accept(&mut self, frame: &FrameView<'_>, came: Came, omega: Span) -> Acceptance {
+    pub fn accept(&mut self, frame: &FrameView<'_>, came: FrameArrival, omega: Span) -> Acceptance {
         let s = frame.number();
         if s <= self.len() {
             return Acceptance::Duplicate;
@@ -510,17 +510,17 @@ impl Stream {
     }
 
     #[cfg(test)]
-    fn accept_with_gap(&mut self, frame: &FrameView<'_>, came: Came) -> Acceptance {
+    fn accept_with_gap(&mut self, frame: &FrameView<'_>, came: FrameArrival) -> Acceptance {
         self.store.skip_to(frame.number());
         self.append(frame, came)
     }
 
     #[cfg(not(test))]
-    fn accept_with_gap(&mut self, _: &FrameView<'_>, _: Came) -> Acceptance {
+    fn accept_with_gap(&mut self, _: &FrameView<'_>, _: FrameArrival) -> Acceptance {
         Acceptance::NoRoom
     }
 
-    fn append(&mut self, frame: &FrameView<'_>, came: Came) -> Acceptance {
+    fn append(&mut self, frame: &FrameView<'_>, came: FrameArrival) -> Acceptance {
         if frame.first_ts() <= self.last_ts || frame.first_ts() <= self.promise_bound() {
             return Acceptance::NotRising;
         }
@@ -544,7 +544,7 @@ impl Stream {
         if planted.into_iter().any(|fault| self.plant.is(fault)) { Timestamp::default() } else { self.promise }
     }
 
-    fn take_early(&mut self, came: Came) {
+    fn take_early(&mut self, came: FrameArrival) {
         loop {
             let s = self.len().next();
             let Some(bytes) = self.early.get(s) else { return };
@@ -683,7 +683,7 @@ impl Stream {
     /// If its time stamps do not rise above all before: the server's own order is broken, so it must stop.
     pub fn append_own(&mut self, frame: &FrameView<'_>, now: LocalTime) -> bool {
         assert_eq!(frame.number(), self.store.len().next(), "own frame out of turn in stream {}", self.id);
-        match self.append(frame, Came::own(now)) {
+        match self.append(frame, FrameArrival::own(now)) {
             Acceptance::Accepted => true,
             Acceptance::NoRoom => false,
             other => panic!("own frame {} of stream {}: {other:?}", frame.number(), self.id),
@@ -753,7 +753,7 @@ mod tests {
             participants: Participants::held(&[[1, 0, 0, 0]]),
         };
         building.push(&entry).unwrap();
-        assert_eq!(stream.accept(&building.finish(), Came::own(now), OMEGA), Acceptance::Accepted);
+        assert_eq!(stream.accept(&building.finish(), FrameArrival::own(now), OMEGA), Acceptance::Accepted);
     }
 
     #[test]

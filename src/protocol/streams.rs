@@ -11,7 +11,7 @@
 //! was written or accepted; delivered entries rise by (time stamp, server).
 //! **Limits**: twice as many streams as servers.
 //! **Not here**: the frames of one stream (`stream`).
-use super::case2::Came;
+use super::case2::FrameArrival;
 use super::config::{Configuration, Row};
 use super::machine::Settings;
 use super::plant::{Plant, RemovedRule};
@@ -201,7 +201,7 @@ impl Streams {
 
     /// Offers a peer's frame to the stream in `row`.
     #[inline]
-    pub(super) fn accept(&mut self, row: usize, frame: &FrameView<'_>, came: Came, omega: Span) -> Acceptance {
+    pub(super) fn accept(&mut self, row: usize, frame: &FrameView<'_>, came: FrameArrival, omega: Span) -> Acceptance {
         let accepted = self.all[row].accept(frame, came, omega);
         if accepted == Acceptance::Accepted {
             self.max_ts = self.max_ts.max(self.all[row].last_ts());

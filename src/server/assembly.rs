@@ -15,15 +15,15 @@ use super::ingress::{self, About, Ingress};
 use super::map::Part;
 use super::memory::{Memory, MemoryError, Remembered, make_dir};
 use super::offers;
-use super::order::{self, Gate, Order};
+use super::order::{self, IngressLink, Order};
 use super::patience::until_there;
-use super::readers::{self, Desk};
+use super::readers::{self, ReaderLink};
 use super::room::{self, NoRoom};
 use super::shortage::Shortage;
 use super::slice::SLICE;
-use super::slots::{Asked, Done, Inquiry, Kept, Outgoing, Sheet};
+use super::slots::{Done, Inquiry, Outgoing, PageSlot, RequestSlot, SavedInstance};
 use super::stages::Stages;
-use super::whereabouts::Lookout;
+use super::whereabouts::PeerResolver;
 use crate::engine::backend::SocketId;
 use crate::engine::clock;
 use crate::engine::cores::{CoreError, CoreReport, CoreStats, Role, Running, Worker};
@@ -122,7 +122,7 @@ pub struct Assembly {
     pub stop: Stop,
     /// The state on disk that survives a restart.
     pub memory: Memory,
-    kept: Kept,
+    kept: SavedInstance,
     /// Whether datagrams carry the kernel's receive time stamps, as probed at start.
     pub stamped: bool,
     /// Socket buffers smaller than asked for.
@@ -138,7 +138,7 @@ pub struct Assembly {
     /// The names of the shared settings, in the order by which events index them.
     pub shared: Vec<&'static str>,
     /// Tracks the addresses of the other servers.
-    pub lookout: Lookout,
+    pub lookout: PeerResolver,
     table: Table,
 }
 
@@ -323,10 +323,10 @@ fn run(
 
 /// An ingress' ends of its rings with `order`.
 struct Near {
-    asked: Outlet<Asked>,
+    asked: Outlet<RequestSlot>,
     told: Consumer<Outgoing>,
     inquiries: Outlet<Inquiry>,
-    sheets: Consumer<Sheet>,
+    sheets: Consumer<PageSlot>,
 }
 
 impl Near {
@@ -359,7 +359,7 @@ impl Near {
 }
 
 /// Creates the rings between `order` and an ingress at `place`. The bells are those of their two workers.
-fn rings(plan: &Plan<'_>, place: &super::map::CorePlan, order: &Bell, own: &Bell) -> (Gate, Near) {
+fn rings(plan: &Plan<'_>, place: &super::map::CorePlan, order: &Bell, own: &Bell) -> (IngressLink, Near) {
     // A shared worker needs no wake-up: requests are pushed before the round begins, and `order` has the first turn.
     let here = place.roles.contains(&Part::Order);
     let (asked_in, asked) = if here { local_link(plan.depth()) } else { link(plan.depth(), order.waker()) };
@@ -367,7 +367,7 @@ fn rings(plan: &Plan<'_>, place: &super::map::CorePlan, order: &Bell, own: &Bell
     let (inquiries_in, inquiries) =
         if here { local_link(readers::INQUIRIES) } else { link(readers::INQUIRIES, order.waker()) };
     let (sheets_in, sheets) = if here { local_link(readers::SHEETS) } else { link(readers::SHEETS, own.waker()) };
-    let gate = Gate { asked, told: told_in, desk: Desk { inquiries, sheets: sheets_in } };
+    let gate = IngressLink { asked, told: told_in, desk: ReaderLink { inquiries, sheets: sheets_in } };
     (gate, Near { asked: asked_in, told, inquiries: inquiries_in, sheets })
 }
 
@@ -397,12 +397,16 @@ fn about(plan: &Plan<'_>, counts: &Counts, house: &House) -> About {
 }
 
 /// Reads the state left by an earlier incarnation of this server.
-fn recall(config: &Config, id: ServerId, keyring: &Keyring) -> Result<(Memory, Remembered, Kept), MemoryError> {
+fn recall(
+    config: &Config,
+    id: ServerId,
+    keyring: &Keyring,
+) -> Result<(Memory, Remembered, SavedInstance), MemoryError> {
     let memory = Memory::open(&config.state_dir(id), id, keyring)?;
     let (before, named_by) = memory.read_with_key()?;
     // A file that names the second key counts as unwritten, so the server rewrites it before that key is removed.
     let written = if named_by == KeyId::of(keyring.current()) { before.instance } else { Instance::NONE };
-    Ok((memory, before, Kept::of(written)))
+    Ok((memory, before, SavedInstance::of(written)))
 }
 
 /// Starts server `id` of the cluster: binds its sockets, allocates its memory and starts its workers.

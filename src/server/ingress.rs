@@ -18,7 +18,7 @@ use self::held::Held;
 use self::inquiries::Inquiries;
 use super::crowd::{Crowd, LEFT};
 use super::key_use;
-use super::slots::{Asked, Done, Inquiry, MESSAGE_MAX, Outgoing, Reading, Reply, Sheet, Trust, Want};
+use super::slots::{Done, Inquiry, MESSAGE_MAX, Outgoing, PageSlot, Reading, Reply, RequestSlot, Trust, Want};
 use crate::engine::backend::{Io, Received, SocketId};
 use crate::engine::cores::{Now, Role, Turn};
 use crate::engine::link::Outlet;
@@ -89,7 +89,7 @@ pub struct IngressSetup {
     /// Longest datagram.
     pub payload_max: usize,
     /// Client requests, to `order`.
-    pub asked: Outlet<Asked>,
+    pub asked: Outlet<RequestSlot>,
     /// Replies to clients, from `order`.
     pub told: Consumer<Outgoing>,
     /// Requests to read the order.
@@ -97,7 +97,7 @@ pub struct IngressSetup {
     /// How many of them one principal may have waiting.
     pub queries_per_key: usize,
     /// Pages for readers of the order.
-    pub sheets: Consumer<Sheet>,
+    pub sheets: Consumer<PageSlot>,
     /// The role's metrics.
     pub counts: Owner<metrics::Ingress>,
     /// The data for status queries.
@@ -164,14 +164,14 @@ struct Packet {
 pub struct Ingress {
     socket: SocketId,
     keys: ClientKeys,
-    asked: Outlet<Asked>,
+    asked: Outlet<RequestSlot>,
     crowd: Crowd,
     told: Consumer<Outgoing>,
     inquiries: Inquiries,
     addresses: Addresses,
     held: Held,
     challenges: Vec<(Reply, Challenge)>,
-    sheets: Consumer<Sheet>,
+    sheets: Consumer<PageSlot>,
     counts: Owner<metrics::Ingress>,
     done: Done,
     stop: Stop,

@@ -8,11 +8,11 @@
 //! **Not here**: clients (`ingress`), the protocol itself (`protocol`).
 use std::net::SocketAddr;
 
-use super::readers::{Desk, ReadRules, Readers, Source};
+use super::readers::{ReadRules, ReaderLink, Readers, Source};
 use super::room;
 use super::slice::{LONGEST_ANSWER, Slice, slots};
-use super::slots::{Asked, Done, Kept, Outgoing, Reply, Trust, Want};
-use super::stamps::Came;
+use super::slots::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Trust, Want};
+use super::stamps::ReceiveStamps;
 use super::timekeeper::{self, Dial, Timekeeper, UNTRUSTED};
 use super::waits::Waits;
 use super::whereabouts::{At, NOWHERE, Whereabouts};
@@ -73,13 +73,13 @@ pub struct Waiter {
 
 /// The link with one ingress.
 #[derive(Debug)]
-pub struct Gate {
+pub struct IngressLink {
     /// Requests from its clients.
-    pub asked: Consumer<Asked>,
+    pub asked: Consumer<RequestSlot>,
     /// Replies to its clients.
     pub told: Outlet<Outgoing>,
     /// The rings for its clients that read the order.
-    pub desk: Desk,
+    pub desk: ReaderLink,
 }
 
 /// Size of the buffer for queued datagrams, most of which are no longer than `payload` bytes.
@@ -104,7 +104,7 @@ pub struct OrderSetup {
     /// Longest datagram.
     pub payload_max: usize,
     /// One per ingress.
-    pub gates: Vec<Gate>,
+    pub gates: Vec<IngressLink>,
     /// What readers may do.
     pub read: ReadRules,
     /// Changes of state, for the log.
@@ -114,7 +114,7 @@ pub struct OrderSetup {
     /// Cluster time.
     pub clock: timekeeper::TimekeeperSetup,
     /// The instance that is saved on disk.
-    pub kept: Kept,
+    pub kept: SavedInstance,
     /// Set when the role ends.
     pub done: Done,
     /// The stop signal. The role then finishes the entries it holds, and ends.
@@ -129,10 +129,10 @@ pub struct OrderSetup {
 pub struct Order {
     core: Core<Waiter>,
     out: Out,
-    gates: Vec<Consumer<Asked>>,
+    gates: Vec<Consumer<RequestSlot>>,
     readers: Readers,
     socket: SocketId,
-    kept: Kept,
+    kept: SavedInstance,
     done: Done,
     stop: Stop,
     keys: PeerKeys,
@@ -491,7 +491,7 @@ impl Order {
     }
 
     /// Handles a peer's clock datagram. Ignores one from another instance, or sent by another cluster by mistake.
-    fn clock_datagram(&mut self, from: Sender, body: &[u8], came: Came) {
+    fn clock_datagram(&mut self, from: Sender, body: &[u8], came: ReceiveStamps) {
         let mine = self.core.sender();
         let known = mine.instance != Instance::NONE && from.instance == mine.instance;
         if !known || !self.clock.has_peer(from.server) {
@@ -562,7 +562,7 @@ fn wide(count: usize) -> u64 {
 fn take(
     core: &mut Core<Waiter>,
     now: Now,
-    asked: &Asked,
+    asked: &RequestSlot,
     waiter: Waiter,
     kept: bool,
     payload_max: usize,
@@ -582,7 +582,7 @@ fn take(
     }
 }
 
-fn place(core: &mut Core<Waiter>, now: Now, asked: &Asked, waiter: Waiter, out: &mut Out) {
+fn place(core: &mut Core<Waiter>, now: Now, asked: &RequestSlot, waiter: Waiter, out: &mut Out) {
     let Reply { address, principal, session, trust, .. } = asked.reply;
     let key = RequestKey { principal, session, request: asked.request() };
     if trust != Trust::Proved && core.waiter(&key).is_some_and(|first| first.reply.address != address) {
@@ -603,13 +603,13 @@ fn place(core: &mut Core<Waiter>, now: Now, asked: &Asked, waiter: Waiter, out: 
 }
 
 /// Refuses a request because this server is not a member yet, or no longer.
-fn turn_away(core: &mut Core<Waiter>, asked: &Asked, waiter: Waiter, out: &mut Out) {
+fn turn_away(core: &mut Core<Waiter>, asked: &RequestSlot, waiter: Waiter, out: &mut Out) {
     let Reply { principal, session, .. } = asked.reply;
     let request = if asked.want == Want::Open { RequestNo::default() } else { asked.request() };
     core.turn_away(RequestKey { principal, session, request }, waiter, out);
 }
 
-fn open(core: &mut Core<Waiter>, now: Now, asked: &Asked, waiter: Waiter, payload_max: usize, out: &mut Out) {
+fn open(core: &mut Core<Waiter>, now: Now, asked: &RequestSlot, waiter: Waiter, payload_max: usize, out: &mut Out) {
     let Some(session) = core.open_session(now).filter(|_| !core.is_lost()) else {
         return turn_away(core, asked, waiter, out);
     };
@@ -656,7 +656,7 @@ impl Role for Order {
         }
         let speaks = Speaks::of(got.data);
         let from = Sender { server: envelope.from, incarnation: envelope.inc, instance: envelope.instance, speaks };
-        let came = Came { kernel: got.stamp, device: got.device_stamp };
+        let came = ReceiveStamps { kernel: got.stamp, device: got.device_stamp };
         let (engine, age) = (now, self.clock.age(came, now));
         let (postmark, since) =
             (Postmark::of(got.data, &envelope), LocalTime::new(now.local.get().saturating_sub(age.get())));

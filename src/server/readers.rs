@@ -13,7 +13,7 @@
 use self::followers::{Follower, UNPROVED_MAX, enrol};
 use super::allowed::Allowed;
 use super::settings::Read;
-use super::slots::{Inquiry, Reading, Reply, Sheet, Trust};
+use super::slots::{Inquiry, PageSlot, Reading, Reply, Trust};
 use crate::engine::link::Outlet;
 use crate::engine::ring::Consumer;
 use crate::protocol::ledger::{Filled, Ledger};
@@ -76,14 +76,14 @@ pub(super) struct Tally {
 
 /// The link with the readers of one ingress.
 #[derive(Debug)]
-pub struct Desk {
+pub struct ReaderLink {
     /// The readers' requests.
     pub inquiries: Consumer<Inquiry>,
     /// The pages sent to them.
-    pub sheets: Outlet<Sheet>,
+    pub sheets: Outlet<PageSlot>,
 }
 
-impl Desk {
+impl ReaderLink {
     fn has_room(&self) -> bool {
         let ring = self.sheets.ring();
         ring.capacity() - ring.len() >= CUTS_MAX
@@ -114,7 +114,7 @@ impl Default for ReadRules {
 /// All readers.
 #[derive(Debug)]
 pub(super) struct Readers {
-    desks: Vec<Desk>,
+    desks: Vec<ReaderLink>,
     rules: ReadRules,
     followers: Vec<Follower>,
     /// The desk and the follower that are served first in the next turn.
@@ -135,7 +135,7 @@ struct Addressee {
 }
 
 impl Readers {
-    pub(super) fn new(desks: Vec<Desk>, payload_max: usize, rules: ReadRules) -> Self {
+    pub(super) fn new(desks: Vec<ReaderLink>, payload_max: usize, rules: ReadRules) -> Self {
         let sheet_max = body_max(payload_max);
         let room = sheet_max - HEAD_LEN - RECORDS_HEAD_LEN;
         let full = (room / (RECORD_HEAD_LEN + RECORD_PART_LEN)) as u64;
@@ -186,7 +186,7 @@ impl Readers {
                 continue;
             };
             let has_room = desk.has_room();
-            let Desk { inquiries, sheets } = desk;
+            let ReaderLink { inquiries, sheets } = desk;
             let got = inquiries.pop_batch(usize::from(has_room), |inquiry| {
                 let to = Addressee { reply: inquiry.reply, instance: source.instance };
                 let refused = unwilling(source, inquiry.instance).or_else(|| match inquiry.reading? {
@@ -267,7 +267,7 @@ fn unwilling(source: Source<'_>, instance: Instance) -> Option<Refused> {
     if other { refused(Refusal::WrongInstance, true, Span::default()) } else { None }
 }
 
-fn refuse(sheets: &mut Outlet<Sheet>, to: Addressee, refused: &Refused) {
+fn refuse(sheets: &mut Outlet<PageSlot>, to: Addressee, refused: &Refused) {
     let pushed = sheets.push_with(|sheet| {
         (sheet.reply, sheet.instance) = (to.reply, to.instance);
         let mut body = BodyWriter::new(&mut sheet.bytes);
@@ -279,7 +279,7 @@ fn refuse(sheets: &mut Outlet<Sheet>, to: Addressee, refused: &Refused) {
 }
 
 /// Sends the page for a query, or several pages if its only record does not fit into one.
-fn answer(ledger: &Ledger, query: &Query, mut to: Addressee, sheets: &mut Outlet<Sheet>, sheet_max: usize) {
+fn answer(ledger: &Ledger, query: &Query, mut to: Addressee, sheets: &mut Outlet<PageSlot>, sheet_max: usize) {
     let (mut lookup, mut part) = (query.lookup, 0);
     for _ in 0..CUTS_MAX {
         let Some(filled) = page(ledger, query.id, lookup, part, query.limit, to, sheets, sheet_max) else { return };
@@ -298,7 +298,7 @@ fn send_page(
     follower: &mut Follower,
     end: u64,
     to: Addressee,
-    sheets: &mut Outlet<Sheet>,
+    sheets: &mut Outlet<PageSlot>,
     sheet_max: usize,
 ) {
     follower.asked = false;
@@ -330,7 +330,7 @@ fn page(
     part: u8,
     limit: u16,
     to: Addressee,
-    sheets: &mut Outlet<Sheet>,
+    sheets: &mut Outlet<PageSlot>,
     sheet_max: usize,
 ) -> Option<Filled> {
     let mut filled = None;
@@ -371,7 +371,7 @@ mod tests {
         ledger: Ledger,
         readers: Readers,
         ask: Outlet<Inquiry>,
-        sheets: Consumer<Sheet>,
+        sheets: Consumer<PageSlot>,
         now: LocalTime,
         is_member: bool,
     }
@@ -388,7 +388,8 @@ mod tests {
         fn new(retain_entries: usize) -> Self {
             let (ask, inquiries) = local_link(INQUIRIES);
             let (sheets_in, sheets) = local_link(SHEETS);
-            let readers = Readers::new(vec![Desk { inquiries, sheets: sheets_in }], PAYLOAD, ReadRules::default());
+            let readers =
+                Readers::new(vec![ReaderLink { inquiries, sheets: sheets_in }], PAYLOAD, ReadRules::default());
             let ledger = Ledger::new(Limits { retain_entries, ..Limits::laptop() });
             Self { ledger, readers, ask, sheets, now: LocalTime::new(1 << 40), is_member: true }
         }
@@ -667,7 +668,7 @@ mod tests {
             let (ask, inquiries) = local_link(INQUIRIES);
             let (sheets_in, sheets) = local_link(SHEETS);
             (lab.ask, lab.sheets) = (ask, sheets);
-            Readers::new(vec![Desk { inquiries, sheets: sheets_in }], PAYLOAD_MIN, ReadRules::default())
+            Readers::new(vec![ReaderLink { inquiries, sheets: sheets_in }], PAYLOAD_MIN, ReadRules::default())
         };
         let ids: Vec<[u8; 4]> = (0..64_u32).map(u32::to_le_bytes).collect();
         let tx = TxId::new([5; 16]);

@@ -78,7 +78,7 @@ pub enum Want {
 
 /// A client's request, passed from ingress to `order`.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct RequestSlot {
     /// Where the answer goes.
     pub reply: Reply,
     /// The kind of request.
@@ -99,7 +99,7 @@ pub struct Asked {
     participants: [u8; 4 * PARTICIPANTS_MAX],
 }
 
-impl Default for Asked {
+impl Default for RequestSlot {
     fn default() -> Self {
         Self {
             reply: Reply::default(),
@@ -116,7 +116,7 @@ impl Default for Asked {
     }
 }
 
-impl Asked {
+impl RequestSlot {
     /// The request's number.
     #[must_use]
     pub fn request(&self) -> RequestNo {
@@ -194,7 +194,7 @@ pub const SHEET_MAX: usize = body_max(PAYLOAD_MAX);
 
 /// One page of records, or a refusal, passed from `order` to ingress for a reader.
 #[derive(Clone, Debug)]
-pub struct Sheet {
+pub struct PageSlot {
     /// Whom it is for.
     pub reply: Reply,
     /// The instance to name in the envelope.
@@ -205,13 +205,13 @@ pub struct Sheet {
     pub bytes: [u8; SHEET_MAX],
 }
 
-impl Default for Sheet {
+impl Default for PageSlot {
     fn default() -> Self {
         Self { reply: Reply::default(), instance: Instance::NONE, len: 0, bytes: [0; SHEET_MAX] }
     }
 }
 
-impl Sheet {
+impl PageSlot {
     /// The message.
     #[must_use]
     pub fn message(&self) -> &[u8] {
@@ -221,9 +221,9 @@ impl Sheet {
 
 /// The instance saved in the state directory. No request is admitted until this is the current instance.
 #[derive(Clone, Debug)]
-pub struct Kept(Arc<AtomicU64>);
+pub struct SavedInstance(Arc<AtomicU64>);
 
-impl Kept {
+impl SavedInstance {
     /// Starts with the instance that was on disk at start.
     #[must_use]
     pub fn of(instance: Instance) -> Self {

@@ -3,14 +3,14 @@
 //! **Why.** If a datagram were timed only when the server reads it, scheduling delays would drown what it says about
 //! the peer's clock. The kernel stamps it on arrival, and a device with its own clock does so before the interrupt.
 //! Other software steers both clocks, so each stamp is converted using samples of its clock from before and after
-//! ([`Beside`]).
+//! ([`ForeignClock`]).
 //! **Which stamp to trust.** The kernel's stamp cannot be early, because it is taken after the datagram arrived. The
 //! device's stamp is trusted only if it is not after the kernel's, at most 0.5 ms before it, and not that of an earlier
 //! datagram. If a stamp is rejected or missing, the next best source is used, and the status says which. That can only
 //! widen the error bound.
 //! **Not here**: using the readings (`timekeeper`), reading the clocks (`engine`).
 
-use crate::clock::beside::Beside;
+use crate::clock::beside::ForeignClock;
 use crate::engine::clock;
 use crate::engine::device::DeviceClock;
 use crate::types::{Look, Reading, Span, Timestamp};
@@ -66,7 +66,7 @@ impl Device {
 
 /// The stamps that a datagram came with.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Came {
+pub struct ReceiveStamps {
     /// The kernel's stamp, by the wall clock.
     pub kernel: Option<Timestamp>,
     /// The device's stamp, by its own clock.
@@ -76,11 +76,11 @@ pub struct Came {
 /// Determines when datagrams arrived and left.
 #[derive(Debug)]
 pub struct Stamps {
-    wall: Beside,
+    wall: ForeignClock,
     /// The injected fault: how far the wall clock is ahead, and until when.
     fault: (i64, Option<Reading>),
     device: Option<DeviceClock>,
-    beside: Beside,
+    beside: ForeignClock,
     part: Device,
     /// The newest stamp of the device.
     newest: Timestamp,
@@ -95,7 +95,7 @@ impl Stamps {
             Ok(device) => (Some(device), Device::Silent),
             Err(part) => (None, part),
         };
-        let (wall, beside) = (Beside::default(), Beside::default());
+        let (wall, beside) = (ForeignClock::default(), ForeignClock::default());
         let mut made = Self { wall, fault, device, beside, part, newest: Timestamp::default(), refused: 0 };
         made.look_at_wall();
         made
@@ -148,14 +148,14 @@ impl Stamps {
 
     /// Roughly how long ago a datagram arrived. For measuring delays; no clock bound depends on it.
     #[must_use]
-    pub fn age(&mut self, came: Came, now: Reading) -> Span {
+    pub fn age(&mut self, came: ReceiveStamps, now: Reading) -> Span {
         self.newest = self.newest.max(came.device.unwrap_or_default());
         let dated = came.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
         dated.map_or(Span::default(), |(_, late)| now.since(late))
     }
 
     /// Returns the current time and the arrival time of a datagram just read. The arrival time is never too early.
-    pub fn came(&mut self, came: Came) -> (Reading, Reading) {
+    pub fn came(&mut self, came: ReceiveStamps) -> (Reading, Reading) {
         self.look_at_wall();
         let now = clock::oscillator();
         let kernel = came.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
@@ -223,7 +223,7 @@ mod tests {
         while clock::oscillator() < set.plus(Span::millis(250)) {
             let before = clock::oscillator();
             let kernel = Some(wall_now());
-            let (now, came) = stamps.came(Came { kernel, device: None });
+            let (now, came) = stamps.came(ReceiveStamps { kernel, device: None });
             assert!(before <= came && came <= now, "{before:?} {came:?} {now:?}");
             closely += u64::from(came < now);
             let before = clock::oscillator();
@@ -244,14 +244,14 @@ mod tests {
         let by_device = || Some(Timestamp::new(clock::monotonic().get()));
         let off = |stamp: Option<Timestamp>, ns: i64| stamp.map(|at| Timestamp::new(at.get().wrapping_add_signed(ns)));
         assert_eq!(stamps.device(), (Device::Silent, 0));
-        stamps.came(Came { kernel: Some(wall_now()), device: by_device() });
+        stamps.came(ReceiveStamps { kernel: Some(wall_now()), device: by_device() });
         let (mut used, mut narrower) = (0, 0);
         for _ in 0..200 {
             let before = clock::oscillator();
             let device = by_device();
             wait(Span::micros(30));
             let kernel = Some(wall_now());
-            let (_, came) = stamps.came(Came { kernel, device });
+            let (_, came) = stamps.came(ReceiveStamps { kernel, device });
             assert!(came >= before, "{before:?} {came:?}");
             used += u64::from(stamps.device().0 == Device::Used);
             narrower += u64::from(came.since(before) < Span::micros(30));
@@ -260,7 +260,7 @@ mod tests {
         let refused = stamps.device().1;
         let mut is_refused = |kernel, device| {
             let before = clock::oscillator();
-            let (_, came) = stamps.came(Came { kernel, device });
+            let (_, came) = stamps.came(ReceiveStamps { kernel, device });
             came >= before.plus(Span::default()) || stamps.device().0 == Device::Refused
         };
         let old = by_device();
@@ -268,7 +268,7 @@ mod tests {
         assert!(is_refused(Some(wall_now()), off(by_device(), 10_000_000)), "after it");
         assert!(is_refused(Some(wall_now()), old), "that of another datagram");
         assert!(stamps.device().1 >= refused + 3, "{:?}", stamps.device());
-        let (now, came) = stamps.came(Came { kernel: None, device: by_device() });
+        let (now, came) = stamps.came(ReceiveStamps { kernel: None, device: by_device() });
         assert_eq!(now, came, "nothing to hold it against");
     }
 

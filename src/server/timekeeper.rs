@@ -11,7 +11,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{Ordering, fence};
 
-use super::stamps::{Came, Stamps};
+use super::stamps::{ReceiveStamps, Stamps};
 use super::whereabouts::NOWHERE;
 use crate::clock::hook::Hook;
 use crate::clock::line::Line;
@@ -210,7 +210,7 @@ impl Timekeeper {
 
     /// How long ago a datagram arrived according to the kernel; zero if it has no stamp.
     #[must_use]
-    pub fn age(&mut self, came: Came, now: EngineNow) -> Span {
+    pub fn age(&mut self, came: ReceiveStamps, now: EngineNow) -> Span {
         self.stamps.age(came, now.oscillator)
     }
 
@@ -233,7 +233,14 @@ impl Timekeeper {
     }
 
     /// Handles a clock datagram from a peer of this instance. Returns false if it is malformed.
-    pub fn datagram(&mut self, from: Sender, mine: Sender, marker: &mut Marker, body: &[u8], came: Came) -> bool {
+    pub fn datagram(
+        &mut self,
+        from: Sender,
+        mine: Sender,
+        marker: &mut Marker,
+        body: &[u8],
+        came: ReceiveStamps,
+    ) -> bool {
         let Some(Ok(PeerMessage::Clock(message))) = messages(body).next() else { return false };
         // Read the clock again: the reading from the start of the turn may precede the datagram's arrival.
         self.received_dated |= came.kernel.is_some();

@@ -2,7 +2,7 @@
 //!
 //! **Why.** A place belongs to who proves to be its server, wherever that is: a host may come back with another address, and
 //! the order must not have to be given up to tell the others so.
-//! **How.** [`Whereabouts`] is `order`'s part: it applies the rule of [`Addresses`]. [`Lookout`] is the
+//! **How.** [`Whereabouts`] is `order`'s part: it applies the rule of [`Addresses`]. [`PeerResolver`] is the
 //! log's thread's: it has the names of silent servers looked up again, every [`LOOK_UP_EVERY`].
 //! **Invariants**: `order` waits for no name. A name without an address costs only its own server.
 //! **Limits**: [`NEWS`] changes may wait in either direction; beyond, they are told again later or not logged.
@@ -68,7 +68,7 @@ impl Whereabouts {
 
 /// The part of address tracking that runs in the log thread.
 #[derive(Debug)]
-pub struct Lookout {
+pub struct PeerResolver {
     names: Names,
     peers: [Option<SocketAddr>; SERVERS_MAX],
     found: Producer<Option<At>>,
@@ -80,14 +80,14 @@ pub struct Lookout {
 
 /// Creates both parts. `names` lists all servers by place. `peers` has the peers' addresses, or [`NOWHERE`] if unknown.
 #[must_use]
-pub fn whereabouts(names: Names, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, Lookout) {
+pub fn whereabouts(names: Names, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, PeerResolver) {
     let ((found_in, found), (moved_in, moved)) = (ring(NEWS), ring(NEWS));
     let known = Addresses::new(peers);
-    let lookout = Lookout { names, peers, found: found_in, moved, look_up_at: LocalTime::default(), nameless: 0 };
+    let lookout = PeerResolver { names, peers, found: found_in, moved, look_up_at: LocalTime::default(), nameless: 0 };
     (Whereabouts { known, found, moved: moved_in }, lookout)
 }
 
-impl Lookout {
+impl PeerResolver {
     /// Where the other servers are now.
     #[must_use]
     pub const fn peers(&self) -> &[Option<SocketAddr>; SERVERS_MAX] {
@@ -158,7 +158,7 @@ mod tests {
         LocalTime::new((10_000 + ms) * 1_000_000)
     }
 
-    fn two() -> (Whereabouts, Lookout) {
+    fn two() -> (Whereabouts, PeerResolver) {
         let mut peers = [None; SERVERS_MAX];
         peers[1] = Some(address(1));
         whereabouts(Names::new([]), peers)

@@ -17,9 +17,9 @@ use crate::wire::frame::FrameView;
 use crate::wire::header::Header;
 use crate::wire::peer::{PeerMessage, Report, messages};
 
-use super::client::Desk;
+use super::client::SimulatedClients;
 use super::model::{Body, Fate, Key, Model};
-use super::outbox::Said;
+use super::outbox::CoreOutput;
 use super::provisional::Given;
 
 /// A rule that does not hold, and the values that show it.
@@ -260,7 +260,13 @@ impl Checks {
     }
 
     /// Checks a server's state and output after one of its steps.
-    pub(super) fn after(&mut self, server: usize, core: &Core<u32>, said: &Said, desk: &Desk) -> Result<(), Broken> {
+    pub(super) fn after(
+        &mut self,
+        server: usize,
+        core: &Core<u32>,
+        said: &CoreOutput,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
         if self.views[server].inc != core.sender().incarnation {
             // It discarded its state, which is equivalent to a crash.
             self.views[server] = View { inc: core.sender().incarnation, ..View::default() };
@@ -295,7 +301,13 @@ impl Checks {
 
     /// Checks that a learner neither answers nor acknowledges, and that its frames and deliveries match everybody
     /// else's.
-    fn learner(&mut self, server: usize, core: &Core<u32>, said: &Said, desk: &Desk) -> Result<(), Broken> {
+    fn learner(
+        &mut self,
+        server: usize,
+        core: &Core<u32>,
+        said: &CoreOutput,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
         hold!(said.answers.is_empty(), "membership", "server {} answers as a learner", server + 1);
         let Some(configuration) = core.configuration() else { return Ok(()) };
         if self.configuration.is_none_or(|held| held.instance != configuration.instance) {
@@ -319,7 +331,13 @@ impl Checks {
     }
 
     /// Checks a step's deliveries, counting from the position at which the process started.
-    fn follow(&mut self, server: usize, core: &Core<u32>, said: &Said, desk: &Desk) -> Result<(), Broken> {
+    fn follow(
+        &mut self,
+        server: usize,
+        core: &Core<u32>,
+        said: &CoreOutput,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
         let Some(configuration) = core.configuration() else { return Ok(()) };
         if !self.views[server].whole {
             let told = said.merged.len() as u64;
@@ -609,7 +627,7 @@ impl Checks {
         stream: StreamId,
         ts: u64,
         configuration: &Configuration,
-        desk: &Desk,
+        desk: &SimulatedClients,
     ) -> Result<(), Broken> {
         let row = self.row(stream);
         let at = self.views[server].delivered;
@@ -641,7 +659,7 @@ impl Checks {
         row: usize,
         ts: u64,
         configuration: &Configuration,
-        desk: &Desk,
+        desk: &SimulatedClients,
     ) -> Result<(), Broken> {
         let next = |row: &Row| row.next().map(|entry| (entry.ts, row.id.server.place()));
         let smallest = self.rows.iter().filter_map(next).min();

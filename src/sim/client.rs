@@ -46,7 +46,7 @@ pub(super) struct Client {
 
 /// All clients of a schedule.
 #[derive(Debug)]
-pub(super) struct Desk {
+pub(super) struct SimulatedClients {
     pub(super) clients: Vec<Client>,
     pub(super) asks: Vec<Ask>,
     /// Attempts: which request, to which depth.
@@ -54,7 +54,7 @@ pub(super) struct Desk {
     pub(super) open: usize,
 }
 
-impl Desk {
+impl SimulatedClients {
     /// Draws clients and what they will ask.
     pub(super) fn draw(rng: &mut fastrand::Rng, faults: Faults) -> Self {
         let is_long = faults == Faults::Long;

@@ -31,7 +31,7 @@ pub(super) struct Answered {
 
 /// A core's output in one step.
 #[derive(Debug, Default)]
-pub(super) struct Said {
+pub(super) struct CoreOutput {
     pub(super) letters: Vec<(To, Sender, Rc<[u8]>)>,
     pub(super) answers: Vec<Answered>,
     /// Confirmations of provisional answers.
@@ -47,7 +47,7 @@ pub(super) struct Said {
     pub(super) slice: u32,
 }
 
-impl Said {
+impl CoreOutput {
     pub(super) fn clear(&mut self) {
         self.letters.clear();
         self.answers.clear();
@@ -59,7 +59,7 @@ impl Said {
     }
 }
 
-impl Outbox<u32> for Said {
+impl Outbox<u32> for CoreOutput {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
         self.letters.push((to, sender, body.into()));
     }

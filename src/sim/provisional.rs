@@ -5,9 +5,9 @@
 //! **Invariants**: a request gets at most one provisional answer, across all servers and incarnations.
 //! **Not here**: certain answers (`told`), what a client does meanwhile (`client`).
 use super::check::{Broken, Checks, hold};
-use super::client::{Desk, Done};
+use super::client::{Done, SimulatedClients};
 use super::model::Key;
-use super::outbox::{Answered, Said};
+use super::outbox::{Answered, CoreOutput};
 use super::told::plain;
 use super::{STANDS, Tally};
 use crate::protocol::inflight::RequestKey;
@@ -41,8 +41,8 @@ impl Checks {
         &mut self,
         server: usize,
         inc: Incarnation,
-        said: &Said,
-        desk: &Desk,
+        said: &CoreOutput,
+        desk: &SimulatedClients,
     ) -> Result<(), Broken> {
         for answer in said.answers.iter().filter(|answer| answer.standing == Standing::Provisional) {
             let ask = desk.ask_of(answer.waiter);
@@ -75,20 +75,20 @@ impl Checks {
 
     /// Marks the provisional answer of a delivered entry as resolved. Returns whether it was right; `None` if there was
     /// none.
-    fn end(&mut self, server: usize, inc: Incarnation, key: &RequestKey, desk: &Desk) -> Option<bool> {
+    fn end(&mut self, server: usize, inc: Incarnation, key: &RequestKey, desk: &SimulatedClients) -> Option<bool> {
         let is_it = |given: &Given| given.due && !given.ended && given.answer.key == *key;
         let at = self.given.iter().position(|given| (given.server, given.inc) == (server, inc) && is_it(given))?;
         self.given[at].ended = true;
         Some(self.is_right(&self.given[at].answer, desk))
     }
 
-    fn is_right(&self, answer: &Answered, desk: &Desk) -> bool {
+    fn is_right(&self, answer: &Answered, desk: &SimulatedClients) -> bool {
         self.judge(answer, desk).is_ok()
     }
 
     /// At the end of a schedule, counts the provisional answers and the wrong ones that reached clients. Each of those
     /// must have been corrected.
-    pub(super) fn count_provisional(&self, tally: &mut Tally, desk: &Desk) -> Result<(), Broken> {
+    pub(super) fn count_provisional(&self, tally: &mut Tally, desk: &SimulatedClients) -> Result<(), Broken> {
         tally.provisional = self.given.len() as u64;
         for given in &self.given {
             let ask = &desk.asks[given.ask];

@@ -155,7 +155,7 @@ impl Timed {
     }
 }
 
-/// Section 8: D is the ceiling until a link has 100 samples. It then equals both hops plus the timeouts, a few hundred
+/// D is the ceiling until a link has 100 samples. It then equals both hops plus the timeouts, a few hundred
 /// microseconds on a fast network. Delays are published, so servers also know each other's links.
 #[test]
 fn d_is_the_ceiling_until_delays_are_known_and_then_follows_them() {
@@ -174,7 +174,7 @@ fn d_is_the_ceiling_until_delays_are_known_and_then_follows_them() {
     }
 }
 
-/// Section 8: a slower link raises D at every server that depends on it.
+/// A slower link raises D at every server that depends on it.
 #[test]
 fn d_follows_a_link_that_has_become_slow() {
     let mut timed = Timed::formed(3, 50 * US);
@@ -272,7 +272,7 @@ fn what_the_papers_rule_would_have_ordered_too_early_is_counted_where_it_would()
     assert!((MS..3 * MS).contains(&of_b.case2_late_ns), "{} ns", of_b.case2_late_ns);
 }
 
-/// Section 5.2: a frame that one peer has not acknowledged goes to it a second time, eta after the first copy, once.
+/// A frame that one peer has not acknowledged goes to it a second time, eta after the first copy, once.
 #[test]
 fn a_lost_first_copy_is_followed_by_a_second_one_to_who_lacks_it() {
     let mut timed = Timed::formed(3, 50 * US);
@@ -288,7 +288,7 @@ fn a_lost_first_copy_is_followed_by_a_second_one_to_who_lacks_it() {
     assert_eq!((of_a.frames_again, timed.took.len()), (1, timed.asked.len()));
 }
 
-/// Section 5.2: if a sender dies after reaching some peers, one of them relays to the rest. Ranking ensures that only
+/// If a sender dies after reaching some peers, one of them relays to the rest. Ranking ensures that only
 /// one does.
 #[test]
 fn one_speaks_for_a_sender_that_died_after_its_first_copy() {
@@ -327,7 +327,7 @@ fn a_suspicion_ends_with_what_is_heard_and_not_with_a_longer_d() {
     assert_eq!(lab.cores[A].suspects(), 0b100);
 }
 
-/// Section 10, drain: a leaving server finishes its requests. One change then closes its stream at full length, without
+/// A leaving server finishes its requests. One change then closes its stream at full length, without
 /// a suspicion or a wait for D. The others continue after it stops.
 #[test]
 fn a_server_that_leaves_is_closed_by_one_change_and_nobody_waits_for_it() {
@@ -361,7 +361,7 @@ fn a_server_that_leaves_is_closed_by_one_change_and_nobody_waits_for_it() {
     assert!(longest <= 400 * US, "{longest} ns");
 }
 
-/// Section 10, drain: a majority of streams stays open. If two of three servers leave at once, only one is closed.
+/// A majority of streams stays open. If two of three servers leave at once, only one is closed.
 #[test]
 fn of_servers_that_leave_at_once_only_as_many_are_closed_as_leave_a_majority() {
     let mut timed = Timed::formed(3, 50 * US);

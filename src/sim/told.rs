@@ -4,9 +4,9 @@
 //! record short, a final refusal of what is then numbered.
 //! **Not here**: real-time order, which is asserted where numbers are given (`check`).
 use super::check::{Broken, Checks, hold};
-use super::client::Desk;
+use super::client::SimulatedClients;
 use super::model::Key;
-use super::outbox::{Answered, Said};
+use super::outbox::{Answered, CoreOutput};
 use crate::protocol::inflight::RequestKey;
 use crate::protocol::machine::{Refused, Standing};
 use crate::types::Refusal;
@@ -18,7 +18,13 @@ pub(super) fn plain(key: &RequestKey) -> Key {
 
 impl Checks {
     /// Checks the answers and refusals of one step.
-    pub(super) fn told(&mut self, server: usize, said: &Said, from: u64, desk: &Desk) -> Result<(), Broken> {
+    pub(super) fn told(
+        &mut self,
+        server: usize,
+        said: &CoreOutput,
+        from: u64,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
         for answer in said.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
             self.judge(answer, desk)
                 .map_err(|broken| Broken { what: format!("server {}: {}", server + 1, broken.what), ..broken })?;
@@ -31,7 +37,7 @@ impl Checks {
     }
 
     /// Checks an answer against the entries delivered so far at any server.
-    pub(super) fn judge(&self, answer: &Answered, desk: &Desk) -> Result<(), Broken> {
+    pub(super) fn judge(&self, answer: &Answered, desk: &SimulatedClients) -> Result<(), Broken> {
         let (key, body, depth) = desk.attempt(answer.waiter);
         hold!(plain(&answer.key) == key, "answers", "{:?} is answered to who asked {key:?}", answer.key);
         let known = self.model.answer(&key);
@@ -62,7 +68,14 @@ impl Checks {
         Ok(())
     }
 
-    fn refusal(&self, server: usize, waiter: u32, refused: &Refused, from: u64, desk: &Desk) -> Result<(), Broken> {
+    fn refusal(
+        &self,
+        server: usize,
+        waiter: u32,
+        refused: &Refused,
+        from: u64,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
         let (key, body, _) = desk.attempt(waiter);
         let place = server + 1;
         hold!(plain(&refused.key) == key, "answers", "server {place} refuses {:?} to who asked {key:?}", refused.key);

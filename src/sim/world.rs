@@ -12,10 +12,10 @@ use self::burden::Burden;
 use self::letters::{Holes, Letter};
 use self::replays::Replays;
 use super::check::{Broken, Checks};
-use super::client::{Desk, Done};
+use super::client::{Done, SimulatedClients};
 use super::clock::{Clock, Grain};
 use super::net::{Network, OUTSIDE, chance};
-use super::outbox::Said;
+use super::outbox::CoreOutput;
 use super::{Faults, Mode, Schedule, Tally};
 use crate::flow;
 use crate::protocol::bound;
@@ -168,10 +168,10 @@ pub struct World {
     network: Network,
     servers: Vec<Server>,
     settings: Settings,
-    desk: Desk,
+    desk: SimulatedClients,
     checks: Checks,
     tally: Tally,
-    said: Said,
+    said: CoreOutput,
     key: PeerKey,
     sealed: Vec<u8>,
     healed_at: Option<u64>,
@@ -194,7 +194,7 @@ impl World {
         settings.speaks = holes.speech();
         let network = Network::draw(&mut rng, schedule.faults);
         let grain = Grain::draw(&mut rng);
-        let desk = Desk::draw(&mut rng, schedule.faults);
+        let desk = SimulatedClients::draw(&mut rng, schedule.faults);
         let burden = Burden::draw(schedule, &mut settings);
         let servers = (0..schedule.servers).filter_map(ServerId::from_place).map(|me| {
             let seed = rng.u64(..);
@@ -229,7 +229,7 @@ impl World {
             settings,
             desk,
             tally: Tally { schedules: 1, overloads: u64::from(burden.is_loaded()), ..Tally::default() },
-            said: Said::default(),
+            said: CoreOutput::default(),
             key: ClusterKey::PUBLIC.peer(),
             sealed: vec![0; OVERHEAD],
             healed_at: None,
@@ -412,7 +412,7 @@ impl World {
             let Some((came, input)) = node.inbox.pop_front() else { break };
             match input {
                 Input::End { client, session } => {
-                    node.core.end_session(now, Principal::new(Desk::principal(client)), session);
+                    node.core.end_session(now, Principal::new(SimulatedClients::principal(client)), session);
                 }
                 Input::Letter(letter) => self.read(server, now, came, &letter)?,
                 Input::Open { client } => opened.extend(node.core.open_session(now).map(|session| (client, session))),
@@ -421,7 +421,7 @@ impl World {
                     let mut ids = [[0; 4]; PARTICIPANTS_MAX];
                     ids.iter_mut().zip(&ask.body.participants).for_each(|(to, id)| *to = id.to_le_bytes());
                     let request = Request {
-                        principal: Principal::new(Desk::principal(ask.client)),
+                        principal: Principal::new(SimulatedClients::principal(ask.client)),
                         session,
                         request: RequestNo::new(ask.request),
                         tx: ask.body.tx,

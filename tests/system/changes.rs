@@ -1,7 +1,7 @@
 //! Settings are changed on one server after the other, under load: nothing is lost, and in the end all go by the new ones.
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 
+use super::losses::Load;
 use super::support::{Cluster, ordain, wait_for};
 
 /// What each server says in `ordain status --json`, one a line; none while one does not answer.
@@ -31,13 +31,6 @@ fn restart_with(cluster: &mut Cluster, id: u8, settings: &[&str]) {
     wait_for(&format!("all to be members with {settings:?} at {id}"), || all_say(cluster, is_safe).then_some(()));
 }
 
-fn load(cluster: &Cluster, trace: &Path) -> Child {
-    let mut load = ordain();
-    load.args(["load", "--json", "--rate", "500", "--duration", "600s", "--participants", "1..30", "--config"]);
-    load.arg(cluster.config()).arg("--trace").arg(trace);
-    load.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
-}
-
 #[test]
 fn settings_are_changed_server_by_server_under_load() {
     const KEY: &str = "ledger.sessions";
@@ -47,7 +40,21 @@ fn settings_are_changed_server_by_server_under_load() {
     let changed = [format!("{KEY}={new}"), "wire.payload=1200".to_owned(), "ledger.retain_entries=5000".to_owned()];
     let changed = changed.each_ref().map(String::as_str);
     let trace = cluster.config().with_file_name("trace");
-    let client = load(&cluster, &trace);
+    let client = Load::start(
+        &cluster,
+        &[
+            "--rate",
+            "500",
+            "--duration",
+            "600s",
+            "--warmup",
+            "0s",
+            "--participants",
+            "1..30",
+            "--trace",
+            trace.to_str().unwrap(),
+        ],
+    );
     restart_with(&mut cluster, 3, &changed);
     assert_eq!(values(&cluster, KEY), [(old, old), (old, old), (old, new)], "one of three offers it");
     restart_with(&mut cluster, 1, &changed);
@@ -65,10 +72,7 @@ fn settings_are_changed_server_by_server_under_load() {
     cluster.spawn(2, &[]);
     wait_for("all to be members", || all_say(&cluster, |report| report["safe_to_stop"] == true).then_some(()));
     assert_eq!(values(&cluster, KEY), [(new, new), (new, old), (new, new)]);
-    let interrupted = Command::new("kill").args(["-INT", &client.id().to_string()]).status().unwrap();
-    assert!(interrupted.success());
-    let output = client.wait_with_output().unwrap();
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let report = client.finish();
     assert_eq!((&report["unanswered"], &report["contradictions"]), (&0.into(), &0.into()), "{report}");
     assert!(report["ordered"].as_u64().unwrap() > 100, "{report}");
     let verdict = ordain().arg("verify").arg(&trace).output().unwrap();

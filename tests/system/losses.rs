@@ -21,7 +21,11 @@ pub(crate) struct Load(Option<Child>);
 
 impl Load {
     pub(crate) fn start(cluster: &Cluster, more: &[&str]) -> Self {
-        let mut command = ordain();
+        Self::start_by(ordain(), cluster, more)
+    }
+
+    /// Starts the load of another build.
+    pub(crate) fn start_by(mut command: Command, cluster: &Cluster, more: &[&str]) -> Self {
         command.args(["load", "--json", "--config"]).arg(cluster.config()).args(more);
         Self(Some(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()))
     }

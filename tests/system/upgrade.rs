@@ -2,8 +2,9 @@
 //! Needs a build of the oldest commit that compatibility is promised with: `ORDAIN_TEST_BEFORE` names its program
 //! (`.ci/run` makes it).
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
+use super::losses::Load;
 use super::support::{Cluster, ordain, wait_for};
 
 pub(crate) fn is_safe(cluster: &Cluster) -> bool {
@@ -28,13 +29,15 @@ fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back() {
     (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
     wait_for("all to be members", || is_safe(&cluster).then_some(()));
     let traces = [cluster.config().with_file_name("old.trace"), cluster.config().with_file_name("new.trace")];
-    let mut clients: Vec<_> = [Command::new(&before), ordain()]
+    let clients: Vec<_> = [Command::new(&before), ordain()]
         .into_iter()
         .zip(&traces)
-        .map(|(mut load, trace)| {
-            load.args(["load", "--json", "--rate", "500", "--duration", "600s", "--config"]).arg(cluster.config());
-            load.arg("--trace").arg(trace).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-            load.spawn().unwrap()
+        .map(|(program, trace)| {
+            Load::start_by(
+                program,
+                &cluster,
+                &["--rate", "500", "--duration", "600s", "--trace", trace.to_str().unwrap()],
+            )
         })
         .collect();
     (1..=2).for_each(|id| replace(&mut cluster, id, ordain(), &[]));
@@ -44,13 +47,8 @@ fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back() {
     (1..=3).for_each(|id| replace(&mut cluster, id, ordain(), &["ledger.participants_share=100"]));
     replace(&mut cluster, 2, Command::new(&before), &[]);
     replace(&mut cluster, 2, ordain(), &[]);
-    for client in &mut clients {
-        let interrupted = Command::new("kill").args(["-INT", &client.id().to_string()]).status().unwrap();
-        assert!(interrupted.success());
-    }
     for client in clients {
-        let output = client.wait_with_output().unwrap();
-        let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        let report = client.finish();
         assert_eq!((&report["unanswered"], &report["contradictions"]), (&0.into(), &0.into()), "{report}");
         assert!(report["ordered"].as_u64().unwrap() > 100, "{report}");
     }

@@ -51,7 +51,7 @@ impl Files {
 }
 
 /// The collected status of the servers.
-pub(in crate::cli) struct Seen {
+pub(in crate::cli) struct ServerReports {
     /// The servers.
     pub(in crate::cli) servers: Vec<Report>,
     /// Whether these are all servers of a cluster.
@@ -84,10 +84,10 @@ impl Source {
     }
 
     /// Collects the status once.
-    pub(in crate::cli) fn look(&self) -> Seen {
+    pub(in crate::cli) fn look(&self) -> ServerReports {
         match self {
             Self::Files(files) => {
-                let mut seen = Seen { servers: Vec::new(), is_cluster: false, unread: Vec::new() };
+                let mut seen = ServerReports { servers: Vec::new(), is_cluster: false, unread: Vec::new() };
                 for file in files {
                     match read(file) {
                         Ok(report) => seen.servers.push(report),
@@ -101,7 +101,7 @@ impl Source {
     }
 
     /// An error if no server answers and none has run on this host.
-    pub(in crate::cli) fn nobody(&self, seen: &Seen) -> Option<Error> {
+    pub(in crate::cli) fn nobody(&self, seen: &ServerReports) -> Option<Error> {
         let Self::Cluster(config, _) = self else { return None };
         if !seen.unread.is_empty() || seen.servers.iter().any(|server| server.running.is_some()) {
             return None;
@@ -144,7 +144,7 @@ fn read(file: &Path) -> Result<Report, ReadError> {
     Snapshot::read(file).map(|snapshot| Report::new(file, &snapshot, moment()))
 }
 
-fn look_at(config: &Config, cluster: Option<&Cluster>) -> Seen {
+fn look_at(config: &Config, cluster: Option<&Cluster>) -> ServerReports {
     // A file that exists but cannot be read is reported by name.
     let files = files(config).map(|file| (file.symlink_metadata().is_ok()).then(|| (read(&file), file)));
     let mut local: Vec<Option<(Result<Report, ReadError>, PathBuf)>> = files.collect();
@@ -157,7 +157,7 @@ fn look_at(config: &Config, cluster: Option<&Cluster>) -> Seen {
         None => unknown.iter().map(|at| Report::untold(id(*at), local.len(), "no_key")).collect(),
     };
     let mut asked = unknown.into_iter().zip(asked).peekable();
-    let mut seen = Seen { servers: Vec::new(), is_cluster: true, unread: Vec::new() };
+    let mut seen = ServerReports { servers: Vec::new(), is_cluster: true, unread: Vec::new() };
     for (at, found) in local.iter_mut().enumerate() {
         let answer = asked.next_if(|(of, _)| *of == at).map(|(_, answer)| answer);
         let server = match (answer, found.take()) {

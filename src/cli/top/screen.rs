@@ -11,7 +11,7 @@ use ratatui::widgets::{Paragraph, Row, Table, Wrap};
 
 use super::super::Status;
 use super::super::status::line::{HEADINGS, WIDTHS, row};
-use super::super::status::look::Seen;
+use super::super::status::look::ServerReports;
 use super::super::status::verdict::{Verdict, is_live};
 use super::panes::PANES;
 
@@ -21,19 +21,19 @@ const CHOSEN: Style = Style::new().add_modifier(Modifier::REVERSED);
 /// The status being shown, and the selected server and pane.
 pub(super) struct Screen {
     name: String,
-    seen: Seen,
+    seen: ServerReports,
     server: usize,
     pane: usize,
 }
 
 impl Screen {
     /// A screen that shows the first status.
-    pub(super) fn new(name: String, seen: Seen) -> Self {
+    pub(super) fn new(name: String, seen: ServerReports) -> Self {
         Self { name, seen, server: 0, pane: 0 }
     }
 
     /// Replaces the status with a newer one.
-    pub(super) fn show(&mut self, seen: Seen) {
+    pub(super) fn show(&mut self, seen: ServerReports) {
         self.seen = seen;
     }
 

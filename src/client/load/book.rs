@@ -35,7 +35,7 @@ pub struct Progress {
     pub rate: f64,
 }
 
-pub(super) struct Book {
+pub(super) struct PhaseRecorder {
     phase: Phase,
     start: LocalTime,
     /// When the measured time begins, and when it is to end.
@@ -51,7 +51,7 @@ pub(super) struct Book {
     flush_at: LocalTime,
 }
 
-impl Book {
+impl PhaseRecorder {
     pub(super) fn new(phase: Phase, start: LocalTime, files: Files) -> Self {
         let from = start.plus(phase.warmup);
         Self {

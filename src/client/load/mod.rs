@@ -20,11 +20,11 @@ mod schedule;
 
 use std::io;
 
-use self::book::Book;
+use self::book::PhaseRecorder;
 pub use self::book::Progress;
 pub use self::files::Files;
 pub use self::schedule::{Arrival, Participants, Schedule, Skew};
-use super::cluster::{Cluster, Said};
+use super::cluster::{Cluster, SessionRefusals};
 use super::machine::{Ask, Choice, Config, Event, Machine, SubmitError, Verdict};
 use super::output::OutputError;
 pub use super::stats::HELD_BACK;
@@ -133,7 +133,7 @@ pub enum LoadError {
         /// The latest refusal.
         verdict: Verdict,
         /// What each server said.
-        said: Said,
+        said: SessionRefusals,
         /// Number of open sessions.
         open: usize,
         /// Number of sessions wanted.
@@ -322,7 +322,7 @@ impl Generator {
         self.phases += 1;
         let start = clock::monotonic();
         self.files.open(start.plus(phase.warmup))?;
-        let mut book = Book::new(phase, start, std::mem::take(&mut self.files));
+        let mut book = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files));
         let seed = self.plan.seed.wrapping_add(self.phases);
         let mut due = Schedule::new(seed, self.plan.arrival, phase.rate, start);
         let mut handed_over = due.clone();
@@ -403,7 +403,7 @@ impl Generator {
         end: LocalTime,
         due: &Schedule,
         handed_over: &mut Schedule,
-        book: &mut Book,
+        book: &mut PhaseRecorder,
     ) -> Backlog {
         for _ in 0..SUBMIT_BATCH {
             let start = handed_over.next();

@@ -25,7 +25,7 @@ const NO_LIMIT: u32 = u32::MAX;
 
 /// How many requests are in flight at one server, and how many may be.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Room {
+pub(super) struct ServerGrant {
     under_way: u32,
     /// The server's latest grant; `None` if it sends no grants.
     granted: Option<u32>,
@@ -39,14 +39,14 @@ pub(super) struct Room {
     pub(super) ends_sessions: bool,
 }
 
-impl Default for Room {
+impl Default for ServerGrant {
     fn default() -> Self {
         let (told, closed_until) = Default::default();
         Self { under_way: 0, granted: None, told, limit: NO_LIMIT, closed_until, ends_sessions: false }
     }
 }
 
-impl Room {
+impl ServerGrant {
     /// Records the notice that came with a datagram of the server.
     pub(super) fn hear(&mut self, now: LocalTime, notice: Notice) {
         self.ends_sessions = notice.ends_sessions;
@@ -121,14 +121,14 @@ mod tests {
 
     const START: LocalTime = LocalTime::new(1_000_000_000);
 
-    fn granted(grant: u16) -> Room {
-        let mut room = Room::default();
+    fn granted(grant: u16) -> ServerGrant {
+        let mut room = ServerGrant::default();
         room.hear(START, Notice { grant, ..Notice::default() });
         room
     }
 
     /// Requests that may be sent at `now`, a thousand at most.
-    fn fill(room: &mut Room, now: LocalTime) -> usize {
+    fn fill(room: &mut ServerGrant, now: LocalTime) -> usize {
         (0..1_000)
             .take_while(|_| {
                 room.opens_at() <= now && {

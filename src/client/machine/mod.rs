@@ -52,7 +52,7 @@ use std::collections::VecDeque;
 use self::answers::Answers;
 use self::budget::Budget;
 use self::flight::{Flight, Links, List, Pool, Queue};
-use self::grants::{FRESH, Room};
+use self::grants::{FRESH, ServerGrant};
 use self::peers::Peer;
 use self::provisional::{Store, digest};
 use self::refusals::tells_loss;
@@ -119,7 +119,7 @@ pub struct Machine {
     homeless: List,
     age: List,
     peers: [Peer; SERVERS_MAX],
-    rooms: [Room; SERVERS_MAX],
+    rooms: [ServerGrant; SERVERS_MAX],
     sizes: [Sizes; SERVERS_MAX],
     /// The CHALLENGE of each server that is still to be answered.
     challenges: [Option<Challenge>; SERVERS_MAX],
@@ -176,7 +176,7 @@ impl Machine {
             homeless: List::EMPTY,
             age: List::EMPTY,
             peers: [Peer::default(); SERVERS_MAX],
-            rooms: [Room::default(); SERVERS_MAX],
+            rooms: [ServerGrant::default(); SERVERS_MAX],
             sizes: [Sizes::default(); SERVERS_MAX],
             challenges: [None; SERVERS_MAX],
             budget: Budget::default(),

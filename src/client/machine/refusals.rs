@@ -5,7 +5,7 @@
 //! **Not here**: what each refusal means to a user of the library ([`crate::client::tx_host`]).
 
 use super::flight::{Queue, Servers};
-use super::grants::Room;
+use super::grants::ServerGrant;
 use super::sessions::State;
 use super::{End, Event, MOVES_MAX, Machine, TOLD, Verdict, next};
 use crate::types::{Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
@@ -108,7 +108,7 @@ impl Machine {
         if refused.reason == Refusal::Overloaded {
             let until = now.plus(wait);
             self.rooms[server.place()].refused(until);
-            if self.rooms.iter().all(Room::is_empty) {
+            if self.rooms.iter().all(ServerGrant::is_empty) {
                 self.rooms.iter_mut().for_each(|room| room.close(until));
             }
         }

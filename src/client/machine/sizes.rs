@@ -26,7 +26,7 @@ const PAUSE_MAX: Span = Span::secs(60);
 
 /// One direction of a path: to a server, or from it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Way {
+pub(super) struct SizeLimit {
     /// Number of steps below the configured size.
     level: usize,
     misses: u32,
@@ -35,7 +35,7 @@ pub(super) struct Way {
     pause: Span,
 }
 
-impl Way {
+impl SizeLimit {
     /// The current size limit, at most `full`; one step smaller for retries.
     pub(super) fn limit(&self, full: usize, is_again: bool) -> usize {
         let down = self.level + usize::from(is_again);
@@ -81,8 +81,8 @@ impl Way {
 /// Both directions of a path.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sizes {
-    pub(super) there: Way,
-    pub(super) back: Way,
+    pub(super) there: SizeLimit,
+    pub(super) back: SizeLimit,
 }
 
 impl Machine {
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn copy_goes_smaller_at_once_and_all_do_once_nothing_large_gets_through() {
-        let (mut way, now) = (Way::default(), LocalTime::new(9));
+        let (mut way, now) = (SizeLimit::default(), LocalTime::new(9));
         assert_eq!((way.limit(FULL, false), way.limit(FULL, true)), (FULL, 1_232));
         for _ in 0..MISSES {
             way.came(1_372, FULL);
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn what_is_large_and_gets_through_speaks_for_the_size() {
-        let (mut way, now) = (Way::default(), LocalTime::new(9));
+        let (mut way, now) = (SizeLimit::default(), LocalTime::new(9));
         for _ in 0..10 * MISSES {
             way.missed(FULL, now);
             way.came(1_450, FULL);
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn largest_size_gets_another_chance_later_each_time() {
-        let (mut way, mut now) = (Way::default(), LocalTime::new(9));
+        let (mut way, mut now) = (SizeLimit::default(), LocalTime::new(9));
         (0..MISSES - MISSES_AGAIN).for_each(|_| way.missed(FULL, now));
         for pause in [4, 8, 16, 32, 60, 60] {
             (0..MISSES_AGAIN).for_each(|_| way.missed(FULL, now));

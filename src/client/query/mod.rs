@@ -73,7 +73,7 @@ use crate::wire::{
 pub mod pages;
 
 pub use pages::Record;
-use pages::{Following, Joiner, Took};
+use pages::{Following, Joiner, PageOutcome};
 
 /// How long one server is given to answer before another is asked.
 const PATIENCE: Span = Span::millis(250);
@@ -453,7 +453,7 @@ impl Follower<'_> {
         }
         let mut gone = None;
         let heard = reader.receive(&mut |view| {
-            if let Took::Gone(from) = following.take(view, records) {
+            if let PageOutcome::Gone(from) = following.take(view, records) {
                 gone = Some(from);
             }
         })?;

@@ -72,7 +72,7 @@ impl Joiner {
 
 /// How a follower handled a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Took {
+pub(super) enum PageOutcome {
     /// It continues where the previous page ended.
     Next,
     /// It belongs to an earlier subscription, or is a duplicate.
@@ -119,16 +119,16 @@ impl Following {
     }
 
     /// Takes a page; appends the records that it completes.
-    pub(super) fn take(&mut self, view: &RecordsView<'_>, whole: &mut Vec<Record>) -> Took {
+    pub(super) fn take(&mut self, view: &RecordsView<'_>, whole: &mut Vec<Record>) -> PageOutcome {
         let page = view.page();
         if view.id() != self.id || page.from < self.next {
-            return Took::Old;
+            return PageOutcome::Old;
         }
         if page.gone_below && self.is_anywhere {
             self.next = page.from;
         }
         if page.from > self.next {
-            return if page.gone_below { Took::Gone(page.from) } else { self.lost() };
+            return if page.gone_below { PageOutcome::Gone(page.from) } else { self.lost() };
         }
         let had = whole.len();
         let joined = self.joiner.join(view, whole);
@@ -139,14 +139,14 @@ impl Following {
         }
         self.next += (whole.len() - had) as u64;
         self.is_anywhere = false;
-        Took::Next
+        PageOutcome::Next
     }
 
     /// Handles a lost page. Halves the credit, because the socket's buffer may be too small.
-    fn lost(&mut self) -> Took {
+    fn lost(&mut self) -> PageOutcome {
         self.credit = (self.credit / 2).max(CREDIT_MIN);
         self.restart();
-        Took::Gap
+        PageOutcome::Gap
     }
 
     /// The request to send now, if half the credit is used or a keep-alive is due.
@@ -203,7 +203,7 @@ mod tests {
         buffer
     }
 
-    fn take(following: &mut Following, page: &[u8]) -> (Took, Vec<u64>) {
+    fn take(following: &mut Following, page: &[u8]) -> (PageOutcome, Vec<u64>) {
         let mut whole = Vec::new();
         let took = following.take(&RecordsView::parse(page).unwrap(), &mut whole);
         (took, whole.iter().map(|record| record.order.get()).collect())
@@ -216,10 +216,10 @@ mod tests {
         let mut following = Following::new(7, Some(5));
         assert_eq!(following.ask(NOW), Some(Follow { id: 7, credit: CREDIT_MAX, from: OrderNo::new(5) }));
         assert_eq!(following.ask(NOW), None);
-        assert_eq!(take(&mut following, &page(7, 5, 3, false)), (Took::Next, vec![5, 6, 7]));
-        assert_eq!(take(&mut following, &page(7, 5, 3, false)), (Took::Old, vec![]));
-        assert_eq!(take(&mut following, &page(6, 8, 3, false)), (Took::Old, vec![]));
-        assert_eq!(take(&mut following, &page(7, 8, 0, false)), (Took::Next, vec![]));
+        assert_eq!(take(&mut following, &page(7, 5, 3, false)), (PageOutcome::Next, vec![5, 6, 7]));
+        assert_eq!(take(&mut following, &page(7, 5, 3, false)), (PageOutcome::Old, vec![]));
+        assert_eq!(take(&mut following, &page(6, 8, 3, false)), (PageOutcome::Old, vec![]));
+        assert_eq!(take(&mut following, &page(7, 8, 0, false)), (PageOutcome::Next, vec![]));
         assert_eq!(following.next(), 8);
     }
 
@@ -227,13 +227,13 @@ mod tests {
     fn a_lost_page_is_asked_for_again_under_another_id_with_less_credit() {
         let mut following = Following::new(7, Some(1));
         following.ask(NOW);
-        assert_eq!(take(&mut following, &page(7, 1, 4, false)).0, Took::Next);
-        assert_eq!(take(&mut following, &page(7, 9, 4, false)), (Took::Gap, vec![]));
+        assert_eq!(take(&mut following, &page(7, 1, 4, false)).0, PageOutcome::Next);
+        assert_eq!(take(&mut following, &page(7, 9, 4, false)), (PageOutcome::Gap, vec![]));
         let again = following.ask(NOW);
         assert_eq!(again, Some(Follow { id: 8, credit: CREDIT_MAX / 2, from: OrderNo::new(5) }));
         // What was on its way under the old id no longer counts.
-        assert_eq!(take(&mut following, &page(7, 13, 4, false)), (Took::Old, vec![]));
-        assert_eq!(take(&mut following, &page(8, 5, 4, false)), (Took::Next, vec![5, 6, 7, 8]));
+        assert_eq!(take(&mut following, &page(7, 13, 4, false)), (PageOutcome::Old, vec![]));
+        assert_eq!(take(&mut following, &page(8, 5, 4, false)), (PageOutcome::Next, vec![5, 6, 7, 8]));
     }
 
     #[test]
@@ -243,7 +243,7 @@ mod tests {
         let mut from = 1;
         while following.next() < u64::from(CREDIT_MAX / 2) {
             assert_eq!(following.ask(NOW), None, "at {}", following.next());
-            assert_eq!(take(&mut following, &page(7, from, 20, false)).0, Took::Next);
+            assert_eq!(take(&mut following, &page(7, from, 20, false)).0, PageOutcome::Next);
             from += 20;
         }
         let renewed = following.ask(NOW);
@@ -256,11 +256,11 @@ mod tests {
     #[test]
     fn retention_that_overtook_is_told() {
         let mut following = Following::new(7, Some(1));
-        assert_eq!(take(&mut following, &page(7, 90, 3, true)), (Took::Gone(90), vec![]));
+        assert_eq!(take(&mut following, &page(7, 90, 3, true)), (PageOutcome::Gone(90), vec![]));
         // Only a follower that starts at the oldest record may skip what is past retention.
         let mut following = Following::new(7, None);
-        assert_eq!(take(&mut following, &page(7, 90, 3, true)), (Took::Next, vec![90, 91, 92]));
-        assert_eq!(take(&mut following, &page(7, 99, 3, true)), (Took::Gone(99), vec![]));
+        assert_eq!(take(&mut following, &page(7, 90, 3, true)), (PageOutcome::Next, vec![90, 91, 92]));
+        assert_eq!(take(&mut following, &page(7, 99, 3, true)), (PageOutcome::Gone(99), vec![]));
     }
 
     /// A record in two pieces comes whole; its second piece alone, or another's, is a gap.
@@ -276,12 +276,12 @@ mod tests {
         };
         let (first, second) = (piece(1, 0, 500), piece(1, 36, 500));
         let mut following = Following::new(7, Some(1));
-        assert_eq!(take(&mut following, &first), (Took::Next, vec![]));
-        assert_eq!(take(&mut following, &second), (Took::Next, vec![1]));
+        assert_eq!(take(&mut following, &first), (PageOutcome::Next, vec![]));
+        assert_eq!(take(&mut following, &second), (PageOutcome::Next, vec![1]));
         let mut following = Following::new(7, Some(1));
-        assert_eq!(take(&mut following, &second), (Took::Gap, vec![]));
+        assert_eq!(take(&mut following, &second), (PageOutcome::Gap, vec![]));
         let mut following = Following::new(7, Some(1));
         take(&mut following, &first);
-        assert_eq!(take(&mut following, &first), (Took::Gap, vec![]));
+        assert_eq!(take(&mut following, &first), (PageOutcome::Gap, vec![]));
     }
 }

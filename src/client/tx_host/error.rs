@@ -6,7 +6,7 @@ use std::error::Error;
 use std::fmt;
 use std::io;
 
-use crate::client::cluster::Said;
+use crate::client::cluster::SessionRefusals;
 use crate::client::human;
 use crate::client::machine::{SubmitError, Verdict};
 use crate::engine::net::SocketError;
@@ -93,7 +93,7 @@ pub enum OrderError {
     Unreachable,
     /// No server opens a session, as none is a member of a cluster with a majority. Nothing was sent. Ask again later; an
     /// operator must see to the servers.
-    NoSession(Said),
+    NoSession(SessionRefusals),
     /// The servers were overloaded the whole time. Nothing was ordered. Wait for the advised time, then ask again; keep
     /// fewer requests in flight.
     Overloaded(Span),

@@ -353,7 +353,7 @@ pub struct Client {
     unsent: Option<(ServerId, usize, LocalTime)>,
     out: Vec<u8>,
     counters: Counters,
-    lookout: Option<names::Lookout>,
+    lookout: Option<names::NameResolver>,
 }
 
 impl Client {

@@ -15,7 +15,7 @@ const LOOK_UP_EVERY: Span = Span::secs(2);
 
 /// The names, and when to look again.
 #[derive(Debug)]
-pub(super) struct Lookout {
+pub(super) struct NameResolver {
     names: Names,
     again: LocalTime,
 }
@@ -24,7 +24,7 @@ impl Client {
     /// Gives the client its servers' host names and client ports, server 1 first. The client then resolves the name of
     /// a silent server again, and so finds a host that has come back with another address.
     pub fn follow_names(&mut self, names: impl IntoIterator<Item = (String, u16)>) {
-        self.lookout = Some(Lookout { names: Names::new(names), again: LocalTime::default() });
+        self.lookout = Some(NameResolver { names: Names::new(names), again: LocalTime::default() });
     }
 
     /// Applies finished lookups and starts new ones for silent servers. Does not block.

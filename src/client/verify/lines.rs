@@ -68,10 +68,10 @@ impl Trace {
 }
 
 /// The index of a line among the lines of all traces.
-pub(super) type At = u32;
+pub(super) type LineIndex = u32;
 
 /// No line.
-const NONE: At = At::MAX;
+const NONE: LineIndex = LineIndex::MAX;
 
 /// A line without its histories.
 #[derive(Clone, Copy, Debug)]
@@ -88,7 +88,7 @@ pub(super) struct Entry {
     pub(super) session: u32,
     first_part: u32,
     /// The next line of the same transaction.
-    next: At,
+    next: LineIndex,
     pub(super) trace: u16,
     parts: u8,
     pub(super) end: End,
@@ -111,23 +111,23 @@ pub(super) struct Lines<'a> {
     ids: Vec<NodeId>,
     seqs: Vec<ParticipantSeq>,
     /// The first line of each transaction.
-    txs: HashTable<At>,
+    txs: HashTable<LineIndex>,
     hasher: DefaultHashBuilder,
     pub(super) sessions: Vec<SessionId>,
     /// Requests with several lines, as pairs of the first line and a later one.
-    pub(super) requests_twice: Vec<(At, At)>,
+    pub(super) requests_twice: Vec<(LineIndex, LineIndex)>,
     /// Pairs of a line and a shift: from that line on, line numbers in the file exceed positions in the trace by the
     /// shift.
-    shifts: Vec<(At, u64)>,
+    shifts: Vec<(LineIndex, u64)>,
     /// The first line of each trace.
-    starts: Vec<At>,
+    starts: Vec<LineIndex>,
     /// Traces whose last line was cut short.
     pub(super) cut: Vec<String>,
 }
 
 impl<'a> Lines<'a> {
     /// Reads all traces; `look` sees every line once, mostly without its histories.
-    pub(super) fn read(traces: &'a [Trace], look: &mut dyn FnMut(&Self, At, &Line)) -> Result<Self, ReadError> {
+    pub(super) fn read(traces: &'a [Trace], look: &mut dyn FnMut(&Self, LineIndex, &Line)) -> Result<Self, ReadError> {
         let mut lines = Self {
             traces,
             entries: Vec::new(),
@@ -196,11 +196,11 @@ impl<'a> Lines<'a> {
         (self.txs, self.requests_twice) = (txs, requests_twice);
     }
 
-    fn end(&self) -> At {
-        At::try_from(self.entries.len()).unwrap_or(NONE)
+    fn end(&self) -> LineIndex {
+        LineIndex::try_from(self.entries.len()).unwrap_or(NONE)
     }
 
-    fn add(&mut self, line: &Line, session: u32, offset: u64) -> Option<At> {
+    fn add(&mut self, line: &Line, session: u32, offset: u64) -> Option<LineIndex> {
         let at = Some(self.end()).filter(|at| *at < NONE)?;
         let first_part = u32::try_from(self.ids.len()).ok()?;
         let end = match line.certain() {
@@ -234,44 +234,44 @@ impl<'a> Lines<'a> {
         Some(at)
     }
 
-    pub(super) fn entry(&self, at: At) -> &Entry {
+    pub(super) fn entry(&self, at: LineIndex) -> &Entry {
         &self.entries[at as usize]
     }
 
     /// Its participants: those of the answer, or those asked for where there is none.
-    pub(super) fn ids(&self, at: At) -> &[NodeId] {
+    pub(super) fn ids(&self, at: LineIndex) -> &[NodeId] {
         let entry = self.entry(at);
         &self.ids[entry.first_part as usize..][..usize::from(entry.parts)]
     }
 
     /// Their sequence numbers, if it is ordered.
-    pub(super) fn seqs(&self, at: At) -> &[ParticipantSeq] {
+    pub(super) fn seqs(&self, at: LineIndex) -> &[ParticipantSeq] {
         let entry = self.entry(at);
         &self.seqs[entry.first_part as usize..][..usize::from(entry.parts)]
     }
 
     /// All lines of a transaction, the first one first.
-    pub(super) fn of_tx(&self, tx: TxId) -> impl Iterator<Item = At> {
+    pub(super) fn of_tx(&self, tx: TxId) -> impl Iterator<Item = LineIndex> {
         let first = self.txs.find(self.hasher.hash_one(tx), |at| self.entry(*at).tx == tx);
         std::iter::successors(first.copied(), |at| Some(self.entry(*at).next).filter(|next| *next != NONE))
     }
 
     /// Whether `first`, the first line of its transaction, is the only one.
-    pub(super) fn is_alone(&self, first: At) -> bool {
+    pub(super) fn is_alone(&self, first: LineIndex) -> bool {
         self.entry(first).next == NONE
     }
 
     /// Every line.
-    pub(super) fn all(&self) -> std::ops::Range<At> {
+    pub(super) fn all(&self) -> std::ops::Range<LineIndex> {
         0..self.end()
     }
 
     /// Gives all lines of a transaction its earliest send time and its earliest answer time. Clocks of different hosts
     /// are not comparable, so a transaction that was sent from several hosts may have been sent at any time.
     pub(super) fn share_times(&mut self, clock_per_trace: bool) {
-        let several: Vec<At> = self.txs().filter(|first| !self.is_alone(*first)).collect();
+        let several: Vec<LineIndex> = self.txs().filter(|first| !self.is_alone(*first)).collect();
         for first in several {
-            let all: Vec<At> = self.of_tx(self.entry(first).tx).collect();
+            let all: Vec<LineIndex> = self.of_tx(self.entry(first).tx).collect();
             let is_spread = clock_per_trace && all.iter().any(|at| self.entry(*at).trace != self.entry(first).trace);
             let sent = if is_spread { 0 } else { all.iter().map(|at| self.entry(*at).sent_ns).min().unwrap_or(0) };
             let known = |trace: u16| {
@@ -287,12 +287,12 @@ impl<'a> Lines<'a> {
     }
 
     /// The first line of each transaction.
-    pub(super) fn txs(&self) -> impl Iterator<Item = At> {
+    pub(super) fn txs(&self) -> impl Iterator<Item = LineIndex> {
         self.txs.iter().copied()
     }
 
     /// The line as `file:line: text`.
-    pub(super) fn text(&self, at: At) -> String {
+    pub(super) fn text(&self, at: LineIndex) -> String {
         let entry = self.entry(at);
         let trace = &self.traces[usize::from(entry.trace)];
         let shift = self.shifts[self.shifts.partition_point(|(from, _)| *from <= at) - 1].1;
@@ -307,7 +307,7 @@ impl<'a> Lines<'a> {
     }
 
     /// Reads all lines once more, with their histories.
-    pub(super) fn again(&self, look: &mut dyn FnMut(At, &Line)) -> Result<(), ReadError> {
+    pub(super) fn again(&self, look: &mut dyn FnMut(LineIndex, &Line)) -> Result<(), ReadError> {
         for (number, trace) in self.traces.iter().enumerate() {
             let end = self.starts.get(number + 1).copied().unwrap_or(self.end());
             let mut all = self.starts[number]..end;
@@ -335,11 +335,11 @@ fn alike<K: Hash + Eq>(
     entries: &[Entry],
     hasher: &DefaultHashBuilder,
     key: impl Fn(&Entry) -> K,
-) -> (HashTable<At>, Vec<(At, At)>) {
+) -> (HashTable<LineIndex>, Vec<(LineIndex, LineIndex)>) {
     let (mut first, mut found) = (HashTable::with_capacity(entries.len()), Vec::new());
     for (at, entry) in (0..).zip(entries) {
         let mine = key(entry);
-        let hash = |at: &At| hasher.hash_one(key(&entries[*at as usize]));
+        let hash = |at: &LineIndex| hasher.hash_one(key(&entries[*at as usize]));
         match first.find(hasher.hash_one(&mine), |other| key(&entries[*other as usize]) == mine) {
             Some(other) => found.push((*other, at)),
             None => drop(first.insert_unique(hasher.hash_one(&mine), at, hash)),

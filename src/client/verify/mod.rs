@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 pub use self::lines::Trace;
-use self::lines::{At, End, Lines};
+use self::lines::{End, LineIndex, Lines};
 use super::trace::{Outcome, ReadError};
 use crate::types::{Instance, OrderNo, TxId};
 
@@ -204,7 +204,7 @@ struct Judge<'a> {
 
 impl Judge<'_> {
     /// Notes a contradiction; its text is made only if it will be shown.
-    fn against(&mut self, kind: Kind, lines: &[At], what: impl FnOnce() -> String) {
+    fn against(&mut self, kind: Kind, lines: &[LineIndex], what: impl FnOnce() -> String) {
         let count = self.report.contradiction_counts.entry(kind).or_default();
         *count += 1;
         if *count <= SHOWN_MAX {
@@ -218,11 +218,11 @@ impl Judge<'_> {
 #[derive(Clone, Copy)]
 struct Known {
     /// A line with a number.
-    placed: Option<At>,
+    placed: Option<LineIndex>,
     /// A line without an answer.
-    unanswered: Option<At>,
+    unanswered: Option<LineIndex>,
     /// Any line.
-    any: At,
+    any: LineIndex,
 }
 
 impl Known {
@@ -243,7 +243,7 @@ impl Known {
 /// The order, rebuilt.
 struct Index {
     /// The first line with each order number, sorted by number.
-    order: Vec<At>,
+    order: Vec<LineIndex>,
     /// Numbers before it are not judged.
     from: u64,
     /// Number of unanswered transactions, which may have an unreported number.
@@ -255,7 +255,7 @@ struct Index {
 impl Index {
     fn build(judge: &mut Judge<'_>, options: Options) -> Self {
         let lines = judge.lines;
-        let number = |at: At| lines.entry(at).order;
+        let number = |at: LineIndex| lines.entry(at).order;
         let mut may_be_placed = 0;
         for first in lines.txs() {
             if lines.is_alone(first) {
@@ -266,14 +266,14 @@ impl Index {
             let Some(known) = Known::of(lines, tx) else { continue };
             may_be_placed += u64::from(known.placed.is_none() && known.unanswered.is_some());
             let Some(placed) = known.placed else { continue };
-            let is_other = |at: &At| lines.entry(*at).end == End::Ordered && number(*at) != number(placed);
+            let is_other = |at: &LineIndex| lines.entry(*at).end == End::Ordered && number(*at) != number(placed);
             for at in lines.of_tx(tx).filter(is_other) {
                 judge.against(Kind::TxTwice, &[placed, at], || {
                     format!("transaction {tx} has the numbers {} and {}", number(placed), number(at))
                 });
             }
         }
-        let mut order: Vec<At> = lines.all().filter(|at| lines.entry(*at).end == End::Ordered).collect();
+        let mut order: Vec<LineIndex> = lines.all().filter(|at| lines.entry(*at).end == End::Ordered).collect();
         order.sort_unstable_by_key(|at| (number(*at), *at));
         order.dedup_by(|again, first| {
             let is_same = number(*again) == number(*first);

@@ -3,12 +3,12 @@
 //! **Why one pass each.** Lines are sorted by number once; real time needs only the latest send among smaller numbers.
 //! **Not here**: what each participant sees of it ([`super::sequences`]).
 
-use super::{At, End, Index, Judge, Kind, Options};
+use super::{End, Index, Judge, Kind, LineIndex, Options};
 use crate::client::trace::{Line, Outcome};
 use crate::types::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Timestamp};
 
 /// Checks one line by itself: its times, its participants, and that its instance is that of `first`.
-pub(super) fn line(judge: &mut Judge<'_>, at: At, line: &Line, first: &mut Option<(At, Instance)>) {
+pub(super) fn line(judge: &mut Judge<'_>, at: LineIndex, line: &Line, first: &mut Option<(LineIndex, Instance)>) {
     if line.done_ns < line.sent_ns {
         judge.against(Kind::Backwards, &[at], || format!("done {} ns before it was sent", line.sent_ns - line.done_ns));
     }
@@ -25,7 +25,7 @@ pub(super) fn line(judge: &mut Judge<'_>, at: At, line: &Line, first: &mut Optio
     }
 }
 
-fn participants(judge: &mut Judge<'_>, at: At, line: &Line) {
+fn participants(judge: &mut Judge<'_>, at: LineIndex, line: &Line) {
     let ids = || line.parts.iter().map(|part| part.id);
     let count = line.parts.len();
     if count == 0 || count > PARTICIPANTS_MAX {
@@ -79,7 +79,7 @@ fn compared(one: u64, two: u64) -> std::cmp::Ordering {
 }
 
 /// Checks that two lines with the same number have the same transaction and the same answer.
-pub(super) fn same_number(judge: &mut Judge<'_>, first: At, again: At) {
+pub(super) fn same_number(judge: &mut Judge<'_>, first: LineIndex, again: LineIndex) {
     let lines = judge.lines;
     let (one, two) = (lines.entry(first), lines.entry(again));
     if one.tx != two.tx {
@@ -98,7 +98,7 @@ pub(super) fn same_number(judge: &mut Judge<'_>, first: At, again: At) {
 pub(super) fn dense(judge: &mut Judge<'_>, index: &Index) {
     let Some(last) = index.order.len().checked_sub(1) else { return };
     let lines = judge.lines;
-    let number = |at: At| lines.entry(at).order;
+    let number = |at: LineIndex| lines.entry(at).order;
     let first = index.order[0];
     if number(first) == 0 {
         judge.against(Kind::NumberTwice, &[first], || "number 0: numbers begin at 1".to_owned());
@@ -146,7 +146,7 @@ pub(super) fn timestamps(judge: &mut Judge<'_>, index: &Index) {
 /// Checks that a transaction answered before another was sent has the smaller number.
 pub(super) fn real_time(judge: &mut Judge<'_>, index: &Index, options: Options) {
     let lines = judge.lines;
-    let mut latest_sent: Vec<Option<(u64, At)>> = Vec::new();
+    let mut latest_sent: Vec<Option<(u64, LineIndex)>> = Vec::new();
     for at in &index.order {
         let this = lines.entry(*at);
         let clock = if options.clock_per_trace { usize::from(this.trace) } else { 0 };

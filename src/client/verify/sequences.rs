@@ -6,7 +6,7 @@
 
 use hashbrown::HashMap;
 
-use super::{At, End, Index, Judge, Kind, Known, Lines, first_not};
+use super::{End, Index, Judge, Kind, Known, LineIndex, Lines, first_not};
 use crate::client::trace::{Earlier, Line, Outcome, Part, ReadError};
 use crate::types::{NodeId, TxId};
 
@@ -21,12 +21,12 @@ struct Row {
 
 /// The transactions of one participant, in their order.
 #[derive(Clone, Copy, Default)]
-struct Own<'a> {
+struct ParticipantRows<'a> {
     rows: &'a [Row],
     smallest: u64,
 }
 
-impl Own<'_> {
+impl ParticipantRows<'_> {
     fn seq(&self, row: Row) -> u64 {
         self.smallest.saturating_add(u64::from(row.step))
     }
@@ -42,7 +42,7 @@ struct Participants {
 impl Participants {
     fn new(lines: &Lines<'_>, index: &Index) -> Self {
         let mut of: HashMap<NodeId, (u32, u32, u64)> = HashMap::new();
-        let parts = |at: At| lines.ids(at).iter().zip(lines.seqs(at));
+        let parts = |at: LineIndex| lines.ids(at).iter().zip(lines.seqs(at));
         for (id, seq) in index.order.iter().flat_map(|at| parts(*at)) {
             let (_, count, smallest) = of.entry(*id).or_insert((0, 0, u64::MAX));
             *count += 1;
@@ -66,9 +66,9 @@ impl Participants {
         Self { rows, of }
     }
 
-    fn own(&self, id: NodeId) -> Own<'_> {
+    fn own(&self, id: NodeId) -> ParticipantRows<'_> {
         let found = self.of.get(&id);
-        found.map_or_else(Own::default, |(from, to, smallest)| Own {
+        found.map_or_else(ParticipantRows::default, |(from, to, smallest)| ParticipantRows {
             rows: &self.rows[*from as usize..*to as usize],
             smallest: *smallest,
         })
@@ -78,9 +78,9 @@ impl Participants {
 /// What histories report about transactions without an answered line: by participant and sequence, and by number.
 #[derive(Default)]
 struct Heard {
-    by_seq: HashMap<(NodeId, u64), (Earlier, At)>,
-    by_order: HashMap<u64, (TxId, At)>,
-    by_tx: HashMap<TxId, (u64, At)>,
+    by_seq: HashMap<(NodeId, u64), (Earlier, LineIndex)>,
+    by_order: HashMap<u64, (TxId, LineIndex)>,
+    by_tx: HashMap<TxId, (u64, LineIndex)>,
 }
 
 pub(super) fn check(judge: &mut Judge<'_>, index: &Index) -> Result<(), ReadError> {
@@ -129,7 +129,7 @@ impl Budget {
 }
 
 /// A participant's sequence rises with the order, without holes but those that unanswered requests explain.
-fn dense(judge: &mut Judge<'_>, index: &Index, id: NodeId, own: Own<'_>, budget: u64) {
+fn dense(judge: &mut Judge<'_>, index: &Index, id: NodeId, own: ParticipantRows<'_>, budget: u64) {
     let lines = judge.lines;
     let at = |row: Row| index.order[row.position as usize];
     let holes_before = |row: Row| index.holes_before(lines, row.position as usize);
@@ -172,7 +172,7 @@ fn dense(judge: &mut Judge<'_>, index: &Index, id: NodeId, own: Own<'_>, budget:
 
 /// Whether the transaction with this number in the participant's sequence may have left retention, so that a history
 /// ends before it.
-fn left_retention(lines: &Lines<'_>, index: &Index, own: Own<'_>, seq: u64) -> bool {
+fn left_retention(lines: &Lines<'_>, index: &Index, own: ParticipantRows<'_>, seq: u64) -> bool {
     let row = own.rows.partition_point(|row| own.seq(*row) < seq);
     let known = own.rows.get(row).filter(|row| own.seq(**row) == seq);
     let number = |row: &Row| lines.entry(index.order[row.position as usize]).order;
@@ -184,7 +184,7 @@ fn histories(
     index: &Index,
     participants: &Participants,
     heard: &mut Heard,
-    at: At,
+    at: LineIndex,
     line: &Line,
 ) {
     let lines = judge.lines;
@@ -225,7 +225,7 @@ fn histories(
 }
 
 /// Checks a history entry against the line that has its place.
-fn says_the_order(judge: &mut Judge<'_>, at: At, place: (Part, u64), said: Earlier, truth: At) {
+fn says_the_order(judge: &mut Judge<'_>, at: LineIndex, place: (Part, u64), said: Earlier, truth: LineIndex) {
     let lines = judge.lines;
     let line = lines.entry(truth);
     if said.order.get() == line.order && said.tx == line.tx {
@@ -244,7 +244,7 @@ fn says_the_order(judge: &mut Judge<'_>, at: At, place: (Part, u64), said: Earli
 
 /// A history entry whose place no line has.
 struct Unplaced {
-    at: At,
+    at: LineIndex,
     part: Part,
     seq: u64,
     earlier: Earlier,
@@ -282,7 +282,7 @@ impl Unplaced {
     }
 
     /// Checks a plausible entry against its transaction's participants and against all other histories.
-    fn agrees(&self, judge: &mut Judge<'_>, unanswered: Option<At>, heard: &mut Heard, says: &str) {
+    fn agrees(&self, judge: &mut Judge<'_>, unanswered: Option<LineIndex>, heard: &mut Heard, says: &str) {
         if let Some(line) = unanswered {
             let asked = judge.lines.ids(line);
             if !asked.is_empty() && !asked.contains(&self.part.id) {

@@ -32,8 +32,8 @@ pub(super) use behind::{Behind, Chain};
 pub(super) use change::Change;
 pub(super) use reopen::Reopening;
 pub use reopen::Stays;
+pub(super) use suspect::FailureDetector;
 pub use suspect::Waited;
-pub(super) use suspect::Watch;
 
 /// Configurations kept for servers that lag.
 pub const CHAIN: usize = 16;

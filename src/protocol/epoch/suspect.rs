@@ -30,7 +30,7 @@ pub struct Waited {
 
 /// The state of the failure detector.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in super::super) struct Watch {
+pub(in super::super) struct FailureDetector {
     /// Bit k: this server suspects place k.
     pub(super) suspects: u8,
     /// Bit k: it suspects place k, and does not hear it either.
@@ -51,7 +51,7 @@ pub(in super::super) struct Watch {
     heard: LocalTime,
 }
 
-impl Watch {
+impl FailureDetector {
     /// Restarts the timeouts on entering a configuration. A server without an open stream (`closed`) stays suspected
     /// until it is heard.
     pub(in super::super) fn enter(&mut self, now: LocalTime, closed: u8) {

@@ -23,7 +23,7 @@ mod take;
 
 pub(super) use admit::Admission;
 pub(super) use give::Giving;
-pub(super) use take::Seek;
+pub(super) use take::SnapshotFetch;
 
 /// Why a process discarded its state, to rejoin as a new incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub enum GaveUp {
 #[derive(Debug)]
 pub(super) struct Join {
     /// The snapshot being received. Set as soon as this process hears of a running instance.
-    pub(super) seek: Option<Seek>,
+    pub(super) seek: Option<SnapshotFetch>,
     pub(super) taking: super::ledger::Taking,
     /// The snapshot being given.
     pub(super) giving: Option<Giving>,

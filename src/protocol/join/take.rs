@@ -30,7 +30,7 @@ const STREAMS_MAX: usize = 2 * super::super::SERVERS_MAX;
 
 /// The progress of receiving a snapshot.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Seek {
+pub(in super::super) struct SnapshotFetch {
     pub(super) instance: Instance,
     source: Sender,
     /// The id of the source's snapshot; zero before the first reply.
@@ -51,7 +51,7 @@ impl<W: Copy> Core<W> {
         if self.join.seek.is_some() || self.configuration.is_some() || now.local < self.join.rests_until {
             return;
         }
-        self.join.seek = Some(Seek {
+        self.join.seek = Some(SnapshotFetch {
             instance: exists.instance,
             source: from,
             id: 0,
@@ -184,7 +184,7 @@ impl<W: Copy> Core<W> {
 
     /// Installs the snapshot rows that precede the ledger: restores the streams, in the configuration's row order.
     fn learn_from(&mut self, now: Now) -> Option<()> {
-        let Seek { configuration, moment, streams, .. } = self.join.seek.as_ref()?.clone();
+        let SnapshotFetch { configuration, moment, streams, .. } = self.join.seek.as_ref()?.clone();
         let (entered, moment) = (configuration?, moment?);
         self.streams.restore(now.local, &entered, &moment, streams.as_slice())?;
         self.acks = Some(Acks::new(&entered));

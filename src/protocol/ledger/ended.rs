@@ -10,7 +10,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::hash::Places;
+use super::hash::TableHasher;
 use super::index::{self, Index};
 use crate::types::SessionId;
 
@@ -42,12 +42,12 @@ impl Ended {
         usize::try_from(position % self.ids.len() as u64).unwrap_or(0)
     }
 
-    pub(super) fn has(&self, places: Places, id: SessionId) -> bool {
+    pub(super) fn has(&self, places: TableHasher, id: SessionId) -> bool {
         self.index.len() > 0 && self.index.find(places.session(id), |row| self.ids[row as usize] == id).is_some()
     }
 
     /// Forgets the oldest as long as `is_over` says that they can not be created any more.
-    pub(super) fn forget(&mut self, places: Places, is_over: impl Fn(SessionId) -> bool) {
+    pub(super) fn forget(&mut self, places: TableHasher, is_over: impl Fn(SessionId) -> bool) {
         while self.first < self.next {
             let at = self.at(self.first);
             let id = self.ids[at];
@@ -60,7 +60,7 @@ impl Ended {
     }
 
     /// Adds a session that is not in the ring yet. Returns false if the ring is full for a session limit of `sessions`.
-    pub(super) fn push(&mut self, places: Places, id: SessionId, sessions: usize) -> bool {
+    pub(super) fn push(&mut self, places: TableHasher, id: SessionId, sessions: usize) -> bool {
         if self.len() >= (SPARE * sessions).min(self.ids.len()) {
             return false;
         }
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn the_oldest_are_forgotten_first_and_a_full_ring_takes_none() {
-        let (places, mut ended) = (Places::new(3), Ended::new(2));
+        let (places, mut ended) = (TableHasher::new(3), Ended::new(2));
         let id = |nonce| SessionId { created: Timestamp::new(nonce), nonce };
         assert!((0..8).all(|nonce| ended.push(places, id(nonce), 2)) && !ended.push(places, id(8), 2));
         ended.forget(places, |of| of.nonce < 3 || of.nonce == 5);

@@ -47,12 +47,12 @@ pub(in crate::protocol) fn body(tx: TxId, participants: Participants<'_>) -> u64
 
 /// The seeded hash functions of the tables.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::protocol) struct Places {
+pub(in crate::protocol) struct TableHasher {
     /// One for each factor of a product, so that nobody can make a factor zero.
     seeds: [u64; 2],
 }
 
-impl Places {
+impl TableHasher {
     pub(in crate::protocol) const fn new(seed: u64) -> Self {
         let first = fold(seed, ODD_A);
         Self { seeds: [first, fold(first, ODD_A)] }
@@ -113,7 +113,7 @@ mod tests {
         for (seed, shift) in (0..8).flat_map(|seed| (0..116).map(move |shift| (seed, shift))) {
             let mut counts = [0_u16; 1_024];
             for id in 0..4_096_u128 {
-                counts[Places::new(seed).tx(TxId::new((id << shift).to_le_bytes())) as usize % 1_024] += 1;
+                counts[TableHasher::new(seed).tx(TxId::new((id << shift).to_le_bytes())) as usize % 1_024] += 1;
             }
             assert!(counts.iter().all(|count| *count <= 24), "seed {seed}, shift {shift}");
         }

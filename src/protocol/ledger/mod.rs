@@ -61,11 +61,11 @@ pub use pages::{Filled, PAGE_RECORDS_MAX};
 pub use records::{History, Part, Record, RecordParts};
 pub use snapshot::{Overtaken, Snapshot, SnapshotError, Taking};
 
-use hash::Places;
+use hash::TableHasher;
 use nodes::Nodes;
 use quota::Quota;
 use records::{Records, Spare};
-use sessions::{Memory, Sessions};
+use sessions::{RequestOutcome, Sessions};
 
 /// How far a session's creation time may be ahead of ledger time. It comes from a server's clock, not from the ledger.
 pub const CREATED_AHEAD_MAX: Span = Span::secs(1);
@@ -125,7 +125,7 @@ pub struct Ledger {
     limits: Limits,
     room: Limits,
     configured: Limits,
-    places: Places,
+    places: TableHasher,
     sessions: Sessions,
     nodes: Nodes,
     quota: Quota,
@@ -162,10 +162,10 @@ impl Ledger {
         if let Err(error) = limits.check() {
             panic!("{error}");
         }
-        Self::with_places(limits, Places::new(seed))
+        Self::with_places(limits, TableHasher::new(seed))
     }
 
-    fn with_places(limits: Limits, places: Places) -> Self {
+    fn with_places(limits: Limits, places: TableHasher) -> Self {
         let mut hashes = vec![0; HASHES_KEPT];
         hashes[0] = HASH_OF_NOTHING;
         Self {
@@ -447,8 +447,8 @@ impl Ledger {
             None => {
                 let outcome = self.place(entry, share);
                 let memory = match outcome {
-                    Outcome::Numbered(order) | Outcome::Repeated(order) => Memory::Answered(order),
-                    Outcome::Refused(refusal) => Memory::Refused(refusal, hash::body(tx, participants)),
+                    Outcome::Numbered(order) | Outcome::Repeated(order) => RequestOutcome::Answered(order),
+                    Outcome::Refused(refusal) => RequestOutcome::Refused(refusal, hash::body(tx, participants)),
                 };
                 self.sessions.remember(row, request, memory);
                 outcome
@@ -477,15 +477,15 @@ impl Ledger {
         participants: Participants<'_>,
     ) -> Option<Result<OrderNo, Refusal>> {
         match self.sessions.recall(row, request) {
-            Memory::Open => None,
-            Memory::TooOld => Some(Err(Refusal::WindowExceeded)),
-            Memory::Answered(_) if self.forgets_duplicates() => None,
-            Memory::Answered(order) => Some(match self.records.record(order) {
+            RequestOutcome::Open => None,
+            RequestOutcome::TooOld => Some(Err(Refusal::WindowExceeded)),
+            RequestOutcome::Answered(_) if self.forgets_duplicates() => None,
+            RequestOutcome::Answered(order) => Some(match self.records.record(order) {
                 None => Err(Refusal::WindowExceeded),
                 Some(record) if record.answers(tx, participants) => Ok(order),
                 Some(_) => Err(Refusal::RequestDiffers),
             }),
-            Memory::Refused(refusal, body) => (hash::body(tx, participants) == body).then_some(Err(refusal)),
+            RequestOutcome::Refused(refusal, body) => (hash::body(tx, participants) == body).then_some(Err(refusal)),
         }
     }
 

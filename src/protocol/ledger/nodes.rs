@@ -15,7 +15,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Participants;
-use super::hash::Places;
+use super::hash::TableHasher;
 use super::records::{Link, PartRow};
 use crate::types::{NodeId, OrderNo, ParticipantSeq};
 
@@ -80,7 +80,7 @@ pub(super) const fn anchor_below(seq: ParticipantSeq, level: usize) -> u64 {
 
 /// The current end of a participant's sequence.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stand {
+pub(super) struct SequenceEnd {
     pub(super) seq: ParticipantSeq,
     pub(super) last: Link,
     pub(super) anchors: Anchors,
@@ -110,11 +110,11 @@ pub(super) struct Nodes {
     /// The limit in force, and the table's capacity.
     limit: usize,
     most: usize,
-    places: Places,
+    places: TableHasher,
 }
 
 impl Nodes {
-    pub(super) fn new(most: usize, places: Places) -> Self {
+    pub(super) fn new(most: usize, places: TableHasher) -> Self {
         let lines = lines(most);
         let anchors = vec![[0; LEVELS]; lines * ROWS];
         Self {
@@ -175,11 +175,11 @@ impl Nodes {
     }
 
     /// The participant's latest sequence number, latest record and anchors.
-    pub(super) fn stand(&self, id: NodeId) -> Option<Stand> {
+    pub(super) fn stand(&self, id: NodeId) -> Option<SequenceEnd> {
         let row = self.find(id);
         let line = self.lines.get(row as usize >> 2).filter(|_| row != NEW)?;
         let at = row as usize & 3;
-        Some(Stand { seq: line.seqs[at], last: line.lasts[at], anchors: self.anchors[beside(row)] })
+        Some(SequenceEnd { seq: line.seqs[at], last: line.lasts[at], anchors: self.anchors[beside(row)] })
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -197,19 +197,19 @@ impl Nodes {
     }
 
     /// The participant in a row of the table, if any.
-    pub(super) fn row(&self, at: usize) -> Option<(NodeId, Stand)> {
+    pub(super) fn row(&self, at: usize) -> Option<(NodeId, SequenceEnd)> {
         let (line, row) = (self.lines.get(at / ROWS)?, at % ROWS);
-        let stand = Stand { seq: line.seqs[row], last: line.lasts[row], anchors: self.anchors[at] };
+        let stand = SequenceEnd { seq: line.seqs[row], last: line.lasts[row], anchors: self.anchors[at] };
         (stand.seq.get() != 0).then_some((line.ids[row], stand))
     }
 
     /// Restores a participant from a snapshot. Returns false if it already exists or there is no room.
-    pub(super) fn restore(&mut self, id: NodeId, stand: Stand) -> bool {
+    pub(super) fn restore(&mut self, id: NodeId, stand: SequenceEnd) -> bool {
         stand.seq.get() != 0 && self.find(id) == NEW && self.set(id, stand)
     }
 
     /// Inserts or overwrites a participant's state. Returns false if there is no room.
-    pub(super) fn set(&mut self, id: NodeId, stand: Stand) -> bool {
+    pub(super) fn set(&mut self, id: NodeId, stand: SequenceEnd) -> bool {
         let row = match self.find(id) {
             NEW if self.len == self.most => return false,
             NEW => self.add(id),
@@ -335,7 +335,7 @@ const fn beside(address: u32) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{Nodes, Participants, Places};
+    use super::{Nodes, Participants, TableHasher};
     use crate::types::{NodeId, OrderNo};
 
     /// Each seed spreads the participants differently, so lines overflow, including the last one.
@@ -343,7 +343,7 @@ mod tests {
     fn full_table_keeps_every_participant_apart() {
         for seed in 0..200 {
             for limit in [1_u32, 2, 5, 31] {
-                let mut nodes = Nodes::new(limit as usize, Places::new(seed));
+                let mut nodes = Nodes::new(limit as usize, TableHasher::new(seed));
                 for order in 1..=3 * limit {
                     let id = (order % limit).to_le_bytes();
                     let found = nodes.find_all(Participants::held(&[id])).unwrap();

@@ -13,10 +13,10 @@
 //! **Not here**: choosing the next entries, answering clients, and handling wrong predictions (`provisional`).
 use alloc::collections::VecDeque;
 
-use super::hash::{self, Places};
+use super::hash::{self, TableHasher};
 use super::nodes::{self, Nodes};
 use super::records::{self, History, Part, Record, Records, Spare};
-use super::sessions::Memory;
+use super::sessions::RequestOutcome;
 use super::{Entry, Ledger, Outcome};
 use crate::types::{OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Timestamp, WINDOW};
 use crate::wire::frame::IdShare;
@@ -66,7 +66,7 @@ impl Overlay {
     /// Creates an overlay for `most` entries at a time, hashed with `seed`.
     #[must_use]
     pub fn new(most: usize, seed: u64) -> Self {
-        let places = Places::new(seed);
+        let places = TableHasher::new(seed);
         Self {
             most,
             entries: VecDeque::with_capacity(most),
@@ -186,13 +186,12 @@ impl Overlay {
         if opens && !ledger.sessions.has_room(principal, session, entry.ts, self.opened) {
             return Err(Unsure);
         }
-        let memory = row.map_or(Memory::Open, |row| ledger.sessions.recall(row, request));
+        let memory = row.map_or(RequestOutcome::Open, |row| ledger.sessions.recall(row, request));
         let of_request = match (copy, memory) {
-            (Some(Outcome::Numbered(order) | Outcome::Repeated(order)), _) | (None, Memory::Answered(order)) => {
-                Some(order)
-            }
-            (None, Memory::Open) => None,
-            (None, Memory::Refused(_, body)) if body != hash::body(entry.tx, entry.participants) => None,
+            (Some(Outcome::Numbered(order) | Outcome::Repeated(order)), _)
+            | (None, RequestOutcome::Answered(order)) => Some(order),
+            (None, RequestOutcome::Open) => None,
+            (None, RequestOutcome::Refused(_, body)) if body != hash::body(entry.tx, entry.participants) => None,
             _ => return Err(Unsure),
         };
         let found = of_request.or_else(|| self.records.find(entry.tx)).or_else(|| ledger.records.find(entry.tx));
@@ -221,7 +220,7 @@ impl Overlay {
         let mut newcomers = 0;
         for id in participants {
             // If a predicted record advanced this participant, the overlay is ahead of the ledger.
-            let is_ahead = |stand: nodes::Stand| stand.last.order() > ledger.last_order();
+            let is_ahead = |stand: nodes::SequenceEnd| stand.last.order() > ledger.last_order();
             if self.nodes.stand(id).is_some_and(is_ahead) {
                 continue;
             }

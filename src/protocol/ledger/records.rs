@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use core::iter::FusedIterator;
 
 use super::Participants;
-use super::hash::Places;
+use super::hash::TableHasher;
 use super::txs::{self, Retained, Txs};
 use crate::types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 
@@ -105,7 +105,7 @@ pub(super) struct Records {
     rows: Vec<Row>,
     parts: Vec<PartRow>,
     by_tx: Txs,
-    places: Places,
+    places: TableHasher,
     /// Number of the newest record, and the row it is in.
     last: OrderNo,
     newest: usize,
@@ -122,7 +122,7 @@ pub(super) struct Records {
 }
 
 impl Records {
-    pub(super) fn new(entries: usize, parts: usize, spare: Spare, places: Places) -> Self {
+    pub(super) fn new(entries: usize, parts: usize, spare: Spare, places: TableHasher) -> Self {
         let row = Row { ts: Timestamp::new(0), tx: TxId::default(), first_part: 0, parts: 0 };
         let part = PartRow { seq: ParticipantSeq::new(0), before: Link::NONE, id: NodeId::new(0), jump: 0 };
         Self {

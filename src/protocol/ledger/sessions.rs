@@ -17,7 +17,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::ended::Ended;
-use super::hash::Places;
+use super::hash::TableHasher;
 use super::index::{self, Index};
 use super::lru::{Link, List};
 use super::{CREATED_AHEAD_MAX, Limits};
@@ -36,7 +36,7 @@ const BODY_BITS: u32 = 56;
 
 /// What a session remembers of a request number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Memory {
+pub(super) enum RequestOutcome {
     /// Not answered yet.
     Open,
     /// Its answer is this record.
@@ -95,7 +95,7 @@ pub(super) struct Sessions {
     keys_free: Vec<u32>,
     keys_index: Index,
     key_links: Vec<Link>,
-    places: Places,
+    places: TableHasher,
     /// The session limits: in total and per principal.
     most: usize,
     per_key: usize,
@@ -115,7 +115,7 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    pub(super) fn new(limits: &Limits, places: Places) -> Self {
+    pub(super) fn new(limits: &Limits, places: TableHasher) -> Self {
         let rows = limits.sessions;
         let free = || (0..u32::try_from(rows).expect("limits are checked to fit 32 bits")).rev().collect::<Vec<_>>();
         Self {
@@ -379,33 +379,33 @@ impl Sessions {
 
     /// What is remembered of a request number.
     #[inline]
-    pub(super) fn recall(&self, row: u32, request: RequestNo) -> Memory {
+    pub(super) fn recall(&self, row: u32, request: RequestNo) -> RequestOutcome {
         let highest = self.rows[row as usize].highest;
         if request > highest {
-            return Memory::Open;
+            return RequestOutcome::Open;
         }
         if highest.get() - request.get() >= WINDOW_U64 {
-            return Memory::TooOld;
+            return RequestOutcome::TooOld;
         }
         let slot = self.windows[row as usize][place(request)];
         if slot == 0 {
-            Memory::Open
+            RequestOutcome::Open
         } else if slot & REFUSED == 0 {
-            Memory::Answered(OrderNo::new(slot))
+            RequestOutcome::Answered(OrderNo::new(slot))
         } else {
             let code = u8::try_from((slot & !REFUSED) >> BODY_BITS).expect("seven bits");
             let refusal = Refusal::from_code(code).expect("only codes of refusals are put there");
-            Memory::Refused(refusal, slot & ((1 << BODY_BITS) - 1))
+            RequestOutcome::Refused(refusal, slot & ((1 << BODY_BITS) - 1))
         }
     }
 
     /// Remembers how a request was answered. The caller has seen that it is within the window or above it.
     #[inline(always)]
-    pub(super) fn remember(&mut self, row: u32, request: RequestNo, memory: Memory) {
+    pub(super) fn remember(&mut self, row: u32, request: RequestNo, memory: RequestOutcome) {
         let slot = match memory {
-            Memory::Answered(order) => order.get(),
-            Memory::Refused(refusal, body) => REFUSED | (u64::from(refusal.code()) << BODY_BITS) | body,
-            Memory::Open | Memory::TooOld => return,
+            RequestOutcome::Answered(order) => order.get(),
+            RequestOutcome::Refused(refusal, body) => REFUSED | (u64::from(refusal.code()) << BODY_BITS) | body,
+            RequestOutcome::Open | RequestOutcome::TooOld => return,
         };
         let at = row as usize;
         let highest = self.rows[at].highest;

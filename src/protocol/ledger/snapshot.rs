@@ -23,7 +23,7 @@ use alloc::vec;
 
 use thiserror::Error;
 
-use super::nodes::{Stand, level_of};
+use super::nodes::{SequenceEnd, level_of};
 use super::records::{Link, PartRow};
 use super::{Counters, Ledger, hash_place};
 use crate::types::{OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
@@ -162,7 +162,7 @@ impl Ledger {
         if at < snapshot.nodes_end {
             let Some((id, stand)) = self.nodes.row(narrow(at - snapshot.records_end)) else { return Ok(None) };
             return Ok(self.as_it_was(stand, snapshot.head.last)?.map(|stand| {
-                let Stand { seq, last, anchors } = stand;
+                let SequenceEnd { seq, last, anchors } = stand;
                 let row = NodeRow { id, anchors, seq, last: last.word() };
                 // Owners may have been cleared since. The taker delivers that entry, too, before it needs any.
                 match self.nodes.owner(narrow(at - snapshot.records_end)) {
@@ -202,8 +202,8 @@ impl Ledger {
     }
 
     /// A participant's state when `last` was the last order number; `None` if it did not exist yet.
-    fn as_it_was(&self, now: Stand, last: OrderNo) -> Result<Option<Stand>, Overtaken> {
-        let Stand { mut seq, last: mut newest, mut anchors } = now;
+    fn as_it_was(&self, now: SequenceEnd, last: OrderNo) -> Result<Option<SequenceEnd>, Overtaken> {
+        let SequenceEnd { mut seq, last: mut newest, mut anchors } = now;
         while newest.order() > last {
             let part = self.records.linked(newest).ok_or(Overtaken)?;
             if let Some(level) = level_of(part.seq) {
@@ -211,7 +211,7 @@ impl Ledger {
             }
             (seq, newest) = (ParticipantSeq::new(part.seq.get() - 1), part.before);
         }
-        Ok((seq.get() != 0).then_some(Stand { seq, last: newest, anchors }))
+        Ok((seq.get() != 0).then_some(SequenceEnd { seq, last: newest, anchors }))
     }
 
     /// Resets the ledger to its initial, empty state.
@@ -283,7 +283,8 @@ impl Taking {
             }
             Row::Node(row) => {
                 let (seq, last, anchors) = (row.seq, Link::from_word(row.last), row.anchors);
-                let fits = last.order() <= head.last && ledger.nodes.restore(row.id, Stand { seq, last, anchors });
+                let fits =
+                    last.order() <= head.last && ledger.nodes.restore(row.id, SequenceEnd { seq, last, anchors });
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("participant"))
             }
             Row::OwnedNode(row, owner) => {

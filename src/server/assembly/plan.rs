@@ -26,10 +26,10 @@ use crate::server::patience::until_there;
 use crate::server::readers::{self};
 use crate::server::servers::addresses;
 use crate::server::settings;
-use crate::server::slots::{Asked, Inquiry, Outgoing, Reply, Sheet};
+use crate::server::slots::{Inquiry, Outgoing, PageSlot, Reply, RequestSlot};
 use crate::server::stamps::{Device, Stamps};
 use crate::server::timekeeper;
-use crate::server::whereabouts::{Lookout, NOWHERE, Whereabouts, whereabouts};
+use crate::server::whereabouts::{NOWHERE, PeerResolver, Whereabouts, whereabouts};
 use crate::stats::file::Owner;
 use crate::stats::metrics;
 use crate::types::{SERVERS_MAX, ServerId, Span};
@@ -236,7 +236,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Sets up tracking of later changes to the peers' addresses.
-    pub(super) fn whereabouts(&self, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, Lookout) {
+    pub(super) fn whereabouts(&self, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, PeerResolver) {
         let hosts = self.config.servers().iter().map(|server| (server.host.clone(), server.peer_port));
         whereabouts(Names::new(hosts), peers)
     }
@@ -314,9 +314,9 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn bytes(&self, protocol: &Settings) -> usize {
-        let each = self.depth() * (size_of::<Asked>() + size_of::<Outgoing>())
+        let each = self.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>())
             + readers::INQUIRIES * size_of::<Inquiry>()
-            + readers::SHEETS * size_of::<Sheet>()
+            + readers::SHEETS * size_of::<PageSlot>()
             + ingress::PROOF_BYTES
             + ingress::OPEN_MAX * self.payload()
             + ingress::refusals_max(self.payload()) * size_of::<(Reply, Refused)>()
@@ -337,7 +337,7 @@ pub(super) fn shares(plan: &Plan<'_>, protocol: &Settings) -> Vec<(&'static str,
         change(&mut less);
         all.saturating_sub(plan.bytes(&less))
     };
-    let slots = plan.depth() * (size_of::<Asked>() + size_of::<Outgoing>()) * plan.map.ingresses();
+    let slots = plan.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>()) * plan.map.ingresses();
     vec![
         ("ledger.retain_entries", without(|less| less.limits.retain_entries = 1)),
         ("ledger.retain_parts", without(|less| less.limits.retain_parts = 64)),

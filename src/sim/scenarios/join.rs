@@ -28,7 +28,7 @@ fn restarted_server_is_told_that_it_has_no_place_and_nothing_new_is_ordered() {
     assert_eq!(lab.cores[C].ledger().last_order().get(), 1);
 }
 
-/// Section 9: a restarted server takes a snapshot, follows, is admitted in the place of its predecessor, and orders.
+/// A restarted server takes a snapshot, follows, is admitted in the place of its predecessor, and orders.
 #[test]
 fn s32_restarted_servers_are_members_again_one_after_the_other() {
     let mut lab = Lab::formed(3, None);
@@ -323,7 +323,7 @@ fn s24_without_it_less_is_reported_than_was_delivered() {
     assert!(s24(Some(RemovedRule::SnapshotWithoutClock)) < 900_000);
 }
 
-/// Section 9: a request must echo a single-use nonce to start a snapshot, so replayed requests start none and keep no
+/// A request must echo a single-use nonce to start a snapshot, so replayed requests start none and keep no
 /// server out.
 #[test]
 fn replayed_requests_for_a_snapshot_begin_none_and_keep_nobody_out() {
@@ -357,7 +357,7 @@ fn replayed_requests_for_a_snapshot_begin_none_and_keep_nobody_out() {
     }
 }
 
-/// Section 9: a snapshot ends once it is fully received, so the next restarted server need not wait for it. Found in
+/// A snapshot ends once it is fully received, so the next restarted server need not wait for it. Found in
 /// simulation, where one schedule in forty took about a second until all were members again.
 #[test]
 fn restarted_server_does_not_wait_for_the_snapshot_that_another_has_taken() {
@@ -412,7 +412,7 @@ fn s54_restored_server_is_another_incarnation_and_takes_the_order_again() {
     lab.ask(A, 'a', 1);
     lab.pass_all();
     let before = lab.cores[A].sender().incarnation;
-    lab.cores[A].restored(None, 99, &mut crate::sim::outbox::Said::default());
+    lab.cores[A].restored(None, 99, &mut crate::sim::outbox::CoreOutput::default());
     lab.turn(A);
     assert!(!lab.cores[A].is_lost() && lab.cores[A].sender().incarnation != before);
     lab.settle();

@@ -47,7 +47,7 @@ impl Timed {
 
 /// All links become narrow at once, under load. Frames that were built too long still arrive, and ordering continues.
 #[test]
-fn s51_order_goes_on_when_no_link_carries_its_frames_any_more() {
+fn s52_order_goes_on_when_no_link_carries_its_frames_any_more() {
     let mut timed = Timed::probing();
     let before = timed.took.len();
     assert_eq!(before, 300 * TOGETHER, "all is well");
@@ -69,7 +69,7 @@ fn s51_order_goes_on_when_no_link_carries_its_frames_any_more() {
 
 /// One link becomes narrow. All servers continue, and only that link is reported. Its repair is detected too.
 #[test]
-fn s51_one_narrow_link_is_found_and_so_is_its_mend() {
+fn s52_one_narrow_link_is_found_and_so_is_its_mend() {
     let mut timed = Timed::probing();
     timed.longest[A][B] = CARRIES;
     timed.rounds(300);
@@ -82,7 +82,7 @@ fn s51_one_narrow_link_is_found_and_so_is_its_mend() {
 
 /// A healthy, idle cluster sends no probes.
 #[test]
-fn s51_paths_at_rest_cost_nothing() {
+fn s52_paths_at_rest_cost_nothing() {
     let mut timed = Timed::probing();
     timed.run(timed.now + 1_000 * MS);
     let probes = |timed: &Timed| timed.counters(|counters| counters.probes_sent);

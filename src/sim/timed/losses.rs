@@ -101,14 +101,14 @@ fn on_dedicated_hosts_a_crash_costs_less_than_ten_milliseconds() {
         assert_eq!(timed.took.len(), timed.asked.len() - SETTLED, "everything is answered, once");
         let longest = timed.longest(&rest);
         assert!((ROUND_TRIP..10 * MS).contains(&longest), "{longest} ns");
-        // Section 6: D, plus two and a half round trips, plus the entry's own latency.
+        // D, plus two and a half round trips, plus the entry's own latency.
         assert!(longest <= bound + 4 * ROUND_TRIP, "{longest} ns with D {bound} ns");
         let own = timed.longest(&[victim]);
         assert!((NOTICE..30 * MS).contains(&own), "{own} ns");
     }
 }
 
-/// Section 6: an admission waits for the gap after the last change, however early the new process has caught up.
+/// An admission waits for the gap after the last change, however early the new process has caught up.
 #[test]
 fn an_admission_keeps_its_distance_from_the_last_change() {
     let mut timed = Timed::settled(3, None);
@@ -381,7 +381,7 @@ fn s44_who_hears_a_later_epoch_before_the_votes_does_not_wait_for_a_beat() {
     assert!(timed.lab.cores[B].acks().unwrap().entered() & 1 != 0, "A's header was kept for it");
 }
 
-/// Section 10, drain: B and C are asked to leave at the same time. One is closed and stops. The other stays until the
+/// B and C are asked to leave at the same time. One is closed and stops. The other stays until the
 /// first is back, because A alone could admit nobody, and then stops too. Both rejoin, and the order is preserved.
 #[test]
 fn of_two_that_leave_at_once_the_second_stays_until_the_first_is_back() {
