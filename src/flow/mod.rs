@@ -216,8 +216,8 @@ impl Control {
 
     /// Records the name that an active principal gives.
     pub fn name(&mut self, now: LocalTime, principal: Principal, name: &[u8]) {
-        let share = self.shares.of(principal, now);
-        self.shares.name(share, name);
+        self.shares.of(principal, now);
+        self.shares.name(principal, name);
     }
 
     /// Fills `found` with the busiest principals by recent admissions. Returns their number.

@@ -46,14 +46,14 @@ struct Row {
     /// Recent admissions. Each counts as [`ONE`].
     late: u32,
     weight: u32,
-    /// The name that the principal gave, padded with zeros.
-    name: [u8; NAME_MAX],
 }
+
+type Named = (Principal, [u8; NAME_MAX]);
 
 /// An active principal, for display.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Asker {
-    /// Its name, padded with zeros; all zeros if this server does not know it.
+    /// Its name, padded with zeros; its id if this server does not know the name.
     pub name: [u8; NAME_MAX],
     /// Its requests under way.
     pub under_way: u32,
@@ -67,6 +67,8 @@ pub struct Asker {
 #[derive(Debug)]
 pub struct Shares {
     rows: Box<[Row]>,
+    /// Names by hash, padded with zeros. They outlast the rows, since a client gives its name only to open a session.
+    names: Box<[Named]>,
     /// The rows in use, except `REST`.
     used: Vec<u16>,
     free: Vec<u16>,
@@ -84,18 +86,13 @@ pub struct Shares {
 
 impl Shares {
     pub(super) fn new(special: &[(Principal, u16)]) -> Self {
-        let row = Row {
-            principal: Principal::default(),
-            asked: LocalTime::default(),
-            under_way: 0,
-            late: 0,
-            weight: 1,
-            name: [0; NAME_MAX],
-        };
+        let row =
+            Row { principal: Principal::default(), asked: LocalTime::default(), under_way: 0, late: 0, weight: 1 };
         let mut free = Vec::with_capacity(PRINCIPALS);
         free.extend((1..=PRINCIPALS).rev().filter_map(|at| u16::try_from(at).ok()));
         Self {
             rows: vec![row; PRINCIPALS + 1].into_boxed_slice(),
+            names: vec![Named::default(); PRINCIPALS].into_boxed_slice(),
             used: Vec::with_capacity(PRINCIPALS),
             free,
             index: vec![FREE; SLOTS].into_boxed_slice(),
@@ -107,7 +104,9 @@ impl Shares {
     }
 
     pub(super) const fn memory() -> usize {
-        (PRINCIPALS + 1) * size_of::<Row>() + (2 * PRINCIPALS + SLOTS) * size_of::<u16>()
+        (PRINCIPALS + 1) * size_of::<Row>()
+            + PRINCIPALS * size_of::<Named>()
+            + (2 * PRINCIPALS + SLOTS) * size_of::<u16>()
     }
 
     fn home(principal: Principal) -> usize {
@@ -151,8 +150,7 @@ impl Shares {
         }
         let Some(row) = self.free.pop() else { return Share::default() };
         let weight = self.special.iter().find(|(of, _)| *of == principal).map_or(1, |(_, weight)| u32::from(*weight));
-        self.rows[usize::from(row)] =
-            Row { principal, asked: LocalTime::default(), under_way: 0, late: 0, weight, name: [0; NAME_MAX] };
+        self.rows[usize::from(row)] = Row { principal, asked: LocalTime::default(), under_way: 0, late: 0, weight };
         self.index[at] = row;
         self.used.push(row);
         self.weights += weight;
@@ -252,13 +250,23 @@ impl Shares {
         u32::try_from(self.used.len()).unwrap_or(u32::MAX)
     }
 
-    /// Notes what a principal calls itself.
-    pub(super) fn name(&mut self, share: Share, name: &[u8]) {
-        if share != Share::default()
-            && let Some(to) = self.rows[usize::from(share.0)].name.get_mut(..name.len())
-        {
-            to.copy_from_slice(name);
+    /// Remembers the name that a principal gave.
+    pub(super) fn name(&mut self, principal: Principal, name: &[u8]) {
+        let padded = core::array::from_fn(|at| name.get(at).copied().unwrap_or(0));
+        self.names[Self::home(principal) % PRINCIPALS] = (principal, padded);
+    }
+
+    /// A principal's name if it is known, else its id in hexadecimal digits.
+    fn name_of(&self, principal: Principal) -> [u8; NAME_MAX] {
+        let (named, name) = self.names[Self::home(principal) % PRINCIPALS];
+        if named == principal {
+            return name;
         }
+        let id = principal.get().to_be_bytes();
+        let digit = |at: usize, byte: u8| {
+            b"0123456789abcdef"[usize::from(if at.is_multiple_of(2) { byte >> 4 } else { byte & 15 })]
+        };
+        core::array::from_fn(|at| id.get(at / 2).map_or(0, |byte| digit(at, *byte)))
     }
 
     /// Fills `found` with the busiest principals by recent admissions, in descending order. Returns their number.
@@ -270,7 +278,8 @@ impl Shares {
             if at < found.len() {
                 count = (count + 1).min(found.len());
                 found[at..count].rotate_right(1);
-                let Row { name, under_way, late, .. } = *row;
+                let Row { principal, under_way, late, .. } = *row;
+                let name = self.name_of(principal);
                 found[at] = Asker { name, under_way, part: self.part(row, size).max(1), late };
             }
         }
@@ -281,6 +290,20 @@ impl Shares {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_outlasts_a_pause_and_an_unnamed_principal_shows_its_id() {
+        let (mut shares, named, later) = (Shares::new(&[]), Principal::new(7 << 32), LocalTime::default().plus(RECENT));
+        shares.of(named, LocalTime::default());
+        shares.name(named, b"billing");
+        shares.look(later);
+        let mut found = [Asker::default(); 2];
+        assert_eq!(shares.largest(64, &mut found), 0);
+        shares.of(named, later);
+        shares.of(Principal::new(0xab1), later);
+        assert_eq!(shares.largest(64, &mut found), 2);
+        assert!(found[0].name.starts_with(b"billing\0") && found[1].name.starts_with(b"0000000000000ab1\0"));
+    }
 
     #[test]
     fn rows_are_found_forgotten_and_used_again() {
