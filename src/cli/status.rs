@@ -1,9 +1,10 @@
 //! `ordain status`: shows the health of a cluster, or the state of single servers, running or dead.
 //!
-//! **Invariants**: JSON is one line a server, each one object, with every field that is documented: what is not known is null.
-//! An unreadable file is reported on stderr and sets the exit status; the other servers are still shown.
-//! **Not here**: how servers are looked at (`look`), what the fields are made of ([`report`]), what is concluded
-//! ([`verdict`]), the tables (`line`, `table`).
+//! **Invariants**: the JSON output has one object per server, each on one line, with every documented field; unknown
+//! values are null. An unreadable file is reported on stderr and sets the exit status; the other servers are still
+//! shown.
+//! **Not here**: collecting the status (`look`, `ask`), computing the fields ([`report`], `flow`, `keys`, `metrics`),
+//! judging the cluster's health ([`verdict`]), the tables (`line`, `table`).
 use std::process::ExitCode;
 
 use serde_json::json;

@@ -1,5 +1,5 @@
-//! Whom a client command talks to: `--config FILE`, or `--servers HOST:PORT,.. --key FILE`; and which server of this host a
-//! command is about.
+//! The flags that select a cluster (`--config FILE`, or `--servers HOST:PORT,.. --key FILE`) or one server of this
+//! host, and parsers for the values of flags.
 //!
 //! **Not here**: talking to the servers ([`crate::client`]).
 

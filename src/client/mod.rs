@@ -10,6 +10,7 @@
 //! * [`verify`]: what a set of traces must satisfy, checked without knowing anything of the servers.
 //! * [`stall`]: finds in a trace how long answers paused when the servers were disturbed.
 //! * [`stats`]: what a load run reports; [`output`]: the files that a run writes.
+//! * [`stop`]: stops all servers of a cluster over the network.
 //!
 //! **Not here**: the bytes on the wire (`wire`), the servers' side (`server`).
 

@@ -1,10 +1,14 @@
 //! The engine: pinned worker threads that poll roles, rings between roles, and datagram I/O through io_uring.
 //!
-//! **Map.** [`sync`] atomics (loom's in models); [`ring`] bounded single-producer single-consumer rings;
-//! [`wake`] how a thread ends another's sleep ([`doze`] its protocol); [`link`] a ring and a waker in one; [`clock`] the only reader of time;
-//! [`net`] UDP sockets, [`names`] of hosts, [`stamped`] one that says when its datagrams left, [`device`] the clock of what they came through; [`backend`] what a core asks of the kernel; [`uring`] its answer; [`cores`] roles and the
-//! threads that poll them, [`poll`] for threads that have none, [`place`] where those run, [`pages`] what their tables lie in, [`stop`] how they end;
-//! [`generation`] whether the virtual machine was restored.
+//! **Map.**
+//! - [`cores`] defines roles and the workers that poll them; [`place`] pins those threads; [`stop`] asks them to end.
+//! - [`ring`] is a bounded single-producer single-consumer queue; [`link`] combines a ring with a waker.
+//! - [`wake`] wakes a sleeping thread; [`doze`] decides when a thread may sleep; [`sync`] lets loom replace the
+//!   atomics.
+//! - [`backend`] is a worker's I/O interface; [`uring`] implements it; [`poll`] waits for descriptors without io_uring.
+//! - [`net`] creates UDP sockets; [`stamped`] is a socket with send time stamps; [`names`] resolves host names.
+//! - [`clock`] is the only reader of the system's clocks; [`device`] reads a network device's clock.
+//! - [`pages`] backs large tables with huge pages; [`generation`] detects that the virtual machine was restored.
 //!
 //! **Why.** A datagram costs microseconds whatever its size and waking an idle processor ten times that, so the engine
 //! spends one `io_uring_enter` a turn, which both sends what is queued and, when there is nothing to do, sleeps.

@@ -26,7 +26,7 @@ use crate::wire::envelope::{KIND_PEER_AES, PeerMac};
 const CONTEXT: &str = "ordain 2026 peer datagrams, AES-GCM-SIV";
 /// On shorter bodies this tag gains little or nothing over SipHash (`cargo bench --bench mac`).
 const BODY_MIN: usize = 384;
-/// A place gets SipHash for so long after a process there did not offer this tag: two processes may claim one place.
+/// How long a place gets SipHash after a process there did not offer this tag. Two processes may claim one place.
 const HOLD: Span = Span::secs(1);
 
 /// The key of these tags.
@@ -86,7 +86,7 @@ pub fn is_accelerated() -> bool {
 /// Decides which datagrams get this tag.
 #[derive(Debug)]
 pub struct TagChoice {
-    /// None: this processor is quicker with SipHash.
+    /// `None` if SipHash is faster on this processor.
     key: Option<AesKey>,
     /// Bit k: place k is a peer that is not known to want this tag.
     plain: u8,
@@ -95,7 +95,7 @@ pub struct TagChoice {
 }
 
 impl TagChoice {
-    /// For server `me` of so many, which has heard nobody yet.
+    /// Creates the state for server `me`, before any peer has been heard.
     #[must_use]
     pub fn new(key: Option<AesKey>, me: ServerId, servers: usize) -> Self {
         let peers = (0..servers).filter(|place| *place != me.place()).fold(0, |peers, place| peers | 1 << place);

@@ -1,9 +1,10 @@
 //! Where a server sends to each of its peers. `A` is the caller's type of addresses.
 //!
-//! **The rule.** A member that is heard moves only by its own newest header, so a second process cannot draw its datagrams
-//! away. A server that was silent for [`SILENT`] is answered where it spoke last: that is how a restarted one finds its way back.
-//! **Not here**: whether a datagram is fresh, and whether its sender receives at its source ([`super::fresh`]); looking up
-//! names (`server::whereabouts`).
+//! **The rule.** While a member is heard, only its own newest header can change its address, so a second process cannot
+//! divert its datagrams. Once a server has been silent for [`SILENT`], replies go to the source of its latest datagram.
+//! That lets a restarted server rejoin from a new address.
+//! **Not here**: checking that a datagram is fresh and that its sender is reachable at the source address
+//! ([`super::fresh`]); looking up names (`server::whereabouts`).
 use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
 /// A server that has been silent for this long may have moved.
@@ -58,7 +59,7 @@ impl<A: Copy + Eq> Addresses<A> {
             known.spoke = now;
         }
         let is_silent = known.heard == LocalTime::default() || now.since(known.heard) >= SILENT;
-        // An older build that does not know the time yet dates all it sends alike, with zero.
+        // An older build sets every send time to zero until it knows cluster time.
         let is_old =
             known.by.0 == process && (sent < known.by.1 || (sent == known.by.1 && sent != Timestamp::default()));
         if lives {
@@ -70,7 +71,8 @@ impl<A: Copy + Eq> Addresses<A> {
         (known.address.replace(from) != Some(from)).then_some(from)
     }
 
-    /// The name of a server leads to `address`. Returns the server's new address, if it is silent and gets one.
+    /// Records that a server's name resolved to `address`. Returns the new address if the server is silent and its
+    /// address changes.
     pub fn looked_up(&mut self, place: usize, address: A, now: LocalTime) -> Option<A> {
         let known = self.known.get_mut(place).filter(|known| now.since(known.spoke) >= SILENT)?;
         let next = known.heard_at.filter(|_| known.address == Some(address)).unwrap_or(address);

@@ -1,8 +1,8 @@
-//! What a server last broadcast, and what it therefore owes its peers.
+//! Records a server's last broadcast, to decide when its next header is due.
 //!
-//! **Why.** A server sends a header when it has news, or when its beat is due. It compares with this record to find out.
-//! **Invariants**: the `sent` of an incarnation's headers rises strictly.
-//! **Not here**: making and sending headers (`speak`).
+//! **Why.** A server sends a header when its state differs from this record, or when a heartbeat (a *beat*) is due.
+//! **Invariants**: the send times (`sent`) of an incarnation's headers rise strictly.
+//! **Not here**: building and sending headers (`speak`).
 use super::stream::Stream;
 use super::streams::Streams;
 use super::{Epoch, FrameNo, LocalTime, ROWS_MAX, ServerId, Span, Timestamp};
@@ -68,7 +68,7 @@ impl Broadcast {
         stance == self.stance
     }
 
-    /// The header that was due went to the only peer that needs it now.
+    /// Records that the due header was sent to the only peer that needs it now.
     pub(super) fn note_answered(&mut self, author: ServerId) {
         self.waiting = None;
         self.owed_to &= !(1 << author.place());
@@ -114,7 +114,7 @@ impl Broadcast {
         self.sent_through = FrameNo::default();
     }
 
-    /// How long this server may be silent now: a beat, or a [rest beat](REST_BEATS) while the cluster is at [rest](REST).
+    /// The current heartbeat interval: one beat, or [several](REST_BEATS) while the cluster is [idle](REST).
     pub(super) fn beat(&mut self, now: LocalTime, beat: Span, is_busy: bool, delivered: Timestamp) -> Span {
         if is_busy || self.rest.1 != delivered {
             self.rest = (now, delivered);
@@ -122,7 +122,8 @@ impl Broadcast {
         if now.since(self.rest.0) >= REST { Span::new(beat.get() * REST_BEATS) } else { beat }
     }
 
-    /// Returns when the beat ends, and whether to send its header now. A server that a peer woke does so after half a beat.
+    /// Returns when the next heartbeat is due, and whether to send it now. If a peer woke this server, half the
+    /// interval is enough.
     pub(super) fn next_beat(&mut self, now: LocalTime, beat: Span) -> (LocalTime, bool) {
         let ends = self.at.plus(beat);
         let joins_in = core::mem::take(&mut self.woken) && now >= self.at.plus(Span::new(beat.get() / 2));

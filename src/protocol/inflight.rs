@@ -114,7 +114,7 @@ impl<W: Copy> Inflight<W> {
         self.len == self.slots.len()
     }
 
-    /// The place in the queue so many behind its head, without a division.
+    /// The queue index at a given distance from the head, computed without a division.
     fn after_head(&self, steps: usize) -> usize {
         let at = self.head + steps;
         at.checked_sub(self.queue.len()).unwrap_or(at)

@@ -121,8 +121,8 @@ impl<W: Copy> Core<W> {
         true
     }
 
-    /// Delivers the head of `row`, which R-DELIVER allows, and the entries that follow it in its frame up to the end of the run.
-    /// Returns false if the caller wants its turn before that.
+    /// Delivers the head of `row`, which must satisfy R-DELIVER, and the following entries of its frame up to the end
+    /// of the run. Returns false if the caller ends the round first.
     #[inline(never)]
     fn deliver_run(&mut self, now: Now, row: usize, delivered: &mut u32, out: &mut impl Outbox<W>) -> bool {
         let (stream, end) = (&self.streams[row], self.run_end(row));

@@ -20,7 +20,7 @@
 //! | rule | what it says | where |
 //! |---|---|---|
 //! | R-STAMP | A server stamps an entry above every time stamp that it has given, accepted or promised, and not below its clock (capped if that runs ahead of the other clocks). It appends the entry to its open stream and broadcasts the frame. All requests of one round share a frame. | `normal`, [`hlc`] |
-//! | R-PROMISE | A header promises, for the own stream up to its last frame, the larger of the clock and all that was stamped or promised before; whoever promised stamps above it. | `speak` |
+//! | R-PROMISE | A header promises that no later frame of its sender's stream has a time stamp at or below a value. That value is the maximum of the sender's clock and all its earlier time stamps and promises. | `speak` |
 //! | R-ACCEPT | A server stores a frame only if the stream is open, or closed with the frame not past the cut; the frame is the next one (early frames wait); and its time stamps are above those already held. The server raises its logical clock to the frame's time stamp. | `normal`, [`stream`] |
 //! | R-ACK | A member acknowledges the frames that it holds without a gap. Once it has promised a ballot, it only repeats its earlier acknowledgements for the rest of the epoch. | `normal`, [`acks`] |
 //! | R-QUIET | While all servers consent, a member acknowledges a frame at once only to its author, and to the others within a beat. An author whose entry is late withdraws its consent. | `quiet` |
@@ -38,8 +38,8 @@
 //! | R-JUMP | No configuration is skipped. A server discards its state and rejoins if it lags by more configurations than the others keep, or needs frames that all others have discarded (GONE). | [`epoch`], `join` |
 //! | R-REMOVED | A process that learns that another incarnation has its place discards its state. | `join` |
 //! | R-SNAP | Only a process without state installs a snapshot, and it installs all of it: configuration, clock, streams with their delivery positions, and ledger with sessions, all from the same moment. The process is a learner, and delivers nothing until the snapshot is complete. | `join`, [`ledger`] |
-//! | R-FRESH | A server takes a peer's datagram only if it is addressed to it, its sender has answered a question of this process and was heard ever since, and its mark is later than that answer's and was not taken before. | [`fresh`] |
-//! | R-RESTORED | A process gives itself up, and draws new randomness, when a peer has heard more from it than it remembers, or its virtual machine was restored. | [`fresh`], `join` |
+//! | R-FRESH | A server accepts a peer's datagram only if it is the addressee; the sender has answered a challenge (CHECK) from this process and has not fallen silent since; and the datagram's mark is new, and later than that answer's. | [`fresh`] |
+//! | R-RESTORED | A process discards its state and reseeds its random generator if its virtual machine was restored, or if a peer has received more from it than it remembers sending. | [`fresh`], `join` |
 //! | R-LIMITS | The limits in force, never a server's own settings, determine what the ledger keeps and refuses. An entry puts new limits in force once every member offers them. | `offers`, [`ledger`] |
 //! | R-FINISHED | Only a configuration creates a stream. A frame never does, so a finished stream cannot start again. | `normal`, [`epoch`] |
 //! | R-DISCARD | A server discards a frame once it has delivered it and all servers hold it. If memory runs short, it is enough that all unsuspected servers hold it; if memory is exhausted, that a majority does. A server never discards a frame that it has not delivered. | [`stream`] |
@@ -111,5 +111,5 @@ pub mod store;
 pub mod stream;
 mod streams;
 
-// Programs also name the shared types by this path.
+// Re-exported, because programs also import the shared types from here.
 pub use crate::types::*;

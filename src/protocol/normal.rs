@@ -120,7 +120,8 @@ impl<W: Copy> Core<W> {
             return None;
         }
         let came = self.measure.came(now, from, stamps, frame, stream);
-        // R-QUIET: whoever relays a frame waits for it, and so does the author of a later entry.
+        // R-QUIET: a server that relayed this frame also waits for its acknowledgement, as does the author of a later
+        // entry.
         let concerns_all = from != id.server || frame.first_ts() <= self.streams.max_ts();
         let accepted = self.streams.accept(row, frame, came, self.settings.delays.omega);
         let stream = &mut self.streams[row];
@@ -151,7 +152,7 @@ impl<W: Copy> Core<W> {
         Some(accepted)
     }
 
-    /// R-ACK: `ack[me] := own lens`, in the configuration entered, unless a ballot is promised in it.
+    /// R-ACK: acknowledges the length of each open stream, unless this server has promised a ballot in this epoch.
     pub(super) fn acknowledge(&mut self) {
         if !self.is_member() || self.is_fenced() {
             return;
@@ -205,7 +206,7 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Takes the promise from a header's own-part or from an OWN. Either may be relayed.
+    /// Records a stream's promise, from a header's `own` field or from an OWN message. Either may be relayed.
     pub(super) fn take_own_part(&mut self, now: Now, stream: StreamId, last: FrameNo, promise: super::Timestamp) {
         let omega = self.settings.delays.omega;
         let own = self.streams.own_id();
@@ -224,7 +225,7 @@ impl<W: Copy> Core<W> {
         // While a snapshot is still arriving, the ledger has no order to compare.
         let differs = !self.is_taking() && self.ledger.hash_at(header.ordered).is_some_and(|hash| hash != header.hash);
         let Some(peer) = self.peers.get_mut(header.from.place()) else { return };
-        // A time stamp from far ahead would make all later news look stale.
+        // A send time far in the future would make all later headers look stale.
         let sent = header.sent.min(now.clock.plus(Span::secs(1)));
         if sent >= peer.newest {
             peer.newest = sent;

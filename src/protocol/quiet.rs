@@ -1,14 +1,17 @@
 //! R-QUIET: at light load, a server acknowledges a frame at once only to its author.
 //!
-//! **Why.** Only the author has a client that waits. The others get the same news with the next header that reaches them, a
-//! beat later at most. Their own entries lose nothing: the header that acknowledges one also covers all earlier entries.
-//! **Consent.** Every datagram says whether its sender can wait ([`Speaks::QUIET`]). The cluster is *quiet* while all can. A
-//! server that withdraws its consent broadcasts that, and its peers then broadcast what they have held back.
-//! **Timers.** In a quiet cluster a missing promise means nothing, except to the author. So nobody asks for one, relays, or
-//! suspects because of one. The author ends the quiet when its entry is late, and its ASK makes the others count the time
-//! that it has waited. So they suspect a dead server as early as without this rule.
+//! **Why.** Only the author has a waiting client. The other servers get the acknowledgement with their next header from
+//! this server, at most a beat later. Their own entries are not delayed: the header that acknowledges one also covers
+//! all earlier entries.
+//! **Consent.** Every datagram says whether its sender can wait for acknowledgements ([`Speaks::QUIET`]). The cluster
+//! is *quiet* while all servers can. A server that withdraws its consent broadcasts that, and its peers then broadcast
+//! the headers that they have held back.
+//! **Timers.** In a quiet cluster, only an entry's author expects prompt promises. So a missing promise causes no ASK,
+//! relay or suspicion. The author ends the quiet period when its entry is late, and its ASK makes the others backdate
+//! their timeouts by its wait. So they suspect a dead server as early as without this rule.
 //! **Invariants**: the rule only withholds headers, as a network may. It cannot change what is delivered.
-//! **Limits**: [`LIGHT`] entries in [`PERIOD`] are a light load; a server holds back the news of [`FRAMES_MAX`] frames at most.
+//! **Limits**: up to [`LIGHT`] entries in [`PERIOD`] are a light load; a server holds back the acknowledgements of at
+//! most [`FRAMES_MAX`] frames.
 //! **Not here**: sending headers (`speak`).
 use super::config::Configuration;
 use super::machine::{Core, Now, Redundancy, Sender};
@@ -16,7 +19,7 @@ use super::stream::Stream;
 use super::{LocalTime, ServerId, Span};
 use crate::wire::Speaks;
 
-/// More entries in one [`PERIOD`] are no light load: flow control then needs the lag of every server.
+/// Maximum number of entries per [`PERIOD`] at light load. Above it, flow control needs the lag of every server.
 const LIGHT: u64 = 128;
 const PERIOD: Span = Span::millis(10);
 /// Bounds what a peer has to deliver in one go, ahead of an entry of its own.
@@ -28,7 +31,7 @@ const AFTER_READER: Span = Span::secs(1);
 /// The longest that a reader waits for the headers that were held back.
 const CATCH_UP: Span = Span::millis(100);
 
-/// Who must hear this server's news now.
+/// Which peers need this server's next header at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Audience {
     #[default]
@@ -45,7 +48,7 @@ pub(super) struct Quiet {
     /// Bit k: the newest header of place k came with its consent.
     peers: u8,
     refuses_until: LocalTime,
-    /// When the last quiet ended, and from when the waits of its entries count.
+    /// When the last quiet period ended, and when the timeouts of its entries start.
     ended: LocalTime,
     waits_from: LocalTime,
     /// A peer has sent an ASK in this round.
@@ -66,18 +69,18 @@ impl Quiet {
         self.consents
     }
 
-    /// No wait for a header counts from before this time.
+    /// The earliest start of any timeout for a header.
     pub(super) fn waits_from(&self) -> LocalTime {
         self.waits_from
     }
 
-    /// Whether peers may have held back their news of a frame that was accepted then.
+    /// Whether peers may have held back their acknowledgements of a frame that was accepted at this time.
     #[inline]
     pub(super) fn covers(&self, accepted: LocalTime) -> bool {
         self.is_on || accepted < self.ended
     }
 
-    /// How long an entry that the quiet covers has waited in earnest.
+    /// How long an entry from the quiet period has waited, excluding the deliberate delay.
     pub(super) fn waited(&self, now: LocalTime) -> Span {
         if self.is_on { Span::default() } else { now.since(self.waits_from) }
     }
@@ -132,12 +135,14 @@ impl Quiet {
 }
 
 impl<W: Copy> Core<W> {
-    /// Somebody reads the order at this server, which therefore wants all news at once. Call it before [`turn`](Self::turn).
+    /// Withdraws consent to R-QUIET, because a client reads the order here and needs it up to date. Call it before
+    /// [`turn`](Self::turn).
     pub fn note_reader(&mut self, now: LocalTime) {
         self.quiet.refuse(now, AFTER_READER);
     }
 
-    /// Until when readers should wait at most, if this server has yet to deliver entries of a quiet that has just ended.
+    /// The latest time until which readers should wait, if entries from a quiet period that just ended are still
+    /// undelivered.
     #[must_use]
     pub fn catches_up_until(&self, now: LocalTime) -> Option<LocalTime> {
         let until = self.quiet.ended.plus(CATCH_UP);
@@ -148,7 +153,8 @@ impl<W: Copy> Core<W> {
         self.streams.live().iter().filter_map(Stream::head_accepted).min()
     }
 
-    /// Provisional answers rest on prompt relays. Without second copies, only the peers' headers show that a frame was lost.
+    /// Whether this server may consent. It may not with provisional answers, which need prompt relays, or without
+    /// resends, because then only the peers' headers reveal a lost frame.
     fn may_be_quiet(&self) -> bool {
         let settings = &self.settings;
         let is_allowed = settings.provisional_max == 0 && settings.redundancy == Redundancy::Missing;
@@ -163,7 +169,8 @@ impl<W: Copy> Core<W> {
         Span::new((eta.get() + self.settings.delays.omega.get()).min(half))
     }
 
-    /// When the first entry is late. That of another server has a beat more, so it counts only after a loss or a crash.
+    /// When the first waiting entry becomes late. Another server's entry gets an extra beat, so it is late only after a
+    /// loss or a crash.
     fn late_at(&self) -> LocalTime {
         let Some(oldest) = self.oldest_waiting() else { return LocalTime::NEVER };
         let own = self.streams.own().and_then(Stream::head_accepted).unwrap_or(LocalTime::NEVER);

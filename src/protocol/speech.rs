@@ -17,7 +17,7 @@ impl<W: Copy> Core<W> {
     /// Records the features of the sender of an authentic datagram.
     #[inline]
     pub(super) fn note_speech(&mut self, now: Now, from: Sender) {
-        // A process that withholds its consent to R-QUIET is no older for that.
+        // A missing R-QUIET bit does not indicate an older build: the process may only be withholding its consent.
         let mine = self.settings.speaks.without(Speaks::QUIET);
         if let Some(peer) = self.peers.get_mut(from.server.place()) {
             peer.speaks = (from.incarnation, from.speaks);

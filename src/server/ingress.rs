@@ -1,13 +1,13 @@
 //! The `ingress` role owns a client socket. It authenticates, parses and forwards requests, and packs the replies.
 //!
-//! **Why.** Clients never reach the peer socket, so a flood of theirs costs no peer a frame; and what is not authentic
+//! **Why.** Clients have their own socket, so a flood of requests cannot displace a peer's frames. Unauthenticated data
 //! reaches no parser. Answers to one client share datagrams, since a datagram costs the same whatever its size.
-//! **Invariants**: nothing unauthenticated is answered; every answer is sealed for the principal that asked.
-//! Every answer is checked against what its address may be sent (`addresses`).
-//! **Limits**: [`LOOKS_MAX`] questions of operators a turn; [`OPEN_MAX`] clients with a datagram under construction; beyond,
-//! the oldest datagram leaves early. What finds no room in the ring to `order` is refused as `overloaded`; there is room for a
-//! refusal of every request that a core reads between two turns.
-//! **Not here**: what a request means, and who is admitted (`order`).
+//! **Invariants**: nothing unauthenticated is answered; every answer is sealed for the principal that asked, and
+//! checked against the send limit of its address (`addresses`).
+//! **Limits**: [`LOOKS_MAX`] status queries per turn. [`OPEN_MAX`] datagrams under construction; beyond that, the
+//! oldest is sent early. A request that does not fit into the ring to `order` is refused as `overloaded`. There is room
+//! to refuse every request that a worker reads between two turns.
+//! **Not here**: processing and admitting requests (`order`).
 //!
 //! **Budget**: 400 instructions an entry to read its request and pack its answer (`bench/budget.rs`).
 use std::hash::{BuildHasher as _, RandomState};
@@ -148,7 +148,7 @@ struct Packet {
     address: SocketAddr,
     envelope: ClientEnvelope,
     key: KeySlot,
-    /// The most that a message in it brought.
+    /// The highest trust level among the messages in this datagram.
     trust: Trust,
     session: SessionId,
     /// The latest grant among the messages in this datagram.
@@ -312,7 +312,7 @@ impl Ingress {
                 ToServer::Fault(fault) => {
                     self.refuse(reply, fault.request, Refusal::Malformed, fault.fault.code());
                 }
-                // A session costs a server nothing until it orders.
+                // Nothing to free: a session takes no memory until one of its requests is ordered.
                 ToServer::Close => {}
                 ToServer::Stop(asked) => self.asked_to_stop(reply, asked.word),
                 ToServer::Look(look) => self.look(reply, look),
@@ -397,7 +397,8 @@ impl Ingress {
         }
     }
 
-    /// Sends each CHALLENGE in a datagram of its own. It needs no account: it is hardly longer than the shortest datagram.
+    /// Sends each CHALLENGE in its own datagram. The send limit does not apply, because a CHALLENGE is hardly longer
+    /// than the shortest datagram.
     fn send_challenges(&mut self, io: &mut dyn Io) -> usize {
         let Self { packets, challenges, keys, counts, socket, .. } = self;
         let mut send = |packet: &mut Packet| packet.send(io, *socket, keys, counts);

@@ -1,23 +1,27 @@
 //! The running server: its configuration, its keys, and the assembly of roles on worker threads.
 //!
-//! - [`settings`]: every setting, declared once: name, type, default, range, help;
-//! - [`value`]: how values are written, read, ranged and shown; [`quantity`]: numbers with units, as people write them;
-//! - [`weights`]: whose share of a full server is larger; [`allowed`]: which principal may read what;
-//! - [`servers`]: who listens where, and which of them runs here; [`map`]: which roles share a core, on which processor;
-//! - [`config`]: one `ordain.toml` for the whole cluster, with overrides and the origin of each value;
-//! - [`fault`]: what can be wrong with it, in words that mend it;
-//! - [`template`]: the commented file that `ordain init` writes;
-//! - [`memory`]: what outlives a server: which instance it belongs to; [`room`]: whether its tables find memory;
-//! - [`order`]: the role of the protocol core and the peer socket, `reading` its answers; [`ingress`]: the role of the client socket;
-//!   `crowd`: whose requests fill its ring; [`whereabouts`]: where the other servers are; [`timekeeper`]: cluster time, in the role `order`; [`stamps`]: who dates
-//!   datagrams; [`readers`]: those who read the order; [`slots`]: what they say to each other; [`shortage`]: socket buffers that are too small; `slice`: how long `order`
-//!   delivers in one go; [`counts`]: what they count, as [`figures`] keeps it in the stats file;
-//!   `waits`: what ordering waits for; [`stages`]: where requests spend their time, as interval logs;
-//! - `event_log`: what the log says about the events of the core; `key_use`: who still uses an old key;
-//! - [`assembly`]: roles on cores; `patience`: what a start waits for; [`run`]: a server in the foreground, with its log and
-//!   its end; `alarms`: what the log says when something is wrong; [`scrape`]: figures for Prometheus; `manager`: what
-//!   systemd is told; [`local`]: a cluster inside
-//!   a process, for tests and examples.
+//! - [`settings`] declares each setting once: name, type, default, range and help.
+//! - [`value`] parses, checks and formats values; [`quantity`] parses numbers with units.
+//! - [`weights`] holds the principals' shares under overload; [`allowed`] says which principal may read what.
+//! - [`servers`] lists the servers' addresses; [`map`] assigns roles to threads and processors.
+//! - [`config`] reads `ordain.toml` and its overrides; [`offers`] has the settings that are announced to peers.
+//! - [`fault`] has the configuration errors, each with its remedy.
+//! - [`template`] generates the commented file that `ordain init` writes.
+//! - [`memory`] stores on disk which instance the server belongs to; [`room`] checks for enough free RAM.
+//! - [`order`] is the role that runs the protocol core and the peer socket; `slice` limits how long it delivers at a
+//!   time.
+//! - [`ingress`] is the role that owns a client socket; `crowd` keeps one principal from filling its ring to `order`.
+//! - [`slots`] defines the messages between the roles; [`readers`] serves queries and followers.
+//! - [`whereabouts`] tracks the peers' addresses; [`shortage`] warns of socket buffers that are too small.
+//! - [`timekeeper`] keeps cluster time; [`stamps`] converts the kernel's and the device's time stamps.
+//! - [`figures`] maintains the stats file; [`counts`] reads its metrics for the log; [`scrape`] serves them to
+//!   Prometheus.
+//! - `waits` measures the waits for a majority and for promises; [`stages`] writes each stage's latency to interval
+//!   logs.
+//! - `event_log` logs the core's events; `alarms` logs lasting problems; `key_use` lists the users of an old key.
+//! - [`assembly`] starts the roles on their threads; `patience` retries while a port or the network is unavailable.
+//! - [`run`] handles readiness, signals and shutdown; `manager` reports to systemd.
+//! - [`local`] runs a cluster inside one process, for tests and examples.
 //!
 //! **Budget**: 7,400 instructions an entry at three servers and the client, without tags and copying (`bench/budget.rs`).
 
@@ -58,5 +62,5 @@ mod waits;
 pub mod weights;
 pub mod whereabouts;
 
-// Programs also name the keys by this path.
+// Re-exported, because programs also import `keys` from here.
 pub use crate::keys;

@@ -586,7 +586,7 @@ fn place(core: &mut Core<Waiter>, now: Now, asked: &RequestSlot, waiter: Waiter,
     let Reply { address, principal, session, trust, .. } = asked.reply;
     let key = RequestKey { principal, session, request: asked.request() };
     if trust != Trust::Proved && core.waiter(&key).is_some_and(|first| first.reply.address != address) {
-        // Anybody may have recorded it. A client that has really moved gets the answer when it asks again.
+        // This copy may be a replay. A client that has really moved gets the answer when it retries.
         return out.counts.copies_from_elsewhere.add(1);
     }
     let request = Request {
@@ -678,7 +678,7 @@ impl Role for Order {
         self.out.heard = at;
         let waiting = self.out.waiting.len();
         let lives = self.core.datagram(now, from, stamps, body, &mut self.out);
-        // Before the first configuration every datagram passes for news.
+        // Before the first configuration, `lives` is true for every datagram and proves nothing.
         let is_news = lives && self.core.configuration().is_some();
         if self.is_at_source(now.local, &arrival) {
             let moved =
@@ -738,7 +738,7 @@ impl Role for Order {
         let (read, wake_readers) = match has_readers.then(|| core.catches_up_until(now.local)) {
             Some(None) => self.readers.turn(source, now.local),
             Some(Some(until)) => (0, until),
-            // The core must hear of a reader first, also of one that came during this turn.
+            // Notify the core of a reader before serving it, even if the reader arrived during this turn.
             None => (0, if self.readers.is_idle() { LocalTime::NEVER } else { now.local }),
         };
         let wake = wake.min(self.keep_time(began));

@@ -42,7 +42,7 @@ pub(super) struct Slice {
     most: Span,
     /// Entries delivered in it.
     delivered: u32,
-    /// So many may be delivered without another look at the clock and the rings.
+    /// The number of entries that may be delivered before the clock and the rings are checked again.
     allowed: u32,
     began: LocalTime,
     /// Since when the ring has been full.
@@ -54,7 +54,8 @@ impl Slice {
         Self { most, delivered: 0, allowed: 0, began: LocalTime::new(0), full_since: None }
     }
 
-    /// Whether the next entry may be delivered after so many: there is time for it, and room for its answer in every ring.
+    /// Whether another entry may be delivered in this round: there is time for it, and room for its answer in every
+    /// ring.
     #[inline]
     pub(super) fn goes_on(&mut self, delivered: u32, now: LocalTime, rings: &mut [Outlet<Outgoing>]) -> bool {
         if delivered == 0 || delivered >= self.allowed {

@@ -24,13 +24,13 @@ const NOWHERE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPECIFI
 /// How much may be sent to a client's address, from least to most ([`crate::wire::proof`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trust {
-    /// As much as its own datagrams have paid for.
+    /// Limited in proportion to the traffic received from that address.
     Unproved,
-    /// That, and what the reserve of all unproved addresses has left.
+    /// Like `Unproved`, plus the reserve that all unproved addresses share.
     Reserve,
-    /// Everything: its request has just been ordered, so it was no old datagram.
+    /// Unlimited: the request has just been ordered, so it was not an old datagram replayed.
     Ordered,
-    /// Everything: the client has shown that it receives there.
+    /// Unlimited: the client has proved its address.
     Proved,
 }
 

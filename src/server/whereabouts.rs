@@ -1,11 +1,12 @@
 //! Tracks the peers' addresses, from name lookups and from the source addresses of their datagrams.
 //!
-//! **Why.** A place belongs to who proves to be its server, wherever that is: a host may come back with another address, and
-//! the order must not have to be given up to tell the others so.
-//! **How.** [`Whereabouts`] is `order`'s part: it applies the rule of [`Addresses`]. [`PeerResolver`] is the
-//! log's thread's: it has the names of silent servers looked up again, every [`LOOK_UP_EVERY`].
-//! **Invariants**: `order` waits for no name. A name without an address costs only its own server.
-//! **Limits**: [`NEWS`] changes may wait in either direction; beyond, they are told again later or not logged.
+//! **Why.** A server is identified by authentication, not by its address. A host may come back with another address,
+//! and its peers must learn that without a restart that loses the order.
+//! **How.** [`Whereabouts`] runs in `order` and applies the rule of [`Addresses`]. [`PeerResolver`] runs in the log
+//! thread, and looks up the names of silent servers every [`LOOK_UP_EVERY`].
+//! **Invariants**: `order` never waits for a lookup. A name that does not resolve affects only that server.
+//! **Limits**: at most [`NEWS`] changes are queued in each direction. Beyond that, a lookup's result is sent again
+//! later, and a move is not logged.
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 

@@ -2,27 +2,32 @@
 //!
 //! **Why.** A bug caused by loss, duplication, reordering or wrong clocks shows once in thousands of schedules. Here a
 //! schedule takes a millisecond, and a failed one can be replayed bit for bit.
-//! **How.** [`run`] plays one schedule in a [`world`]: an event heap of datagrams as bytes, servers that take several
-//! inputs a turn, pause, die and come back, clients that retry. After every step of a server the invariants (I1 to I10)
-//! are looked at; then what clients were told. At the end the faults cease, and everything asked must be answered,
-//! everywhere the same.
-//! **Invariants**: one generator, seeded once; nothing of the host (time, hash order, floating point) has any influence.
-//! **Limits**: [`SERVERS`] servers; the [`Faults`] there are. **Not here**: the file that outlives a process, io and threads
-//! (`tests/system` has real processes).
+//! **How.** [`run`] plays one schedule in a [`world`], which is driven by a heap of events. Datagrams travel as bytes.
+//! Servers handle several inputs per turn, pause, crash and restart, and clients retry. After every step of a server,
+//! the simulator checks the invariants (I1 to I10) and then the replies to clients. At the end the faults stop; every
+//! request must then be answered, and all servers must agree.
+//! **Map.** `net`, `clock` and `client` simulate the environment, and `outbox` collects a core's output. `check`,
+//! `told` and `provisional` check the invariants, certain replies and provisional answers; `model` is their reference
+//! ledger. `runs` plays many schedules. The tests are in `planted` (removed rules), `scenarios` (scripts for the
+//! harness `lab`) and `timed` (scripts that depend on timing).
+//! **Invariants**: all randomness comes from one seed; nothing on the host (time, hash order, floating point) affects a
+//! run.
+//! **Limits**: the cluster sizes in [`SERVERS`], and the faults in [`Faults`].
+//! **Not here**: the instance file, I/O and threads (`tests/system` runs real processes).
 //!
 //! # Invariants
 //! | | checked after every step of a server |
 //! |---|---|
 //! | I1 | each epoch has one configuration, and epochs are entered in sequence; two instances never both have live members |
-//! | I2 | one writer: whoever holds frame s of a stream holds the same one; time stamps rise along it, and along a server's streams |
+//! | I2 | one writer: all copies of a frame are identical; time stamps rise within a stream, and from each of a server's streams to its next |
 //! | I3 | a server that has entered a configuration holds, or has delivered, all its bases |
-//! | I4 | a report counts all that was acknowledged in its epoch, before it or after |
-//! | I5 | what was decided is at or below every later base, never past a cut |
+//! | I4 | a report covers every frame that its sender acknowledges in that epoch, before or after the report |
+//! | I5 | a decided frame is at or below every later base of its stream, and never past a cut |
 //! | I6 | all servers deliver prefixes of one sequence, which rises by (time stamp, server) |
 //! | I7 | at the same order number, ledgers equal each other and a reference ledger; a request has at most one number |
 //! | I8 | no frame after `last` has a time stamp at or below the promise |
 //! | I9 | a server counts only messages whose incarnation and epoch match its own configuration |
-//! | I10 | no core gets a datagram twice, or one for another server, or one older than its process; no replay moves a server, or makes one take itself for restored |
+//! | I10 | no core gets a datagram twice, or one for another server, or one older than its process; no replay changes a server's address, or makes a server believe that it was restored |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of [`crate::protocol`]. Each scenario passes with all rules, and fails with its rule
@@ -35,7 +40,7 @@
 //! | S3 | acknowledgements of another epoch | R-TAKE | `planted`, `scenarios` |
 //! | S4 | acknowledgements after a ballot was promised | R-ACK | `planted` |
 //! | S5 | a new stream that begins below what was accepted | R-CHOOSE, R-ACCEPT | `epoch::choose`, `planted` |
-//! | S6 | a cut at what the proposer holds, though another holds more | R-CHOOSE | `planted` |
+//! | S6 | a stream is cut at the proposer's length, although another server holds more of it | R-CHOOSE | `planted` |
 //! | S7 | a stream that stays open has no base, and the only other holder dies | R-CHOOSE | `planted` |
 //! | S8 | a configuration is entered without its bases | R-ENTER | `planted` |
 //! | S9 | a value is accepted whose bases only its proposer holds | R-PROPOSE, R-AGREE | `planted` |
@@ -51,7 +56,7 @@
 //! | S20 | a lagging server needs frames that all others have discarded | R-JUMP | `planted` |
 //! | S21, S23, S25, S30 | a snapshot that mixes moments, falls behind what is held, or skips an epoch | R-SNAP, R-JUMP | by construction |
 //! | S22 | a stream closed by an epoch before the last still lacks frames | R-ACCEPT | `scenarios` |
-//! | S24 | a snapshot with time stamps above the taker's clock | R-SNAP | `scenarios` |
+//! | S24 | a snapshot has time stamps above the receiver's clock | R-SNAP | `scenarios` |
 //! | S26 | a snapshot without its sessions, or without how far its streams are delivered | R-SNAP | `planted` |
 //! | S27 | one request is stamped by two servers | the ledger | `scenarios` |
 //! | S28 | a report built from cached values | R-FENCE | by construction |
@@ -119,7 +124,8 @@ pub enum Faults {
     /// Datagrams are lost, duplicated, delayed and reordered; links fail one way or partition the cluster; servers
     /// pause; clocks step back.
     Loss,
-    /// Datagrams are lost, doubled, late and out of order; clocks step back; up to f servers are killed and stay away.
+    /// Datagrams are lost, duplicated, delayed and reordered; clocks step back; up to f servers are killed and stay
+    /// down.
     Crash,
     /// All of the above, and killed servers restart without state; some flap, clocks step ahead, and D is often shorter
     /// than the delays. Some schedules add links that drop long datagrams, overload, ended sessions, or a rolling
@@ -234,7 +240,7 @@ pub struct Tally {
     pub restarts: u64,
     /// Processes killed.
     pub crashes: u64,
-    /// Processes that left in good order, their streams closed by a change.
+    /// Processes that shut down gracefully, so that a change of configuration closed their streams.
     pub drains: u64,
     /// Configurations that came after the first.
     pub epochs: u64,
@@ -256,7 +262,7 @@ pub struct Tally {
     pub provisional: u64,
     /// Wrong provisional answers that reached their clients and were corrected.
     pub corrected: u64,
-    /// Steps of servers, after each of which the invariants were looked at.
+    /// Steps of servers. The invariants were checked after each.
     pub steps: u64,
 }
 

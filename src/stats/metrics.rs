@@ -69,7 +69,7 @@ pub const OLD_KEY_USERS: usize = 8;
 const USERS: [&str; OLD_KEY_USERS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
 const INGRESSES: [&str; INGRESS_ELEMENTS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
 
-/// Settings that servers may be changed in one after the other: the limits of the ledger first, as it lists them.
+/// Settings that a rolling restart can change. The ledger's limits come first, in the ledger's order.
 pub const CHANGEABLE: [&str; LIMITS + 2] = [
     "ledger.retain_entries",
     "ledger.retain_parts",
@@ -565,7 +565,7 @@ blocks! {
         addresses_evicted: Counter, "";
         /// Datagrams that offer no proof of their address: of older clients, of operators' commands, and ends of sessions.
         unproved_datagrams: Counter, "";
-        /// Datagrams not sent, because an unproved address had got all that it may.
+        /// Datagrams not sent because an unproved address had reached its send limit.
         unproved_withheld: Counter, "";
         /// Stage: from an entry's delivery until its answer is packed into a datagram, which leaves at the end of the turn.
         answer_wait_ns: Histogram, "ns";

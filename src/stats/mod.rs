@@ -5,7 +5,8 @@
 //! - [`mod@file`] creates the file and hands its blocks to their owners; [`read`] reads one; [`directory`] encodes its
 //!   front;
 //! - [`digest`] packs metrics for remote queries; [`exposition`] formats them for Prometheus;
-//! - [`recent`] computes percentiles of the last second; [`dial`] reads cluster time, for tests;
+//! - [`recent`] computes percentiles of the last second; [`rare`] bounds the rate of a rare event; [`dial`] reads
+//!   cluster time, for tests;
 //! - [`process`] identifies the file's writer; `guard` survives a truncation of the file.
 //!
 //! **Why a mapped file.** Counting costs one store to memory, with no lock or system call. The kernel keeps the pages

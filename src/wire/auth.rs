@@ -46,7 +46,7 @@
 //!
 //! **Limits.** The tag does not prevent replays; sequence numbers and windows make them harmless. Nothing is encrypted.
 //! Two names with the same 64-bit id would be one principal: finding one for a given name takes 2^64 work.
-//! **Not here**: key files (`server`).
+//! **Not here**: key files (`keys`).
 
 use alloc::collections::BTreeMap;
 use core::error::Error;

@@ -40,8 +40,8 @@
 //!    the request does not count as answered in 4.
 //! 10. Answers may come twice, late, or from a server that was asked long ago: match them by session and request.
 //!
-//! A client should also prove its address ([`super::proof`]). Then its datagrams are useless to whoever records them and sends
-//! them from elsewhere. Each message says under **Replay** what a copy of it does that the server or the client does read.
+//! A client should also prove its address ([`super::proof`]), so that replaying its datagrams from another address has
+//! no effect. Each message's **Replay** note says what happens if a server or client does process a replay.
 //!
 //! # A first datagram
 //! OPEN with nonce 1 of principal `alpha`, in a cluster with the key `00 01 .. 1f`: 74 bytes.
@@ -249,8 +249,8 @@ fixed_message! {
     ///
     /// A server also sends REFUSED to a client of another version; the envelope carries the server's version.
     ///
-    /// **Replay**: it names one request of one session. A final one stays true, and a client that has asked this server
-    /// again concludes nothing from any other. One of request 0 ends no request.
+    /// **Replay**: it names one request of one session. A final refusal stays true. A client that has retried at this
+    /// server concludes nothing from a non-final one. A refusal with request 0 ends no request.
     Refused = 0x65, 15 {
         /// Which request; 0: all of the datagram.
         request: RequestNo,

@@ -25,7 +25,7 @@ fixed_message! {
     ///         | t1, ns   |
     /// ```
     ///
-    /// Replayed: only R-FRESH stops it. It would use up the answers that its sender is due.
+    /// Replayed: only R-FRESH stops it. It would use up the rate limit for replies to its sender.
     DelayRequest = 25, 8 {
         /// The requester's clock reading when it wrote this message.
         sent: Reading,

@@ -1,4 +1,4 @@
-//! What tells a new datagram between servers from a recorded one: the mark in its envelope, and CHECK.
+//! Replay protection between servers: the mark in a datagram's envelope, and CHECK.
 //!
 //! A server that speaks [`Speaks::FRESH`] fills the three bytes of the envelope that version 1 reserves:
 //!

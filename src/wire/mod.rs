@@ -11,14 +11,16 @@
 //! | [`bytes`] | the head of a message: type, aux, length |
 //! | [`auth`] | keys, principals, how the tag is made |
 //! | [`peer`], [`header`], [`frame`], [`config`], [`genesis`], [`change`], [`snapshot`] | messages among servers |
-//! | [`fresh`] | what tells a new datagram between servers from a recorded one |
+//! | [`fresh`] | replay protection between servers |
 //! | [`clock`] | messages of the servers' clocks |
 //! | [`path`] | size probes between servers, and pieces of larger datagrams |
-//! | [`client`], [`answer`], [`records`], [`state`] | messages between clients and servers |
+//! | [`client`], [`answer`], [`records`], [`state`], [`stop`] | messages between clients and servers |
 //! | [`proof`] | how a client shows that it receives at its address |
 //! | [`forward`] | responses from a Tx host to a participant |
+//! | [`participants`] | a transaction's list of participants |
 //!
-//! **To write a client**, read [`client`] first; it says who sends what when.
+//! **To write a client**, read [`client`] first; it says who sends what when. [`builder`] builds frames, and
+//! [`mod@error`] lists what can be wrong with a datagram.
 //!
 //! **Why by hand.** The layout is a contract with programs in other languages. Parsing copies nothing it need not:
 //! views borrow from the datagram.

@@ -23,9 +23,10 @@
 //! A body may hold several messages; a header, if there is one, comes first. Frames that belong to a REPORT or ACCEPT
 //! follow it as FRAME messages of the same datagram, or of others.
 //!
-//! **Replays.** A server takes each datagram once, and only from an incarnation that has shown that it lives (R-FRESH). That
-//! check reads CHECK itself, so [`messages`] does not know it. The note "Replayed" at each message says what a copy could do
-//! without the check: an older build has none, and copies of what a living older build said pass it.
+//! **Replays.** A server accepts each datagram once, and only from an incarnation that has proved to be alive
+//! (R-FRESH). That check parses CHECK itself, so [`messages`] does not. Each message's note "Replayed" says what a
+//! replay could do without the check. This matters because an older build has no check, and replays of a running older
+//! build's datagrams pass it.
 //!
 //! **Invariants**: [`messages`] gives whole, validated messages, up to the first that cannot be read.
 //! **Limits**: [`PULL_MAX`] frames a PULL. **Not here**: what follows from a message (`protocol`).
@@ -125,7 +126,8 @@ fixed_message! {
     ///         | id, u64 | from, u64 | at most, u32    |      id 0: begin a new one
     /// ```
     ///
-    /// Replayed: a new snapshot takes a nonce that counts once. Rows of one under way go again to its taker.
+    /// Replayed: starting a snapshot needs a single-use nonce. Rows of a snapshot in progress are resent to its
+    /// receiver.
     SnapRequest = 22, 20 {
         /// Which snapshot, as its first SNAP named it; zero: a new one.
         id: u64,

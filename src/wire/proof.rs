@@ -21,7 +21,7 @@
 //! - An address gets one datagram for each that it sent, or more as long as they stay within three times its bytes.
 //! - The answer of a request that is newly ordered goes, whole, to the address from which the server first heard that
 //!   request. That lifts the limit for this address.
-//! - A follower gets one page for each FOLLOW, until it asks on from exactly where a page with records ended.
+//! - A follower gets one page for each FOLLOW, until one of its FOLLOWs starts exactly where a non-empty page ended.
 //! - Answers to retries, and the second half of a cut record, may draw on a small reserve that all such addresses share.
 //!
 //! **Compatibility**: a server without CHALLENGE ignores the bit, and so never gets a PROOF.

@@ -18,7 +18,8 @@ fixed_message! {
     ///         | word, u64 |
     /// ```
     ///
-    /// **Replay**: only the process that gave a word takes it. The sender gets a new word, which it cannot seal without the key.
+    /// **Replay**: only the process that issued a token accepts it. A replay obtains a new token, but using that needs
+    /// the key.
     Stop = 0x4e, 8 {
         /// The token from STOP_WORD; zero requests one.
         word: u64,

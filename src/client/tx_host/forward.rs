@@ -1,4 +1,4 @@
-//! A place forwards itself to its participants.
+//! Forwards a transaction's place to its participants.
 //!
 //! **Not here**: the bytes, and several places in one forward ([`crate::wire::forward`]).
 

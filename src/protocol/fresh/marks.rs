@@ -1,4 +1,5 @@
-//! Marks: a sender gives each once ([`Marker`]), and a receiver takes each once ([`Window`]).
+//! Replay detection: a sender gives each datagram a unique mark ([`Marker`]), and a receiver accepts each mark once
+//! ([`Window`]).
 //!
 //! **Why a sorted list.** Marks are times, so they are not dense, and the bitmap of IPsec's window (RFC 4303) cannot hold them.
 //! **Limits**: a datagram that [`OVERTAKEN_MAX`] others have overtaken counts as lost.
@@ -12,7 +13,8 @@ use crate::wire::fresh::{ERA_MAX, Mark};
 pub const OVERTAKEN_MAX: usize = 128;
 /// How far a mark may run ahead of a trusted clock. Peers measure delays by it.
 const LEAD_TRUSTED: Span = Span::micros(1);
-/// The same for any other clock, which steps back a little all the time and would use up the eras.
+/// The same limit for an untrusted clock. Such a clock often steps back a little, which would otherwise use up the
+/// eras.
 const LEAD: Span = Span::millis(100);
 
 /// Gives the marks of one process.
@@ -51,7 +53,7 @@ pub(super) enum Seen {
     Unknown,
 }
 
-/// The newest marks taken from one process, rising. All below the first count as taken.
+/// The newest marks accepted from one process, in ascending order. All older marks count as seen.
 #[derive(Clone, Debug)]
 pub(super) struct Window {
     taken: VecDeque<Mark>,

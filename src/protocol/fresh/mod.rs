@@ -1,23 +1,27 @@
-//! Freshness (R-FRESH, R-RESTORED): decides which datagrams of peers reach the core and the clock.
+//! Replay protection (R-FRESH, R-RESTORED): decides which datagrams of peers reach the core and the clock.
 //!
-//! **Why.** A tag shows who wrote a datagram, not when. One check in front of all messages spares each of them its own.
+//! **Why.** A tag shows who wrote a datagram, not when. With one check for all datagrams, no message type needs its
+//! own.
 //!
-//! **How.** A server listens to an incarnation only after it has answered a question (CHECK). The question is the asker's
-//! incarnation and its monotonic clock, so no recording holds the answer, and the asker keeps nothing that a flood could
-//! displace. From the answer on, the server takes each later mark once. The proof lapses when the sender is silent for
-//! [`LAPSE`], or its marks leap by as much. The check never compares the clocks of two servers.
+//! **How.** A server accepts an incarnation's datagrams only after that incarnation has answered a challenge, here
+//! called a *question* (CHECK). The question consists of the asker's incarnation and monotonic time. So no recorded
+//! datagram contains the answer, and the asker keeps no state that a flood could evict. After the answer, the server
+//! accepts each later mark once. This *proof* expires when the sender is silent for [`LAPSE`], or its marks jump ahead
+//! by that much. The check never compares the clocks of two servers.
 //!
-//! **Addresses.** A copy of a datagram that was lost is new to its addressee, whoever brings it. So a new address counts only
-//! once the server has answered a question that went there and nowhere else, as in QUIC (RFC 9000, section 8.2).
+//! **Addresses.** If a datagram was lost, a replay of it looks fresh, from whichever address it comes. So a peer's new
+//! address counts only once the peer has answered a question that was sent only there, as in QUIC (RFC 9000, section
+//! 8.2).
 //!
-//! **A restored virtual machine** has forgotten what it said after its snapshot. To it, the marks of its peers leap, so it
-//! takes nothing from them until it has read a CHECK. Every CHECK repeats the newest mark and count of proofs that its
-//! addressee has told. A process that has not come so far was restored. Its marks may catch up while it is cut off; its count
-//! cannot, because only a CHECK raises it.
+//! **A restored virtual machine** has forgotten what it sent after its snapshot. It sees its peers' marks jump ahead,
+//! so it accepts nothing from them until it has read a CHECK. Every CHECK echoes the newest mark and count of proofs
+//! received from its addressee. A process whose own values are lower was restored. Its marks may catch up while it is
+//! cut off; its count cannot, because only a CHECK raises it.
 //!
-//! **Older builds** mark nothing and know no CHECK. They answer the same question in a DELAY_REQ, once they know of an
-//! instance. That shuts out their earlier incarnations, but not copies of what the living one said. One that knows of no
-//! instance can prove nothing. It is believed only at a place where no newer build has succeeded it.
+//! **Older builds** support neither marks nor CHECK. They get the question in a DELAY_REQ, which they answer once they
+//! know of an instance. That stops replays of their earlier incarnations, but not of the running one. An older build
+//! that knows of no instance cannot answer. Its datagrams are accepted only if no newer build has replaced it at its
+//! place.
 //!
 //! **Invariants**: a refused datagram causes one reply at most, of at most twice its length; nothing is allocated after
 //! [`Freshness::new`].
@@ -48,7 +52,7 @@ pub const REPLY_MAX: usize = HEAD_LEN + Check::LEN;
 const RENEW_EVERY: Span = Span::millis(400);
 /// A burst of refused datagrams from one source causes one question in this time.
 const ASK_EVERY: Span = Span::millis(1);
-/// Tells a question to an older build from a reading of the clock, which never has this bit.
+/// Marks a DELAY_REQ as a question to an older build. A real clock reading never has this bit.
 const QUESTION: u64 = 1 << 63;
 
 const _: () = assert!(REPLY_MAX <= OVERHEAD);
@@ -77,9 +81,10 @@ pub enum Verdict {
     Stale,
     /// It was a question or an answer, and is dealt with.
     Checked,
-    /// The same, and the two servers have just met: one of them has dropped what the other said so far.
+    /// It was a question or an answer, and made first contact: one of the two servers has dropped the other's earlier
+    /// datagrams.
     Met,
-    /// Its sender has heard more of this process than this process remembers.
+    /// The sender has received more from this process than this process remembers sending.
     Restored,
 }
 
@@ -135,9 +140,9 @@ struct Peer {
     lives: [Life; LIVES],
     /// Answers taken. It never falls, not even when this process becomes another incarnation.
     proofs: u64,
-    /// When a life was last forgotten. A copy of its answer must not bring it back with an empty window.
+    /// When an incarnation was last evicted. A replay of its answer must not bring it back with an empty window.
     forgot: LocalTime,
-    /// The life that was met last marks its datagrams.
+    /// Whether the most recently added incarnation marks its datagrams.
     is_upgraded: bool,
 }
 
@@ -152,12 +157,12 @@ impl Peer {
         asked > self.forgot && came.since(asked) < LAPSE
     }
 
-    /// Gives a new life the slot of the one that was silent longest.
+    /// Adds an incarnation, and evicts the one that was silent longest.
     fn meet(&mut self, now: LocalTime, from: Sender) {
         self.is_upgraded = from.speaks.has(Speaks::FRESH);
         let oldest = (0..LIVES).min_by_key(|at| self.lives[*at].inc.map(|_| self.lives[*at].heard)).unwrap_or(0);
         for (at, life) in self.lives.iter_mut().enumerate() {
-            // Replays keep a dead life of an older build heard for ever. If it lives, it answers again.
+            // Replays could make a dead older build look alive for ever, so evict it. If it is alive, it answers again.
             let is_succeeded = self.is_upgraded && !life.is_marking;
             if (at == oldest || is_succeeded) && life.inc.take().is_some() {
                 self.forgot = now;
@@ -179,7 +184,8 @@ impl Peer {
         seen
     }
 
-    /// Listens to the sender of a timely answer from that answer on. False if a later datagram was taken already.
+    /// Starts accepting the datagrams that follow a timely answer. Returns false if a later datagram was already
+    /// accepted.
     fn prove<A>(&mut self, now: LocalTime, got: &Arrival<'_, A>) -> bool {
         match self.life(got.from.incarnation) {
             Some(life) if got.postmark.mark <= life.window.newest() => return false,
@@ -209,7 +215,7 @@ struct Route<A> {
     is_answered: bool,
 }
 
-/// Questions are even, but for those of a [`Route`]: no other answer passes for its answer.
+/// Questions are even numbers, except those of a [`Route`], so that no other answer can validate an address.
 const fn question(now: LocalTime) -> u64 {
     now.get() & !1
 }
@@ -232,7 +238,7 @@ impl<A: Copy + Eq> Default for Freshness<A> {
 }
 
 impl<A: Copy + Eq> Freshness<A> {
-    /// Knows nobody. Takes all its memory here.
+    /// Creates a check that knows no peer yet. Allocates all its memory here.
     #[must_use]
     pub fn new() -> Self {
         let (marker, peers, renew_at) = Default::default();
@@ -244,7 +250,7 @@ impl<A: Copy + Eq> Freshness<A> {
         &mut self.marker
     }
 
-    /// Judges a datagram. The reply goes to its source, because a server that has moved is nowhere else.
+    /// Checks a datagram. Send the reply to its source address, because the sender may have moved.
     #[inline]
     pub fn judge(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
         if !got.from.speaks.has(Speaks::FRESH) {
@@ -256,7 +262,8 @@ impl<A: Copy + Eq> Freshness<A> {
         if let Some(check) = Check::of(got.body) {
             return self.judge_check(now, me, got, &check);
         }
-        // Whoever replays an older build is sent such questions, and could use up the clock's answers with them.
+        // An attacker who replays an older build receives such questions, and could resend them to exhaust the clock's
+        // reply limit.
         if matches!(clock_message(got.body), Some(ClockMessage::Request(ask)) if ask.sent.get() >= QUESTION) {
             return (Verdict::Stale, None);
         }

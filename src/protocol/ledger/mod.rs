@@ -72,7 +72,7 @@ pub const CREATED_AHEAD_MAX: Span = Span::secs(1);
 /// How many of the last prefix hashes are kept for comparison with other servers.
 pub const HASHES_KEPT: usize = 1024;
 
-/// So many participants and sessions stay in a cache of half a megabyte: reading them ahead gains nothing.
+/// Up to this many participants and sessions fit a cache of half a megabyte, so prefetching them gains nothing.
 const CACHED_PARTICIPANTS: usize = 4_096;
 const CACHED_SESSIONS: usize = 256;
 const HASHES_MASK: u64 = HASHES_KEPT as u64 - 1;
@@ -227,8 +227,8 @@ impl Ledger {
         self.sessions.end(principal, session, ts);
     }
 
-    /// Takes the next entry of the total order, which forgets the participants that no record after `through` and no retained
-    /// record names. Their sequences would begin at 1 again. Returns how many they were.
+    /// Delivers an entry that forgets idle participants: those named neither in a record after `through` nor in a
+    /// retained record. Their sequences restart at 1. Returns their number.
     ///
     /// # Panics
     /// As [`Ledger::deliver`].

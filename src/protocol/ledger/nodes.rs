@@ -88,7 +88,8 @@ pub(super) struct SequenceEnd {
 
 /// The row addresses (4 * line + row) of a list's participants; [`NEW`] for those without a row.
 pub(super) struct Found {
-    /// Only of the first [`NOTED`]: room for all would cost short lists more than a second search costs long ones.
+    /// Holds only the first [`NOTED`] addresses. A larger array would slow short lists more than a second search slows
+    /// long ones.
     noted: [u32; NOTED],
     /// How many have no row yet.
     pub(super) new: u8,

@@ -8,10 +8,11 @@
 //! - A participant's parts link backwards, so walking back undoes later additions.
 //! - A session is copied before its first change (`sessions`).
 //!
-//! **How it goes.** [`Ledger::begin_snapshot`] fixes the position. [`Ledger::tell`] gives rows from any place on, as often
-//! as asked: places count the head, then pieces of records, the oldest first since they go first, then rows of participants,
-//! then of sessions, which wait, then ids of ended sessions, then the counts of the quota. The taker, [`Taking`], fills an empty ledger in the order of the places and checks that what
-//! has come adds up; then it delivers what followed the position.
+//! **How.** [`Ledger::begin_snapshot`] fixes the position in the order. [`Ledger::tell`] produces the rows from any
+//! snapshot position on, as often as asked. The head comes first, then the records (oldest first, because those expire
+//! first), the participants, the sessions, the ids of ended sessions, and the quota's counts. The receiver, [`Taking`],
+//! fills an empty ledger in that order and checks the totals. The ledger then delivers the entries that follow the
+//! snapshot.
 //! **Invariants**: a restored ledger behaves exactly like one that delivered everything itself, except that it lacks
 //! the prefix hashes from before the snapshot.
 //! **Limits**: one snapshot at a time. It is [`Overtaken`] when a record that it still needs is gone. That happens if
@@ -164,7 +165,8 @@ impl Ledger {
             return Ok(self.as_it_was(stand, snapshot.head.last)?.map(|stand| {
                 let SequenceEnd { seq, last, anchors } = stand;
                 let row = NodeRow { id, anchors, seq, last: last.word() };
-                // Owners may have been cleared since. The taker delivers that entry, too, before it needs any.
+                // A later entry may have cleared the owners. The receiver also delivers that entry before it needs an
+                // owner.
                 match self.nodes.owner(narrow(at - snapshot.records_end)) {
                     0 => Row::Node(row),
                     owner => Row::OwnedNode(row, owner),

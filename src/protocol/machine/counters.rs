@@ -2,7 +2,8 @@
 //!
 //! Each row of the table becomes a field of [`Counters`] and a metric of the block `order` (`stats::metrics`), with its
 //! comment as the metric's help.
-//! **Why a macro.** The core counts in plain numbers and knows no stats file, so it lends its table to the code that does.
+//! **Why a macro.** The core counts in plain integers and does not depend on `stats`. The macro lets `stats` generate
+//! its metrics from the same table.
 use crate::protocol::case2::Cause;
 use crate::types::Refusal;
 
@@ -25,7 +26,7 @@ macro_rules! with_counters {
         frames_accepted: Counter, "";
         /// Received frames that this server already held.
         frame_duplicate: Counter, "";
-        /// Frames that came before an earlier one.
+        /// Frames that arrived before an earlier frame of their stream.
         frame_early: Counter, "";
         /// Frames there was no room for.
         frame_no_room: Counter, "";
@@ -41,11 +42,11 @@ macro_rules! with_counters {
         frames_again: Counter, "";
         /// Frames relayed for other servers; counted for every peer.
         frames_relayed: Counter, "";
-        /// PULLs sent.
+        /// Requests sent for missing frames (PULL).
         pulls_sent: Counter, "";
         /// Frames sent because they were pulled.
         frames_pulled: Counter, "";
-        /// ASKs sent.
+        /// Requests sent for missing promises or acknowledgements (ASK).
         asks_sent: Counter, "";
         /// Probes sent, which find out how large a datagram each path carries.
         probes_sent: Counter, "";
@@ -128,7 +129,7 @@ pub(crate) const REFUSALS: [&str; Refusal::ALL.len()] = {
     names
 };
 
-/// The words of what makes an entry late, by number.
+/// The names of the causes of a late entry, indexed by cause.
 pub(crate) const CAUSES: [&str; Cause::ALL.len()] = {
     let mut names = [""; Cause::ALL.len()];
     let mut at = 0;

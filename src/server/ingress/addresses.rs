@@ -1,4 +1,5 @@
-//! Which clients have shown that they receive at their addresses, and how much the others may be sent.
+//! Tracks which clients have proved their addresses. Every other address has an *account* of its traffic, which limits
+//! the replies to it.
 //!
 //! [`crate::wire::proof`] has the rules as a client sees them.
 //!
@@ -20,9 +21,9 @@ pub(super) const COOKIE_PERIOD: Span = Span::secs(10);
 /// How long a proof holds, and from which age on the client is asked for a new one.
 const PROOF_TTL: Span = Span::secs(600);
 const RENEW_AFTER: Span = Span::secs(300);
-/// An account that has received nothing for so long begins anew.
+/// An account is reset after this long without a received datagram.
 const ACCOUNT_TTL: Span = Span::secs(60);
-/// An unproved address gets at most so many times the bytes that it sent.
+/// Maximum ratio of the bytes sent to an unproved address to the bytes received from it.
 const FACTOR: u64 = 3;
 /// Datagrams a second that all unproved addresses together may get beyond their accounts.
 const RESERVE: u32 = 256;
@@ -39,7 +40,7 @@ pub(super) struct Caller {
 pub(super) enum ProofAge {
     Missing,
     Fresh,
-    /// It holds, and it is time to ask for the next.
+    /// The proof is still valid, but due for renewal.
     Ageing,
 }
 
@@ -187,7 +188,7 @@ impl Addresses {
         let (came, went) = (row.value.came, row.value.went.with(len));
         let is_covered = went.datagrams <= came.datagrams || went.bytes <= FACTOR * came.bytes;
         if is_covered {
-            // What went within the bytes does not use up the datagram that the next question is owed.
+            // Extra datagrams within the byte limit are not counted, so the next request can still get its one reply.
             row.value.went = Traffic { datagrams: went.datagrams.min(came.datagrams), ..went };
         }
         is_covered

@@ -20,7 +20,7 @@ impl Inquiries {
         Self { askers: VecDeque::with_capacity(outlet.ring().capacity() + 1), outlet, per_key }
     }
 
-    /// Hands an inquiry on. Returns false if its principal's quota or the ring is full.
+    /// Queues an inquiry for `order`. Returns false if its principal's quota or the ring is full.
     pub(super) fn push(&mut self, inquiry: Inquiry) -> bool {
         let taken = self.askers.len().saturating_sub(self.outlet.ring().len());
         self.askers.drain(..taken);

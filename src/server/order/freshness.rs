@@ -1,8 +1,9 @@
 //! The check of freshness at a running server: sends its questions and answers, and acts on its verdicts.
 //!
-//! **Why a queue of its own.** Anybody with a recording can cause questions. They must take no room from frames, and those to
-//! unknown addresses must take none from those to the servers.
-//! **Limits**: [`REPLIES_MAX`] replies a turn, half of them to unknown addresses; more are dropped and counted.
+//! **Why a separate queue.** Anybody who replays datagrams can trigger questions. These must not displace frames, and
+//! questions to unknown addresses must not displace those to known servers.
+//! **Limits**: [`REPLIES_MAX`] replies per turn, at most half of them to unknown addresses; more are dropped and
+//! counted.
 //! **Not here**: the check itself ([`crate::protocol::fresh`]).
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::io::Read as _;
@@ -31,7 +32,8 @@ impl Replies {
         Self(Vec::with_capacity(REPLIES_MAX))
     }
 
-    /// Seals at once: the addressee drops all that is marked before an answer. False if `most` wait already.
+    /// Queues a reply, or returns false if `most` are queued. Seals it at once, because the receiver drops datagrams
+    /// marked before an answer.
     fn push(
         &mut self,
         most: usize,
@@ -51,7 +53,7 @@ impl Replies {
 }
 
 impl Order {
-    /// From now on, the server begins anew when this device shows that its virtual machine was restored.
+    /// Makes the server discard its state and rejoin whenever this device shows that its virtual machine was restored.
     #[must_use]
     pub fn watching(self, device: &Path) -> Self {
         let generation = Generation::open(device).unwrap_or_else(|cause| {
@@ -79,7 +81,7 @@ impl Order {
         verdict == Verdict::Fresh
     }
 
-    /// Whether the sender of a fresh datagram is where that came from.
+    /// Whether the sender of a fresh datagram has proved that it is reachable at the source address.
     #[inline]
     pub(super) fn is_at_source(&mut self, now: LocalTime, got: &Arrival<'_, SocketAddr>) -> bool {
         if self.out.peers[got.from.server.place()] == Some(got.source) {

@@ -1,16 +1,16 @@
-//! Who follows the order, and who gets one of a server's places for that.
+//! Tracks the clients that follow the order, and assigns the server's limited follower slots.
 //!
-//! **Why an unproved follower has no place.** Anybody can replay a recorded FOLLOW from many ports. Such a follower gets one
-//! page for each FOLLOW, and can push out only other unproved ones ([`crate::wire::proof`]).
-//! **Limits**: [`FOLLOWERS_MAX`] places, `read.followers_per_key` of them for one principal; [`UNPROVED_MAX`] followers without a
-//! place. One that is pushed out goes on with its next FOLLOW.
+//! **Why a follower with an unproved address gets no slot.** Anybody can replay a recorded FOLLOW from many ports. Such
+//! a follower gets one page for each FOLLOW, and can evict only other unproved ones ([`crate::wire::proof`]).
+//! **Limits**: [`FOLLOWERS_MAX`] slots, `read.followers_per_key` of them for one principal; [`UNPROVED_MAX`] followers
+//! without a slot. An evicted follower continues with its next FOLLOW.
 use super::{FOLLOWERS_MAX, GATHER};
 use crate::server::slots::{Reply, Trust};
 use crate::types::{LocalTime, Refusal, RequestNo};
 use crate::wire::client::Refused;
 use crate::wire::records::Follow;
 
-/// Most followers that have not shown that they receive.
+/// Maximum number of followers whose address is not proved.
 pub(super) const UNPROVED_MAX: usize = 64;
 
 /// A client that follows the order.
@@ -22,7 +22,7 @@ pub(super) struct Follower {
     /// The next record to be sent, and its part.
     pub(super) next: u64,
     pub(super) part: u8,
-    /// Where the last page with records ended. A follower that asks on from there has received that page.
+    /// The end of the last non-empty page. A FOLLOW that starts there proves that the follower received that page.
     pub(super) page_end: Option<u64>,
     /// The first record that there is no credit for.
     pub(super) until: u64,

@@ -32,7 +32,7 @@ const EARLIER_STEPS: usize = 600;
 pub(super) type Address = usize;
 const RECORDER: Address = Address::MAX;
 
-/// What stands in front of one core, and all that it has let through.
+/// The replay protection of one core, and the datagrams that it has accepted.
 #[derive(Debug)]
 struct Guard {
     freshness: Freshness<Address>,
@@ -47,7 +47,7 @@ impl Guard {
     }
 }
 
-/// The recorder of a schedule, and what the servers have against it.
+/// A schedule's recorder, and the servers' replay protection.
 #[derive(Debug)]
 pub(super) struct Replays {
     random: fastrand::Rng,
@@ -90,7 +90,8 @@ impl Replays {
         Self { random, kept: BTreeMap::new(), guards, homes }
     }
 
-    /// A process starts, and looks up where the others are. True if it has a new address: seldom, as that takes a second.
+    /// Starts a process, which looks up its peers. Returns true if it has a new address; that is rare, because a move
+    /// takes a second.
     pub(super) fn restart(&mut self, server: usize, now: u64, may_move: bool) -> bool {
         let moves = may_move && self.random.u32(0..8) == 0;
         self.homes[server] += if moves { SERVERS_MAX } else { 0 };
@@ -142,7 +143,7 @@ impl World {
         let core = &mut self.servers[server].core;
         let (me, &Letter { sender: from, postmark, source, .. }) = (core.sender(), letter);
         let stamps = Stamps { sent: postmark.mark.sent, received: came.clock };
-        // With the rule removed I10 goes, too: the harm itself has to show.
+        // With the rule removed, skip I10 too, so that another check has to detect the damage.
         let checks = me.speaks.has(Speaks::FRESH) && !self.schedule.plant.is(RemovedRule::TakeReplays);
         let Some(Replays { guards, homes, random, .. }) = self.replays.as_mut().filter(|_| checks) else {
             if letter.body.first() == Some(&DelayRequest::KIND) {
@@ -174,7 +175,8 @@ impl World {
                 guard.peers.came(source, (from.server, from.incarnation, stamps.sent), lives, now.local);
             }
         }
-        // The recorder passes some replies on. If it passed on those about its address, it would be a path to that server.
+        // The recorder forwards some replies, but none that validate its own address: that would make it a real route
+        // to the server.
         let is_passed_on = source == RECORDER && verdict != Verdict::Fresh && random.bool();
         if let Some(reply) = reply.filter(|_| source == homes[place] || is_passed_on) {
             let letter = self.write(server, To::One(reply.to), reply.sender, now.clock, &reply.body().into());
