@@ -138,6 +138,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     };
     if held == Instance::NONE {
         out::line(format_args!("server {id}: belonged to no instance; it may help to form one{without}"))?;
+        if let Some(named) = args.yes {
+            out::note(format_args!(
+                "ordain: this host has no record of instance {named}; if server {id} ran elsewhere, run this command there"
+            ));
+        }
     } else {
         out::line(format_args!("server {id}: instance {held} forgotten; it may help to form a new one{without}"))?;
     }

@@ -39,7 +39,7 @@ const HELP: &str = "Examples:
 
 With --config: whether the cluster orders, and a line a server, wherever it runs:
 ordered, orders and answers a second, latency and D. The times are of the last
-full second, from a request's stamp until it was answered. Servers of this host
+full second, from a request's stamp until it was ordered. Servers of this host
 are read from `server-N.stats` in their `state_dir`; the others are asked, with
 the cluster key. Of one whose process is gone, the figures are its last, at most
 50 ms older than its end.

@@ -48,11 +48,19 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let target = Target { config: Some(args.config.clone()), set: args.set.clone(), servers: Vec::new(), key: None };
     let cluster = target.cluster()?;
     let seen = ask_all(&cluster);
-    // A server of an older version also replies, and is either stopped or says why not.
     if seen.iter().all(|server| matches!(server.not_told, Some("port_closed" | "no_answer"))) {
         let words = |(id, (server, address))| format!("server {id} ({address}) {}", Absence::of(server).words());
         let servers: Vec<String> = (1..).zip(seen.iter().zip(&cluster.servers)).map(words).collect();
         return Err(Error::unreachable(format!("nothing was stopped: {}", servers.join("; "))));
+    }
+    // Stopping only some would end the order and leave the others running.
+    for (id, server) in (1..).zip(&seen) {
+        let why = match (Absence::of(server), heard_by(server, &seen)) {
+            (Absence::Older, _) => "runs an older version: stop each server on its own host (SIGTERM)".to_owned(),
+            (_, Some(by)) => format!("says nothing, though server {by} heard it a moment ago: {LOOK_HERE}"),
+            (_, None) => continue,
+        };
+        return Err(Error::unreachable(format!("nothing was stopped: server {id} {why}")));
     }
     // Before a first instance, and once one is lost, there is no order to end.
     if seen.iter().any(|server| server.instance.is_some() && server.state != Some("lost")) {
@@ -63,21 +71,14 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     let outcomes = stop_all(&cluster).map_err(|cause| Error::io("socket", &cause))?;
     let mut left = Vec::new();
-    for (id, ((outcome, address), server)) in (1..).zip(outcomes.iter().zip(&cluster.servers).zip(&seen)) {
+    for (id, (outcome, address)) in (1..).zip(outcomes.iter().zip(&cluster.servers)) {
         match outcome {
             Outcome::Stopped => out::line(format_args!("server {id} has stopped"))?,
             Outcome::StillThere => left.push(format!("server {id} ({address}) still finishes what it holds")),
-            Outcome::Silent => left.push(match heard_by(server, &seen) {
-                Some(by) => format!("server {id} ({address}) says nothing, though server {by} heard it: {LOOK_HERE}"),
-                None => format!(
-                    "server {id} ({address}) says nothing: it is down, not reached, has another key, or has moved since its \
-                     address was written here"
-                ),
-            }),
+            Outcome::Silent => {
+                left.push(format!("server {id} ({address}) says nothing: it is down, not reached, or has another key"))
+            }
         }
-    }
-    if !left.is_empty() {
-        return Err(Error::unreachable(left.join("; ")));
     }
     if let Some(instance) = ended(&seen) {
         out::note(format_args!(
@@ -85,6 +86,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
              --yes {instance}",
             args.config.display()
         ));
+    }
+    if !left.is_empty() {
+        return Err(Error::unreachable(left.join("; ")));
     }
     Ok(Status::Done.into())
 }

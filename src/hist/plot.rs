@@ -15,7 +15,7 @@ use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint, Ranged};
 use plotters::prelude::*;
 
 use super::series::{Log, Point};
-use crate::types::Timestamp;
+use crate::types::{Span, Timestamp};
 
 /// A marker in every plot, which identifies files that may be overwritten.
 pub const MARK: &str = "<desc>Made by ordain</desc>";
@@ -95,7 +95,7 @@ pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
     let mut curves = Vec::new();
     let mut events: Vec<(f64, String)> = Vec::new();
     for ((name, log), zero) in logs.iter().zip(&zeros) {
-        for series in log.series.iter().filter(|series| !series.total.is_empty()) {
+        for series in log.series.iter().filter(|series| series.total.max() > 0) {
             let name = series.tag.as_ref().map_or_else(|| name.clone(), |tag| format!("{name}: {tag}"));
             let colour = COLOURS[curves.len() % COLOURS.len()];
             curves.push(Curve {
@@ -108,10 +108,8 @@ pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
         }
         events.extend(log.events.iter().map(|(at, text)| (seconds(*at, *zero), plain(text))));
     }
-    // A server's start comes just before its first row.
     let end = end(&curves);
-    events.retain(|(at, _)| (-2.0..=end).contains(at));
-    events.iter_mut().for_each(|(at, _)| *at = at.max(0.0));
+    events.retain(|(at, _)| (0.0..=end).contains(at));
     events.sort_by(|one, two| one.0.total_cmp(&two.0));
     // Several servers report the same change.
     events.dedup_by(|later, first| later.1 == first.1 && later.0 - first.0 < 1.0);
@@ -139,6 +137,9 @@ fn zeros(logs: &[(String, Log)]) -> Vec<Timestamp> {
     let times = |log: &Log| {
         let points = || log.series.iter().flat_map(|series| &series.points);
         let start = points().map(|point| point.at).min().or_else(|| log.events.first().map(|(at, _)| *at));
+        // A server's start comes just before its first row.
+        let near = |at: &Timestamp| start.is_some_and(|start| start.since(*at) <= Span::secs(2));
+        let start = log.events.iter().map(|(at, _)| *at).filter(near).chain(start).min();
         let end = points().map(|point| Timestamp::new(point.at.get().saturating_add(point.length.get()))).max();
         (start.unwrap_or_default(), end.or(start).unwrap_or_default())
     };
@@ -202,6 +203,17 @@ fn distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotError> 
     Ok(())
 }
 
+/// The title of the time axis. It names the time of day if all curves share their origin.
+fn time_title(curves: &[Curve<'_>]) -> String {
+    match curves.first().filter(|first| first.zero.get() > 0 && curves.iter().all(|curve| curve.zero == first.zero)) {
+        Some(first) => {
+            let second = first.zero.get() / 1_000_000_000;
+            format!("time, seconds since {:02}:{:02}:{:02} UTC", second / 3_600 % 24, second / 60 % 60, second % 60)
+        }
+        None => "time, seconds".to_owned(),
+    }
+}
+
 fn over_time(area: &Area<'_>, curves: &[Curve<'_>], events: &[(f64, String)]) -> Result<(), PlotError> {
     let ends = curves.iter().filter_map(|curve| curve.points.last().map(|last| (curve, last)));
     let end =
@@ -219,7 +231,7 @@ fn over_time(area: &Area<'_>, curves: &[Curve<'_>], events: &[(f64, String)]) ->
         .configure_mesh()
         .light_line_style(TRANSPARENT)
         .x_labels(10)
-        .x_desc("time, seconds")
+        .x_desc(time_title(curves))
         .y_desc("latency: 99 % (thick), median (thin)")
         .x_label_formatter(&|at| format!("{at}"))
         .y_label_formatter(&|at| latency(*at))

@@ -37,7 +37,8 @@
 //!
 //! SipHash-1-3 is a third faster, with fewer rounds than its authors propose. Measured elsewhere: AEGIS-128L is faster on
 //! long datagrams, but only in C with AES instructions (its portable Rust is more than ten times slower than SipHash), and
-//! HMAC-SHA256 takes a microsecond for 64 bytes. The choice stands in two functions, [`tag`] and [`verify`]; another one is another wire version.
+//! HMAC-SHA256 takes a microsecond for 64 bytes. The choice stands in two functions, [`tag`] and [`verify`]. Servers
+//! may negotiate another for long datagrams.
 //!
 //! Long datagrams between servers may have a quicker tag instead (`keys::aes_tag`).
 //!

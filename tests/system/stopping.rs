@@ -3,6 +3,7 @@ use ordain::wire::client::ToClient;
 use ordain::wire::stop::Stop;
 
 use super::support::{Cluster, RawClient, Said, ordain, wait_for};
+use super::upgrade::is_safe;
 
 /// All servers stop together and cleanly; the command warns of the consequences before and after.
 #[test]
@@ -30,6 +31,17 @@ fn one_command_stops_all_servers_and_says_that_the_order_ends() {
         told.contains("nothing was stopped") && told.contains("server 3") && !told.contains("the order ends"),
         "{told}"
     );
+}
+
+#[test]
+fn nothing_is_stopped_while_a_running_server_cannot_be_reached() {
+    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    let stale = ["stop", "--all", "--set", "server.3.host=127.0.0.19", "--config"];
+    let output = ordain().args(stale).arg(cluster.config()).output().unwrap();
+    let told = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(69) && told.contains("nothing was stopped: server 3"), "{told}");
+    assert!((1..=3).all(|id| !cluster.has_ended(id)));
 }
 
 /// Stopping a server needs the cluster key and a current token from that server; an old datagram does nothing.

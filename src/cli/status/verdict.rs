@@ -32,6 +32,12 @@ impl Verdict {
         if !orders && servers.iter().all(|server| Absence::of(server) == Absence::Silent) {
             return Self { status: Status::Unreachable, line: format!("not known whether it orders: {UNREACHED}") };
         }
+        let older = servers.iter().filter(|server| is_older(server)).count();
+        if !orders && older > servers.len() / 2 {
+            let line = "not known whether it orders: most servers run an older version, which does not report its status; \
+                        run `ordain status` on their own hosts";
+            return Self { status: Status::Unreachable, line: line.to_owned() };
+        }
         if !orders {
             return Self { status: Status::Unreachable, line: format!("does not order: {}", why_not(servers)) };
         }
@@ -46,7 +52,7 @@ impl Verdict {
                 line: format!("orders; server {id} is the only one: keep it running"),
             };
         }
-        if let Some(careful) = servers.iter().find(|server| server.safe_to_stop != Some(true)) {
+        if let Some(careful) = servers.iter().find(|server| !is_older(server) && server.safe_to_stop != Some(true)) {
             let id = careful.id.unwrap_or(0);
             let line = format!(
                 "orders, but no server may be stopped now: server {id} has not heard enough of the others yet; wait a moment"
@@ -54,7 +60,8 @@ impl Verdict {
             return Self { status: Status::No, line };
         }
         let narrow = narrow_path(servers).unwrap_or_default();
-        Self { status: Status::Done, line: format!("orders; any one server may be stopped{narrow}") }
+        let upgrade = if older > 0 { "; upgrade those of an older version" } else { "" };
+        Self { status: Status::Done, line: format!("orders; any one server may be stopped{upgrade}{narrow}") }
     }
 }
 
@@ -149,7 +156,9 @@ pub(in crate::cli) fn heard_by(server: &Report, all: &[Report]) -> Option<u64> {
 fn trouble(server: &Report, all: &[Report]) -> Option<String> {
     let id = server.id?;
     if is_older(server) {
-        return Some(format!("server {id} {}: upgrade it", absence(server)));
+        // A server is safe to stop only while all are members, so the newer ones vouch for it.
+        let is_member = all.iter().filter(|other| is_live(other)).all(|other| other.safe_to_stop == Some(true));
+        return (!is_member).then(|| format!("server {id} runs an older version and may not be a member: stop no other, and read the logs if this lasts"));
     }
     if !is_live(server) {
         if let Some(by) = heard_by(server, all) {
@@ -209,11 +218,6 @@ fn why_not(servers: &[Report]) -> String {
         return format!("no cluster has formed yet: it takes all its servers; start {missing}, too");
     }
     let (live, needed) = (servers.iter().filter(|server| is_live(server)).count(), servers.len() / 2 + 1);
-    let older = servers.iter().filter(|server| is_older(server)).count();
-    if live < needed && live + older >= needed {
-        return "not known: most servers run an older version, which does not report its status; upgrade them"
-            .to_owned();
-    }
     let mut text = String::new();
     for server in servers.iter().filter(|server| !is_live(server)) {
         let comma = if text.is_empty() { "" } else { ", " };
@@ -352,6 +356,8 @@ mod tests {
     fn older_servers_are_told_from_dead_ones() {
         let older = |id| Report::untold(id, 3, "older_version");
         let (status, line) = said(&[up(1, "member"), older(2), older(3)]);
+        assert!(status == Status::Done && line.contains("may be stopped; upgrade"), "{line}");
+        let (status, line) = said(&[Report { safe_to_stop: Some(false), ..up(1, "member") }, older(2), older(3)]);
         assert!(status == Status::No && line.contains("server 2 runs an older version"), "{line}");
         let (_, line) = said(&[older(1), older(2), older(3)]);
         assert!(line.contains("not known"), "{line}");

@@ -609,7 +609,7 @@ mod tests {
             (&good.replace("\"order\":100,", ""), "missing"),
             (&good.replace("\"order\":100,", "\"order\":100.5,"), "whole number"),
             (&good.replace("\"req\":41,", ""), "req"),
-            (&good.replace("\"h\":4", "\"h\":256"), "256 is larger"),
+            (&good.replace("\"h\":4", "\"h\":256"), "256 is too large"),
             (&good.replace("\"h\":4", "\"h\":\"4 \""), "whole number"),
             (&format!("[{0},{0}]", good.trim_end()), "a line of its own"),
             (&good.replace("ffffffff\"", "\""), "session"),

@@ -79,7 +79,8 @@ error_from!(OpenError: Name(NameError), Socket(SocketError));
 ///
 /// In short: if [`OrderError::is_undecided`] is true (mainly after [`OrderError::Deadline`]), the transaction **may
 /// have its place**. Ask again with the same id until you get a place or a refusal, and neither commit nor abort
-/// before. After any other error it has no place, and the variant says whether to ask again or to abort
+/// before. [`OrderError::WindowExceeded`] and [`OrderError::TxDiffers`] concern an earlier request, which may have a
+/// place. After any other error it has no place, and the variant says whether to ask again or to abort
 /// ([`OrderError::may_mend`]).
 pub enum OrderError {
     /// No final reply came in time. The transaction may have its place: **ask again with the same id**, as often as

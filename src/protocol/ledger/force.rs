@@ -5,7 +5,7 @@
 //! while, and that must not affect the order. So a ledger's tables are at least as large as the limits in force, and
 //! only those limits affect its decisions.
 //! **Lowering.** Records beyond the new limit are dropped at once. Excess sessions and participants stay, and no new
-//! ones are added until the count is below the limit. Participants are never removed.
+//! ones are added until the count is below the limit.
 //! **Raising.** A longer time to live does not revive a session that was already too old ([`LimitsRow::oldest`]).
 //! Otherwise a late copy of its request would be numbered again.
 //! **Growing.** Members already have room when a limit is raised, since they all offered it, and a learner makes room

@@ -31,7 +31,7 @@ pub struct Limits {
     pub sessions_per_key: usize,
     /// A session older than this is not created. A session unused for this long plus one second may be evicted.
     pub session_ttl: Span,
-    /// Distinct participant ids. They are never evicted.
+    /// Distinct participant ids. Only `idle` removes any.
     pub participants: usize,
 }
 
