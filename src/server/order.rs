@@ -455,9 +455,7 @@ impl Order {
     }
 
     fn take_requests(&mut self, now: Now) -> usize {
-        // Nothing may be numbered until the instance is saved on disk. Cluster time must also be known, or new sessions
-        // would get a creation time that is too old.
-        let kept = self.kept.get() == self.core.instance() && self.clock.is_known();
+        let kept = self.may_number();
         let Self { core, out, gates, payload_max, .. } = self;
         out.instance = core.instance();
         out.lost = if core.is_lost() { core.instance() } else { Instance::NONE };
@@ -551,6 +549,12 @@ impl Order {
                 since >= LINGER_MAX || (since >= LINGER && complete && self.core.blocked() == Blocked::Nothing)
             }
         }
+    }
+
+    /// Nothing may be numbered until the instance is saved on disk. Cluster time must also be known, or new sessions
+    /// would get a creation time that is too old.
+    fn may_number(&self) -> bool {
+        self.kept.get() == self.core.instance() && self.clock.is_known()
     }
 }
 

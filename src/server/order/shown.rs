@@ -23,7 +23,7 @@ impl Order {
         counts.member.set(u64::from(core.is_member()));
         counts.not_named.set(core.not_named().map_or(0, Instance::get));
         counts.remembered.set(core.remembered().get());
-        counts.safe_to_stop.set(u64::from(core.is_safe_to_stop()));
+        counts.safe_to_stop.set(u64::from(core.is_safe_to_stop() && self.may_number()));
         counts.publish_counters(core.counters());
         let parts = core.bound_parts();
         counts.d_ns.set(core.bound().unwrap_or(parts.d).get());
