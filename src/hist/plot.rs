@@ -112,7 +112,8 @@ pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
     events.retain(|(at, _)| (0.0..=end).contains(at));
     events.sort_by(|one, two| one.0.total_cmp(&two.0));
     // Several servers report the same change.
-    events.dedup_by(|later, first| later.1 == first.1 && later.0 - first.0 < 1.0);
+    let mut last_seen = std::collections::BTreeMap::new();
+    events.retain(|(at, text)| last_seen.insert(text.clone(), *at).is_none_or(|before| at - before >= 1.0));
     let named = events.len().min(EVENTS_MAX);
     let legend = rows(curves.len()) * LINE + 16;
     let notes = if events.is_empty() { 8 } else { u32::try_from(named + 1).unwrap_or(1) * LINE + 12 };
