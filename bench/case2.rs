@@ -6,6 +6,8 @@
 
 use std::process::ExitCode;
 
+mod launch;
+
 fn main() -> ExitCode {
-    ordain_bench::case2(env!("CARGO_BIN_EXE_ordain"))
+    launch::launch("case2")
 }

@@ -5,6 +5,8 @@
 
 use std::process::ExitCode;
 
+mod launch;
+
 fn main() -> ExitCode {
-    ordain_bench::clock(env!("CARGO_BIN_EXE_ordain"))
+    launch::launch("clock")
 }

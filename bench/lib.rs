@@ -1,6 +1,5 @@
-//! The code of the benchmarks, compiled once. Each file beside this one is a program that calls one function here.
-//!
-//! **Why a function for each.** A program then reaches only its own measurement, so linking need not optimise the others.
+//! The code of the benchmarks, compiled once. `measure.rs` runs most of them. `budget.rs` and `gate.rs` are programs of
+//! their own, because they replace the clocks and the allocator.
 
 mod runs;
 mod support;
@@ -10,29 +9,34 @@ use std::process::ExitCode;
 use runs::stages::{DRIVER, driver};
 pub use support::ALLOCATIONS;
 
-macro_rules! benchmarks {
-    ($($name:ident: $job:expr,)+) => {$(
-        /// Runs the benchmark of this name on the program at the path `ordain`.
-        #[must_use]
-        pub fn $name(ordain: &str) -> ExitCode {
-            support::main(stringify!($name), ordain, runs::$name::run, $job)
-        }
-    )+};
+/// Runs the benchmark of this name on the program at the path `ordain`.
+#[must_use]
+pub fn by_name(name: &str, ordain: &str) -> ExitCode {
+    let measure: support::Measure = match name {
+        "case2" => runs::case2::run,
+        "clock" => runs::clock::run,
+        "crash" => runs::crash::run,
+        "floor" => runs::floor::run,
+        "growth" => runs::growth::run,
+        "light" => runs::light::run,
+        "overload" => runs::overload::run,
+        "peers" => runs::peers::run,
+        "saturation" => runs::saturation::run,
+        "stages" => runs::stages::run,
+        "watching" => runs::watching::run,
+        _ => |_| Err("no such benchmark: Cargo.toml lists them".into()),
+    };
+    support::main(name, ordain, measure, Some((DRIVER, driver)))
 }
 
-// Each with the job that it starts its own program for, if any.
-benchmarks! {
-    budget: Some((DRIVER, driver)),
-    case2: None,
-    clock: None,
-    crash: None,
-    floor: None,
-    gate: None,
-    growth: None,
-    light: None,
-    overload: Some((DRIVER, driver)),
-    peers: None,
-    saturation: None,
-    stages: Some((DRIVER, driver)),
-    watching: None,
+/// Checks the budgets of instructions.
+#[must_use]
+pub fn budget(ordain: &str) -> ExitCode {
+    support::main("budget", ordain, runs::budget::run, Some((DRIVER, driver)))
+}
+
+/// Measures a participant's gate.
+#[must_use]
+pub fn gate(ordain: &str) -> ExitCode {
+    support::main("gate", ordain, runs::gate::run, None)
 }

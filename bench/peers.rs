@@ -4,6 +4,8 @@
 
 use std::process::ExitCode;
 
+mod launch;
+
 fn main() -> ExitCode {
-    ordain_bench::peers(env!("CARGO_BIN_EXE_ordain"))
+    launch::launch("peers")
 }

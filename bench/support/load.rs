@@ -168,7 +168,8 @@ pub(crate) fn measured(cluster: &Cluster, generator: &mut Generator, phase: Phas
     let ordered = count(report.ordered.max(1));
     let refused = report.refused.iter().filter(|(why, _)| **why != HELD_BACK);
     let refused: u64 = refused.map(|(_, number)| number).sum();
-    if refused > report.ordered / 10 {
+    // Flow control refuses the excess of a load that looks for the limit.
+    if refused - report.refused.get("overloaded").copied().unwrap_or(0) > report.ordered / 10 {
         return Err(format!("{refused} requests were refused, {} ordered: {:?}", report.ordered, report.refused).into());
     }
     let mut figures = latencies(&report);

@@ -42,7 +42,7 @@ pub(crate) fn ordain() -> &'static Path {
 }
 
 /// What one benchmark measures.
-type Measure = fn(&Args) -> Result<Found, Failure>;
+pub(crate) type Measure = fn(&Args) -> Result<Found, Failure>;
 /// A job that a benchmark starts its own program for: the first argument that selects it, and its function.
 type Job = (&'static str, fn(&[String]) -> Result<(), Failure>);
 
