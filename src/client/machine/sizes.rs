@@ -5,8 +5,9 @@
 //! lost for its datagram's size therefore gets through at the second try, also with servers of version 1.
 //! **How.** Each direction of a path drops to the next smaller of [`STEPS`] when [`MISSES`] attempts went unanswered
 //! and no datagram near the current size got through meanwhile. The largest size is tried again after some seconds, at
-//! growing intervals, and dropped again after [`MISSES_AGAIN`] misses. A busy server can trigger this too, which only
-//! costs some extra datagrams.
+//! growing intervals, and dropped again after [`MISSES_AGAIN`] misses.
+//! **A slow server is no evidence.** Smaller datagrams would slow it further. A server answers in order, so an attempt
+//! counts as missed only if a later one was answered, or if no first attempt was answered for [`DOUBT`].
 //! **Not here**: how the server learns the size ([`crate::wire::path`]).
 use super::Machine;
 use crate::types::{LocalTime, ServerId, Span};
@@ -20,6 +21,8 @@ const MISSES: u32 = 16;
 const MISSES_AGAIN: u32 = 4;
 /// A datagram within this many bytes of the current size shows that the size works.
 const NEAR: usize = 64;
+/// A server that answers no first attempt for this long is not merely slow.
+const DOUBT: Span = Span::millis(250);
 /// Initial and maximum time for which a smaller size is used.
 const PAUSE: Span = Span::secs(4);
 const PAUSE_MAX: Span = Span::secs(60);
@@ -83,6 +86,22 @@ impl SizeLimit {
 pub(super) struct Sizes {
     pub(super) there: SizeLimit,
     pub(super) back: SizeLimit,
+    /// When the newest answered first attempt was sent.
+    answered: LocalTime,
+    /// When the first retry since that answer was due.
+    doubted: Option<LocalTime>,
+}
+
+impl Sizes {
+    /// Records an answer to a first attempt that was sent at `sent`.
+    fn note_answer(&mut self, sent: LocalTime) {
+        (self.answered, self.doubted) = (self.answered.max(sent), None);
+    }
+
+    /// Whether an unanswered attempt that was sent at `sent` is lost, rather than late.
+    fn is_lost(&mut self, sent: LocalTime, now: LocalTime) -> bool {
+        self.answered > sent || now.since(*self.doubted.get_or_insert(now)) >= DOUBT
+    }
 }
 
 impl Machine {
@@ -90,7 +109,7 @@ impl Machine {
     /// coalesced ones.
     #[must_use]
     pub fn sends_alone(&self, server: ServerId) -> bool {
-        let Sizes { there, back } = &self.sizes[server.place()];
+        let Sizes { there, back, .. } = &self.sizes[server.place()];
         let is_again = || self.out[server.place()].first().is_some_and(|slot| self.pool.get(slot).attempts > 0);
         there.level + back.level > 0 || is_again()
     }
@@ -99,6 +118,7 @@ impl Machine {
     pub(super) fn got_through(&mut self, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
         if flight.attempts == 1 && flight.asked == server {
+            self.sizes[server.place()].note_answer(flight.resent);
             self.sizes[server.place()].there.came(flight.reach.into(), self.config.payload_max);
         }
     }
@@ -107,7 +127,7 @@ impl Machine {
     pub(super) fn may_be_too_long(&mut self, slot: u32, now: LocalTime) {
         let flight = self.pool.get(slot);
         let at = flight.asked.place();
-        if !self.peers[at].avoid {
+        if !self.peers[at].avoid && self.sizes[at].is_lost(flight.resent, now) {
             self.sizes[at].there.missed(flight.reach.into(), now);
             self.sizes[at].back.missed(usize::MAX, now);
         }
@@ -119,6 +139,18 @@ mod tests {
     use super::*;
 
     const FULL: usize = 1_472;
+
+    #[test]
+    fn an_attempt_is_lost_only_if_it_was_overtaken_or_nothing_gets_through() {
+        let (mut sizes, at) = (Sizes::default(), |ms| LocalTime::default().plus(Span::millis(ms)));
+        for sent in 1..1_000 {
+            assert!(!sizes.is_lost(at(sent), at(sent + 100)), "the server is slow, and answers in order");
+            sizes.note_answer(at(sent));
+        }
+        assert!(sizes.is_lost(at(998), at(1_100)));
+        assert!(!sizes.is_lost(at(1_000), at(1_100)));
+        assert!(sizes.is_lost(at(1_200), at(1_100).plus(DOUBT)));
+    }
 
     #[test]
     fn copy_goes_smaller_at_once_and_all_do_once_nothing_large_gets_through() {
