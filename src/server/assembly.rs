@@ -3,7 +3,7 @@
 //! **Why here.** Roles know their links and workers know their roles. Only this file knows both, and the configuration.
 //! **Invariants**: all memory is allocated before the first datagram is read; the printed table of roles shows what
 //! actually runs.
-//! **Limits**: those of a [`Map`].
+//! **Limits**: those of a [`Map`](super::map::Map).
 //! **Not here**: signals, readiness, the log (`run`).
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
