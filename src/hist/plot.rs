@@ -95,7 +95,7 @@ pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
     let mut curves = Vec::new();
     let mut events: Vec<(f64, String)> = Vec::new();
     for ((name, log), zero) in logs.iter().zip(&zeros) {
-        for series in log.series.iter().filter(|series| series.total.max() > 0) {
+        for series in log.series.iter().filter(|series| !series.total.is_empty()) {
             let name = series.tag.as_ref().map_or_else(|| name.clone(), |tag| format!("{name}: {tag}"));
             let colour = COLOURS[curves.len() % COLOURS.len()];
             curves.push(Curve {
