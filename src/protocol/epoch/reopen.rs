@@ -14,9 +14,9 @@ use crate::wire::peer::Reason;
 /// Why a server that was asked to leave must keep running for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stays {
-    /// It may stop: its stream is closed, or all servers are leaving, or none could continue.
+    /// It may stop: a majority goes on without it, or all servers are leaving, or none could continue.
     No,
-    /// A change is about to close its stream.
+    /// A change is about to close its stream, or too few of the others are known to have completed that change.
     UntilClosed,
     /// Without it, too few servers would hold the order. A server that left or was killed must rejoin first. Otherwise
     /// the instance would be lost, although a server with the full state keeps running.
@@ -96,6 +96,11 @@ impl<W: Copy> Core<W> {
         self.configuration.as_ref().map_or(0, Configuration::open_places) & !self.watch.suspects
     }
 
+    /// Bit k: place k writes, is not suspected, and was heard in this configuration.
+    fn entered_writers(&self) -> u8 {
+        self.writers() & (self.acks.as_ref().map_or(0, |acks| acks.entered()) | (1 << self.settings.me.place()))
+    }
+
     /// Bit k: place k says that it leaves.
     fn leavers(&self) -> u8 {
         let leaves = |place: &usize| {
@@ -108,8 +113,7 @@ impl<W: Copy> Core<W> {
     /// unsuspected, and has entered the configuration; a server that was only admitted does not count yet. If several
     /// leave at once, the lowest places go first.
     pub(in super::super) fn drains(&self) -> u8 {
-        let entered = self.acks.as_ref().map_or(0, |acks| acks.entered()) | (1 << self.settings.me.place());
-        let writers = self.writers() & entered;
+        let writers = self.entered_writers();
         let mut spare = (writers.count_ones() as usize).saturating_sub(self.majority());
         let mut drains = 0;
         for place in (0..self.settings.servers).filter(|place| writers & self.leavers() & (1 << place) != 0) {
@@ -126,15 +130,20 @@ impl<W: Copy> Core<W> {
     pub fn stays(&self, now: Now) -> Stays {
         let me = 1 << self.settings.me.place();
         let writers = self.writers();
-        if !self.is_member() || self.bound().is_none() || !self.has_quorum(now) || writers & me == 0 {
+        if !self.is_member() || self.bound().is_none() || !self.has_quorum(now) {
             return Stays::No;
         }
         if self.drains() & me != 0 {
-            Stays::UntilClosed
-        } else if writers & !self.leavers() & !me != 0 {
-            Stays::UntilReplaced
-        } else {
+            return Stays::UntilClosed;
+        }
+        let is_enough = |places: u8| places & me == 0 && places.count_ones() as usize >= self.majority();
+        // A closed stream is not enough: a server that has just died is not suspected yet, but it never enters.
+        if is_enough(self.entered_writers()) || writers & !self.leavers() & !me == 0 {
             Stays::No
+        } else if is_enough(writers) {
+            Stays::UntilClosed
+        } else {
+            Stays::UntilReplaced
         }
     }
 

@@ -405,3 +405,28 @@ fn of_two_that_leave_at_once_the_second_stays_until_the_first_is_back() {
     timed.run(timed.now + 50 * MS);
     assert!((0..3).all(|server| stays(&timed, server) == Stays::No));
 }
+
+/// A is asked to leave just after C died, so its stream is closed before anybody suspects C. B alone could neither order
+/// nor admit, so A stays until C is back.
+#[test]
+fn one_that_leaves_just_after_another_died_stays_until_that_one_is_back() {
+    use crate::protocol::epoch::Stays;
+    let mut timed = Timed::settled(3, None);
+    let stays = |timed: &Timed| timed.lab.cores[A].stays(timed.lab.at(A));
+    timed.lose(C);
+    timed.lab.cores[A].drain();
+    for _ in 0..1_000 {
+        timed.run(timed.now + MS);
+        assert_ne!(stays(&timed), Stays::No);
+    }
+    assert_eq!(timed.lab.cores[A].configuration().unwrap().open_places(), 1 << B);
+    timed.load(&[B], 200 * US, 50 * MS);
+    assert_eq!(stays(&timed), Stays::UntilReplaced);
+    timed.replace(C);
+    timed.load_until(&[B], |timed| stays(timed) == Stays::No);
+    assert!(timed.lab.cores[C].is_member());
+    timed.replace(A);
+    timed.load_until(&[B], Timed::is_whole);
+    timed.run(timed.now + 5 * MS);
+    assert_eq!(timed.took.len(), timed.asked.len() - SETTLED, "B answered all the time");
+}
