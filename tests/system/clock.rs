@@ -10,8 +10,9 @@ use ordain::stats::dial::Shown;
 use ordain::stats::read::Live;
 use serde_json::Value;
 
+use super::again::until_undisturbed;
 use super::losses::Load;
-use super::status::of;
+use super::status::{fresh, of, wait_status};
 use super::support::{Cluster, PATIENCE, RawClient, ordain, wait_for};
 
 const FAULTS: [&[&str]; 3] = [
@@ -47,8 +48,13 @@ fn hold(lives: &[Live], places: &[usize], mut over: impl FnMut() -> bool) -> u64
     while !over() {
         let waited = Duration::from_nanos(clock::monotonic().since(begun).get());
         assert!(waited < PATIENCE, "{:?}", lives.iter().map(Shown::read).collect::<Vec<_>>());
+        let read = clock::oscillator().get();
         let shown: Vec<Option<Shown>> = lives.iter().map(Shown::read).collect();
         let now = clock::oscillator().get();
+        if now - read > 200_000 {
+            // This thread stalled, so the servers may have steered their clocks since it read them.
+            continue;
+        }
         let runs = |at: &usize| shown[*at].and_then(|shown| Some((shown.at(now), shown.bound(now)?)));
         for (first, at) in places.iter().enumerate() {
             let Some((cluster, bound)) = runs(at) else {
@@ -81,15 +87,18 @@ fn wrong_oscillators_stay_within_their_bounds_though_the_reference_is_stopped_an
     let trace = scratch.path().join("trace.jsonl").display().to_string();
     let load = Load::start(&cluster, &["--rate", "500", "--duration", "8s", "--warmup", "0s", "--trace", &trace]);
     let references = |lives: &[Live]| lives.iter().map(|live| live.value("reference")).collect::<Vec<_>>();
-    let since = clock::monotonic();
-    assert!(hold(&lives, &[0, 1, 2], || clock::monotonic().since(since).get() > 1_000_000_000) > 1_000);
-    assert_eq!(references(&lives), [1, 1, 1], "the lowest");
-    for (id, offset) in [(2, "10 s"), (3, "-7 s")] {
-        let status = of(&cluster, id);
-        assert_eq!(status["clock"]["state"], "trusted", "ahead by {offset}: {}", status["clock"]);
+    let mut compared = 0;
+    wait_for("a thousand comparisons", || {
+        let since = clock::monotonic();
+        compared += hold(&lives, &[0, 1, 2], || clock::monotonic().since(since).get() > 1_000_000_000);
+        (compared > 1_000).then_some(())
+    });
+    hold(&lives, &[0, 1, 2], || references(&lives) == [1, 1, 1]);
+    for id in [2, 3] {
+        wait_status(&cluster, id, |server| server["clock"]["state"] == "trusted");
     }
 
-    cluster.signal(1, "-STOP");
+    cluster.stop(1);
     hold(&lives, &[1, 2], || references(&lives)[1..] == [2, 2]);
     cluster.signal(1, "-CONT");
     hold(&lives, &[1, 2], || references(&lives) == [1, 1, 1]);
@@ -133,7 +142,7 @@ fn day_off(set_at: &str) -> (Cluster, Option<Value>) {
     let told = wait_for("status to tell the day, or that it is over", || {
         let told = of(&cluster, 3)["clock"].clone();
         let day = (told["offset_ns"].as_i64()? - DAY_NS).abs() < 1_000_000_000;
-        (told["state"] == "trusted").then_some(day.then_some(told))
+        (told["state"] == "trusted" && told["reference"] == 1).then_some(day.then_some(told))
     });
     (cluster, told)
 }
@@ -148,28 +157,30 @@ fn planted_sets(cluster: &Cluster, told: &Value) -> i64 {
 /// status tells both.
 #[test]
 fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
-    // On a busy machine it takes longer until the clock is trusted; it is to be set after that.
-    let mut tries = ["4s", "16s", "50s"].into_iter().map(day_off);
-    let (cluster, told) = tries.find_map(|(cluster, told)| Some((cluster, told?))).expect("trusted before it was set");
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(3));
-    let mut order = |number: u64| {
-        drop(client.order(cluster.client_address(3), number, number, &[1, 2], 1));
-        stamp(&cluster, number)
-    };
-    let off = |ts: u64| ts.abs_diff(clock::realtime().get());
-    assert!(off(order(1)) < 10_000_000_000, "stamped a day off");
-    assert_eq!((&told["reference"], planted_sets(&cluster, &told)), (&1.into(), 0), "{told}");
-    // Until it was trusted first it may have stepped.
-    let before = of(&cluster, 3)["metrics"]["order"].clone();
-    let told = wait_for("the clock to be set", || {
-        let told = of(&cluster, 3)["clock"].clone();
-        (planted_sets(&cluster, &told) == 1).then_some(told)
+    until_undisturbed(|| {
+        // On a busy machine it takes longer until the clock is trusted; it is to be set after that.
+        let mut tries = ["4s", "16s", "50s"].into_iter().map(day_off);
+        let (cluster, told) =
+            tries.find_map(|(cluster, told)| Some((cluster, told?))).expect("trusted before it was set");
+        let mut client = RawClient::new(&cluster, "local");
+        client.open(cluster.client_address(3));
+        let mut order = |number: u64| {
+            drop(client.order(cluster.client_address(3), number, number, &[1, 2], 1));
+            stamp(&cluster, number)
+        };
+        let off = |ts: u64| ts.abs_diff(clock::realtime().get());
+        assert!(off(order(1)) < 10_000_000_000, "stamped a day off");
+        let planted = planted_sets(&cluster, &told);
+        // Until it was trusted first it may have stepped.
+        let before = of(&cluster, 3)["metrics"]["order"].clone();
+        wait_status(&cluster, 3, |server| {
+            let told = &server["clock"];
+            planted_sets(&cluster, told) == 1 && told["offset_ns"].as_i64().is_some_and(|ns| ns.abs() < 1_000_000_000)
+        });
+        assert!(off(order(2)) < 10_000_000_000);
+        let metrics = &fresh(&cluster, 3)["metrics"]["order"];
+        let counts = ["clock_losses", "clock_steps_made", "clock_odd", "clock_steps"];
+        let is_same = counts.iter().all(|count| metrics[count] == before[count]);
+        (planted == 0 && is_same, format!("{told}: {before}, then {metrics}"))
     });
-    assert!(told["offset_ns"].as_i64().unwrap().abs() < 1_000_000_000, "{told}");
-    assert!(off(order(2)) < 10_000_000_000);
-    let metrics = &of(&cluster, 3)["metrics"]["order"];
-    for count in ["clock_losses", "clock_steps_made", "clock_odd", "clock_steps"] {
-        assert_eq!(metrics[count], before[count], "{count}: {metrics}");
-    }
 }

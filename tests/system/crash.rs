@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::losses::Load;
 use super::status::of;
-use super::support::{Cluster, RawClient, Said, assert_nothing_lost, ordain, wait_for};
+use super::support::{Cluster, RawClient, STEADY, Said, assert_nothing_lost, ordain, wait_for};
 
 /// SIGTERM to each server in turn, under load at all three: it finishes what it holds, has its stream closed by a change that
 /// is for that alone, and ends with 0; started again, it is a member again. Nothing is lost, as `ordain verify` sees.
 #[test]
 fn told_to_stop_under_load_a_server_leaves_by_a_change_and_comes_back() {
-    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
     let scratch = tempfile::tempdir().unwrap();
     let trace = scratch.path().join("trace.jsonl");
     let path = trace.to_str().unwrap();
@@ -36,7 +36,7 @@ fn told_to_stop_under_load_a_server_leaves_by_a_change_and_comes_back() {
 /// and stays until the first has restarted and is a member again. So the order is not lost.
 #[test]
 fn of_two_told_to_stop_at_once_the_second_stays_until_the_first_is_back() {
-    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Said::Ordered { .. }));

@@ -2,6 +2,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use ordain::client::trace::Line;
 use ordain::protocol::OrderNo;
 use ordain::wire::client::ToClient;
 
@@ -14,6 +15,7 @@ use super::support::{Cluster, RawClient, Said, assert_nothing_lost, ordain, wait
 struct Heard {
     provisional: Option<OrderNo>,
     confirmed: bool,
+    refused: bool,
     /// A certain answer or a correction.
     certain: Option<OrderNo>,
 }
@@ -27,6 +29,7 @@ fn hear(client: &mut RawClient, request: u64, heard: &mut Heard) {
             heard.certain = Some(answer.head().order);
         }
         ToClient::Confirmed(confirmed) if confirmed.request.get() == request => heard.confirmed = true,
+        ToClient::Refused(refused) if refused.request.get() == request => heard.refused = true,
         _ => {}
     });
 }
@@ -59,7 +62,7 @@ fn a_stopped_server_is_not_waited_for_and_the_answer_is_confirmed() {
         let mut heard = Heard::default();
         wait_for("the end of a request", || {
             hear(&mut client, request, &mut heard);
-            (heard.confirmed || heard.certain.is_some()).then_some(())
+            (heard.confirmed || heard.refused || heard.certain.is_some()).then_some(())
         });
         cluster.signal(3, "-CONT");
         let order = heard.provisional?;
@@ -85,16 +88,25 @@ fn places_told_early_under_load_all_become_certain() {
     let scratch = tempfile::tempdir().unwrap();
     let trace = scratch.path().join("trace");
     let path = trace.to_str().unwrap();
-    let load = Load::start(&cluster, &["--rate", "2000", "--duration", "8s", "--warmup", "0s", "--trace", path]);
-    let lines = || fs::read(&trace).map_or(0, |bytes| bytes.iter().filter(|byte| **byte == b'\n').count());
-    wait_for("orders in the trace", || (lines() > 500).then_some(()));
-    cluster.stop(3);
-    let stopped = Instant::now();
-    wait_for("200 ms to pass", || (stopped.elapsed() >= Duration::from_millis(200)).then_some(()));
-    cluster.signal(3, "-CONT");
-    wait_until_whole(&cluster);
+    let load = Load::endless(&cluster, "2000", &trace);
+    let text = || fs::read_to_string(&trace).unwrap_or_default();
+    let goes_on = || {
+        let before = text().lines().count();
+        wait_for("orders in the trace", || (text().lines().count() > before + 1_000).then_some(()));
+    };
+    goes_on();
+    // With so short a D, the server may be passed over already when it is stopped.
+    wait_for("a place that was told early", || {
+        cluster.stop(3);
+        let stopped = Instant::now();
+        wait_for("200 ms to pass", || (stopped.elapsed() >= Duration::from_millis(200)).then_some(()));
+        cluster.signal(3, "-CONT");
+        goes_on();
+        text().lines().find_map(|line| Line::parse(line).ok()?.told_ns)
+    });
     cluster.kill(1);
-    let report = load.report();
+    goes_on();
+    let report = load.finish();
     let count = |name: &str| report[name].as_u64().unwrap_or_else(|| panic!("{name}: {report}"));
     assert_nothing_lost(&report);
     assert!(count("provisional") > 0, "{report}");

@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use super::support::{Cluster, ordain, wait_for};
+use super::support::{Cluster, UNLIMITED, ordain, wait_for};
 
 /// Reads a log with the format's reader in Python, and prints of every tag its rows, values, and the greatest.
 const PYTHON: &str = r#"
@@ -79,7 +79,11 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
     assert_eq!(shown(&dir.join("a.hlog"))[""].1, ordered);
     let stages = shown(&own);
     assert_eq!(stages.keys().collect::<Vec<_>>(), ["answer", "majority", "order", "promise", "ring"]);
-    assert!(stages["majority"].2 <= stages["order"].2 && stages["promise"].2 <= stages["order"].2, "{stages:?}");
+    // The stages of one entry can fall into different rows.
+    wait_for("no stage to be longer than the whole", || {
+        let stages = shown(&own);
+        (stages["majority"].2.max(stages["promise"].2) <= stages["order"].2).then_some(())
+    });
 
     let hist = |args: &[&str]| {
         let mut command = ordain();
@@ -121,7 +125,7 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
 /// A load that is killed leaves the seconds it had finished: whole rows, and a trace of whole lines.
 #[test]
 fn what_a_killed_load_had_measured_is_there() {
-    let cluster = Cluster::start_with(1, &[]);
+    let cluster = Cluster::start_with(1, &[UNLIMITED]);
     let dir = cluster.config().parent().unwrap().to_owned();
     let files = ["--hist", "k.hlog", "--trace", "k.trace"];
     let mut command = load(
@@ -130,7 +134,8 @@ fn what_a_killed_load_had_measured_is_there() {
     );
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let rows = || fs::read_to_string(dir.join("k.hlog")).unwrap_or_default().matches("HISTF").count();
-    wait_for("two rows", || (rows() >= 2).then_some(()));
+    let traced = || fs::read_to_string(dir.join("k.trace")).unwrap_or_default().lines().count();
+    wait_for("two rows, and their trace", || (rows() >= 2 && traced() >= 200).then_some(()));
     child.kill().unwrap();
     child.wait().unwrap();
     let (intervals, count, _) = shown(&dir.join("k.hlog"))[""];
@@ -150,7 +155,7 @@ fn with_little_room(command: &Command, blocks: u32) -> Output {
 /// A full disk truncates the trace but leaves the run's figures intact; a key file is complete or absent.
 #[test]
 fn a_full_disk_spoils_only_what_is_written_to_it() {
-    let cluster = Cluster::start_with(1, &[]);
+    let cluster = Cluster::start_with(1, &[UNLIMITED]);
     let dir = cluster.config().parent().unwrap().to_owned();
     let flags = ["--rate", "1000", "--warmup", "0s", "--duration", "1500ms", "--trace", "f.trace"];
     let output = with_little_room(&load(&cluster, &flags), 64);

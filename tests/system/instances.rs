@@ -5,7 +5,7 @@ use std::process::Output;
 
 use ordain::protocol::{Instance, Refusal};
 
-use super::status::of;
+use super::status::{of, wait_status};
 use super::support::{Cluster, RawClient, Said, ordain, wait_for};
 
 fn new_instance(cluster: &Cluster, id: u8, more: &[&str]) -> (Option<i32>, String) {
@@ -26,7 +26,7 @@ fn instance_file(cluster: &Cluster, id: u8) -> PathBuf {
 }
 
 fn state(cluster: &Cluster, id: u8, wanted: &str) {
-    wait_for(&format!("server {id} to be {wanted}"), || (of(cluster, id)["state"] == wanted).then_some(()));
+    wait_status(cluster, id, |server| server["state"] == wanted);
 }
 
 /// Three servers that have ordered something, and a client of theirs; then all of them are killed, and started.

@@ -69,8 +69,8 @@ struct Load(Child);
 
 impl Load {
     fn start(cluster: &Cluster, key: &str) -> Self {
-        let mut load =
-            client(cluster, key, &format!("load --json --rate 200 --duration 300s --timeout 30s --trace {key}.trace"));
+        let words = format!("load --json --rate 200 --warmup 0s --duration 300s --timeout 30s --trace {key}.trace");
+        let mut load = client(cluster, key, &words);
         Self(load.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap())
     }
 

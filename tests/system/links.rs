@@ -78,14 +78,11 @@ fn servers_that_hear_each_other_in_a_ring_refuse_for_want_of_a_quorum() {
         [(1, 2), (2, 3), (3, 1)].into_iter().for_each(|(from, to)| links.cut(&cluster, from, to));
         for id in 1..=3 {
             wait_for("the status to say it", || (of(&cluster, id)["state"] == "no_quorum").then_some(()));
-            let said = client.order(cluster.client_address(id), 2, 2, &[9], 0);
+            let said = client.ask(cluster.client_address(id), 2, 2, &[9], 0);
             assert_eq!(said, Said::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 }, "server {id}");
         }
         links.heal();
-        let said = wait_for("an order", || {
-            let said = client.order(cluster.client_address(2), 2, 2, &[9], 0);
-            matches!(said, Said::Ordered { .. }).then_some(said)
-        });
+        let said = client.order(cluster.client_address(2), 2, 2, &[9], 0);
         assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 2), "{said:?}");
     });
 }

@@ -124,19 +124,6 @@ impl Trial {
     }
 }
 
-/// Prints the end of the servers' logs when a test fails.
-impl Drop for Trial {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            for id in 1..=3 {
-                let log = self.cluster.log(id);
-                let lines: Vec<&str> = log.lines().rev().take(30).collect();
-                println!("server {id}, latest first:\n{}\n", lines.join("\n"));
-            }
-        }
-    }
-}
-
 /// Checks that a server returns every retained transaction under the number in its answer, up to the last.
 fn tells_all(cluster: &Cluster, id: u8, answered: &BTreeMap<u64, String>) {
     let last = *answered.last_key_value().unwrap().0;

@@ -19,6 +19,8 @@
 #![cfg(test)]
 
 mod addresses;
+#[path = "../shared/again.rs"]
+mod again;
 mod changes;
 mod clock;
 mod crash;

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::links::in_own_network;
 use super::losses::Load;
-use super::status::of;
+use super::status::{of, wait_status};
 use super::support::{Cluster, wait_for};
 
 /// Longest IPv4 packet that gets through, and the payload of a datagram in it.
@@ -58,8 +58,8 @@ fn order_goes_on_when_no_path_between_servers_carries_long_datagrams() {
             cluster.wait_log(id, &format!("carries datagrams of {PAYLOAD} bytes at most, and `wire.payload` is 1472"));
         }
         goes_on(&cluster);
-        let peers = of(&cluster, 1)["peers"].clone();
-        assert!(peers[0]["path_bytes"] == PAYLOAD && peers[0]["path_narrow"] == true, "{peers}");
+        let is_narrow = |peer: &Value| peer["path_bytes"] == PAYLOAD && peer["path_narrow"] == true;
+        wait_status(&cluster, 1, |server| is_narrow(&server["peers"][0]));
         few_are_unanswered(&load.finish());
         links.heal();
         cluster.wait_log(1, "carries datagrams of 1472 bytes again");

@@ -13,7 +13,7 @@ use ordain::wire::records::{Follow, Lookup, Page, Query};
 
 use serde_json::Value;
 
-use super::support::{Cluster, RawClient, Said, ordain, tx_id, wait_for};
+use super::support::{Cluster, RawClient, STEADY, Said, UNLIMITED, ordain, tx_id, wait_for};
 
 /// Order number and parts of a record.
 type Record = (u64, Vec<(u32, u64)>);
@@ -270,7 +270,7 @@ fn signal(child: &Child, signal: &str) {
     assert!(std::process::Command::new("kill").args([signal, &child.id().to_string()]).status().unwrap().success());
 }
 
-/// A load of 3,000 a second, of which only flow control refuses anything: what was ordered, by order number.
+/// A load of 3,000 a second, of which only a full server refuses anything: what was ordered, by order number.
 fn load(cluster: &Cluster, trace: &Path, duration: &str) -> Vec<Line> {
     let load = ordain()
         .args(["load", "--rate", "3000", "--participants", "1..64", "--participant-space", "100", "--skew", "zipf:1"])
@@ -306,7 +306,7 @@ fn told(line: &Line) -> Value {
 /// stream that was followed meanwhile.
 #[test]
 fn commands_agree_with_a_loads_trace_at_every_server() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_with(3, &[STEADY, UNLIMITED]);
     let dir = tempfile::tempdir().unwrap();
     let followed = dir.path().join("followed");
     let mut follower = following(&cluster, &followed, &["--server", "2"]);
@@ -407,7 +407,7 @@ fn an_asker_that_was_stopped_for_longer_than_its_patience_asks_again() {
 /// follower is dropped.
 #[test]
 fn retention_and_silence_end_a_reading_with_a_word() {
-    let cluster = Cluster::start_with(1, &["ledger.retain_entries=1000"]);
+    let cluster = Cluster::start_with(1, &["ledger.retain_entries=1000", UNLIMITED]);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("followed");
     let mut behind = following(&cluster, &out, &[]);

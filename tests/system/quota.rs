@@ -21,7 +21,7 @@ impl Session {
         let (to, tx) = (cluster.client_address(server), self.0.session.nonce ^ self.1);
         wait_for("the ledger's decision", || match self.0.order(to, self.1, tx, participants, 0) {
             Said::Ordered { parts, .. } => Some(Ok(parts[0].1.get())),
-            Said::Refused { why: Refusal::Overloaded | Refusal::NoQuorum | Refusal::NotMember, .. } => None,
+            Said::Refused { why: Refusal::NotMember, .. } => None,
             Said::Refused { why, .. } => Some(Err(why)),
         })
     }
@@ -47,6 +47,7 @@ fn a_greedy_principal_leaves_participant_ids_and_sessions_for_the_others() {
     // A restarted server has the counts from its snapshot.
     cluster.kill(3);
     cluster.spawn(3, &[]);
+    wait_for("all to be members again", || is_safe(&cluster).then_some(()));
     assert_eq!(greedy.order(&cluster, 3, &[500]), Err(Refusal::ParticipantsFull));
     assert_eq!(greedy.order(&cluster, 3, &[1_000]), Ok(2));
     assert_eq!(modest.order(&cluster, 3, &[1_001, 1_002, 0]), Ok(1));

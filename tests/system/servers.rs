@@ -9,7 +9,7 @@ use ordain::wire::clock::{ClockMessage, Sync};
 use ordain::wire::peer::{PeerMessage, Pull, messages};
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, PeerEnvelope, open_peer, seal_peer};
 
-use super::status::of;
+use super::status::{fresh, of, wait_status};
 use super::support::{Cluster, RawClient, Said, ordain, tx_id, wait_for};
 
 fn order_of(said: &Said) -> u64 {
@@ -124,7 +124,7 @@ impl InItsPlace {
     fn receive<T>(&self, mut take: impl FnMut(&PeerEnvelope, PeerMessage<'_>) -> Option<T>) -> Option<T> {
         let mut buf = [0; 2048];
         let (len, from) = self.socket.recv_from(&mut buf).ok()?;
-        let (envelope, body) = open_peer(&buf[..len], &self.key).unwrap();
+        let (envelope, body) = open_peer(&buf[..len], &self.key).ok()?;
         if let Some(Ok(PeerMessage::Clock(ClockMessage::Request(request)))) = messages(body).next() {
             // The answer shows that this process lives.
             let (received, sent, cluster, rate_ppb, eps_ns, reference, is_member) = Default::default();
@@ -202,15 +202,18 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
             (1..=3).any(|at| at != id && tells(at)).then_some(())
         });
         // It logs this once although both peers inform it, and once more each time it had to start over.
-        let begun = 1 + of(&cluster, id)["metrics"]["order"]["given_up"].as_u64().unwrap();
+        cluster.wait_log(id, "ready: instance");
         let said = cluster.log(id).matches("another life of this server").count();
+        let begun = 1 + fresh(&cluster, id)["metrics"]["order"]["given_up"].as_u64().unwrap();
         assert!((1..=begun).contains(&u64::try_from(said).unwrap()), "{said} times: {}", cluster.log(id));
-        assert_eq!((&of(&cluster, id)["state"], &of(&cluster, id)["n_ordered"]), (&"member".into(), &asked.into()));
-        let seen = of(&cluster, other);
+        wait_status(&cluster, id, |server| server["state"] == "member" && server["n_ordered"] == asked);
+        let seen = wait_status(&cluster, other, |server| {
+            server["epoch_changes"].as_array().unwrap().last().is_some_and(|last| last["epoch"] == server["epoch"])
+        });
         let changes = seen["epoch_changes"].as_array().unwrap();
         assert!(changes.iter().any(|change| change["reason"] == "admit"), "an admission is a change: {changes:?}");
         let epochs: Vec<u64> = changes.iter().map(|change| change["epoch"].as_u64().unwrap()).collect();
-        assert!(epochs.is_sorted() && epochs.last() == seen["epoch"].as_u64().as_ref(), "{changes:?}");
+        assert!(epochs.is_sorted(), "{changes:?}");
         assert!(changes.iter().all(|change| change["blocked_ns"].is_u64() && change["at"].as_u64() > Some(1 << 60)));
         // It answers requests from before its restart, and orders new ones.
         assert_eq!(order_of(&client.order(cluster.client_address(id), asked, asked, &[9], 0)), asked);
@@ -266,8 +269,10 @@ fn sigterm_finishes_what_is_held() {
     let datagram = client.request(2, 2, &[9], 0);
     client.send(cluster.client_address(1), &datagram);
     assert_eq!(client.said_within(2, Duration::from_millis(200)), None);
+    wait_status(&cluster, 1, |server| server["metrics"]["order"]["stamped"] == 2);
     cluster.signal(1, "-TERM");
     cluster.wait_log(1, "finishing what is held");
+    wait_status(&cluster, 1, |server| server["state"] == "draining");
     let refused = client.order(cluster.client_address(1), 3, 3, &[9], 0);
     assert_eq!(refused, Said::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
     cluster.signal(3, "-CONT");
@@ -278,6 +283,7 @@ fn sigterm_finishes_what_is_held() {
     let datagram = client.request(4, 4, &[9], 0);
     client.send(cluster.client_address(2), &datagram);
     assert_eq!(client.said_within(4, Duration::from_millis(200)), None);
+    wait_status(&cluster, 2, |server| server["metrics"]["order"]["stamped"] == 1);
     assert_eq!(cluster.terminate(2).code(), Some(69), "{}", cluster.log(2));
     assert!(cluster.log(2).contains("1 requests unanswered"), "{}", cluster.log(2));
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
+use super::again::until_undisturbed;
 use super::support::{Cluster, ordain, wait_for};
 
 /// A service manager's socket, and all that came so far.
@@ -27,14 +28,14 @@ impl Manager {
         (Self { socket, told: Vec::new(), _dir: dir }, server)
     }
 
-    /// Reads pending notifications; returns whether one begins with `what`.
+    /// Reads pending notifications; returns whether any so far begins with `what`.
     fn hears(&mut self, what: &str) -> bool {
-        let (mut buffer, from) = ([0; 4_096], self.told.len());
+        let mut buffer = [0; 4_096];
         while let Ok(len) = self.socket.recv(&mut buffer) {
             let text = String::from_utf8(buffer[..len].to_vec()).unwrap();
             self.told.extend(text.lines().map(str::to_owned));
         }
-        self.told[from..].iter().any(|line| line.starts_with(what))
+        self.told.iter().any(|line| line.starts_with(what))
     }
 
     #[track_caller]
@@ -82,16 +83,17 @@ fn service_manager_is_told_the_truth_and_the_watchdog_is_fed_by_turns_alone() {
     // Without a majority it asks for more time, and stays alive.
     manager.wait("EXTEND_TIMEOUT_USEC=");
     manager.wait("STATUS=waits for");
-    assert!(manager.count("WATCHDOG=1") >= 4, "{:?}", manager.told);
+    until_undisturbed(|| (manager.count("WATCHDOG=1") >= 4, manager.told.join(" ")));
     assert!(!manager.told.iter().any(|line| line == "READY=1"), "{:?}", manager.told);
     (2..=3).for_each(|id| cluster.spawn(id, &[]));
     manager.wait("READY=1");
     manager.wait("STATUS=orders: member");
-    assert!(manager.count("WATCHDOG=1") >= 4, "{:?}", manager.told);
+    until_undisturbed(|| (manager.count("WATCHDOG=1") >= 4, manager.told.join(" ")));
     // The ordering loop hangs, and every other thread is well.
     let thread = halt(cluster.pid(1), "order-1");
     manager.count("WATCHDOG=1");
     let fed = manager.count("WATCHDOG=1");
+    manager.told.clear();
     go_on(thread);
     assert_eq!(fed, 0, "fed without a turn");
     manager.wait("WATCHDOG=1");

@@ -4,7 +4,7 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use super::support::{Cluster, RawClient, ordain, wait_for};
+use super::support::{Cluster, RawClient, STEADY, ordain, wait_for, within_patience};
 
 /// The fields that scripts rely on.
 const FIELDS: &[&str] = &[
@@ -57,6 +57,23 @@ pub(crate) fn of(cluster: &Cluster, id: u8) -> Value {
     object.clone()
 }
 
+/// Waits until the status of a running server meets `condition`, and returns it.
+#[track_caller]
+pub(crate) fn wait_status(cluster: &Cluster, id: u8, condition: impl Fn(&Value) -> bool) -> Value {
+    let met = within_patience(|| Some(of(cluster, id)).filter(|server| server["running"] == true && condition(server)));
+    let Some(server) = met else { panic!("waited in vain for server {id}: {}", of(cluster, id)) };
+    server
+}
+
+/// A status that includes all that the server did before this call.
+pub(crate) fn fresh(cluster: &Cluster, id: u8) -> Value {
+    let written = |server: &Value| server["metrics"]["house"]["written_local_ns"].as_u64().unwrap();
+    let now = ordain::engine::clock::monotonic().get();
+    // The first copy to the file is complete once the next has begun.
+    let first = written(&wait_status(cluster, id, |server| written(server) > now));
+    wait_status(cluster, id, |server| written(server) > first)
+}
+
 fn all(cluster: &Cluster) -> Vec<Value> {
     let output = status(&["--json", "--config", cluster.config().to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
@@ -70,15 +87,22 @@ fn order_ten(cluster: &Cluster) -> RawClient {
     client
 }
 
+fn is_settled(server: &Value) -> bool {
+    let (clock, is_below) = (&server["clock"], |ns: &Value, most| ns.as_u64().is_some_and(|ns| ns < most));
+    let is_close = is_below(&clock["error_ns"], 1_000_000) && is_below(&server["eps_ns"], 2_000_000);
+    let is_measured = server["peers"].as_array().unwrap().iter().all(|peer| peer["delay_us"]["p50"].is_number());
+    server["n_ordered"] == 10 && clock["state"] == "trusted" && clock["reference"] == 1 && is_close && is_measured
+}
+
 #[test]
 fn status_shows_running_servers_with_every_field() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_with(3, &[STEADY]);
     let mut client = order_ten(&cluster);
     // One request that is refused: participant 5 twice.
     drop(client.order(cluster.client_address(1), 11, 11, &[5, 5], 1));
-    let servers = wait_for("all servers to have delivered", || {
-        let servers = all(&cluster);
-        servers.iter().all(|server| server["n_ordered"] == 10 && server["safe_to_stop"] == true).then_some(servers)
+    fresh(&cluster, 1);
+    let servers = wait_for("all to have delivered, and to follow the lowest server's clock closely", || {
+        Some(all(&cluster)).filter(|servers| servers.iter().all(is_settled))
     });
     assert_eq!(servers.len(), 3);
     for (id, server) in (1..).zip(&servers) {
@@ -96,10 +120,8 @@ fn status_shows_running_servers_with_every_field() {
         assert_eq!(server["insurance"], "quorum");
         let clock = &server["clock"];
         assert_eq!((&clock["state"], &clock["distrust"]), (&Value::from("trusted"), &Value::Null), "{clock}");
-        assert_eq!(clock["reference"], 1, "the lowest: {clock}");
         assert_eq!((&clock["stamps"], &clock["sent_stamps"]), (&Value::from("kernel"), &Value::from("kernel")));
         assert!(clock["offset_ns"].as_i64().unwrap().abs() < 1_000_000_000, "one host has one wall clock: {clock}");
-        assert!(clock["error_ns"].as_u64().unwrap() < 1_000_000 && server["eps_ns"].as_u64().unwrap() < 2_000_000);
         let peers = server["peers"].as_array().unwrap();
         let ids: Vec<u64> = peers.iter().map(|peer| peer["id"].as_u64().unwrap()).collect();
         assert_eq!(ids, (1..=3).filter(|other| *other != u64::from(id)).collect::<Vec<_>>());
@@ -163,7 +185,7 @@ fn status_shows_no_flow_control_where_it_is_off() {
 /// A server's end shows: killed, or in good order; and its figures stay.
 #[test]
 fn status_shows_killed_and_stopped_servers_with_their_last_figures() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, &[STEADY]);
     drop(order_ten(&cluster));
     wait_for("server 3 to have delivered", || (of(&cluster, 3)["n_ordered"] == 10).then_some(()));
     let pid = u64::from(cluster.pid(3));
@@ -180,7 +202,7 @@ fn status_shows_killed_and_stopped_servers_with_their_last_figures() {
     assert!(dead["written_ago_ms"].as_f64().unwrap() >= 0.0);
     assert_eq!(of(&cluster, 1)["running"], true);
     // Only server 2 would remember the order without it, so it stays; after a second signal it exits cleanly.
-    wait_for("it to miss server 3", || (of(&cluster, 1)["safe_to_stop"] == false).then_some(()));
+    wait_status(&cluster, 1, |server| server["epoch"] != 0 && server["safe_to_stop"] == false);
     cluster.signal(1, "-TERM");
     cluster.wait_log(1, "server 1 stays for now");
     assert_eq!(cluster.terminate(1).code(), Some(0), "{}", cluster.log(1));

@@ -53,22 +53,26 @@ fn server_is_stopped_by_no_other_principal_and_by_no_old_datagram() {
         let datagram = client.seal(|body| Stop { word }.put(body).unwrap());
         client.send(address, &datagram);
         let mut told = None;
-        client.receive(|_, message| {
-            if let ToClient::StopWord(got) = message {
-                told = Some(got.word);
-            }
-        });
-        told
+        // Each question is sent once, so that no late reply passes for that of the next.
+        wait_for("a word", || {
+            client.receive(|_, message| {
+                if let ToClient::StopWord(got) = message {
+                    told = Some(got.word);
+                }
+            });
+            told
+        })
     };
     let (mut stranger, mut operator) = (RawClient::new(&cluster, "tx-host"), RawClient::new(&cluster, "local"));
-    let word = wait_for("a word", || ask(&mut operator, 0));
+    let word = ask(&mut operator, 0);
     assert_ne!(word, 0);
-    assert_eq!(ask(&mut stranger, word), None);
+    stranger.send(address, &stranger.seal(|body| Stop { word }.put(body).unwrap()));
+    stranger.receive(|_, message| assert!(!matches!(message, ToClient::StopWord(_))));
     // Tokens from eleven seconds ago, and from the future.
     for other in [word - 11_000_000_000, word + 5_000_000_000] {
-        assert_ne!(wait_for("another word", || ask(&mut operator, other)), 0);
+        assert_ne!(ask(&mut operator, other), 0);
     }
     assert!(!cluster.has_ended(1));
-    assert_eq!(wait_for("its consent", || ask(&mut operator, word)), 0);
+    assert_eq!(ask(&mut operator, word), 0);
     assert_eq!(cluster.ended(1).code(), Some(0));
 }

@@ -9,7 +9,7 @@ use ordain::wire::auth::ClusterKey;
 use ordain::wire::{PeerEnvelope, seal_peer};
 
 use super::status::of;
-use super::support::{Cluster, RawClient, Said, ordain, wait_for};
+use super::support::{Cluster, RawClient, STEADY, Said, free_ports, ordain, wait_for};
 
 /// A process that ends with the test.
 struct Stranger(Child);
@@ -66,14 +66,14 @@ fn a_wrong_cluster_key_is_told_on_both_sides_with_the_server_that_has_it() {
 /// two processes have one id. The cluster keeps the second out, both sides log that, and the first is unharmed.
 #[test]
 fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_say_so() {
-    let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    let cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(3));
     assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Said::Ordered { .. }));
     let copy = tempfile::tempdir().unwrap();
     let mut text = fs::read_to_string(cluster.config()).unwrap();
     for address in [cluster.peer_address(3), cluster.client_address(3)] {
-        let free = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let free = free_ports(1);
         text = text.replace(&format!("_port = {}", address.port()), &format!("_port = {free}"));
     }
     let (config, log) = (copy.path().join("ordain.toml"), copy.path().join("log"));
@@ -100,13 +100,10 @@ fn a_server_that_the_others_do_not_have_is_named_by_both_sides() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     let copy = tempfile::tempdir().unwrap();
     let mut text = fs::read_to_string(cluster.config()).unwrap();
-    let free: Vec<UdpSocket> = (0..4).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
-    let port = |at: usize| free[at].local_addr().unwrap().port();
-    for (id, at) in [(4, 0), (5, 2)] {
-        let (peer, client) = (port(at), port(at + 1));
+    for id in [4, 5] {
+        let (peer, client) = (free_ports(1), free_ports(1));
         text += &format!("[[server]]\nid = {id}\nhost = \"127.0.0.1\"\npeer_port = {peer}\nclient_port = {client}\n");
     }
-    drop(free);
     let (config, log) = (copy.path().join("ordain.toml"), copy.path().join("log"));
     fs::write(&config, text).unwrap();
     fs::copy(cluster.config().with_file_name("cluster.key"), copy.path().join("cluster.key")).unwrap();

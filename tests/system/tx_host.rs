@@ -4,7 +4,7 @@ use ordain::client::tx_host::{Ask, Choice, Client, Done, Options};
 use ordain::protocol::{NodeId, ServerId, Span};
 use ordain::server::keys::Identity;
 
-use super::support::{Cluster, tx_id, wait_for};
+use super::support::{Cluster, UNLIMITED, tx_id, wait_for};
 
 /// Transactions in all; all but the first 200 are in flight while the server is stopped.
 const ALL: u64 = 3_000;
@@ -24,9 +24,11 @@ fn take(client: &mut Client, done: &mut Vec<Done>) {
 /// of another server with the number they had, none is lost and none has two places, before and after SIGCONT.
 #[test]
 fn stopped_server_is_noticed_and_costs_no_answer() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_with(3, &[UNLIMITED]);
     let first = Choice::Server(ServerId::from_place(0).unwrap());
     let options = Options { choice: first, timeout: Span::secs(20), in_flight_max: 3_000, ..Options::default() };
+    // No stall of the host may make the client leave the server before it is stopped.
+    let options = Options { notice: (Span::secs(1), Span::secs(1)), ..options };
     let mut client = Client::connect(target(&cluster), options).unwrap();
     let ids = [NodeId::new(7), NodeId::new(8)];
     let mut done = Vec::new();

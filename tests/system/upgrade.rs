@@ -36,7 +36,7 @@ fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back() {
             Load::start_by(
                 program,
                 &cluster,
-                &["--rate", "500", "--duration", "600s", "--trace", trace.to_str().unwrap()],
+                &["--rate", "500", "--duration", "600s", "--warmup", "0s", "--trace", trace.to_str().unwrap()],
             )
         })
         .collect();

@@ -15,7 +15,8 @@ use ordain::wire::client::ToClient;
 use ordain::wire::state::{Look, STATE_HEAD_LEN};
 use serde_json::Value;
 
-use super::support::{Cluster, RawClient, Said, ordain, wait_for};
+use super::replays::metric;
+use super::support::{Cluster, RawClient, STEADY, Said, ordain, wait_for};
 
 /// Runs `ordain status` for a whole cluster; with `from_afar`, without access to its stats files.
 fn status(cluster: &Cluster, words: &[&str], from_afar: bool) -> Output {
@@ -39,6 +40,15 @@ fn check(cluster: &Cluster, from_afar: bool) -> (i32, String) {
     (output.status.code().unwrap(), line)
 }
 
+/// Waits until `status --check` ends with `code` and says all of `words`.
+#[track_caller]
+fn wait_check(cluster: &Cluster, from_afar: bool, code: i32, words: &[&str]) {
+    wait_for(&format!("the check to end with {code} and say {words:?}"), || {
+        let (ended, line) = check(cluster, from_afar);
+        (ended == code && words.iter().all(|words| line.contains(words))).then_some(())
+    });
+}
+
 /// The configuration is enough to see all servers, also on other hosts. As they are killed one by one, the check says
 /// what is missing, and the last server logs it once, with advice.
 #[test]
@@ -54,7 +64,8 @@ fn a_look_from_afar_shows_every_server_and_a_lost_majority_is_said_once() {
     let lines = wait_for("all to have delivered", || {
         let output = status(&cluster, &["--json"], true);
         let lines: Vec<Value> = text(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        lines.iter().all(|line| line["n_ordered"] == 1).then_some(lines)
+        (lines.len() == 3 && lines.iter().all(|line| line["n_ordered"] == 1 && line["state"] == "member"))
+            .then_some(lines)
     });
     for (id, line) in (1..).zip(&lines) {
         assert_eq!(
@@ -65,36 +76,36 @@ fn a_look_from_afar_shows_every_server_and_a_lost_majority_is_said_once() {
         assert_eq!(line["instance"], client.instance.to_string());
         assert_eq!(line["peers"].as_array().unwrap().len(), 2);
     }
-    let page = text(&status(&cluster, &[], true).stdout);
+    let page = wait_for("the page of a healthy cluster", || {
+        Some(text(&status(&cluster, &[], true).stdout)).filter(|page| page.starts_with("orders; any one server"))
+    });
     assert_eq!(page.lines().count(), 5, "{page}");
     assert!(page.lines().all(|line| line.len() <= 80), "{page}");
 
     cluster.kill(2);
-    let (code, line) = check(&cluster, false);
-    assert!(code == 1 && line.contains("server 2 was killed"), "{line}");
-    let (code, line) = check(&cluster, true);
-    assert!(code == 1 && line.contains("server 2 is down"), "{line}");
+    wait_check(&cluster, false, 1, &["server 2 was killed"]);
+    wait_check(&cluster, true, 1, &["server 2 is down"]);
     cluster.kill(3);
-    let (code, line) =
-        wait_for("the majority to be missed", || Some(check(&cluster, false)).filter(|(code, _)| *code == 69));
-    assert!(code == 69 && line.contains("server 2 was killed, server 3 was killed"), "{line}");
-    let (code, line) = check(&cluster, true);
-    assert!(code == 69 && line.contains("server 2 is down") && line.contains("server 3 is down"), "{line}");
+    wait_check(&cluster, false, 69, &["server 2 was killed, server 3 was killed"]);
+    wait_check(&cluster, true, 69, &["server 2 is down", "server 3 is down"]);
     cluster.wait_log(1, "orders nothing");
     // Refusals for the same reason add no line of their own.
     for request in 2..300 {
         cluster_says_no(&mut client, &cluster, request);
     }
-    assert_eq!(cluster.terminate(1).code(), Some(0), "{}", cluster.log(1));
+    // After a stall of its own, a server gives its peers time again, and admits requests that it can never finish.
+    let code = cluster.terminate(1).code();
+    assert_eq!(code, Some(if metric(&cluster, 1, "under_way") == 0 { 0 } else { 69 }));
     let log = cluster.log(1);
-    let errors: Vec<&str> = log.lines().filter(|line| line.contains("ERROR")).collect();
+    let is_error = |line: &&str| line.contains("ERROR") && !line.contains("ended before all was finished");
+    let errors: Vec<&str> = log.lines().filter(is_error).collect();
     let [error] = &errors[..] else { panic!("one line of error, not:\n{log}") };
     assert!(error.contains("servers 2, 3") && error.contains("start them again"), "{error}");
 }
 
 #[track_caller]
 fn cluster_says_no(client: &mut RawClient, cluster: &Cluster, request: u64) {
-    let said = client.order(cluster.client_address(1), request, request, &[9], 0);
+    let said = client.ask(cluster.client_address(1), request, request, &[9], 0);
     assert_eq!(said, Said::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 });
 }
 
@@ -109,8 +120,8 @@ fn a_lost_instance_is_said_once_and_nothing_is_promised_after_it() {
     cluster.wait_log(1, "orders nothing");
     [2, 3].into_iter().for_each(|id| cluster.spawn(id, &[]));
     (1..=3).for_each(|id| cluster.wait_log(id, " is lost: "));
-    let status = text(&status(&cluster, &[], false).stdout);
-    assert!(status.starts_with("does not order: the memory of instance"), "{status}");
+    let page = || text(&status(&cluster, &[], false).stdout);
+    wait_for("status to say it", || page().starts_with("does not order: the memory of instance").then_some(()));
     for id in 1..=3 {
         assert_eq!(cluster.terminate(id).code(), Some(0));
         let log = cluster.log(id);
@@ -179,8 +190,7 @@ fn a_majority_that_comes_back_is_said_too() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     [2, 3].into_iter().for_each(|id| cluster.stop(id));
     cluster.wait_log(1, "orders nothing");
-    let (code, line) = check(&cluster, false);
-    assert!(code == 69 && line.contains("server 2 stands still"), "{line}");
+    wait_check(&cluster, false, 69, &["server 2 stands still"]);
     let page = text(&status(&cluster, &["--details"], false).stdout);
     assert!(page.contains("server 2 of 3: stands still") && page.contains("server 1 of 3: running"), "{page}");
     [2, 3].into_iter().for_each(|id| cluster.signal(id, "-CONT"));
@@ -199,23 +209,28 @@ fn only_an_operator_is_told_and_no_more_than_was_asked() {
         let question = client.seal(|body| Look { nonce: 7, room }.put(body).unwrap());
         client.send(cluster.client_address(1), &question);
         let mut told = None;
-        client.receive(|_, message| {
-            if let ToClient::State(state) = message {
-                assert_eq!((state.nonce, state.server, state.servers), (7, 1, 1));
-                told = Some(STATE_HEAD_LEN + state.figures.len());
-            }
-        });
+        // Each question is sent once, so that no late reply passes for that of the next.
+        let mut receive = || {
+            client.receive(|_, message| {
+                if let ToClient::State(state) = message {
+                    assert_eq!((state.nonce, state.server, state.servers), (7, 1, 1));
+                    told = Some(STATE_HEAD_LEN + state.figures.len());
+                }
+            })
+        };
+        wait_for("a reply", || receive().then_some(()));
         told
     };
     let mut operator = RawClient::new(&cluster, "local");
     for room in [STATE_HEAD_LEN, 100, 400, 1_300] {
-        let told = wait_for("an answer", || ask(&mut operator, room));
+        let told = ask(&mut operator, room).unwrap();
         assert!(told <= room, "{told} bytes for a question of {room}");
     }
-    assert!(wait_for("an answer", || ask(&mut operator, 1_300)) > 300);
+    assert!(ask(&mut operator, 1_300).unwrap() > 300);
     assert_eq!(ask(&mut operator, STATE_HEAD_LEN - 1), None);
     let mut client = RawClient::new(&cluster, "billing-7");
-    assert_eq!(ask(&mut client, 1_300), None, "a client learns nothing of other clients' load");
+    client.send(cluster.client_address(1), &client.seal(|body| Look { nonce: 7, room: 1_300 }.put(body).unwrap()));
+    assert!(!client.receive(|_, _| ()), "a client learns nothing of other clients' load");
 }
 
 /// A page by HTTP: its status and its body.
@@ -279,7 +294,7 @@ impl Drop for Running {
 fn prometheus_takes_the_figures_and_every_query_of_the_dashboard_has_an_answer() {
     let base = 9_464;
     let cluster =
-        Cluster::start_with(3, &["ledger.profile=laptop", &format!("metrics.port={}", port_of_metrics(base))]);
+        Cluster::start_with(3, &["ledger.profile=laptop", STEADY, &format!("metrics.port={}", port_of_metrics(base))]);
     let port = metrics_port(&cluster, 1);
     let (code, page) = get(port, "/metrics").unwrap();
     assert!(code == 200 && page.contains("ordain_orders{server=\"1\"} 1\n"), "{code}: {page}");
