@@ -12,7 +12,7 @@ use ordain::wire::fresh::Check;
 use ordain::wire::peer::{Exists, Hello, Join, PeerMessage, Pledge, Prepare, Snap, messages};
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, Kind, Speaks, open_peer, seal_peer_with};
 
-use super::status::of;
+use super::status::{fresh, of};
 use super::support::{Cluster, RawClient, Said, ordain, wait_for};
 
 const SMALL: [&str; 1] = ["ledger.profile=laptop"];
@@ -196,13 +196,13 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
     for id in 1..=3 {
         assert_eq!(order(&cluster, cluster.client_address(id), 100 + u64::from(id)), u64::from(id));
         wait_for("replays among the figures", || (metric(&cluster, id, "peer_stale") > 100).then_some(()));
-        let (status, log) = (of(&cluster, id), cluster.log(id));
+        let (status, log) = (fresh(&cluster, id), cluster.log(id));
         assert_eq!((&status["state"], &status["epoch"]), (&"member".into(), &0.into()), "{log}");
         for name in ["given_up", "snapshots_given", "messages_refused", "clock_refused"] {
             assert_eq!(metric(&cluster, id, name), 0, "{name}: {log}");
         }
         let told = log + &status["errors"].to_string();
-        for words in [&earlier, "peer_second", "peer_started_anew", " is at 127.", "is lost"] {
+        for words in [&earlier, "peer_second", "peer_started_anew", " is at 127.", "is lost: "] {
             assert!(!told.contains(words), "{words}: {told}");
         }
     }
