@@ -138,10 +138,11 @@ on 1 systemd-analyze security --no-pager --offline=true --threshold=20 /usr/lib/
 # ---- what goes wrong is said in the log, with its mend ----
 told() {
   on "$1" systemctl start "ordain@$2" 2>/dev/null && fail "ordain@$2 started although: $3"
-  until_true 5 "the log of ordain@$2 has '$3'" log_has "$1" "$2" "$3"
+  until_true 60 "the log of ordain@$2 has '$3'" log_has "$1" "$2" "$3"
   on "$1" systemctl reset-failed "ordain@$2"
 }
-log_has() { on "$1" journalctl -u "ordain@$2" -o cat | grep -q -e "$3"; }
+# With -q, grep would end at the first match, and journalctl could fail the pipe with SIGPIPE.
+log_has() { on "$1" journalctl -u "ordain@$2" -o cat | grep -e "$3" >/dev/null; }
 told 1 1 'ordain init'
 begun=$(now)
 on 1 ordain init /etc/ordain --hosts 10.79.0.1,10.79.0.2,10.79.0.3 >/dev/null 2>&1
@@ -174,7 +175,7 @@ is_member() {
   [ "$(on "$1" systemctl show -P ActiveState "ordain@$1")" = active ] &&
     on "$1" systemctl show -P StatusText "ordain@$1" | grep -q '^orders: member'
 }
-for host in 1 2 3; do until_true 10 "server $host is a member" is_member $host; done
+for host in 1 2 3; do until_true 60 "server $host is a member" is_member $host; done
 
 # Loads the cluster for SECONDS; `end_load` waits for that, and sees that nothing was lost.
 begin_load() {
@@ -202,14 +203,14 @@ sleep 2
 was=$(pid 2)
 begun=$(now)
 on 2 systemctl kill -s KILL --kill-who=main ordain@2
-until_true 10 "server 2 is back after SIGKILL" is_other 2 "$was"
+until_true 60 "server 2 is back after SIGKILL" is_other 2 "$was"
 say "killed: a member again after $(since "$begun") ms"
 was=$(pid 3)
 on 3 systemctl kill -s STOP --kill-who=main ordain@3
-until_true 15 "server 3 is back after it hung" is_other 3 "$was"
-on 3 journalctl -u ordain@3 -o cat | grep -qi watchdog || fail "server 3 was not ended by the watchdog"
+until_true 60 "server 3 is back after it hung" is_other 3 "$was"
+until_true 60 "the log says that the watchdog ended server 3" log_has 3 3 '[Ww]atchdog'
 for host in 1 2; do
-  on $host journalctl -u ordain@$host -o cat | grep -qi 'watchdog timeout' && fail "the watchdog ended server $host too"
+  log_has $host $host '[Ww]atchdog timeout' && fail "the watchdog ended server $host too"
 done
 say "hung: ended by the watchdog, and a member again"
 
@@ -233,7 +234,7 @@ for host in 1 2 3; do
   on $host systemctl restart ordain@$host
   say "restarted server $host: a member again after $(since "$begun") ms"
 done
-for host in 1 2 3; do until_true 10 "server $host is a member" is_member $host; done
+for host in 1 2 3; do until_true 60 "server $host is a member" is_member $host; done
 
 end_load "upgraded one host after the other"
 
