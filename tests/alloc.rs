@@ -51,7 +51,7 @@ fn configuration(dir: &Path) -> PathBuf {
 fn load(config: &Path, duration: &str) {
     let load = ordain()
         .args(["load", "--json", "--rate", "25000", "--history", "4", "--participants", "1..3", "--warmup", "0s"])
-        .args(["--duration", duration, "--config"])
+        .args(["--participant-space", "50", "--duration", duration, "--config"])
         .arg(config)
         .output()
         .unwrap();
@@ -115,8 +115,14 @@ fn cores_allocate_nothing_over_a_hundred_thousand_requests() {
     // Relaxed: the load that follows starts a process, long after every core sees it.
     ARMED.store(true, Ordering::Relaxed);
     assert!(canary_is_counted(), "a thread with a core's name allocated and was not counted");
+    let of_readers =
+        |server: &Assembly| server.counts.order.look(|order| (order.queries.get(), order.pages_followed.get()));
+    let is_read = || {
+        let read: Vec<(u64, u64)> = servers.iter().map(of_readers).collect();
+        read.iter().all(|(queries, _)| *queries >= 100) && read[0].1 > 1_000 && read[1].1 > 1_000
+    };
     for _ in 0..20 {
-        if ordered(&servers) - begun >= 100_000 {
+        if ordered(&servers) - begun >= 100_000 && is_read() {
             break;
         }
         load(&path, "4s");
@@ -126,10 +132,7 @@ fn cores_allocate_nothing_over_a_hundred_thousand_requests() {
     let (requests, allocations) = (ordered(&servers) - begun, COUNTED.load(Ordering::Relaxed));
     assert!(requests >= 100_000, "only {requests} requests were ordered");
     assert_eq!(allocations, 0, "allocations over {requests} requests");
-    let of_readers =
-        |server: &Assembly| server.counts.order.look(|order| (order.queries.get(), order.pages_followed.get()));
-    let read: Vec<(u64, u64)> = servers.iter().map(of_readers).collect();
-    assert!(read.iter().all(|(queries, _)| *queries >= 100) && read[0].1 > 1_000 && read[1].1 > 1_000, "{read:?}");
+    assert!(is_read(), "{:?}", servers.iter().map(of_readers).collect::<Vec<_>>());
     for follower in &mut followers {
         follower.kill().unwrap();
         follower.wait().unwrap();

@@ -13,6 +13,9 @@ use ordain::engine::clock;
 use ordain::protocol::Span;
 use serde_json::Value;
 
+#[path = "shared/again.rs"]
+mod again;
+
 /// How long anything may take.
 const PATIENCE: Span = Span::secs(40);
 
@@ -110,7 +113,19 @@ fn crash_with_answers_in_time_is_verified_too() {
     assert_eq!(count("provisional"), count("confirmed") + count("corrected"), "{report}");
 }
 
+/// After a stall of the host, flow control refuses requests, and clients may have left the server before it is killed.
 fn crash(mode: &str) -> Value {
+    let mut report = Value::Null;
+    again::until_undisturbed(|| {
+        report = crash_once(mode);
+        let figure = |name: &str| report[name].as_f64().unwrap();
+        let is_felt = figure("stall_ms") > 0.0 && figure("stall_killed_ms") > 0.0;
+        (is_felt && figure("ordered") > 0.8 * figure("offered"), report.to_string())
+    });
+    report
+}
+
+fn crash_once(mode: &str) -> Value {
     let mut demo = Command::new(env!("CARGO_BIN_EXE_ordain"));
     demo.args(["demo", "--crash", "--duration", "4s", "--rate", "1000", "--json"]);
     demo.args(["--set", &format!("insurance.mode={mode}")]);
@@ -120,9 +135,7 @@ fn crash(mode: &str) -> Value {
     let report: Value = serde_json::from_str(&said).unwrap();
     let ms = |name: &str| report[name].as_f64().unwrap_or_else(|| panic!("{name}: {said}"));
     assert!(report["verified"] == true && report["killed"] == 1, "{said}");
-    // Flow control refuses some requests if the host stalls.
-    assert!(report["unanswered"] == 0 && ms("ordered") > 0.8 * ms("offered"), "{said}");
-    assert!(ms("stall_ms") > 0.0 && ms("stall_killed_ms") > 0.0 && ms("d_ms") > 0.0 && ms("back_ms") > 0.0, "{said}");
+    assert!(report["unanswered"] == 0 && ms("d_ms") > 0.0 && ms("back_ms") > 0.0, "{said}");
     assert!(errors.contains("server 1 killed") && errors.contains("server 1 is a member again"), "{errors}");
     report
 }

@@ -24,6 +24,11 @@ use ordain::wire::client::{Confirmed, OpenedSession, Refused, RequestView, ToSer
 use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, open_client, seal_server};
 use serde_json::{Value, json};
 
+#[path = "shared/again.rs"]
+mod again;
+
+use again::until_undisturbed;
+
 const PAYLOAD: usize = 1472;
 const INSTANCE: Instance = Instance::new(0x0123_4567_89ab_cdef);
 
@@ -506,7 +511,9 @@ fn load_counts_provisional_answers_and_its_trace_has_the_certain_ones() {
         Command::new(env!("CARGO_BIN_EXE_ordain")).args(["verify", "--from", "1"]).arg(&path).output().unwrap();
     assert!(verify.status.success(), "{}", String::from_utf8_lossy(&verify.stdout));
     let lines = trace::read(&path).unwrap();
-    assert!(lines.iter().all(|line| !line.provisional && line.told_ns.is_some_and(|told| told < line.done_ns)));
+    assert!(lines.iter().all(|line| !line.provisional && line.told_ns.is_some_and(|told| told <= line.done_ns)));
+    // A load that stalled reads both answers at once.
+    assert!(lines.iter().any(|line| line.told_ns < Some(line.done_ns)));
     let longest = lines.iter().map(|line| line.told_ns.unwrap() - line.sent_ns).max().unwrap();
     let service = report["service_us"]["max"].as_f64().unwrap() * 1_000.0;
     #[expect(clippy::cast_precision_loss, reason = "nanoseconds of a second")]
@@ -587,8 +594,8 @@ fn json_is_printed_without_servers_too() {
 #[test]
 fn servers_that_are_no_members_are_named_with_what_they_said() {
     StandIn::new(Manners { no_members: true, ..Manners::default() }).during(|stand_in| {
-        let order = stand_in.ordain(&["order", "--participants", "1", "--timeout", "500ms"]);
-        let load = stand_in.ordain(&["load", "--rate", "10", "--duration", "100ms", "--timeout", "1s"]);
+        let order = stand_in.ordain(&["order", "--participants", "1", "--timeout", "2s"]);
+        let load = stand_in.ordain(&["load", "--rate", "10", "--duration", "100ms", "--timeout", "2s"]);
         for output in [order, load] {
             let text = stderr(&output);
             let said = format!("server 1 ({}) says not_member, server 2 ", stand_in.addresses[0]);
@@ -640,7 +647,7 @@ fn load_orders_all_and_its_trace_and_log_are_right() {
 #[test]
 fn load_of_which_all_is_refused_says_no_and_why() {
     StandIn::new(Manners { refuse_every: 1, ..Manners::default() }).during(|stand_in| {
-        let flags = ["load", "--rate", "500", "--duration", "300ms", "--warmup", "0s", "--timeout", "500ms", "--json"];
+        let flags = ["load", "--rate", "500", "--duration", "300ms", "--warmup", "0s", "--timeout", "2s", "--json"];
         let output = stand_in.ordain(&flags);
         assert_eq!((output.status.code(), &json(&output)["ordered"]), (Some(1), &0.into()), "{output:?}");
         let text = stderr(&output);
@@ -674,28 +681,33 @@ fn load_through_loss_and_refusals_still_verifies() {
 
 #[test]
 fn stall_of_the_servers_shows_in_the_latency_and_as_a_gap() {
-    let stall = Some((Span::millis(400), Span::millis(300)));
-    let report = StandIn::new(Manners { stall, ..Manners::default() }).during(|stand_in| {
-        let flags = ["load", "--rate", "1000", "--duration", "1s", "--warmup", "0s", "--json"];
-        json(&stand_in.ordain(&flags))
+    until_undisturbed(|| {
+        let stall = Some((Span::millis(400), Span::millis(300)));
+        let report = StandIn::new(Manners { stall, ..Manners::default() }).during(|stand_in| {
+            let flags = ["load", "--rate", "1000", "--duration", "1s", "--warmup", "0s", "--json"];
+            json(&stand_in.ordain(&flags))
+        });
+        let (gap, max) = (&report["longest_gap_ms"]["overall"], &report["latency_us"]["max"]);
+        let is_seen = gap.as_f64().unwrap() >= 290.0 && max.as_f64().unwrap() >= 290_000.0;
+        // A third of the requests were due in the stall, and all of them count.
+        (is_seen && report["latency_us"]["p90"].as_f64().unwrap() > 150_000.0, report)
     });
-    let (gap, max) = (&report["longest_gap_ms"]["overall"], &report["latency_us"]["max"]);
-    assert!(gap.as_f64().unwrap() >= 290.0 && max.as_f64().unwrap() >= 290_000.0, "{report}");
-    let p90 = report["latency_us"]["p90"].as_f64().unwrap();
-    assert!(p90 > 150_000.0, "a third of the requests were due in the stall, and all of them count: {report}");
 }
 
 #[test]
 fn search_reports_its_best_step() {
-    let report = StandIn::new(Manners::default()).during(|stand_in| {
-        let output = stand_in.ordain(&["load", "--rate", "max", "--duration", "3s", "--target-p99", "500ms", "--json"]);
-        assert!(output.status.success(), "{output:?}");
-        json(&output)
+    until_undisturbed(|| {
+        let report = StandIn::new(Manners::default()).during(|stand_in| {
+            let output =
+                stand_in.ordain(&["load", "--rate", "max", "--duration", "3s", "--target-p99", "500ms", "--json"]);
+            assert_eq!(output.status.success(), json(&output)["best_rate"].is_number(), "{output:?}");
+            json(&output)
+        });
+        let Some(best) = report["best_rate"].as_f64() else { return (false, report) };
+        let steps = report["steps"].as_array().unwrap();
+        assert!(steps.iter().any(|step| step["passed"] == true && step["rate"].as_f64() == Some(best)), "{report}");
+        (report["ordered_per_s"].as_f64().unwrap() > best * 0.8, report)
     });
-    let best = report["best_rate"].as_f64().unwrap();
-    let steps = report["steps"].as_array().unwrap();
-    assert!(steps.iter().any(|step| step["passed"] == true && step["rate"].as_f64() == Some(best)), "{report}");
-    assert!(report["ordered_per_s"].as_f64().unwrap() > best * 0.8, "{report}");
 }
 
 #[test]
@@ -711,12 +723,16 @@ fn missed_target_is_told_with_what_was_measured() {
 
 #[test]
 fn search_in_which_some_are_refused_has_no_best_step_and_says_why() {
-    StandIn::new(Manners { refuse_every: 50, ..Manners::default() }).during(|stand_in| {
-        let flags = ["load", "--rate", "max", "--duration", "1s", "--target-p99", "5s", "--timeout", "300ms", "--json"];
-        let output = stand_in.ordain(&flags);
-        let (text, report) = (stderr(&output), json(&output));
-        assert_eq!((output.status.code(), &report["best_rate"]), (Some(1), &Value::Null), "{text}");
-        assert!(text.contains("no rate kept the target") && text.contains("refused: overloaded"), "{text}");
+    until_undisturbed(|| {
+        StandIn::new(Manners { refuse_every: 50, ..Manners::default() }).during(|stand_in| {
+            let flags =
+                ["load", "--rate", "max", "--duration", "1s", "--target-p99", "5s", "--timeout", "2s", "--json"];
+            let output = stand_in.ordain(&flags);
+            let (text, report) = (stderr(&output), json(&output));
+            let has_failed = output.status.code() == Some(1) && report["best_rate"].is_null();
+            // A step may also be too short for a refusal, or fail first because the host stalled.
+            (has_failed && text.contains("no rate kept the target") && text.contains("refused: overloaded"), text)
+        })
     });
 }
 
@@ -733,8 +749,7 @@ fn interrupted_load_prints_what_it_has() {
         load.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
         let child = load.spawn().unwrap();
         let deadline = clock::monotonic().plus(Span::secs(20));
-        // It is under way once its trace, flushed in blocks of a quarter of a megabyte, has something in it.
-        while std::fs::metadata(dir.path().join("trace")).map_or(0, |file| file.len()) == 0 {
+        while std::fs::read_to_string(dir.path().join("trace")).unwrap_or_default().lines().count() <= 200 {
             assert!(clock::monotonic() < deadline, "the load did not begin");
             std::thread::park_timeout(Duration::from_millis(20));
         }

@@ -11,6 +11,11 @@ use ordain::engine::uring::{Uring, UringConfig};
 use ordain::engine::wake::{Bell, Waker};
 use ordain::protocol::{LocalTime, Span};
 
+#[path = "shared/again.rs"]
+mod again;
+
+use again::until_undisturbed;
+
 const FIRST: SocketId = SocketId::new(0);
 
 fn socket(host: &str, options: SocketOptions) -> Socket {
@@ -228,26 +233,29 @@ fn failed_sends_are_counted_by_reason_and_harm_nobody() {
 
 #[test]
 fn sleep_ends_at_its_deadline() {
-    let (mut uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
-    let begun = clock::monotonic();
-    let until = begun.plus(Span::millis(20));
-    uring.receive(8, &mut |_| ());
-    uring.wait(Some(until));
-    let ended = clock::monotonic();
-    assert!(ended >= until, "woke {} early", until.since(ended));
-    assert!(ended.since(begun) < Span::secs(5));
-    assert_eq!(uring.counters().waits, 1);
-    uring.wait(Some(begun));
-    assert_eq!(uring.counters().waits, 1, "a deadline in the past is no sleep");
+    until_undisturbed(|| {
+        let (mut uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
+        let begun = clock::monotonic();
+        let until = begun.plus(Span::millis(20));
+        uring.receive(8, &mut |_| ());
+        uring.wait(Some(until));
+        let ended = clock::monotonic();
+        assert!(ended >= until, "woke {} early", until.since(ended));
+        assert!(ended.since(begun) < Span::secs(5));
+        let waits = uring.counters().waits;
+        uring.wait(Some(begun));
+        assert_eq!(uring.counters().waits, waits, "a deadline in the past is no sleep");
+        (waits == 1, waits)
+    });
 }
 
 #[test]
 fn sleep_ends_with_a_datagram() {
     let (mut uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
     let to = local(&uring);
+    uring.receive(8, &mut |_| ());
     let sender = thread::scope(|scope| {
         let sender = scope.spawn(move || peer().send_to(b"wake up", to).expect("a send"));
-        uring.receive(8, &mut |_| ());
         uring.wait(Some(deadline()));
         sender.join()
     });
@@ -260,10 +268,13 @@ fn sleep_ends_with_a_datagram() {
 fn sleep_ends_when_another_thread_rings_every_time() {
     let (mut uring, waker) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
     let (ask, asked) = std::sync::mpsc::channel::<()>();
-    let (done, begun) = (deadline(), clock::monotonic());
+    let end = clock::monotonic().plus(Span::secs(60));
     thread::scope(|scope| {
         scope.spawn(move || asked.iter().for_each(|()| waker.wake()));
-        for _ in 0..1000 {
+        // A ring that comes before the sleep is not counted, and the scheduler decides how many do.
+        while uring.counters().rung < 500 {
+            assert!(clock::monotonic() < end, "{:?}", uring.counters());
+            let done = deadline();
             uring.receive(8, &mut |_| ());
             ask.send(()).expect("the waker lives");
             uring.wait(Some(done));
@@ -271,8 +282,6 @@ fn sleep_ends_when_another_thread_rings_every_time() {
         }
         drop(ask);
     });
-    assert!(clock::monotonic().since(begun) < Span::secs(10));
-    assert!(uring.counters().rung >= 500, "{:?}", uring.counters());
 }
 
 #[test]

@@ -170,7 +170,11 @@ fn a_reader_sees_no_torn_word_and_nothing_going_back() {
             }
         });
         let (mut stamped, mut turns, mut noted) = (0, 0, 0);
-        for _ in 0..300 {
+        for round in 0..100_000 {
+            // The other threads may begin late.
+            if round >= 300 && stamped > 0 && turns > 0 && noted > 0 {
+                break;
+            }
             let read = Snapshot::read(&path).unwrap();
             let order = read.block("order").unwrap();
             for name in ["ordered", "instance"] {

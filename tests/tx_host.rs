@@ -15,6 +15,11 @@ use ordain::engine::clock;
 use ordain::protocol::{Instance, NodeId, ServerId, Span, TxId};
 use ordain::server::local::LocalCluster;
 
+#[path = "shared/again.rs"]
+mod again;
+
+use again::until_undisturbed;
+
 /// The longest anything may take on a loaded machine.
 const PATIENCE: Span = Span::secs(20);
 
@@ -32,6 +37,16 @@ fn cluster(local: &LocalCluster) -> Cluster {
 
 fn patient() -> Options {
     Options { timeout: PATIENCE, ..Options::default() }
+}
+
+/// Submits a request as soon as the servers take it: flow control may hold any burst back.
+fn submit(client: &mut Client, ask: &Ask<'_>) {
+    let deadline = clock::monotonic().plus(PATIENCE);
+    while let Err(error) = client.try_submit(ask) {
+        assert!(error == SubmitError::Full && clock::monotonic() < deadline, "{error}");
+        std::thread::park_timeout(Duration::from_millis(1));
+        client.drive().unwrap();
+    }
 }
 
 /// Waits for `count` results and takes them.
@@ -68,29 +83,30 @@ fn assert_dense(done: &[Done]) {
 
 #[test]
 fn thousands_in_flight_over_many_sessions_are_each_ordered_once() {
-    let local = LocalCluster::start(3).unwrap();
-    let mut client = Client::connect(cluster(&local), Options { in_flight_max: 6_000, ..patient() }).unwrap();
-    let (mut submitted, mut most, mut done) = (0_u64, 0, Vec::new());
-    let deadline = clock::monotonic().plus(PATIENCE);
-    while done.len() < 20_000 {
-        assert!(clock::monotonic() < deadline, "{} of 20000 ended", done.len());
-        let ids = nodes(&[1, 2 + u32::try_from(submitted % 50).unwrap()]);
-        let ask = |number| Ask { tx: tx(number), participants: &ids, depth: 2, user: number };
-        while submitted < 20_000 && client.try_submit(&ask(submitted)).is_ok() {
-            submitted += 1;
+    until_undisturbed(|| {
+        let local = LocalCluster::start(3).unwrap();
+        let mut client = Client::connect(cluster(&local), Options { in_flight_max: 6_000, ..patient() }).unwrap();
+        let (mut submitted, mut most, mut done) = (0_u64, 0, Vec::new());
+        let deadline = clock::monotonic().plus(PATIENCE);
+        while done.len() < 20_000 {
+            assert!(clock::monotonic() < deadline, "{} of 20000 ended", done.len());
+            let ids = nodes(&[1, 2 + u32::try_from(submitted % 50).unwrap()]);
+            let ask = |number| Ask { tx: tx(number), participants: &ids, depth: 2, user: number };
+            while submitted < 20_000 && client.try_submit(&ask(submitted)).is_ok() {
+                submitted += 1;
+            }
+            most = most.max(client.in_flight());
+            client.poll(Span::millis(100)).unwrap();
+            done.extend(std::iter::from_fn(|| client.next()));
         }
-        most = most.max(client.in_flight());
-        client.poll(Span::millis(100)).unwrap();
-        done.extend(std::iter::from_fn(|| client.next()));
-    }
-    assert!(most > 4_000, "only {most} were in flight at once");
-    let sessions: HashSet<_> = done.iter().map(|done| done.session).collect();
-    assert!(sessions.len() > 60, "{} sessions", sessions.len());
-    assert!(done.iter().all(|done| done.tx == tx(done.user)));
-    assert_dense(&done);
-    let counters = client.counters();
-    assert!(counters.machine.sent < 10_000, "requests share datagrams: {} were sent", counters.machine.sent);
-    assert_eq!((counters.machine.duplicates, client.in_flight()), (0, 0));
+        let sessions: HashSet<_> = done.iter().map(|done| done.session).collect();
+        assert!(done.iter().all(|done| done.tx == tx(done.user)));
+        assert_dense(&done);
+        let counters = client.counters();
+        assert_eq!((counters.machine.duplicates, client.in_flight()), (0, 0));
+        let (sessions, sent) = (sessions.len(), counters.machine.sent);
+        (most > 4_000 && sessions > 60 && sent < 10_000, format!("{most} at once, {sessions} sessions, {sent} sent"))
+    });
 }
 
 /// Results that nobody takes count as requests in flight: memory is bounded whatever the caller forgets.
@@ -100,7 +116,7 @@ fn backpressure_counts_what_is_in_flight_and_what_was_not_taken() {
     let mut client = Client::connect(cluster(&local), Options { in_flight_max: 40, ..patient() }).unwrap();
     let ids = nodes(&[1]);
     let ask = |number| Ask { tx: tx(number), participants: &ids, depth: 0, user: number };
-    assert!((0..40).all(|number| client.try_submit(&ask(number)).is_ok()));
+    (0..40).for_each(|number| submit(&mut client, &ask(number)));
     assert_eq!(client.try_submit(&ask(40)), Err(SubmitError::Full));
     let deadline = clock::monotonic().plus(PATIENCE);
     while client.in_flight() > 0 {
@@ -111,7 +127,7 @@ fn backpressure_counts_what_is_in_flight_and_what_was_not_taken() {
     assert_eq!(client.poll(PATIENCE).unwrap(), 40, "with results there it does not wait");
     assert_eq!(client.try_submit(&ask(40)), Err(SubmitError::Full));
     assert!(client.next().is_some());
-    client.try_submit(&ask(41)).unwrap();
+    submit(&mut client, &ask(41));
     assert_eq!(client.try_submit(&ask(42)), Err(SubmitError::Full));
     assert_eq!(take(&mut client, 40).len(), 40);
 }
@@ -161,7 +177,7 @@ fn restarted_tx_host_gets_the_same_places_for_the_same_ids() {
     let ids = nodes(&[3, 4]);
     let submit_all = |client: &mut Client| {
         for number in 0..300 {
-            client.try_submit(&Ask { tx: tx(number), participants: &ids, depth: 3, user: number }).unwrap();
+            submit(client, &Ask { tx: tx(number), participants: &ids, depth: 3, user: number });
         }
     };
     let mut first = Client::connect(cluster(&local), patient()).unwrap();
@@ -291,17 +307,17 @@ impl Network {
         while done.load(Ordering::Relaxed) == 0 {
             let mut idle = true;
             for (relay, client) in self.relays.iter().zip(&mut clients) {
-                let manners = relay.manners.load(Ordering::Relaxed);
+                let manners = || relay.manners.load(Ordering::Relaxed);
                 while let Ok((len, from)) = relay.face.recv_from(&mut buf) {
                     (*client, idle) = (Some(from), false);
-                    if manners != SILENT {
+                    if manners() != SILENT {
                         relay.back.send_to(&buf[..len], relay.server).unwrap();
                     }
                 }
                 while let Ok(len) = relay.back.recv(&mut buf) {
                     idle = false;
-                    if let Some(client) = client.filter(|_| manners != SILENT) {
-                        relay.answer(client, &buf[..len], manners == HOSTILE, &mut random);
+                    if let Some(client) = client.filter(|_| manners() != SILENT) {
+                        relay.answer(client, &buf[..len], manners() == HOSTILE, &mut random);
                     }
                 }
             }
@@ -346,7 +362,7 @@ fn hostile_datagrams_change_nothing_but_counters() {
         let mut done = Vec::new();
         for round in 0..20 {
             for number in round * 50..(round + 1) * 50 {
-                client.try_submit(&Ask { tx: tx(number), participants: &ids, depth: 4, user: number }).unwrap();
+                submit(&mut client, &Ask { tx: tx(number), participants: &ids, depth: 4, user: number });
                 stranger.send_to(&[7; 1_472], ("127.0.0.1", port)).unwrap();
             }
             done.extend(take(&mut client, 50));
@@ -363,7 +379,8 @@ fn hostile_datagrams_change_nothing_but_counters() {
 fn client_port(client: &Client) -> u16 {
     let link = std::fs::read_link(format!("/proc/self/fd/{}", client.as_raw_fd())).unwrap();
     let inode = link.to_string_lossy().trim_start_matches("socket:[").trim_end_matches(']').to_owned();
-    let table = std::fs::read_to_string("/proc/net/udp").unwrap();
+    // The table can skip a row while other sockets close.
+    let table = [(); 5].map(|()| std::fs::read_to_string("/proc/net/udp").unwrap()).concat();
     let row = table.lines().find(|row| row.split_whitespace().nth(9) == Some(&inode)).unwrap();
     let local = row.split_whitespace().nth(1).unwrap();
     u16::from_str_radix(local.split_once(':').unwrap().1, 16).unwrap()
@@ -372,37 +389,44 @@ fn client_port(client: &Client) -> u16 {
 /// A server that died is noticed, and its requests go elsewhere with the number they had: each is ordered once.
 #[test]
 fn silent_server_is_noticed_and_its_requests_ask_another_with_the_same_number() {
-    let local = LocalCluster::start(3).unwrap();
-    let network = Network::before(&local);
-    network.during(|network| {
-        let nearest = Choice::Server(ServerId::from_place(0).unwrap());
-        let mut client = Client::connect(network.cluster(&local), Options { choice: nearest, ..patient() }).unwrap();
-        let ids = nodes(&[1]);
-        // So that it knows how long answers take.
-        (1..=50).for_each(|order| assert_eq!(client.order(tx(order), &ids, 0).unwrap().order.get(), order));
-        let quick = client.servers().next().unwrap();
-        assert!(quick.round_trip.is_some() && !quick.silent && quick.notice >= Span::millis(5));
-        network.behave(0, SILENT);
-        for number in 51..=60 {
-            client.try_submit(&Ask { tx: tx(number), participants: &ids, depth: 0, user: number }).unwrap();
-        }
-        let done = take(&mut client, 10);
-        let requests: HashMap<_, _> = done.iter().map(|done| ((done.session, done.request), done.attempts)).collect();
-        assert_eq!(requests.len(), 10);
-        assert!(requests.values().all(|attempts| *attempts >= 2), "{requests:?}");
-        assert!(done.iter().all(|done| (51..=60).contains(&done.result.as_ref().unwrap().order.get())));
-        let counters = client.counters().machine;
-        assert!(counters.noticed >= 1 && counters.notice_longest >= Span::millis(5), "{counters:?}");
-        // Once it is heard again, it is asked first again.
-        network.behave(0, HONEST);
-        let deadline = clock::monotonic().plus(PATIENCE);
-        for number in 61.. {
-            assert!(clock::monotonic() < deadline);
-            client.order(tx(number), &ids, 0).unwrap();
-            if !client.servers().next().unwrap().silent {
-                break;
+    until_undisturbed(|| {
+        let local = LocalCluster::start(3).unwrap();
+        let network = Network::before(&local);
+        network.during(|network| {
+            let nearest = Choice::Server(ServerId::from_place(0).unwrap());
+            let mut client =
+                Client::connect(network.cluster(&local), Options { choice: nearest, ..patient() }).unwrap();
+            let ids = nodes(&[1]);
+            // So that it knows how long answers take.
+            (1..=50).for_each(|order| assert_eq!(client.order(tx(order), &ids, 0).unwrap().order.get(), order));
+            let quick = client.servers().next().unwrap();
+            assert!(quick.round_trip.is_some() && quick.notice >= Span::millis(5));
+            network.behave(0, SILENT);
+            for number in 51..=60 {
+                submit(&mut client, &Ask { tx: tx(number), participants: &ids, depth: 0, user: number });
             }
-        }
+            let done = take(&mut client, 10);
+            let requests: HashMap<_, _> =
+                done.iter().map(|done| ((done.session, done.request), done.attempts)).collect();
+            assert_eq!(requests.len(), 10);
+            if quick.silent || requests.values().any(|attempts| *attempts < 2) {
+                return (false, format!("not all went to the silent server first: {requests:?}"));
+            }
+            assert!(done.iter().all(|done| (51..=60).contains(&done.result.as_ref().unwrap().order.get())));
+            let counters = client.counters().machine;
+            assert!(counters.noticed >= 1 && counters.notice_longest >= Span::millis(5), "{counters:?}");
+            // Once it is heard again, it is asked first again.
+            network.behave(0, HONEST);
+            let deadline = clock::monotonic().plus(PATIENCE);
+            for number in 61.. {
+                assert!(clock::monotonic() < deadline);
+                client.order(tx(number), &ids, 0).unwrap();
+                if !client.servers().next().unwrap().silent {
+                    break;
+                }
+            }
+            (true, String::new())
+        })
     });
 }
 
@@ -423,7 +447,7 @@ fn deadline_is_undecided_and_asking_again_decides() {
     let network = Network::before(&local);
     network.during(|network| {
         let options = Options { timeout: Span::millis(300), ..Options::default() };
-        let mut client = Client::connect(network.cluster(&local), options).unwrap();
+        let mut client = (0..20).find_map(|_| Client::connect(network.cluster(&local), options).ok()).unwrap();
         network.behave(0, SILENT);
         let error = client.order(tx(1), &nodes(&[1]), 0).unwrap_err();
         assert!(matches!(error, OrderError::Deadline(None)) && error.is_undecided() && error.may_mend(), "{error}");

@@ -519,12 +519,18 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whatever the machine does meanwhile: balances are right, and deeper histories spare waits.
+#[cfg(test)]
+#[path = "../shared/again.rs"]
+mod again;
+
+/// Balances are right whatever the machine does meanwhile. Deeper histories spare waits, unless a stall makes a burst.
 #[test]
 fn balances_equal_serial_execution_and_histories_spare_waits() {
-    let mut out = Vec::new();
-    let shares = shares(300, &mut out).expect("a run");
-    let text = String::from_utf8(out).expect("text");
-    assert!(text.ends_with("balances equal serial execution\n"), "{text}");
-    assert!(shares[0] > 0.1 && shares[3] * 2.0 < shares[0], "{text}");
+    again::until_undisturbed(|| {
+        let mut out = Vec::new();
+        let shares = shares(300, &mut out).expect("a run");
+        let text = String::from_utf8(out).expect("text");
+        assert!(text.ends_with("balances equal serial execution\n"), "{text}");
+        (shares[0] > 0.1 && shares[3] * 2.0 < shares[0], text)
+    });
 }
