@@ -7,6 +7,7 @@ mod wire_samples;
 use fastrand::Rng;
 use ordain::protocol::{SERVERS_MAX, SessionId};
 use ordain::wire::answer::AnswerView;
+use ordain::wire::bulk::PAD;
 use ordain::wire::client::{ToClient, ToServer, parse_to_client, parse_to_server};
 use ordain::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, TS_MAX};
 use ordain::wire::peer::{self, PeerMessage};
@@ -46,6 +47,19 @@ fn peer_bodies() -> Vec<Vec<u8>> {
     bodies
 }
 
+/// A well-formed body without its PAD messages, which a receiver skips.
+fn without_pad(mut body: &[u8]) -> Vec<u8> {
+    let mut kept = Vec::new();
+    while let [kind, aux, low, high, ..] = *body {
+        let (message, rest) = body.split_at(4 + usize::from(u16::from_le_bytes([low, high])));
+        if (kind, aux) != (PAD, 0) {
+            kept.extend(message);
+        }
+        body = rest;
+    }
+    [&kept, body].concat()
+}
+
 /// Reads all there is; accepted bytes are exactly what a sender would have written.
 fn read_peer(body: &[u8]) -> Result<usize, WireError> {
     let mut buf = vec![0; body.len()];
@@ -61,7 +75,7 @@ fn read_peer(body: &[u8]) -> Result<usize, WireError> {
         }
         message.put(&mut again).unwrap();
     }
-    assert_eq!(again.bytes(), body, "accepted what no sender writes");
+    assert_eq!(again.bytes(), without_pad(body), "accepted what no sender writes");
     Ok(messages)
 }
 

@@ -115,6 +115,9 @@ pub trait Io {
         })
     }
 
+    /// Sends the queued datagrams now instead of at the end of the turn, at the price of a system call.
+    fn hurry(&mut self) {}
+
     /// The longest payload that can be sent or received.
     fn payload_max(&self) -> usize;
 }

@@ -5,7 +5,7 @@
 //! links. A worker polls its roles again while they do work, so a message passes through two of its roles without a
 //! sleep in between.
 //!
-//! **Invariants.** A worker sleeps only if its roles reported no work in their last turn, no input is pending, and no
+//! **Invariants.** A worker sleeps only if its roles have no work left, no input is pending, and no
 //! waker rang. A role is called by one thread only. Every turn ends with one `flush` or one `wait`.
 //!
 //! **Limits**: [`ROUNDS_MAX`] rounds of role turns before datagrams leave; [`CoreConfig::batch`] datagrams a turn.
@@ -87,6 +87,12 @@ pub trait Role: Send {
 
     /// Runs the role's turn. `more_input` means that more datagrams are pending, so another turn follows at once.
     fn turn(&mut self, now: Now, more_input: bool, io: &mut dyn Io) -> Turn;
+
+    /// Whether a turn might find work now, although no datagram has come and its time has not. A role that can tell saves
+    /// its worker one empty round before each sleep.
+    fn may_have_work(&self) -> bool {
+        true
+    }
 }
 
 /// How a worker waits when there is nothing to do.
@@ -232,6 +238,8 @@ struct Seat {
 }
 
 struct Round {
+    /// Another round might find work.
+    goes_on: bool,
     work: usize,
     wake: LocalTime,
     finished: bool,
@@ -303,7 +311,7 @@ impl<B: Backend> Worker<B> {
         let (mut now, mut work) = (begun, got);
         let mut round = self.round(now, more);
         for _ in 1..ROUNDS_MAX {
-            if round.work == 0 {
+            if !round.goes_on {
                 break;
             }
             work += round.work;
@@ -314,13 +322,13 @@ impl<B: Backend> Worker<B> {
         self.account(begun.local, work, more);
         if work > 0 {
             self.last_busy = now.local;
-            self.publish();
         }
         // Check `stop` after `receive` has reset the bell and before sleeping. An earlier stop is seen here, and a
         // later one ends the sleep. With the check anywhere else, the worker could sleep through a stop.
         let ended = round.finished || stop.is_forced();
-        if ended || round.work > 0 || more {
+        if ended || round.goes_on || more {
             self.backend.flush();
+            self.publish();
         } else {
             self.idle(now.local, round.wake, work);
         }
@@ -338,7 +346,7 @@ impl<B: Backend> Worker<B> {
     }
 
     fn round(&mut self, now: Now, more: bool) -> Round {
-        let mut round = Round { work: 0, wake: LocalTime::NEVER, finished: true };
+        let mut round = Round { goes_on: false, work: 0, wake: LocalTime::NEVER, finished: true };
         for seat in self.roles.iter_mut().filter(|seat| !seat.finished) {
             let turn = seat.role.turn(now, more, &mut self.backend);
             (seat.wake, seat.finished) = (turn.wake, turn.finished);
@@ -351,6 +359,8 @@ impl<B: Backend> Worker<B> {
                 round.finished = false;
             }
         }
+        let may_have_work = |seat: &Seat| seat.finished || seat.role.may_have_work();
+        round.goes_on = round.work > 0 && (round.wake <= now.local || self.roles.iter().any(may_have_work));
         self.figures.rounds += 1;
         round
     }
@@ -384,13 +394,16 @@ impl<B: Backend> Worker<B> {
         };
         if look_again {
             self.backend.flush();
+            if work > 0 {
+                self.publish();
+            }
             std::hint::spin_loop();
             return;
         }
         self.figures.sleeps += 1;
         self.figures.overdue += u64::from(wake <= now && work == 0);
-        self.backend.wait(Some(wake));
         self.publish();
+        self.backend.wait(Some(wake));
     }
 
     fn publish(&self) {

@@ -10,6 +10,9 @@
 //! carries a *grant*: how many requests the client may have in flight ([`crate::wire::speaks`]). Clients hold back the
 //! rest; if they do not, the excess is refused before stamping.
 //!
+//! **The brake.** A learner cannot copy a ledger that changes faster than it is sent. The server that sends it then states
+//! the highest lag, and all servers admit only a few requests at a time until the copy is done.
+//!
 //! **Source of the idea**: credits based on measured queueing delay (Cho et al., "Overload Control for us-scale RPCs
 //! with Breakwater", OSDI 2020); the minimum delay of an interval distinguishes a standing queue from a burst (CoDel,
 //! RFC 8289).
@@ -31,6 +34,12 @@ use window::Window;
 
 /// A principal below its share may exceed the window by a quarter, plus this many requests.
 const RESERVE: u32 = 4;
+/// The stated lag that asks all servers to brake.
+const BRAKE: u16 = u16::MAX;
+/// The window while they do. A round of ordering then adds far fewer records than a round of copying sends.
+const BRAKED_WINDOW: u32 = 8;
+/// The brake outlasts its cause, so that the learner catches up, or starts its next copy on a calm cluster.
+const BRAKE_HOLDS: Span = Span::millis(200);
 
 /// How flow control is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +82,10 @@ pub struct Control {
     window: Window,
     shares: Shares,
     under_way: u32,
+    /// Until when this server asks for the brake.
+    brakes_until: Option<LocalTime>,
+    /// The limit that any server's brake puts on the window.
+    cap: u32,
 }
 
 impl Control {
@@ -86,6 +99,8 @@ impl Control {
             window: Window::new(settings.target, most, me),
             shares: Shares::new(&settings.weights),
             under_way: 0,
+            brakes_until: None,
+            cap: u32::MAX,
         }
     }
 
@@ -109,7 +124,7 @@ impl Control {
     /// requests.
     #[inline(always)]
     fn limit(&self, share: Share) -> (u32, u32) {
-        let size = self.window.size();
+        let size = self.window.size().min(self.cap);
         if !self.shares.is_below(share) {
             return (size - size / 4, 1);
         }
@@ -139,10 +154,10 @@ impl Control {
         self.shares.leave(share);
     }
 
-    /// Records the age of a delivered entry.
+    /// Records the age of `count` delivered entries.
     #[inline]
-    pub fn delivered(&mut self, now: LocalTime, age: Span) {
-        self.window.delivered(now, age);
+    pub fn delivered(&mut self, now: LocalTime, age: Span, count: u32) {
+        self.window.delivered(now, age, count);
     }
 
     /// Excludes earlier entries from the lag, because they waited for a change of configuration that has just ended.
@@ -166,16 +181,32 @@ impl Control {
     #[inline]
     pub fn turn(&mut self, now: LocalTime, bound: Option<Span>, lags: impl Iterator<Item = (u8, u16)>) {
         if self.window.is_due(now) {
+            self.brakes_until.take_if(|until| *until <= now);
+            let mut is_braked = self.brakes_until.is_some();
+            let lags = lags.inspect(|(_, lag)| is_braked |= *lag == BRAKE).filter(|(_, lag)| *lag != BRAKE);
             let lags = lags.map(|(place, lag)| (place, Span::new(u64::from(lag) * window::UNIT)));
             self.window.look(now, bound, lags);
+            self.cap = if is_braked { BRAKED_WINDOW } else { u32::MAX };
             self.shares.look(now);
         }
+    }
+
+    /// Asks all servers to admit very little for a moment.
+    pub fn brake(&mut self, now: LocalTime) {
+        self.brakes_until = Some(now.plus(BRAKE_HOLDS));
+    }
+
+    /// Whether this server asks for that.
+    #[must_use]
+    pub const fn brakes(&self) -> bool {
+        self.brakes_until.is_some()
     }
 
     /// This server's own lag, as headers state it.
     #[must_use]
     pub fn stated(&self) -> u16 {
-        u16::try_from(self.window.lag().get() / window::UNIT).unwrap_or(u16::MAX)
+        let lag = u16::try_from(self.window.lag().get() / window::UNIT).unwrap_or(u16::MAX);
+        if self.brakes() { BRAKE } else { lag.min(BRAKE - 1) }
     }
 
     /// How many requests the clients of this share may have in flight; 0 if unspecified.
@@ -211,7 +242,7 @@ impl Control {
     /// The externally visible state.
     #[must_use]
     pub fn view(&self) -> View {
-        View { principals: self.shares.active(), ..self.window.view() }
+        View { principals: self.shares.active(), window: self.window.size().min(self.cap), ..self.window.view() }
     }
 
     /// Records the name that an active principal gives.

@@ -126,7 +126,7 @@ impl Trial {
             let Some(flight) = self.queue.pop_front() else { break };
             let client = self.clients[flight.client];
             let age = done - flight.stamped;
-            self.controls.iter_mut().for_each(|control| control.delivered(LocalTime::new(done), Span::new(age)));
+            self.controls.iter_mut().for_each(|control| control.delivered(LocalTime::new(done), Span::new(age), 1));
             let control = &mut self.controls[client.server];
             control.leave(flight.share);
             self.grants[flight.client] = control.grant(flight.share);
@@ -368,7 +368,7 @@ fn nothing_that_is_measured_can_stop_a_server() {
         let mut now = LocalTime::default();
         for step in 0..400_u32 {
             now = now.plus(Span::new(any().get() % 30_000_000_000));
-            control.delivered(now, any());
+            control.delivered(now, any(), 1);
             control.waited(any());
             control.took(any(), step % 3);
             let lag = u16::try_from(any().get() & 0xffff).unwrap();
@@ -381,4 +381,22 @@ fn nothing_that_is_measured_can_stop_a_server() {
             assert!(control.view().window > 0);
         }
     }
+}
+
+#[test]
+fn one_servers_brake_holds_all_back_and_ends_by_itself() {
+    let [mut giver, mut other] = [0, 1].map(|me| Control::new(&Settings::default(), 8_192, me));
+    let admitted_at = |millis: u64, giver: &mut Control, other: &mut Control| {
+        let now = LocalTime::new(millis * 1_000_000);
+        giver.turn(now, None, [(1, other.stated())].into_iter());
+        other.turn(now, None, [(0, giver.stated())].into_iter());
+        [giver, other].map(|control| {
+            control.clear();
+            (0..100).filter(|_| control.admit(now, principal(1)).is_ok()).count()
+        })
+    };
+    assert_eq!(admitted_at(10, &mut giver, &mut other), [100; 2]);
+    giver.brake(LocalTime::new(10_000_000));
+    assert!(admitted_at(20, &mut giver, &mut other).iter().all(|count| (1..20).contains(count)));
+    assert_eq!(admitted_at(300, &mut giver, &mut other), [100; 2]);
 }

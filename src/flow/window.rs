@@ -61,11 +61,11 @@ struct Mean {
 
 impl Mean {
     #[inline]
-    fn add(&mut self, span: Span) {
-        // Fits: a count of 32 bits, each below 2^34.
-        if self.count < u32::MAX {
-            self.sum += span.get().min(AGE_MAX);
-            self.count += 1;
+    fn add(&mut self, span: Span, times: u32) {
+        // Fits: fewer than 2^30 spans, each below 2^34.
+        if self.count.saturating_add(times) < 1 << 30 {
+            self.sum += span.get().min(AGE_MAX) * u64::from(times);
+            self.count += times;
         }
     }
 
@@ -185,9 +185,9 @@ impl Window {
     }
 
     #[inline]
-    pub(super) fn delivered(&mut self, now: LocalTime, age: Span) {
+    pub(super) fn delivered(&mut self, now: LocalTime, age: Span, count: u32) {
         if now.since(self.excused) > age {
-            self.ages.add(age);
+            self.ages.add(age, count);
         }
     }
 
@@ -198,7 +198,7 @@ impl Window {
 
     #[inline]
     pub(super) fn waited(&mut self, wait: Span) {
-        self.waits.add(wait);
+        self.waits.add(wait, 1);
     }
 
     pub(super) fn took(&mut self, busy: Span, count: u32) {

@@ -9,6 +9,7 @@ use super::aes_tag::AesKey;
 use super::keyring::{KeySlot, Keyring};
 use crate::types::Principal;
 use crate::wire::auth::{ClusterKey, KeyCache, PeerKey, PrincipalKey};
+use crate::wire::bulk::{AesMac as _, open_client_aes};
 use crate::wire::envelope::{PeerMac, open_peer_with};
 use crate::wire::{DropReason, Opened, PeerEnvelope, open_client};
 
@@ -76,14 +77,26 @@ impl PeerKeys {
 pub struct ClientKeys {
     current: KeyCache,
     second: Option<(KeySlot, KeyCache)>,
+    /// The AES keys of the principals that sent or got long datagrams last. Only a valid tag fills a slot.
+    aes: Box<[Option<HeldAes>]>,
+}
+
+type HeldAes = ((Principal, KeySlot), AesKey);
+const AES_SLOTS: usize = 128;
+
+fn aes_slot(principal: Principal, slot: KeySlot) -> usize {
+    (usize::from(principal.get().to_le_bytes()[0]) + slot as usize) % AES_SLOTS
 }
 
 impl ClientKeys {
+    /// The memory that they take.
+    pub const BYTES: usize = size_of::<Self>() + AES_SLOTS * size_of::<Option<HeldAes>>();
+
     /// Derives them from `ring`.
     #[must_use]
     pub fn new(ring: &Keyring) -> Self {
         let second = ring.second.as_ref().map(|(slot, entry)| (*slot, entry.principal_keys()));
-        Self { current: ring.current.principal_keys(), second }
+        Self { current: ring.current.principal_keys(), second, aes: vec![None; AES_SLOTS].into() }
     }
 
     /// Opens a client's datagram, and says which cluster key the client's key derives from.
@@ -94,8 +107,38 @@ impl ClientKeys {
     pub fn open<'a>(&mut self, datagram: &'a [u8]) -> Result<(Opened<'a>, KeySlot), DropReason> {
         match (open_client(datagram, &mut self.current), &mut self.second) {
             (Err(DropReason::Tag), Some((slot, second))) => Ok((open_client(datagram, second)?, *slot)),
+            (Err(DropReason::Kind), _) => match (self.open_aes(datagram, KeySlot::Current), &self.second) {
+                (Err(DropReason::Tag), Some((slot, _))) => self.open_aes(datagram, *slot),
+                (opened, _) => opened,
+            },
             (opened, _) => Ok((opened?, KeySlot::Current)),
         }
+    }
+
+    fn open_aes<'a>(&mut self, datagram: &'a [u8], slot: KeySlot) -> Result<(Opened<'a>, KeySlot), DropReason> {
+        let mut derived = None;
+        let opened = open_client_aes(datagram, |principal, covered| match &self.aes[aes_slot(principal, slot)] {
+            Some((of, key)) if *of == (principal, slot) => key.aes_tag(covered),
+            _ => derived.insert(self.derive_aes(principal, slot)).1.aes_tag(covered),
+        })?;
+        if let Some(((principal, _), _)) = derived {
+            self.aes[aes_slot(principal, slot)] = derived;
+        }
+        Ok((opened, slot))
+    }
+
+    #[cold]
+    fn derive_aes(&self, principal: Principal, slot: KeySlot) -> HeldAes {
+        ((principal, slot), AesKey::of_principal(&self.key(principal, slot)))
+    }
+
+    /// The key for a long answer. `None` if another principal holds its slot: SipHash is quicker than deriving it.
+    pub fn aes_key(&mut self, principal: Principal, slot: KeySlot) -> Option<&AesKey> {
+        let at = aes_slot(principal, slot);
+        if self.aes[at].is_none() {
+            self.aes[at] = Some(self.derive_aes(principal, slot));
+        }
+        self.aes[at].as_ref().filter(|(of, _)| *of == (principal, slot)).map(|(_, key)| key)
     }
 
     /// The key for an answer to a datagram that was opened with `slot`.
@@ -113,6 +156,7 @@ mod tests {
     use super::*;
     use crate::keys::Identity;
     use crate::types::{Incarnation, Instance, ServerId, SessionId, Timestamp};
+    use crate::wire::bulk::{Extras, Seal};
     use crate::wire::{ClientEnvelope, OVERHEAD, seal_client, seal_peer};
     use crate::wire::{Speaks, envelope::seal_marked, fresh::Postmark};
 
@@ -146,7 +190,20 @@ mod tests {
         let envelope = ClientEnvelope { instance: Instance::NONE, principal, session: SessionId::default() };
         let (mut datagram, mut keys) = ([0; OVERHEAD], ClientKeys::new(ring));
         let len = seal_client(&mut datagram, &envelope, 0, client.key());
-        let (_, slot) = keys.open(&datagram[..len]).ok()?;
+        let slot = keys.open(&datagram[..len]).ok().map(|(_, slot)| slot);
+        let aes = AesKey::of_principal(client.key());
+        let seal = Seal { key: client.key(), aes: Some(&aes), offer: Extras::offer(true) };
+        let len = seal.for_server(&mut datagram, &envelope, 0, 0);
+        for bit in 0..len * 8 {
+            let mut changed = datagram;
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert!(keys.open(&changed).is_err(), "bit {bit} is not under the tag");
+            assert_eq!(keys.open(&datagram).ok().map(|(_, slot)| slot), slot, "both tags follow the keyring");
+        }
+        assert_eq!(keys.aes.iter().flatten().count(), usize::from(slot.is_some()), "only a valid tag fills a slot");
+        let slot = slot?;
+        assert_eq!(keys.aes_key(principal, slot).unwrap().aes_tag(b"a"), aes.aes_tag(b"a"));
+        assert!(keys.aes_key(Principal::new(principal.get() ^ 256), slot).is_none(), "it shares the slot, not the key");
         assert_eq!(&keys.key(principal, slot), client.key(), "the client can open its answer");
         Some(slot)
     }

@@ -1,10 +1,12 @@
-//! The tag of long datagrams between servers, made with the processor's AES and carry-less multiplication.
+//! The tag of long datagrams, made with the processor's AES and carry-less multiplication.
 //!
 //! ```text
 //! key = first 16 bytes of derive_key("ordain 2026 peer datagrams, AES-GCM-SIV", cluster key)
 //! tag = that of AEAD_AES_128_GCM_SIV (RFC 8452): nonce of 12 zeros, no plaintext, envelope and body as associated data
 //!     = AES(POLYVAL(bytes, their length) without its top bit)
 //! ```
+//!
+//! That is the key between servers. [`crate::wire::bulk`] has the key and the negotiation of clients.
 //!
 //! **Why a fixed nonce.** A restored virtual machine would repeat any other. The page on security says why this one is safe.
 //! **Why not the crate `aes-gcm-siv`.** It derives the two inner keys for every tag, which takes away most of the gain.
@@ -20,12 +22,15 @@ use polyval::universal_hash::UniversalHash as _;
 
 use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span};
 use crate::wire::Speaks;
-use crate::wire::auth::{ClusterKey, TAG_LEN};
+use crate::wire::auth::{ClusterKey, PrincipalKey, TAG_LEN};
+use crate::wire::bulk::{AES_BODY_MIN as BODY_MIN, AesMac};
 use crate::wire::envelope::{KIND_PEER_AES, PeerMac};
 
+#[cfg(target_arch = "x86_64")]
+mod wide;
+
 const CONTEXT: &str = "ordain 2026 peer datagrams, AES-GCM-SIV";
-/// On shorter bodies this tag gains little or nothing over SipHash (`cargo bench --bench mac`).
-const BODY_MIN: usize = 384;
+const CLIENT_CONTEXT: &str = "ordain 2026 client datagrams, AES-GCM-SIV";
 /// How long a place gets SipHash after a process there did not offer this tag. Two processes may claim one place.
 const HOLD: Span = Span::secs(1);
 
@@ -33,6 +38,8 @@ const HOLD: Span = Span::secs(1);
 #[derive(Clone)]
 pub struct AesKey {
     hash: Polyval,
+    #[cfg(target_arch = "x86_64")]
+    wide: Option<wide::Powers>,
     cipher: Aes128Enc,
 }
 
@@ -40,7 +47,17 @@ impl AesKey {
     /// Derives it from a cluster key.
     #[must_use]
     pub fn new(key: &ClusterKey) -> Self {
-        let derived = blake3::derive_key(CONTEXT, key.expose());
+        Self::derive(CONTEXT, key.expose())
+    }
+
+    /// Derives the key between one principal and the servers.
+    #[must_use]
+    pub fn of_principal(key: &PrincipalKey) -> Self {
+        Self::derive(CLIENT_CONTEXT, key.expose())
+    }
+
+    fn derive(context: &str, key: &[u8]) -> Self {
+        let derived = blake3::derive_key(context, key);
         Self::expand(std::array::from_fn(|at| derived[at]))
     }
 
@@ -49,7 +66,35 @@ impl AesKey {
         let mut blocks = [0_u128, 1, 2, 3].map(|counter| counter.to_le_bytes().into());
         Aes128Enc::new(&key.into()).encrypt_blocks(&mut blocks);
         let halves = |first: usize| -> [u8; 16] { std::array::from_fn(|at| blocks[first + at / 8][at % 8]) };
-        Self { hash: Polyval::new(&halves(0).into()), cipher: Aes128Enc::new(&halves(2).into()) }
+        Self {
+            hash: Polyval::new(&halves(0).into()),
+            #[cfg(target_arch = "x86_64")]
+            wide: wide::Powers::new(halves(0)),
+            cipher: Aes128Enc::new(&halves(2).into()),
+        }
+    }
+
+    fn hash(&self, bytes: &[u8]) -> [u8; 16] {
+        #[cfg(target_arch = "x86_64")]
+        if let Some(wide) = &self.wide {
+            return wide.hash(bytes);
+        }
+        self.plain_hash(bytes)
+    }
+
+    fn plain_hash(&self, bytes: &[u8]) -> [u8; 16] {
+        let mut hash = self.hash.clone();
+        hash.update_padded(bytes);
+        hash.update(&[(bytes.len() as u128 * 8).to_le_bytes().into()]);
+        hash.finalize().into()
+    }
+}
+
+impl AesMac for AesKey {
+    fn aes_tag(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
+        let mut block = (u128::from_le_bytes(self.hash(bytes)) & (u128::MAX >> 1)).to_le_bytes().into();
+        self.cipher.encrypt_block(&mut block);
+        block.into()
     }
 }
 
@@ -57,13 +102,7 @@ impl PeerMac for AesKey {
     const KIND: u8 = KIND_PEER_AES;
 
     fn tag(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
-        let mut hash = self.hash.clone();
-        hash.update_padded(bytes);
-        hash.update(&[(bytes.len() as u128 * 8).to_le_bytes().into()]);
-        let mut block = hash.finalize();
-        block[15] &= 0x7f;
-        self.cipher.encrypt_block(&mut block);
-        block.into()
+        self.aes_tag(bytes)
     }
 }
 
@@ -150,6 +189,23 @@ mod tests {
             let bytes: Vec<u8> = (0..=250).cycle().take(len).collect();
             assert_eq!(format!("{:032x}", u128::from_be_bytes(key.tag(&bytes))), tag, "{len} bytes");
         }
+    }
+
+    #[test]
+    fn the_wide_and_the_plain_hash_are_equal_at_every_length() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut bytes = vec![0; crate::wire::PAYLOAD_MAX + 32];
+        for len in 0..=crate::wire::PAYLOAD_MAX {
+            random.fill(&mut bytes);
+            let (key, bytes) = (AesKey::expand(random.u128(..).to_le_bytes()), &bytes[random.usize(..32)..][..len]);
+            assert_eq!(key.hash(bytes), key.plain_hash(bytes), "{len} bytes");
+        }
+    }
+
+    #[test]
+    fn derivation_from_a_principals_key_never_changes() {
+        let expected = AesKey::derive("ordain 2026 client datagrams, AES-GCM-SIV", &[3; 32]);
+        assert_eq!(AesKey::of_principal(&PrincipalKey::from_bytes([3; 32])).aes_tag(b"a"), expected.tag(b"a"));
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::wire::auth::{self, ClusterKey, ForwardKey, KEY_LEN, NameError, Princi
 
 #[cfg(feature = "server")]
 pub mod accepted;
-#[cfg(feature = "server")]
+#[cfg(feature = "aes-tag")]
 pub mod aes_tag;
 pub mod keyring;
 pub mod regular;

@@ -72,7 +72,7 @@ impl<W: Copy> Core<W> {
         waiter: W,
         out: &mut impl Outbox<W>,
     ) {
-        let body = hash::body(request.tx, request.participants);
+        let body = hash::participants(0, request.participants);
         let has_quorum = self.has_quorum(now);
         if let Some(waiting) = self.inflight.find(&key) {
             if waiting.tx == request.tx && waiting.body == body {

@@ -123,10 +123,11 @@ impl Broadcast {
     }
 
     /// Returns when the next heartbeat is due, and whether to send it now. If a peer woke this server, half the
-    /// interval is enough.
+    /// interval is enough, unless entries came in that time: then a frame will probably take the heartbeat's place.
     pub(super) fn next_beat(&mut self, now: LocalTime, beat: Span) -> (LocalTime, bool) {
         let ends = self.at.plus(beat);
-        let joins_in = core::mem::take(&mut self.woken) && now >= self.at.plus(Span::new(beat.get() / 2));
+        let joins_in =
+            core::mem::take(&mut self.woken) && now >= self.at.max(self.rest.0).plus(Span::new(beat.get() / 2));
         (ends, joins_in || now >= ends || !self.ever)
     }
 

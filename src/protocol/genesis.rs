@@ -88,7 +88,7 @@ impl<W: Copy> Core<W> {
             self.genesis.pledged = None;
         }
         if self.configuration.is_some() {
-            return self.turn(now, false, out);
+            return self.begin_turn(now, false, out);
         }
         if now.local >= self.genesis.ask_due {
             self.genesis.ask_due = now.local.plus(ASK_EVERY);
@@ -147,6 +147,7 @@ impl<W: Copy> Core<W> {
 
     /// Handles a datagram from another instance, or any datagram while this process has none. Reads only the messages
     /// that concern genesis.
+    #[inline(never)]
     pub(super) fn foreign_datagram(&mut self, now: Now, from: Sender, body: &[u8], out: &mut impl Outbox<W>) {
         for message in messages(body) {
             let Ok(message) = message else {
@@ -183,6 +184,7 @@ impl<W: Copy> Core<W> {
 
     /// Handles a datagram from a place that does not exist. A HELLO means that the sender is configured for more
     /// servers; the mismatch is reported on both sides.
+    #[inline(never)]
     pub(super) fn stranger(&mut self, now: Now, from: Sender, body: &[u8], out: &mut impl Outbox<W>) {
         let hello = messages(body).find_map(|message| match message {
             Ok(PeerMessage::Hello(hello)) => Some(hello),

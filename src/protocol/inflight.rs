@@ -41,7 +41,7 @@ pub struct Waiting<W> {
     pub key: RequestKey,
     /// Its transaction.
     pub tx: TxId,
-    /// A digest of the transaction and participants, to detect a retry with different content.
+    /// A digest of the participants, to detect a retry with different content.
     pub body: u64,
     /// How deep a history the newest attempt asked for.
     pub depth: u8,
@@ -53,24 +53,32 @@ pub struct Waiting<W> {
     pub share: Share,
 }
 
-const NONE: u32 = u32::MAX;
+/// A request, and the ticket of the one that entered its bucket before it.
+type Slot<W> = Option<(Waiting<W>, u32)>;
 
-/// The requests in flight, as a hash table and a FIFO queue.
+/// The requests in flight: a queue with a hash index that nothing is ever deleted from.
+///
+/// Each request draws the next ticket, and a bucket chains its tickets from the newest to the oldest. Requests leave in
+/// order, so a search ends at the first ticket that is older than the queue. Tickets wrap around, and a stale one may
+/// then name a request of another bucket. That only prolongs a search.
 #[derive(Debug)]
 pub struct Inflight<W> {
-    /// The requests. The most recently freed slot is reused first, so few slots are used and they stay in the cache.
-    slots: Box<[Option<Waiting<W>>]>,
-    /// A stack of free slots.
-    free: Box<[u32]>,
-    free_len: usize,
-    /// A ring of slot indices, in the order the entries were stamped.
-    queue: Box<[u32]>,
-    /// A hash index of the slots, with open addressing and backward-shift deletion.
+    /// A ring. It starts anew when it is empty, so a light load stays in the cache.
+    slots: Box<[Slot<W>]>,
+    /// The newest ticket of each bucket.
     index: Box<[u32]>,
+    /// The oldest request's slot and ticket.
     head: usize,
+    first: u32,
     len: usize,
     /// Seeded: a client names its sessions and numbers its requests, and must not be able to make them meet in one bucket.
     places: TableHasher,
+    /// The group of requests that was hashed last, and its hash.
+    hashed: (RequestKey, u32),
+}
+
+fn hashed(places: TableHasher, group: RequestKey) -> (RequestKey, u32) {
+    (group, places.request(group.principal, group.session, group.request))
 }
 
 impl<W: Copy> Inflight<W> {
@@ -80,20 +88,19 @@ impl<W: Copy> Inflight<W> {
         let most = most.clamp(1, 1 << 24);
         Self {
             slots: vec![None; most].into_boxed_slice(),
-            free: (0..most).rev().map(|place| u32::try_from(place).unwrap_or(NONE)).collect(),
-            free_len: most,
-            queue: vec![NONE; most].into_boxed_slice(),
-            index: vec![NONE; (most * 2).next_power_of_two()].into_boxed_slice(),
+            index: vec![0; (most * 2).next_power_of_two()].into_boxed_slice(),
             head: 0,
+            first: 1,
             len: 0,
             places: TableHasher::new(seed),
+            hashed: hashed(TableHasher::new(seed), RequestKey::default()),
         }
     }
 
     /// Memory that a table for `most` requests takes.
     #[must_use]
     pub fn memory(most: usize) -> usize {
-        most * (size_of::<Option<Waiting<W>>>() + 8) + (most * 2).next_power_of_two() * 4
+        most * size_of::<Slot<W>>() + (most * 2).next_power_of_two() * 4
     }
 
     /// How many are under way.
@@ -114,62 +121,50 @@ impl<W: Copy> Inflight<W> {
         self.len == self.slots.len()
     }
 
-    /// The queue index at a given distance from the head, computed without a division.
+    /// The slot at a given distance from the head, computed without a division.
     fn after_head(&self, steps: usize) -> usize {
         let at = self.head + steps;
-        at.checked_sub(self.queue.len()).unwrap_or(at)
+        at.checked_sub(self.slots.len()).unwrap_or(at)
     }
 
-    fn mask(&self) -> usize {
-        self.index.len() - 1
-    }
-
+    /// Consecutive requests of a session get consecutive buckets, which share a hash and cache lines.
     #[inline(always)]
-    fn bucket(&self, key: &RequestKey) -> usize {
-        self.places.request(key.principal, key.session, key.request) as usize & self.mask()
-    }
-
-    fn at(&self, bucket: usize) -> Option<&Waiting<W>> {
-        let place = self.index[bucket];
-        if place == NONE { None } else { self.slots[place as usize].as_ref() }
-    }
-
-    #[inline(always)]
-    fn find_bucket(&self, key: &RequestKey) -> Option<usize> {
-        let mut bucket = self.bucket(key);
-        while let Some(waiting) = self.at(bucket) {
-            if waiting.key == *key {
-                return Some(bucket);
-            }
-            bucket = (bucket + 1) & self.mask();
+    fn bucket(&mut self, key: &RequestKey) -> usize {
+        let (group, within) = (RequestNo::new(key.request.get() / 64), (key.request.get() % 64) as usize);
+        let group = RequestKey { request: group, ..*key };
+        if self.hashed.0 != group {
+            self.hashed = hashed(self.places, group);
         }
-        None
+        (self.hashed.1 as usize ^ within) & (self.index.len() - 1)
     }
 
     /// Finds the request in flight with this key.
     #[inline(always)]
     pub fn find(&mut self, key: &RequestKey) -> Option<&mut Waiting<W>> {
-        let bucket = self.find_bucket(key)?;
-        let place = self.index[bucket];
-        self.slots[place as usize].as_mut()
+        let bucket = self.bucket(key);
+        let (mut ticket, mut newer) = (self.index[bucket], self.len);
+        let at = loop {
+            let steps = Some(ticket.wrapping_sub(self.first) as usize).filter(|steps| *steps < newer)?;
+            let at = self.after_head(steps);
+            let (waiting, before) = self.slots[at].as_ref()?;
+            if waiting.key == *key {
+                break at;
+            }
+            (ticket, newer) = (*before, steps);
+        };
+        self.slots[at].as_mut().map(|(waiting, _)| waiting)
     }
 
     /// Appends a newly stamped request. Returns false if the table is full. The key must not be in the table already.
     #[inline(always)]
+    #[expect(clippy::cast_possible_truncation, reason = "a table holds at most 2^24 requests")]
     pub fn push(&mut self, waiting: Waiting<W>) -> bool {
         if self.is_full() {
             return false;
         }
-        self.free_len -= 1;
-        let place = self.free[self.free_len];
-        let mut bucket = self.bucket(&waiting.key);
-        while self.index[bucket] != NONE {
-            bucket = (bucket + 1) & self.mask();
-        }
-        self.index[bucket] = place;
-        self.slots[place as usize] = Some(waiting);
-        let tail = self.after_head(self.len);
-        self.queue[tail] = place;
+        let (bucket, tail) = (self.bucket(&waiting.key), self.after_head(self.len));
+        let before = core::mem::replace(&mut self.index[bucket], self.first.wrapping_add(self.len as u32));
+        self.slots[tail] = Some((waiting, before));
         self.len += 1;
         true
     }
@@ -177,44 +172,11 @@ impl<W: Copy> Inflight<W> {
     /// Removes the oldest, when its entry is delivered.
     #[inline(always)]
     pub fn pop(&mut self) -> Option<Waiting<W>> {
-        if self.len == 0 {
-            return None;
-        }
-        let place = self.queue[self.head];
-        let home = self.bucket(&self.slots[place as usize].as_ref()?.key);
-        self.forget(home, place);
-        self.free[self.free_len] = place;
-        self.free_len += 1;
-        self.head = self.after_head(1);
-        self.len -= 1;
-        self.slots[place as usize].take()
-    }
-
-    /// Takes a place out of the index; the search begins at `bucket`.
-    fn forget(&mut self, mut bucket: usize, place: u32) {
-        while self.index[bucket] != place {
-            if self.index[bucket] == NONE {
-                return;
-            }
-            bucket = (bucket + 1) & self.mask();
-        }
-        self.vacate(bucket);
-    }
-
-    /// Empties a bucket, and shifts back the elements that the hole would make unreachable.
-    fn vacate(&mut self, bucket: usize) {
-        let mut hole = bucket;
-        let mut next = (bucket + 1) & self.mask();
-        while let Some(waiting) = self.at(next) {
-            let home = self.bucket(&waiting.key);
-            // Compare probe distances: an element may move back unless the hole is before its home bucket.
-            if (next.wrapping_sub(home) & self.mask()) >= (next.wrapping_sub(hole) & self.mask()) {
-                self.index[hole] = self.index[next];
-                hole = next;
-            }
-            next = (next + 1) & self.mask();
-        }
-        self.index[hole] = NONE;
+        self.len = self.len.checked_sub(1)?;
+        let at = self.head;
+        self.head = if self.len == 0 { 0 } else { self.after_head(1) };
+        self.first = self.first.wrapping_add(1);
+        self.slots[at].map(|(waiting, _)| waiting)
     }
 }
 
@@ -242,20 +204,25 @@ mod tests {
     /// Uses ids that would all collide under a simple hash (exclusive or with the multiplied request number).
     #[test]
     fn chosen_ids_do_not_crowd_one_bucket() {
-        let mut table = Inflight::new(4_096, 5);
+        let (mut table, mut filled) = (Inflight::<u64>::new(4_096, 5), vec![0; 8_192]);
         for n in 1..=2_048_u64 {
             let nonce = n.wrapping_mul(0xA076_1D64_78BD_642F);
             let key = RequestKey { session: SessionId { nonce, ..SessionId::default() }, ..waiting(n).key };
-            assert!(table.push(Waiting { key, ..waiting(n) }));
-            let past_home = table.find_bucket(&key).unwrap().wrapping_sub(table.bucket(&key)) & table.mask();
-            assert!(past_home < 64, "request {n} lies {past_home} buckets past its own");
+            let bucket = &mut filled[table.bucket(&key)];
+            *bucket += 1;
+            assert!(*bucket < 8, "request {n} is the eighth in its bucket");
         }
     }
 
     proptest! {
         #[test]
-        fn finds_what_a_queue_holds_and_nothing_else(steps in prop::collection::vec(0_u8..3, 1..400)) {
+        fn finds_what_a_queue_holds_and_nothing_else(
+            steps in prop::collection::vec(0_u8..3, 1..400),
+            stale in prop::collection::vec(0_u32..40, 32),
+        ) {
             let mut table = Inflight::new(13, 5);
+            // The tickets are about to wrap around, and will meet those of the last lap.
+            (table.first, table.index) = (u32::MAX - 20, stale.into());
             let mut plain = VecDeque::new();
             for (n, step) in steps.into_iter().enumerate() {
                 let n = n as u64;

@@ -11,6 +11,7 @@
 //! `genesis`, `epoch` (what changes when a server falls silent).
 use super::acks::Acks;
 use super::broadcast::Broadcast;
+use super::chores::Chores;
 use super::config::Configuration;
 use super::hlc::{Hlc, Pace};
 use super::inflight::{Inflight, RequestKey};
@@ -87,6 +88,7 @@ pub struct Core<W> {
     pub(super) ask: super::repair::Ask,
     pub(super) peers: [Peer; SERVERS_MAX],
     pub(super) draining: bool,
+    chores: Chores,
     pub(super) scratch: Box<[u8]>,
     pub(super) counters: Counters,
 }
@@ -123,6 +125,7 @@ impl<W: Copy> Core<W> {
             return self.path_datagram(now, from, stamps, body, out);
         }
         if from.instance != self.instance() || self.configuration.is_none() {
+            self.chores.call();
             self.foreign_datagram(now, from, body, out);
             return self.configuration.is_none();
         }
@@ -140,7 +143,10 @@ impl<W: Copy> Core<W> {
                 Ok(PeerMessage::Frame(frame)) => {
                     repeated |= self.accept(now, from.server, stamps, &frame, out) == Some(Acceptance::Duplicate)
                 }
-                Ok(other) => self.request_of_peer(now, from, &other, out),
+                Ok(other) => {
+                    self.chores.call();
+                    self.request_of_peer(now, from, &other, out);
+                }
                 Err(_) => {
                     self.counters.messages_refused += 1;
                     break;
@@ -151,6 +157,9 @@ impl<W: Copy> Core<W> {
             self.sample(now, from.server, stamps, header);
         }
         if let Some(header) = header {
+            if header.epoch != self.epoch() {
+                self.chores.call();
+            }
             self.take(now, &header, header.from == from.server, out);
         }
         if repeated {
@@ -165,11 +174,36 @@ impl<W: Copy> Core<W> {
     /// `more_input` means that more input is waiting, so an acknowledgement may wait for the next frame. Returns the
     /// latest time for the next call.
     pub fn turn(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
-        let again = self.turn_of_order(now, more_input, out);
-        again.min(self.paths_turn(now, out))
+        let again = self.begin_turn(now, more_input, out);
+        self.end_turn(now, again, out)
     }
 
-    fn turn_of_order(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+    /// The first half of [`turn`](Self::turn): it sends what peers wait for. A caller may put these datagrams on the
+    /// wire, and must then pass the result to [`end_turn`](Self::end_turn) before any other call.
+    #[must_use]
+    pub fn begin_turn(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+        if !self.stays_quiet(now) {
+            return self.begin_with_chores(now, more_input, out);
+        }
+        self.measure.end_round();
+        self.send_due(now, more_input, out).min(self.chores.due())
+    }
+
+    /// Whether the cluster was quiet and still is, and the chores can wait.
+    fn stays_quiet(&mut self, now: Now) -> bool {
+        if !self.quiet.is_on()
+            || self.streams.has_backlog()
+            || !self.chores.can_wait(now.local, self.counters.completions)
+        {
+            return false;
+        }
+        self.streams.close_frame(now.local);
+        self.quiet_turn(now);
+        self.quiet.is_on()
+    }
+
+    #[inline(never)]
+    fn begin_with_chores(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         self.remember(now, out);
         if self.configuration.is_none() {
             return self.genesis_turn(now, out);
@@ -192,12 +226,29 @@ impl<W: Copy> Core<W> {
             self.stamp_pending(now);
         }
         self.streams.close_frame(now.local);
+        let due = change_at.min(join_at).min(measure_at).min(offers_at);
+        self.chores.done(now.local, self.settings.beat, self.counters.completions, due);
+        self.send_due(now, more_input, out).min(due)
+    }
+
+    /// Sends the frames and headers that are due.
+    fn send_due(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         self.acknowledge();
         let speak_at = self.speak(now, more_input, out);
         self.pay_headers(now, out);
+        speak_at
+    }
+
+    /// The second half of [`turn`](Self::turn): it delivers and repairs.
+    pub fn end_turn(&mut self, now: Now, again: LocalTime, out: &mut impl Outbox<W>) -> LocalTime {
+        if self.configuration.is_none() {
+            return again.min(self.paths_turn(now, out));
+        }
         // Discard only frames that earlier rounds delivered, so that an observer between rounds sees every frame at
         // least once.
-        self.discard();
+        if self.chores.take_done() {
+            self.discard();
+        }
         let deliver_at = if self.deliver(now, out) {
             LocalTime::NEVER
         } else {
@@ -207,10 +258,9 @@ impl<W: Copy> Core<W> {
         self.control_flow(now);
         let answer_at = self.answer_early(now, out);
         let repair_at = self.repair(now, out).min(self.copy_turn(now, out));
-        let again = speak_at.min(repair_at).min(change_at).min(join_at).min(measure_at).min(answer_at).min(deliver_at);
-        let again = again.min(offers_at).min(self.quiet_until());
+        let again = again.min(repair_at).min(answer_at).min(deliver_at).min(self.quiet_until());
         self.watch.expect(again.max(now.local));
-        again
+        again.min(self.paths_turn(now, out))
     }
 
     /// Creates a fresh core, which has no state, picks a random incarnation and waits for genesis. Allocates all its
@@ -250,6 +300,7 @@ impl<W: Copy> Core<W> {
             ask: super::repair::Ask::default(),
             peers: [Peer::default(); SERVERS_MAX],
             draining: false,
+            chores: Chores::default(),
             scratch: vec![0; body_max(PAYLOAD_MAX)].into_boxed_slice(),
             counters: Counters::default(),
             rng,

@@ -162,6 +162,11 @@ impl Measure {
         self.unread_ns.get_or_insert_with(since);
     }
 
+    /// The next datagram is the first of its round.
+    pub(super) fn end_round(&mut self) {
+        self.unread_ns = None;
+    }
+
     /// Describes the arrival of a frame that is read now, in a datagram from `from`.
     pub(super) fn came(
         &self,
@@ -416,7 +421,7 @@ impl<W: Copy> Core<W> {
     /// Updates the Case 2 counter once per round, before delivery. The paper's rule is in force at any member that
     /// trusts its clock and knows D, in every insurance mode.
     pub(super) fn set_rule(&mut self, now: Now) {
-        self.measure.unread_ns = None;
+        self.measure.end_round();
         let known = self.measure.parts.hops.is_some() || matches!(self.settings.insurance, Insurance::Fixed(_));
         let usable = known && self.settings.servers > 1 && self.is_member() && self.trusts_clock(now);
         let ruling = usable.then(|| self.bound().unwrap_or(self.measure.parts.d));
@@ -439,10 +444,11 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Counts a delivered entry: whether it took longer than D (by its time stamp or by the local clock), and whether
-    /// the paper's rule would have ordered it too early.
+    /// Counts delivered entries of one frame: whether they took longer than D (by time stamp or by the local clock), and
+    /// whether the paper's rule would have ordered them too early. They were stamped in one round, so the oldest time
+    /// stamp `ts` stands for all.
     #[inline]
-    pub(super) fn count_completion(&mut self, now: Now, ts: Timestamp, timing: &Timing) {
+    pub(super) fn count_completions(&mut self, now: Now, ts: Timestamp, count: u32, timing: &Timing) {
         let Timing { patience, here, clock, .. } = *timing;
         let there = clock.since(ts).get();
         let mut took = Span::new(here.max(there));
@@ -450,15 +456,16 @@ impl<W: Copy> Core<W> {
             // R-QUIET: it has waited on purpose, which says nothing about load or D.
             took = took.min(self.quiet.waited(now.local));
         } else {
-            self.flow.delivered(now.local, took);
+            self.flow.delivered(now.local, took, count);
         }
-        self.counters.completions += 1;
-        self.counters.over_d += u64::from(took.get() > patience);
-        self.counters.judged += u64::from(self.measure.case2.is_in_force());
+        let count = u64::from(count);
+        self.counters.completions += count;
+        self.counters.over_d += count * u64::from(took.get() > patience);
+        self.counters.judged += count * u64::from(self.measure.case2.is_in_force());
         if self.measure.case2.is_late(Span::new(there)) {
             let shown = LocalTime::new(now.local.get().saturating_sub(there));
             if let Some(miss) = self.measure.case2.delivered(shown, timing.came) {
-                self.counters.case2[miss.cause as usize] += 1;
+                self.counters.case2[miss.cause as usize] += count;
                 self.counters.case2_late_ns = self.counters.case2_late_ns.max(miss.late.get());
             }
         }

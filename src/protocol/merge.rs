@@ -8,7 +8,7 @@
 //! **Limits**: none of its own; it stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
 //! **Not here**: which streams there are, and where a closed one ends (`epoch`).
 //!
-//! **Budget**: 3,000 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
+//! **Budget**: 2,100 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use super::answer::{Answer, Standing};
 use super::inflight::{AnswerState, Waiting};
 use super::ledger::{Ledger, Limits, Outcome};
@@ -136,7 +136,10 @@ impl<W: Copy> Core<W> {
         }
         let share = id_share(frame);
         let timing = self.timing(now, held.came(), id.server == self.settings.me);
-        let first = offset;
+        let (first, before, has_overlay) = (offset, *delivered, self.overlay.is_some());
+        let oldest = stream.head().unwrap_or_default();
+        // Time stamps rise within a frame, so the ends of a run stand for all of it.
+        self.streams.note_merged((oldest, id.server));
         let goes_on = loop {
             let frame = self.streams[row].store.bytes_at(range.clone());
             let Some((entry, next)) = frame.and_then(|frame| EntryView::at(frame, offset)) else {
@@ -174,13 +177,11 @@ impl<W: Copy> Core<W> {
                 }
             };
             let (request, place) = (entry.request, (entry.ts, id.server));
-            self.streams.note_merged(place);
-            let foreseen = self.was_foreseen(place, outcome);
-            if purpose == Purpose::Forget {
+            let foreseen = has_overlay && self.was_foreseen(place, outcome);
+            if has_overlay && purpose == Purpose::Forget {
                 // The overlay may have continued a sequence that is now forgotten.
                 self.forget_foreseen();
             }
-            self.count_completion(now, place.0, &timing);
             out.merged(id, place.0);
             if let Outcome::Numbered(order) = outcome {
                 out.delivered(order, &self.ledger);
@@ -189,6 +190,11 @@ impl<W: Copy> Core<W> {
                 self.finish_own(request, outcome, foreseen, out);
             }
         };
+        let count = *delivered - before;
+        if count > 1 {
+            self.streams.note_merged((self.ledger.time(), id.server));
+        }
+        self.count_completions(now, oldest, count, &timing);
         self.streams[row].advance(offset);
         goes_on
     }

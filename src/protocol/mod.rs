@@ -81,6 +81,7 @@ mod answer;
 pub mod bound;
 mod broadcast;
 pub mod case2;
+mod chores;
 pub mod config;
 mod copies;
 pub mod epoch;

@@ -193,6 +193,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// Handles a probe, a probe's reply, or a piece. Returns true if a reassembled datagram proves its sender alive.
+    #[inline(never)]
     pub(super) fn path_datagram(
         &mut self,
         now: Now,

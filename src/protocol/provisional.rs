@@ -84,6 +84,7 @@ impl<W: Copy> Core<W> {
         again
     }
 
+    #[inline(never)]
     fn foresee(&mut self, now: Now, overlay: &mut Overlay, out: &mut impl Outbox<W>) -> LocalTime {
         let patience = Span::new(self.bound().unwrap_or_default().get() + self.settings.eps.get());
         // Unread input may hold a smaller entry, so use the time at which all input had been read.

@@ -20,7 +20,9 @@ use super::{LocalTime, ServerId, Span};
 use crate::wire::Speaks;
 
 /// Maximum number of entries per [`PERIOD`] at light load. Above it, flow control needs the lag of every server.
-const LIGHT: u64 = 128;
+const LIGHT: u64 = 2_048;
+/// Up to this many entries per [`PERIOD`], a server sleeps between nearly any two.
+const SPARSE: u64 = 64;
 const PERIOD: Span = Span::millis(10);
 /// Bounds what a peer has to deliver in one go, ahead of an entry of its own.
 const FRAMES_MAX: u32 = 16;
@@ -139,6 +141,12 @@ impl<W: Copy> Core<W> {
     /// [`turn`](Self::turn).
     pub fn note_reader(&mut self, now: LocalTime) {
         self.quiet.refuse(now, AFTER_READER);
+    }
+
+    /// Whether the cluster is quiet, and has delivered only a few entries of late.
+    #[must_use]
+    pub fn is_nearly_idle(&self) -> bool {
+        self.quiet.is_on && self.counters.completions.saturating_sub(self.quiet.period.1) <= SPARSE
     }
 
     /// The latest time until which readers should wait, if entries from a quiet period that just ended are still

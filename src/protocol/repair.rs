@@ -68,6 +68,7 @@ impl<W: Copy> Core<W> {
 
     /// Sends a PULL: first to the stream's owner, then in turn to the peers that acknowledged the missing frames.
     /// Postponed while there is no room for the frames.
+    #[inline(never)]
     fn pull(&mut self, now: Now, row: usize, out: &mut impl Outbox<W>) {
         let (eta, beat) = (self.eta(), self.settings.beat);
         let has_room = self.streams.has_room(row);
@@ -176,6 +177,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// A PULL, ASK, OWN, CONFIG_REQ or HELLO of a peer of this instance.
+    #[inline(never)]
     pub(super) fn request_of_peer(
         &mut self,
         now: Now,

@@ -8,10 +8,11 @@ use super::machine::{Core, Now, Outbox, To};
 use super::quiet::Audience;
 use super::stream::Stream;
 use super::{FrameNo, LocalTime, OrderNo, ServerId, Span};
-use crate::wire::Few;
+use crate::wire::bulk::pad;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;
 use crate::wire::header::{Header, HeaderFlags, OwnPart};
+use crate::wire::{Few, Speaks};
 
 impl<W: Copy> Core<W> {
     /// Broadcasts unsent own frames together with a header. Without frames, sends a header *now* if acknowledgements or
@@ -102,6 +103,9 @@ impl<W: Copy> Core<W> {
                     next = next.next();
                 }
                 assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
+                if through < last && core.all_speak(Speaks::PAD, now) {
+                    pad(body, core.room_for_all());
+                }
             });
             self.counters.frames_sent += through.get() - self.broadcast.sent_through().get();
             self.counters.frame_datagrams += 1;

@@ -40,6 +40,11 @@ impl Crowd {
         self.all += 1;
         *count > self.all / MANY
     }
+
+    /// Whether a principal is a heavy sender.
+    pub(super) fn is_heavy(&self, principal: Principal) -> bool {
+        self.counts[usize::from(principal.get().to_be_bytes()[0])] > self.all / MANY
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@
 //! **Invariants**: nothing unauthenticated is answered; every answer is sealed for the principal that asked, and
 //! checked against the send limit of its address (`addresses`).
 //! **Limits**: [`LOOKS_MAX`] status queries per turn. [`OPEN_MAX`] datagrams under construction; beyond that, the
-//! oldest is sent early. A request that does not fit into the ring to `order` is refused as `overloaded`. There is room
+//! oldest is sent early. A request that fits neither the ring to `order` nor the `backlog` is refused as `overloaded`.
+//! There is room
 //! to refuse every request that a worker reads between two turns.
 //! **Not here**: processing and admitting requests (`order`).
 //!
@@ -14,8 +15,10 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
 use self::addresses::{Addresses, Caller};
+use self::backlog::Backlog;
 use self::held::Held;
 use self::inquiries::Inquiries;
+use self::packets::{Packet, Packets};
 use super::crowd::{Crowd, LEFT};
 use super::key_use;
 use super::slots::{Done, Inquiry, MESSAGE_MAX, Outgoing, PageSlot, Reading, Reply, RequestSlot, Trust, Want};
@@ -26,25 +29,28 @@ use crate::engine::ring::Consumer;
 use crate::engine::stop::Stop;
 use crate::keys::{LOCAL, accepted::ClientKeys, keyring::KeySlot};
 use crate::stats::{digest::Digest, file::Owner, metrics};
-use crate::types::{Instance, LocalTime, Principal, Refusal, RequestNo, ServerId, SessionId, Span};
+use crate::types::{Instance, LocalTime, Refusal, RequestNo, ServerId, Span};
 use crate::wire::auth::principal_id;
 use crate::wire::bytes::HEAD_LEN;
-use crate::wire::client::{Fault, REQUEST_HEAD_LEN, Refused, ToServer, parse_to_server, put_session};
+use crate::wire::client::{Fault, REQUEST_HEAD_LEN, Refused, ToServer, parse_to_server};
 use crate::wire::proof::Challenge;
 use crate::wire::state::{Look, STATE_HEAD_LEN, StateView};
 use crate::wire::stop::StopWord;
-use crate::wire::{
-    BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, body_max,
-    seal_server_with,
-};
+use crate::wire::{BodyWriter, ClientEnvelope, DropReason, OVERHEAD, PAYLOAD_MAX, body_max};
 
 mod addresses;
+mod backlog;
 mod held;
 mod inquiries;
+mod packets;
 mod receive;
 
 /// Memory for the proofs of clients' addresses.
 pub const PROOF_BYTES: usize = Addresses::BYTES + Held::BYTES + DATAGRAMS * size_of::<(Reply, Challenge)>();
+/// Memory for datagrams that wait for room in the ring.
+pub const BACKLOG_BYTES: usize = Backlog::BYTES;
+/// How soon the role looks again for room in the ring, if no answer wakes it.
+const BACKLOG_POLL: Span = Span::micros(200);
 /// Maximum number of clients with a datagram under construction in one turn.
 pub const OPEN_MAX: usize = 32;
 /// Maximum datagram size for the reply to a retry that states no size limit. Every IPv6 path carries this size.
@@ -143,23 +149,6 @@ impl About {
     }
 }
 
-/// A datagram under construction.
-struct Packet {
-    address: SocketAddr,
-    envelope: ClientEnvelope,
-    key: KeySlot,
-    /// The highest trust level among the messages in this datagram.
-    trust: Trust,
-    session: SessionId,
-    /// The latest grant among the messages in this datagram.
-    grant: u16,
-    /// The longest body that reaches the client, and whether that is less than the configured size.
-    body_max: usize,
-    is_narrow: bool,
-    len: usize,
-    bytes: Box<[u8]>,
-}
-
 /// The role.
 pub struct Ingress {
     socket: SocketId,
@@ -170,6 +159,7 @@ pub struct Ingress {
     inquiries: Inquiries,
     addresses: Addresses,
     held: Held,
+    backlog: Backlog,
     challenges: Vec<(Reply, Challenge)>,
     sheets: Consumer<PageSlot>,
     counts: Owner<metrics::Ingress>,
@@ -190,12 +180,6 @@ pub struct Ingress {
     told_of: [Box<[u8]>; 2],
 }
 
-struct Packets {
-    open: Vec<Packet>,
-    used: usize,
-    body_max: usize,
-}
-
 impl Ingress {
     /// Creates the role and allocates all its memory.
     #[must_use]
@@ -203,24 +187,7 @@ impl Ingress {
         let IngressSetup {
             socket, keys, payload_max, asked, told, inquiries, sheets, counts, about, done, stop, ..
         } = parts;
-        let packet = || Packet {
-            address: Reply::default().address,
-            envelope: ClientEnvelope {
-                instance: Instance::NONE,
-                principal: Principal::default(),
-                session: SessionId::default(),
-            },
-            session: SessionId::default(),
-            key: KeySlot::Current,
-            trust: Trust::Unproved,
-            grant: 0,
-            body_max: 0,
-            is_narrow: false,
-            len: 0,
-            bytes: vec![0; payload_max].into_boxed_slice(),
-        };
-        let open = (0..OPEN_MAX).map(|_| packet()).collect();
-        let packets = Packets { open, used: 0, body_max: body_max(payload_max) };
+        let packets = Packets::new(payload_max);
         let refusals = Vec::with_capacity(refusals_max(payload_max));
         let now = LocalTime::default();
         let secret = RandomState::new().hash_one(0);
@@ -234,6 +201,7 @@ impl Ingress {
             inquiries: Inquiries::new(inquiries, parts.queries_per_key),
             addresses: Addresses::new(),
             held: Held::new(),
+            backlog: Backlog::new(body_max(payload_max)),
             challenges: Vec::with_capacity(DATAGRAMS),
             sheets,
             counts,
@@ -263,7 +231,7 @@ impl Ingress {
         self.refusals.push((reply, Refused { request, retry_after_us, reason, is_final: !overloaded, detail }));
     }
 
-    fn body(&mut self, envelope: &ClientEnvelope, body: &[u8], from: Reply) {
+    fn body(&mut self, envelope: &ClientEnvelope, body: &[u8], from: Reply, came: LocalTime) {
         if from.key == KeySlot::Old {
             key_use::note_old(envelope.principal, self.now, &self.counts);
         }
@@ -298,7 +266,7 @@ impl Ingress {
                         }
                         slot.want = Want::Place;
                         slot.number = request.request.get();
-                        slot.at = self.now;
+                        slot.at = came;
                         slot.tx = request.tx;
                         slot.depth = request.depth;
                         slot.is_retry = request.retry;
@@ -407,7 +375,7 @@ impl Ingress {
             let mut bytes = [0; HEAD_LEN + Challenge::LEN];
             let fits = challenge.put(&mut BodyWriter::new(&mut bytes));
             debug_assert!(fits.is_ok(), "the memory is of its size");
-            packets.add(reply, Instance::NONE, 0, &bytes, &mut send);
+            packets.add(&reply, Instance::NONE, 0, &bytes, &mut send);
             packets.send_all(&mut send);
         }
         count
@@ -433,136 +401,35 @@ impl Ingress {
         let mut count = refusals.len() + looks.len();
         let [message, figures] = told_of;
         for (reply, look) in looks.drain(..) {
-            packets.add(reply, Instance::NONE, 0, about.answer(&look, *now, message, figures), &mut send);
+            packets.add(&reply, Instance::NONE, 0, about.answer(&look, *now, message, figures), &mut send);
         }
         if let Some((reply, word)) = stop_asked {
             let mut bytes = [0; MESSAGE_MAX];
             let mut body = BodyWriter::new(&mut bytes);
             let fits = word.put(&mut body);
             debug_assert!(fits.is_ok(), "a STOP_WORD fits every slot");
-            packets.add(reply, Instance::NONE, 0, body.bytes(), &mut send);
+            packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
         }
         for (reply, refused) in refusals.drain(..) {
             let mut bytes = [0; MESSAGE_MAX];
             let mut body = BodyWriter::new(&mut bytes);
             let fits = refused.put(&mut body);
             debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
-            packets.add(reply, Instance::NONE, 0, body.bytes(), &mut send);
+            packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
         }
         let waiting = told.len() as u64;
         counts.told_depth.set(waiting);
         counts.told_high.raise(waiting);
         count += told.pop_batch(TAKE_MAX, |slot| {
             counts.answer_wait_ns.record(now.since(slot.at).get());
-            packets.add(slot.reply, slot.instance, slot.grant, slot.message(), &mut send);
+            packets.add(&slot.reply, slot.instance, slot.grant, slot.message(), &mut send);
         });
         count += sheets.pop_batch(TAKE_MAX, |slot| {
-            packets.add(slot.reply, slot.instance, 0, slot.message(), &mut send);
+            packets.add(&slot.reply, slot.instance, 0, slot.message(), &mut send);
         });
         counts.told.add(count as u64);
         packets.send_all(&mut send);
         count
-    }
-}
-
-impl Packet {
-    fn begin(&mut self, reply: Reply, instance: Instance, longest: usize) {
-        (self.body_max, self.is_narrow) = (longest, false);
-        (self.address, self.key, self.trust) = (reply.address, reply.key, reply.trust);
-        self.envelope = ClientEnvelope { instance, principal: reply.principal, session: reply.session };
-        self.session = reply.session;
-        (self.grant, self.len) = (0, 0);
-    }
-
-    /// Lowers the size limit to what the client's path carries. Every message fits the smallest possible limit.
-    fn narrow(&mut self, room: u16) {
-        let body = body_max(usize::from(room).max(PAYLOAD_MIN));
-        if room > 0 && body < self.body_max {
-            (self.body_max, self.is_narrow) = (body, true);
-        }
-    }
-
-    /// Appends a message, preceded by a session switch if needed. Returns false if it does not fit.
-    fn append(&mut self, session: SessionId, message: &[u8], body_max: usize) -> bool {
-        let Some(room) = self.bytes.get_mut(ENVELOPE_LEN + self.len..ENVELOPE_LEN + body_max) else { return false };
-        let mut body = BodyWriter::new(room);
-        let mut in_force = self.session;
-        let Some(([kind, aux, _, _], payload)) = message.split_first_chunk::<HEAD_LEN>() else { return true };
-        let put = put_session(&mut body, &mut in_force, session).and_then(|()| body.put_payload(*kind, *aux, payload));
-        if put.is_err() {
-            return false;
-        }
-        self.len += body.len();
-        self.session = in_force;
-        true
-    }
-
-    fn send(&mut self, io: &mut dyn Io, socket: SocketId, keys: &ClientKeys, counts: &metrics::Ingress) {
-        if self.len == 0 {
-            return;
-        }
-        let key = keys.key(self.envelope.principal, self.key);
-        let notice = Notice { grant: self.grant, ends_sessions: true };
-        let len = seal_server_with(&mut self.bytes, &self.envelope, notice, self.len, &key);
-        let mut fill = |buffer: &mut [u8]| {
-            buffer[..len].copy_from_slice(&self.bytes[..len]);
-            len
-        };
-        let sent = if self.is_narrow {
-            io.send_alone(socket, self.address, &mut fill)
-        } else {
-            io.send(socket, self.address, &mut fill)
-        };
-        if sent.is_err() {
-            counts.client_out_full.add(1);
-        }
-        self.len = 0;
-    }
-}
-
-impl Packets {
-    fn add(
-        &mut self,
-        reply: Reply,
-        instance: Instance,
-        grant: u16,
-        message: &[u8],
-        send: &mut impl FnMut(&mut Packet),
-    ) {
-        let same = |packet: &Packet| {
-            packet.address == reply.address && packet.envelope.principal == reply.principal && packet.key == reply.key
-        };
-        let at = self.open[..self.used].iter().position(same).unwrap_or_else(|| {
-            if self.used == OPEN_MAX {
-                // Send the oldest datagram early and reuse its slot.
-                send(&mut self.open[0]);
-                self.open.rotate_left(1);
-                self.used -= 1;
-            }
-            self.open[self.used].begin(reply, instance, self.body_max);
-            self.used += 1;
-            self.used - 1
-        });
-        let packet = &mut self.open[at];
-        if instance != Instance::NONE {
-            packet.envelope.instance = instance;
-        }
-        packet.narrow(reply.room);
-        if !packet.append(reply.session, message, packet.body_max) {
-            send(packet);
-            packet.begin(reply, instance, self.body_max);
-            packet.narrow(reply.room);
-            // A page of records was already sized to fit when it was built.
-            let fits = packet.append(reply.session, message, self.body_max);
-            debug_assert!(fits, "a message fits an empty datagram");
-        }
-        packet.trust = packet.trust.max(reply.trust);
-        packet.grant = if grant == 0 { packet.grant } else { grant };
-    }
-
-    fn send_all(&mut self, send: &mut impl FnMut(&mut Packet)) {
-        self.open[..self.used].iter_mut().for_each(send);
-        self.used = 0;
     }
 }
 
@@ -576,14 +443,19 @@ impl Role for Ingress {
         self.receive(got.data, got.from);
     }
 
+    fn may_have_work(&self) -> bool {
+        !(self.told.is_empty() && self.sheets.is_empty() && self.backlog.is_empty()) || self.stop.is_requested()
+    }
+
     fn turn(&mut self, now: Now, _: bool, io: &mut dyn Io) -> Turn {
         self.now = now.local;
+        let read = self.read_backlog();
         self.asked.flush();
         self.inquiries.flush();
         let told = self.send_challenges(io) + self.tell_all(io);
         if self.stop.is_requested() && self.done.is_set() && self.told.is_empty() && self.sheets.is_empty() {
             return Turn::FINISHED;
         }
-        Turn::new(told, LocalTime::NEVER)
+        Turn::new(told + read, if self.backlog.is_empty() { LocalTime::NEVER } else { now.local.plus(BACKLOG_POLL) })
     }
 }

@@ -9,15 +9,13 @@
 use std::net::SocketAddr;
 
 use super::readers::{ReadRules, ReaderLink, Readers, Source};
-use super::room;
-use super::slice::{LONGEST_ANSWER, Slice, slots};
+use super::slice::{LONGEST_ANSWER, Slice};
 use super::slots::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Trust, Want};
 use super::stamps::ReceiveStamps;
 use super::timekeeper::{self, Dial, Timekeeper, UNTRUSTED};
 use super::waits::Waits;
-use super::whereabouts::{At, NOWHERE, Whereabouts};
+use super::whereabouts::{At, Whereabouts};
 use crate::engine::backend::{Io, Received, SocketId};
-use crate::engine::clock;
 use crate::engine::cores::{Now as EngineNow, Role, Turn};
 use crate::engine::generation::Generation;
 use crate::engine::link::Outlet;
@@ -29,23 +27,18 @@ use crate::protocol::epoch::Stays;
 use crate::protocol::fresh::{Arrival, Freshness};
 use crate::protocol::inflight::RequestKey;
 use crate::protocol::ledger::Participants;
-use crate::protocol::machine::{
-    Answer, Core, Event, Now, Outbox, Refused, Request, Sender, Settings, Stamps, Standing, To,
-};
+use crate::protocol::machine::{Core, Event, Now, Request, Sender, Settings, Stamps, To};
 use crate::protocol::merge::Blocked;
 use crate::stats::file::Owner;
 use crate::stats::metrics;
-use crate::types::{Instance, LocalTime, Refusal, RequestNo, SERVERS_MAX, ServerId, Span, StreamId, Timestamp, WINDOW};
-use crate::wire::answer::{AnswerHead, AnswerKind, put_parts};
+use crate::types::{Instance, LocalTime, RequestNo, SERVERS_MAX, Span, Timestamp, WINDOW};
 use crate::wire::auth::PeerKey;
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::client::{Confirmed, OpenedSession, Refused as RefusedMessage};
+use crate::wire::client::OpenedSession;
 use crate::wire::fresh::Postmark;
-use crate::wire::path::PathMessage;
-use crate::wire::peer::SettingsMismatch;
-use crate::wire::{BodyWriter, DropReason, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MAX, Speaks};
+use crate::wire::{DropReason, PAYLOAD_MAX, Speaks};
 
 mod freshness;
+mod outbox;
 mod shown;
 
 /// Maximum number of datagrams queued for the next turn. One PULL is answered with up to 64.
@@ -145,6 +138,8 @@ pub struct Order {
     drained: Option<LocalTime>,
     /// When the shares of the busiest principals were last published.
     shares_told: LocalTime,
+    /// When the other metrics were.
+    published: LocalTime,
     replies: freshness::Replies,
     generation: Option<Generation>,
 }
@@ -185,195 +180,6 @@ struct Out {
     slice: Slice,
     waits: Waits,
     freshness: Freshness<SocketAddr>,
-}
-
-impl Outbox<Waiter> for Out {
-    fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
-        let start = self.waiting.last().map_or(0, |(.., end)| *end);
-        let slot = self.bytes.get_mut(start..start + OVERHEAD + body.len());
-        let Some(slot) = slot.filter(|_| self.waiting.len() < OUT_MAX) else {
-            self.counts.peer_out_full.add(1);
-            return;
-        };
-        slot[ENVELOPE_LEN..ENVELOPE_LEN + body.len()].copy_from_slice(body);
-        let sender = Sender { speaks: sender.speaks.with(self.tags.offer()), ..sender };
-        let len = if let Some(key) = self.tags.key(to.one(), body.len()) {
-            self.counts.peer_aes_tags.add(1);
-            self.dial.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), key)
-        } else {
-            self.dial.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), &self.key)
-        };
-        self.waiting.push((to, start, start + len));
-    }
-
-    #[inline(always)]
-    fn goes_on(&mut self, delivered: u32) -> bool {
-        self.slice.goes_on(delivered, self.now, &mut self.told)
-    }
-
-    fn answer(&mut self, mut waiter: Waiter, answer: &Answer<'_>) {
-        if self.delivering.is_some() {
-            waiter.reply.trust = waiter.reply.trust.max(Trust::Ordered);
-        }
-        let Some(record) = answer.record() else {
-            // The core answers only from retained records. If the record was evicted meanwhile, the client retries.
-            self.counts.answer_dropped.add(1);
-            return;
-        };
-        if let Some(clock) = self.delivering.filter(|_| answer.standing != Standing::Corrected) {
-            self.counts.order_ns.record(clock.since(record.ts()).get());
-            if answer.standing == Standing::Certain {
-                self.waits.answered(record.ts(), clock, &self.counts);
-            }
-        }
-        let head = AnswerHead {
-            request: answer.key.request,
-            order: answer.order,
-            ts: record.ts(),
-            instance: answer.instance,
-            provisional: answer.standing == Standing::Provisional,
-        };
-        let kind = if answer.standing == Standing::Corrected { AnswerKind::Corrected } else { AnswerKind::Answer };
-        // Queue the whole answer or nothing: a client that gets only a part requests all of it again.
-        let needs = slots(usize::from(record.total()), usize::from(answer.depth));
-        if !self.told.get_mut(usize::from(waiter.ingress)).is_some_and(|told| told.has_room(needs)) {
-            self.counts.answer_dropped.add(1);
-            return;
-        }
-        let mut first = 0;
-        while first < record.total() {
-            let mut next = record.total();
-            self.tell(waiter, answer.instance, answer.grant, |body| {
-                let left = first..record.total();
-                let parts = left.clone().map(|place| record.part_at(place));
-                let parts = parts.map(|part| (part.id, part.seq, answer.history(part)));
-                next = put_parts(body, kind, &head, left, parts).unwrap_or(next);
-            });
-            first = next;
-        }
-    }
-
-    fn confirm(&mut self, waiter: Waiter, key: &RequestKey) {
-        let message = Confirmed { request: key.request };
-        self.tell(waiter, self.instance, 0, |body| {
-            let fits = message.put(body);
-            debug_assert!(fits.is_ok(), "a CONFIRMED fits every slot");
-        });
-    }
-
-    fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
-        let lost = if refused.why == Refusal::NotMember { self.lost } else { Instance::NONE };
-        let message = RefusedMessage {
-            request: refused.key.request,
-            retry_after_us: u32::try_from(refused.retry_after.get() / 1_000).unwrap_or(u32::MAX),
-            reason: refused.why,
-            is_final: refused.is_final,
-            detail: if lost == Instance::NONE { 0 } else { RefusedMessage::LOST },
-        };
-        self.tell(waiter, lost, refused.grant, |body| {
-            let fits = message.put(body);
-            debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
-        });
-    }
-
-    #[inline]
-    fn merged(&mut self, _: StreamId, _: Timestamp) {
-        if self.slow > Span::default() {
-            let until = clock::monotonic().plus(self.slow);
-            while clock::monotonic() < until {
-                std::hint::spin_loop();
-            }
-        }
-    }
-
-    fn room(&self, to: To) -> usize {
-        // Replies to single peers' pulls must not crowd out broadcasts, which all peers wait for.
-        let most = if to == To::Others { OUT_MAX } else { OUT_MAX / 4 * 3 };
-        most.saturating_sub(self.waiting.len())
-    }
-
-    fn has_memory(&mut self, bytes: usize) -> bool {
-        room::check(bytes, &[]).is_ok()
-    }
-
-    fn event(&mut self, event: Event) {
-        self.second |= matches!(event, Event::PeerNotNamed { is_second: true, .. });
-        if self.events.push(Some(event)).is_err() {
-            self.counts.event_dropped.add(1);
-        }
-    }
-}
-
-impl Out {
-    /// Encodes one message into the ring to the waiter's ingress. If the ring is full, the message is dropped and
-    /// counted, and the client retries.
-    fn tell(&mut self, waiter: Waiter, instance: Instance, grant: u16, write: impl FnOnce(&mut BodyWriter<'_>)) {
-        let Some(told) = self.told.get_mut(usize::from(waiter.ingress)) else { return };
-        let pushed = told.push_with(|slot| {
-            slot.reply = waiter.reply;
-            slot.instance = instance;
-            slot.grant = grant;
-            slot.at = self.now;
-            let mut body = BodyWriter::new(&mut slot.bytes);
-            write(&mut body);
-            slot.len = body.len();
-        });
-        if pushed.is_err() {
-            self.counts.answer_dropped.add(1);
-        }
-    }
-
-    /// Tells a second process of a running server that it is excluded. Normal replies go to the first process, so the
-    /// second would hear nothing and suspect the network. At most once per turn, because a recorded datagram can be
-    /// replayed from any address.
-    fn tell_second(&mut self, me: Sender, server: ServerId, from: SocketAddr) {
-        if self.astray.is_some() || self.peers.get(server.place()).copied().flatten() == Some(from) {
-            return;
-        }
-        self.astray = Some((self.waiting.len(), from));
-        let mut bytes = [0; HEAD_LEN + SettingsMismatch::LEN];
-        let mut body = BodyWriter::new(&mut bytes);
-        let fits = SettingsMismatch { mine: 0, yours: 0, index: SettingsMismatch::SECOND }.put(&mut body);
-        debug_assert!(fits.is_ok(), "the memory is of its size");
-        self.datagram(To::One(server), me, &bytes);
-    }
-
-    /// Sends the queued datagrams, each to one peer or to all.
-    fn send(&mut self, io: &mut dyn Io, socket: SocketId) -> usize {
-        let count = self.waiting.len();
-        self.counts.out_high.raise(wide(count));
-        for (at, (to, start, end)) in self.waiting.iter().enumerate() {
-            let datagram = &self.bytes[*start..*end];
-            let (before, from_heard) = self.peers.split_at(self.heard.min(self.peers.len()));
-            let places = (self.heard..).zip(from_heard).chain((0..).zip(before));
-            for (place, peer) in places {
-                let wanted = match to {
-                    To::Others => place != self.place,
-                    To::One(server) => place == server.place(),
-                };
-                let astray = self.astray.filter(|(which, _)| *which == at).map(|(_, astray)| astray);
-                let address = astray.or(*peer).filter(|address| wanted && *address != NOWHERE);
-                let Some(address) = address else { continue };
-                let mut fill = |buffer: &mut [u8]| {
-                    buffer[..datagram.len()].copy_from_slice(datagram);
-                    datagram.len()
-                };
-                let is_alone = self.narrow & (1 << place) != 0 || PathMessage::is_probe(&datagram[ENVELOPE_LEN..]);
-                let sent = if is_alone {
-                    io.send_alone(socket, address, &mut fill)
-                } else {
-                    io.send(socket, address, &mut fill)
-                };
-                if sent.is_err() {
-                    self.counts.peer_out_full.add(1);
-                }
-            }
-        }
-        self.waiting.clear();
-        self.astray = None;
-        self.heard = 0;
-        count
-    }
 }
 
 impl Order {
@@ -442,6 +248,7 @@ impl Order {
             whereabouts,
             drained: None,
             shares_told: LocalTime::default(),
+            published: LocalTime::default(),
             replies: freshness::Replies::new(),
             generation: None,
         }
@@ -488,7 +295,20 @@ impl Order {
         taken
     }
 
+    /// At very light load, sends the round's frames and headers at once, so that peers wake while this server finishes
+    /// its turn. Returns their number.
+    fn hurry(&mut self, io: &mut dyn Io) -> usize {
+        if self.out.waiting.is_empty() || !self.core.is_nearly_idle() {
+            return 0;
+        }
+        self.out.narrow = self.core.narrow_paths();
+        let sent = self.out.send(io, self.socket);
+        io.hurry();
+        sent
+    }
+
     /// Handles a peer's clock datagram. Ignores one from another instance, or sent by another cluster by mistake.
+    #[inline(never)]
     fn clock_datagram(&mut self, from: Sender, body: &[u8], came: ReceiveStamps) {
         let mine = self.core.sender();
         let known = mine.instance != Instance::NONE && from.instance == mine.instance;
@@ -505,6 +325,9 @@ impl Order {
     /// Runs the timekeeper's turn, after all other work; its datagrams leave at once. Returns when its next turn is
     /// due.
     fn keep_time(&mut self, now: EngineNow) -> LocalTime {
+        if let Some(again) = self.clock.rests_until(now) {
+            return again;
+        }
         let again = self.clock.turn(now, self.core.sender(), self.out.freshness.marker(), self.core.is_member());
         self.out.dial = self.clock.dial();
         self.core.set_clock(self.out.dial.is_trusted(), self.clock.pairwise(now));
@@ -708,6 +531,10 @@ impl Role for Order {
         }
     }
 
+    fn may_have_work(&self) -> bool {
+        self.gates.iter().any(|gate| !gate.is_empty()) || !self.readers.is_idle() || self.stop.is_requested()
+    }
+
     fn turn(&mut self, now: EngineNow, more_input: bool, io: &mut dyn Io) -> Turn {
         let began = now;
         self.clock.look(began);
@@ -728,14 +555,16 @@ impl Role for Order {
             self.core.note_reader(now.local);
         }
         self.out.delivering = Some(now.clock);
-        let wake = self.core.turn(now, more, &mut self.out);
+        let wake = self.core.begin_turn(now, more, &mut self.out);
+        let hurried = if more { 0 } else { self.hurry(io) };
+        let wake = self.core.end_turn(now, wake, &mut self.out);
         self.out.narrow = self.core.narrow_paths();
         self.out.delivering = None;
         let delivered = self.out.slice.end();
         if let Some((busy, count)) = delivered {
             self.core.flow().took(busy, count);
         }
-        let sent = self.out.send(io, self.socket);
+        let sent = hurried + self.out.send(io, self.socket);
         // After the protocol, so that no reader delays a frame that is ready.
         let core = &self.core;
         let source = Source { ledger: core.ledger(), instance: core.instance(), is_member: core.is_member() };
@@ -746,9 +575,10 @@ impl Role for Order {
             None => (0, if self.readers.is_idle() { LocalTime::NEVER } else { now.local }),
         };
         let wake = wake.min(self.keep_time(began));
-        self.out.counts.insurance.set(self.core.in_force(now) as u64);
-        self.publish(began);
+        let wake = wake.min(self.publish_when_due(began, now));
         if self.is_done(now) {
+            // The stop may have been requested since.
+            self.publish_when_due(began, now);
             if self.core.ends_order() {
                 self.out.counts.needed.set(ENDS_ORDER);
             }

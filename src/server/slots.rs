@@ -10,6 +10,7 @@ use crate::engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
 use crate::keys::keyring::KeySlot;
 use crate::types::{Instance, LocalTime, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
 use crate::wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
+use crate::wire::bulk::Extras;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::records::{Follow, Query};
 use crate::wire::{PAYLOAD_MAX, body_max};
@@ -49,6 +50,8 @@ pub struct Reply {
     pub room: u16,
     /// How much may be sent there.
     pub trust: Trust,
+    /// What the client can read.
+    pub extras: Extras,
 }
 
 impl Default for Reply {
@@ -60,6 +63,7 @@ impl Default for Reply {
             session: SessionId::default(),
             room: 0,
             trust: Trust::Unproved,
+            extras: Extras::default(),
         }
     }
 }
@@ -78,23 +82,24 @@ pub enum Want {
 
 /// A client's request, passed from ingress to `order`.
 #[derive(Clone, Debug)]
+#[repr(C, align(64))]
 pub struct RequestSlot {
     /// Where the answer goes.
     pub reply: Reply,
-    /// The kind of request.
-    pub want: Want,
     /// The nonce of an OPEN, or the number of a request.
     pub number: u64,
     /// The transaction.
     pub tx: TxId,
-    /// The requested history depth.
-    pub depth: u8,
     /// The instance that the client expects.
     pub instance: Instance,
-    /// The request may have been sent before.
-    pub is_retry: bool,
     /// When ingress received the request.
     pub at: LocalTime,
+    /// The kind of request.
+    pub want: Want,
+    /// The requested history depth.
+    pub depth: u8,
+    /// The request may have been sent before.
+    pub is_retry: bool,
     len: u16,
     participants: [u8; 4 * PARTICIPANTS_MAX],
 }
@@ -139,6 +144,7 @@ impl RequestSlot {
 
 /// One encoded message for a client, passed from `order` to ingress.
 #[derive(Clone, Debug)]
+#[repr(C, align(64))]
 pub struct Outgoing {
     /// Whom it is for.
     pub reply: Reply,

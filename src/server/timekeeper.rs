@@ -32,7 +32,7 @@ use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope};
 
 /// How long the dial stays valid after an update.
-const SHOWN_FOR: Span = Span::millis(1);
+const SHOWN_FOR: Span = Span::millis(5);
 /// Longest body of the clock's messages.
 const BODY_MAX: usize = 64;
 /// The value of an envelope's eps that means "not trusted".
@@ -126,8 +126,8 @@ impl Dial {
 
 /// How much an error bound grows during `span`, at a rate of `ppb` (in 1e-9).
 fn aged(span: Span, ppb: i64) -> u64 {
-    let grown = u128::from(span.get()) * u128::from(ppb.unsigned_abs()) / 1_000_000_000;
-    u64::try_from(grown).unwrap_or(u64::MAX)
+    // Beyond 18 s a bound says nothing anyway.
+    span.get().checked_mul(ppb.unsigned_abs()).map_or(u64::MAX, |grown| grown / 1_000_000_000)
 }
 
 /// The clock of a running server.
@@ -223,6 +223,7 @@ impl Timekeeper {
         self.clock.heard(self.hook.reading(now.oscillator), from, inc, trusted.then_some(sent));
         if !self.dial.shows() {
             self.show(now.oscillator);
+            self.again = LocalTime::default();
         }
     }
 
@@ -287,13 +288,16 @@ impl Timekeeper {
         left.map(|left| self.hook.reading(left))
     }
 
-    /// Runs the clock's timers, once per turn, after the protocol. Returns when the next turn is due.
+    /// When the clock's next turn is due, unless it needs one now.
+    #[must_use]
+    pub fn rests_until(&self, now: EngineNow) -> Option<LocalTime> {
+        (now.local < self.again && now.oscillator < self.shown_until).then_some(self.again)
+    }
+
+    /// Runs the clock's timers, after the protocol. Returns when the next turn is due.
     pub fn turn(&mut self, now: EngineNow, mine: Sender, marker: &mut Marker, is_member: bool) -> LocalTime {
         if mine.instance == Instance::NONE {
             return LocalTime::NEVER;
-        }
-        if now.local < self.again && now.oscillator < self.shown_until {
-            return self.again;
         }
         self.clock.set_member(mine.incarnation, is_member);
         let here = self.hook.reading(now.oscillator);

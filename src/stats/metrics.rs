@@ -565,6 +565,8 @@ blocks! {
         addresses_evicted: Counter, "";
         /// Datagrams that offer no proof of their address: of older clients, of operators' commands, and ends of sessions.
         unproved_datagrams: Counter, "";
+        /// Datagrams to clients that got the AES tag.
+        client_aes_tags: Counter, "";
         /// Datagrams not sent because an unproved address had reached its send limit.
         unproved_withheld: Counter, "";
         /// Stage: from an entry's delivery until its answer is packed into a datagram, which leaves at the end of the turn.

@@ -4,6 +4,7 @@ mod ids;
 mod numbers;
 mod participants;
 mod planted;
+mod prefetch;
 mod refusal;
 
 pub use ids::{Incarnation, Instance, Principal, ServerId, SessionId, StreamId, TxId};
@@ -12,6 +13,7 @@ pub use numbers::{
 };
 pub use participants::{Participants, ParticipantsError, ParticipantsIter};
 pub use planted::Planted;
+pub use prefetch::prefetch;
 pub use refusal::Refusal;
 
 /// Maximum number of servers in a cluster (which has 1, 3, 5 or 7).

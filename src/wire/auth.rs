@@ -37,10 +37,9 @@
 //!
 //! SipHash-1-3 is a third faster, with fewer rounds than its authors propose. Measured elsewhere: AEGIS-128L is faster on
 //! long datagrams, but only in C with AES instructions (its portable Rust is more than ten times slower than SipHash), and
-//! HMAC-SHA256 takes a microsecond for 64 bytes. The choice stands in two functions, [`tag`] and [`verify`]. Servers
-//! may negotiate another for long datagrams.
+//! HMAC-SHA256 takes a microsecond for 64 bytes. The choice stands in two functions, [`tag`] and [`verify`].
 //!
-//! Long datagrams between servers may have a quicker tag instead (`keys::aes_tag`).
+//! Long datagrams may have a quicker tag instead ([`super::bulk`]).
 //!
 //! **Invariants**: a principal's key says nothing about another's or about the peers' (one-way derivation); the `kind`
 //! byte is under the tag, so that nothing sent to a client verifies as sent by one. Debug output of a key has no secret.

@@ -263,6 +263,10 @@ impl<'b> BodyWriter<'b> {
     pub const fn new(buf: &'b mut [u8]) -> Self {
         Self { buf, len: 0 }
     }
+    /// Goes on after the first `len` bytes of `buf`, which hold whole messages.
+    pub fn after(buf: &'b mut [u8], len: usize) -> Self {
+        Self { len: len.min(buf.len()), buf }
+    }
     /// Bytes written.
     #[must_use]
     pub const fn len(&self) -> usize {

@@ -12,6 +12,7 @@
 //! | | | | 0x67 | RECORDS | [`super::records`] |
 //! | | | | 0x68 | DRAINING | no payload |
 //! | 0x47 | PROOF | [`super::proof`] | 0x69 | CHALLENGE | [`super::proof`] |
+//! | 0x60 | PAD | [`super::bulk`] | 0x60 | PAD | [`super::bulk`] |
 //! | 0x4e | STOP | [`super::stop`] | 0x6e | STOP_WORD | [`super::stop`] |
 //! | 0x4f | LOOK | [`super::state`] | 0x6f | STATE | [`super::state`] |
 //!
@@ -86,6 +87,7 @@ use core::fmt;
 
 use super::answer::{ANSWER, AnswerKind, AnswerView, CORRECTED};
 use super::auth::{NAME_MAX, NameError, check_name};
+use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
 use super::participants::Participants;
 use super::records::{Follow, Query, RECORDS, RecordsView};
@@ -608,7 +610,7 @@ macro_rules! direction {
         pub fn $parse(body: &[u8], session: SessionId) -> Result<$messages<'_>, WireError> {
             for raw in RawMessages::new(body) {
                 let raw = raw?;
-                if !$message::is_usual(raw) {
+                if !$message::is_usual(raw) && !is_pad(&raw) {
                     $message::read(raw)?;
                 }
             }
@@ -630,6 +632,9 @@ macro_rules! direction {
                     let raw = self.left.next()?.ok()?;
                     if let Some(message) = $message::usual(raw) {
                         return Some((self.session, message));
+                    }
+                    if is_pad(&raw) {
+                        continue;
                     }
                     let step = $message::read(raw);
                     debug_assert!(step.is_ok(), "validated when parsed");

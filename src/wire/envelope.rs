@@ -9,7 +9,7 @@
 //!     +-------+----+----+----+-------------+------------+-------------+------------+----------+-----------+------+-----+
 //! ```
 //!
-//! Between clients and servers ([`ClientEnvelope`], kind 2 from a client, 3 from a server):
+//! Between clients and servers ([`ClientEnvelope`], kind 2 from a client, 3 from a server; for 6 and 7 see [`super::bulk`]):
 //!
 //! ```text
 //! byte  0   1   2    3     4 .. 7        8 .. 15      16 .. 23     24 .. 39     40 ..
@@ -222,9 +222,20 @@ fn seal_either(
     body_len: usize,
     key: &PrincipalKey,
 ) -> usize {
-    let mut fields = head(buf, kind as u8);
+    seal_by(buf, kind as u8, envelope, word, body_len, |covered| auth::tag(key, covered))
+}
+
+pub(super) fn seal_by(
+    buf: &mut [u8],
+    kind: u8,
+    envelope: &ClientEnvelope,
+    word: u32,
+    body_len: usize,
+    tag: impl FnOnce(&[u8]) -> [u8; TAG_LEN],
+) -> usize {
+    let mut fields = head(buf, kind);
     fields.field(word).field(envelope.instance).field(envelope.principal).field(envelope.session).done();
-    put_tag(buf, body_len, |covered| auth::tag(key, covered))
+    put_tag(buf, body_len, tag)
 }
 
 fn head(buf: &mut [u8], kind: u8) -> Fields<'_> {
@@ -313,12 +324,20 @@ pub fn open_client<'a>(datagram: &'a [u8], keys: &mut KeyCache) -> Result<Opened
 /// # Errors
 /// Why it is dropped.
 pub fn open_server<'a>(datagram: &'a [u8], principal: Principal, key: &PrincipalKey) -> Result<Opened<'a>, DropReason> {
-    let sealed = split(datagram, Kind::ServerToClient as u8)?;
+    open_either(datagram, Kind::ServerToClient as u8, |named, covered| {
+        if named == principal { Ok(auth::tag(key, covered)) } else { Err(DropReason::Principal) }
+    })
+}
+
+/// Opens a datagram between a client and a server. `tag` computes the true tag for the principal that it names.
+pub(super) fn open_either(
+    datagram: &[u8],
+    kind: u8,
+    tag: impl FnOnce(Principal, &[u8]) -> Result<[u8; TAG_LEN], DropReason>,
+) -> Result<Opened<'_>, DropReason> {
+    let sealed = split(datagram, kind)?;
     let envelope = read_client(&sealed.envelope).ok_or(DropReason::TooShort)?;
-    if envelope.principal != principal {
-        return Err(DropReason::Principal);
-    }
-    if !auth::verify(key, sealed.covered, sealed.tag) {
+    if !auth::is_same(tag(envelope.principal, sealed.covered)?, sealed.tag) {
         return Err(DropReason::Tag);
     }
     Ok(opened(&sealed, envelope))

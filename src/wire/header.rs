@@ -100,6 +100,7 @@ pub struct Header {
     /// Its largest eta over live peers, ns.
     pub eta_ns: u32,
     /// Its lag, for admission, in units of 16 us: how much older entries are when they are delivered than at light load.
+    /// All ones asks every server to admit very little, for the sake of a learner.
     pub load: u16,
     /// By place: the newest `sent` heard from there, zero for none.
     pub echo: Few<Timestamp, SERVERS_MAX>,

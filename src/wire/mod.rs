@@ -16,6 +16,7 @@
 //! | [`path`] | size probes between servers, and pieces of larger datagrams |
 //! | [`client`], [`answer`], [`records`], [`state`], [`stop`] | messages between clients and servers |
 //! | [`proof`] | how a client shows that it receives at its address |
+//! | [`bulk`] | optional extras for long datagrams: a quicker tag, and padding |
 //! | [`forward`] | responses from a Tx host to a participant |
 //! | [`participants`] | a transaction's list of participants |
 //!
@@ -33,6 +34,7 @@
 pub mod answer;
 pub mod auth;
 pub mod builder;
+pub mod bulk;
 pub mod bytes;
 pub mod change;
 pub mod client;

@@ -16,6 +16,7 @@
 //! | 12 | SETTINGS_MISMATCH | [`SettingsMismatch`] | 25, 26, 27 | DELAY_REQ, SYNC, FOLLOW_UP | [`super::clock`] |
 //! | 13 | CHALLENGE | [`Challenge`] | 30 | OFFER | [`Offer`] |
 //! | 40, 41, 42 | PROBE, PROBED, PIECE | [`super::path`] | 43 | CHECK | [`super::fresh`] |
+//! | 96 | PAD | [`super::bulk`] | | | |
 //!
 //! `aux` is zero in all of them. Fields stand in the order drawn, nothing between them. A **stream** is 8 bytes:
 //! place `k` u8, three zeros, `g` u32.
@@ -32,6 +33,7 @@
 //! **Limits**: [`PULL_MAX`] frames a PULL. **Not here**: what follows from a message (`protocol`).
 
 use super::WireError;
+use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Full, Raw, RawMessages, Reader, fixed_message};
 use super::clock::ClockMessage;
 use super::config::ConfigView;
@@ -412,5 +414,5 @@ fn read_pull(payload: &[u8]) -> Result<Pull, WireError> {
 
 /// The messages of a peer's datagram, each validated when it is reached; stop at the first error.
 pub fn messages(body: &[u8]) -> impl Iterator<Item = Result<PeerMessage<'_>, WireError>> {
-    RawMessages::new(body).map(|raw| PeerMessage::read(raw?))
+    RawMessages::new(body).filter(|raw| !raw.as_ref().is_ok_and(is_pad)).map(|raw| PeerMessage::read(raw?))
 }

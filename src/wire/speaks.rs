@@ -6,17 +6,18 @@
 //!
 //! speaks, between servers: 1 the end of a session as an entry of the order
 //!                          2 marks in the envelope, and CHECK ([`super::fresh`])
+//!                          4 PAD ([`super::bulk`])
 //!                          8 settings that differ: OFFER, and new limits as an entry of the order
 //!                          32 the quota of participant ids, in frames and snapshots
 //!                          64 the sender wants the AES tag on long datagrams
 //!                          128 the sender can wait for acknowledgements of frames that are not its own
 //!                          256 the messages of [`super::path`]
-//! speaks, to a client:     1 END (message 0x46)
+//! speaks, to a client:     1 END (message 0x46); 2 and 4: see [`super::bulk`]
 //! grant: how many requests of this client may be under way at this server
 //!        0: the server says nothing about it; 65,535: as many as the client likes
 //! ```
 //!
-//! A client's bytes 4 and 5 are drawn in [`super::path`], and its byte 6 in [`super::proof`].
+//! A client's bytes 4 and 5 are drawn in [`super::path`], and its byte 6 in [`super::proof`] and [`super::bulk`].
 //!
 //! **Why here.** Version 1 sends these bytes as zero and never looks at them, so old and new processes understand each
 //! other. An unknown message or flag is an error in version 1: nobody sends one before the receiver has said that it
@@ -56,9 +57,18 @@ impl Speaks {
     pub const QUIET: Self = Self(128);
     /// Probes of a path, and large datagrams in pieces.
     pub const PATHS: Self = Self(256);
+    /// A datagram may end in PAD.
+    pub const PAD: Self = Self(4);
     /// All features that this build supports.
-    pub const ALL: Self =
-        Self(Self::SESSION_END.0 | Self::FRESH.0 | Self::SETTINGS.0 | Self::QUOTA.0 | Self::QUIET.0 | Self::PATHS.0);
+    pub const ALL: Self = Self(
+        Self::SESSION_END.0
+            | Self::FRESH.0
+            | Self::SETTINGS.0
+            | Self::QUOTA.0
+            | Self::QUIET.0
+            | Self::PATHS.0
+            | Self::PAD.0,
+    );
 
     /// Whether all features of `other` are included.
     #[must_use]

@@ -21,6 +21,7 @@
 mod addresses;
 #[path = "../shared/again.rs"]
 mod again;
+mod bulk;
 mod changes;
 mod clock;
 mod crash;

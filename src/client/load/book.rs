@@ -130,7 +130,9 @@ impl PhaseRecorder {
 
     fn answered(&mut self, now: LocalTime, due: LocalTime) {
         self.last_answer = now;
-        self.row.saturating_record(now.since(due).get());
+        if self.files.is_logged() {
+            self.row.saturating_record(now.since(due).get());
+        }
     }
 
     fn done(&mut self, now: LocalTime, done: &Completion<'_>) {

@@ -134,6 +134,11 @@ impl Files {
         }
     }
 
+    /// Whether anything takes the log's rows.
+    pub(super) const fn is_logged(&self) -> bool {
+        self.log.is_some() || self.kept.is_some()
+    }
+
     /// Writes the log's row for one second.
     pub(super) fn row(&mut self, from: LocalTime, length: Span, recorded: &Histogram<u64>) {
         let Self { log, kept, base, lost, .. } = self;

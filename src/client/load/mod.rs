@@ -25,7 +25,7 @@ pub use self::book::Progress;
 pub use self::files::Files;
 pub use self::schedule::{Arrival, Participants, Schedule, Skew};
 use super::cluster::{Cluster, SessionRefusals};
-use super::machine::{Ask, Choice, Config, Event, Machine, SubmitError, Verdict};
+use super::machine::{Ask, Choice, Config, Counters, Event, Machine, SubmitError, Verdict};
 use super::output::OutputError;
 pub use super::stats::HELD_BACK;
 use super::stats::{Datagrams, Report, Silent, human, micros};
@@ -42,7 +42,7 @@ pub const IN_FLIGHT_MAX: usize = 1 << 16;
 /// Maximum number of datagrams handled before checking for due requests again.
 const RECEIVE_BATCH: usize = 64;
 /// Requests started in one turn, so that answers are not left waiting while a backlog is worked off.
-const SUBMIT_BATCH: u32 = 256;
+const SUBMIT_BATCH: u32 = 1_024;
 /// Up to this rate the generator spins just before each start.
 const SPIN_RATE_MAX: f64 = 2_000.0;
 /// How early a spinning generator wakes, to cover the timer's lateness.
@@ -328,7 +328,7 @@ impl Generator {
         let mut handed_over = due.clone();
         let pace = if phase.rate >= PACE_RATE_MIN { PACE } else { Span::default() };
         let (mut next_progress, mut next_turn) = (start, start);
-        let (before, moved_before) = (self.machine.counters(), self.moved());
+        let before = (self.machine.counters(), self.moved());
         loop {
             let now = self.take(&mut |now, event| book.take(now, event));
             let end = book.end_at(stop(), now);
@@ -349,23 +349,7 @@ impl Generator {
             }
             let all = handed_over.next() >= due.next().min(end);
             if now >= end && all && self.machine.in_flight() == 0 {
-                let counters = self.machine.counters();
-                let (files, mut report) = book.close(now, end, self.plan.cluster.servers.len());
-                report.duplicates = counters.duplicates - before.duplicates;
-                report.retries = counters.retries - before.retries;
-                report.silent = Silent {
-                    noticed: counters.noticed - before.noticed,
-                    notice_max_ms: micros(counters.notice_longest.get()) / 1_000.0,
-                };
-                report.engine = self.engine();
-                let moved = self.moved();
-                report.datagrams = Datagrams {
-                    sent: moved.sent - moved_before.sent,
-                    received: moved.received - moved_before.received,
-                    syscalls: moved.syscalls - moved_before.syscalls,
-                };
-                self.files = files;
-                return Ok(report);
+                return Ok(self.close(book, now, end, before));
             }
             let start = match backlog {
                 Backlog::Blocked => LocalTime::NEVER,
@@ -375,6 +359,58 @@ impl Generator {
             };
             self.sleep(now, start, end, next_progress, phase.rate);
         }
+    }
+
+    /// Keeps as many requests in flight as sessions and servers allow, for `duration`. This closed loop finds the highest
+    /// rate. Its latencies count from the moment at which there was room, so they hide stalls.
+    ///
+    /// # Errors
+    /// As [`Generator::run`].
+    pub fn run_closed(&mut self, duration: Span) -> Result<Report, LoadError> {
+        let start = clock::monotonic();
+        self.files.open(start)?;
+        let phase = Phase { rate: f64::INFINITY, warmup: Span::default(), duration };
+        let mut book = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files));
+        let (end, before) = (start.plus(duration), (self.machine.counters(), self.moved()));
+        loop {
+            let now = self.take(&mut |now, event| book.take(now, event));
+            while now < end && self.submit(now, now, &mut book).is_ok() {
+                book.due(now);
+            }
+            self.send(now);
+            book.rows(now);
+            if now >= end && self.machine.in_flight() == 0 {
+                return Ok(self.close(book, now, end, before));
+            }
+            self.sleep(now, LocalTime::NEVER, end, now.plus(PROGRESS), phase.rate);
+        }
+    }
+
+    /// Ends a phase. `before` and `moved_before` are the counts at its start.
+    fn close(
+        &mut self,
+        book: PhaseRecorder,
+        now: LocalTime,
+        end: LocalTime,
+        (before, moved_before): (Counters, Datagrams),
+    ) -> Report {
+        let counters = self.machine.counters();
+        let (files, mut report) = book.close(now, end, self.plan.cluster.servers.len());
+        report.duplicates = counters.duplicates - before.duplicates;
+        report.retries = counters.retries - before.retries;
+        report.silent = Silent {
+            noticed: counters.noticed - before.noticed,
+            notice_max_ms: micros(counters.notice_longest.get()) / 1_000.0,
+        };
+        report.engine = self.engine();
+        let moved = self.moved();
+        report.datagrams = Datagrams {
+            sent: moved.sent - moved_before.sent,
+            received: moved.received - moved_before.received,
+            syscalls: moved.syscalls - moved_before.syscalls,
+        };
+        self.files = files;
+        report
     }
 
     /// Sleeps until there is work, or only flushes if work is due now or very soon.
@@ -415,28 +451,35 @@ impl Generator {
                 handed_over.advance();
                 continue;
             }
-            if self.ids.is_empty() {
-                self.participants.draw(&mut self.ids);
-            }
-            let tx = TxId::new(((u128::from(self.plan.run) << 64) | u128::from(self.transactions)).to_be_bytes());
-            let ask = Ask { tx, participants: &self.ids, depth: self.plan.depth, user: book.mark(start) };
-            match self.machine.submit(now, &ask) {
-                Ok(handle) => {
-                    book.asked(self.machine.first_server(handle), start);
-                    self.transactions += 1;
-                    self.ids.clear();
-                    handed_over.advance();
-                }
+            match self.submit(now, start, book) {
+                Ok(()) => handed_over.advance(),
                 Err(SubmitError::Full) if self.machine.held_back().is_some() => {
-                    book.held_back(start, now);
-                    self.ids.clear();
-                    handed_over.advance();
+                    // No room can come before the next datagram, so all that is due now is held back.
+                    while handed_over.next() < due.next().min(end) {
+                        book.held_back(handed_over.next(), now);
+                        handed_over.advance();
+                    }
                 }
                 Err(SubmitError::Full | SubmitError::NoSession) => return Backlog::Blocked,
                 Err(error) => unreachable!("the plan was checked: {error}"),
             }
         }
         Backlog::More
+    }
+
+    /// Submits the next transaction, which was due at `start`.
+    #[inline]
+    fn submit(&mut self, now: LocalTime, start: LocalTime, book: &mut PhaseRecorder) -> Result<(), SubmitError> {
+        if self.ids.is_empty() {
+            self.participants.draw(&mut self.ids);
+        }
+        let tx = TxId::new(((u128::from(self.plan.run) << 64) | u128::from(self.transactions)).to_be_bytes());
+        let ask = Ask { tx, participants: &self.ids, depth: self.plan.depth, user: book.mark(start) };
+        let handle = self.machine.submit(now, &ask)?;
+        book.asked(self.machine.first_server(handle), start);
+        self.transactions += 1;
+        self.ids.clear();
+        Ok(())
     }
 
     /// Handles received datagrams and the machine's timers. Reads the clock after each datagram has arrived, so that no

@@ -43,6 +43,7 @@ mod proofs;
 mod provisional;
 mod refusals;
 mod retries;
+mod seals;
 mod sessions;
 mod sizes;
 mod types;
@@ -57,6 +58,7 @@ use self::peers::Peer;
 use self::provisional::{Store, digest};
 use self::refusals::tells_loss;
 use self::retries::REFUSED;
+use self::seals::Seals;
 use self::sessions::Sessions;
 use self::sizes::Sizes;
 use super::cluster::RefusedSession;
@@ -66,11 +68,11 @@ use crate::types::{
 };
 use crate::wire::answer::AnswerView;
 use crate::wire::auth::{NameError, principal_id};
+use crate::wire::bulk::{Extras, pad};
 use crate::wire::client::{RequestView, ToClient, parse_to_client, put_session};
 use crate::wire::proof::Challenge;
 use crate::wire::{
-    BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, OVERHEAD, Opened, PAYLOAD_MIN, Participants,
-    body_max, open_server, seal_client_proving,
+    BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, OVERHEAD, Opened, PAYLOAD_MIN, Participants, body_max,
 };
 
 pub use self::types::{
@@ -96,6 +98,7 @@ const MOVES_MAX: u8 = 3;
 pub struct Machine {
     config: Config,
     principal: Principal,
+    seals: Seals,
     random: fastrand::Rng,
     instance: Instance,
     retired: VecDeque<Instance>,
@@ -160,6 +163,7 @@ impl Machine {
         let requests = config.in_flight_max.min(config.sessions * WINDOW);
         let mut machine = Self {
             principal,
+            seals: Seals::new(config.key),
             random,
             instance: config.instance,
             retired: VecDeque::with_capacity(RETIRED),
@@ -252,7 +256,7 @@ impl Machine {
     /// Takes a datagram that came from `server`'s address.
     pub fn receive(&mut self, now: LocalTime, server: ServerId, datagram: &[u8], sink: &mut impl FnMut(Event<'_>)) {
         self.counters.received += 1;
-        let (envelope, body) = match open_server(datagram, self.principal, &self.config.key) {
+        let (envelope, body) = match self.seals.open(datagram, self.principal) {
             Ok(Opened::Body(envelope, body)) => (envelope, body),
             Ok(Opened::OtherVersion(_, version)) => return sink(Event::OtherVersion(server, version)),
             Err(reason) => return self.drop(reason),
@@ -276,6 +280,7 @@ impl Machine {
         let (at, notice) = (server.place(), Notice::of(datagram));
         self.heard(now, at);
         self.rooms[at].hear(now, notice);
+        self.seals.note(now, server, datagram);
         self.sizes[at].back.came(datagram.len(), self.config.payload_max);
         for (session, message) in messages {
             match message {
@@ -361,17 +366,22 @@ impl Machine {
         };
         let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session };
         let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
+        // Every build reads a retry.
+        let offered = if is_again { Extras::default() } else { self.seals.offered(now, server) };
         if opens {
             self.put_opens(now, server.place(), &mut body);
         } else {
             self.put_requests(now, server, session, &mut body);
+            if offered.reads_pad() && self.out[server.place()].first().is_some() && !self.sends_alone(server) {
+                pad(&mut body, body_max(payload));
+            }
         }
         let len = body.len();
         if len == 0 {
             return 0;
         }
         self.counters.sent += 1;
-        seal_client_proving(buf, &envelope, room, len, &self.config.key)
+        self.seals.seal(offered, len).for_server(buf, &envelope, room, len)
     }
 
     /// When [`Machine::tick`] next has work; [`LocalTime::NEVER`] if only a datagram or a request can cause any.
@@ -638,8 +648,11 @@ impl Machine {
         if let Some(sent) = flight.asked_at(server) {
             self.peers[server.place()].measure(now, now.since(sent));
         }
+        if flight.attempts <= 1 {
+            return;
+        }
         for outrun in [flight.first, flight.asked].into_iter().filter(|outrun| *outrun != server) {
-            if let Some(sent) = flight.asked_at(outrun).filter(|_| flight.attempts > 1) {
+            if let Some(sent) = flight.asked_at(outrun) {
                 let peer = &mut self.peers[outrun.place()];
                 // A silent server was only probed for liveness, which says nothing about its response time.
                 let was_silent = peer.silent_since.is_some_and(|since| since <= sent);

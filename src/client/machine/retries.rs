@@ -45,12 +45,18 @@ impl Machine {
     /// If no server has room: the time at which one will, unless a datagram changes that.
     #[inline]
     pub(super) fn pick(&mut self, home: ServerId, now: LocalTime) -> Result<ServerId, LocalTime> {
-        self.rooms[..self.config.servers].iter_mut().for_each(|room| room.refresh(now));
+        self.rooms[home.place()].refresh(now);
         let home_opens = self.rooms[home.place()].opens_at();
         let is_choice = self.config.choice != Choice::Spread;
-        if home_opens <= now && (is_choice || self.peers[home.place()].probe(now)) {
+        if home_opens <= now && (is_choice || !self.peers[home.place()].avoid || self.peers[home.place()].probe(now)) {
             return Ok(home);
         }
+        self.pick_another(home, now)
+    }
+
+    #[inline(never)]
+    fn pick_another(&mut self, home: ServerId, now: LocalTime) -> Result<ServerId, LocalTime> {
+        self.rooms[..self.config.servers].iter_mut().for_each(|room| room.refresh(now));
         let open = |server: &ServerId| self.is_eligible(*server) && self.rooms[server.place()].opens_at() <= now;
         self.turn_from(home).find(open).ok_or_else(|| self.opens_at())
     }

@@ -115,6 +115,7 @@ impl Machine {
     }
 
     /// Records an answer. If the request was sent only once, datagrams of its length get through.
+    #[inline]
     pub(super) fn got_through(&mut self, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
         if flight.attempts == 1 && flight.asked == server {

@@ -404,6 +404,12 @@ impl Io for Uring {
         self.queue(socket, to, 0, fill)
     }
 
+    fn hurry(&mut self) {
+        if self.sends.waits() {
+            self.enter(None);
+        }
+    }
+
     fn payload_max(&self) -> usize {
         self.sends.payload_max()
     }

@@ -47,6 +47,11 @@ impl<W: Copy> Core<W> {
         if self.change.fence() != 0 || self.change.next().is_some() {
             return;
         }
+        if self.peers.iter().take(self.settings.servers).fold(self.suspects(), |all, peer| all | peer.news.suspects)
+            == 0
+        {
+            return;
+        }
         for row in self.streams.open_rows() {
             let (count, whom) = self.suspected_by(1 << self.streams[row].id.server.place());
             if count < self.majority() {

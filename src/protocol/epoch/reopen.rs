@@ -181,6 +181,10 @@ impl<W: Copy> Core<W> {
         if self.change.fence() != 0 || self.change.next().is_some() || !self.is_member() || self.bound().is_none() {
             return LocalTime::NEVER;
         }
+        // Every round asks, and nearly always every place writes and none wants to leave or join.
+        if self.writers() == self.everybody() && self.reopening.left() == 0 && self.leavers() == 0 {
+            return LocalTime::NEVER;
+        }
         let asked = |place| self.may_open(place).or(self.admissible(now, place).map(|(_, at)| at));
         let leaving = (self.drains() != 0).then(LocalTime::default);
         let first = (0..self.settings.servers).filter_map(asked).chain(leaving).min();

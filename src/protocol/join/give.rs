@@ -5,6 +5,8 @@
 //! the normal way.
 //! **Why a nonce.** The request that starts a snapshot must echo a single-use nonce from this member. Otherwise anybody
 //! could keep a server out by replaying its old request.
+//! **Why a brake.** Under heavy load, new records overtake the snapshot, or new frames overflow the learner. If a place
+//! needs another snapshot and the order outruns that one too, flow control brakes for as long as it makes progress.
 //! **Limits**: one snapshot at a time. A round sends [`DATAGRAMS`] datagrams and scans a limited number of positions
 //! for each, so that it stays short. A snapshot ends when its receiver asks for admission, or requests no more for
 //! [`PATIENCE`].
@@ -24,6 +26,11 @@ const DATAGRAMS: usize = 8;
 const PLACES: u64 = 1024;
 /// A snapshot is abandoned if its receiver requests no more for this long.
 const PATIENCE: Span = Span::millis(1_000);
+/// A place that needs another snapshot within this time has probably failed with the last one.
+const AGAIN_WITHIN: Span = Span::secs(5);
+/// The order outruns a snapshot when it grows by more than `LEAD` entries, and one for every `PACE` records sent.
+const LEAD: u64 = 2_048;
+const PACE: u64 = 16;
 /// Maximum number of streams that a server holds.
 const STREAMS_MAX: usize = 2 * SERVERS_MAX;
 
@@ -42,6 +49,7 @@ pub(in super::super) struct Giving {
     furthest: u64,
     asked: LocalTime,
     credit: usize,
+    is_again: bool,
 }
 
 impl Giving {
@@ -52,6 +60,10 @@ impl Giving {
 
     const fn end(&self) -> u64 {
         self.before() + self.snapshot.end()
+    }
+
+    fn is_outrun(&self, delivered: u64) -> bool {
+        delivered.saturating_sub(self.snapshot.delivered()) > LEAD + self.snapshot.records_before(self.furthest) / PACE
     }
 
     fn row(&self, at: u64) -> Option<Row> {
@@ -89,6 +101,10 @@ impl<W: Copy> Core<W> {
                 // prove it alive.
                 (giving.furthest, giving.asked) = (got.from, now.local);
                 (giving.at, giving.credit) = (giving.at.max(got.from), (giving.credit + credit).min(2 * credit));
+                self.join.gave[from.server.place()] = Some(now.local);
+                if giving.is_again && (self.flow.brakes() || giving.is_outrun(self.ledger.delivered())) {
+                    self.flow.brake(now.local);
+                }
             } else if got.from == giving.furthest {
                 (giving.at, giving.credit) = (got.from, credit);
             }
@@ -126,8 +142,20 @@ impl<W: Copy> Core<W> {
         let snapshot = self.ledger.begin_snapshot();
         let credit = usize::try_from(got.credit).unwrap_or(0);
         let asked = now.local;
-        self.join.giving =
-            Some(Giving { to, snapshot, configuration, moment, streams, limits, at: 0, furthest: 0, credit, asked });
+        let is_again = self.join.gave[to.server.place()].is_some_and(|at| asked.since(at) < AGAIN_WITHIN);
+        self.join.giving = Some(Giving {
+            to,
+            snapshot,
+            configuration,
+            moment,
+            streams,
+            limits,
+            at: 0,
+            furthest: 0,
+            credit,
+            asked,
+            is_again,
+        });
         self.counters.snapshots_given += 1;
     }
 

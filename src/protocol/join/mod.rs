@@ -75,6 +75,8 @@ pub(super) struct Join {
     pub(super) taking: super::ledger::Taking,
     /// The snapshot being given.
     pub(super) giving: Option<Giving>,
+    /// For each place: when a snapshot for it last made progress.
+    gave: [Option<LocalTime>; SERVERS_MAX],
     pub(super) admission: Admission,
     /// Rows of the datagram being made.
     pub(super) rows: Box<[u8]>,
@@ -90,6 +92,7 @@ impl Join {
             seek: None,
             taking: super::ledger::Taking::new(),
             giving: None,
+            gave: [None; SERVERS_MAX],
             admission: Admission::default(),
             rows: vec![0; body_max].into_boxed_slice(),
             was_member: false,

@@ -39,10 +39,16 @@ pub(super) const fn tx_words(tx: TxId) -> [u64; 2] {
 
 /// A 56-bit digest of a request's body: its transaction and its participants in order. The same at all servers.
 #[inline]
-pub(in crate::protocol) fn body(tx: TxId, participants: Participants<'_>) -> u64 {
+pub(super) fn body(tx: TxId, participants: Participants<'_>) -> u64 {
     let [one, two] = tx_words(tx);
-    let digest = participants.iter().fold(fold(fold(0, one), two), |digest, id| fold(digest, u64::from(id.get())));
+    let digest = self::participants(fold(fold(0, one), two), participants);
     fold(digest, participants.len() as u64) >> 8
+}
+
+/// Takes participants, in their order, into a running digest.
+#[inline]
+pub(in crate::protocol) fn participants(digest: u64, participants: Participants<'_>) -> u64 {
+    participants.iter().fold(digest, |digest, id| fold(digest, u64::from(id.get())))
 }
 
 /// The seeded hash functions of the tables.

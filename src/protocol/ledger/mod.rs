@@ -30,8 +30,7 @@
 //! of the next entries.
 //! **Not here**: bytes of answers (`wire`), when an entry is delivered.
 
-use alloc::vec;
-use alloc::vec::Vec;
+use alloc::boxed::Box;
 
 use super::{OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId};
 use crate::types::NodeId;
@@ -131,7 +130,7 @@ pub struct Ledger {
     quota: Quota,
     records: Records,
     hash: u64,
-    hashes: Vec<u64>,
+    hashes: Box<[u64; HASHES_KEPT]>,
     /// Hashes from this number on are known.
     hashes_from: OrderNo,
     time: Timestamp,
@@ -166,7 +165,7 @@ impl Ledger {
     }
 
     fn with_places(limits: Limits, places: TableHasher) -> Self {
-        let mut hashes = vec![0; HASHES_KEPT];
+        let mut hashes = Box::new([0; HASHES_KEPT]);
         hashes[0] = HASH_OF_NOTHING;
         Self {
             limits,
@@ -201,18 +200,21 @@ impl Ledger {
     ///
     /// # Panics
     /// As [`Ledger::deliver`].
+    #[inline(always)]
     pub fn deliver_with(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
         assert!(entry.ts >= self.time, "delivered {} after {}", entry.ts, self.time);
         self.time = entry.ts;
-        self.counters.delivered += 1;
-        if self.quota.follow(share) {
-            self.nodes.disown_all();
+        self.counters.delivered = self.counters.delivered.wrapping_add(1);
+        if self.quota.is_in_force() == (share == IdShare::ALL) {
+            self.switch_quota(share);
         }
-        let outcome = self.evaluate(entry, share);
-        if let Outcome::Refused(refusal) = outcome {
-            self.counters.refused[usize::from(refusal.code()) - 1] += 1;
+        // Where the compiler knows the length, it unrolls the loops over participants.
+        match entry.participants.len() {
+            1 => self.evaluate_with::<1>(entry, share),
+            2 => self.evaluate_with::<2>(entry, share),
+            3 => self.evaluate_with::<3>(entry, share),
+            _ => self.evaluate_any(entry, share),
         }
-        outcome
     }
 
     /// Delivers an entry that ends a session. Its slot is freed at once, and later copies of its requests are refused
@@ -247,19 +249,16 @@ impl Ledger {
     /// Prefetches the memory that [`Ledger::deliver`] will read for these entries. Affects only speed.
     ///
     /// A ledger is larger than the caches, so each entry costs several cache misses in a row. Prefetching lets the
-    /// processor overlap the misses of the next few entries. Transactions get a loop of their own: they nearly always
-    /// miss, and a tighter loop keeps more misses in flight.
+    /// processor overlap the misses of the next few entries.
     #[inline]
     pub fn warm<'a>(&self, entries: impl Iterator<Item = Entry<'a>> + Clone) {
-        let txs = entries.clone().fold(0, |read, entry| read ^ self.records.warm(entry.tx));
-        core::hint::black_box(txs);
-        if self.nodes.len() <= CACHED_PARTICIPANTS && self.sessions.len() <= CACHED_SESSIONS {
-            return;
+        entries.clone().for_each(|entry| self.records.warm(entry.tx));
+        if self.nodes.len() > CACHED_PARTICIPANTS {
+            entries.clone().for_each(|entry| self.nodes.warm(entry.participants));
         }
-        let rest = entries.fold(0, |read, entry| {
-            read ^ self.nodes.warm(entry.participants) ^ self.sessions.warm(entry.session, entry.request)
-        });
-        core::hint::black_box(rest);
+        if self.sessions.len() > CACHED_SESSIONS {
+            entries.for_each(|entry| self.sessions.warm(entry.session, entry.request));
+        }
     }
 
     /// Looks up a request's known outcome, so that a server need not order it again. Changes nothing.
@@ -428,32 +427,73 @@ impl Ledger {
         false
     }
 
+    #[cold]
+    fn switch_quota(&mut self, share: IdShare) {
+        if self.quota.follow(share) {
+            self.nodes.disown_all();
+        }
+    }
+
+    #[inline(never)]
+    fn evaluate_with<const PARTICIPANTS: usize>(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        assert!(entry.participants.len() == PARTICIPANTS);
+        self.evaluate_and_count(entry, share)
+    }
+
+    #[inline(never)]
+    fn evaluate_any(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        self.evaluate_and_count(entry, share)
+    }
+
+    #[inline(always)]
+    fn evaluate_and_count(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        let outcome = self.evaluate(entry, share);
+        if let Outcome::Refused(refusal) = outcome {
+            core::hint::cold_path();
+            self.counters.refused[usize::from(refusal.code()) - 1] += 1;
+        }
+        outcome
+    }
+
     /// Steps 1 to 3 of the module's list.
+    #[inline(always)]
     fn evaluate(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        let Entry { principal, session, request, tx, participants, .. } = *entry;
-        if request.get() == 0 || participants.check().is_err() {
+        if entry.request.get() == 0 || entry.participants.check().is_err() {
             return Outcome::Refused(Refusal::Malformed);
         }
-        let row = match self.sessions.enter(principal, session, entry.ts, self.counters.delivered) {
+        let row = match self.sessions.enter(entry.principal, entry.session, entry.ts, self.counters.delivered) {
             Ok(row) => row,
             Err(refusal) => return Outcome::Refused(refusal),
         };
-        match self.recall(row, request, tx, participants) {
+        if self.sessions.is_new(row, entry.request) {
+            self.place_and_remember(row, entry, share)
+        } else {
+            self.evaluate_earlier(row, entry, share)
+        }
+    }
+
+    /// Step 3 for a request that is not its session's newest.
+    #[inline(never)]
+    fn evaluate_earlier(&mut self, row: u32, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        match self.recall_earlier(row, entry.request, entry.tx, entry.participants) {
             Some(Ok(order)) => {
                 self.counters.requests_repeated += 1;
                 Outcome::Repeated(order)
             }
             Some(Err(refusal)) => Outcome::Refused(refusal),
-            None => {
-                let outcome = self.place(entry, share);
-                let memory = match outcome {
-                    Outcome::Numbered(order) | Outcome::Repeated(order) => RequestOutcome::Answered(order),
-                    Outcome::Refused(refusal) => RequestOutcome::Refused(refusal, hash::body(tx, participants)),
-                };
-                self.sessions.remember(row, request, memory);
-                outcome
-            }
+            None => self.place_and_remember(row, entry, share),
         }
+    }
+
+    #[inline(always)]
+    fn place_and_remember(&mut self, row: u32, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        let outcome = self.place(entry, share);
+        let memory = match outcome {
+            Outcome::Numbered(order) | Outcome::Repeated(order) => RequestOutcome::Answered(order),
+            Outcome::Refused(refusal) => RequestOutcome::Refused(refusal, hash::body(entry.tx, entry.participants)),
+        };
+        self.sessions.remember(row, entry.request, memory);
+        outcome
     }
 
     /// The outcome that the session remembers for a request; `None` if it must be evaluated afresh. Changes nothing.
@@ -490,8 +530,10 @@ impl Ledger {
     }
 
     /// Steps 4 to 6 of the module's list.
+    #[inline(always)]
     fn place(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        let known = if self.forgets_duplicates() { None } else { self.records.find(entry.tx) };
+        let tx = self.records.hashed(entry.tx);
+        let known = if self.forgets_duplicates() { None } else { self.records.find_hashed(tx) };
         if let Some(order) = known {
             let same = self.records.record(order).is_some_and(|record| record.answers(entry.tx, entry.participants));
             if !same {
@@ -500,31 +542,44 @@ impl Ledger {
             self.counters.txs_repeated += 1;
             return Outcome::Repeated(order);
         }
-        let within_share = |found: &nodes::Found| self.quota.take(entry.principal, share, found.new, self.nodes.room());
-        let Some(found) = self.nodes.find_all(entry.participants).filter(within_share) else {
+        let found = self.nodes.find_all(entry.participants);
+        if found.new > 0 && !self.take_ids(entry.principal, share, found.new) {
             return Outcome::Refused(Refusal::ParticipantsFull);
-        };
+        }
         let order = self.records.last().next();
         let mut digest = head_hash(self.hash, order, entry);
         let nodes = &mut self.nodes;
-        let dropped = self.records.append(entry.ts, entry.tx, entry.participants, |place, id| {
-            let part = nodes.advance(&found, place, id, order);
-            digest = hash::fold(hash::fold(digest, u64::from(id.get())), part.seq.get());
-            part
-        });
+        let dropped = self.records.append(
+            entry.ts,
+            tx,
+            entry.participants,
+            #[inline(always)]
+            |place, id| {
+                let part = nodes.advance(&found, place, id, order);
+                digest = hash::fold(hash::fold(digest, u64::from(id.get())), part.seq.get());
+                part
+            },
+        );
         if found.new > 0 {
             self.nodes.own_new(entry.participants, self.quota.owner(entry.principal));
         }
         self.hash = digest;
         self.hashes[hash_place(order)] = digest;
-        self.counters.records_dropped += dropped;
-        self.counters.numbered += 1;
+        self.counters.records_dropped = self.counters.records_dropped.wrapping_add(dropped);
+        self.counters.numbered = self.counters.numbered.wrapping_add(1);
         Outcome::Numbered(order)
+    }
+
+    /// Counts `new` participant ids for a principal, unless they exceed the table or its share.
+    #[cold]
+    fn take_ids(&mut self, principal: Principal, share: IdShare, new: u8) -> bool {
+        usize::from(new) <= self.nodes.room() && self.quota.take(principal, share, new, self.nodes.room())
     }
 }
 
 /// The prefix hash goes over number, stamp, principal, session, request, transaction; then id and sequence number of
 /// each participant, in their order.
+#[inline(always)]
 fn head_hash(before: u64, order: OrderNo, entry: &Entry<'_>) -> u64 {
     let [one, two] = hash::tx_words(entry.tx);
     let words = [

@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use super::Participants;
 use super::hash::TableHasher;
 use super::records::{Link, PartRow};
-use crate::types::{NodeId, OrderNo, ParticipantSeq};
+use crate::types::{NodeId, OrderNo, ParticipantSeq, prefetch};
 
 /// The size in bytes of a table for this many participants.
 pub(super) const fn bytes(participants: usize) -> usize {
@@ -137,23 +137,26 @@ impl Nodes {
 
     /// Prefetches the participants' lines.
     #[inline]
-    pub(super) fn warm(&self, participants: Participants<'_>) -> u64 {
+    pub(super) fn warm(&self, participants: Participants<'_>) {
         let line = |id| &self.lines[self.places.node(id) as usize & self.mask];
-        participants.iter().fold(0, |sum, id| sum ^ line(id).seqs[0].get())
+        participants.iter().for_each(|id| prefetch(&line(id).seqs[0]));
     }
 
-    /// Finds the participants' rows; `None` if there is no room for all the new ones. Changes nothing.
+    /// Finds the participants' rows. Changes nothing.
     #[inline(always)]
-    pub(super) fn find_all(&self, participants: Participants<'_>) -> Option<Found> {
+    pub(super) fn find_all(&self, participants: Participants<'_>) -> Found {
         let mut found = Found { noted: [NEW; NOTED], new: 0 };
         for (place, id) in participants.iter().enumerate() {
             let row = self.find(id);
             if let Some(noted) = found.noted.get_mut(place) {
                 *noted = row;
             }
-            found.new += u8::from(row == NEW);
+            if row == NEW {
+                core::hint::cold_path();
+                found.new += 1;
+            }
         }
-        (usize::from(found.new) <= self.room()).then_some(found)
+        found
     }
 
     /// Gives the participant at `place` of the list its next sequence number, for the record `order`.
@@ -166,13 +169,19 @@ impl Nodes {
         let (line, at) = (&mut self.lines[row as usize >> 2], row as usize & 3);
         let before = line.lasts[at];
         assert!(before.order() < order, "participant {} twice in {}", id.get(), order.get());
-        line.seqs[at] = line.seqs[at].next();
+        // A sequence is no longer than the order, whose end `Link` checks.
+        line.seqs[at] = ParticipantSeq::new(line.seqs[at].get().wrapping_add(1));
         line.lasts[at] = Link::new(order, place);
         let seq = line.seqs[at];
-        let jump = level_of(seq).map_or(0, |level| {
-            core::mem::replace(&mut self.anchors[beside(row)][level], Link::new(order, place).low())
-        });
+        let jump = if seq.get() % STRIDES[0] < LEVELS as u64 { self.anchor(row, seq, order) } else { 0 };
         PartRow { id, jump, seq, before }
+    }
+
+    /// If `seq` is an anchor, notes it and returns the one before it. Otherwise returns zero.
+    #[cold]
+    fn anchor(&mut self, row: u32, seq: ParticipantSeq, order: OrderNo) -> u32 {
+        level_of(seq)
+            .map_or(0, |level| core::mem::replace(&mut self.anchors[beside(row)][level], Link::new(order, 0).low()))
     }
 
     /// The participant's latest sequence number, latest record and anchors.
@@ -347,14 +356,14 @@ mod tests {
                 let mut nodes = Nodes::new(limit as usize, TableHasher::new(seed));
                 for order in 1..=3 * limit {
                     let id = (order % limit).to_le_bytes();
-                    let found = nodes.find_all(Participants::held(&[id])).unwrap();
+                    let found = nodes.find_all(Participants::held(&[id]));
                     let id = NodeId::new(order % limit);
                     let part = nodes.advance(&found, 0, id, OrderNo::new(order.into()));
                     assert_eq!(part.seq.get(), u64::from((order - 1) / limit + 1), "{seed} {limit} {order}");
                     let stand = nodes.stand(id).unwrap();
                     assert_eq!((stand.seq, stand.last.order()), (part.seq, OrderNo::new(order.into())));
                 }
-                assert!(nodes.find_all(Participants::held(&[u32::MAX.to_le_bytes()])).is_none());
+                assert!(nodes.find_all(Participants::held(&[u32::MAX.to_le_bytes()])).new == 1 && nodes.room() == 0);
             }
         }
     }

@@ -236,10 +236,11 @@ impl Overlay {
         if self.newcomers + usize::from(newcomers) > room || !self.records.has_room(participants.len()) {
             return None;
         }
-        let found = self.nodes.find_all(participants)?;
+        let found =
+            Some(self.nodes.find_all(participants)).filter(|found| usize::from(found.new) <= self.nodes.room())?;
         let (order, nodes) = (self.records.last().next(), &mut self.nodes);
         let next_part = |place, id| nodes.advance(&found, place, id, order);
-        self.records.append(entry.ts, entry.tx, participants, next_part);
+        self.records.append(entry.ts, self.records.hashed(entry.tx), participants, next_part);
         Some((Outcome::Numbered(order), newcomers))
     }
 }

@@ -99,6 +99,13 @@ struct Row {
 
 const _: () = assert!(size_of::<Row>() == 32 && size_of::<PartRow>() == 24);
 
+/// A transaction with its hash in the index, so that search and insertion compute it once.
+#[derive(Clone, Copy)]
+pub(super) struct HashedTx {
+    tx: TxId,
+    hash: u32,
+}
+
 /// The retained records, by order number and by transaction. A record's row is never touched after it was added.
 #[derive(Debug)]
 pub(super) struct Records {
@@ -155,17 +162,26 @@ impl Records {
         OrderNo::new(self.last.get() - self.len as u64 + 1)
     }
 
-    /// The record of a transaction.
     #[inline(always)]
+    pub(super) const fn hashed(&self, tx: TxId) -> HashedTx {
+        HashedTx { tx, hash: self.places.tx(tx) }
+    }
+
+    /// The record of a transaction.
     pub(super) fn find(&self, tx: TxId) -> Option<OrderNo> {
-        let is = |order| self.record(order).is_some_and(|record| record.row.tx == tx);
-        self.by_tx.find(self.places.tx(tx), self.retained(), is)
+        self.find_hashed(self.hashed(tx))
+    }
+
+    #[inline(always)]
+    pub(super) fn find_hashed(&self, HashedTx { tx, hash }: HashedTx) -> Option<OrderNo> {
+        let is = move |order| self.record(order).is_some_and(|record| record.row.tx == tx);
+        self.by_tx.find(hash, self.retained(), is)
     }
 
     /// Prefetches a transaction's line of the index.
     #[inline]
-    pub(super) fn warm(&self, tx: TxId) -> u64 {
-        self.by_tx.warm(self.places.tx(tx))
+    pub(super) fn warm(&self, tx: TxId) {
+        self.by_tx.warm(self.places.tx(tx));
     }
 
     /// The record of a number, while it is retained.
@@ -185,7 +201,8 @@ impl Records {
     /// The row of the record that is `back` records before the newest.
     #[inline]
     const fn row(&self, back: usize) -> usize {
-        if back <= self.newest { self.newest - back } else { self.newest + self.rows.len() - back }
+        let (row, wraps) = self.newest.overflowing_sub(back);
+        if wraps { row.wrapping_add(self.rows.len()) } else { row }
     }
 
     /// Appends the record with the next number, dropping the oldest records to make room. Returns how many were
@@ -194,44 +211,84 @@ impl Records {
     pub(super) fn append(
         &mut self,
         ts: Timestamp,
-        tx: TxId,
+        tx: HashedTx,
         participants: Participants<'_>,
         mut next_part: impl FnMut(u8, NodeId) -> PartRow,
     ) -> u64 {
-        let parts = participants.iter().zip(0..u8::MAX).map(|(id, place)| next_part(place, id));
-        self.put(ts, tx, participants.len(), parts)
+        let (dropped, first) = (self.make_room(participants.len()), self.parts_next);
+        for (id, place) in participants.iter().zip(0..u8::MAX) {
+            self.put_part(next_part(place, id));
+        }
+        self.put_row(ts, tx, first, participants.len());
+        dropped
     }
 
     /// Like [`Records::append`], but with `wanted` ready-made parts, such as those of a snapshot.
-    #[inline(always)]
     pub(super) fn put(&mut self, ts: Timestamp, tx: TxId, wanted: usize, parts: impl Iterator<Item = PartRow>) -> u64 {
+        let (dropped, first) = (self.make_room(wanted), self.parts_next);
+        parts.for_each(|part| self.put_part(part));
+        self.put_row(ts, self.hashed(tx), first, wanted);
+        dropped
+    }
+
+    /// Drops the oldest records until one with `wanted` parts fits. Returns how many.
+    #[inline(always)]
+    fn make_room(&mut self, wanted: usize) -> u64 {
+        let is_full = self.len == self.most;
+        if is_full {
+            self.drop_oldest();
+        }
+        if self.held == self.rows.len() {
+            self.release_oldest();
+        }
+        let lacks = |used: usize, most: usize| used.wrapping_add(wanted) > most;
+        if lacks(self.parts_len, self.parts_most) || lacks(self.parts_held, self.parts.len()) {
+            return u64::from(is_full) + self.make_room_for_parts(wanted);
+        }
+        u64::from(is_full)
+    }
+
+    #[inline(never)]
+    fn make_room_for_parts(&mut self, wanted: usize) -> u64 {
         let mut dropped = 0;
-        while self.len == self.most || self.parts_most - self.parts_len < wanted {
+        while self.parts_most - self.parts_len < wanted {
             self.drop_oldest();
             dropped += 1;
         }
-        while self.held == self.rows.len() || self.parts.len() - self.parts_held < wanted {
-            self.parts_held -= usize::from(self.rows[self.row(self.held - 1)].parts);
-            self.held -= 1;
+        while self.parts.len() - self.parts_held < wanted {
+            self.release_oldest();
         }
-        assert!(self.len <= self.held && self.parts_len <= self.parts_held, "a retained record would be overwritten");
-        let first_part = u32::try_from(self.parts_next).expect("limits are checked to fit 32 bits");
-        let mut at = self.parts_next;
-        for part in parts {
-            self.parts[at] = part;
-            at = if at + 1 == self.parts.len() { 0 } else { at + 1 };
-        }
-        self.parts_next = at;
-        self.parts_len += wanted;
-        self.parts_held += wanted;
-        self.newest = if self.newest + 1 == self.rows.len() { 0 } else { self.newest + 1 };
+        dropped
+    }
+
+    /// Gives up the rows of the oldest record that is held.
+    #[inline(always)]
+    fn release_oldest(&mut self) {
+        assert!(self.len < self.held, "a retained record would be overwritten");
+        self.held -= 1;
+        self.parts_held -= usize::from(self.rows[self.row(self.held)].parts);
+    }
+
+    #[inline(always)]
+    fn put_part(&mut self, part: PartRow) {
+        let at = self.parts_next;
+        self.parts[at] = part;
+        self.parts_next = if at + 1 == self.parts.len() { 0 } else { at + 1 };
+    }
+
+    /// Completes the record whose `wanted` parts were put from `first` on.
+    #[inline(always)]
+    fn put_row(&mut self, ts: Timestamp, HashedTx { tx, hash }: HashedTx, first: usize, wanted: usize) {
+        let first_part = u32::try_from(first).expect("limits are checked to fit 32 bits");
+        let (retained, next) = (self.retained(), self.newest.wrapping_add(1));
+        self.newest = if next < self.rows.len() { next } else { 0 };
         let parts = u8::try_from(wanted).expect("checked: at most 64 participants");
         self.rows[self.newest] = Row { ts, tx, first_part, parts };
-        self.by_tx.insert(self.places.tx(tx), self.retained());
         self.last = self.last.next();
-        self.len += 1;
-        self.held += 1;
-        dropped
+        // These stay within the lengths of the rings, so they cannot wrap.
+        (self.len, self.parts_len) = (self.len.wrapping_add(1), self.parts_len.wrapping_add(wanted));
+        (self.held, self.parts_held) = (self.held.wrapping_add(1), self.parts_held.wrapping_add(wanted));
+        self.by_tx.insert(hash, retained);
     }
 
     /// Forgets all records; the next one gets the number after `last`.
@@ -295,7 +352,7 @@ impl Records {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn drop_oldest(&mut self) {
         self.parts_len -= usize::from(self.rows[self.row(self.len - 1)].parts);
         self.len -= 1;

@@ -21,7 +21,7 @@ use super::hash::TableHasher;
 use super::index::{self, Index};
 use super::lru::{Link, List};
 use super::{CREATED_AHEAD_MAX, Limits};
-use crate::types::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW};
+use crate::types::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW, prefetch};
 use crate::wire::snapshot::{HALF, SessionRow, Slots};
 
 /// The size in bytes of the tables for this many sessions.
@@ -311,10 +311,11 @@ impl Sessions {
 
     /// Prefetches the session's probable row, and the request's slot in it.
     #[inline]
-    pub(super) fn warm(&self, id: SessionId, request: RequestNo) -> u64 {
-        self.index
-            .warm(self.places.session(id))
-            .map_or(0, |row| self.rows[row as usize].highest.get() ^ self.windows[row as usize][place(request)])
+    pub(super) fn warm(&self, id: SessionId, request: RequestNo) {
+        if let Some(row) = self.index.warm(self.places.session(id)) {
+            prefetch(&self.rows[row as usize].highest);
+            prefetch(&self.windows[row as usize][place(request)]);
+        }
     }
 
     /// Whether a session created then is too old at `now` to enter the table, now or ever.
@@ -411,10 +412,8 @@ impl Sessions {
         let highest = self.rows[at].highest;
         let window = &mut self.windows[at];
         if request > highest {
-            if request.get() - highest.get() >= WINDOW_U64 {
-                *window = [0; WINDOW];
-            } else {
-                (highest.get() + 1..request.get()).for_each(|skipped| window[place(RequestNo::new(skipped))] = 0);
+            if request.get() != highest.get() + 1 {
+                clear_skipped(window, highest, request);
             }
             self.rows[at].highest = request;
         }
@@ -506,6 +505,12 @@ impl Sessions {
         self.keys_index.insert(self.places.word(principal.get()), key);
         key
     }
+}
+
+/// Empties the slots of the numbers between `highest` and `request`.
+#[cold]
+fn clear_skipped(window: &mut [u64; WINDOW], highest: RequestNo, request: RequestNo) {
+    (highest.get() + 1..request.get()).take(WINDOW).for_each(|skipped| window[place(RequestNo::new(skipped))] = 0);
 }
 
 /// Whether a slot holds a valid value.

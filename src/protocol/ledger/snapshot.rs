@@ -65,6 +65,12 @@ impl Snapshot {
         self.end
     }
 
+    /// About how many records lie before a position.
+    #[must_use]
+    pub fn records_before(&self, at: u64) -> u64 {
+        at.min(self.records_end) / RECORD_ROWS
+    }
+
     /// How many entries were delivered before it.
     #[must_use]
     pub const fn delivered(&self) -> u64 {

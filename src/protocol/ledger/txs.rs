@@ -16,7 +16,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::types::OrderNo;
+use crate::types::{OrderNo, prefetch};
 
 const SLOTS: usize = 7;
 /// Every line is swept once within this many order numbers. It is a power of two and exceeds the number of lines.
@@ -47,6 +47,20 @@ struct Line {
 }
 
 const _: () = assert!(size_of::<Line>() == 64);
+
+impl Line {
+    /// Takes the number after `retained.last`, if a slot is stale. Records leave in the order they came, so then the last
+    /// slot is.
+    #[inline(always)]
+    fn put(&mut self, hash: u32, retained: Retained) -> bool {
+        let has_room = retained.back(self.slots[SLOTS - 1]).is_none();
+        if has_room {
+            self.slots.copy_within(..SLOTS - 1, 1);
+            self.slots[0] = Slot { hash, order: low(retained.last + 1) };
+        }
+        has_room
+    }
+}
 
 /// Which numbers are retained: `len` of them, up to `last`.
 #[derive(Clone, Copy, Debug)]
@@ -99,7 +113,8 @@ impl Txs {
     pub(super) fn find(&self, hash: u32, retained: Retained, is: impl Fn(OrderNo) -> bool) -> Option<OrderNo> {
         let line = &self.lines[self.home(hash)];
         // Nearly every transaction is new, and its own line says so.
-        if line.passed_on <= retained.last - retained.len && line.slots.iter().all(|slot| slot.hash != hash) {
+        if line.passed_on <= retained.last.wrapping_sub(retained.len) && line.slots.iter().all(|slot| slot.hash != hash)
+        {
             return None;
         }
         self.search(hash, retained, is)
@@ -125,27 +140,31 @@ impl Txs {
 
     /// Prefetches the line of a hash.
     #[inline]
-    pub(super) fn warm(&self, hash: u32) -> u64 {
-        self.lines[self.home(hash)].passed_on
+    pub(super) fn warm(&self, hash: u32) {
+        prefetch(&self.lines[self.home(hash)].passed_on);
     }
 
     /// Inserts the number after `retained.last` into a stale slot.
     #[inline(always)]
     pub(super) fn insert(&mut self, hash: u32, retained: Retained) {
         let order = retained.last + 1;
-        if order & (self.apart - 1) == 0 {
+        if order & self.apart.wrapping_sub(1) == 0 {
             self.sweep(order, retained);
         }
-        let mut at = self.home(hash);
+        let home = self.home(hash);
+        if !self.lines[home].put(hash, retained) {
+            self.overflow(hash, retained);
+        }
+    }
+
+    #[cold]
+    fn overflow(&mut self, hash: u32, retained: Retained) {
+        let (order, mut at) = (retained.last + 1, self.home(hash));
         for _ in 0..self.lines.len() {
-            let line = &mut self.lines[at];
-            // Records leave in the order they came: if any slot is stale, the last one is.
-            if retained.back(line.slots[SLOTS - 1]).is_none() {
-                line.slots.copy_within(..SLOTS - 1, 1);
-                line.slots[0] = Slot { hash, order: low(order) };
+            if self.lines[at].put(hash, retained) {
                 return;
             }
-            line.passed_on = order;
+            self.lines[at].passed_on = order;
             at = (at + 1) & self.mask;
         }
         panic!("no room for transaction {order} among {} lines", self.lines.len());

@@ -318,9 +318,10 @@ impl<'a> Plan<'a> {
             + readers::INQUIRIES * size_of::<Inquiry>()
             + readers::SHEETS * size_of::<PageSlot>()
             + ingress::PROOF_BYTES
+            + ingress::BACKLOG_BYTES
             + ingress::OPEN_MAX * self.payload()
             + ingress::refusals_max(self.payload()) * size_of::<(Reply, Refused)>()
-            + size_of::<ClientKeys>();
+            + ClientKeys::BYTES;
         let sockets = |place: &crate::server::map::CorePlan| place.roles.len();
         let cores: usize = self.map.cores().map(|place| self.uring().bytes(sockets(place))).sum();
         let order = Core::<Waiter>::memory(protocol) + order::out_bytes(self.payload());

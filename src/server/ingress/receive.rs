@@ -8,6 +8,7 @@ use super::Ingress;
 use super::addresses::{Caller, ProofAge};
 use crate::server::slots::{Reply, Trust};
 use crate::types::{Refusal, RequestNo};
+use crate::wire::bulk::Extras;
 use crate::wire::path::room_of;
 use crate::wire::proof::{AddressProof, Challenge, proves};
 use crate::wire::{ClientEnvelope, DropReason, Opened, VERSION};
@@ -21,7 +22,7 @@ impl Ingress {
         let (Opened::Body(envelope, _) | Opened::OtherVersion(envelope, _)) = opened;
         let ClientEnvelope { principal, session, .. } = envelope;
         let (caller, room) = (Caller { address, principal }, room_of(datagram).unwrap_or(0));
-        let reply = Reply { address, principal, key, session, room, trust: Trust::Unproved };
+        let reply = Reply { address, principal, key, session, room, trust: Trust::Unproved, extras: Extras::default() };
         let Opened::Body(_, body) = opened else {
             self.counts.client_dropped[DropReason::Version.index()].add(1);
             self.addresses.came(caller, datagram.len(), self.now);
@@ -33,7 +34,7 @@ impl Ingress {
         if !proves(datagram) {
             self.counts.unproved_datagrams.add(1);
             self.addresses.came(caller, datagram.len(), self.now);
-            return self.body(&envelope, body, reply);
+            return self.body(&envelope, body, reply, self.now);
         }
         let age = self.addresses.proof(caller, self.now);
         if age != ProofAge::Fresh {
@@ -42,7 +43,7 @@ impl Ingress {
         if age == ProofAge::Missing {
             self.counts.held_dropped.add(self.held.hold(caller, datagram, self.now));
         } else {
-            self.body(&envelope, body, Reply { trust: Trust::Proved, ..reply });
+            self.body_in_turn(&envelope, body, Reply { trust: Trust::Proved, extras: Extras::of(datagram), ..reply });
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! **Not here**: counters updated where the event happens, and what the metrics mean
 //! ([`metrics`](crate::stats::metrics)).
-use super::{Core, Order, Waiter, wide};
+use super::{Core, Now, Order, Waiter, wide};
 use crate::engine::cores::Now as EngineNow;
 use crate::flow::shares::Asker;
 use crate::stats::metrics::{NAME_WORDS, SHARES, State};
@@ -10,9 +10,28 @@ use crate::types::{Instance, LocalTime, ServerId, Span, Timestamp};
 
 /// How often the shares of the busiest principals are published.
 const SHARES_EVERY: Span = Span::millis(250);
+/// How often a healthy server publishes the other metrics. Doing it in every turn would delay each request at light load.
+const PUBLISH_EVERY: Span = Span::millis(8);
+/// How old they get at most. The default heartbeat comes sooner, so this causes no wake-up.
+const STALE_MAX: Span = Span::millis(30);
 
 impl Order {
-    pub(super) fn publish(&mut self, now: EngineNow) {
+    /// Publishes the metrics, unless they are recent and the server's standing is the same. Returns when to call again.
+    #[inline]
+    pub(super) fn publish_when_due(&mut self, engine: EngineNow, now: Now) -> LocalTime {
+        let is_steady =
+            self.out.counts.safe_to_stop.get() == 1 && self.core.is_safe_to_stop() && !self.stop.is_requested();
+        if is_steady && now.local.since(self.published) < PUBLISH_EVERY {
+            return self.published.plus(STALE_MAX);
+        }
+        self.published = now.local;
+        self.out.counts.insurance.set(self.core.in_force(now) as u64);
+        self.publish(engine);
+        LocalTime::NEVER
+    }
+
+    #[inline(never)]
+    fn publish(&mut self, now: EngineNow) {
         self.publish_flow(now.local);
         let (core, counts) = (&self.core, &self.out.counts);
         counts.state.set(state(core, self.stop.is_requested()).number());

@@ -138,12 +138,13 @@ fn a_reader_waits_one_round_trip_and_then_sees_entries_at_once() {
 fn a_heavy_load_ends_the_quiet_while_it_lasts() {
     let mut timed = cluster(3, 0, &[A]);
     let mut single = |every, length| {
-        timed.load(&[A], every, length);
+        timed.load(&[A, B, C], every, length);
         let before = timed.counters(|of| of.headers_to_author);
-        timed.load(&[A], every, 20 * MS);
+        timed.load(&[A, B, C], every, 20 * MS);
         timed.counters(|of| of.headers_to_author) - before
     };
-    assert_eq!(single(40 * US, 20 * MS), 0);
+    assert!(single(40 * US, 20 * MS) > 30);
+    assert_eq!(single(4 * US, 20 * MS), 0);
     assert!(single(MS, 150 * MS) > 30);
 }
 

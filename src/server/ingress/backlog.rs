@@ -1,0 +1,88 @@
+//! Authenticated datagrams that wait for room in the ring to `order`.
+//!
+//! **Why.** A client may send its whole grant at once, and that can be more than the ring holds. A request takes a tenth
+//! of the memory in its datagram that it takes in a slot. The wait counts towards the lag that flow control measures.
+//! **Limits**: [`Backlog::BYTES`]. Requests beyond that are refused as `overloaded`.
+use std::collections::VecDeque;
+
+use super::Ingress;
+use crate::server::crowd::LEFT;
+use crate::server::slots::Reply;
+use crate::types::LocalTime;
+use crate::wire::ClientEnvelope;
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::client::REQUEST_HEAD_LEN;
+
+/// A datagram without its body.
+#[derive(Clone, Copy)]
+struct Waiting {
+    envelope: ClientEnvelope,
+    reply: Reply,
+    came: LocalTime,
+    start: usize,
+    len: usize,
+}
+
+/// A queue of datagrams. Each body has a slot of `stride` bytes.
+#[derive(Default)]
+pub(super) struct Backlog {
+    waiting: VecDeque<Waiting>,
+    bodies: Box<[u8]>,
+    stride: usize,
+}
+
+impl Backlog {
+    /// The memory that it takes.
+    pub(super) const BYTES: usize = 448 << 10;
+
+    pub(super) fn new(body_max: usize) -> Self {
+        let slots = Self::BYTES / (body_max + size_of::<Waiting>());
+        Self { waiting: VecDeque::with_capacity(slots), bodies: vec![0; slots * body_max].into(), stride: body_max }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Returns false if there is no room.
+    fn push(&mut self, envelope: ClientEnvelope, body: &[u8], reply: Reply, came: LocalTime) -> bool {
+        if self.waiting.len() * self.stride == self.bodies.len() || body.len() > self.stride {
+            return false;
+        }
+        let start = self.waiting.back().map_or(0, |last| (last.start + self.stride) % self.bodies.len());
+        self.bodies[start..][..body.len()].copy_from_slice(body);
+        self.waiting.push_back(Waiting { envelope, reply, came, start, len: body.len() });
+        true
+    }
+}
+
+impl Ingress {
+    /// Reads the body of a client that keeps to its grant, now or when there is room. A principal that asks little does
+    /// not wait behind the others.
+    pub(super) fn body_in_turn(&mut self, envelope: &ClientEnvelope, body: &[u8], reply: Reply) {
+        let waits = !(self.backlog.is_empty() && self.has_room_for(body.len())) && self.crowd.is_heavy(reply.principal);
+        if !(waits && self.backlog.push(*envelope, body, reply, self.now)) {
+            self.body(envelope, body, reply, self.now);
+        }
+    }
+
+    /// Reads the waiting datagrams for which there is room, and returns their number.
+    pub(super) fn read_backlog(&mut self) -> usize {
+        if self.backlog.is_empty() {
+            return 0;
+        }
+        let (mut backlog, mut count) = (std::mem::take(&mut self.backlog), 0);
+        while let Some(first) = backlog.waiting.pop_front_if(|first| self.has_room_for(first.len)) {
+            self.body(&first.envelope, &backlog.bodies[first.start..][..first.len], first.reply, first.came);
+            count += 1;
+        }
+        self.backlog = backlog;
+        count
+    }
+
+    /// Whether the ring takes all requests that a body of this length can hold, or is empty.
+    fn has_room_for(&mut self, body_len: usize) -> bool {
+        let (capacity, requests) = (self.asked.ring().capacity(), body_len / (HEAD_LEN + REQUEST_HEAD_LEN + 4));
+        self.asked.has_room((capacity / LEFT + requests).min(capacity))
+    }
+}

@@ -1,0 +1,217 @@
+//! Takes the core's output: seals and queues datagrams for peers, and encodes replies into the rings to ingress.
+//!
+//! **Limits**: [`OUT_MAX`] queued datagrams. **Not here**: when they are sent (`super`).
+use std::net::SocketAddr;
+
+use super::{OUT_MAX, Out, Waiter, wide};
+use crate::engine::backend::{Io, SocketId};
+use crate::engine::clock;
+use crate::protocol::inflight::RequestKey;
+use crate::protocol::machine::{Answer, Event, Outbox, Refused, Sender, Standing, To};
+use crate::server::room;
+use crate::server::slice::slots;
+use crate::server::slots::Trust;
+use crate::server::whereabouts::NOWHERE;
+use crate::types::{Instance, Refusal, ServerId, Span, StreamId, Timestamp};
+use crate::wire::answer::{AnswerHead, AnswerKind, put_parts};
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::client::{Confirmed, Refused as RefusedMessage};
+use crate::wire::path::PathMessage;
+use crate::wire::peer::SettingsMismatch;
+use crate::wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD};
+
+impl Outbox<Waiter> for Out {
+    fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
+        let start = self.waiting.last().map_or(0, |(.., end)| *end);
+        let slot = self.bytes.get_mut(start..start + OVERHEAD + body.len());
+        let Some(slot) = slot.filter(|_| self.waiting.len() < OUT_MAX) else {
+            self.counts.peer_out_full.add(1);
+            return;
+        };
+        slot[ENVELOPE_LEN..ENVELOPE_LEN + body.len()].copy_from_slice(body);
+        let sender = Sender { speaks: sender.speaks.with(self.tags.offer()), ..sender };
+        let len = if let Some(key) = self.tags.key(to.one(), body.len()) {
+            self.counts.peer_aes_tags.add(1);
+            self.dial.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), key)
+        } else {
+            self.dial.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), &self.key)
+        };
+        self.waiting.push((to, start, start + len));
+    }
+
+    #[inline(always)]
+    fn goes_on(&mut self, delivered: u32) -> bool {
+        self.slice.goes_on(delivered, self.now, &mut self.told)
+    }
+
+    fn answer(&mut self, mut waiter: Waiter, answer: &Answer<'_>) {
+        if self.delivering.is_some() {
+            waiter.reply.trust = waiter.reply.trust.max(Trust::Ordered);
+        }
+        let Some(record) = answer.record() else {
+            // The core answers only from retained records. If the record was evicted meanwhile, the client retries.
+            self.counts.answer_dropped.add(1);
+            return;
+        };
+        if let Some(clock) = self.delivering.filter(|_| answer.standing != Standing::Corrected) {
+            self.counts.order_ns.record(clock.since(record.ts()).get());
+            if answer.standing == Standing::Certain {
+                self.waits.answered(record.ts(), clock, &self.counts);
+            }
+        }
+        let head = AnswerHead {
+            request: answer.key.request,
+            order: answer.order,
+            ts: record.ts(),
+            instance: answer.instance,
+            provisional: answer.standing == Standing::Provisional,
+        };
+        let kind = if answer.standing == Standing::Corrected { AnswerKind::Corrected } else { AnswerKind::Answer };
+        // Queue the whole answer or nothing: a client that gets only a part requests all of it again.
+        let needs = slots(usize::from(record.total()), usize::from(answer.depth));
+        if !self.told.get_mut(usize::from(waiter.ingress)).is_some_and(|told| told.has_room(needs)) {
+            self.counts.answer_dropped.add(1);
+            return;
+        }
+        let mut first = 0;
+        while first < record.total() {
+            let mut next = record.total();
+            self.tell(waiter, answer.instance, answer.grant, |body| {
+                let left = first..record.total();
+                let parts = left.clone().map(|place| record.part_at(place));
+                let parts = parts.map(|part| (part.id, part.seq, answer.history(part)));
+                next = put_parts(body, kind, &head, left, parts).unwrap_or(next);
+            });
+            first = next;
+        }
+    }
+
+    fn confirm(&mut self, waiter: Waiter, key: &RequestKey) {
+        let message = Confirmed { request: key.request };
+        self.tell(waiter, self.instance, 0, |body| {
+            let fits = message.put(body);
+            debug_assert!(fits.is_ok(), "a CONFIRMED fits every slot");
+        });
+    }
+
+    fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
+        let lost = if refused.why == Refusal::NotMember { self.lost } else { Instance::NONE };
+        let message = RefusedMessage {
+            request: refused.key.request,
+            retry_after_us: u32::try_from(refused.retry_after.get() / 1_000).unwrap_or(u32::MAX),
+            reason: refused.why,
+            is_final: refused.is_final,
+            detail: if lost == Instance::NONE { 0 } else { RefusedMessage::LOST },
+        };
+        self.tell(waiter, lost, refused.grant, |body| {
+            let fits = message.put(body);
+            debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
+        });
+    }
+
+    #[inline]
+    fn merged(&mut self, _: StreamId, _: Timestamp) {
+        if self.slow > Span::default() {
+            let until = clock::monotonic().plus(self.slow);
+            while clock::monotonic() < until {
+                std::hint::spin_loop();
+            }
+        }
+    }
+
+    fn room(&self, to: To) -> usize {
+        // Replies to single peers' pulls must not crowd out broadcasts, which all peers wait for.
+        let most = if to == To::Others { OUT_MAX } else { OUT_MAX / 4 * 3 };
+        most.saturating_sub(self.waiting.len())
+    }
+
+    fn has_memory(&mut self, bytes: usize) -> bool {
+        room::check(bytes, &[]).is_ok()
+    }
+
+    fn event(&mut self, event: Event) {
+        self.second |= matches!(event, Event::PeerNotNamed { is_second: true, .. });
+        if self.events.push(Some(event)).is_err() {
+            self.counts.event_dropped.add(1);
+        }
+    }
+}
+
+impl Out {
+    /// Encodes one message into the ring to the waiter's ingress. If the ring is full, the message is dropped and
+    /// counted, and the client retries.
+    pub(super) fn tell(
+        &mut self,
+        waiter: Waiter,
+        instance: Instance,
+        grant: u16,
+        write: impl FnOnce(&mut BodyWriter<'_>),
+    ) {
+        let Some(told) = self.told.get_mut(usize::from(waiter.ingress)) else { return };
+        let pushed = told.push_with(|slot| {
+            slot.reply = waiter.reply;
+            slot.instance = instance;
+            slot.grant = grant;
+            slot.at = self.now;
+            let mut body = BodyWriter::new(&mut slot.bytes);
+            write(&mut body);
+            slot.len = body.len();
+        });
+        if pushed.is_err() {
+            self.counts.answer_dropped.add(1);
+        }
+    }
+
+    /// Tells a second process of a running server that it is excluded. Normal replies go to the first process, so the
+    /// second would hear nothing and suspect the network. At most once per turn, because a recorded datagram can be
+    /// replayed from any address.
+    #[inline(never)]
+    pub(super) fn tell_second(&mut self, me: Sender, server: ServerId, from: SocketAddr) {
+        if self.astray.is_some() || self.peers.get(server.place()).copied().flatten() == Some(from) {
+            return;
+        }
+        self.astray = Some((self.waiting.len(), from));
+        let mut bytes = [0; HEAD_LEN + SettingsMismatch::LEN];
+        let mut body = BodyWriter::new(&mut bytes);
+        let fits = SettingsMismatch { mine: 0, yours: 0, index: SettingsMismatch::SECOND }.put(&mut body);
+        debug_assert!(fits.is_ok(), "the memory is of its size");
+        self.datagram(To::One(server), me, &bytes);
+    }
+
+    /// Sends the queued datagrams, each to one peer or to all.
+    pub(super) fn send(&mut self, io: &mut dyn Io, socket: SocketId) -> usize {
+        let count = self.waiting.len();
+        self.counts.out_high.raise(wide(count));
+        for (at, (to, start, end)) in self.waiting.iter().enumerate() {
+            let datagram = &self.bytes[*start..*end];
+            let (before, from_heard) = self.peers.split_at(self.heard.min(self.peers.len()));
+            let places = (self.heard..).zip(from_heard).chain((0..).zip(before));
+            for (place, peer) in places {
+                let wanted = match to {
+                    To::Others => place != self.place,
+                    To::One(server) => place == server.place(),
+                };
+                let astray = self.astray.filter(|(which, _)| *which == at).map(|(_, astray)| astray);
+                let address = astray.or(*peer).filter(|address| wanted && *address != NOWHERE);
+                let Some(address) = address else { continue };
+                let mut fill = |buffer: &mut [u8]| {
+                    buffer[..datagram.len()].copy_from_slice(datagram);
+                    datagram.len()
+                };
+                let is_alone = self.narrow & (1 << place) != 0 || PathMessage::is_probe(&datagram[ENVELOPE_LEN..]);
+                let sent = if is_alone {
+                    io.send_alone(socket, address, &mut fill)
+                } else {
+                    io.send(socket, address, &mut fill)
+                };
+                if sent.is_err() {
+                    self.counts.peer_out_full.add(1);
+                }
+            }
+        }
+        self.waiting.clear();
+        self.astray = None;
+        self.heard = 0;
+        count
+    }
+}

@@ -1,0 +1,172 @@
+//! Two extras that make long datagrams cheaper: the AES tag between clients and servers, and PAD. A client needs neither.
+//!
+//! Client and server each state in byte 6 of the envelope what they can read: bit 2 the AES tag, bit 4 PAD. Version 1
+//! sends zero there and ignores it. Servers offer both to each other in [`super::speaks`].
+//!
+//! # The AES tag
+//! Byte 3 of the envelope is 6 from a client, and 7 from a server. The rest of the layout stays.
+//!
+//! ```text
+//! key = first 16 bytes of derive_key("ordain 2026 client datagrams, AES-GCM-SIV", the principal's key)
+//! tag = that of AEAD_AES_128_GCM_SIV (RFC 8452): nonce of 12 zeros, no plaintext, envelope and body as associated data
+//! ```
+//!
+//! # PAD
+//! Message 0x60, in any direction. Its payload is zeros, and the receiver skips it.
+//!
+//! **Why.** The kernel moves a burst of datagrams in one trip only if they have the same length. So a sender fills up a
+//! nearly full datagram when another one follows it.
+//! **Replay**: PAD says nothing. Only an address that was proved gets it.
+//! **Not here**: computing the tag (`keys`).
+
+use core::fmt::Debug;
+use core::panic::{RefUnwindSafe, UnwindSafe};
+
+use super::auth::{self, PrincipalKey, TAG_LEN};
+use super::bytes::{BodyWriter, Raw};
+use super::envelope::{ClientEnvelope, Kind, Opened, open_either, seal_by};
+use super::proof::PROVES;
+use super::{DropReason, Notice};
+use crate::types::Principal;
+
+/// Message type of PAD.
+pub const PAD: u8 = 0x60;
+/// Byte 3 of a client's datagram that has the AES tag.
+pub const KIND_CLIENT_AES: u8 = 6;
+/// Byte 3 of a datagram to a client that has the AES tag.
+pub const KIND_SERVER_AES: u8 = 7;
+/// On shorter bodies the AES tag gains little or nothing over SipHash (`cargo bench --bench mac`).
+pub const AES_BODY_MIN: usize = 384;
+
+const EXTRAS_AT: usize = 6;
+
+/// The extras that the sender of a datagram can read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Extras(u8);
+
+impl Extras {
+    const AES: u8 = 2;
+    const PAD: u8 = 4;
+
+    /// What this build offers: PAD, and the AES tag if `has_aes`.
+    #[must_use]
+    pub const fn offer(has_aes: bool) -> Self {
+        Self(if has_aes { Self::PAD | Self::AES } else { Self::PAD })
+    }
+
+    /// The offer in an opened datagram between a client and a server.
+    #[must_use]
+    pub fn of(datagram: &[u8]) -> Self {
+        Self(datagram.get(EXTRAS_AT).map_or(0, |flags| flags & (Self::AES | Self::PAD)))
+    }
+
+    /// Whether a body of this length should get the AES tag.
+    #[must_use]
+    pub const fn wants_aes(self, body_len: usize) -> bool {
+        self.0 & Self::AES != 0 && body_len >= AES_BODY_MIN
+    }
+
+    /// Whether PAD may be sent.
+    #[must_use]
+    pub const fn reads_pad(self) -> bool {
+        self.0 & Self::PAD != 0
+    }
+}
+
+/// A principal's key for the AES tag.
+pub trait AesMac: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
+    /// The tag of `bytes`.
+    fn aes_tag(&self, bytes: &[u8]) -> [u8; TAG_LEN];
+}
+
+/// How one datagram between a client and a server is sealed.
+#[derive(Clone, Copy, Debug)]
+pub struct Seal<'a> {
+    /// The principal's key.
+    pub key: &'a PrincipalKey,
+    /// If present, it makes the tag instead.
+    pub aes: Option<&'a dyn AesMac>,
+    /// What the sender can read.
+    pub offer: Extras,
+}
+
+impl Seal<'_> {
+    /// Like [`super::seal_client_proving`].
+    #[must_use]
+    pub fn for_server(&self, buf: &mut [u8], envelope: &ClientEnvelope, room: u16, body_len: usize) -> usize {
+        let word = u32::from(room) | u32::from(PROVES) << 16;
+        self.put(buf, (Kind::ClientToServer, KIND_CLIENT_AES), envelope, word, body_len)
+    }
+
+    /// Like [`super::seal_server_with`].
+    #[must_use]
+    pub fn for_client(&self, buf: &mut [u8], envelope: &ClientEnvelope, notice: Notice, body_len: usize) -> usize {
+        self.put(buf, (Kind::ServerToClient, KIND_SERVER_AES), envelope, notice.word(), body_len)
+    }
+
+    fn put(&self, buf: &mut [u8], kinds: (Kind, u8), envelope: &ClientEnvelope, word: u32, len: usize) -> usize {
+        let word = word | u32::from(self.offer.0) << 16;
+        match self.aes {
+            Some(aes) => seal_by(buf, kinds.1, envelope, word, len, |covered| aes.aes_tag(covered)),
+            None => seal_by(buf, kinds.0 as u8, envelope, word, len, |covered| auth::tag(self.key, covered)),
+        }
+    }
+}
+
+/// Opens a client's datagram that has the AES tag. `tag` computes the tag of some bytes under a principal's key.
+///
+/// # Errors
+/// Why it is dropped; [`DropReason::Kind`] if it has the other tag.
+pub fn open_client_aes(
+    datagram: &[u8],
+    tag: impl FnOnce(Principal, &[u8]) -> [u8; TAG_LEN],
+) -> Result<Opened<'_>, DropReason> {
+    open_either(datagram, KIND_CLIENT_AES, |principal, covered| Ok(tag(principal, covered)))
+}
+
+/// Opens a server's datagram that has the AES tag, at a client that is `me`.
+///
+/// # Errors
+/// As [`open_client_aes`].
+pub fn open_server_aes<'a>(datagram: &'a [u8], me: Principal, key: &dyn AesMac) -> Result<Opened<'a>, DropReason> {
+    open_either(datagram, KIND_SERVER_AES, |principal, covered| {
+        if principal == me { Ok(key.aes_tag(covered)) } else { Err(DropReason::Principal) }
+    })
+}
+
+/// Fills a body up to `full` bytes with PAD. Does nothing if that would take more than a third of it, or if PAD does not
+/// fit.
+pub fn pad(body: &mut BodyWriter<'_>, full: usize) {
+    let gap = full.saturating_sub(body.len());
+    let Some(len) = gap.checked_sub(super::bytes::HEAD_LEN).filter(|_| gap <= full / 3) else { return };
+    let Some(payload) = body.spare().get_mut(..len) else { return };
+    // The buffer may still hold bytes that were meant for somebody else.
+    payload.fill(0);
+    let _stays_short_otherwise = body.message(PAD, 0, len);
+}
+
+pub(super) const fn is_pad(raw: &Raw<'_>) -> bool {
+    raw.kind == PAD && raw.aux == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::SessionId;
+    use crate::wire::client::{parse_to_client, parse_to_server};
+
+    #[test]
+    fn pad_fills_only_a_small_gap_and_leaks_nothing() {
+        for used in 4..=600 {
+            let mut buf = [0xff; 700];
+            let mut body = BodyWriter::new(&mut buf);
+            body.put_payload(PAD, 0, &[0; 600][..used - 4]).unwrap();
+            pad(&mut body, 600);
+            assert_eq!(body.len(), if (400..=596).contains(&used) { 600 } else { used });
+            assert!(body.bytes().iter().skip(used + 4).all(|byte| *byte == 0));
+            assert_eq!(parse_to_server(body.bytes(), SessionId::default()).unwrap().count(), 0);
+            assert_eq!(parse_to_client(body.bytes(), SessionId::default()).unwrap().count(), 0);
+            assert_eq!(crate::wire::peer::messages(body.bytes()).count(), 0);
+        }
+    }
+}
