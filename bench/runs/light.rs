@@ -4,13 +4,15 @@
 //! **Why the floor waits for both peers.** The merge waits for every stream's promise, so no system that orders this
 //! way can be faster. **Not here**: what the floor is ([`crate::support::floor`]).
 
+use std::path::Path;
+
 use ordain::client::seed;
 use ordain::client::tx_host::{Client, Options};
 use ordain::protocol::{NodeId, Span, TxId};
 use serde_json::{Map, Value, json};
 
 use crate::support::cluster::{Cluster, PATIENCE};
-use crate::support::figures::{Figures, Spread, judged, ratios, round, spreads};
+use crate::support::figures::{Figures, Spread, against_before, judged, ratios, round, spreads};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::{Args, Failure, Found};
@@ -31,25 +33,35 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut floor = Floor::commit(u16::from(SERVERS))?;
     let mut pairs: Vec<(Figures, Figures)> = Vec::new();
     let mut engine = String::new();
+    let (today, mut before) = (crate::support::ordain(), Vec::new());
+    let mut dutiful = Vec::new();
     for round in 0..rounds {
         let pair = if round % 2 == 0 {
             let bare = floor.open(RATE, duration)?;
-            (bare, ordain(duration, &mut engine)?)
+            (bare, ordain(today, duration, &mut engine)?)
         } else {
-            let run = ordain(duration, &mut engine)?;
+            let run = ordain(today, duration, &mut engine)?;
             (floor.open(RATE, duration)?, run)
         };
         pairs.push(pair);
+        dutiful.push(Floor::dutiful(u16::from(SERVERS))?.open(RATE, duration)?);
+        if let Some(program) = &args.before {
+            before.push(ordain(program, duration, &mut String::new())?);
+        }
     }
     let singly = singly()?;
     let (floors, runs): (Vec<Figures>, Vec<Figures>) = pairs.iter().cloned().unzip();
     let compared = [
         ("p50", "latency_p50_us", Some(1.25)),
         ("p90", "latency_p90_us", Some(2.0)),
-        ("p99", "latency_p99_us", None),
-        ("cpu", "cpu_us", Some(1.5)),
+        ("p99", "latency_p99_us", Some(1.5)),
+        ("cpu", "cpu_us", Some(1.4)),
         ("longest_gap", "longest_gap_ms", None),
     ];
+    let between = |base: &[Figures], runs: &[Figures]| -> Value {
+        let pairs: Vec<_> = base.iter().cloned().zip(runs.iter().cloned()).collect();
+        compared.iter().map(|(name, figure, _)| (*name, json!(ratios(&pairs, figure)))).collect()
+    };
     let ratios: Map<String, Value> = compared
         .iter()
         .map(|(name, figure, target)| ((*name).to_owned(), against(ratios(&pairs, figure), *target)))
@@ -59,9 +71,17 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         ("pairs".to_owned(), json!(pairs.len())),
         ("ordain".to_owned(), spreads(&runs)),
         ("ratio_to_floor".to_owned(), Value::Object(ratios)),
+        ("before".to_owned(), against_before(&before, &runs, &["latency_p50_us", "latency_p99_us", "cpu_us"])),
+        ("dutiful_to_floor".to_owned(), between(&floors, &dutiful)),
+        ("ratio_to_dutiful".to_owned(), between(&dutiful, &runs)),
         ("one_in_flight".to_owned(), singly),
     ]);
-    Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), figures })
+    Ok(Found {
+        engine,
+        waiting: "park",
+        floor: json!({"commit": spreads(&floors), "dutiful": spreads(&dutiful)}),
+        figures,
+    })
 }
 
 /// A result together with its allowed maximum.
@@ -74,8 +94,8 @@ fn against(spread: Spread, target: Option<f64>) -> Value {
     value
 }
 
-fn ordain(duration: Span, engine: &mut String) -> Result<Figures, Failure> {
-    let cluster = Cluster::start(SERVERS, &[("engine.waiting", "park")])?;
+fn ordain(program: &Path, duration: Span, engine: &mut String) -> Result<Figures, Failure> {
+    let cluster = Cluster::start_program(program, SERVERS, &[("engine.waiting", "park")])?;
     *engine = cluster.engine();
     let mut figures = load::open(&cluster, Shape { sessions: 12, ..PLAIN }, RATE, duration)?;
     figures.extend(load::per_entry(&cluster.end()?, SERVERS));

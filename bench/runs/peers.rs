@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::corosync::Corosync;
 use super::redis::{Asked, Redis};
 use crate::support::cluster::Cluster;
-use crate::support::figures::{Figures, Spread, count, judged, spreads};
+use crate::support::figures::{Figures, Spread, against_before, count, judged, spreads};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::{Args, Failure, Found};
@@ -49,8 +49,12 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut engine = String::new();
     let (mut ordains, mut redises, mut corosyncs, mut floors) =
         (Runs::default(), Runs::default(), Runs::default(), Vec::new());
+    let mut before = Vec::new();
     for _ in 0..rounds {
         floors.push(floor.open(RATE, duration)?);
+        if let Some(program) = &args.before {
+            before.push(load::closed_by(program, duration)?);
+        }
         ordain(&mut ordains, duration, &mut engine)?;
         if let Ok(corosync) = &corosync {
             corosyncs.add("saturation_1024", corosync.run(1_024, 0, seconds)?);
@@ -89,6 +93,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             })
         }),
     );
+    let compared = ["ordered_per_s", "cpu_us", "server_cpu_us"];
+    figures.insert("before".to_owned(), against_before(&before, ordains.of("saturation_16384"), &compared));
     figures.insert("ratios".to_owned(), ratios(&ordains, &redises, &corosyncs));
     Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), figures })
 }
@@ -132,7 +138,7 @@ fn ratios(ordain: &Runs, redis: &Runs, corosync: &Runs) -> Value {
         json!({"found": spread, bound: target, "reached": judged(spread, reached)})
     };
     json!({
-        "rate_to_corosync": with(best_corosync, "target_min", 5.0),
+        "rate_to_corosync": with(best_corosync, "target_min", 20.0),
         "p50_to_corosync_at_1000":
             with(ratio(("light_1000", "latency_p50_us"), (corosync, "light_1000", "p50_us")), "target_max", 1.0),
         "cpu_to_corosync_at_1000":

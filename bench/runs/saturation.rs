@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::floor::WINDOWS;
 use crate::support::cluster::Cluster;
-use crate::support::figures::{Figures, Spread, judged, ratios, spread, spreads};
+use crate::support::figures::{Figures, Spread, against_before, judged, ratios, spread, spreads};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::{Args, Failure, Found};
@@ -107,7 +107,11 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut points = points(args);
     let in_haste = args.quick && args.rounds.is_none();
     let no_more = clock::monotonic().plus(if in_haste { QUICK_STARTS } else { Span::secs(86_400) });
+    let mut before = Vec::new();
     for _ in 0..rounds {
+        if let Some(program) = &args.before {
+            before.push(load::closed_by(program, duration)?);
+        }
         for point in &mut points {
             if clock::monotonic() >= no_more {
                 break;
@@ -138,6 +142,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         }
     }
     let mut figures = summary(&points, &below, &echoes);
+    let today = named(&points, &format!("window_{}", WINDOW * 64)).map_or(&[][..], |point| &point.runs);
+    figures.insert("before".to_owned(), against_before(&before, today, &["ordered_per_s", "cpu_us", "server_cpu_us"]));
     let skipped = points.iter().chain(&below).filter(|point| point.runs.is_empty()).map(|point| point.name.clone());
     figures.insert("skipped_for_time".to_owned(), skipped.collect());
     let named = points
@@ -229,7 +235,7 @@ fn summary(points: &[Point], below: &[Point], [together, singly]: &[Echo; 2]) ->
                 "peer_datagrams": spread(&best.runs, "peer_datagrams"),
             }))),
         ),
-        ("ordered_per_s".to_owned(), least(best, "ordered_per_s", 600_000.0)),
+        ("ordered_per_s".to_owned(), least(best, "ordered_per_s", 1_000_000.0)),
         ("three_participants_history_four".to_owned(), least(named(points, "three_four"), "ordered_per_s", 350_000.0)),
         ("acks_riding".to_owned(), least(named(points, &format!("window_{}", WINDOW * 64)), "acks_riding", 0.95)),
         (

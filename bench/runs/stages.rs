@@ -70,10 +70,16 @@ const STAGES: [&str; 6] =
 /// What part of the source belongs to what part of the work.
 const PARTS: [(&str, &[&str]); 9] = [
     // All other crates on the way of an entry work on its tags.
-    ("seal_and_open", &["/registry/", "src/keys/", "src/wire/auth.rs", "src/wire/envelope.rs"]),
+    ("seal_and_open", &["/registry/", "src/keys/", "src/wire/auth.rs", "src/wire/envelope.rs", "src/wire/bulk.rs"]),
     (
         "parse_request",
-        &["src/wire/client.rs", "src/wire/participants.rs", "src/server/ingress.rs", "src/server/slots.rs"],
+        &[
+            "src/wire/client.rs",
+            "src/wire/participants.rs",
+            "src/server/ingress.rs",
+            "src/server/ingress/packets.rs",
+            "src/server/slots.rs",
+        ],
     ),
     (
         "stamp_and_frame",
@@ -92,7 +98,7 @@ const PARTS: [(&str, &[&str]); 9] = [
         ],
     ),
     ("merge_and_ledger", &["src/protocol/merge.rs", "src/protocol/ledger/"]),
-    ("answer_encode", &["src/wire/answer.rs", "src/server/order.rs"]),
+    ("answer_encode", &["src/wire/answer.rs", "src/server/order.rs", "src/server/order/outbox.rs"]),
     ("rings_and_bytes", &["src/engine/", "src/wire/bytes.rs", "src/server/counts.rs", "src/protocol/mod.rs"]),
     ("client", &["src/client/"]),
 ];
@@ -600,6 +606,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         let ratio = round(on / off);
         let against = json!({"instructions_ratio": ratio, "target_max": INSURED, "reached": ratio <= INSURED});
         figures.insert("insured_against_off".to_owned(), against);
+    }
+    if let Some(program) = &args.before_stages {
+        figures.insert("packed_before".to_owned(), json!({"instructions_an_entry": counted_in(program, counted)?}));
     }
     Ok(found(figures))
 }

@@ -72,6 +72,17 @@ pub(crate) fn ratios(pairs: &[(Figures, Figures)], name: &str) -> Spread {
     Spread::of(pairs.iter().filter_map(ratio))
 }
 
+/// The runs of an older build, and today's figures `names` as multiples of its own, round by round.
+pub(crate) fn against_before(before: &[Figures], today: &[Figures], names: &[&str]) -> Value {
+    if before.is_empty() {
+        return Value::Null;
+    }
+    let pairs: Vec<_> = before.iter().cloned().zip(today.iter().cloned()).collect();
+    let ratios: serde_json::Map<_, _> =
+        names.iter().map(|name| ((*name).to_owned(), json!(ratios(&pairs, name)))).collect();
+    json!({"figures": spreads(before), "today_to_before": ratios})
+}
+
 /// A count as a figure: exact up to 2^53.
 #[expect(clippy::cast_precision_loss, reason = "counts of a run are far below 2^53")]
 pub(crate) fn count(value: u64) -> f64 {

@@ -5,6 +5,7 @@
 //! ```text
 //! pair     client -> server -> client
 //! commit   client -> server -> every peer -> server -> client, all peers awaited
+//! dutiful  commit, with the work that no protocol can avoid (`duties`)
 //! ```
 //!
 //! **Why these.** *commit* is the one exchange between servers that ordering needs. Its client schedules requests,
@@ -27,6 +28,7 @@ use ordain::protocol::{LocalTime, ServerId, Span};
 
 use super::Failure;
 use super::cluster::{PATIENCE, free_ports};
+use super::duties::{self, Duties};
 use super::figures::{Figures, count};
 use super::load::latencies;
 use super::process::{self, Meter, Process};
@@ -51,6 +53,7 @@ const REQUEST: u8 = 1;
 const FRAME: u8 = 2;
 const ACK: u8 = 3;
 const RESPONSE: u8 = 4;
+const BEAT: u8 = 5;
 
 /// The content of a datagram: its kind, slot and request number.
 #[derive(Clone, Copy)]
@@ -61,29 +64,35 @@ struct Message {
 }
 
 impl Message {
-    fn read(bytes: &[u8]) -> Option<Self> {
+    fn read(bytes: &[u8], mode: &str) -> Option<Self> {
+        if mode == DUTIFUL {
+            duties::tag(bytes);
+        }
         let (head, _) = bytes.split_first_chunk::<11>()?;
         let [kind, slot_low, slot_high, number @ ..] = *head;
         let slot = u16::from_le_bytes([slot_low, slot_high]);
         (usize::from(slot) < SLOTS).then(|| Self { kind, slot, number: u64::from_le_bytes(number) })
     }
 
-    fn write(self, bytes: &mut [u8]) -> usize {
+    fn write(self, bytes: &mut [u8], mode: &str) -> usize {
         let bytes = &mut bytes[..BYTES];
         bytes[0] = self.kind;
         bytes[1..3].copy_from_slice(&self.slot.to_le_bytes());
         bytes[3..11].copy_from_slice(&self.number.to_le_bytes());
         bytes[11..].fill(0x5a);
+        if mode == DUTIFUL {
+            duties::tag(bytes);
+        }
         BYTES
     }
 }
 
-fn ring(address: SocketAddr, coalesce: Coalesce) -> Result<Uring, Failure> {
+fn ring(address: SocketAddr, mode: &str) -> Result<Uring, Failure> {
     let options = SocketOptions {
         receive_bytes: Some(BUFFER_BYTES),
         send_bytes: Some(BUFFER_BYTES),
         shared_port: false,
-        coalesce,
+        coalesce: if mode == SINGLY { Coalesce::Off } else { Coalesce::Both },
     };
     let socket = Socket::bind(address, options)?;
     // The sizes the servers use.
@@ -93,41 +102,53 @@ fn ring(address: SocketAddr, coalesce: Coalesce) -> Result<Uring, Failure> {
     Ok(ring)
 }
 
-/// The first argument of a node that is to move every datagram singly.
+/// The modes of a node: it only copies, has duties too, or moves every datagram singly.
+const BARE: &str = "bare";
+const DUTIFUL: &str = "dutiful";
 const SINGLY: &str = "singly";
 
-/// Runs a node. Arguments: optionally [`SINGLY`], its own address, then its peers' addresses.
+/// Runs a node. Arguments: its mode, its own address, then its peers' addresses.
 pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
-    let (coalesce, arguments) = match arguments.split_first() {
-        Some((first, rest)) if first == SINGLY => (Coalesce::Off, rest),
-        _ => (Coalesce::Both, arguments),
-    };
+    let (mode, arguments) = arguments.split_first().ok_or("a node needs a mode")?;
     let addresses: Result<Vec<SocketAddr>, _> = arguments.iter().map(|text| text.parse()).collect();
     let addresses = addresses?;
     let (me, peers) = addresses.split_first().ok_or("a node needs an address")?;
-    let mut ring = ring(*me, coalesce)?;
+    let mut ring = ring(*me, mode)?;
+    let mut duties = (mode == DUTIFUL).then(Duties::new);
     std::io::Write::write_all(&mut std::io::stdout().lock(), b"ready\n")?;
     // By slot: who asked, under which number, and how many peers have answered.
     let mut open = vec![(*me, u64::MAX, 0_usize); SLOTS];
     let mut out: Vec<(SocketAddr, Message)> = Vec::with_capacity(BATCH * peers.len().max(1));
     let end = clock::monotonic().plus(LIFE);
-    while clock::monotonic() < end {
+    while let Some(now) = Some(clock::monotonic()).filter(|now| *now < end) {
         ring.fetch();
         while ring.receive(BATCH, &mut |got| {
-            if let Some(message) = Message::read(got.data) {
+            if let Some(message) = Message::read(got.data, mode) {
                 answer(message, got.from, peers, &mut open, &mut out);
+                if let Some(duties) = duties.as_mut().filter(|_| message.kind == REQUEST) {
+                    duties.note_frame(now);
+                }
             }
         }) > 0
         {
             for (to, message) in out.drain(..) {
+                if let Some(duties) = duties.as_mut().filter(|_| matches!(message.kind, ACK | RESPONSE)) {
+                    duties.number(message.kind == RESPONSE);
+                }
                 // A datagram without a free buffer is lost, and the client counts that.
-                let _refused = ring.send(ONE, to, &mut |buffer| message.write(buffer)).is_err();
+                let _refused = ring.send(ONE, to, &mut |buffer| message.write(buffer, mode)).is_err();
+            }
+        }
+        if duties.as_mut().is_some_and(|duties| duties.beats(now)) {
+            for peer in peers {
+                let beat = Message { kind: BEAT, slot: 0, number: 0 };
+                ring.send(ONE, *peer, &mut |buffer| beat.write(buffer, mode))?;
             }
         }
         if ring.more() {
             ring.flush();
         } else {
-            ring.wait(Some(end));
+            ring.wait(Some(duties.as_ref().map_or(end, |duties| duties.wake(now))));
         }
     }
     Ok(())
@@ -167,26 +188,32 @@ pub(crate) struct Floor {
     /// By slot: the number awaited, and when it was due and sent.
     awaited: Vec<Option<(u64, LocalTime, LocalTime)>>,
     numbers: u64,
+    mode: &'static str,
     _dir: tempfile::TempDir,
 }
 
 impl Floor {
     /// One server that answers at once: an echo.
     pub(crate) fn pair() -> Result<Self, Failure> {
-        Self::start(1, Coalesce::Both)
+        Self::start(1, BARE)
     }
 
     /// An echo server whose datagrams pass the stack one by one.
     pub(crate) fn pair_singly() -> Result<Self, Failure> {
-        Self::start(1, Coalesce::Off)
+        Self::start(1, SINGLY)
     }
 
     /// `n` servers. The one that gets a request waits for all others.
     pub(crate) fn commit(n: u16) -> Result<Self, Failure> {
-        Self::start(n, Coalesce::Both)
+        Self::start(n, BARE)
     }
 
-    fn start(n: u16, coalesce: Coalesce) -> Result<Self, Failure> {
+    /// Like [`Floor::commit`], with duties. Its heartbeats disturb other runs, so it should not outlive its own.
+    pub(crate) fn dutiful(n: u16) -> Result<Self, Failure> {
+        Self::start(n, DUTIFUL)
+    }
+
+    fn start(n: u16, mode: &'static str) -> Result<Self, Failure> {
         let base = free_ports(n)?;
         let addresses: Vec<SocketAddr> =
             (base..base + n).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
@@ -195,11 +222,7 @@ impl Floor {
         for (at, me) in addresses.iter().enumerate() {
             let log = dir.path().join(format!("node-{at}"));
             let mut command = process::command(std::env::current_exe()?);
-            command.arg(NODE);
-            if coalesce == Coalesce::Off {
-                command.arg(SINGLY);
-            }
-            command.arg(me.to_string());
+            command.args([NODE, mode, &me.to_string()]);
             command.args(addresses.iter().filter(|peer| *peer != me).map(ToString::to_string));
             nodes.push((Process::start(&mut command, &log)?, log));
         }
@@ -209,10 +232,11 @@ impl Floor {
         Ok(Self {
             nodes: nodes.into_iter().map(|(node, _)| node).collect(),
             addresses,
-            ring: ring(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), coalesce)?,
+            ring: ring(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), mode)?,
             recorder: Recorder::new(),
             awaited: vec![None; SLOTS],
             numbers: 0,
+            mode,
             _dir: dir,
         })
     }
@@ -228,10 +252,12 @@ impl Floor {
 
     /// Reads the answers that have arrived, and adds their freed slots to `taken`.
     fn take(&mut self, taken: &mut Vec<usize>) {
-        let Self { ring, recorder, awaited, addresses, .. } = self;
+        let Self { ring, recorder, awaited, addresses, mode, .. } = self;
         ring.fetch();
         while ring.receive(BATCH, &mut |got| {
-            let Some(message) = Message::read(got.data).filter(|message| message.kind == RESPONSE) else { return };
+            let Some(message) = Message::read(got.data, mode).filter(|message| message.kind == RESPONSE) else {
+                return;
+            };
             let slot = usize::from(message.slot);
             let Some((number, due, sent)) = awaited[slot].filter(|(number, ..)| *number == message.number) else {
                 return;
@@ -254,10 +280,10 @@ impl Floor {
         let message = Message { kind: REQUEST, slot: u16::try_from(slot)?, number };
         self.awaited[slot] = Some((number, due, now));
         let to = self.addresses[server.place()];
-        let sent = self.ring.send(ONE, to, &mut |buffer| message.write(buffer));
+        let sent = self.ring.send(ONE, to, &mut |buffer| message.write(buffer, self.mode));
         if sent.is_err() {
             self.ring.flush();
-            self.ring.send(ONE, to, &mut |buffer| message.write(buffer))?;
+            self.ring.send(ONE, to, &mut |buffer| message.write(buffer, self.mode))?;
         }
         Ok(())
     }

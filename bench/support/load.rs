@@ -2,11 +2,11 @@
 //!
 //! **Why in this process.** The generator is the library behind `ordain load`. Its processor time is part of an entry's
 //! cost, and is measured separately.
-//! **Why two phases.** A short first phase warms up sessions, tables and branch predictors, and gives the rate for
-//! planning the second.
+//! **Why two phases.** A short first phase warms up sessions, tables and branch predictors.
 //! **Limits**: sessions carry 64 requests each, so windows are multiples of 64.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use ordain::client::load::{Arrival, Files, Generator, HELD_BACK, Phase, Plan, Skew};
 use ordain::client::machine::Choice;
@@ -19,13 +19,11 @@ use ordain::protocol::Span;
 use super::Failure;
 use super::cluster::{Cluster, Counts, PATIENCE};
 use super::figures::{Figures, count};
-use super::process::{Meter, resident_mb};
+use super::process::{self, Meter, resident_mb};
 
-/// Requests of the first phase of a closed run.
-const FIRST: f64 = 40_000.0;
 /// Requests of the first phase when servers may be slow.
 const FEW: f64 = 8_000.0;
-/// A closed run offers requests this many times faster than they are served.
+/// The search for the capacity offers requests this many times faster than they are served.
 const OFFER: f64 = 3.0;
 
 /// The shape of the requests, and how they are sent.
@@ -101,22 +99,41 @@ pub(crate) fn traced(
     run(&mut generator, Phase { rate, warmup, duration })
 }
 
-/// Runs for about `duration`, as fast as a window of `sessions` times 64 or the servers allow, by working off a
-/// backlog. Latency is the service time, since the requests' due times are arbitrary.
+/// Runs for `duration`, as fast as a window of `sessions` times 64 or the servers allow. Latency is the service time.
 pub(crate) fn closed(cluster: &Cluster, shape: Shape, duration: Span) -> Result<Figures, Failure> {
     let mut generator = generator(cluster, shape)?;
-    let moment = Span::millis(20);
-    let first =
-        run(&mut generator, Phase { rate: FIRST / seconds(moment), warmup: Span::default(), duration: moment })?;
-    let offered = (first.ordered_per_s * OFFER).max(10_000.0);
-    // What servers hold back is dropped, and leaves no backlog to be worked off after the phase.
-    let part = if first.refused.contains_key(HELD_BACK) { 1.0 } else { 1.0 / OFFER };
-    let phase = Phase { rate: offered, warmup: Span::default(), duration: scaled(duration, part) };
-    let mut figures = measured(cluster, &mut generator, phase)?;
+    checked(generator.run_closed(Span::new(duration.get() / 4))?)?;
+    let mut figures = metered(cluster, || checked(generator.run_closed(duration)?))?;
     for name in ["latency_p50_us", "latency_p90_us", "latency_p99_us", "latency_max_us", "longest_gap_ms"] {
         figures.remove(name);
     }
     Ok(figures)
+}
+
+/// The highest rate of another `ordain` with the [`PLAIN`] shape: its own `load` works off a backlog at its own servers.
+pub(crate) fn closed_by(program: &Path, duration: Span) -> Result<Figures, Failure> {
+    let cluster = Cluster::start_program(program, 3, &[("engine.waiting", "park")])?;
+    let load = |rate: f64, duration: Span| -> Result<(f64, f64), Failure> {
+        let arguments = format!(
+            "load --json --participants 2..2 --history 1 --warmup 0s --clients {} --rate {rate:.0} --duration {}ms --config",
+            PLAIN.sessions,
+            duration.get() / 1_000_000
+        );
+        let output = process::command(program).args(arguments.split(' ')).arg(cluster.config()).output()?;
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let found = report["ordered"].as_f64().zip(report["ordered_per_s"].as_f64());
+        found.ok_or_else(|| format!("{} said: {}", program.display(), String::from_utf8_lossy(&output.stderr)).into())
+    };
+    let (_, first) = load(2e6, Span::millis(100))?;
+    let (meter, children) = (Meter::start(cluster.pids()), process::children_us());
+    let (ordered, per_s) = load(first * OFFER, scaled(duration, 1.0 / OFFER))?;
+    let (servers, generator) = (meter.used_us().1 / ordered, (process::children_us() - children) / ordered);
+    Ok(Figures::from([
+        ("ordered_per_s", per_s),
+        ("server_cpu_us", servers),
+        ("generator_cpu_us", generator),
+        ("cpu_us", servers + generator),
+    ]))
 }
 
 /// The capacity of fresh servers with these settings. It is the best of several runs, so that a noisy neighbour does
@@ -152,7 +169,10 @@ fn scaled(span: Span, by: f64) -> Span {
 
 /// Runs one phase. Fails if a request got two numbers.
 pub(crate) fn run(generator: &mut Generator, phase: Phase) -> Result<Report, Failure> {
-    let report = generator.run(phase, &|| false, &mut |_| ())?;
+    checked(generator.run(phase, &|| false, &mut |_| ())?)
+}
+
+fn checked(report: Report) -> Result<Report, Failure> {
     if report.duplicates + report.contradictions > 0 {
         return Err(format!("{} requests were told two numbers", report.duplicates + report.contradictions).into());
     }
@@ -161,9 +181,13 @@ pub(crate) fn run(generator: &mut Generator, phase: Phase) -> Result<Report, Fai
 
 /// One phase, and what it cost.
 pub(crate) fn measured(cluster: &Cluster, generator: &mut Generator, phase: Phase) -> Result<Figures, Failure> {
+    metered(cluster, || run(generator, phase))
+}
+
+fn metered(cluster: &Cluster, run: impl FnOnce() -> Result<Report, Failure>) -> Result<Figures, Failure> {
     let pids = cluster.pids();
     let meter = Meter::start(pids.clone());
-    let report = run(generator, phase)?;
+    let report = run()?;
     let (own, servers) = meter.used_us();
     let ordered = count(report.ordered.max(1));
     let refused = report.refused.iter().filter(|(why, _)| **why != HELD_BACK);

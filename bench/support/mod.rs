@@ -9,6 +9,7 @@
 pub(crate) mod cluster;
 pub(crate) mod crowd;
 pub(crate) mod curves;
+mod duties;
 pub(crate) mod figures;
 pub(crate) mod floor;
 pub(crate) mod gauges;
@@ -83,10 +84,10 @@ pub(crate) struct Args {
     /// Append each round's figures to this file, to split a long run into pieces (overload)
     #[arg(long, value_name = "FILE")]
     pub(crate) samples: Option<PathBuf>,
-    /// An older `ordain`, whose servers are compared below saturation (overload)
+    /// An older `ordain`, which is measured in the same rounds (light, overload, peers, saturation)
     #[arg(long, value_name = "FILE")]
     pub(crate) before: Option<PathBuf>,
-    /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload)
+    /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload, stages)
     #[arg(long, value_name = "FILE")]
     pub(crate) before_stages: Option<PathBuf>,
     /// Added by cargo
