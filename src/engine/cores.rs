@@ -6,7 +6,8 @@
 //! sleep in between.
 //!
 //! **Invariants.** A worker sleeps only if its roles have no work left, no input is pending, and no
-//! waker rang. A role is called by one thread only. Every turn ends with one `flush` or one `wait`.
+//! waker rang. A role is called by one thread only. Every turn ends with one `flush` or one `wait`; a role may
+//! send earlier with [`Io::hurry`].
 //!
 //! **Limits**: [`ROUNDS_MAX`] rounds of role turns before datagrams leave; [`CoreConfig::batch`] datagrams a turn.
 //! **Not here**: which roles there are and where (`server`).

@@ -193,7 +193,7 @@ impl Control {
 
     /// Asks all servers to admit very little for a moment.
     pub fn brake(&mut self, now: LocalTime) {
-        self.brakes_until = Some(now.plus(BRAKE_HOLDS));
+        self.brakes_until = self.is_on.then(|| now.plus(BRAKE_HOLDS));
     }
 
     /// Whether this server asks for that.

@@ -77,7 +77,7 @@ impl PeerKeys {
 pub struct ClientKeys {
     current: KeyCache,
     second: Option<(KeySlot, KeyCache)>,
-    /// The AES keys of the principals that sent or got long datagrams last. Only a valid tag fills a slot.
+    /// The AES keys of the principals that use long datagrams. Only a valid AES tag evicts another principal.
     aes: Box<[Option<HeldAes>]>,
 }
 

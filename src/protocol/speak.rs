@@ -20,7 +20,7 @@ impl<W: Copy> Core<W> {
     /// promise; otherwise at the next beat. So an acknowledgement is never itself acknowledged. Under load
     /// (`more_input`), a due header waits up to `ack_delay` for a frame to travel with. Returns when to call again.
     ///
-    /// A server woken by a peer's header sends its heartbeat in the same turn if more than half its beat has passed.
+    /// An idle server woken by a peer's header sends its heartbeat in the same turn if more than half its beat has passed.
     /// This aligns the heartbeats of an idle cluster, so one wake-up serves several of them. A server's heartbeats are
     /// still between half a beat and a whole beat apart.
     ///

@@ -6,8 +6,7 @@
 //! checked against the send limit of its address (`addresses`).
 //! **Limits**: [`LOOKS_MAX`] status queries per turn. [`OPEN_MAX`] datagrams under construction; beyond that, the
 //! oldest is sent early. A request that fits neither the ring to `order` nor the `backlog` is refused as `overloaded`.
-//! There is room
-//! to refuse every request that a worker reads between two turns.
+//! There is room to refuse every request that a worker reads between two turns.
 //! **Not here**: processing and admitting requests (`order`).
 //!
 //! **Budget**: 400 instructions an entry to read its request and pack its answer (`bench/budget.rs`).

@@ -23,7 +23,7 @@
 //! - [`run`] handles readiness, signals and shutdown; `manager` reports to systemd.
 //! - [`local`] runs a cluster inside one process, for tests and examples.
 //!
-//! **Budget**: 7,400 instructions an entry at three servers and the client, without tags and copying (`bench/budget.rs`).
+//! **Budget**: 6,300 instructions an entry at three servers and the client, without tags and copying (`bench/budget.rs`).
 
 mod alarms;
 pub mod allowed;

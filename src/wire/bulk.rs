@@ -1,6 +1,6 @@
 //! Two extras that make long datagrams cheaper: the AES tag between clients and servers, and PAD. A client needs neither.
 //!
-//! Client and server each state in byte 6 of the envelope what they can read: bit 2 the AES tag, bit 4 PAD. Version 1
+//! Client and server each state in byte 6 of the envelope what they can read: 0x02 the AES tag, 0x04 PAD. Version 1
 //! sends zero there and ignores it. Servers offer both to each other in [`super::speaks`].
 //!
 //! # The AES tag
@@ -35,7 +35,7 @@ pub const PAD: u8 = 0x60;
 pub const KIND_CLIENT_AES: u8 = 6;
 /// Byte 3 of a datagram to a client that has the AES tag.
 pub const KIND_SERVER_AES: u8 = 7;
-/// On shorter bodies the AES tag gains little or nothing over SipHash (`cargo bench --bench mac`).
+/// Shorter bodies get SipHash. The AES tag would save them little, and every build can read them.
 pub const AES_BODY_MIN: usize = 384;
 
 const EXTRAS_AT: usize = 6;

@@ -57,7 +57,7 @@ impl Backlog {
 }
 
 impl Ingress {
-    /// Reads the body of a client that keeps to its grant, now or when there is room. A principal that asks little does
+    /// Reads the body of a client whose address is proved, now or when there is room. A principal that asks little does
     /// not wait behind the others.
     pub(super) fn body_in_turn(&mut self, envelope: &ClientEnvelope, body: &[u8], reply: Reply) {
         let waits = !(self.backlog.is_empty() && self.has_room_for(body.len())) && self.crowd.is_heavy(reply.principal);
