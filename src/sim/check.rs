@@ -15,6 +15,7 @@ use crate::protocol::machine::{Core, To};
 use crate::types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp, TxId};
 use crate::wire::frame::FrameView;
 use crate::wire::header::Header;
+use crate::wire::path::PathMessage;
 use crate::wire::peer::{PeerMessage, Report, messages};
 
 use super::client::SimulatedClients;
@@ -289,9 +290,7 @@ impl Checks {
         self.own_frames(server, core)?;
         self.frames_held(server, core)?;
         self.bases_held(server, configuration)?;
-        for (_, _, letter) in &said.letters {
-            self.letter(server, letter)?;
-        }
+        self.letters(server, said)?;
         self.promises_held(server, core)?;
         self.acknowledgements(server, core, configuration)?;
         self.follow(server, core, said, desk)?;
@@ -318,9 +317,7 @@ impl Checks {
         self.views[server].epoch = Some(configuration.epoch);
         self.views[server].lens.resize(self.rows.len(), 0);
         self.frames_held(server, core)?;
-        for (_, _, letter) in &said.letters {
-            self.letter(server, letter)?;
-        }
+        self.letters(server, said)?;
         self.promises_held(server, core)?;
         self.acknowledgements(server, core, configuration)?;
         if core.is_taking() {
@@ -466,6 +463,22 @@ impl Checks {
                 of.stream,
                 of.base
             );
+        }
+        Ok(())
+    }
+
+    /// Checks the datagrams of a step. A datagram that left in pieces is also checked whole, since its receiver acts on
+    /// the promises and acknowledgements in it. A server sends all its pieces in one step, in order.
+    fn letters(&mut self, server: usize, said: &CoreOutput) -> Result<(), Broken> {
+        let mut joined = Vec::new();
+        for (_, _, letter) in &said.letters {
+            self.letter(server, letter)?;
+            if let Some(Ok(PeerMessage::Path(PathMessage::Piece(piece)))) = messages(letter).next() {
+                joined.extend_from_slice(piece.bytes);
+                if piece.part + 1 == piece.parts {
+                    self.letter(server, &std::mem::take(&mut joined))?;
+                }
+            }
         }
         Ok(())
     }
