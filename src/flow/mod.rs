@@ -118,13 +118,19 @@ impl Control {
         Ok(share)
     }
 
+    /// The size of the window within its cap.
+    #[inline(always)]
+    fn size(&self) -> u32 {
+        self.window.size().min(self.cap)
+    }
+
     /// Returns the total in flight up to which this principal is admitted, and its minimum grant. A principal above its
     /// share leaves the last part of the window to the others, which may also exceed the window slightly. A principal
     /// far below its share is always admitted, because a window that has just shrunk is still full of other principals'
     /// requests.
     #[inline(always)]
     fn limit(&self, share: Share) -> (u32, u32) {
-        let size = self.window.size().min(self.cap);
+        let size = self.size();
         if !self.shares.is_below(share) {
             return (size - size / 4, 1);
         }
@@ -242,7 +248,7 @@ impl Control {
     /// The externally visible state.
     #[must_use]
     pub fn view(&self) -> View {
-        View { principals: self.shares.active(), window: self.window.size().min(self.cap), ..self.window.view() }
+        View { principals: self.shares.active(), window: self.size(), ..self.window.view() }
     }
 
     /// Records the name that an active principal gives.

@@ -35,16 +35,19 @@ impl Crowd {
             self.counts.iter_mut().for_each(|count| *count /= 2);
             self.all = self.counts.iter().sum();
         }
-        let count = &mut self.counts[usize::from(principal.get().to_be_bytes()[0])];
-        *count += 1;
+        self.counts[counter_of(principal)] += 1;
         self.all += 1;
-        *count > self.all / MANY
+        self.is_heavy(principal)
     }
 
     /// Whether a principal is a heavy sender.
     pub(super) fn is_heavy(&self, principal: Principal) -> bool {
-        self.counts[usize::from(principal.get().to_be_bytes()[0])] > self.all / MANY
+        self.counts[counter_of(principal)] > self.all / MANY
     }
+}
+
+fn counter_of(principal: Principal) -> usize {
+    usize::from(principal.get().to_be_bytes()[0])
 }
 
 #[cfg(test)]

@@ -81,7 +81,12 @@ const fn number(digits: &str) -> u16 {
 /// Maximum number of refusals by ingress itself between two turns: one for each request that the datagrams can hold.
 #[must_use]
 pub const fn refusals_max(payload: usize) -> usize {
-    DATAGRAMS * (body_max(payload) / (HEAD_LEN + REQUEST_HEAD_LEN + 4) + 1)
+    DATAGRAMS * (requests_max(body_max(payload)) + 1)
+}
+
+/// Maximum number of requests in a body of this length.
+const fn requests_max(body_len: usize) -> usize {
+    body_len / (HEAD_LEN + REQUEST_HEAD_LEN + 4)
 }
 
 /// Everything needed to create the role.

@@ -25,7 +25,7 @@ use core::panic::{RefUnwindSafe, UnwindSafe};
 use super::auth::{self, PrincipalKey, TAG_LEN};
 use super::bytes::{BodyWriter, Raw};
 use super::envelope::{ClientEnvelope, Kind, Opened, open_either, seal_by};
-use super::proof::PROVES;
+use super::proof::{FLAGS_AT, PROVES};
 use super::{DropReason, Notice};
 use crate::types::Principal;
 
@@ -37,8 +37,6 @@ pub const KIND_CLIENT_AES: u8 = 6;
 pub const KIND_SERVER_AES: u8 = 7;
 /// Shorter bodies get SipHash. The AES tag would save them little, and every build can read them.
 pub const AES_BODY_MIN: usize = 384;
-
-const EXTRAS_AT: usize = 6;
 
 /// The extras that the sender of a datagram can read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,7 +55,7 @@ impl Extras {
     /// The offer in an opened datagram between a client and a server.
     #[must_use]
     pub fn of(datagram: &[u8]) -> Self {
-        Self(datagram.get(EXTRAS_AT).map_or(0, |flags| flags & (Self::AES | Self::PAD)))
+        Self(datagram.get(FLAGS_AT).map_or(0, |flags| flags & (Self::AES | Self::PAD)))
     }
 
     /// Whether a body of this length should get the AES tag.

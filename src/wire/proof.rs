@@ -30,7 +30,7 @@
 use super::bytes::{RawMessages, fixed_message};
 
 /// The byte of a client's envelope that has [`PROVES`].
-const FLAGS_AT: usize = 6;
+pub(super) const FLAGS_AT: usize = 6;
 /// The client answers CHALLENGE.
 pub(super) const PROVES: u8 = 1;
 

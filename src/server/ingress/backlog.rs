@@ -5,13 +5,11 @@
 //! **Limits**: [`Backlog::BYTES`]. Requests beyond that are refused as `overloaded`.
 use std::collections::VecDeque;
 
-use super::Ingress;
+use super::{Ingress, requests_max};
 use crate::server::crowd::LEFT;
 use crate::server::slots::Reply;
 use crate::types::LocalTime;
 use crate::wire::ClientEnvelope;
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::client::REQUEST_HEAD_LEN;
 
 /// A datagram without its body.
 #[derive(Clone, Copy)]
@@ -82,7 +80,7 @@ impl Ingress {
 
     /// Whether the ring takes all requests that a body of this length can hold, or is empty.
     fn has_room_for(&mut self, body_len: usize) -> bool {
-        let (capacity, requests) = (self.asked.ring().capacity(), body_len / (HEAD_LEN + REQUEST_HEAD_LEN + 4));
+        let (capacity, requests) = (self.asked.ring().capacity(), requests_max(body_len));
         self.asked.has_room((capacity / LEFT + requests).min(capacity))
     }
 }
