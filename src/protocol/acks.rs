@@ -5,6 +5,7 @@
 //! **Invariants**: neither an acknowledgement nor `decided` ever decreases.
 //! **Limits**: [`SERVERS_MAX`] places by [`ROWS_MAX`] rows.
 use super::config::Configuration;
+use super::sorted::sorted;
 use super::{FrameNo, ROWS_MAX, SERVERS_MAX, ServerId};
 
 /// The acknowledgement vector of every place, and the lengths derived from them.
@@ -40,28 +41,29 @@ impl Acks {
 
     /// R-TAKE: `ack[k] := max`, element by element. True if anything grew.
     pub fn take(&mut self, server: ServerId, vector: &[FrameNo]) -> bool {
+        if server.place() >= self.servers {
+            return false;
+        }
         if !vector.is_empty() {
             self.entered |= 1 << server.place();
         }
-        let Some(mine) = self.held.get_mut(server.place()) else { return false };
-        let mut grew = [false; ROWS_MAX];
-        for ((held, got), grew) in mine.iter_mut().zip(vector).zip(grew.iter_mut()).take(self.rows) {
+        let mut grew = false;
+        for (row, got) in vector.iter().enumerate().take(self.rows) {
+            let held = &mut self.held[server.place()][row];
             if *got > *held {
-                *held = *got;
-                *grew = true;
+                (*held, grew) = (*got, true);
+                self.recount(row);
             }
         }
-        for row in (0..self.rows).filter(|row| grew.get(*row) == Some(&true)) {
-            self.recount(row);
-        }
-        grew.contains(&true)
+        grew
     }
 
     /// The (f + 1)-th largest acknowledgement is what a majority holds; the smallest is held everywhere.
     fn recount(&mut self, row: usize) {
-        let column = self.column(row, u8::MAX);
-        self.decided[row] = self.decided[row].max(column[self.servers - self.majority]);
-        self.everywhere[row] = column[0];
+        // Places without a server hold nothing, so they sort first.
+        let column = sorted(self.held.each_ref().map(|held| held[row]));
+        self.decided[row] = self.decided[row].max(column[SERVERS_MAX - self.majority]);
+        self.everywhere[row] = column[SERVERS_MAX - self.servers];
     }
 
     /// The length of `row` at each place, in ascending order. Places outside the bit mask `places` count as zero.

@@ -5,7 +5,7 @@
 //! **Not here**: building and sending headers (`speak`).
 use super::stream::Stream;
 use super::streams::Streams;
-use super::{Epoch, FrameNo, LocalTime, ROWS_MAX, ServerId, Span, Timestamp};
+use super::{Epoch, FrameNo, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, Span, Timestamp};
 
 /// A cluster is idle (at rest) when, for this long, no entry was delivered or waiting, no change was in progress, and D
 /// was known.
@@ -29,7 +29,10 @@ pub(super) struct Stance {
 /// The record of the last broadcast.
 #[derive(Debug, Default)]
 pub(super) struct Broadcast {
+    /// Every peer was sent a header at this time or later.
     at: LocalTime,
+    /// By place: when the peer was last answered alone (R-QUIET).
+    answered: [LocalTime; SERVERS_MAX],
     promise: Timestamp,
     acks: [FrameNo; ROWS_MAX],
     stance: Stance,
@@ -68,10 +71,19 @@ impl Broadcast {
         stance == self.stance
     }
 
-    /// Records that the due header was sent to the only peer that needs it now.
-    pub(super) fn note_answered(&mut self, author: ServerId) {
+    /// Records that the due header was sent to the only peer that needs it now. Such headers serve as a heartbeat once
+    /// all `peers` have got one. Returns when the present beat began.
+    pub(super) fn note_answered(
+        &mut self,
+        now: LocalTime,
+        author: ServerId,
+        peers: impl Iterator<Item = ServerId>,
+    ) -> LocalTime {
         self.waiting = None;
         self.owed_to &= !(1 << author.place());
+        self.answered[author.place()] = now;
+        self.at = self.at.max(peers.map(|peer| self.answered[peer.place()]).min().unwrap_or_default());
+        self.at
     }
 
     /// Records that a header is due, and returns since when.

@@ -6,6 +6,7 @@
 //! moves nobody's value further than `max_ahead` past the others' clocks ([`Pace`], S36).
 //! **Not here**: cluster time itself (an argument).
 use super::plant::{Plant, RemovedRule};
+use super::sorted::sorted;
 use super::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
 /// The largest time stamp given, accepted or promised.
@@ -84,17 +85,10 @@ impl Pace {
             let late = before.saturating_sub(shown).max(0);
             (shown.max(before.saturating_sub(late / LATE_PART)), received)
         });
-        let mut known = [i64::MIN; SERVERS_MAX];
-        let mut count = 0;
-        for (ahead, at) in self.ahead.iter().flatten() {
-            if received.since(*at) < HEARD_FOR {
-                known[count] = *ahead;
-                count += 1;
-            }
-        }
-        known[..count].sort_unstable_by(|one, other| other.cmp(one));
+        let recent = |(ahead, at)| if received.since(at) < HEARD_FOR { ahead } else { i64::MIN };
+        let known = sorted(self.ahead.map(|held| held.map_or(i64::MIN, recent)));
         let wrong = (servers / 2).max(1);
-        self.limit = known[..count].get(wrong - 1).copied();
+        self.limit = Some(known[SERVERS_MAX - wrong]).filter(|limit| *limit > i64::MIN);
     }
 
     /// Caps `clock` at `max` ahead of the peers' clocks.

@@ -88,7 +88,7 @@ pub struct Core<W> {
     pub(super) ask: super::repair::Ask,
     pub(super) peers: [Peer; SERVERS_MAX],
     pub(super) draining: bool,
-    chores: Chores,
+    pub(super) chores: Chores,
     pub(super) scratch: Box<[u8]>,
     pub(super) counters: Counters,
 }
@@ -182,24 +182,12 @@ impl<W: Copy> Core<W> {
     /// wire, and must then pass the result to [`end_turn`](Self::end_turn) before any other call.
     #[must_use]
     pub fn begin_turn(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
-        if !self.stays_quiet(now) {
+        if !self.chores_can_wait(now) {
             return self.begin_with_chores(now, more_input, out);
         }
+        self.streams.close_frame(now.local);
         self.measure.end_round();
         self.send_due(now, more_input, out).min(self.chores.due())
-    }
-
-    /// Whether the cluster was quiet and still is, and the chores can wait.
-    fn stays_quiet(&mut self, now: Now) -> bool {
-        if !self.quiet.is_on()
-            || self.streams.has_backlog()
-            || !self.chores.can_wait(now.local, self.counters.completions)
-        {
-            return false;
-        }
-        self.streams.close_frame(now.local);
-        self.quiet_turn(now);
-        self.quiet.is_on()
     }
 
     #[inline(never)]
@@ -227,7 +215,7 @@ impl<W: Copy> Core<W> {
         }
         self.streams.close_frame(now.local);
         let due = change_at.min(join_at).min(measure_at).min(offers_at);
-        self.chores.done(now.local, self.settings.beat, self.counters.completions, due);
+        self.note_chores(now, due);
         self.send_due(now, more_input, out).min(due)
     }
 
@@ -246,7 +234,8 @@ impl<W: Copy> Core<W> {
         }
         // Discard only frames that earlier rounds delivered, so that an observer between rounds sees every frame at
         // least once.
-        if self.chores.take_done() {
+        let is_brief = !self.chores.take_done();
+        if !is_brief {
             self.discard();
         }
         let deliver_at = if self.deliver(now, out) {
@@ -256,11 +245,19 @@ impl<W: Copy> Core<W> {
             now.local
         };
         self.control_flow(now);
-        let answer_at = self.answer_early(now, out);
-        let repair_at = self.repair(now, out).min(self.copy_turn(now, out));
-        let again = again.min(repair_at).min(answer_at).min(deliver_at).min(self.quiet_until());
+        let rests_until = if is_brief { self.repair_rests_until() } else { now.local };
+        let repair_at = if rests_until > now.local { rests_until } else { self.tend_waiting(now, out) };
+        let again = again.min(repair_at).min(deliver_at);
+        self.chores.expect(again);
         self.watch.expect(again.max(now.local));
         again.min(self.paths_turn(now, out))
+    }
+
+    /// Does what is due for frames that are missing, unacknowledged or undelivered. Returns when to call again.
+    #[inline(never)]
+    fn tend_waiting(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let answer_at = self.answer_early(now, out);
+        answer_at.min(self.repair(now, out)).min(self.copy_turn(now, out)).min(self.quiet_until())
     }
 
     /// Creates a fresh core, which has no state, picks a random incarnation and waits for genesis. Allocates all its
@@ -333,7 +330,7 @@ impl<W: Copy> Core<W> {
     #[must_use]
     pub fn instance(&self) -> Instance {
         let entered = self.configuration.as_ref().map(|configuration| configuration.instance);
-        entered.or(self.sought()).unwrap_or(self.remembered())
+        entered.or_else(|| self.sought()).unwrap_or_else(|| self.remembered())
     }
 
     /// The configuration entered.

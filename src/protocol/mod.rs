@@ -106,6 +106,7 @@ pub mod plant;
 mod provisional;
 mod quiet;
 pub mod repair;
+mod sorted;
 mod speak;
 mod speech;
 pub mod store;

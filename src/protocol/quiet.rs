@@ -185,6 +185,18 @@ impl<W: Copy> Core<W> {
         own.min(oldest.plus(self.settings.beat)).plus(self.late_after(self.eta()))
     }
 
+    /// Whether a quiet cluster still is, given that only requests, frames and headers have come and no timer is due.
+    pub(super) fn stays_quiet(&mut self, now: Now) -> bool {
+        self.quiet.note_load(now.local, self.counters.completions);
+        let others = self.everybody_else();
+        let stays = self.quiet.peers & others == others
+            && now.local >= self.quiet.refuses_until
+            && !self.draining
+            && self.is_member();
+        debug_assert!(!stays || (self.quiet.is_on && self.may_be_quiet()));
+        stays
+    }
+
     /// Decides whether the cluster is quiet in this round.
     pub(super) fn quiet_turn(&mut self, now: Now) {
         self.quiet.note_load(now.local, self.counters.completions);

@@ -7,7 +7,7 @@ use super::broadcast::Stance;
 use super::machine::{Core, Now, Outbox, To};
 use super::quiet::Audience;
 use super::stream::Stream;
-use super::{FrameNo, LocalTime, OrderNo, ServerId, Span};
+use super::{FrameNo, LocalTime, OrderNo, SERVERS_MAX, ServerId, Span};
 use crate::wire::bulk::pad;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;
@@ -52,9 +52,8 @@ impl<W: Copy> Core<W> {
             {
                 self.counters.headers_to_author += 1;
                 self.send_header(now, To::One(author), out);
-                self.broadcast.note_answered(author);
                 self.quiet.note_answered();
-                return beat_at;
+                return self.broadcast.note_answered(now.local, author, self.others()).plus(beat);
             }
             self.counters.headers_alone += 1;
         } else if is_beat_due {
@@ -131,7 +130,7 @@ impl<W: Copy> Core<W> {
     /// Sends the headers scheduled for single peers, unless this round has broadcast one.
     pub(super) fn pay_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let owed = self.broadcast.take_owed();
-        for server in (0..self.settings.servers).filter_map(ServerId::from_place) {
+        for server in (0..SERVERS_MAX).take_while(|place| owed >> place != 0).filter_map(ServerId::from_place) {
             if owed & (1 << server.place()) != 0 {
                 self.send_header(now, To::One(server), out);
             }

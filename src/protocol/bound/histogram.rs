@@ -41,16 +41,18 @@ fn ceiling(bucket: usize) -> u64 {
 struct Window {
     counts: Box<[u32]>,
     samples: u64,
+    /// The buckets from here on are empty.
+    end: usize,
 }
 
 impl Window {
     fn new() -> Self {
-        Self { counts: vec![0; BUCKETS].into_boxed_slice(), samples: 0 }
+        Self { counts: vec![0; BUCKETS].into_boxed_slice(), samples: 0, end: 0 }
     }
 
     fn clear(&mut self) {
         self.counts.fill(0);
-        self.samples = 0;
+        (self.samples, self.end) = (0, 0);
     }
 }
 
@@ -82,8 +84,10 @@ impl Delays {
     pub fn record(&mut self, delay: Span, now: LocalTime) {
         self.turn(now);
         let window = &mut self.windows[self.filling];
-        if let Some(count) = window.counts.get_mut(bucket(delay.get())) {
+        let place = bucket(delay.get());
+        if let Some(count) = window.counts.get_mut(place) {
             *count = count.saturating_add(1);
+            window.end = window.end.max(place + 1);
         }
         window.samples += 1;
         self.last = Some(now);
@@ -129,7 +133,7 @@ impl Delays {
     pub fn exceeded_by<const N: usize>(&self, above: &[u64; N]) -> [u64; N] {
         let mut found = [0; N];
         let (mut seen, mut at) = (0, N);
-        for place in (0..BUCKETS).rev() {
+        for place in (0..self.windows[0].end.max(self.windows[1].end)).rev() {
             let here = self.windows.iter().map(|window| u64::from(window.counts[place])).sum::<u64>();
             if here == 0 {
                 continue;
@@ -139,6 +143,9 @@ impl Delays {
             while at > 0 && above[at - 1] < seen {
                 at -= 1;
                 found[at] = ceiling(place);
+            }
+            if at == 0 {
+                break;
             }
         }
         found
@@ -150,7 +157,9 @@ impl Delays {
         let first = bucket(delay) + 1;
         let mut sum = 0_u64;
         for window in &self.windows {
-            for (place, count) in window.counts.iter().enumerate().skip(first).filter(|(_, count)| **count > 0) {
+            for (place, count) in
+                window.counts[..window.end].iter().enumerate().skip(first).filter(|(_, count)| **count > 0)
+            {
                 let beyond = ceiling(place).saturating_sub(delay);
                 sum = sum.saturating_add(u64::from(*count).saturating_mul(beyond));
             }

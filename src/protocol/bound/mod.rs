@@ -130,6 +130,8 @@ pub struct Bound {
     /// By place of the sender: delays to here.
     links: Vec<Delays>,
     mine: [Option<Points>; SERVERS_MAX],
+    /// [`Bound::own_d`], which every header needs.
+    own_d: u32,
     refreshed: Option<LocalTime>,
     /// By receiver, by sender.
     told: [[Option<PeerSketch>; SERVERS_MAX]; SERVERS_MAX],
@@ -148,6 +150,7 @@ impl Bound {
             hops,
             links: (0..servers.min(SERVERS_MAX)).map(|_| Delays::new(limits.window)).collect(),
             mine: [None; SERVERS_MAX],
+            own_d: 0,
             refreshed: None,
             told: [[None; SERVERS_MAX]; SERVERS_MAX],
             stated: [0; SERVERS_MAX],
@@ -172,7 +175,7 @@ impl Bound {
         self.mine = [None; SERVERS_MAX];
         self.told = [[None; SERVERS_MAX]; SERVERS_MAX];
         self.stated = [0; SERVERS_MAX];
-        self.refreshed = None;
+        (self.refreshed, self.own_d) = (None, 0);
     }
 
     /// Discards the measurements of all links to and from a server that has restarted or whose clock was stepped.
@@ -192,6 +195,7 @@ impl Bound {
             }
         }
         self.take_stated(server, 0);
+        self.own_d = self.worst_link();
     }
 
     /// `from` states d in a header, in ns; 0: unknown.
@@ -239,7 +243,7 @@ impl Bound {
             let heard = link.last().is_some_and(|last| now.since(last) < SILENT_AFTER);
             *mine = if heard { points(link, largest_counts) } else { None };
         }
-        self.refreshed = Some(now);
+        (self.refreshed, self.own_d) = (Some(now), self.worst_link());
     }
 
     /// The sketches to publish, as (link, number of samples, quantiles).
@@ -255,6 +259,10 @@ impl Bound {
     /// unknown.
     #[must_use]
     pub fn own_d(&self) -> u32 {
+        self.own_d
+    }
+
+    fn worst_link(&self) -> u32 {
         self.mine.iter().flatten().map(|points| points[self.limits.missed.point()]).max().unwrap_or(0)
     }
 

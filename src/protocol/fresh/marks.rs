@@ -57,23 +57,26 @@ pub(super) enum Seen {
 #[derive(Clone, Debug)]
 pub(super) struct Window {
     taken: VecDeque<Mark>,
+    /// The last of them. Every datagram needs it, and reading it there would miss the cache.
+    newest: Mark,
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Self { taken: VecDeque::with_capacity(OVERTAKEN_MAX + 1) }
+        Self { taken: VecDeque::with_capacity(OVERTAKEN_MAX + 1), newest: Mark::default() }
     }
 }
 
 impl Window {
     /// From now on, only marks above this one are new.
     pub(super) fn begin_at(&mut self, mark: Mark) {
+        self.newest = mark;
         self.taken.clear();
         self.taken.push_back(mark);
     }
 
     pub(super) fn newest(&self) -> Mark {
-        self.taken.back().copied().unwrap_or_default()
+        self.newest
     }
 
     #[inline]
@@ -85,6 +88,7 @@ impl Window {
             return Seen::Unknown;
         }
         if mark > newest {
+            self.newest = mark;
             self.taken.push_back(mark);
         } else {
             match self.taken.binary_search(&mark) {

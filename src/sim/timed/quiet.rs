@@ -76,6 +76,20 @@ fn the_others_deliver_within_a_beat() {
 }
 
 #[test]
+fn acknowledgements_serve_as_heartbeats_only_if_every_peer_gets_them() {
+    for (authors, beats) in [(&[A, B][..], 0..=10), (&[A], 90..=100)] {
+        let mut timed = cluster(3, 0, authors);
+        let broadcasts =
+            |timed: &Timed| timed.lab.cores[C].counters().headers_beat + timed.lab.cores[C].counters().headers_alone;
+        let before = broadcasts(&timed);
+        // The limit on frames held back still forces one broadcast between two sketches.
+        timed.load(authors, 4 * MS, 1_000 * MS);
+        let sent = broadcasts(&timed) - before;
+        assert!(beats.contains(&sent), "asked {authors:?}: {sent}");
+    }
+}
+
+#[test]
 fn waiting_on_purpose_is_no_lag() {
     let [with, without] = with_and_without(3, &[A], |timed| {
         let lags = (0..200).map(|turn| {
