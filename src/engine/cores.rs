@@ -19,7 +19,7 @@ use std::thread::{self, JoinHandle};
 
 use super::backend::{Backend, Counters, Io, Received, SocketId};
 use super::clock;
-use super::place::{Placed, cpus, place};
+use super::place::{Placed, cpus, place, shorten_slice};
 use super::stop::Stop;
 use crate::stats::file::{Owner, View};
 use crate::stats::{self, metrics::CoreFigures};
@@ -463,6 +463,7 @@ impl<B: Backend + 'static> Worker<B> {
         let stop = stop.clone();
         let body = move || {
             let placed = place(self.config.cpu, self.config.fifo);
+            shorten_slice();
             let started = self.backend.start().map(|()| (placed, self.backend.describe()));
             let failed = started.is_err();
             if tell.send(started).is_err() || failed {

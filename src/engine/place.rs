@@ -1,4 +1,4 @@
-#![expect(unsafe_code, reason = "one call of the scheduler")]
+#![expect(unsafe_code, reason = "calls of the scheduler")]
 //! Where a thread runs: its processor and its scheduling class.
 //!
 //! **Why.** A pinned thread keeps its caches, and SCHED_FIFO keeps other work from delaying it. Neither is always
@@ -9,6 +9,11 @@ use std::fmt;
 use std::io;
 
 use core_affinity::CoreId;
+
+use crate::types::Span;
+
+/// The shortest time slice that Linux grants.
+const SLICE: Span = Span::micros(100);
 
 /// The processor and priority requested for a thread, and whether they were granted.
 #[derive(Debug, Default)]
@@ -71,6 +76,27 @@ pub fn place(cpu: Option<usize>, fifo: Option<u8>) -> Placed {
     }
 }
 
+/// Asks for a short time slice for the calling thread, if it has the normal scheduling class.
+///
+/// Such a thread runs as soon as it wakes, instead of waiting for the slice of another to end. Its share of the processor
+/// stays the same, so this needs no privilege. Linux before 6.12 ignores it.
+pub fn shorten_slice() {
+    if let Some(normal) = attributes().filter(|held| held.sched_policy == libc::SCHED_OTHER.unsigned_abs()) {
+        let short = libc::sched_attr { sched_runtime: SLICE.get(), ..normal };
+        // SAFETY: thread 0 is the caller, and the attributes state their own size.
+        let _it_runs_all_the_same = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const short, 0) };
+    }
+}
+
+/// How the calling thread is scheduled.
+fn attributes() -> Option<libc::sched_attr> {
+    // SAFETY: all its fields are integers.
+    let mut held: libc::sched_attr = unsafe { std::mem::zeroed() };
+    // SAFETY: thread 0 is the caller, and the size is that of the place for the answer.
+    let status = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &raw mut held, size_of_val(&held), 0) };
+    (status == 0).then_some(held)
+}
+
 /// Gives the calling thread the lowest priority (nice 19), if that is allowed.
 pub fn give_way() {
     // SAFETY: process 0 is, on Linux, the calling thread alone.
@@ -92,7 +118,7 @@ fn set_fifo(priority: u8) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::place;
+    use super::*;
 
     #[test]
     fn impossible_processor_is_said_aloud() {
@@ -100,5 +126,20 @@ mod tests {
             scope.spawn(|| place(Some(1000), None)).join().expect("the thread ends").to_string()
         });
         assert!(placed.contains("not allowed on 1000"), "{placed}");
+    }
+
+    #[test]
+    fn a_short_slice_leaves_the_priority_alone() {
+        let check = || {
+            give_way();
+            let before = attributes().unwrap();
+            shorten_slice();
+            let after = attributes().unwrap();
+            assert_eq!((after.sched_policy, after.sched_nice), (before.sched_policy, 19));
+            // A kernel that has no such slices shows none.
+            let applies = before.sched_runtime > 0 && before.sched_policy == libc::SCHED_OTHER.unsigned_abs();
+            assert_eq!(after.sched_runtime, if applies { SLICE.get() } else { before.sched_runtime });
+        };
+        std::thread::spawn(check).join().unwrap();
     }
 }
