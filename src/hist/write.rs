@@ -11,18 +11,24 @@ use std::io::{self, Seek as _, SeekFrom, Write as _};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use flate2::Compression;
+use flate2::write::ZlibEncoder;
 use hdrhistogram::Histogram;
-use hdrhistogram::serialization::{Serializer as _, V2DeflateSerializer};
+use hdrhistogram::serialization::{Serializer as _, V2Serializer};
 
 use crate::types::{Span, Timestamp};
+
+/// The first word of a compressed histogram in HdrHistogram's encoding V2.
+const COMPRESSED: u32 = 0x1c84_9314;
 
 /// Writes a log.
 pub struct Writer {
     file: File,
     /// Bytes of whole lines in the file.
     whole: u64,
-    serializer: V2DeflateSerializer,
-    bytes: Vec<u8>,
+    serializer: V2Serializer,
+    /// It is kept, because making one costs more than compressing a row.
+    compressor: ZlibEncoder<Vec<u8>>,
     line: String,
 }
 
@@ -49,8 +55,8 @@ impl Writer {
         if whole > 0 {
             file.seek(SeekFrom::Start(whole))?;
         }
-        let mut writer =
-            Self { file, whole, serializer: V2DeflateSerializer::new(), bytes: Vec::new(), line: String::new() };
+        let compressor = ZlibEncoder::new(Vec::new(), Compression::default());
+        let mut writer = Self { file, whole, serializer: V2Serializer::new(), compressor, line: String::new() };
         let base = decimal(base.get() / 1_000_000);
         writer.line = format!(
             "#[Histogram log format version 1.3]\n#[StartTime: {base} (seconds since epoch)]\n\
@@ -66,12 +72,14 @@ impl Writer {
     /// # Errors
     /// If the file cannot be written.
     pub fn row(&mut self, tag: Option<&str>, start: Span, length: Span, histogram: &Histogram<u64>) -> io::Result<()> {
-        self.bytes.clear();
-        self.serializer.serialize(histogram, &mut self.bytes).map_err(io::Error::other)?;
+        self.serializer.serialize(histogram, &mut self.compressor).map_err(io::Error::other)?;
+        let compressed = self.compressor.reset(Vec::new())?;
+        let len = u32::try_from(compressed.len()).map_err(io::Error::other)?;
+        let bytes = [&COMPRESSED.to_be_bytes(), &len.to_be_bytes(), &compressed[..]].concat();
         let tag = tag.map(|tag| format!("Tag={tag},")).unwrap_or_default();
         let (start, length) = (decimal(start.get() / 1_000_000), decimal(length.get() / 1_000_000));
         self.line = format!("{tag}{start},{length},{},", decimal(histogram.max() / 1_000));
-        STANDARD.encode_string(&self.bytes, &mut self.line);
+        STANDARD.encode_string(bytes, &mut self.line);
         self.line.push('\n');
         self.put()
     }
@@ -113,4 +121,25 @@ impl Writer {
 /// Thousandths as a decimal.
 fn decimal(thousandths: u64) -> String {
     format!("{}.{:03}", thousandths / 1_000, thousandths % 1_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use hdrhistogram::serialization::V2DeflateSerializer;
+
+    use super::*;
+
+    #[test]
+    fn every_row_is_encoded_as_the_crate_does_it() {
+        let mut writer = Writer::begin(tempfile::tempfile().unwrap(), Timestamp::default()).unwrap();
+        let (mut histogram, mut random) = (Histogram::<u64>::new(3).unwrap(), fastrand::Rng::with_seed(1));
+        for count in [0, 1, 100_000, 10] {
+            histogram.reset();
+            (0..count).for_each(|_| histogram.record(random.u64(..1 << 36) >> random.u32(..30)).unwrap());
+            writer.row(None, Span::default(), Span::secs(1), &histogram).unwrap();
+            let mut bytes = Vec::new();
+            V2DeflateSerializer::new().serialize(&histogram, &mut bytes).unwrap();
+            assert!(writer.line.ends_with(&format!(",{}\n", STANDARD.encode(bytes))), "{count}");
+        }
+    }
 }

@@ -367,6 +367,19 @@ mod tests {
     }
 
     #[test]
+    fn the_file_gets_every_bucket_up_to_the_greatest_value() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 2).unwrap();
+        blocks.house.publish(&json!({})).unwrap();
+        for (count, value) in (1..).zip([0, 1, 50_000, 7, u64::MAX]) {
+            blocks.order.order_ns.record(value);
+            blocks.house.fresh();
+            let read = Snapshot::read(blocks.house.path().unwrap()).unwrap();
+            assert_eq!(read.distribution("order", "order_ns").unwrap().count(), count);
+        }
+    }
+
+    #[test]
     fn rates_are_rounded_and_never_overflow() {
         assert_eq!(per_second(1_500, Span::secs(1)), 1_500);
         assert_eq!(per_second(1_001, Span::millis(2_000)), 501);

@@ -206,9 +206,9 @@ impl Histogram {
         self.max.raise(value);
     }
 
-    /// The counts of all buckets, for other threads to look at.
-    pub fn counts(&self) -> impl Iterator<Item = u64> + '_ {
-        self.buckets.iter().map(Counter::get)
+    /// The counts of the buckets up to that of the greatest value, for other threads to look at.
+    pub fn counts(&self) -> impl ExactSizeIterator<Item = u64> + '_ {
+        self.buckets[..=bucket(self.max.get())].iter().map(Counter::get)
     }
 }
 

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use memmap2::{MmapOptions, MmapRaw};
 
-use super::cells::{Gauge, Kind};
+use super::cells::{Gauge, Histogram, Kind, bucket};
 use super::directory::{BlockEntry, Directory, Header};
 use super::guard::Watch;
 use super::metrics::{BLOCK_ALIGN, Block, Metric};
@@ -296,17 +296,26 @@ pub struct Mirror {
     file: Arc<Region>,
     /// Where the blocks begin in the file.
     front: usize,
-    /// The byte ranges of the blocks to copy.
-    ranges: Vec<Range<usize>>,
+    /// The byte ranges to copy, each with whether it is one histogram.
+    ranges: Vec<(Range<usize>, bool)>,
 }
 
 impl Mirror {
     /// Copies what has changed since the last time. May wait for the disk.
     pub fn copy(&self) {
-        for Range { start, end } in &self.ranges {
-            let words = self.live.words(*start, end - start).iter();
+        for (Range { start, end }, is_histogram) in &self.ranges {
+            let all = self.live.words(*start, end - start);
+            // A histogram begins with its sum and its greatest value, and its buckets beyond that value are empty.
+            let words = match all {
+                [_, max, ..] if *is_histogram => &all[..=2 + bucket(max.get())],
+                _ => all,
+            };
             let copies = self.file.words(self.front + start, end - start);
-            words.zip(copies).filter(|(from, to)| from.get() != to.get()).for_each(|(from, to)| to.0.set(from.get()));
+            words
+                .iter()
+                .zip(copies)
+                .filter(|(from, to)| from.get() != to.get())
+                .for_each(|(from, to)| to.0.set(from.get()));
         }
     }
 }
@@ -327,7 +336,16 @@ impl Stats {
     #[must_use]
     #[expect(clippy::needless_pass_by_value, reason = "a place is given up: there is one owner")]
     pub fn owner<B: Block>(&mut self, place: BlockSlot<B>) -> Owner<B> {
-        self.mirror.ranges.push(place.at..place.at + size_of::<B>());
+        let mut done = place.at;
+        for metric in B::METRICS.iter().filter(|metric| metric.kind == Kind::Histogram) {
+            for element in 0..metric.elements.len().max(1) {
+                let start = place.at + metric.at + element * size_of::<Histogram>();
+                let end = start + size_of::<Histogram>();
+                self.mirror.ranges.extend([(done..start, false), (start..end, true)]);
+                done = end;
+            }
+        }
+        self.mirror.ranges.push((done..place.at + size_of::<B>(), false));
         Owner::at(&self.mirror.live, place.at)
     }
 

@@ -4,23 +4,17 @@
 //! compare with, so the server keeps one.
 //! **Limits**: the resolution is 1/32 ([`super::cells::bucket`]). **Not here**: when a second is over
 //! (`server::figures`).
-use super::cells::{BUCKETS, Gauge, Histogram, bucket_end};
+use super::cells::{Gauge, Histogram, bucket_end};
 use super::metrics::QUANTILES;
 
 /// Which share of all values each of [`QUANTILES`] covers, in thousandths.
 const SHARES: [u64; QUANTILES.len()] = [500, 990, 999, 1_000];
 
 /// One or more histograms, as they were a second ago.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Recent {
     then: Vec<u64>,
     since: Vec<u64>,
-}
-
-impl Default for Recent {
-    fn default() -> Self {
-        Self { then: vec![0; BUCKETS], since: vec![0; BUCKETS] }
-    }
 }
 
 impl Recent {
@@ -29,8 +23,11 @@ impl Recent {
         let Self { then, since } = self;
         since.fill(0);
         for histogram in histograms {
-            since.iter_mut().zip(histogram.counts()).for_each(|(sum, count)| *sum = sum.saturating_add(count));
+            let counts = histogram.counts();
+            since.resize(since.len().max(counts.len()), 0);
+            since.iter_mut().zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(count));
         }
+        then.resize(since.len(), 0);
         // Replace each total by its increase, and keep the total for the next call.
         since.iter_mut().zip(then).for_each(|(now, then)| {
             let sum = *now;
