@@ -29,6 +29,14 @@ impl Hook {
     #[inline]
     #[must_use]
     pub fn reading(&self, host: Reading) -> Reading {
+        if self.offset_ns | self.drift_ppb | self.jump_ns == 0 {
+            return Reading::new(BASE.saturating_add(host.get()));
+        }
+        self.faulty(host)
+    }
+
+    #[cold]
+    fn faulty(&self, host: Reading) -> Reading {
         let gone = host.less(self.since);
         let drifted = super::line::part(gone, self.drift_ppb);
         let jumped = if self.jump_at.is_some_and(|at| host >= at) { self.jump_ns } else { 0 };

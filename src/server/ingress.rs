@@ -171,6 +171,8 @@ pub struct Ingress {
     stop: Stop,
     /// When the worker received the datagrams that it is passing to this role.
     now: LocalTime,
+    /// A datagram has come since the last turn.
+    has_received: bool,
     packets: Packets,
     refusals: Vec<(Reply, Refused)>,
     /// The sender of a STOP, which is due either a stop word or confirmation that the server is stopping.
@@ -212,6 +214,7 @@ impl Ingress {
             done,
             stop,
             now,
+            has_received: false,
             packets,
             refusals,
             stop_asked: None,
@@ -443,7 +446,7 @@ impl Role for Ingress {
     }
 
     fn datagram(&mut self, now: Now, got: Received<'_>) {
-        self.now = now.local;
+        (self.now, self.has_received) = (now.local, true);
         self.receive(got.data, got.from);
     }
 
@@ -452,6 +455,11 @@ impl Role for Ingress {
     }
 
     fn turn(&mut self, now: Now, _: bool, io: &mut dyn Io) -> Turn {
+        // Most turns of a worker that also runs `order` are for a peer's datagram.
+        if !std::mem::take(&mut self.has_received) && !self.may_have_work() {
+            self.counts.told_depth.set(0);
+            return Turn::IDLE;
+        }
         self.now = now.local;
         let read = self.read_backlog();
         self.asked.flush();

@@ -140,6 +140,8 @@ pub struct Order {
     shares_told: LocalTime,
     /// When the other metrics were.
     published: LocalTime,
+    /// They say that this server is safe to stop.
+    is_shown_safe: bool,
     replies: freshness::Replies,
     generation: Option<Generation>,
 }
@@ -249,6 +251,7 @@ impl Order {
             drained: None,
             shares_told: LocalTime::default(),
             published: LocalTime::default(),
+            is_shown_safe: false,
             replies: freshness::Replies::new(),
             generation: None,
         }
@@ -275,7 +278,7 @@ impl Order {
                 most.raise(depth);
             }
             let ingress = u8::try_from(ingress).unwrap_or(u8::MAX);
-            let mut left = TAKE_MAX;
+            let mut left = gate.len().min(TAKE_MAX);
             // Take small batches, as long as the reply ring could hold an immediate answer to every request.
             while left > 0
                 && let Some(told) = out.told.get_mut(usize::from(ingress))
@@ -287,9 +290,8 @@ impl Order {
                 if got == 0 {
                     break;
                 }
-                left -= got;
+                (left, taken) = (left - got, taken + got);
             }
-            taken += TAKE_MAX - left;
         }
         out.counts.under_way_high.raise(wide(core.under_way()));
         taken
@@ -549,7 +551,9 @@ impl Role for Order {
         self.keep_fresh(now.local, io);
         let taken = self.take_requests(now);
         let more = more_input || self.gates.iter().any(|gate| !gate.is_empty());
-        self.out.waits.look(now.clock, &self.core);
+        if self.core.under_way() > 0 {
+            self.out.waits.look(now.clock, &self.core);
+        }
         let has_readers = !self.readers.is_idle();
         if has_readers {
             self.core.note_reader(now.local);

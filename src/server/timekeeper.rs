@@ -31,8 +31,8 @@ use crate::wire::fresh::Postmark;
 use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope};
 
-/// How long the dial stays valid after an update.
-const SHOWN_FOR: Span = Span::millis(5);
+/// How long the dial stays valid after an update. An idle server sleeps as long.
+const SHOWN_FOR: Span = Span::millis(20);
 /// Longest body of the clock's messages.
 const BODY_MAX: usize = 64;
 /// The value of an envelope's eps that means "not trusted".

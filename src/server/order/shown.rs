@@ -11,16 +11,15 @@ use crate::types::{Instance, LocalTime, ServerId, Span, Timestamp};
 /// How often the shares of the busiest principals are published.
 const SHARES_EVERY: Span = Span::millis(250);
 /// How often a healthy server publishes the other metrics. Doing it in every turn would delay each request at light load.
-const PUBLISH_EVERY: Span = Span::millis(8);
+const PUBLISH_EVERY: Span = Span::millis(25);
 /// How old they get at most. The default heartbeat comes sooner, so this causes no wake-up.
-const STALE_MAX: Span = Span::millis(30);
+const STALE_MAX: Span = Span::millis(50);
 
 impl Order {
     /// Publishes the metrics, unless they are recent and the server's standing is the same. Returns when to call again.
     #[inline]
     pub(super) fn publish_when_due(&mut self, engine: EngineNow, now: Now) -> LocalTime {
-        let is_steady =
-            self.out.counts.safe_to_stop.get() == 1 && self.core.is_safe_to_stop() && !self.stop.is_requested();
+        let is_steady = self.is_shown_safe && self.core.is_safe_to_stop() && !self.stop.is_requested();
         if is_steady && now.local.since(self.published) < PUBLISH_EVERY {
             return self.published.plus(STALE_MAX);
         }
@@ -42,7 +41,8 @@ impl Order {
         counts.member.set(u64::from(core.is_member()));
         counts.not_named.set(core.not_named().map_or(0, Instance::get));
         counts.remembered.set(core.remembered().get());
-        counts.safe_to_stop.set(u64::from(core.is_safe_to_stop() && self.may_number()));
+        self.is_shown_safe = core.is_safe_to_stop() && self.may_number();
+        counts.safe_to_stop.set(u64::from(self.is_shown_safe));
         counts.publish_counters(core.counters());
         let parts = core.bound_parts();
         counts.d_ns.set(core.bound().unwrap_or(parts.d).get());
