@@ -116,6 +116,8 @@ pub struct Machine {
     refusals: [Option<RefusedSession>; SERVERS_MAX],
     /// Waiting for an answer: by the server asked last, and level of backoff, or [`TOLD`].
     wait: [[List; WAITS]; SERVERS_MAX],
+    /// By server: its lists in `wait` from this index on are empty. Without retries that spares looking at all but one.
+    waits_used: [usize; SERVERS_MAX],
     /// Refused for now, by level of waiting.
     refused: [List; REFUSED],
     /// Waiting for a session, in the order they came.
@@ -175,6 +177,7 @@ impl Machine {
             open_attempts: 0,
             open_refused: None,
             refusals: [None; SERVERS_MAX],
+            waits_used: [0; SERVERS_MAX],
             wait: [[List::EMPTY; WAITS]; SERVERS_MAX],
             refused: [List::EMPTY; REFUSED],
             homeless: List::EMPTY,
@@ -305,8 +308,11 @@ impl Machine {
         self.find_silent(now);
         if self.held_until <= now {
             self.held_until = LocalTime::default();
-            for at in 0..self.config.servers * WAITS {
-                self.retry_due(at / WAITS, at % WAITS, now);
+            for at in 0..self.config.servers {
+                while self.wait[at][..self.waits_used[at]].last().is_some_and(|list| list.first().is_none()) {
+                    self.waits_used[at] -= 1;
+                }
+                (0..self.waits_used[at]).for_each(|level| self.retry_due(at, level, now));
             }
         }
         self.ask_refused(now);
@@ -387,7 +393,8 @@ impl Machine {
     /// When [`Machine::tick`] next has work; [`LocalTime::NEVER`] if only a datagram or a request can cause any.
     #[must_use]
     pub fn deadline(&self) -> LocalTime {
-        let waits = (0..self.config.servers * WAITS).filter_map(|at| self.next_due(at / WAITS, at % WAITS));
+        let waits = (0..self.config.servers)
+            .flat_map(|at| (0..self.waits_used[at]).filter_map(move |level| self.next_due(at, level)));
         let waits = waits.map(|(_, due)| due.max(self.held_until));
         let age = self.age.first().map(|slot| self.times_out(slot));
         let opening = self.opening.front().map(|(_, sent)| sent.plus(self.open_pause()));
@@ -509,6 +516,9 @@ impl Machine {
         let at = flight.asked.place();
         let Some((links, list)) = self.list(queue, at) else { return };
         links.push_back(list, slot);
+        if let Queue::Wait(level) = queue {
+            self.waits_used[at] = self.waits_used[at].max(usize::from(level) + 1);
+        }
         if queue.is_at_server() {
             self.rooms[at].enter();
         }

@@ -82,7 +82,7 @@ impl Machine {
     /// For each backoff level at this server: since when its oldest request has heard nothing from the server, and the
     /// timeout.
     fn waits_at(&self, at: usize) -> impl Iterator<Item = (LocalTime, Span)> {
-        (0..LEVELS).filter_map(move |level| {
+        (0..LEVELS).take(self.waits_used[at]).filter_map(move |level| {
             let slot = self.wait[at][usize::from(level)].first()?;
             let since = self.pool.get(slot).resent.max(self.peers[at].heard);
             Some((since, self.attempt_pause(server(at), level)))
