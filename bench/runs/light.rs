@@ -28,8 +28,8 @@ const DATAGRAMS_MAX: f64 = 6.0;
 const SLACK: f64 = 1.02;
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
-    let rounds = args.rounds(3, 7);
-    let duration = Span::millis(if args.quick { 2_000 } else { 6_000 });
+    let rounds = args.rounds(3, 15);
+    let duration = Span::millis(if args.quick { 2_000 } else { 4_000 });
     let mut floor = Floor::commit(u16::from(SERVERS))?;
     let mut pairs: Vec<(Figures, Figures)> = Vec::new();
     let mut engine = String::new();

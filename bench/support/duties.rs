@@ -1,14 +1,25 @@
 //! What any ordering service with Ordain's promises must do beside moving datagrams, whatever its protocol.
 //!
-//! It checks and makes a tag for each datagram, numbers each transaction in each server's ledger, sets a timer for a lost
-//! frame, and sends heartbeats. The floor does this in its mode *dutiful*, with the product's tag and ledger. It still
-//! orders nothing, and its datagrams stay shorter than real ones. So it bounds what a leaner server could gain.
+//! | duty | because of |
+//! |---|---|
+//! | datagrams have their real lengths and a tag; those between servers have a header | wire version 1 |
+//! | each server's ledger numbers each transaction | the answer |
+//! | a timer for a lost frame, heartbeats | crashes |
+//! | the delay of each datagram is sampled, and sketches are exchanged | D |
+//! | the datagrams of the clock exchange, without their arithmetic | eps |
+//!
+//! The floor does this in its mode *dutiful*, with the product's code. It still orders nothing, checks for no replay,
+//! controls no flow and keeps no metrics. So it bounds what a leaner server could gain with these parts.
 
 use std::hint::black_box;
 
+use ordain::protocol::bound::{self, Bound, Hops, PUBLISH_EVERY};
 use ordain::protocol::ledger::{Entry, Ledger, Limits, Participants};
-use ordain::protocol::{LocalTime, Principal, RequestNo, SessionId, Span, Timestamp, TxId};
+use ordain::protocol::{LocalTime, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
 use ordain::wire::auth::{self, PeerKey, TAG_LEN};
+use ordain::wire::header::Header;
+use ordain::wire::peer::messages;
+use ordain::wire::{BodyWriter, ENVELOPE_LEN, Few};
 
 /// The servers' default heartbeat.
 const BEAT: Span = Span::millis(10);
@@ -21,11 +32,29 @@ pub(super) fn tag(datagram: &[u8]) {
     black_box(auth::tag(&PeerKey::from_bytes([7; 32]), &datagram[..datagram.len().saturating_sub(TAG_LEN)]));
 }
 
+/// Writes a header of three servers into a datagram.
+pub(super) fn put_header(datagram: &mut [u8]) {
+    let (acks, echo) = (Few::from_slice(&[Default::default(); 3]), Few::from_slice(&[Timestamp::default(); 3]));
+    let header =
+        black_box(Header { acks: acks.unwrap_or_default(), echo: echo.unwrap_or_default(), ..Header::default() });
+    assert!(header.put(&mut BodyWriter::new(&mut datagram[ENVELOPE_LEN..])).is_ok(), "the datagram has room for it");
+}
+
+/// What goes to all peers at intervals.
+#[derive(Clone, Copy)]
+pub(super) enum Periodic {
+    Beat,
+    Sketches,
+    Clock,
+}
+
 /// The state of one node.
 pub(super) struct Duties {
     ledger: Ledger,
-    /// When it last sent to all peers.
+    bound: Bound,
+    /// When it last sent a header.
     spoke: LocalTime,
+    clock_at: LocalTime,
     is_waiting: bool,
 }
 
@@ -33,7 +62,9 @@ impl Duties {
     pub(super) fn new() -> Self {
         let ledger = Ledger::new(Limits::laptop());
         let _as_a_server_does = ordain::engine::pages::advise();
-        Self { ledger, spoke: LocalTime::default(), is_waiting: false }
+        let bound = Bound::new(ServerId::default(), 3, bound::Limits::DEFAULT, Hops::Independent);
+        let clock_at = ordain::engine::clock::monotonic().plus(Span::new(ordain::client::seed() % PUBLISH_EVERY.get()));
+        Self { ledger, bound, clock_at, spoke: LocalTime::default(), is_waiting: false }
     }
 
     /// Numbers a transaction with two of a thousand participants, and reads their histories if this node `answers` it.
@@ -60,17 +91,38 @@ impl Duties {
         (self.spoke, self.is_waiting) = (now, true);
     }
 
-    /// Whether a heartbeat goes to all peers now.
-    pub(super) fn beats(&mut self, now: LocalTime) -> bool {
-        let is_due = now >= self.spoke.plus(BEAT);
-        if is_due {
+    /// Reads the header of the peer with this index, and samples the datagram's delay.
+    pub(super) fn hear(&mut self, now: LocalTime, peer: usize, datagram: &[u8], delay: Span) {
+        assert!(black_box(messages(&datagram[ENVELOPE_LEN..]).next()).is_some_and(|header| header.is_ok()));
+        self.bound.sample(ServerId::from_place(peer + 1).unwrap_or_default(), delay, None, now);
+    }
+
+    /// An acknowledgement serves as a heartbeat.
+    pub(super) fn note_acknowledged(&mut self, now: LocalTime) {
+        self.spoke = now;
+    }
+
+    /// What goes to all peers now.
+    pub(super) fn due(&mut self, now: LocalTime) -> Option<Periodic> {
+        if now >= self.clock_at {
+            // The default `clock.interval` is the same.
+            self.clock_at = now.plus(PUBLISH_EVERY);
+            Some(Periodic::Clock)
+        } else if now >= self.bound.due() {
+            self.bound.refresh(now);
+            self.spoke = now;
+            Some(Periodic::Sketches)
+        } else if now >= self.spoke.plus(BEAT) {
             (self.spoke, self.is_waiting) = (now, false);
+            Some(Periodic::Beat)
+        } else {
+            None
         }
-        is_due
     }
 
     /// When the node wakes at the latest.
     pub(super) fn wake(&self, now: LocalTime) -> LocalTime {
-        if self.is_waiting { now.plus(RESEND) } else { self.spoke.plus(BEAT) }
+        let timer = if self.is_waiting { now.plus(RESEND) } else { self.spoke.plus(BEAT) };
+        timer.min(self.clock_at).min(self.bound.due())
     }
 }

@@ -28,7 +28,7 @@ use ordain::protocol::{LocalTime, ServerId, Span};
 
 use super::Failure;
 use super::cluster::{PATIENCE, free_ports};
-use super::duties::{self, Duties};
+use super::duties::{self, Duties, Periodic};
 use super::figures::{Figures, count};
 use super::load::latencies;
 use super::process::{self, Meter, Process};
@@ -37,7 +37,7 @@ use super::process::{self, Meter, Process};
 pub(crate) const NODE: &str = "floor-node";
 /// Requests in flight at most.
 pub(crate) const SLOTS: usize = 4_096;
-/// Bytes of every datagram: an ordering request of two or three participants with its envelope and tag.
+/// Bytes of every bare datagram: an ordering request of two or three participants with its envelope and tag.
 pub(crate) const BYTES: usize = 104;
 /// Nodes live no longer than this, whatever happens.
 const LIFE: Span = Span::secs(600);
@@ -54,6 +54,9 @@ const FRAME: u8 = 2;
 const ACK: u8 = 3;
 const RESPONSE: u8 = 4;
 const BEAT: u8 = 5;
+const SKETCHES: u8 = 6;
+const CLOCK_REQUEST: u8 = 7;
+const CLOCK_ANSWER: u8 = 8;
 
 /// The content of a datagram: its kind, slot and request number.
 #[derive(Clone, Copy)]
@@ -74,16 +77,34 @@ impl Message {
         (usize::from(slot) < SLOTS).then(|| Self { kind, slot, number: u64::from_le_bytes(number) })
     }
 
+    const fn has_header(self) -> bool {
+        matches!(self.kind, FRAME | ACK | BEAT | SKETCHES)
+    }
+
+    /// Its length among three real servers, with two participants and a history of one.
+    const fn real_len(self) -> usize {
+        match self.kind {
+            FRAME => 272,
+            ACK | BEAT => 180,
+            RESPONSE => 170,
+            SKETCHES => 450,
+            _ => 96,
+        }
+    }
+
     fn write(self, bytes: &mut [u8], mode: &str) -> usize {
-        let bytes = &mut bytes[..BYTES];
+        let bytes = &mut bytes[..if mode == DUTIFUL { self.real_len() } else { BYTES }];
         bytes[0] = self.kind;
         bytes[1..3].copy_from_slice(&self.slot.to_le_bytes());
         bytes[3..11].copy_from_slice(&self.number.to_le_bytes());
         bytes[11..].fill(0x5a);
         if mode == DUTIFUL {
+            if self.has_header() {
+                duties::put_header(bytes);
+            }
             duties::tag(bytes);
         }
-        BYTES
+        bytes.len()
     }
 }
 
@@ -114,6 +135,7 @@ pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
     let addresses = addresses?;
     let (me, peers) = addresses.split_first().ok_or("a node needs an address")?;
     let mut ring = ring(*me, mode)?;
+    ordain::engine::place::shorten_slice();
     let mut duties = (mode == DUTIFUL).then(Duties::new);
     std::io::Write::write_all(&mut std::io::stdout().lock(), b"ready\n")?;
     // By slot: who asked, under which number, and how many peers have answered.
@@ -125,8 +147,14 @@ pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
         while ring.receive(BATCH, &mut |got| {
             if let Some(message) = Message::read(got.data, mode) {
                 answer(message, got.from, peers, &mut open, &mut out);
-                if let Some(duties) = duties.as_mut().filter(|_| message.kind == REQUEST) {
-                    duties.note_frame(now);
+                let Some(duties) = &mut duties else { return };
+                match message.kind {
+                    REQUEST => duties.note_frame(now),
+                    FRAME => duties.note_acknowledged(now),
+                    _ => {}
+                }
+                if let Some(peer) = peers.iter().position(|peer| *peer == got.from && message.has_header()) {
+                    duties.hear(now, peer, got.data, clock::realtime().since(got.stamp.unwrap_or_default()));
                 }
             }
         }) > 0
@@ -139,10 +167,15 @@ pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
                 let _refused = ring.send(ONE, to, &mut |buffer| message.write(buffer, mode)).is_err();
             }
         }
-        if duties.as_mut().is_some_and(|duties| duties.beats(now)) {
+        while let Some(due) = duties.as_mut().and_then(|duties| duties.due(now)) {
+            let kind = match due {
+                Periodic::Beat => BEAT,
+                Periodic::Sketches => SKETCHES,
+                Periodic::Clock => CLOCK_REQUEST,
+            };
             for peer in peers {
-                let beat = Message { kind: BEAT, slot: 0, number: 0 };
-                ring.send(ONE, *peer, &mut |buffer| beat.write(buffer, mode))?;
+                let message = Message { kind, slot: 0, number: 0 };
+                ring.send(ONE, *peer, &mut |buffer| message.write(buffer, mode))?;
             }
         }
         if ring.more() {
@@ -169,6 +202,7 @@ fn answer(
             out.extend(peers.iter().map(|peer| (*peer, Message { kind: FRAME, ..got })));
         }
         FRAME => out.push((from, Message { kind: ACK, ..got })),
+        CLOCK_REQUEST => out.extend([(from, Message { kind: CLOCK_ANSWER, ..got }); 2]),
         ACK if slot.1 == got.number => {
             slot.2 += 1;
             if slot.2 == peers.len() {
