@@ -42,7 +42,7 @@ ordered, orders and answers a second, latency and D. The times are of the last
 full second, from a request's stamp until it was ordered. Servers of this host
 are read from `server-N.stats` in their `state_dir`; the others are asked, with
 the cluster key. Of one whose process is gone, the figures are its last, at most
-50 ms older than its end.
+0.1 s older than its end.
 
 --check prints one line and ends with 0: it orders, and any one server may be
 stopped; 1: it orders, but something is wrong, which the line names; 69: it does

@@ -140,6 +140,6 @@ mod tests {
             let applies = before.sched_runtime > 0 && before.sched_policy == libc::SCHED_OTHER.unsigned_abs();
             assert_eq!(after.sched_runtime, if applies { SLICE.get() } else { before.sched_runtime });
         };
-        std::thread::spawn(check).join().unwrap();
+        std::thread::Builder::new().spawn(check).unwrap().join().unwrap();
     }
 }

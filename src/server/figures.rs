@@ -286,8 +286,12 @@ impl House {
         self.happened(&format!("epoch {epoch}: {}", step.reason.name()));
     }
 
-    /// Records how the server ended.
-    pub(super) fn ended(&self, how: Ended) {
+    /// Records how the server ended, and logs the latencies of its unfinished second.
+    pub(super) fn ended(&mut self, how: Ended, counts: &Counts) {
+        if let Some(stages) = &mut self.stages {
+            // A log states lengths in milliseconds, and a row must have one.
+            stages.row(counts, clock::monotonic().plus(Span::millis(1)));
+        }
         self.block.ended.set(how.number());
         self.fresh();
     }
@@ -362,7 +366,7 @@ mod tests {
         let read = Snapshot::read(&path).unwrap();
         assert_eq!(read.block("order").unwrap().value("ordered"), Some(501));
         assert_eq!(read.last_words.unwrap().text, "order number 7 after 9");
-        blocks.house.ended(Ended::Died);
+        blocks.house.ended(Ended::Died, &counts);
         assert_eq!(Snapshot::read(&path).unwrap().block("house").unwrap().value("ended"), Some(Ended::Died.number()));
     }
 
@@ -377,6 +381,17 @@ mod tests {
             let read = Snapshot::read(blocks.house.path().unwrap()).unwrap();
             assert_eq!(read.distribution("order", "order_ns").unwrap().count(), count);
         }
+    }
+
+    #[test]
+    fn a_server_that_ends_logs_its_last_requests() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 2).unwrap();
+        blocks.house.stages = Stages::new(dir.path(), 2, 1 << 20);
+        blocks.order.order_ns.record_n(50_000, 7);
+        blocks.house.ended(Ended::Drained, &views(&blocks.order, &blocks.ingresses));
+        let log = crate::hist::series::Log::read(&dir.path().join("server-2.hlog")).unwrap();
+        assert_eq!(log.series[0].points[0].count, 7);
     }
 
     #[test]

@@ -114,21 +114,21 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
     info!("counted: {counts}{}", figures(&engine));
     if died || asked_at.is_none() {
         error!("a core ended by itself");
-        figures_of.ended(Ended::Died);
+        figures_of.ended(Ended::Died, &counts);
         return End::Died;
     }
     let left = counts.order.look(|order| order.under_way.get());
     // A forced stop leaves no request unanswered if the server was only waiting for its peers' last entries.
     if forced && left > 0 {
         error!(left, "ended before all was finished: other servers did not answer in time");
-        figures_of.ended(Ended::Cut);
+        figures_of.ended(Ended::Cut, &counts);
         return End::Cut { left };
     }
     if counts.order.look(|order| order.needed.get()) == ENDS_ORDER {
         warn!("{ENDS_WORDS}");
     }
     info!("ended in good order");
-    figures_of.ended(Ended::Drained);
+    figures_of.ended(Ended::Drained, &counts);
     End::Drained
 }
 

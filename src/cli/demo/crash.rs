@@ -3,7 +3,7 @@
 //! **Which.** Server 1: it would also lead the configuration change that closes its place, so its loss costs the most.
 //! **When.** Half-way through the measured time. It restarts with empty memory a second later (or after an eighth of
 //! that time, if that is less).
-//! **Limits**: the reported D is the largest of the survivors' at the time of the kill, and up to 50 ms old.
+//! **Limits**: the reported D is the largest of the survivors' at the time of the kill, and up to 0.1 s old.
 use std::sync::OnceLock;
 use std::time::Duration;
 
