@@ -50,9 +50,10 @@ impl<W: Copy> Core<W> {
     /// Records that the chores were done in this round, and are next `due` then.
     pub(super) fn note_chores(&mut self, now: Now, due: LocalTime) {
         self.chores = Chores { due, were_done: true, ..Chores::default() };
-        // Until eta is measured, it changes with every datagram.
-        let is_measured = |peer| self.settings.delays.eta.or(self.acknowledged_in(peer)).is_some();
-        if self.quiet.is_on() {
+        // The chores themselves may have raised a suspicion.
+        if self.quiet.is_on() && self.may_be_quiet() {
+            // Until eta is measured, it changes with every datagram. After that, only the chores lower it or D.
+            let is_measured = |peer| self.settings.delays.eta.or(self.acknowledged_in(peer)).is_some();
             let eta = |peer| if is_measured(peer) { self.eta_of(peer) } else { Span::default() };
             let eta = self.others().map(eta).min().unwrap_or_default();
             let latest = now.local.plus(Span::new(self.settings.beat.get() * BEATS_MAX));

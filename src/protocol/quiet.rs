@@ -163,7 +163,7 @@ impl<W: Copy> Core<W> {
 
     /// Whether this server may consent. It may not with provisional answers, which need prompt relays, or without
     /// resends, because then only the peers' headers reveal a lost frame.
-    fn may_be_quiet(&self) -> bool {
+    pub(super) fn may_be_quiet(&self) -> bool {
         let settings = &self.settings;
         let is_allowed = settings.provisional_max == 0 && settings.redundancy == Redundancy::Missing;
         let is_whole = || self.configuration.as_ref().map(Configuration::open_places) == Some(self.everybody());
