@@ -112,6 +112,11 @@ impl Broadcast {
         self.sent
     }
 
+    /// The `sent` of the header that was made last.
+    pub(super) fn last_sent(&self) -> Timestamp {
+        self.sent
+    }
+
     /// The last frame of the open stream that was broadcast.
     pub(super) fn sent_through(&self) -> FrameNo {
         self.sent_through

@@ -4,15 +4,22 @@
 //! a frame after eta to each peer that has not acknowledged it. After eta + omega, any other server that holds the
 //! frame relays it. The server next to the sender goes first, and each further one a slot later, with random jitter. So
 //! normally one server relays, and its success makes the other relays unnecessary.
+//! **A probe first.** A peer that is merely behind also acknowledges late. If all n - 1 holders then sent it everything
+//! again, it would fall further behind. So a server first sends only one datagram's worth of each stream. When the peer's
+//! echo shows that it has read this far, the older frames that it still lacks are lost. The sender then resends them
+//! all. Other servers do so only if the peer has not heard the sender since, or the sender is suspected. (TCP detects
+//! losses in the same way: RFC 8985.)
 //! **Recipients**: unsuspected members that have acknowledged something in this epoch. Learners and suspected or silent
 //! servers get no copies. None are sent while this server has promised a ballot, because acknowledgements stop then.
 //! **Invariants**: each server resends or relays a frame at most once to each peer.
-//! **Limits**: [`FRAMES_MAX`] frames of a stream to a peer in a round.
+//! **Limits**: [`FRAMES_MAX`] frames of a stream to a peer in a round. Only this limit applies to the second copies of
+//! [`Redundancy::Always`].
 //! **Cost**: the check runs when the earliest timeout expires, not in every round.
 //! **Not here**: pulling missing frames (`repair`); frames sent during a change of epoch (`epoch`).
 use super::config::Configuration;
 use super::machine::{Core, Now, Outbox};
-use super::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId};
+use super::store::Held;
+use super::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
 
 /// Maximum number of frames of one stream that are resent to a peer in one round.
 const FRAMES_MAX: u64 = 64;
@@ -30,6 +37,24 @@ pub enum Redundancy {
     Always,
 }
 
+/// Copies that were sent to a peer without proof of a loss, and that it is not known to have read.
+#[derive(Clone, Copy, Debug, Default)]
+struct Probe {
+    /// When the first was sent: the `sent` of its header, and the local time.
+    began: Option<(Timestamp, LocalTime)>,
+    /// Their bytes, by writer.
+    bytes: [usize; SERVERS_MAX],
+}
+
+/// What a peer's answer to the last probe has shown.
+#[derive(Clone, Copy, Debug, Default)]
+struct Probed {
+    /// It has read all that this server sent until then.
+    until: LocalTime,
+    /// By place: the `sent` of the newest header that it had read.
+    heard: [Timestamp; SERVERS_MAX],
+}
+
 /// The progress of resending and relaying.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Copies {
@@ -37,6 +62,9 @@ pub(super) struct Copies {
     of: [Option<StreamId>; SERVERS_MAX],
     /// By writer and peer: the last frame that this server has resent to the peer, or that the peer is known to hold.
     through: [[FrameNo; SERVERS_MAX]; SERVERS_MAX],
+    /// By peer.
+    probes: [Probe; SERVERS_MAX],
+    probed: [Probed; SERVERS_MAX],
     /// By writer: the random delay of the next relay.
     jitter: [Span; SERVERS_MAX],
     /// Bit k: place k was a recipient at the last check.
@@ -62,14 +90,25 @@ impl Copies {
             self.through[place].iter_mut().for_each(|through| *through = (*through).max(row.base));
         }
         self.of = of;
-        self.live = 0;
+        (self.live, self.probes) = Default::default();
         (self.due, self.held) = (LocalTime::default(), 0);
     }
 
-    /// Treats all unacknowledged frames from `writer` (this server) to `peer` as lost, so that they are resent at once.
+    /// Treats all unacknowledged frames from `writer` (this server) to `peer` as lost, so that resending begins at once.
     pub(super) fn anew(&mut self, writer: ServerId, peer: ServerId) {
         self.through[writer.place()][peer.place()] = FrameNo::default();
-        self.due = LocalTime::default();
+        self.probes[peer.place()] = Probe::default();
+        self.look_again();
+    }
+
+    /// Ends the probe at `peer` if its newest header shows that it has read this far. `mine` is this server's among its
+    /// `echoes`.
+    #[inline]
+    pub(super) fn note_echoes(&mut self, peer: ServerId, mine: Timestamp, echoes: &[Timestamp]) {
+        let Some((_, until)) = self.probes[peer.place()].began.filter(|(sent, _)| *sent <= mine) else { return };
+        let heard = core::array::from_fn(|place| echoes.get(place).copied().unwrap_or_default());
+        (self.probes[peer.place()], self.probed[peer.place()]) = (Probe::default(), Probed { until, heard });
+        self.look_again();
     }
 
     /// The waits have changed.
@@ -151,6 +190,13 @@ impl<W: Copy> Core<W> {
         Span::new(eta.get() + put_off)
     }
 
+    /// Whether a probe has shown that `peer` lacks a frame whose copy is `due` then, and must get it from this server.
+    fn is_lost_at(&self, peer: ServerId, writer: ServerId, frame: &Held, due: LocalTime) -> bool {
+        let Probed { until, heard } = &self.copies.probed[peer.place()];
+        let is_cut_off = heard[writer.place()] < frame.last_ts || self.suspects() & (1 << writer.place()) != 0;
+        due <= *until && (writer == self.settings.me || is_cut_off)
+    }
+
     /// Sends the frames of `row` that are due to one peer. Returns when the next one is.
     fn copy(&mut self, now: Now, row: usize, peer: ServerId, eta: Span, out: &mut impl Outbox<W>) -> LocalTime {
         let stream = &self.streams[row];
@@ -161,11 +207,11 @@ impl<W: Copy> Core<W> {
         let always = is_own && self.settings.redundancy == Redundancy::Always;
         let known = if always { done } else { done.max(acked) };
         let first = known.next().max(stream.store.first());
-        let last = if is_own { self.broadcast.sent_through() } else { stream.len() };
+        let mut last = if is_own { self.broadcast.sent_through() } else { stream.len() };
         let wait = self.copy_wait(writer, eta);
         let since = if is_own { self.watch.since() } else { self.watch.since().max(self.quiet.waits_from()) };
         let (mut through, mut next) = (None, LocalTime::NEVER);
-        let mut s = first;
+        let (mut s, mut probe_bytes) = (first, self.copies.probes[peer.place()].bytes[writer.place()]);
         while s <= last && s.get() - first.get() < FRAMES_MAX {
             let Some(held) = stream.store.held(s) else { break };
             // A frame could not be acknowledged in this epoch before the epoch was entered.
@@ -174,8 +220,16 @@ impl<W: Copy> Core<W> {
                 next = due;
                 break;
             }
-            through = Some(s);
-            s = s.next();
+            if !always && !self.is_lost_at(peer, writer, held, due) {
+                let more = probe_bytes + held.range().len();
+                if probe_bytes > 0 && more > self.settings.body_max {
+                    // The peer's answer to the probe causes the next check.
+                    last = through.unwrap_or_default();
+                    break;
+                }
+                probe_bytes = more;
+            }
+            (through, s) = (Some(s), s.next());
         }
         let Some(through) = through else { return next };
         let sent = self.send_frames(now, peer, row, first, through, out);
@@ -188,6 +242,11 @@ impl<W: Copy> Core<W> {
         let copied = FrameNo::new(first.get() + sent - u64::from(sent > 0));
         if sent > 0 {
             self.copies.through[writer.place()][peer.place()] = copied;
+        }
+        if sent > 0 && probe_bytes > 0 {
+            let probe = &mut self.copies.probes[peer.place()];
+            probe.began.get_or_insert((self.broadcast.last_sent(), now.local));
+            probe.bytes[writer.place()] = probe_bytes;
         }
         if sent == 0 || copied < through || s <= last { next.min(now.local.plus(ROOM_WAIT)) } else { next }
     }

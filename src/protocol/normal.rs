@@ -40,6 +40,7 @@ impl<W: Copy> Core<W> {
         if echo > peer.echoed {
             (peer.echoed, peer.hears) = (echo, Some(now.local));
         }
+        self.copies.note_echoes(from.server, echo, header.echo.as_slice());
         let came = LocalTime::new(now.local.get().saturating_sub(now.clock.since(stamps.received).get()));
         let shown = header.flags.clock_ok.then_some(stamps.sent);
         self.pace.heard(from.server, shown, came, self.settings.servers);

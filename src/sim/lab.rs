@@ -138,6 +138,8 @@ pub(super) struct Lab {
     pub(super) is_short: bool,
     /// The share of participant ids for servers that start from now on.
     pub(super) id_share: IdShare,
+    /// How many requests new processes may have in flight, and their bytes for frames.
+    pub(super) room: (usize, usize),
     lives: u64,
 }
 
@@ -176,6 +178,7 @@ impl Lab {
             speaks,
             is_short: false,
             id_share: IdShare::ALL,
+            room: (16, 60_000),
             lives: 0,
         };
         for place in 0..servers {
@@ -240,8 +243,8 @@ impl Lab {
             eps: Span::default(),
             max_ahead: Span::millis(2),
             min_gap: Span::millis(50),
-            inflight: 16,
-            frames: 60_000,
+            inflight: self.room.0,
+            frames: self.room.1,
             limits: self.file.unwrap_or(LIMITS),
             id_share: self.id_share,
             participant_ttl: None,

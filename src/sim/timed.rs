@@ -6,6 +6,7 @@ use super::lab::{A, B, C, End, Lab, Letter};
 use crate::protocol::machine::{Core, Insurance};
 use crate::types::{Span, TxId};
 
+mod copies;
 mod holes;
 mod losses;
 mod quiet;
