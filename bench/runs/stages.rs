@@ -55,6 +55,8 @@ use crate::support::{Args, Failure, Found};
 pub(crate) const DRIVER: &str = "stages-driver";
 /// Requests handed over for each server in a round.
 const BURST: usize = 32;
+/// Records that a ledger retains. It is full before the count begins, as in a server that has run for a while.
+const RETAINED: usize = 4_000;
 /// Timeout for forming an instance, opening sessions and finishing open requests, even under callgrind.
 const SETTLING_MAX: Span = Span::secs(120);
 /// The maximum allowed ratio of instructions per entry with insurance to those without.
@@ -205,7 +207,7 @@ fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Sett
         min_gap: Span::millis(50),
         inflight: 65_536,
         frames: 16 << 20,
-        limits: Limits::laptop(),
+        limits: Limits { retain_entries: RETAINED, retain_parts: 3 * RETAINED, ..Limits::laptop() },
         id_share: Default::default(),
         participant_ttl: None,
         // Callgrind is about fifty times slower. That would look like overload, and smaller batches cost more per
@@ -302,7 +304,7 @@ impl Driver {
         })
     }
 
-    /// Genesis, then sessions, then a first few thousand requests.
+    /// Genesis, then sessions, then enough requests to fill the ledgers.
     fn prepare(&mut self) -> Result<(), Failure> {
         let end = clock::monotonic().plus(SETTLING_MAX);
         while self.client.sessions_open() < self.client.sessions() {
@@ -318,7 +320,7 @@ impl Driver {
                 );
             }
         }
-        let goal = self.answered + 2_000;
+        let goal = self.answered + 2 * RETAINED;
         while self.answered < goal {
             if clock::monotonic() > end {
                 return Err("the servers do not answer".into());

@@ -86,7 +86,7 @@ impl Ledger {
     /// Prepares an empty ledger for the snapshot that `row` announces. Returns false if the row is invalid.
     pub fn prepare(&mut self, row: &LimitsRow) -> bool {
         let (Some(limits), Some(room)) = (Limits::from_words(row.limits), self.room_for(row)) else { return false };
-        if self.delivered() > 0 {
+        if self.delivered() > 0 || room.or_larger(&limits) != room {
             return false;
         }
         if room != self.room {

@@ -119,7 +119,7 @@ mod tests {
         for (seed, shift) in (0..8).flat_map(|seed| (0..116).map(move |shift| (seed, shift))) {
             let mut counts = [0_u16; 1_024];
             for id in 0..4_096_u128 {
-                counts[TableHasher::new(seed).tx(TxId::new((id << shift).to_le_bytes())) as usize % 1_024] += 1;
+                counts[TableHasher::new(seed).tx(TxId::new((id << shift).to_le_bytes())) as usize >> 22] += 1;
             }
             assert!(counts.iter().all(|count| *count <= 24), "seed {seed}, shift {shift}");
         }

@@ -52,6 +52,7 @@ mod records;
 mod sessions;
 mod snapshot;
 mod txs;
+mod vector;
 
 pub use crate::types::{Participants, ParticipantsError, ParticipantsIter};
 pub use limits::{Limits, LimitsError, ROWS_MAX};
@@ -65,6 +66,9 @@ use nodes::Nodes;
 use quota::Quota;
 use records::{Records, Spare};
 use sessions::{RequestOutcome, Sessions};
+#[cfg(target_arch = "x86_64")]
+use vector::Avx2;
+use vector::{Plain, Search};
 
 /// How far a session's creation time may be ahead of ledger time. It comes from a server's clock, not from the ledger.
 pub const CREATED_AHEAD_MAX: Span = Span::secs(1);
@@ -74,6 +78,8 @@ pub const HASHES_KEPT: usize = 1024;
 /// Up to this many participants and sessions fit a cache of half a megabyte, so prefetching them gains nothing.
 const CACHED_PARTICIPANTS: usize = 4_096;
 const CACHED_SESSIONS: usize = 256;
+/// Stands for any number of participants.
+const ANY: usize = 0;
 const HASHES_MASK: u64 = HASHES_KEPT as u64 - 1;
 const HASH_OF_NOTHING: u64 = 0x6F72_6461_696E;
 const _: () = assert!(HASHES_KEPT.is_power_of_two());
@@ -137,6 +143,8 @@ pub struct Ledger {
     counters: Counters,
     /// Snapshots begun here.
     snapshots: u64,
+    #[cfg(target_arch = "x86_64")]
+    avx2: Option<Avx2>,
     #[cfg(test)]
     forget_duplicates: bool,
 }
@@ -182,6 +190,8 @@ impl Ledger {
             time: Timestamp::new(0),
             counters: Counters::default(),
             snapshots: 0,
+            #[cfg(target_arch = "x86_64")]
+            avx2: Avx2::detect(),
             #[cfg(test)]
             forget_duplicates: false,
         }
@@ -208,12 +218,11 @@ impl Ledger {
         if self.quota.is_in_force() == (share == IdShare::ALL) {
             self.switch_quota(share);
         }
-        // Where the compiler knows the length, it unrolls the loops over participants.
         match entry.participants.len() {
             1 => self.evaluate_with::<1>(entry, share),
             2 => self.evaluate_with::<2>(entry, share),
             3 => self.evaluate_with::<3>(entry, share),
-            _ => self.evaluate_any(entry, share),
+            _ => self.evaluate_with::<ANY>(entry, share),
         }
     }
 
@@ -434,20 +443,39 @@ impl Ledger {
         }
     }
 
-    #[inline(never)]
+    /// Evaluates an entry with the best code for this processor.
+    #[inline(always)]
     fn evaluate_with<const PARTICIPANTS: usize>(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        assert!(entry.participants.len() == PARTICIPANTS);
-        self.evaluate_and_count(entry, share)
+        #[cfg(target_arch = "x86_64")]
+        if let Some(avx2) = self.avx2 {
+            #[expect(unsafe_code, reason = "code for instructions that not every processor has")]
+            // SAFETY: `avx2` proves that this processor has them.
+            return unsafe { self.evaluate_avx2::<PARTICIPANTS>(avx2, entry, share) };
+        }
+        self.evaluate_plain::<PARTICIPANTS>(entry, share)
     }
 
     #[inline(never)]
-    fn evaluate_any(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        self.evaluate_and_count(entry, share)
+    fn evaluate_plain<const PARTICIPANTS: usize>(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        self.evaluate_and_count::<PARTICIPANTS>(Plain, entry, share)
+    }
+
+    #[cfg(target_arch = "x86_64")]
+    #[target_feature(enable = "avx2,bmi1,bmi2")]
+    fn evaluate_avx2<const PARTICIPANTS: usize>(&mut self, way: Avx2, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        self.evaluate_and_count::<PARTICIPANTS>(way, entry, share)
     }
 
     #[inline(always)]
-    fn evaluate_and_count(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        let outcome = self.evaluate(entry, share);
+    fn evaluate_and_count<const PARTICIPANTS: usize>(
+        &mut self,
+        way: impl Search,
+        entry: &Entry<'_>,
+        share: IdShare,
+    ) -> Outcome {
+        // Where the compiler knows the length, it unrolls the loops over participants.
+        assert!(PARTICIPANTS == ANY || entry.participants.len() == PARTICIPANTS);
+        let outcome = self.evaluate(way, entry, share);
         if let Outcome::Refused(refusal) = outcome {
             core::hint::cold_path();
             self.counters.refused[usize::from(refusal.code()) - 1] += 1;
@@ -457,7 +485,7 @@ impl Ledger {
 
     /// Steps 1 to 3 of the module's list.
     #[inline(always)]
-    fn evaluate(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
+    fn evaluate(&mut self, way: impl Search, entry: &Entry<'_>, share: IdShare) -> Outcome {
         if entry.request.get() == 0 || entry.participants.check().is_err() {
             return Outcome::Refused(Refusal::Malformed);
         }
@@ -466,7 +494,7 @@ impl Ledger {
             Err(refusal) => return Outcome::Refused(refusal),
         };
         if self.sessions.is_new(row, entry.request) {
-            self.place_and_remember(row, entry, share)
+            self.place_and_remember(way, row, entry, share)
         } else {
             self.evaluate_earlier(row, entry, share)
         }
@@ -481,13 +509,13 @@ impl Ledger {
                 Outcome::Repeated(order)
             }
             Some(Err(refusal)) => Outcome::Refused(refusal),
-            None => self.place_and_remember(row, entry, share),
+            None => self.place_and_remember(Plain, row, entry, share),
         }
     }
 
     #[inline(always)]
-    fn place_and_remember(&mut self, row: u32, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        let outcome = self.place(entry, share);
+    fn place_and_remember(&mut self, way: impl Search, row: u32, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        let outcome = self.place(way, entry, share);
         let memory = match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => RequestOutcome::Answered(order),
             Outcome::Refused(refusal) => RequestOutcome::Refused(refusal, hash::body(entry.tx, entry.participants)),
@@ -531,9 +559,9 @@ impl Ledger {
 
     /// Steps 4 to 6 of the module's list.
     #[inline(always)]
-    fn place(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
+    fn place(&mut self, way: impl Search, entry: &Entry<'_>, share: IdShare) -> Outcome {
         let tx = self.records.hashed(entry.tx);
-        let known = if self.forgets_duplicates() { None } else { self.records.find_hashed(tx) };
+        let known = if self.forgets_duplicates() { None } else { self.records.find_hashed(way, tx) };
         if let Some(order) = known {
             let same = self.records.record(order).is_some_and(|record| record.answers(entry.tx, entry.participants));
             if !same {
@@ -602,6 +630,29 @@ const fn hash_place(order: OrderNo) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Few transactions and a short retention, so that many entries repeat a transaction or differ from it.
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn the_plain_step_and_this_processors_give_the_same_order() {
+        let limits = Limits { retain_entries: 200, retain_parts: 500, ..Limits::laptop() };
+        let (mut best, mut plain) = (Ledger::new(limits), Ledger { avx2: None, ..Ledger::new(limits) });
+        let mut random = fastrand::Rng::with_seed(3);
+        for number in 1..=50_000 {
+            let tx = random.u32(..600);
+            let ids = [0, 1, 2, 3, 4].map(|place| (place * 10 + tx % 10_u32).to_le_bytes());
+            let entry = Entry {
+                ts: Timestamp::new(number),
+                principal: Principal::new(1),
+                session: SessionId { created: Timestamp::new(1), nonce: random.u64(..3) },
+                request: RequestNo::new(number),
+                tx: TxId::new(u128::from(tx).to_le_bytes()),
+                participants: Participants::held(&ids[..random.usize(1..=ids.len())]),
+            };
+            assert_eq!((best.deliver(&entry), best.hash()), (plain.deliver(&entry), plain.hash()));
+        }
+        assert!(best.counters().txs_repeated > 1_000 && best.counters().records_dropped > 1_000);
+    }
 
     /// S27's planted fault: with "drops duplicates" removed, the second copy of a request gets a number of its own.
     #[test]

@@ -17,6 +17,7 @@ use core::iter::FusedIterator;
 use super::Participants;
 use super::hash::TableHasher;
 use super::txs::{self, Retained, Txs};
+use super::vector::{Plain, Search};
 use crate::types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 
 /// The size in bytes of the rings, including their spare rows, and of the index.
@@ -121,9 +122,8 @@ pub(super) struct Records {
     parts_len: usize,
     most: usize,
     parts_most: usize,
-    /// How many are still in the rings.
-    held: usize,
-    parts_held: usize,
+    /// The first record whose parts begin in the previous lap of their ring, and in the present one.
+    laps: [OrderNo; 2],
     /// Where the next record's parts begin.
     parts_next: usize,
 }
@@ -143,8 +143,7 @@ impl Records {
             parts_len: 0,
             most: entries,
             parts_most: parts,
-            held: 0,
-            parts_held: 0,
+            laps: [OrderNo::new(1); 2],
             parts_next: 0,
         }
     }
@@ -169,13 +168,13 @@ impl Records {
 
     /// The record of a transaction.
     pub(super) fn find(&self, tx: TxId) -> Option<OrderNo> {
-        self.find_hashed(self.hashed(tx))
+        self.find_hashed(Plain, self.hashed(tx))
     }
 
     #[inline(always)]
-    pub(super) fn find_hashed(&self, HashedTx { tx, hash }: HashedTx) -> Option<OrderNo> {
+    pub(super) fn find_hashed(&self, way: impl Search, HashedTx { tx, hash }: HashedTx) -> Option<OrderNo> {
         let is = move |order| self.record(order).is_some_and(|record| record.row.tx == tx);
-        self.by_tx.find(hash, self.retained(), is)
+        self.by_tx.find(way, hash, self.retained(), is)
     }
 
     /// Prefetches a transaction's line of the index.
@@ -194,8 +193,10 @@ impl Records {
     /// The record of a number while it is in the rings, retained or not. For snapshots: answers never depend on it.
     pub(super) fn held(&self, order: OrderNo) -> Option<Record<'_>> {
         let back = self.last.get().checked_sub(order.get()).and_then(|back| usize::try_from(back).ok());
-        let back = back.filter(|back| *back < self.held)?;
-        Some(Record { records: self, row: &self.rows[self.row(back)], order })
+        let row = &self.rows[self.row(back.filter(|back| *back < self.rows.len())?)];
+        let [previous, present] = self.laps;
+        let is_whole = order >= present || (order >= previous && row.first_part as usize >= self.parts_next);
+        is_whole.then_some(Record { records: self, row, order })
     }
 
     /// The row of the record that is `back` records before the newest.
@@ -238,11 +239,7 @@ impl Records {
         if is_full {
             self.drop_oldest();
         }
-        if self.held == self.rows.len() {
-            self.release_oldest();
-        }
-        let lacks = |used: usize, most: usize| used.wrapping_add(wanted) > most;
-        if lacks(self.parts_len, self.parts_most) || lacks(self.parts_held, self.parts.len()) {
+        if self.parts_len.wrapping_add(wanted) > self.parts_most {
             return u64::from(is_full) + self.make_room_for_parts(wanted);
         }
         u64::from(is_full)
@@ -255,25 +252,18 @@ impl Records {
             self.drop_oldest();
             dropped += 1;
         }
-        while self.parts.len() - self.parts_held < wanted {
-            self.release_oldest();
-        }
         dropped
-    }
-
-    /// Gives up the rows of the oldest record that is held.
-    #[inline(always)]
-    fn release_oldest(&mut self) {
-        assert!(self.len < self.held, "a retained record would be overwritten");
-        self.held -= 1;
-        self.parts_held -= usize::from(self.rows[self.row(self.held)].parts);
     }
 
     #[inline(always)]
     fn put_part(&mut self, part: PartRow) {
-        let at = self.parts_next;
-        self.parts[at] = part;
-        self.parts_next = if at + 1 == self.parts.len() { 0 } else { at + 1 };
+        self.parts[self.parts_next] = part;
+        self.parts_next += 1;
+        if self.parts_next == self.parts.len() {
+            core::hint::cold_path();
+            // The record that is being written began in the lap that ends here.
+            (self.parts_next, self.laps) = (0, [self.laps[1], self.last.next().next()]);
+        }
     }
 
     /// Completes the record whose `wanted` parts were put from `first` on.
@@ -287,7 +277,6 @@ impl Records {
         self.last = self.last.next();
         // These stay within the lengths of the rings, so they cannot wrap.
         (self.len, self.parts_len) = (self.len.wrapping_add(1), self.parts_len.wrapping_add(wanted));
-        (self.held, self.parts_held) = (self.held.wrapping_add(1), self.parts_held.wrapping_add(wanted));
         self.by_tx.insert(hash, retained);
     }
 
@@ -297,7 +286,7 @@ impl Records {
         self.last = last;
         self.newest = self.rows.len() - 1;
         (self.len, self.parts_len, self.parts_next) = (0, 0, 0);
-        (self.held, self.parts_held) = (0, 0);
+        self.laps = [last.next(); 2];
     }
 
     /// Parts of all records retained.
@@ -329,6 +318,7 @@ impl Records {
 
     /// Sets the retention limits. Returns how many records that drops.
     pub(super) fn limit(&mut self, most: usize, parts_most: usize) -> u64 {
+        assert!(most <= self.rows.len() && parts_most <= self.parts.len(), "a retained record would be overwritten");
         (self.most, self.parts_most) = (most, parts_most);
         let parts_since = |len: usize| {
             let first = OrderNo::new(self.last.get() - len as u64 + 1);
@@ -548,3 +538,36 @@ impl Iterator for History<'_> {
 }
 
 impl FusedIterator for History<'_> {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The model keeps the longest run of newest records that fits both rings.
+    #[test]
+    fn a_record_is_held_until_a_ring_overwrites_it() {
+        let mut random = fastrand::Rng::with_seed(9);
+        for (entries, parts, widest) in [(8, 64, 64), (40, 64, 3), (16, 200, 30), (1, 64, 1)] {
+            let mut records = Records::new(entries, parts, Spare::Eighth, TableHasher::new(1));
+            let mut model: Vec<usize> = Vec::new();
+            for number in 1..5_000 {
+                if number % 700 == 0 {
+                    records.clear(records.last());
+                    model.clear();
+                }
+                let (wanted, seq) = (random.usize(1..=widest), ParticipantSeq::new(number));
+                let part = PartRow { seq, before: Link::NONE, id: NodeId::new(0), jump: 0 };
+                let tx = TxId::new(u128::from(number).to_le_bytes());
+                records.put(Timestamp::new(number), tx, wanted, core::iter::repeat_n(part, wanted));
+                model.insert(0, wanted);
+                while model.len() > records.rows.len() || model.iter().sum::<usize>() > records.parts.len() {
+                    model.pop();
+                }
+                for (back, order) in (0..=number).rev().enumerate().take(60) {
+                    let own = |record: Record<'_>| record.parts().filter(|part| part.seq.get() == order).count();
+                    assert_eq!(records.held(OrderNo::new(order)).map(own), model.get(back).copied());
+                }
+            }
+        }
+    }
+}

@@ -10,12 +10,13 @@
 //! whole retention period. So from time to time the stale slots of one line are overwritten with a recently expired
 //! number.
 //! **Invariants**: a retained number is in the line of its hash, or in a later one with all lines between marked with
-//! this number or a later one; no slot is older than 2^31 records and a retention. **Limits**: live slots never above 4/7 of all.
+//! this number or a later one; no slot is older than 2^31 records and a retention. **Limits**: live slots never above 3/7 of all.
 //! **Not here**: the transactions; the caller compares them.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::vector::Search;
 use crate::types::{OrderNo, prefetch};
 
 const SLOTS: usize = 7;
@@ -28,11 +29,13 @@ pub(super) const fn bytes(records: usize) -> usize {
 }
 
 const fn lines(records: usize) -> usize {
-    records.div_ceil(4).next_power_of_two()
+    // With three records to a line, one line in eighty overflows. With four, one in twenty would.
+    records.div_ceil(3)
 }
 
 /// The hash of a transaction, and the low half of its order number.
 #[derive(Clone, Copy, Debug, Default)]
+#[repr(C)]
 struct Slot {
     hash: u32,
     order: u32,
@@ -40,8 +43,8 @@ struct Slot {
 
 /// One cache line: slots, the newest first, and the last order number for which there was no room in it.
 #[derive(Clone, Copy, Debug)]
-#[repr(align(64))]
-struct Line {
+#[repr(C, align(64))]
+pub(super) struct Line {
     slots: [Slot; SLOTS],
     passed_on: u64,
 }
@@ -49,6 +52,12 @@ struct Line {
 const _: () = assert!(size_of::<Line>() == 64);
 
 impl Line {
+    /// The hash in each slot, stale or not.
+    #[inline(always)]
+    pub(super) fn hashes(&self) -> impl Iterator<Item = u32> {
+        self.slots.iter().map(|slot| slot.hash)
+    }
+
     /// Takes the number after `retained.last`, if a slot is stale. Records leave in the order they came, so then the last
     /// slot is.
     #[inline(always)]
@@ -87,7 +96,6 @@ impl Retained {
 #[derive(Debug)]
 pub(super) struct Txs {
     lines: Vec<Line>,
-    mask: usize,
     /// How many numbers pass between two sweeps: a power of two.
     apart: u64,
 }
@@ -97,8 +105,7 @@ impl Txs {
         let lines = lines(records);
         Self {
             lines: vec![Line { slots: [Slot::default(); SLOTS], passed_on: 0 }; lines],
-            mask: lines - 1,
-            apart: SWEPT_WITHIN / lines as u64,
+            apart: SWEPT_WITHIN / lines.next_power_of_two() as u64,
         }
     }
 
@@ -110,11 +117,16 @@ impl Txs {
 
     /// Finds the retained number with this hash that matches according to `is`.
     #[inline(always)]
-    pub(super) fn find(&self, hash: u32, retained: Retained, is: impl Fn(OrderNo) -> bool) -> Option<OrderNo> {
+    pub(super) fn find(
+        &self,
+        way: impl Search,
+        hash: u32,
+        retained: Retained,
+        is: impl Fn(OrderNo) -> bool,
+    ) -> Option<OrderNo> {
         let line = &self.lines[self.home(hash)];
         // Nearly every transaction is new, and its own line says so.
-        if line.passed_on <= retained.last.wrapping_sub(retained.len) && line.slots.iter().all(|slot| slot.hash != hash)
-        {
+        if line.passed_on <= retained.last.wrapping_sub(retained.len) && !way.has(line, hash) {
             return None;
         }
         self.search(hash, retained, is)
@@ -133,7 +145,7 @@ impl Txs {
             if line.passed_on + retained.len <= retained.last {
                 return None;
             }
-            at = (at + 1) & self.mask;
+            at = self.after(at);
         }
         None
     }
@@ -165,7 +177,7 @@ impl Txs {
                 return;
             }
             self.lines[at].passed_on = order;
-            at = (at + 1) & self.mask;
+            at = self.after(at);
         }
         panic!("no room for transaction {order} among {} lines", self.lines.len());
     }
@@ -182,8 +194,13 @@ impl Txs {
         }
     }
 
+    /// Scales the hash to the number of lines, which is below 2^32.
     const fn home(&self, hash: u32) -> usize {
-        hash as usize & self.mask
+        ((hash as u64).wrapping_mul(self.lines.len() as u64) >> 32) as usize
+    }
+
+    const fn after(&self, at: usize) -> usize {
+        if at + 1 == self.lines.len() { 0 } else { at + 1 }
     }
 }
 
@@ -194,19 +211,36 @@ const fn low(word: u64) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Retained, SWEPT_WITHIN, Txs};
+    use super::{Retained, Txs};
+    use crate::protocol::ledger::vector::Plain;
     use crate::types::OrderNo;
     use alloc::collections::VecDeque;
 
-    /// With two lines and eight retained records, each line in turn is filled with seven and overflows on the eighth.
+    /// The hash stands in each of a line's 16 words in turn, and only 7 of these are hashes.
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn vector_instructions_find_what_the_plain_search_finds() {
+        use super::{Line, SLOTS, Slot};
+        use crate::protocol::ledger::vector::{Avx2, Search as _};
+        let Some(avx2) = Avx2::detect() else { return };
+        for (at, hash) in (0..16).flat_map(|at| [1, 1 << 31, u32::MAX].map(|hash| (at, hash))) {
+            let word = |place: usize| if place == at { hash } else { 0 };
+            let slots = core::array::from_fn(|slot| Slot { hash: word(2 * slot), order: word(2 * slot + 1) });
+            let line = Line { slots, passed_on: u64::from(word(14)) | u64::from(word(15)) << 32 };
+            let is_hash = at % 2 == 0 && at < 2 * SLOTS;
+            assert_eq!((Plain.has(&line, hash), avx2.has(&line, hash)), (is_hash, is_hash), "word {at}");
+        }
+    }
+
+    /// With two lines and up to eight retained records, each line in turn is filled with seven and overflows on the eighth.
     #[test]
     fn search_ends_though_every_line_has_passed_on() {
-        let mut txs = Txs::new(8);
+        let mut txs = Txs::new(6);
         for order in 0..15_u64 {
-            let hash = if order < 8 { 0 } else { 1 };
+            let hash = if order < 8 { 0 } else { u32::MAX };
             txs.insert(hash, Retained { last: order, len: order.min(7) });
         }
-        assert_eq!(txs.find(2, Retained { last: 15, len: 8 }, |_| true), None);
+        assert_eq!(txs.find(Plain, 2, Retained { last: 15, len: 8 }, |_| true), None);
     }
 
     /// The table is cleared for every received snapshot and for the overlay. No cleared slot may look like a retained
@@ -229,7 +263,7 @@ mod tests {
     fn slots_that_were_not_used_for_2_to_the_32_records_find_room_again() {
         let (mut txs, first) = (Txs::new(16), 1_000_000);
         txs.clear(OrderNo::new(first - 1));
-        let apart = usize::try_from(SWEPT_WITHIN / txs.lines.len() as u64).unwrap();
+        let apart = usize::try_from(txs.apart).unwrap();
         for last in (first..first + (1 << 32) - 8).step_by(apart / 2) {
             // Visit every number that triggers a sweep, and some others.
             let last = last | (apart as u64 / 2 - 1);
@@ -260,10 +294,10 @@ mod tests {
                 let retained = Retained { last, len: model.len() as u64 };
                 for (back, hash) in (0_u64..).zip(&model) {
                     let wanted = OrderNo::new(last - back);
-                    assert_eq!(txs.find(*hash, retained, |order| order == wanted), Some(wanted));
+                    assert_eq!(txs.find(Plain, *hash, retained, |order| order == wanted), Some(wanted));
                 }
                 let gone = OrderNo::new(last - retained.len);
-                assert_eq!(txs.find(random.u32(0..6).wrapping_sub(3), retained, |order| order == gone), None);
+                assert_eq!(txs.find(Plain, random.u32(0..6).wrapping_sub(3), retained, |order| order == gone), None);
             }
         }
     }
