@@ -69,6 +69,31 @@ fn requests_fill_what_every_server_grants_and_the_next_is_told_to_wait() {
 }
 
 #[test]
+fn large_answers_in_flight_fit_the_socket_and_small_ones_are_not_counted() {
+    let ids = Vec::from_iter(1..=8);
+    let open = |bytes| {
+        Rig::open_with(grant(100), |config| {
+            many(config);
+            config.receive_buffer = bytes;
+        })
+    };
+    // Each answer has 3,212 bytes. A buffer that is smaller than one still takes one from each server.
+    for (bytes, each) in [(90_000, 10), (1, 1)] {
+        let mut rig = open(bytes);
+        let fill_large = |rig: &mut Rig| {
+            while rig.submit_with(&ids, 16).is_ok() {}
+            rig.seen()
+        };
+        let seen = fill_large(&mut rig);
+        assert_eq!(count(&seen), BTreeMap::from([(1, each), (2, each), (3, each)]));
+        assert!(rig.machine.held_back().is_some());
+        rig.answer(seen[0].server, &seen[0], 1);
+        assert_eq!(count(&fill_large(&mut rig)), BTreeMap::from([(seen[0].server.id(), 1)]));
+    }
+    assert_eq!(fill(&mut open(3_000)).len(), 300);
+}
+
+#[test]
 fn own_limit_is_no_grant() {
     let mut rig = Rig::open_with(grant(Notice::FREELY), |config| config.sessions = 1);
     assert_eq!(fill(&mut rig).len(), 64);

@@ -230,17 +230,19 @@ impl Generator {
         config.requests_per_datagram = plan.per_datagram;
         config.confirm_wait = plan.confirm_wait;
         config.timeout = plan.timeout;
-        let machine = Machine::new(config)?;
         let options = SocketOptions {
             receive_bytes: Some(SOCKET_BYTES),
             send_bytes: Some(SOCKET_BYTES),
             coalesce: plan.offload,
             shared_port: false,
         };
-        let sockets: Result<Vec<Socket>, SocketError> =
-            servers.iter().map(|server| Socket::bind(Cluster::local_for(*server), options)).collect();
+        let sockets = servers.iter().map(|server| Socket::bind(Cluster::local_for(*server), options));
+        let sockets: Vec<Socket> = sockets.collect::<Result<_, _>>()?;
+        // Keep to one buffer's worth, as the library does with its one socket.
+        config.receive_buffer = sockets.iter().map(|socket| socket.receive_buffer().got).min().unwrap_or(SOCKET_BYTES);
+        let machine = Machine::new(config)?;
         let uring = UringConfig { receive_buffers: 1024, send_buffers: 256, payload_max: *payload_max };
-        let mut backend = Uring::new(uring, sockets?, Bell::new()?)?;
+        let mut backend = Uring::new(uring, sockets, Bell::new()?)?;
         backend.start()?;
         let (least, most) = plan.participants;
         let participants = Participants::new(plan.seed, least, most, plan.participant_space, plan.skew);

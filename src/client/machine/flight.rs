@@ -131,6 +131,8 @@ pub(super) struct Flight {
     pub(super) tx: TxId,
     pub(super) depth: u8,
     pub(super) participants: u8,
+    /// What its answer takes of the socket's buffer (`grants`).
+    pub(super) answer_room: u16,
     /// The caller's own mark.
     pub(super) user: u64,
     pub(super) submitted: LocalTime,

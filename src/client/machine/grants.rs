@@ -11,22 +11,37 @@
 //! the same principal use the same share. The client then limits itself to the number of its requests still at that
 //! server, and raises the limit by one with every answer. If none are left there, it sends nothing to that server
 //! before the advised time. If none are left at any server, it sends nothing at all before then.
+//! **Large answers** would overflow this client's socket long before a server is full, and a retry may come after the
+//! record's retention. So each server has a share of the socket's buffer, and gets no request while large answers fill it.
 //! **Invariants.** No limit applies to a server that sends no grants, such as one of an older build.
 //! **Not here**: which server a request goes to (`retries`).
 
 use crate::types::{LocalTime, Span};
 use crate::wire::Notice;
+use crate::wire::answer::{ANSWER_HEAD_LEN, part_len};
 
 /// How long a grant stays valid.
 pub(super) const FRESH: Span = Span::millis(100);
 /// An expired grant is raised to at least this.
 const FLOOR: u32 = 64;
 const NO_LIMIT: u32 = u32::MAX;
+/// An answer up to this length takes no room from others: the number of requests in flight limits such answers well enough.
+const SMALL: usize = 256;
+
+/// The room in the socket's buffer that the answer to a request takes, in bytes.
+#[inline]
+pub(super) fn answer_room(participants: usize, depth: u8) -> u16 {
+    let len = ANSWER_HEAD_LEN + participants * part_len(usize::from(depth));
+    if len <= SMALL { 0 } else { u16::try_from(len).unwrap_or(u16::MAX) }
+}
 
 /// How many requests are in flight at one server, and how many may be.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ServerGrant {
     under_way: u32,
+    /// The room that their answers take, and the room that there is.
+    answers: usize,
+    answers_max: usize,
     /// The server's latest grant; `None` if it sends no grants.
     granted: Option<u32>,
     /// When that grant arrived.
@@ -42,11 +57,25 @@ pub(super) struct ServerGrant {
 impl Default for ServerGrant {
     fn default() -> Self {
         let (told, closed_until) = Default::default();
-        Self { under_way: 0, granted: None, told, limit: NO_LIMIT, closed_until, ends_sessions: false }
+        Self {
+            under_way: 0,
+            answers: 0,
+            answers_max: usize::MAX,
+            granted: None,
+            told,
+            limit: NO_LIMIT,
+            closed_until,
+            ends_sessions: false,
+        }
     }
 }
 
 impl ServerGrant {
+    /// For a server whose large answers may take this many bytes of the socket's buffer.
+    pub(super) fn with_room(answers_max: usize) -> Self {
+        Self { answers_max, ..Self::default() }
+    }
+
     /// Records the notice that came with a datagram of the server.
     pub(super) fn hear(&mut self, now: LocalTime, notice: Notice) {
         self.ends_sessions = notice.ends_sessions;
@@ -61,13 +90,15 @@ impl ServerGrant {
     }
 
     /// One more request is at the server, or on its way there.
-    pub(super) const fn enter(&mut self) {
+    pub(super) const fn enter(&mut self, answer_room: u16) {
         self.under_way += 1;
+        self.answers += answer_room as usize;
     }
 
     /// One request has left the server's count.
-    pub(super) const fn leave(&mut self) {
+    pub(super) const fn leave(&mut self, answer_room: u16) {
         self.under_way -= 1;
+        self.answers -= answer_room as usize;
     }
 
     /// The server answered a request.
@@ -109,7 +140,7 @@ impl ServerGrant {
         let Some(granted) = self.granted else { return LocalTime::default() };
         match self.under_way {
             0 => self.closed_until,
-            some if some < granted.min(self.limit) => LocalTime::default(),
+            some if some < granted.min(self.limit) && self.answers < self.answers_max => LocalTime::default(),
             _ => LocalTime::NEVER,
         }
     }
@@ -132,7 +163,7 @@ mod tests {
         (0..1_000)
             .take_while(|_| {
                 room.opens_at() <= now && {
-                    room.enter();
+                    room.enter(0);
                     true
                 }
             })
@@ -162,7 +193,7 @@ mod tests {
         assert_eq!(fill(&mut room, START), 3);
         room.refresh(later);
         assert_eq!((fill(&mut room, later), room.opens_at()), (0, LocalTime::NEVER), "it owes answers");
-        (0..3).for_each(|_| room.leave());
+        (0..3).for_each(|_| room.leave(0));
         room.refresh(later);
         assert_eq!(fill(&mut room, later), 64);
     }
@@ -172,14 +203,14 @@ mod tests {
         let mut room = granted(100);
         assert_eq!(fill(&mut room, START), 100);
         for _ in 0..90 {
-            room.leave();
+            room.leave(0);
             room.refused(START.plus(Span::millis(5)));
         }
         assert_eq!(fill(&mut room, START), 0, "10 are under way");
-        room.leave();
+        room.leave(0);
         room.answered();
         assert_eq!(fill(&mut room, START), 2);
-        (0..11).for_each(|_| room.leave());
+        (0..11).for_each(|_| room.leave(0));
         assert_eq!((fill(&mut room, START), room.opens_at()), (0, START.plus(Span::millis(5))));
         assert_eq!(fill(&mut room, START.plus(Span::millis(5))), 11);
     }

@@ -53,7 +53,7 @@ use std::collections::VecDeque;
 use self::answers::Answers;
 use self::budget::Budget;
 use self::flight::{Flight, Links, List, Pool, Queue};
-use self::grants::{FRESH, ServerGrant};
+use self::grants::{FRESH, ServerGrant, answer_room};
 use self::peers::Peer;
 use self::provisional::{Store, digest};
 use self::refusals::tells_loss;
@@ -183,7 +183,7 @@ impl Machine {
             homeless: List::EMPTY,
             age: List::EMPTY,
             peers: [Peer::default(); SERVERS_MAX],
-            rooms: [ServerGrant::default(); SERVERS_MAX],
+            rooms: [ServerGrant::with_room(config.receive_buffer / config.servers); SERVERS_MAX],
             sizes: [Sizes::default(); SERVERS_MAX],
             challenges: [None; SERVERS_MAX],
             budget: Budget::default(),
@@ -237,6 +237,7 @@ impl Machine {
             tx: ask.tx,
             depth: ask.depth,
             participants: u8::try_from(got).expect("at most PARTICIPANTS_MAX"),
+            answer_room: answer_room(got, ask.depth),
             user: ask.user,
             submitted: now,
             sent: LocalTime::NEVER,
@@ -513,14 +514,14 @@ impl Machine {
     fn enqueue(&mut self, slot: u32, queue: Queue) {
         let flight = self.pool.get_mut(slot);
         flight.queue = queue;
-        let at = flight.asked.place();
+        let (at, answer_room) = (flight.asked.place(), flight.answer_room);
         let Some((links, list)) = self.list(queue, at) else { return };
         links.push_back(list, slot);
         if let Queue::Wait(level) = queue {
             self.waits_used[at] = self.waits_used[at].max(usize::from(level) + 1);
         }
         if queue.is_at_server() {
-            self.rooms[at].enter();
+            self.rooms[at].enter(answer_room);
         }
     }
 
@@ -528,11 +529,11 @@ impl Machine {
     #[inline(always)]
     fn dequeue(&mut self, slot: u32) {
         let flight = self.pool.get_mut(slot);
-        let (queue, at) = (std::mem::take(&mut flight.queue), flight.asked.place());
+        let (queue, at, answer_room) = (std::mem::take(&mut flight.queue), flight.asked.place(), flight.answer_room);
         let Some((links, list)) = self.list(queue, at) else { return };
         links.remove(list, slot);
         if queue.is_at_server() {
-            self.rooms[at].leave();
+            self.rooms[at].leave(answer_room);
         }
     }
 

@@ -40,6 +40,8 @@ pub struct Config {
     pub sessions_at_once: usize,
     /// Maximum number of requests in flight, over all sessions.
     pub in_flight_max: usize,
+    /// Bytes of the socket's receive buffer. Large answers in flight are kept within it.
+    pub receive_buffer: usize,
     /// Participants of a request, at most [`PARTICIPANTS_MAX`].
     pub participants_max: usize,
     /// Longest datagram to send, in bytes of UDP payload; the servers may lower it.
@@ -78,6 +80,7 @@ impl Config {
             sessions: 1,
             sessions_at_once: usize::MAX,
             in_flight_max: WINDOW,
+            receive_buffer: usize::MAX,
             participants_max: PARTICIPANTS_MAX,
             payload_max: PAYLOAD_DEFAULT,
             requests_per_datagram: usize::MAX,

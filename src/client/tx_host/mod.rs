@@ -376,7 +376,7 @@ impl Client {
         let socket = Socket::bind(local, socket)?;
         let passes_on = options.provisional == Provisional::PassOn;
         Ok(Self {
-            machine: Machine::new(config)?,
+            machine: Machine::new(machine::Config { receive_buffer: socket.receive_buffer().got, ..config })?,
             cluster,
             socket,
             in_flight_max: options.in_flight_max,
