@@ -78,6 +78,7 @@ pub(crate) fn run(_: &Args) -> Result<Found, Failure> {
         ("instructions_an_entry", counted),
         // This program has no real clock to measure them by.
         ("neighbours_cores", json!(null)),
+        ("stolen_cores", json!(null)),
     ];
     Ok(stages::found(figures.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()))
 }

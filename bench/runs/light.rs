@@ -15,7 +15,7 @@ use crate::support::cluster::{Cluster, PATIENCE};
 use crate::support::figures::{Figures, Spread, against_before, judged, ratios, round, spreads};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::{Args, Failure, Found};
+use crate::support::{Args, Failure, Found, calm};
 
 const RATE: f64 = 1_000.0;
 const SERVERS: u8 = 3;
@@ -31,11 +31,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(3, 15);
     let duration = Span::millis(if args.quick { 2_000 } else { 4_000 });
     let mut floor = Floor::commit(u16::from(SERVERS))?;
-    let mut pairs: Vec<(Figures, Figures)> = Vec::new();
-    let mut engine = String::new();
-    let (today, mut before) = (crate::support::ordain(), Vec::new());
-    let mut dutiful = Vec::new();
-    for round in 0..rounds {
+    let (today, mut engine) = (crate::support::ordain(), String::new());
+    let (kept, chosen) = calm::rounds(rounds, !args.is_in_haste(), |round| {
         let pair = if round % 2 == 0 {
             let bare = floor.open(RATE, duration)?;
             (bare, ordain(today, duration, &mut engine)?)
@@ -43,12 +40,12 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             let run = ordain(today, duration, &mut engine)?;
             (floor.open(RATE, duration)?, run)
         };
-        pairs.push(pair);
-        dutiful.push(Floor::dutiful(u16::from(SERVERS))?.open(RATE, duration)?);
-        if let Some(program) = &args.before {
-            before.push(ordain(program, duration, &mut String::new())?);
-        }
-    }
+        let dutiful = Floor::dutiful(u16::from(SERVERS))?.open(RATE, duration)?;
+        let before = args.before.as_ref().map(|program| ordain(program, duration, &mut String::new()));
+        Ok((pair, dutiful, before.transpose()?))
+    })?;
+    let (pairs, dutiful, before): (Vec<_>, Vec<_>, Vec<_>) = kept.into_iter().collect();
+    let before: Vec<Figures> = before.into_iter().flatten().collect();
     let singly = singly()?;
     let (floors, runs): (Vec<Figures>, Vec<Figures>) = pairs.iter().cloned().unzip();
     let compared = [
@@ -69,6 +66,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let figures = Map::from_iter([
         ("rate_per_s".to_owned(), json!(RATE)),
         ("pairs".to_owned(), json!(pairs.len())),
+        ("rounds".to_owned(), chosen),
         ("ordain".to_owned(), spreads(&runs)),
         ("ratio_to_floor".to_owned(), Value::Object(ratios)),
         ("before".to_owned(), against_before(&before, &runs, &["latency_p50_us", "latency_p99_us", "cpu_us"])),

@@ -105,8 +105,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut engine = String::new();
     let mut echoes = [Echo::new(Floor::pair()?, "packing_1"), Echo::new(Floor::pair_singly()?, "singly")];
     let mut points = points(args);
-    let in_haste = args.quick && args.rounds.is_none();
-    let no_more = clock::monotonic().plus(if in_haste { QUICK_STARTS } else { Span::secs(86_400) });
+    let no_more = clock::monotonic().plus(if args.is_in_haste() { QUICK_STARTS } else { Span::secs(86_400) });
     let mut before = Vec::new();
     for _ in 0..rounds {
         if let Some(program) = &args.before {

@@ -6,6 +6,7 @@
 //! **Invariants**: every process started ends with its owner, and with this program even if that is killed.
 //! **Limits**: one host, loopback. **Not here**: what each benchmark measures (`runs`).
 
+pub(crate) mod calm;
 pub(crate) mod cluster;
 pub(crate) mod crowd;
 pub(crate) mod curves;
@@ -100,6 +101,11 @@ impl Args {
     pub(crate) fn rounds(&self, quick: u32, full: u32) -> u32 {
         self.rounds.unwrap_or(if self.quick { quick } else { full })
     }
+
+    /// Whether the run must end within the time that `--quick` promises.
+    pub(crate) fn is_in_haste(&self) -> bool {
+        self.quick && self.rounds.is_none()
+    }
 }
 
 /// What a benchmark found.
@@ -147,6 +153,7 @@ fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Failure> {
         "cores": std::thread::available_parallelism().map_or(0, std::num::NonZero::get),
         "date": output_of("date", &["-u", "+%Y-%m-%dT%H:%M:%SZ"]),
         "neighbours_cores": machine.others().map(figures::round),
+        "stolen_cores": machine.stolen().map(figures::round),
         "engine": found.engine,
         "waiting": found.waiting,
         "floor": found.floor,

@@ -145,29 +145,40 @@ impl Meter {
 pub(crate) struct Machine {
     at_ns: u64,
     busy_s: Option<f64>,
+    stolen_s: Option<f64>,
     own_s: f64,
 }
 
 impl Machine {
     /// Takes a sample now.
     pub(crate) fn now() -> Self {
-        Self { at_ns: clock::monotonic().get(), busy_s: busy_s(), own_s: own_s() }
+        // The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guests are in user.
+        let (busy_s, stolen_s) = (processors_s(&[0, 1, 2, 5, 6]), processors_s(&[7]));
+        Self { at_ns: clock::monotonic().get(), busy_s, stolen_s, own_s: own_s() }
     }
 
     /// The average number of processors that unrelated processes have used since this sample.
     pub(crate) fn others(&self) -> Option<f64> {
         let now = Self::now();
-        let seconds = count(now.at_ns - self.at_ns) / 1e9;
-        Some(((now.busy_s? - self.busy_s? - (now.own_s - self.own_s)) / seconds).max(0.0))
+        Some(((now.busy_s? - self.busy_s? - (now.own_s - self.own_s)) / now.seconds_since(self)).max(0.0))
+    }
+
+    /// The average number of processors that the hypervisor has withheld from this machine since this sample.
+    pub(crate) fn stolen(&self) -> Option<f64> {
+        let now = Self::now();
+        Some((now.stolen_s? - self.stolen_s?) / now.seconds_since(self))
+    }
+
+    fn seconds_since(&self, earlier: &Self) -> f64 {
+        count(self.at_ns - earlier.at_ns) / 1e9
     }
 }
 
-/// Processor time all processors together have worked.
-fn busy_s() -> Option<f64> {
+/// The sum of these columns of `/proc/stat` for all processors together, in seconds.
+fn processors_s(columns: &[usize]) -> Option<f64> {
     let text = fs::read_to_string("/proc/stat").ok()?;
     let fields: Vec<f64> = text.lines().next()?.split_ascii_whitespace().skip(1).flat_map(str::parse).collect();
-    // user, nice, system, then idle and iowait; guests are in user.
-    Some((fields.iter().take(3).sum::<f64>() + fields.get(5..7)?.iter().sum::<f64>()) / TICKS_PER_S)
+    Some(columns.iter().map(|column| fields.get(*column)).sum::<Option<f64>>()? / TICKS_PER_S)
 }
 
 /// Processor time of this process and of its children that have ended.
