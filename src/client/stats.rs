@@ -21,7 +21,7 @@ use super::trace::Outcome;
 use crate::hist::histogram;
 use crate::types::{LocalTime, OrderNo, Refusal, SERVERS_MAX, ServerId, Span};
 
-/// In [`Report::refused`]: requests that were due when the servers took no more, and that were never sent.
+/// In [`Report::refused`]: requests that were due when there was no room for them, and that were never sent.
 pub const HELD_BACK: &str = "held_back";
 
 /// The times of one request.

@@ -49,7 +49,7 @@ struct Probe {
 /// What a peer's answer to the last probe has shown.
 #[derive(Clone, Copy, Debug, Default)]
 struct Probed {
-    /// It has read all that this server sent until then.
+    /// When the probe was sent. The peer has read every earlier datagram of this server that reached it.
     until: LocalTime,
     /// By place: the `sent` of the newest header that it had read.
     heard: [Timestamp; SERVERS_MAX],
@@ -94,7 +94,7 @@ impl Copies {
         (self.due, self.held) = (LocalTime::default(), 0);
     }
 
-    /// Treats all unacknowledged frames from `writer` (this server) to `peer` as lost, so that resending begins at once.
+    /// Forgets which frames of `writer` (this server) were resent to `peer`, so that resending begins anew with a probe.
     pub(super) fn anew(&mut self, writer: ServerId, peer: ServerId) {
         self.through[writer.place()][peer.place()] = FrameNo::default();
         self.probes[peer.place()] = Probe::default();
@@ -190,7 +190,8 @@ impl<W: Copy> Core<W> {
         Span::new(eta.get() + put_off)
     }
 
-    /// Whether a probe has shown that `peer` lacks a frame whose copy is `due` then, and must get it from this server.
+    /// Whether a probe has shown that `peer` lacks this frame, and must get it from this server. `due` is when the frame
+    /// became late.
     fn is_lost_at(&self, peer: ServerId, writer: ServerId, frame: &Held, due: LocalTime) -> bool {
         let Probed { until, heard } = &self.copies.probed[peer.place()];
         let is_cut_off = heard[writer.place()] < frame.last_ts || self.suspects() & (1 << writer.place()) != 0;

@@ -269,7 +269,7 @@ fn silence(report: &Report) -> Option<String> {
 /// Advice to the user for a refusal.
 fn mend(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
-        return Some("the servers took no more when these were due: lower --rate");
+        return Some("the servers took no more when these were due, or large answers filled the socket: lower --rate");
     }
     let refusal = Refusal::ALL.into_iter().find(|known| known.name() == refusal)?;
     Some(match refusal {

@@ -11,9 +11,10 @@
 //! the same principal use the same share. The client then limits itself to the number of its requests still at that
 //! server, and raises the limit by one with every answer. If none are left there, it sends nothing to that server
 //! before the advised time. If none are left at any server, it sends nothing at all before then.
-//! **Large answers** would overflow this client's socket long before a server is full, and a retry may come after the
-//! record's retention. So each server has a share of the socket's buffer, and gets no request while large answers fill it.
-//! **Invariants.** No limit applies to a server that sends no grants, such as one of an older build.
+//! **Large answers** would overflow this client's socket long before a server is full. The kernel would drop them, and a
+//! retry may find the record expired. So each server has a share of the socket's buffer, and gets no request while the
+//! large answers that it owes fill that share.
+//! **Invariants.** No other limit applies to a server that sends no grants, such as one of an older build.
 //! **Not here**: which server a request goes to (`retries`).
 
 use crate::types::{LocalTime, Span};
@@ -73,7 +74,8 @@ impl Default for ServerGrant {
 impl ServerGrant {
     /// For a server whose large answers may take this many bytes of the socket's buffer.
     pub(super) fn with_room(answers_max: usize) -> Self {
-        Self { answers_max, ..Self::default() }
+        // There is always room for one answer.
+        Self { answers_max: answers_max.max(1), ..Self::default() }
     }
 
     /// Records the notice that came with a datagram of the server.
@@ -137,10 +139,13 @@ impl ServerGrant {
 
     /// When one more request may be sent, unless a datagram changes that; [`LocalTime::NEVER`] means after an answer.
     pub(super) fn opens_at(&self) -> LocalTime {
+        if self.answers >= self.answers_max {
+            return LocalTime::NEVER;
+        }
         let Some(granted) = self.granted else { return LocalTime::default() };
         match self.under_way {
             0 => self.closed_until,
-            some if some < granted.min(self.limit) && self.answers < self.answers_max => LocalTime::default(),
+            some if some < granted.min(self.limit) => LocalTime::default(),
             _ => LocalTime::NEVER,
         }
     }
@@ -176,6 +181,15 @@ mod tests {
             [0, 1, 7, 300, Notice::FREELY].map(|grant| fill(&mut granted(grant), START)),
             [1_000, 1, 7, 300, 1_000]
         );
+    }
+
+    #[test]
+    fn large_answers_are_limited_without_a_grant_too() {
+        let mut room = ServerGrant::with_room(1_000);
+        room.enter(answer_room(64, 0));
+        assert_eq!(room.opens_at(), LocalTime::default());
+        room.enter(answer_room(64, 0));
+        assert_eq!(room.opens_at(), LocalTime::NEVER);
     }
 
     #[test]

@@ -60,7 +60,7 @@ mod x86 {
     fn has(halves: [__m256i; 2], hash: u32) -> bool {
         let wanted = _mm256_set1_epi32(hash.cast_signed());
         let equal = |half| _mm256_movemask_ps(_mm256_castsi256_ps(_mm256_cmpeq_epi32(half, wanted)));
-        // Every other word is a hash, except among the last two.
+        // Words 0, 2, .., 12 of the 16 are hashes.
         (equal(halves[0]) | (equal(halves[1]) & 0x3F)) & 0x55 != 0
     }
 }
