@@ -70,15 +70,15 @@ fn requests_fill_what_every_server_grants_and_the_next_is_told_to_wait() {
 
 #[test]
 fn large_answers_in_flight_fit_the_socket_and_small_ones_are_not_counted() {
-    let ids = Vec::from_iter(1..=8);
+    let ids = [1, 2, 3];
     let open = |bytes| {
         Rig::open_with(grant(100), |config| {
             many(config);
             config.receive_buffer = bytes;
         })
     };
-    // Each answer has 3,212 bytes. A buffer that is smaller than one still takes one from each server.
-    for (bytes, each) in [(90_000, 10), (1, 1)] {
+    // Each answer has 1,227 bytes. A buffer that is smaller than one still takes one from each server.
+    for (bytes, each) in [(36_000, 10), (1, 1)] {
         let mut rig = open(bytes);
         let fill_large = |rig: &mut Rig| {
             while rig.submit_with(&ids, 16).is_ok() {}
