@@ -54,7 +54,7 @@ impl Role for Player {
 }
 
 fn backend(sockets: Vec<Socket>, bell: Bell) -> Uring {
-    Uring::new(UringConfig::default(), sockets, bell).expect("a ring")
+    Uring::new(UringConfig::default(), sockets, bell).expect("a ring").with_alarm()
 }
 
 fn config(waiting: Waiting) -> CoreConfig {

@@ -249,6 +249,28 @@ fn sleep_ends_at_its_deadline() {
     });
 }
 
+/// Each sleep ends in time, whether the alarm must be set, moved forwards or moved back, and the worker really sleeps.
+#[test]
+fn alarm_follows_the_deadlines() {
+    let (uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
+    let (to, mut uring) = (local(&uring), uring.with_alarm());
+    for (first, second) in [(60_000, 20), (20, 60), (20, 25), (20, 20), (1, 1)] {
+        // The datagram ends the first sleep, and leaves the alarm set.
+        send(&mut uring, to, b"wake up");
+        uring.wait(Some(clock::monotonic().plus(Span::millis(first))));
+        uring.fetch();
+        assert_eq!(uring.receive(8, &mut |_| ()), 1);
+        let (until, waits) = (clock::monotonic().plus(Span::millis(second)), uring.counters().waits);
+        while clock::monotonic() < until {
+            uring.wait(Some(until));
+            uring.fetch();
+            uring.receive(8, &mut |_| ());
+        }
+        assert!(clock::monotonic().since(until) < Span::secs(10), "the alarm stayed at {first} ms");
+        assert!(uring.counters().waits - waits <= 4, "{first} ms, {second} ms: {:?}", uring.counters());
+    }
+}
+
 #[test]
 fn sleep_ends_with_a_datagram() {
     let (mut uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);

@@ -311,8 +311,8 @@ fn run(
             cast.extend(if *part == Part::Order { order.take() } else { ingresses.next() });
         }
         let (roles, sockets): (Vec<_>, Vec<_>) = cast.into_iter().map(|Cast { role, socket }| (role, socket)).unzip();
-        let mut core =
-            Worker::new(plan.core(&name, place.cpu), Uring::new(plan.uring(), sockets, bell)?).counting(counting);
+        let uring = Uring::new(plan.uring(), sockets, bell)?.with_alarm();
+        let mut core = Worker::new(plan.core(&name, place.cpu), uring).counting(counting);
         for (at, role) in (0..).zip(roles) {
             core = core.with(role, &[SocketId::new(at)]);
         }

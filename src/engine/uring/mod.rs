@@ -22,8 +22,10 @@
 //! **Limits.** [`UringConfig`]; payloads up to [`PAYLOAD_MAX`]. Needs Linux 6.0, or 6.1 for deferred task work
 //! (`describe` reports a fallback).
 //!
-//! **Not here**: sockets (`net`), sleeping protocol (`wake`). Source: io_uring(7), io_uring_setup(2), io_uring_enter(2).
+//! **Not here**: sockets (`net`), sleeping protocol (`wake`), the timer that ends a server's sleep (`alarm`).
+//! Source: io_uring(7), io_uring_setup(2), io_uring_enter(2).
 
+mod alarm;
 mod memory;
 mod message;
 mod outbox;
@@ -36,6 +38,7 @@ use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 
+use self::alarm::Alarm;
 use self::memory::BufferRing;
 use self::message::Shape;
 use self::outbox::Outbox;
@@ -55,6 +58,8 @@ const SEGMENT_SHIFT: u32 = 40;
 const RECEIVE: u64 = 1;
 const SEND: u64 = 2;
 const BELL: u64 = 3;
+const ALARM: u64 = 4;
+const ALARM_MOVED: u64 = 5;
 
 /// Backoff for re-arming a receive that failed. Re-arming at once would cost a system call every turn.
 #[derive(Clone, Copy, Debug, Default)]
@@ -146,6 +151,8 @@ pub struct Uring {
     shape: Shape,
     bell: Bell,
     bell_armed: bool,
+    /// Without it, each sleep has a timeout of its own.
+    alarm: Option<Alarm>,
     /// Whether the kernel flagged deferred work but had none. The kernel sets its flag after queueing the work, so if
     /// this thread takes the work in between, the flag stays set until the next datagram. Trusting it would make the
     /// thread spin until then. A sleep always checks for work first, whatever the flag says.
@@ -187,10 +194,18 @@ impl Uring {
             shape,
             bell,
             bell_armed: false,
+            alarm: None,
             empty_flag: false,
             features,
             counters: Counters::default(),
         })
+    }
+
+    /// Ends sleeps with one timer that stays set. That suits a server, whose sleeps mostly end long before their time.
+    #[must_use]
+    pub fn with_alarm(mut self) -> Self {
+        self.alarm = Some(Alarm::default());
+        self
     }
 
     /// The sockets, in index order.
@@ -227,8 +242,8 @@ impl Uring {
     }
 
     fn push(&mut self, entry: &squeue::Entry) -> bool {
-        // SAFETY: what the entry points to (send buffers, addresses, the shape) lives in `self`, at fixed addresses, and
-        // longer than the ring; no send buffer is written before the kernel has taken its entry.
+        // SAFETY: what the entry points to (send buffers, addresses, the shape, the alarm's time) lives in `self`, at
+        // fixed addresses, and longer than the ring; no send buffer is written before the kernel has taken its entry.
         unsafe { self.ring.submission().push(entry) }.is_ok()
     }
 
@@ -246,6 +261,21 @@ impl Uring {
             self.counters.batches += u64::from(count > 1);
             self.counters.batched += if count > 1 { u64::from(count) } else { 0 };
         }
+    }
+
+    /// Sees to it that the next sleep ends by `until`. Returns the timeout that the sleep needs for that, if any.
+    #[inline]
+    fn timeout(&mut self, now: LocalTime, until: LocalTime) -> Option<Duration> {
+        // The datagrams go first, because setting a timer can take as long as sending them.
+        self.queue_sends();
+        let has_room = !self.ring.submission().is_full();
+        let Some(alarm) = self.alarm.as_mut().filter(|_| has_room) else {
+            return Some(Duration::from_nanos(until.since(now).get()));
+        };
+        let entry = alarm.entry(now, until)?;
+        let is_queued = self.push(&entry);
+        debug_assert!(is_queued, "the ring had room");
+        None
     }
 
     /// One system call: submits everything queued, runs deferred work, and sleeps if `sleep` says so.
@@ -469,6 +499,8 @@ impl Backend for Uring {
             match (done.user_data() >> KIND_SHIFT) & u64::from(u8::MAX) {
                 RECEIVE => handed += self.received(place, &done, take),
                 SEND => self.send_failed(place, count, done.user_data() >> SEGMENT_SHIFT, -done.result()),
+                ALARM => self.alarm.iter_mut().for_each(Alarm::note_ended),
+                ALARM_MOVED => self.alarm.iter_mut().for_each(Alarm::note_unmoved),
                 _ => {
                     self.counters.rung += 1;
                     self.bell_armed &= cqueue::more(done.flags());
@@ -496,21 +528,17 @@ impl Backend for Uring {
         self.arm();
         let retries = self.ports.iter().filter(|port| !port.armed).filter_map(|port| port.retry.due());
         let until = retries.chain(until).min();
-        let limit = match until {
-            None | Some(LocalTime::NEVER) => None,
-            Some(until) => {
-                let left = until.since(clock::monotonic()).get();
-                if left == 0 {
-                    return self.flush();
-                }
-                Some(Duration::from_nanos(left))
-            }
-        };
+        let span = until.filter(|until| *until != LocalTime::NEVER).map(|until| (clock::monotonic(), until));
+        // Input that has come meanwhile would end the sleep at once, and the alarm would be set for nothing.
+        if span.is_some_and(|(now, until)| until <= now) || (self.alarm.is_some() && self.more()) {
+            return self.flush();
+        }
         if !self.bell.fall_asleep() {
             self.counters.rung += 1;
             return self.flush();
         }
         self.counters.waits += 1;
+        let limit = span.and_then(|(now, until)| self.timeout(now, until));
         self.enter(Some(limit));
         self.bell.hear();
     }
