@@ -13,8 +13,10 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use super::log::Lines;
 use super::target::OneServer;
 use super::{Error, Status, config::warn_if_open};
+use crate::engine::pages;
 use crate::server::assembly::{StartError, start_unless};
 use crate::server::run::{End, follow};
+use crate::server::settings::Profile;
 
 const EXAMPLES: &str = "Examples:
   ordain serve --config d/ordain.toml --id 1
@@ -127,6 +129,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let id = args.server.id(&config)?;
     if let Some(parent) = args.end_with {
         end_with(parent)?;
+    }
+    // The laptop profile has no memory to spare.
+    if config.settings().ledger.profile != Profile::Laptop {
+        pages::gather();
     }
     let log = log().map_err(|cause| Error::io("the log's thread", &cause))?;
     let signals = count_signals()?;

@@ -8,7 +8,7 @@
 //! - [`backend`] is a worker's I/O interface; [`uring`] implements it; [`poll`] waits for descriptors without io_uring.
 //! - [`net`] creates UDP sockets; [`stamped`] is a socket with send time stamps; [`names`] resolves host names.
 //! - [`clock`] is the only reader of the system's clocks; [`device`] reads a network device's clock.
-//! - [`pages`] backs large tables with huge pages; [`generation`] detects that the virtual machine was restored.
+//! - [`pages`] backs tables and the heap with huge pages; [`generation`] detects that the virtual machine was restored.
 //!
 //! **Why.** A datagram costs microseconds whatever its size and waking an idle processor ten times that, so the engine
 //! spends one `io_uring_enter` a turn, which both sends what is queued and, when there is nothing to do, sleeps.

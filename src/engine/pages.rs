@@ -1,13 +1,16 @@
-#![expect(unsafe_code, reason = "two calls about memory that is already ours")]
+#![expect(unsafe_code, reason = "calls about memory that is already ours")]
 //! Backs large tables with huge pages, and faults them in before the first request.
 //!
 //! **Why.** The ledger's tables are read at random places, and with pages of 4 KiB nearly each read misses the
 //! processor's translation cache as well as its data caches; under a hypervisor such a miss walks two page tables. Pages
 //! of 2 MiB make that rare. And a page that is first touched while an entry is delivered costs that entry a fault.
+//! A server that wakes from a sleep has lost its translations, and then misses once for each of its many small objects.
+//! So [`gather`] puts these into huge pages too.
 //! **How.** [`advise`] calls madvise(2) (`MADV_HUGEPAGE`, `MADV_POPULATE_WRITE`, `MADV_COLLAPSE`) on every existing
 //! private, anonymous mapping of [`LEAST`] or more. A server calls it after allocating its tables and before starting
-//! any thread. If the kernel refuses, only speed suffers.
-//! **Limits**: nothing is allocated; `/sys/kernel/mm/transparent_hugepage/enabled` set to `never` leaves small pages.
+//! its workers. If the kernel refuses, only speed suffers.
+//! **Limits**: only [`gather`] costs memory, and it needs the GNU C library. `/sys/kernel/mm/transparent_hugepage/enabled`
+//! set to `never` leaves small pages.
 //! **Not here**: locking memory (with `tuning` applied, the service is not swapped).
 
 use std::fmt;
@@ -37,6 +40,21 @@ impl fmt::Display for Advised {
     }
 }
 
+/// Makes the C library take everything smaller than [`LEAST`] from one heap, so that [`advise`] can back it with huge pages.
+/// The heap keeps up to [`LEAST`] in reserve, or its newest objects would lie beyond its last whole huge page.
+///
+/// This affects the whole process. Call it before starting any thread.
+pub fn gather() {
+    #[cfg(target_env = "gnu")]
+    {
+        let least = LEAST.try_into().unwrap_or(0);
+        for (setting, value) in [(libc::M_MMAP_THRESHOLD, least), (libc::M_TOP_PAD, least), (libc::M_ARENA_MAX, 1)] {
+            // SAFETY: these settings only change where later allocations lie.
+            let _only_speed_suffers = unsafe { libc::mallopt(setting, value) };
+        }
+    }
+}
+
 /// Requests huge pages for every large mapping of this process, and faults them all in.
 #[must_use]
 pub fn advise() -> Advised {
@@ -58,7 +76,7 @@ pub fn advise() -> Advised {
     Advised { present, large: large_bytes() }
 }
 
-/// The large private anonymous mappings listed by proc(5). Stacks and the heap have names, and are skipped.
+/// The large private anonymous mappings listed by proc(5). Those with a name are skipped, except the heap.
 fn mappings() -> Vec<Range<usize>> {
     let Ok(maps) = std::fs::File::open("/proc/self/maps") else { return Vec::new() };
     let lines = std::io::BufReader::new(maps).lines().map_while(Result::ok);
@@ -69,7 +87,7 @@ fn large_mapping(line: &str) -> Option<Range<usize>> {
     let mut fields = line.split_ascii_whitespace();
     let (range, access) = (fields.next()?, fields.next()?);
     let is_file = fields.nth(2)? != "0";
-    if access != "rw-p" || is_file || fields.next().is_some() {
+    if access != "rw-p" || is_file || fields.next().is_some_and(|name| name != "[heap]") {
         return None;
     }
     let (start, end) = range.split_once('-')?;
@@ -90,14 +108,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_large_private_memory_without_a_name_is_meant() {
+    fn only_the_heap_and_large_private_memory_without_a_name_are_meant() {
         let mapping = |rest: &str| large_mapping(&format!("7f0000000000-7f0000400000 {rest}"));
         assert_eq!(mapping("rw-p 00000000 00:00 0 "), Some(0x7f00_0000_0000..0x7f00_0040_0000));
+        assert!(mapping("rw-p 00000000 00:00 0 [heap]").is_some());
         for other in [
             "r--p 00000000 00:00 0",
             "rw-s 00000000 00:00 0",
             "rw-p 00000000 fe:00 71 /usr/lib/x.so",
-            "rw-p 00000000 00:00 0 [heap]",
+            "rw-p 00000000 00:00 0 [stack]",
             "",
         ] {
             assert_eq!(mapping(other), None, "{other}");

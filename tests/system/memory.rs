@@ -40,6 +40,18 @@ fn memory_stays_within_the_stated_sum() {
     }
 }
 
+/// The small objects of a server lie in a heap that may have huge pages.
+#[test]
+#[cfg(target_env = "gnu")]
+fn standard_profile_asks_for_huge_pages_for_its_heap() {
+    let cluster = Cluster::start_with(1, &["ledger.profile=standard"]);
+    let maps = std::fs::read_to_string(format!("/proc/{}/smaps", cluster.pid(1))).unwrap();
+    let heap = maps.split_once("[heap]").unwrap().1;
+    let flags = heap.lines().find(|line| line.starts_with("VmFlags:")).unwrap();
+    let has_huge_pages = std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+    assert_eq!(flags.split(' ').any(|flag| flag == "hg"), has_huge_pages, "{flags}");
+}
+
 /// A `laptop` server uses at most 64 MB of its own, even when its ledger is full and wraps around.
 #[test]
 fn laptop_profile_takes_at_most_64_mb() {
