@@ -33,6 +33,8 @@ pub struct Configuration {
     incarnations: [Incarnation; SERVERS_MAX],
     rows: [Row; ROWS_MAX],
     row_count: u8,
+    /// [`Configuration::open_places`], which every datagram needs.
+    open_places: u8,
 }
 
 impl Configuration {
@@ -49,6 +51,10 @@ impl Configuration {
             incarnations: [Incarnation::default(); SERVERS_MAX],
             rows: [Row::default(); ROWS_MAX],
             row_count: u8::try_from(rows.len()).ok()?,
+            open_places: rows
+                .iter()
+                .filter(|row| row.open)
+                .fold(0, |bits, row| bits | (1 << row.stream.server.place())),
         };
         held.incarnations.iter_mut().zip(incarnations).for_each(|(to, from)| *to = *from);
         held.rows.iter_mut().zip(rows).for_each(|(to, from)| *to = *from);
@@ -108,7 +114,7 @@ impl Configuration {
     /// Bit k: the server at place k has an open stream.
     #[must_use]
     pub fn open_places(&self) -> u8 {
-        self.rows().iter().filter(|row| row.open).fold(0, |bits, row| bits | (1 << row.stream.server.place()))
+        self.open_places
     }
 
     /// Bit k: nobody fills place k.

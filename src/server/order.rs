@@ -158,13 +158,15 @@ struct Out {
     events: Producer<Option<Event>>,
     counts: Owner<metrics::Order>,
     place: usize,
+    /// Bit k is set if place k is another server's.
+    others: u8,
     /// The instance that answers carry.
     instance: Instance,
     /// The lost instance, if any. Refusals name it.
     lost: Instance,
     /// The peer heard last in this turn, which gets each datagram first. At light load it wrote the frame that is being
     /// acknowledged and its client is waiting, so it should wake before the other peers.
-    heard: usize,
+    heard: u32,
     /// The turn's time.
     now: LocalTime,
     /// Cluster time.
@@ -218,6 +220,7 @@ impl Order {
             events,
             counts,
             place: settings.me.place(),
+            others: (0..settings.servers).filter(|place| *place != settings.me.place()).map(|place| 1 << place).sum(),
             instance: Instance::NONE,
             lost: Instance::NONE,
             heard: 0,
@@ -504,7 +507,7 @@ impl Role for Order {
         let received = dial.ago(now.oscillator, age);
         let stamps = Stamps { sent: envelope.sent, received };
         let now = Now { clock: dial.at(now.oscillator), local: now.local, heard: now.local };
-        self.out.heard = at;
+        self.out.heard = envelope.from.byte().into();
         let waiting = self.out.waiting.len();
         let lives = self.core.datagram(now, from, stamps, body, &mut self.out);
         // Before the first configuration, `lives` is true for every datagram and proves nothing.

@@ -184,16 +184,17 @@ impl Out {
         self.counts.out_high.raise(wide(count));
         for (at, (to, start, end)) in self.waiting.iter().enumerate() {
             let datagram = &self.bytes[*start..*end];
-            let (before, from_heard) = self.peers.split_at(self.heard.min(self.peers.len()));
-            let places = (self.heard..).zip(from_heard).chain((0..).zip(before));
-            for (place, peer) in places {
-                let wanted = match to {
-                    To::Others => place != self.place,
-                    To::One(server) => place == server.place(),
-                };
-                let astray = self.astray.filter(|(which, _)| *which == at).map(|(_, astray)| astray);
-                let address = astray.or(*peer).filter(|address| wanted && *address != NOWHERE);
-                let Some(address) = address else { continue };
+            let astray = self.astray.filter(|(which, _)| *which == at).map(|(_, astray)| astray);
+            let wanted: u8 = match to {
+                To::Others => self.others,
+                To::One(server) => 1 << server.place(),
+            };
+            let mut left = wanted.rotate_right(self.heard);
+            while left != 0 {
+                let place = ((left.trailing_zeros() + self.heard) % u8::BITS) as usize;
+                left &= left - 1;
+                let address = astray.or(self.peers.get(place).copied().flatten());
+                let Some(address) = address.filter(|address| *address != NOWHERE) else { continue };
                 let mut fill = |buffer: &mut [u8]| {
                     buffer[..datagram.len()].copy_from_slice(datagram);
                     datagram.len()
