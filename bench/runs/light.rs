@@ -32,20 +32,21 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let duration = Span::millis(if args.quick { 2_000 } else { 4_000 });
     let mut floor = Floor::commit(u16::from(SERVERS))?;
     let (today, mut engine) = (crate::support::ordain(), String::new());
-    let (kept, chosen) = calm::rounds(rounds, !args.is_in_haste(), |round| {
-        let pair = if round % 2 == 0 {
-            let bare = floor.open(RATE, duration)?;
-            (bare, ordain(today, duration, &mut engine)?)
+    let may_repeat = !args.is_in_haste();
+    let sockets = |floor: &mut Floor| calm::run(may_repeat, || floor.open(RATE, duration));
+    let (mut pairs, mut dutiful, mut before) = (Vec::new(), Vec::new(), Vec::new());
+    for round in 0..rounds {
+        pairs.push(if round % 2 == 0 {
+            (sockets(&mut floor)?, ordain(today, duration, may_repeat, &mut engine)?)
         } else {
-            let run = ordain(today, duration, &mut engine)?;
-            (floor.open(RATE, duration)?, run)
-        };
-        let dutiful = Floor::dutiful(u16::from(SERVERS))?.open(RATE, duration)?;
-        let before = args.before.as_ref().map(|program| ordain(program, duration, &mut String::new()));
-        Ok((pair, dutiful, before.transpose()?))
-    })?;
-    let (pairs, dutiful, before): (Vec<_>, Vec<_>, Vec<_>) = kept.into_iter().collect();
-    let before: Vec<Figures> = before.into_iter().flatten().collect();
+            let run = ordain(today, duration, may_repeat, &mut engine)?;
+            (sockets(&mut floor)?, run)
+        });
+        dutiful.push(sockets(&mut Floor::dutiful(u16::from(SERVERS))?)?);
+        if let Some(program) = &args.before {
+            before.push(ordain(program, duration, may_repeat, &mut String::new())?);
+        }
+    }
     let singly = singly()?;
     let (floors, runs): (Vec<Figures>, Vec<Figures>) = pairs.iter().cloned().unzip();
     let compared = [
@@ -59,6 +60,13 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         let pairs: Vec<_> = base.iter().cloned().zip(runs.iter().cloned()).collect();
         compared.iter().map(|(name, figure, _)| (*name, json!(ratios(&pairs, figure)))).collect()
     };
+    let calm_pairs = pairs.iter().filter(|(bare, run)| calm::is_calm(bare) && calm::is_calm(run));
+    let (calm_floors, calm_runs): (Vec<Figures>, Vec<Figures>) = calm_pairs.cloned().unzip();
+    let calm = json!({
+        "pairs": calm_runs.len(),
+        "stolen_cores_max": calm::CALM_CORES,
+        "ratio_to_floor": between(&calm_floors, &calm_runs),
+    });
     let ratios: Map<String, Value> = compared
         .iter()
         .map(|(name, figure, target)| ((*name).to_owned(), against(ratios(&pairs, figure), *target)))
@@ -66,7 +74,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let figures = Map::from_iter([
         ("rate_per_s".to_owned(), json!(RATE)),
         ("pairs".to_owned(), json!(pairs.len())),
-        ("rounds".to_owned(), chosen),
+        ("calm".to_owned(), calm),
         ("ordain".to_owned(), spreads(&runs)),
         ("ratio_to_floor".to_owned(), Value::Object(ratios)),
         ("before".to_owned(), against_before(&before, &runs, &["latency_p50_us", "latency_p99_us", "cpu_us"])),
@@ -92,10 +100,10 @@ fn against(spread: Spread, target: Option<f64>) -> Value {
     value
 }
 
-fn ordain(program: &Path, duration: Span, engine: &mut String) -> Result<Figures, Failure> {
+fn ordain(program: &Path, duration: Span, may_repeat: bool, engine: &mut String) -> Result<Figures, Failure> {
     let cluster = Cluster::start_program(program, SERVERS, &[("engine.waiting", "park")])?;
     *engine = cluster.engine();
-    let mut figures = load::open(&cluster, Shape { sessions: 12, ..PLAIN }, RATE, duration)?;
+    let mut figures = calm::run(may_repeat, || load::open(&cluster, Shape { sessions: 12, ..PLAIN }, RATE, duration))?;
     figures.extend(load::per_entry(&cluster.end()?, SERVERS));
     Ok(figures)
 }

@@ -9,8 +9,9 @@
 //! ```
 //!
 //! **Why these.** *commit* is the one exchange between servers that ordering needs. Its client schedules requests,
-//! wakes and spins like the generator, so a ratio to it reflects only the servers. *pair* with many requests in flight
-//! is an echo server, which shows the stack's throughput with one request per datagram.
+//! wakes and spins like the generator, and its nodes time their sleeps like the servers. So a ratio to it reflects only
+//! the servers' work. *pair* with many requests in flight is an echo server, which shows the stack's throughput with one
+//! request per datagram.
 //! **Invariants**: a node ends when its time is up, or with its parent.
 //! **Limits**: [`SLOTS`] requests in flight. **Not here**: authentication, loss (what is lost is counted as unanswered).
 
@@ -134,8 +135,11 @@ pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
     let addresses: Result<Vec<SocketAddr>, _> = arguments.iter().map(|text| text.parse()).collect();
     let addresses = addresses?;
     let (me, peers) = addresses.split_first().ok_or("a node needs an address")?;
-    let mut ring = ring(*me, mode)?;
+    let mut ring = ring(*me, mode)?.with_alarm();
     ordain::engine::place::shorten_slice();
+    if mode == DUTIFUL {
+        ordain::engine::pages::gather();
+    }
     let mut duties = (mode == DUTIFUL).then(Duties::new);
     std::io::Write::write_all(&mut std::io::stdout().lock(), b"ready\n")?;
     // By slot: who asked, under which number, and how many peers have answered.
