@@ -249,7 +249,7 @@ fn sleep_ends_at_its_deadline() {
     });
 }
 
-/// Each sleep ends in time, whether the alarm must be set, moved forwards or moved back, and the worker really sleeps.
+/// Each sleep ends in time, whether the alarm must be set, made earlier or made later, and the worker really sleeps.
 #[test]
 fn alarm_follows_the_deadlines() {
     let (uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);

@@ -2,7 +2,7 @@
 //!
 //! **The entry.** Three servers and the client together, requests packed, 2 participants, history 1, full ledgers.
 //! **Why tags and copying have no budget.** Their libraries choose their code by the processor.
-//! **Limits**: the budgets hold for [`COMPILER`] on x86-64 with AVX2. Elsewhere the counts are printed and not judged.
+//! **Limits**: the budgets hold for [`COMPILER`] on x86-64 with AVX2 and BMI2. Elsewhere the counts are only printed.
 //! **Not here**: the driver, and which file belongs to which part (`stages`).
 
 use serde_json::{Map, json};
@@ -40,7 +40,7 @@ fn stated_in(file: &str) -> Result<f64, Failure> {
     number.ok_or_else(|| format!("{file} states no budget: add the line `{MARK}N instructions an entry`").into())
 }
 
-fn has_avx2() -> bool {
+fn has_vector_step() -> bool {
     #[cfg(target_arch = "x86_64")]
     return is_x86_feature_detected!("avx2") && is_x86_feature_detected!("bmi1") && is_x86_feature_detected!("bmi2");
     #[cfg(not(target_arch = "x86_64"))]
@@ -68,7 +68,7 @@ pub(crate) fn run(_: &Args) -> Result<Found, Failure> {
         }
         budgets.insert(part.to_owned(), json!({"found": found, "budget": budget}));
     }
-    let is_judged = has_avx2() && output_of("rustc", &["--version"]).starts_with(COMPILER);
+    let is_judged = has_vector_step() && output_of("rustc", &["--version"]).starts_with(COMPILER);
     if is_judged && !faults.is_empty() {
         return Err(faults.join("\n").into());
     }

@@ -65,7 +65,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let calm = json!({
         "pairs": calm_runs.len(),
         "stolen_cores_max": calm::CALM_CORES,
-        "ratio_to_floor": between(&calm_floors, &calm_runs),
+        "ratio_to_floor": (!calm_runs.is_empty()).then(|| between(&calm_floors, &calm_runs)),
     });
     let ratios: Map<String, Value> = compared
         .iter()
@@ -104,6 +104,7 @@ fn ordain(program: &Path, duration: Span, may_repeat: bool, engine: &mut String)
     let cluster = Cluster::start_program(program, SERVERS, &[("engine.waiting", "park")])?;
     *engine = cluster.engine();
     let mut figures = calm::run(may_repeat, || load::open(&cluster, Shape { sessions: 12, ..PLAIN }, RATE, duration))?;
+    // The servers' counters cover the repeated runs too.
     figures.extend(load::per_entry(&cluster.end()?, SERVERS));
     Ok(figures)
 }

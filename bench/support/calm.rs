@@ -1,7 +1,7 @@
 //! Repeats runs in which the hypervisor withheld the processors.
 //!
 //! **Why.** With a tenth of their time stolen, the median latency of bare sockets varies fivefold from one second to the
-//! next, and a ratio of two runs says nothing. Even a hundredth slows both sides alike, which flatters the slower one.
+//! next, and a ratio of two runs says nothing. Even a hundredth adds delay to both sides, which lowers the ratio.
 //! A run is chosen by its stolen time alone, never by its figures.
 //! **Limits**: [`TRIES`] runs. If none was calm, the calmest counts.
 

@@ -4,7 +4,7 @@
 //! **Why.** The ledger's tables are read at random places, and with pages of 4 KiB nearly each read misses the
 //! processor's translation cache as well as its data caches; under a hypervisor such a miss walks two page tables. Pages
 //! of 2 MiB make that rare. And a page that is first touched while an entry is delivered costs that entry a fault.
-//! A server that wakes from a sleep has lost its translations, and then misses once for each of its many small objects.
+//! A server that wakes from a sleep finds that cache empty, and misses it once for each of its many small objects.
 //! So [`gather`] puts these into huge pages too.
 //! **How.** [`advise`] calls madvise(2) (`MADV_HUGEPAGE`, `MADV_POPULATE_WRITE`, `MADV_COLLAPSE`) on every existing
 //! private, anonymous mapping of [`LEAST`] or more. A server calls it after allocating its tables and before starting

@@ -236,11 +236,12 @@ fn faults(report: &Report, page: &mut Page) {
             #[expect(clippy::cast_precision_loss, reason = "ages in milliseconds")]
             long(now.saturating_sub(unix_ms) as f64)
         };
+        let when = if report.running == Some(false) { "before the server ended" } else { "ago" };
         let times = match (error.count, ago(error.last_unix_ms)) {
             (1, last) => format!("once, {last}"),
             (count, last) => format!("{count} times, first {} and last {last}", ago(error.first_unix_ms)),
         };
-        page.line(format_args!("  error      {times} before now or its end: {}", error.text));
+        page.line(format_args!("  error      {times} {when}: {}", error.text));
     }
 }
 

@@ -4,8 +4,8 @@
 //! again. If it is the processor's next timer, both steps reprogram the hardware, which takes up to 10 us in a virtual
 //! machine. A server that waits for acknowledgements pays that for each of them, while its client waits. The alarm is
 //! moved after a turn's datagrams have left, and most sleeps leave it as it is.
-//! **Invariants**: the alarm is never later than the end of a sleep, and a ring has at most one.
-//! **Limits**: an alarm that is early stays while it covers half of the sleep. So a sleep may end early, once.
+//! **Invariants**: a ring has at most one alarm. It rings no later than the sleep's own timeout would.
+//! **Limits**: the alarm is not moved if it rings in the second half of the sleep. So a sleep may end early.
 
 use std::time::Duration;
 
