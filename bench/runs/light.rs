@@ -30,12 +30,13 @@ const SLACK: f64 = 1.02;
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(3, 15);
     let duration = Span::millis(if args.quick { 2_000 } else { 4_000 });
-    let mut floor = Floor::commit(u16::from(SERVERS))?;
     let (today, mut engine) = (crate::support::ordain(), String::new());
     let may_repeat = !args.is_in_haste();
     let sockets = |floor: &mut Floor| calm::run(may_repeat, || floor.open(RATE, duration));
     let (mut pairs, mut dutiful, mut before) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..rounds {
+        // The life of its nodes is shorter than many rounds.
+        let mut floor = Floor::commit(u16::from(SERVERS))?;
         pairs.push(if round % 2 == 0 {
             (sockets(&mut floor)?, ordain(today, duration, may_repeat, &mut engine)?)
         } else {

@@ -331,6 +331,9 @@ impl Floor {
         self.run_open(rate, Span::new(duration.get() / 4))?;
         let meter = self.meter();
         let report = self.run_open(rate, duration)?;
+        if report.ordered == 0 {
+            return Err("the floor answered nothing: its nodes have ended; start a new floor for each round".into());
+        }
         Ok(figures(&report, &meter))
     }
 
