@@ -5,6 +5,7 @@
 //! **Limits**: the budgets hold for [`COMPILER`] on x86-64 with AVX2 and BMI2. Elsewhere the counts are only printed.
 //! **Not here**: the driver, and which file belongs to which part (`stages`).
 
+use ordain::protocol::ledger::Ledger;
 use serde_json::{Map, json};
 
 use super::{callgrind, stages};
@@ -40,13 +41,6 @@ fn stated_in(file: &str) -> Result<f64, Failure> {
     number.ok_or_else(|| format!("{file} states no budget: add the line `{MARK}N instructions an entry`").into())
 }
 
-fn has_vector_step() -> bool {
-    #[cfg(target_arch = "x86_64")]
-    return is_x86_feature_detected!("avx2") && is_x86_feature_detected!("bmi1") && is_x86_feature_detected!("bmi2");
-    #[cfg(not(target_arch = "x86_64"))]
-    false
-}
-
 pub(crate) fn run(_: &Args) -> Result<Found, Failure> {
     if cfg!(debug_assertions) {
         return Err("the budgets are those of a release build: add --release".into());
@@ -68,7 +62,7 @@ pub(crate) fn run(_: &Args) -> Result<Found, Failure> {
         }
         budgets.insert(part.to_owned(), json!({"found": found, "budget": budget}));
     }
-    let is_judged = has_vector_step() && output_of("rustc", &["--version"]).starts_with(COMPILER);
+    let is_judged = Ledger::has_vector_step() && output_of("rustc", &["--version"]).starts_with(COMPILER);
     if is_judged && !faults.is_empty() {
         return Err(faults.join("\n").into());
     }

@@ -35,7 +35,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let sockets = |floor: &mut Floor| calm::run(may_repeat, || floor.open(RATE, duration));
     let (mut pairs, mut dutiful, mut before) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..rounds {
-        // The life of its nodes is shorter than many rounds.
+        // Its nodes end after ten minutes, and all rounds together can take longer.
         let mut floor = Floor::commit(u16::from(SERVERS))?;
         pairs.push(if round % 2 == 0 {
             (sockets(&mut floor)?, ordain(today, duration, may_repeat, &mut engine)?)

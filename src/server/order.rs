@@ -210,17 +210,20 @@ impl Order {
         } = parts;
         let clock = Timekeeper::new(clock, peers, keys.current());
         let (asked, told, desks) = gates.into_iter().map(|gate| (gate.asked, gate.told, gate.desk)).collect();
+        let (me, servers) = (settings.me, settings.servers);
+        let mut core = Core::new(settings);
+        core.set_clock(false, Span::default());
         let out = Out {
             waiting: Vec::with_capacity(OUT_MAX),
             bytes: vec![0; out_bytes(payload_max)].into_boxed_slice(),
             key: keys.current(),
-            tags: TagChoice::new(aes_tag::is_accelerated().then(|| keys.current_aes()), settings.me, settings.servers),
+            tags: TagChoice::new(aes_tag::is_accelerated().then(|| keys.current_aes()), me, servers),
             peers,
             told,
             events,
             counts,
-            place: settings.me.place(),
-            others: (0..settings.servers).filter(|place| *place != settings.me.place()).map(|place| 1 << place).sum(),
+            place: me.place(),
+            others: core.everybody_else(),
             instance: Instance::NONE,
             lost: Instance::NONE,
             heard: 0,
@@ -235,8 +238,7 @@ impl Order {
             waits: Waits::default(),
             freshness: Freshness::new(),
         };
-        let (mut core, readers) = (Core::new(settings), Readers::new(desks, payload_max, read));
-        core.set_clock(false, Span::default());
+        let readers = Readers::new(desks, payload_max, read);
         Self {
             core,
             out,

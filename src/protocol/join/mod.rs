@@ -182,7 +182,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// All other places.
-    pub(super) fn everybody_else(&self) -> u8 {
+    pub(crate) fn everybody_else(&self) -> u8 {
         self.everybody() & !(1 << self.settings.me.place())
     }
 

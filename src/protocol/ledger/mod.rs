@@ -377,6 +377,15 @@ impl Ledger {
         self.time
     }
 
+    /// Whether ledgers use vector instructions on this processor.
+    #[must_use]
+    pub fn has_vector_step() -> bool {
+        #[cfg(target_arch = "x86_64")]
+        return Avx2::detect().is_some();
+        #[cfg(not(target_arch = "x86_64"))]
+        false
+    }
+
     /// How many sessions there are.
     #[must_use]
     pub const fn sessions_len(&self) -> usize {
