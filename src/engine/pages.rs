@@ -7,8 +7,9 @@
 //! A server that wakes from a sleep finds that cache empty, and misses it once for each of its many small objects.
 //! So [`gather`] puts these into huge pages too.
 //! **How.** [`advise`] calls madvise(2) (`MADV_HUGEPAGE`, `MADV_POPULATE_WRITE`, `MADV_COLLAPSE`) on every existing
-//! private, anonymous mapping of [`LEAST`] or more. A server calls it after allocating its tables and before starting
-//! its workers. If the kernel refuses, only speed suffers.
+//! private, anonymous mapping of [`LEAST`] or more. A server calls it after allocating its tables and buffers, and before
+//! starting its workers. The kernel would otherwise move the rest into huge pages within seconds, and stall the server
+//! for milliseconds while it copies. If the kernel refuses, only speed suffers.
 //! **Limits**: only [`gather`] costs memory, and it needs the GNU C library. `/sys/kernel/mm/transparent_hugepage/enabled`
 //! set to `never` leaves small pages.
 //! **Not here**: locking memory (with `tuning` applied, the service is not swapped).
@@ -19,6 +20,8 @@ use std::ops::Range;
 
 /// The smallest mapping worth advising about, in bytes: two large pages.
 pub const LEAST: usize = 4 << 20;
+/// How often the kernel is asked to collapse a mapping. It skips pages that it is using at that moment.
+const COLLAPSES: u32 = 3;
 
 /// How much of the tables is resident, and how much is in huge pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,7 +74,7 @@ pub fn advise() -> Advised {
             present += range.end - range.start;
         }
         // Memory that was touched earlier is still in small pages.
-        advise(libc::MADV_COLLAPSE);
+        let _is_collapsed = (0..COLLAPSES).any(|_| advise(libc::MADV_COLLAPSE));
     }
     Advised { present, large: large_bytes() }
 }

@@ -294,7 +294,7 @@ fn rows(plan: &Plan<'_>, peer: &Socket, clients: &[Socket], stamped: bool) -> Ve
     rows
 }
 
-/// Starts the workers of a map, each with the sockets of its roles.
+/// Starts the workers of a map, each with the sockets of its roles, once all their memory is in place.
 fn run(
     plan: &Plan<'_>,
     bells: Vec<Bell>,
@@ -302,7 +302,7 @@ fn run(
     ingresses: Vec<Cast>,
     stats: Vec<CoreStats>,
     stop: &Stop,
-) -> Result<Vec<Running>, StartError> {
+) -> Result<(Vec<Running>, Advised), StartError> {
     let mut ingresses = ingresses.into_iter();
     let mut cores = Vec::new();
     for (((place, bell), name), counting) in plan.map.cores().zip(bells).zip(plan.core_names()).zip(stats) {
@@ -316,9 +316,10 @@ fn run(
         for (at, role) in (0..).zip(roles) {
             core = core.with(role, &[SocketId::new(at)]);
         }
-        cores.push(core.spawn(stop)?);
+        cores.push(core);
     }
-    Ok(cores)
+    let pages = pages::advise();
+    Ok((cores.into_iter().map(|core| core.spawn(stop)).collect::<Result<_, _>>()?, pages))
 }
 
 /// An ingress' ends of its rings with `order`.
@@ -469,8 +470,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slice: SLICE,
     });
     let role = Box::new(order.watching(&config.settings().cluster.vm_clock));
-    let pages = pages::advise();
-    let cores = run(&plan, bells, Some(Cast { role, socket: peer_socket }), ingresses, blocks.cores, &stop)?;
+    let (cores, pages) = run(&plan, bells, Some(Cast { role, socket: peer_socket }), ingresses, blocks.cores, &stop)?;
     blocks.house.publish(&plan.labels(&cores))?;
     blocks.house.watch(drops, Stages::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
     Ok(Assembly {
