@@ -384,6 +384,35 @@ fn time_to_notice_a_silent_server_follows_its_answers_and_is_counted() {
     assert!(rig.machine.peer(place(1)).silent);
 }
 
+/// Every twentieth datagram is lost, at a quick server that answers all others.
+#[test]
+fn lost_datagrams_do_not_lengthen_the_timeout_but_a_slow_answer_does() {
+    let mut rig = Rig::open(|_| ());
+    let mut datagrams = 0;
+    for _ in 0..2_000 {
+        rig.submit();
+        let came = rig.seen();
+        rig.pass(Span::micros(300));
+        for seen in came {
+            datagrams += 1;
+            if datagrams % 20 != 0 {
+                rig.answer(seen.server, &seen, datagrams);
+            }
+        }
+    }
+    assert!(rig.counters().retries > 50);
+    assert_eq!(rig.machine.peer(place(1)).notice, Span::millis(5));
+
+    let mut rig = Rig::open(|_| ());
+    let [quick, slow] = [(), ()].map(|()| (rig.submit(), rig.seen().remove(0)).1);
+    rig.pass(Span::millis(20));
+    rig.answer(place(1), &quick, 1);
+    rig.pass(Span::millis(35));
+    assert_eq!(rig.seen().remove(0).server, place(1), "the retry");
+    rig.answer(place(1), &slow, 2);
+    assert_eq!(rig.machine.peer(place(1)).notice, Span::millis(110));
+}
+
 /// While all servers are silent, thousands of requests in flight are not retried endlessly; the first reply lifts the
 /// limit.
 #[test]

@@ -656,7 +656,8 @@ impl Machine {
     #[inline]
     fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
-        if let Some(sent) = flight.asked_at(server) {
+        let is_lost = |sent: &LocalTime| flight.attempts > 1 && self.sizes[server.place()].has_answered_past(*sent);
+        if let Some(sent) = flight.asked_at(server).filter(|sent| !is_lost(sent)) {
             self.peers[server.place()].measure(now, now.since(sent));
         }
         if flight.attempts <= 1 {

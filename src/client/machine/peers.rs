@@ -7,6 +7,9 @@
 //! a slow cluster further, and a failure in a fast one is noticed quickly. A server counts as silent if it owes an
 //! answer and sends nothing for the length of the timeout.
 //!
+//! **A lost datagram is no slow answer.** A server answers in order, so a retried request that later ones have
+//! overtaken is not measured. Its time includes the timeout, which each loss would otherwise double.
+//!
 //! **Why the longest, not a mean with its deviation.** Answers come in bursts. Thousands of quick ones erase the last
 //! stall from a mean within milliseconds, and the next stall then causes a retry storm. (Measured on two processors
 //! shared with compilers, at 60,000 requests a second: a timeout of twice the mean plus four deviations retried 13 % of

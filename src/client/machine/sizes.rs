@@ -98,9 +98,14 @@ impl Sizes {
         (self.answered, self.doubted) = (self.answered.max(sent), None);
     }
 
+    /// Whether the server has answered a request that was sent after `sent`.
+    pub(super) fn has_answered_past(&self, sent: LocalTime) -> bool {
+        self.answered > sent
+    }
+
     /// Whether an unanswered attempt that was sent at `sent` is lost, rather than late.
     fn is_lost(&mut self, sent: LocalTime, now: LocalTime) -> bool {
-        self.answered > sent || now.since(*self.doubted.get_or_insert(now)) >= DOUBT
+        self.has_answered_past(sent) || now.since(*self.doubted.get_or_insert(now)) >= DOUBT
     }
 }
 
