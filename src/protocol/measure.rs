@@ -116,6 +116,8 @@ pub(super) struct Measure {
     acknowledged: Vec<Delays>,
     waits: [Option<Span>; SERVERS_MAX],
     parts: BoundTerms,
+    /// D is unknown here, and a peer has just stated its own delay.
+    is_hinted: bool,
     steady: Steady,
     /// Whether the caller trusts cluster time on this server.
     trusted: bool,
@@ -144,6 +146,7 @@ impl Measure {
             acknowledged: (0..settings.servers).map(|_| Delays::new(settings.delays.window)).collect(),
             waits: [None; SERVERS_MAX],
             parts,
+            is_hinted: false,
             steady: Steady::default(),
             trusted: true,
             distrusted: 0,
@@ -296,6 +299,10 @@ impl<W: Copy> Core<W> {
     pub(super) fn sample(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) {
         let me = self.settings.me.place();
         let trusted = self.look_at_clock(now);
+        if self.measure.parts.hops.is_none() && header.d_ns > 0 {
+            self.measure.is_hinted = true;
+            self.chores.call();
+        }
         let Measure { bound, distrusted, etas, away, .. } = &mut *self.measure;
         let bit = 1 << from.place();
         bound.take_stated(from, header.d_ns);
@@ -373,12 +380,24 @@ impl<W: Copy> Core<W> {
         self.measure.bound.parts(counted, eta, now.local)
     }
 
+    fn update_bound(&mut self, now: Now) {
+        let parts = self.measured_parts(now);
+        if parts.d < self.measure.parts.d {
+            self.watch.look_again();
+        }
+        self.measure.parts = parts;
+    }
+
     /// When due, recomputes D and tells the peers how long their datagrams take. Returns when to call again.
     pub(super) fn measure_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if self.settings.servers == 1 {
             return LocalTime::NEVER;
         }
         self.look_at_clock(now);
+        // Until D is known it is the ceiling, and with three servers a crash would pause the order for that long.
+        if core::mem::take(&mut self.measure.is_hinted) {
+            self.update_bound(now);
+        }
         if now.local < self.measure.bound.due() {
             return self.measure.bound.due();
         }
@@ -389,7 +408,7 @@ impl<W: Copy> Core<W> {
             let [late] = delays.exceeded_by(&[samples / 100]);
             *wait = (samples >= SAMPLES_MIN).then_some(Span::new(late));
         }
-        self.measure.parts = self.measured_parts(now);
+        self.update_bound(now);
         if self.is_member() {
             self.tell_sketches(now, out);
         }

@@ -10,6 +10,7 @@ mod copies;
 mod holes;
 mod losses;
 mod quiet;
+mod rejoin;
 
 const MS: u64 = 1_000_000;
 const US: u64 = 1_000;

@@ -1,0 +1,40 @@
+//! A crash that closely follows another server's return.
+use super::super::lab::{A, B, C};
+use super::{MS, Timed, US};
+use crate::protocol::machine::{Core, Insurance};
+use crate::types::Span;
+
+/// C has just rejoined, and does not trust its clock yet.
+fn rejoined() -> Timed {
+    let mut timed = Timed::formed(3, 50 * US);
+    timed.load(&[A, B, C], 500 * US, 1_000 * MS);
+    timed.run(timed.now + 5 * MS);
+    let links = timed.delay.clone();
+    (0..3).for_each(|other| timed.cut(C, other));
+    timed.load(&[A, B], 500 * US, 300 * MS);
+    timed.lab.restart(C);
+    timed.lab.cores[C].set_insurance(Insurance::Measured);
+    timed.lab.cores[C].set_clock(false, Span::default());
+    (timed.delay, timed.lab.again[C]) = (links, 0);
+    while !timed.lab.cores.iter().all(Core::is_safe_to_stop) {
+        assert!(timed.now < 5_000 * MS, "C does not rejoin");
+        timed.load(&[A, B], 500 * US, MS);
+    }
+    timed
+}
+
+/// Two of three servers must suspect the third, so the newcomer's D decides the pause. It has measured nothing yet, and
+/// discards its measurements once more when it begins to trust its clock.
+#[test]
+fn a_crash_soon_after_a_rejoin_costs_milliseconds() {
+    for (after, is_trusted) in [0, 2, 30, 90].into_iter().flat_map(|after| [(after, false), (after, true)]) {
+        let mut timed = rejoined();
+        timed.lab.cores[C].set_clock(is_trusted, Span::default());
+        timed.load(&[B], 500 * US, after * MS);
+        (0..3).for_each(|other| timed.cut(A, other));
+        let before = timed.took.len();
+        timed.load(&[B], 500 * US, 300 * MS);
+        let longest = timed.took[before..].iter().map(|(_, took)| *took).max().unwrap();
+        assert!(longest < 5 * MS, "{after} ms after the rejoin, trusted {is_trusted}: {longest} ns");
+    }
+}
