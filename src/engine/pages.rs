@@ -61,20 +61,22 @@ pub fn gather() {
 /// Requests huge pages for every large mapping of this process, and faults them all in.
 #[must_use]
 pub fn advise() -> Advised {
-    let mut present = 0;
+    let advise = |range: &Range<usize>, advice| {
+        let start = std::ptr::with_exposed_provenance_mut::<libc::c_void>(range.start);
+        // SAFETY: a mapping of this process, and none of the three advices changes what its bytes are.
+        unsafe { libc::madvise(start, range.len(), advice) == 0 }
+    };
     for range in mappings() {
-        let advise = |advice| {
-            let len = range.end - range.start;
-            let start = std::ptr::with_exposed_provenance_mut::<libc::c_void>(range.start);
-            // SAFETY: a mapping of this process, and none of these three changes what its bytes are.
-            unsafe { libc::madvise(start, len, advice) == 0 }
-        };
-        advise(libc::MADV_HUGEPAGE);
-        if advise(libc::MADV_POPULATE_WRITE) {
-            present += range.end - range.start;
+        advise(&range, libc::MADV_HUGEPAGE);
+    }
+    let mut present = 0;
+    // That advice merges neighbours, and a huge page may lie across their old border. So list them again.
+    for range in mappings() {
+        if advise(&range, libc::MADV_POPULATE_WRITE) {
+            present += range.len();
         }
         // Memory that was touched earlier is still in small pages.
-        let _is_collapsed = (0..COLLAPSES).any(|_| advise(libc::MADV_COLLAPSE));
+        let _is_collapsed = (0..COLLAPSES).any(|_| advise(&range, libc::MADV_COLLAPSE));
     }
     Advised { present, large: large_bytes() }
 }

@@ -52,19 +52,19 @@ fn standard_profile_asks_for_huge_pages_for_its_heap() {
     assert_eq!(flags.split(' ').any(|flag| flag == "hg"), has_huge_pages, "{flags}");
 }
 
-/// What is marked for huge pages after the tables were moved there, the kernel moves later, and stalls the server.
+/// The kernel would move the rest into huge pages later, and stall the server. Whether it has any to give is not tested.
 #[test]
-fn all_that_asks_for_huge_pages_is_moved_there_before_the_server_begins() {
+fn all_that_asks_for_huge_pages_is_prepared_before_the_server_begins() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
     let log = cluster.log(1);
-    let moved_mib: usize =
+    let present_mib: usize =
         log.split_once(" MiB of tables present").unwrap().0.rsplit(' ').next().unwrap().parse().unwrap();
     let maps = std::fs::read_to_string(format!("/proc/{}/smaps", cluster.pid(1))).unwrap();
     let fields = |name: &'static str| maps.lines().filter_map(move |line| line.strip_prefix(name));
     let sizes = fields("Size:").map(|size| size.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10);
     let asking = sizes.zip(fields("VmFlags:")).filter(|(_, flags)| flags.split(' ').any(|flag| flag == "hg"));
     let asking: usize = asking.map(|(size, _)| size).filter(|size| *size >= ordain::engine::pages::LEAST).sum();
-    assert!(asking >> 20 <= moved_mib, "{asking} bytes ask for huge pages, {moved_mib} MiB were moved");
+    assert!(asking >> 20 <= present_mib, "{asking} bytes ask for huge pages, {present_mib} MiB were prepared");
 }
 
 /// A `laptop` server uses at most 64 MB of its own, even when its ledger is full and wraps around.
