@@ -384,18 +384,21 @@ fn time_to_notice_a_silent_server_follows_its_answers_and_is_counted() {
     assert!(rig.machine.peer(place(1)).silent);
 }
 
-/// Every twentieth datagram is lost, at a quick server that answers all others.
+/// A quick server answers all requests but every twentieth. Of every hundredth it gets no attempt, so another must help.
 #[test]
 fn lost_datagrams_do_not_lengthen_the_timeout_but_a_slow_answer_does() {
-    let mut rig = Rig::open(|_| ());
-    let mut datagrams = 0;
+    let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (16, 1_024));
+    let (mut datagrams, mut doomed) = (0, Vec::new());
     for _ in 0..2_000 {
         rig.submit();
         let came = rig.seen();
         rig.pass(Span::micros(300));
         for seen in came {
             datagrams += 1;
-            if datagrams % 20 != 0 {
+            if datagrams % 100 == 0 {
+                doomed.push(seen.tx);
+            }
+            if datagrams % 20 != 0 && !(seen.server == place(1) && doomed.contains(&seen.tx)) {
                 rig.answer(seen.server, &seen, datagrams);
             }
         }

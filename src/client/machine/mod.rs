@@ -656,15 +656,19 @@ impl Machine {
     #[inline]
     fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
-        let is_lost = |sent: &LocalTime| flight.attempts > 1 && self.sizes[server.place()].has_answered_past(*sent);
-        if let Some(sent) = flight.asked_at(server).filter(|sent| !is_lost(sent)) {
+        let sizes = &self.sizes;
+        let asked_unless_lost = |at: ServerId| {
+            let may_be_lost = flight.attempts > 1 && !flight.refused.has(at);
+            flight.asked_at(at).filter(|sent| !(may_be_lost && sizes[at.place()].has_answered_past(*sent)))
+        };
+        if let Some(sent) = asked_unless_lost(server) {
             self.peers[server.place()].measure(now, now.since(sent));
         }
         if flight.attempts <= 1 {
             return;
         }
         for outrun in [flight.first, flight.asked].into_iter().filter(|outrun| *outrun != server) {
-            if let Some(sent) = flight.asked_at(outrun) {
+            if let Some(sent) = asked_unless_lost(outrun) {
                 let peer = &mut self.peers[outrun.place()];
                 // A silent server was only probed for liveness, which says nothing about its response time.
                 let was_silent = peer.silent_since.is_some_and(|since| since <= sent);

@@ -7,8 +7,9 @@
 //! a slow cluster further, and a failure in a fast one is noticed quickly. A server counts as silent if it owes an
 //! answer and sends nothing for the length of the timeout.
 //!
-//! **A lost datagram is no slow answer.** A server answers in order, so a retried request that later ones have
-//! overtaken is not measured. Its time includes the timeout, which each loss would otherwise double.
+//! **The exception for losses.** A server answers in order. So a retried request is not measured at a server that has
+//! answered a later one first, and not refused this one: it was lost. Its time includes the timeout, which each loss would
+//! otherwise double. With one request in flight, a loss looks like a slow server, and does double the timeout.
 //!
 //! **Why the longest, not a mean with its deviation.** Answers come in bursts. Thousands of quick ones erase the last
 //! stall from a mean within milliseconds, and the next stall then causes a retry storm. (Measured on two processors
