@@ -117,7 +117,7 @@ pub(super) struct Measure {
     acknowledged: Vec<Delays>,
     waits: [Option<Span>; SERVERS_MAX],
     parts: BoundTerms,
-    /// D is unknown here, and a peer has just stated its own delay.
+    /// This server has not measured its links yet, and a peer has just stated a new delay.
     is_hinted: bool,
     steady: Steady,
     /// Whether the caller trusts cluster time on this server.
@@ -300,7 +300,8 @@ impl<W: Copy> Core<W> {
     pub(super) fn sample(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) {
         let me = self.settings.me.place();
         let trusted = self.look_at_clock(now);
-        if self.measure.parts.hops.is_none() && header.d_ns > 0 {
+        let is_news = || self.measure.parts.hops.is_none() || header.d_ns != self.measure.bound.stated(from);
+        if self.own_delay() == 0 && header.d_ns > 0 && is_news() {
             self.measure.is_hinted = true;
             self.chores.call();
         }

@@ -205,6 +205,12 @@ impl Bound {
         }
     }
 
+    /// The d that `server` last stated.
+    #[must_use]
+    pub fn stated(&self, server: ServerId) -> u32 {
+        self.stated[server.place()]
+    }
+
     /// Stores the sketch that `from` published for its incoming link from `link`.
     ///
     /// # Errors
@@ -308,8 +314,10 @@ impl Bound {
                 Hops::AnyDependence => sum_point_dependent(first, second, self.limits.missed),
             });
         }
+        // A hop that nobody has measured counts as long as the other.
         let (here, there) = (self.own_d(), self.stated[relay]);
-        (here.max(there) > 0).then(|| Span::new(u64::from(here) + u64::from(there)))
+        let hop = |delay: u32| u64::from(if delay == 0 { here.max(there) } else { delay });
+        (here.max(there) > 0).then(|| Span::new(hop(here) + hop(there)))
     }
 }
 
@@ -399,6 +407,7 @@ mod tests {
         assert_eq!(bound.parts(ALL, ETA, at(1_008)).hops, Some(Span::new(own + 200_000)));
         bound.refresh(at(1_100));
         assert_eq!(bound.own_d(), 0, "a link not heard for a second does not count");
+        assert_eq!(bound.parts(ALL, ETA, at(1_100)).hops, Some(Span::micros(400)));
     }
 
     #[test]

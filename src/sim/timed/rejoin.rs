@@ -4,9 +4,10 @@ use super::{MS, Timed, US};
 use crate::protocol::machine::{Core, Insurance};
 use crate::types::Span;
 
-/// C has just rejoined, and does not trust its clock yet.
-fn rejoined() -> Timed {
+/// C has just rejoined, and does not trust its clock yet. Datagrams to A take `to_a`.
+fn rejoined(to_a: u64) -> Timed {
     let mut timed = Timed::formed(3, 50 * US);
+    (timed.delay[B][A], timed.delay[C][A]) = (Some(to_a), Some(to_a));
     timed.load(&[A, B, C], 500 * US, 1_000 * MS);
     timed.run(timed.now + 5 * MS);
     let links = timed.delay.clone();
@@ -23,12 +24,21 @@ fn rejoined() -> Timed {
     timed
 }
 
-/// Two of three servers must suspect the third, so the newcomer's D decides the pause. It has measured nothing yet, and
+/// The newcomer hears the near server first, and must allow for the far one all the same.
+#[test]
+fn a_newcomer_takes_d_from_its_slowest_peer() {
+    let mut timed = rejoined(2 * MS);
+    timed.load(&[A, B], 500 * US, 10 * MS);
+    let hops = timed.lab.cores[C].bound_parts().hops.unwrap();
+    assert!((4 * MS..5 * MS).contains(&hops.get()), "{hops}");
+}
+
+/// Both survivors must suspect the third server, so the newcomer's D decides the pause. It has measured nothing yet, and
 /// discards its measurements once more when it begins to trust its clock.
 #[test]
 fn a_crash_soon_after_a_rejoin_costs_milliseconds() {
     for (after, is_trusted) in [0, 2, 30, 90].into_iter().flat_map(|after| [(after, false), (after, true)]) {
-        let mut timed = rejoined();
+        let mut timed = rejoined(50 * US);
         timed.lab.cores[C].set_clock(is_trusted, Span::default());
         timed.load(&[B], 500 * US, after * MS);
         (0..3).for_each(|other| timed.cut(A, other));
