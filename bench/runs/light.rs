@@ -63,7 +63,11 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     };
     let calm_pairs = pairs.iter().filter(|(bare, run)| calm::is_calm(bare) && calm::is_calm(run));
     let (calm_floors, calm_runs): (Vec<Figures>, Vec<Figures>) = calm_pairs.cloned().unzip();
+    // A run's p99 rests on a few dozen requests, so readers need the scatter, and may pool several invocations.
+    let p99 = |run: &Figures| run.get("latency_p99_us").copied().map(round);
+    let p99_pairs: Vec<_> = calm_floors.iter().zip(&calm_runs).map(|(bare, run)| [p99(bare), p99(run)]).collect();
     let calm = json!({
+        "p99_us_of_floor_and_ordain": p99_pairs,
         "pairs": calm_runs.len(),
         "stolen_cores_max": calm::CALM_CORES,
         "ratio_to_floor": (!calm_runs.is_empty()).then(|| between(&calm_floors, &calm_runs)),
