@@ -13,7 +13,6 @@ use super::loss::Loss;
 use super::pair::{Drift, Exchange, Outcome, Pair, half};
 use super::plant::OmittedTerm;
 pub use super::words::{Counters, Now, Reason, Role, Settings, Standing};
-use crate::types::rota::{Duty, Slot};
 use crate::types::{Incarnation, Reading, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::clock::{DelayRequest, FollowUp, Sync};
 
@@ -347,12 +346,8 @@ impl Clock {
         if self.settings.servers == 1 || here < self.ask_at {
             return false;
         }
-        let Settings { me, servers, interval, .. } = self.settings;
-        let pause = match self.cluster(here).filter(|_| self.is_trusted()) {
-            Some(time) => Slot::of(Duty::Clock, me, servers).wait(time, interval),
-            None if self.hears_majority(here) => HURRY.min(interval),
-            None => interval,
-        };
+        let hurries = !self.is_trusted() && self.hears_majority(here);
+        let pause = if hurries { HURRY.min(self.settings.interval) } else { self.settings.interval };
         self.ask_at = here.plus(pause);
         true
     }
@@ -363,14 +358,12 @@ impl Clock {
         if self.stirred {
             return self.last;
         }
-        let check = match self.role {
+        let silent = match self.role {
             Role::Follows(server) => self.peers[server.place()].heard.map(|at| at.plus(self.live_for())),
-            // A reference renews its certainty in each turn. Peers that ask after it has lapsed get a wide bound.
-            Role::Reference if self.sure.is_some() => Some(self.last.plus(Span::new(self.live_for().get() / 2))),
             _ => None,
         };
         let next = if self.settings.servers == 1 { Reading::new(u64::MAX) } else { self.ask_at };
-        check.map_or(next, |check| check.max(self.last.plus(Span::millis(1))).min(next))
+        silent.map_or(next, |silent| silent.max(self.last.plus(Span::millis(1))).min(next))
     }
 
     /// Whether the server at `place` can be followed.

@@ -19,7 +19,6 @@ use super::config::Configuration;
 use super::machine::{Core, Now, Outbox, Sender, Settings, To};
 use super::stream::Stream;
 use super::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
-use crate::types::rota::{Duty, Slot};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::FrameView;
 use crate::wire::header::Header;
@@ -414,11 +413,7 @@ impl<W: Copy> Core<W> {
         if self.is_member() {
             self.tell_sketches(now, out);
         }
-        if self.trusts_clock(now) {
-            let slot = Slot::of(Duty::Sketches, self.settings.me, self.settings.servers);
-            self.measure.bound.bring_forward(now.local.plus(slot.wait(now.clock, PUBLISH_EVERY)));
-        }
-        self.measure.bound.due()
+        now.local.plus(PUBLISH_EVERY)
     }
 
     /// Broadcasts the sketches of this server's links, as many per datagram as fit.

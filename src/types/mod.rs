@@ -6,7 +6,6 @@ mod participants;
 mod planted;
 mod prefetch;
 mod refusal;
-pub mod rota;
 
 pub use ids::{Incarnation, Instance, Principal, ServerId, SessionId, StreamId, TxId};
 pub use numbers::{

@@ -132,7 +132,7 @@ pub struct Bound {
     mine: [Option<Points>; SERVERS_MAX],
     /// [`Bound::own_d`], which every header needs.
     own_d: u32,
-    due: LocalTime,
+    refreshed: Option<LocalTime>,
     /// By receiver, by sender.
     told: [[Option<PeerSketch>; SERVERS_MAX]; SERVERS_MAX],
     /// By server: d as its headers state it; 0 is unknown.
@@ -151,7 +151,7 @@ impl Bound {
             links: (0..servers.min(SERVERS_MAX)).map(|_| Delays::new(limits.window)).collect(),
             mine: [None; SERVERS_MAX],
             own_d: 0,
-            due: LocalTime::default(),
+            refreshed: None,
             told: [[None; SERVERS_MAX]; SERVERS_MAX],
             stated: [0; SERVERS_MAX],
         }
@@ -175,7 +175,7 @@ impl Bound {
         self.mine = [None; SERVERS_MAX];
         self.told = [[None; SERVERS_MAX]; SERVERS_MAX];
         self.stated = [0; SERVERS_MAX];
-        (self.due, self.own_d) = (LocalTime::default(), 0);
+        (self.refreshed, self.own_d) = (None, 0);
     }
 
     /// Discards the measurements of all links to and from a server that has restarted or whose clock was stepped.
@@ -239,12 +239,7 @@ impl Bound {
     /// When [`Bound::refresh`] is due.
     #[must_use]
     pub fn due(&self) -> LocalTime {
-        self.due
-    }
-
-    /// Makes [`Bound::refresh`] due by `at`.
-    pub fn bring_forward(&mut self, at: LocalTime) {
-        self.due = self.due.min(at);
+        self.refreshed.map_or(LocalTime::new(0), |at| at.plus(PUBLISH_EVERY))
     }
 
     /// Recomputes the sketches of this server's incoming links.
@@ -254,7 +249,7 @@ impl Bound {
             let heard = link.last().is_some_and(|last| now.since(last) < SILENT_AFTER);
             *mine = if heard { points(link, largest_counts) } else { None };
         }
-        (self.due, self.own_d) = (now.plus(PUBLISH_EVERY), self.worst_link());
+        (self.refreshed, self.own_d) = (Some(now), self.worst_link());
     }
 
     /// The sketches to publish, as (link, number of samples, quantiles).
