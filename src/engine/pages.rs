@@ -20,8 +20,6 @@ use std::ops::Range;
 
 /// The smallest mapping worth advising about, in bytes: two large pages.
 pub const LEAST: usize = 4 << 20;
-/// How often the kernel is asked to collapse a mapping. It skips pages that it is using at that moment.
-const COLLAPSES: u32 = 3;
 
 /// How much of the tables is resident, and how much is in huge pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,7 +74,7 @@ pub fn advise() -> Advised {
             present += range.len();
         }
         // Memory that was touched earlier is still in small pages.
-        let _is_collapsed = (0..COLLAPSES).any(|_| advise(&range, libc::MADV_COLLAPSE));
+        advise(&range, libc::MADV_COLLAPSE);
     }
     Advised { present, large: large_bytes() }
 }

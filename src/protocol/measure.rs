@@ -290,7 +290,7 @@ impl<W: Copy> Core<W> {
         if look == Look::Stepped {
             self.counters.clock_steps += 1;
             self.measure.bound.restart();
-            self.measure.parts = self.measured_parts(now);
+            self.update_bound(now);
         }
         look == Look::Fits && self.trusts_clock(now)
     }
@@ -374,15 +374,11 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    fn measured_parts(&self, now: Now) -> BoundTerms {
+    fn update_bound(&mut self, now: Now) {
         let counted = self.configuration.as_ref().map_or(0, Configuration::open_places);
         let others = self.measure.etas.iter().enumerate().filter(|(place, _)| counted & (1 << place) != 0);
         let eta = others.map(|(_, eta)| *eta).max().unwrap_or_default().max(self.eta());
-        self.measure.bound.parts(counted, eta, now.local)
-    }
-
-    fn update_bound(&mut self, now: Now) {
-        let parts = self.measured_parts(now);
+        let parts = self.measure.bound.parts(counted, eta, now.local);
         if parts.d < self.measure.parts.d {
             self.watch.look_again();
         }

@@ -389,7 +389,9 @@ fn grown(then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Option<(u
 
 /// The engine's non-zero counters, each preceded by a space.
 fn figures(engine: &CoreReport) -> String {
-    engine.named().filter(|(_, value)| *value > 0).map(|(name, value)| format!(" {name}={value}")).collect()
+    // The role `order` has `turns` of its own in the same line.
+    let apart = |name| if name == "turns" { "core_turns" } else { name };
+    engine.named().filter(|(_, value)| *value > 0).map(|(name, value)| format!(" {}={value}", apart(name))).collect()
 }
 
 /// The log message for a server that was asked to stop but is still needed.

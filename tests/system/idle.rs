@@ -44,7 +44,7 @@ fn an_idle_cluster_of_three_costs_at_most_two_percent_a_server() {
     for id in 1..=3 {
         assert_eq!(cluster.ended(id).code(), Some(0));
         let [turns, busy, sleeps, overdue] =
-            ["turns", "busy_turns", "sleeps", "overdue"].map(|name| cluster.counted(id, name));
+            ["core_turns", "busy_turns", "sleeps", "overdue"].map(|name| cluster.counted(id, name));
         let log = cluster.log(id);
         assert_eq!(overdue, 0, "{log}");
         // A turn ends in sleep unless its last round did something: then there is one more.

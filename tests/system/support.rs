@@ -192,8 +192,10 @@ impl Cluster {
     pub(crate) fn counted(&self, id: u8, name: &str) -> u64 {
         let log = self.log(id);
         let line = log.lines().rfind(|line| line.contains("counted:")).unwrap_or_default();
-        let field = line.split_whitespace().find_map(|word| word.strip_prefix(&format!("{name}=")));
-        field.map_or(0, |value| value.parse().unwrap())
+        let mut fields = line.split_whitespace().filter_map(|word| word.strip_prefix(&format!("{name}=")));
+        let value = fields.next().map_or(0, |value| value.parse().unwrap());
+        assert_eq!(fields.next(), None, "two figures are named {name}: {line}");
+        value
     }
 
     pub(crate) fn pid(&self, id: u8) -> u32 {

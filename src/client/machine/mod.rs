@@ -656,20 +656,20 @@ impl Machine {
     #[inline]
     fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
-        let sizes = &self.sizes;
-        let asked_unless_lost = |at: ServerId| {
+        let asked_unless_lost = |at: ServerId, peer: &Peer| {
             let may_be_lost = flight.attempts > 1 && !flight.refused.has(at);
-            flight.asked_at(at).filter(|sent| !(may_be_lost && sizes[at.place()].has_answered_past(*sent)))
+            flight.asked_at(at).filter(|sent| !(may_be_lost && peer.has_answered_past(*sent)))
         };
-        if let Some(sent) = asked_unless_lost(server) {
-            self.peers[server.place()].measure(now, now.since(sent));
+        let peer = &mut self.peers[server.place()];
+        if let Some(sent) = asked_unless_lost(server, peer) {
+            peer.measure(now, now.since(sent));
         }
         if flight.attempts <= 1 {
             return;
         }
         for outrun in [flight.first, flight.asked].into_iter().filter(|outrun| *outrun != server) {
-            if let Some(sent) = asked_unless_lost(outrun) {
-                let peer = &mut self.peers[outrun.place()];
+            let peer = &mut self.peers[outrun.place()];
+            if let Some(sent) = asked_unless_lost(outrun, peer) {
                 // A silent server was only probed for liveness, which says nothing about its response time.
                 let was_silent = peer.silent_since.is_some_and(|since| since <= sent);
                 peer.at_least(now, if was_silent { Span::default() } else { now.since(sent) });

@@ -38,6 +38,8 @@ pub(super) const RETRIES_SPAN: Span = Span::millis(50);
 pub(super) struct Peer {
     /// When it was last heard.
     pub(super) heard: LocalTime,
+    /// When the newest first attempt that it has answered was sent.
+    answered: LocalTime,
     /// Its usual round trip; zero: none was measured.
     mean: Span,
     /// The longest response time since `window`, and in the window before.
@@ -62,6 +64,16 @@ impl Peer {
     /// Records a datagram from the server.
     pub(super) fn hear(&mut self, now: LocalTime) {
         (self.heard, self.avoid, self.silent_since, self.retries) = (now, false, None, 0);
+    }
+
+    /// Records an answer to a first attempt that was sent at `sent`.
+    pub(super) fn note_answer(&mut self, sent: LocalTime) {
+        self.answered = self.answered.max(sent);
+    }
+
+    /// Whether the server has answered a request that was sent after `sent`.
+    pub(super) fn has_answered_past(&self, sent: LocalTime) -> bool {
+        self.answered > sent
     }
 
     /// Records that the server is back after a quiet period; `notice` is the timeout that applied before.

@@ -10,6 +10,7 @@
 //! counts as missed only if a later one was answered, or if no first attempt was answered for [`DOUBT`].
 //! **Not here**: how the server learns the size ([`crate::wire::path`]).
 use super::Machine;
+use super::peers::Peer;
 use crate::types::{LocalTime, ServerId, Span};
 use crate::wire::PAYLOAD_MIN;
 
@@ -86,26 +87,14 @@ impl SizeLimit {
 pub(super) struct Sizes {
     pub(super) there: SizeLimit,
     pub(super) back: SizeLimit,
-    /// When the newest answered first attempt was sent.
-    answered: LocalTime,
-    /// When the first retry since that answer was due.
+    /// When the first retry was due since the server last answered a first attempt.
     doubted: Option<LocalTime>,
 }
 
 impl Sizes {
-    /// Records an answer to a first attempt that was sent at `sent`.
-    fn note_answer(&mut self, sent: LocalTime) {
-        (self.answered, self.doubted) = (self.answered.max(sent), None);
-    }
-
-    /// Whether the server has answered a request that was sent after `sent`.
-    pub(super) fn has_answered_past(&self, sent: LocalTime) -> bool {
-        self.answered > sent
-    }
-
-    /// Whether an unanswered attempt that was sent at `sent` is lost, rather than late.
-    fn is_lost(&mut self, sent: LocalTime, now: LocalTime) -> bool {
-        self.has_answered_past(sent) || now.since(*self.doubted.get_or_insert(now)) >= DOUBT
+    /// Whether an unanswered attempt that was sent to `peer` at `sent` is lost, rather than late.
+    fn is_lost(&mut self, peer: &Peer, sent: LocalTime, now: LocalTime) -> bool {
+        peer.has_answered_past(sent) || now.since(*self.doubted.get_or_insert(now)) >= DOUBT
     }
 }
 
@@ -124,8 +113,10 @@ impl Machine {
     pub(super) fn got_through(&mut self, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
         if flight.attempts == 1 && flight.asked == server {
-            self.sizes[server.place()].note_answer(flight.resent);
-            self.sizes[server.place()].there.came(flight.reach.into(), self.config.payload_max);
+            self.peers[server.place()].note_answer(flight.resent);
+            let sizes = &mut self.sizes[server.place()];
+            sizes.doubted = None;
+            sizes.there.came(flight.reach.into(), self.config.payload_max);
         }
     }
 
@@ -133,7 +124,7 @@ impl Machine {
     pub(super) fn may_be_too_long(&mut self, slot: u32, now: LocalTime) {
         let flight = self.pool.get(slot);
         let at = flight.asked.place();
-        if !self.peers[at].avoid && self.sizes[at].is_lost(flight.resent, now) {
+        if !self.peers[at].avoid && self.sizes[at].is_lost(&self.peers[at], flight.resent, now) {
             self.sizes[at].there.missed(flight.reach.into(), now);
             self.sizes[at].back.missed(usize::MAX, now);
         }
@@ -149,13 +140,15 @@ mod tests {
     #[test]
     fn an_attempt_is_lost_only_if_it_was_overtaken_or_nothing_gets_through() {
         let (mut sizes, at) = (Sizes::default(), |ms| LocalTime::default().plus(Span::millis(ms)));
+        let mut peer = Peer::default();
         for sent in 1..1_000 {
-            assert!(!sizes.is_lost(at(sent), at(sent + 100)), "the server is slow, and answers in order");
-            sizes.note_answer(at(sent));
+            assert!(!sizes.is_lost(&peer, at(sent), at(sent + 100)), "the server is slow, and answers in order");
+            peer.note_answer(at(sent));
+            sizes.doubted = None;
         }
-        assert!(sizes.is_lost(at(998), at(1_100)));
-        assert!(!sizes.is_lost(at(1_000), at(1_100)));
-        assert!(sizes.is_lost(at(1_200), at(1_100).plus(DOUBT)));
+        assert!(sizes.is_lost(&peer, at(998), at(1_100)));
+        assert!(!sizes.is_lost(&peer, at(1_000), at(1_100)));
+        assert!(sizes.is_lost(&peer, at(1_200), at(1_100).plus(DOUBT)));
     }
 
     #[test]
