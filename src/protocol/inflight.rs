@@ -9,6 +9,7 @@
 use super::ledger::hash::TableHasher;
 use super::{Principal, RequestNo, SessionId, TxId};
 use crate::flow::shares::Share;
+use crate::types::prefetch;
 use alloc::boxed::Box;
 use alloc::vec;
 
@@ -52,6 +53,9 @@ pub struct Waiting<W> {
     /// Whose share of the window it takes.
     pub share: Share,
 }
+
+/// Under load a request has left the cache when its entry is delivered. So slots are prefetched this far ahead.
+const AHEAD: usize = 3;
 
 /// A request, and the ticket of the one that entered its bucket before it.
 type Slot<W> = Option<(Waiting<W>, u32)>;
@@ -174,6 +178,9 @@ impl<W: Copy> Inflight<W> {
     pub fn pop(&mut self) -> Option<Waiting<W>> {
         self.len = self.len.checked_sub(1)?;
         let at = self.head;
+        if let Some(slot) = self.slots.get(at + AHEAD) {
+            prefetch(slot);
+        }
         self.head = if self.len == 0 { 0 } else { self.after_head(1) };
         self.first = self.first.wrapping_add(1);
         self.slots[at].map(|(waiting, _)| waiting)

@@ -104,7 +104,7 @@ impl Ledger {
         self.nodes = Nodes::new(1, self.places);
         self.records = Records::new(1, 64, Spare::None, self.places);
         self.sessions = Sessions::new(&room, self.places);
-        self.nodes = Nodes::new(room.participants, self.places);
+        self.nodes = Nodes::growing(room.participants, self.places);
         self.records = Records::new(room.retain_entries, room.retain_parts, Spare::Eighth, self.places);
         self.room = room;
     }

@@ -75,8 +75,7 @@ pub const CREATED_AHEAD_MAX: Span = Span::secs(1);
 /// How many of the last prefix hashes are kept for comparison with other servers.
 pub const HASHES_KEPT: usize = 1024;
 
-/// Up to this many participants and sessions fit a cache of half a megabyte, so prefetching them gains nothing.
-const CACHED_PARTICIPANTS: usize = 4_096;
+/// Up to this many sessions fit a cache of half a megabyte, so prefetching them gains nothing.
 const CACHED_SESSIONS: usize = 256;
 /// Stands for any number of participants.
 const ANY: usize = 0;
@@ -181,7 +180,7 @@ impl Ledger {
             configured: limits,
             places,
             sessions: Sessions::new(&limits, places),
-            nodes: Nodes::new(limits.participants, places),
+            nodes: Nodes::growing(limits.participants, places),
             quota: Quota::new(),
             records: Records::new(limits.retain_entries, limits.retain_parts, Spare::Eighth, places),
             hash: HASH_OF_NOTHING,
@@ -262,7 +261,7 @@ impl Ledger {
     #[inline]
     pub fn warm<'a>(&self, entries: impl Iterator<Item = Entry<'a>> + Clone) {
         entries.clone().for_each(|entry| self.records.warm(entry.tx));
-        if self.nodes.len() > CACHED_PARTICIPANTS {
+        if self.nodes.is_spread() {
             entries.clone().for_each(|entry| self.nodes.warm(entry.participants));
         }
         if self.sessions.len() > CACHED_SESSIONS {
@@ -599,6 +598,8 @@ impl Ledger {
         );
         if found.new > 0 {
             self.nodes.own_new(entry.participants, self.quota.owner(entry.principal));
+            // If rows have moved, a snapshot that is being given is overtaken.
+            self.snapshots += u64::from(self.nodes.spread());
         }
         self.hash = digest;
         self.hashes[hash_place(order)] = digest;

@@ -2,6 +2,9 @@
 //!
 //! **Why lines.** Every delivery looks up participants, so keys and rows are stored together, three per cache line. A
 //! look-up then costs one cache miss instead of two. A full line overflows into the next.
+//! **Why two sizes.** In the full table, a thousand participants lie on as many pages, and most look-ups miss the
+//! processor's translation cache. So the first [`FEW`] share a small table. Beyond that, all move once into the full
+//! table, and the ledger prefetches their lines.
 //! **Anchors.** Reading a sequence from a given number requires finding that number, but each part links only to the
 //! previous one. So every 128th part of a participant also links 128 parts back, and every 16,384th links 16,384 back.
 //! The newest anchor of each level is stored outside the lines, and only anchors touch it. Delivery pays almost
@@ -11,17 +14,19 @@
 //! how many there are, all of these stay.
 //! **Not here**: the parts themselves (`records`).
 
+use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Participants;
 use super::hash::TableHasher;
 use super::records::{Link, PartRow};
-use crate::types::{NodeId, OrderNo, ParticipantSeq, prefetch};
+use crate::types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, prefetch};
 
 /// The size in bytes of a table for this many participants.
 pub(super) const fn bytes(participants: usize) -> usize {
-    lines(participants) * (size_of::<Line>() + ROWS * (size_of::<Anchors>() + size_of::<u16>()))
+    let small = if participants > FEW { FEW_LINES } else { 0 };
+    (lines(participants) + small) * (size_of::<Line>() + ROWS * (size_of::<Anchors>() + size_of::<u16>()))
 }
 
 const fn lines(participants: usize) -> usize {
@@ -29,6 +34,12 @@ const fn lines(participants: usize) -> usize {
 }
 
 const ROWS: usize = 3;
+
+/// The most participants that the small table keeps from one entry to the next.
+pub(super) const FEW: usize = 2_047;
+const FEW_LINES: usize = lines(FEW);
+
+const _: () = assert!(FEW + PARTICIPANTS_MAX < FEW_LINES * ROWS, "the entry that exceeds it must fit");
 
 /// Three rows in one cache line, filled from the first. Sequence number zero marks an empty row.
 #[derive(Clone, Copy, Debug)]
@@ -112,11 +123,25 @@ pub(super) struct Nodes {
     limit: usize,
     most: usize,
     places: TableHasher,
+    /// The table of the other size. The small one stays here after the move, because delivery frees no memory.
+    other: Option<Box<Self>>,
 }
 
 impl Nodes {
+    /// A table that starts small. The caller must call [`Nodes::spread`] after each entry that adds participants.
+    pub(super) fn growing(most: usize, places: TableHasher) -> Self {
+        if most <= FEW {
+            return Self::new(most, places);
+        }
+        Self { other: Some(Box::new(Self::new(most, places))), ..Self::of_lines(FEW_LINES, most, places) }
+    }
+
+    /// A table of one size, whose rows never move to another.
     pub(super) fn new(most: usize, places: TableHasher) -> Self {
-        let lines = lines(most);
+        Self::of_lines(lines(most), most, places)
+    }
+
+    fn of_lines(lines: usize, most: usize, places: TableHasher) -> Self {
         let anchors = vec![[0; LEVELS]; lines * ROWS];
         Self {
             lines: vec![Line::EMPTY; lines],
@@ -127,7 +152,32 @@ impl Nodes {
             limit: most,
             most,
             places,
+            other: None,
         }
+    }
+
+    /// Moves all rows into the full table if the small one has more than [`FEW`]. Returns whether it did.
+    #[cold]
+    pub(super) fn spread(&mut self) -> bool {
+        let is_crowded = self.len > FEW && !self.is_spread();
+        let Some(mut other) = self.other.take_if(|_| is_crowded) else { return false };
+        for at in 0..self.rows() {
+            if let Some((id, stand)) = self.row(at) {
+                let fits = other.set(id, stand);
+                assert!(fits, "participant {id} had a row");
+                other.set_owner(id, self.owners[at]);
+            }
+        }
+        other.limit = self.limit;
+        core::mem::swap(self, &mut other);
+        self.other = Some(other);
+        true
+    }
+
+    /// Whether the rows lie too far apart to stay in the processor's caches.
+    #[inline]
+    pub(super) const fn is_spread(&self) -> bool {
+        self.mask >= FEW_LINES
     }
 
     /// Sets the limit. Existing participants stay.
@@ -215,7 +265,9 @@ impl Nodes {
 
     /// Restores a participant from a snapshot. Returns false if it already exists or there is no room.
     pub(super) fn restore(&mut self, id: NodeId, stand: SequenceEnd) -> bool {
-        stand.seq.get() != 0 && self.find(id) == NEW && self.set(id, stand)
+        let is_added = stand.seq.get() != 0 && self.find(id) == NEW && self.set(id, stand);
+        self.spread();
+        is_added
     }
 
     /// Inserts or overwrites a participant's state. Returns false if there is no room.

@@ -402,8 +402,11 @@ const fn stage_of(row: &Row) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::ledger::{Entry, Limits, Participants};
+    use crate::protocol::ledger::nodes::FEW;
+    use crate::protocol::ledger::{Entry, IdShare, Limits, Outcome, Participants};
     use crate::types::{NodeId, Principal, RequestNo, SessionId, Timestamp, TxId};
+    use alloc::collections::BTreeMap;
+    use alloc::vec::Vec;
 
     fn deliver(ledger: &mut Ledger, at: u64) {
         let ids = [[1, 0, 0, 0], [u8::try_from(at % 3 + 2).unwrap(), 0, 0, 0]];
@@ -447,6 +450,48 @@ mod tests {
             assert_eq!((ended, told), (Ok(snapshot.nodes_end), 4));
         }
         assert!(ledger.nodes.stand(NodeId::new(1)).unwrap().anchors.iter().all(|anchor| *anchor != 0));
+    }
+
+    /// Entries of 64 new participants fill the small table as far as it can be filled.
+    #[test]
+    fn participants_keep_their_numbers_and_owners_when_they_move_to_the_full_table() {
+        let limits = Limits { retain_entries: 100, participants: 3 * FEW, ..Limits::laptop() };
+        let (mut ledger, mut at, few) = (Ledger::new(limits), 0, u32::try_from(FEW).unwrap());
+        let mut name = |ledger: &mut Ledger, ids: core::ops::Range<u32>| {
+            let ids: Vec<_> = ids.map(u32::to_le_bytes).collect();
+            at += 1;
+            let entry = Entry {
+                ts: Timestamp::new(at),
+                principal: Principal::new(1),
+                session: SessionId { created: Timestamp::new(1), nonce: 1 },
+                request: RequestNo::new(at),
+                tx: TxId::new(u128::from(at).to_le_bytes()),
+                participants: Participants::held(&ids),
+            };
+            assert!(matches!(ledger.deliver_with(&entry, IdShare::percent(80).unwrap()), Outcome::Numbered(_)));
+        };
+        let rows = |ledger: &Ledger| -> BTreeMap<_, _> {
+            let row = |at| ledger.nodes.row(at).map(|(id, end)| (id.get(), (end, ledger.nodes.owner(at))));
+            let comparable =
+                |(id, (end, owner)): (u32, (SequenceEnd, u16))| (id, (end.seq, end.last, end.anchors, owner));
+            (0..ledger.nodes.rows()).filter_map(row).map(comparable).collect()
+        };
+        (0..200).for_each(|_| name(&mut ledger, 0..1));
+        (1..few).for_each(|id| name(&mut ledger, id..id + 1));
+        let (before, snapshot) = (rows(&ledger), ledger.begin_snapshot());
+        assert!(!ledger.nodes.is_spread() && before[&0].2 != [0; 2] && before[&0].3 != 0);
+
+        name(&mut ledger, few..few + 64);
+        assert!(ledger.nodes.is_spread());
+        assert_eq!(ledger.tell(&snapshot, 0, 1, |_| true), Err(Overtaken));
+        let mut after = rows(&ledger);
+        assert_eq!((after.split_off(&few).len(), after), (64, before));
+
+        (1..40).for_each(|step| name(&mut ledger, few + 64 * step..few + 64 * (step + 1)));
+        let (snapshot, mut taken, mut taking) = (ledger.begin_snapshot(), Ledger::new(limits), Taking::new());
+        let told = ledger.tell(&snapshot, 0, u64::MAX, |row| taking.row(&mut taken, row).is_ok());
+        assert_eq!((told, taking.finish(&mut taken)), (Ok(snapshot.end()), Ok(())));
+        assert_eq!((rows(&taken), taken.nodes.room()), (rows(&ledger), ledger.nodes.room()));
     }
 
     /// A full ledger drops a record for each new one. Its snapshot must still succeed, even if a quarter of all records
