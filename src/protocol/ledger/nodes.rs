@@ -36,7 +36,7 @@ const fn lines(participants: usize) -> usize {
 const ROWS: usize = 3;
 
 /// The most participants that the small table keeps from one entry to the next.
-pub(super) const FEW: usize = 2_047;
+pub(super) const FEW: usize = 4_095;
 const FEW_LINES: usize = lines(FEW);
 
 const _: () = assert!(FEW + PARTICIPANTS_MAX < FEW_LINES * ROWS, "the entry that exceeds it must fit");
