@@ -44,7 +44,8 @@ pub struct Args {
     /// and the others, servers pause, clocks step back. crash: loss without cuts and pauses, and up to f servers are killed and
     /// stay away. all: loss, servers are killed and come back with nothing in their memory, some pause again and again, clocks
     /// step ahead too, D is often too short, so that the living are suspected and several lead a change at once, and clients ask for
-    /// more than the servers can order. long: all,
+    /// more than the servers can order; servers fall behind the memory for frames, by long pauses, links that flap or leak, or many
+    /// epochs, and are asked to stop at any moment. long: all,
     /// for longer, with memory that is full again and again, and several servers killed at once [default: loss; with --mode
     /// deadline all]
     #[arg(long, value_enum)]
@@ -204,7 +205,9 @@ struct Outcome {
     moves: u64,
     cuts: u64,
     partitions: u64,
+    /// Always 0: a schedule that loses its majority is a violation.
     majorities_lost: u64,
+    catch_ups: u64,
     pauses: u64,
     overloads: u64,
     /// Times that new limits of the ledger came into force.
@@ -263,6 +266,7 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
         cuts: tally.cuts,
         partitions: tally.partitions,
         majorities_lost: tally.majorities_lost,
+        catch_ups: tally.catch_ups,
         pauses: tally.pauses,
         overloads: tally.overloads,
         settings: tally.settings,
@@ -289,7 +293,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
     let Outcome { seed, schedules, entries, retries, losses, duplicated, reordered, replays, moves, .. } = outcome;
     let Outcome { cuts, partitions, pauses, clock_jumps, steps, seconds, crashes, drains, epochs, violations, .. } =
         outcome;
-    let Recovery { p50, p99, max, .. } = outcome.recovery_ms;
+    let (Recovery { p50, p99, max, .. }, catch_ups) = (&outcome.recovery_ms, outcome.catch_ups);
     let early = match campaign.mode {
         sim::Mode::Quorum => String::new(),
         sim::Mode::Deadline => {
@@ -312,6 +316,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
          replays       {replays:>12}   of recorded datagrams; {moves} servers came back at another address\n\
          cuts          {cuts:>12}   of links; {partitions} partitions, {pauses} pauses\n\
          crashes       {crashes:>12}   {drains} left in good order, {epochs} epochs, {clock_jumps} clocks set\n\
+         catch-ups     {catch_ups:>12}   by a snapshot, of servers that were far behind\n\
          recovery ms   {p50:>12.1}   from the faults' end until all is answered, p50; p99 {p99:.1}, at most {max:.1}\n\
          {early}steps         {steps:>12}   checked one by one\n\
          {verdict}\n",

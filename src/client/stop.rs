@@ -1,7 +1,7 @@
 //! Stops all servers together over the network.
 //!
-//! **Why collect first.** The client collects every server's token (`word`) before it sends the first stop. Servers
-//! that are stopped together exit together; one that is stopped alone stays while the others still need it.
+//! **Why collect first.** The client collects every server's token (`word`) before it sends the first stop. A server
+//! that gets this stop does not stay for the order's sake, so all should get it at once.
 //! **Limits**: waits [`PATIENCE`] for a silent server, and [`END_MAX`] for one that is finishing its work. **Not
 //! here**: what a stop loses (`cli::stop`).
 

@@ -14,7 +14,9 @@ use super::wake::Waker;
 
 const GOING: u64 = 0;
 const REQUESTED: u64 = 1;
-const FORCED: u64 = 2;
+#[cfg(feature = "server")]
+const WITH_ALL: u64 = 2;
+const FORCED: u64 = 3;
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -36,6 +38,19 @@ impl Stop {
     /// Asks roles to finish what they hold and end.
     pub fn request(&self) {
         self.raise(REQUESTED);
+    }
+
+    /// Like [`Self::request`], as part of a stop of the whole cluster: no role stays for the sake of other servers.
+    #[cfg(feature = "server")]
+    pub(crate) fn request_with_all(&self) {
+        self.raise(WITH_ALL);
+    }
+
+    /// Whether the whole cluster stops.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_with_all(&self) -> bool {
+        // Relaxed: as in `is_requested`.
+        self.0.state.load(Ordering::Relaxed) == WITH_ALL
     }
 
     /// Ends every worker at its next turn, even if its roles have unfinished work.

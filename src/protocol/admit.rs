@@ -155,7 +155,7 @@ impl<W: Copy> Core<W> {
 
     /// If the request cannot be admitted, returns the reason, whether the refusal is final, and the retry delay.
     pub(super) fn unwilling(&self, request: &Request<'_>) -> Option<(Refusal, bool, Span)> {
-        if !self.is_member() || self.draining {
+        if !self.is_member() || self.draining || self.is_catching_up() {
             return Some((Refusal::NotMember, false, Span::millis(50)));
         }
         let other = request.instance != Instance::NONE && request.instance != self.instance();

@@ -7,7 +7,7 @@
 //! **Refinement**: a server remembers an instance only once a majority has entered one of its epochs. Nothing can have
 //! been ordered before that, so a server that loses its peers earlier starts over by itself.
 //! **Limits**: a process counts as fresh for [`FRESH_TTL`] after it said so. **Not here**: the file (`server::memory`).
-use super::machine::{Core, Event, GaveUp, Now, Outbox, Sender};
+use super::machine::{Core, Event, Now, Outbox, Sender, SnapshotReason};
 use super::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 
 /// How long a process counts as having no state after it last said so.
@@ -42,6 +42,11 @@ impl Memory {
         for (fresh, member) in self.fresh.iter_mut().zip(members) {
             fresh.take_if(|(inc, _)| inc == member);
         }
+    }
+
+    /// When a process other than `named` last asked for `place`.
+    pub(super) fn successor_heard(&self, place: usize, named: Incarnation) -> Option<LocalTime> {
+        self.fresh[place].filter(|(inc, _)| *inc != named).map(|(_, at)| at)
     }
 
     /// Notes that a configuration was entered, so the instance is not lost.
@@ -105,7 +110,7 @@ impl<W: Copy> Core<W> {
         let is_lost = |place: &usize| {
             let named = self.configuration.as_ref().and_then(|held| held.incarnations().get(*place).copied());
             if *place == self.settings.me.place() {
-                return !self.is_member();
+                return !self.has_place();
             }
             if named == Some(Incarnation::default()) {
                 return true;
@@ -131,7 +136,7 @@ impl<W: Copy> Core<W> {
         }
         if self.is_member() && self.memory.remembered == Instance::NONE && self.ledger.delivered() == 0 {
             // No server has ordered anything in this instance.
-            self.give_up(GaveUp::Unused, out);
+            self.give_up(SnapshotReason::Unused, out);
             return;
         }
         self.memory.lost = true;

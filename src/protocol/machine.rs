@@ -35,7 +35,9 @@ mod settings;
 pub use super::answer::{Answer, Standing};
 pub use super::copies::Redundancy;
 pub use super::epoch::Waited;
-pub use super::join::GaveUp;
+pub use super::join::SnapshotReason;
+#[doc(hidden)]
+pub use super::join::SnapshotReason as GaveUp;
 pub use super::measure::{Insurance, Stamps};
 pub use super::offers::{Apart, Differs};
 pub use super::provisional::InForce;
@@ -88,6 +90,7 @@ pub struct Core<W> {
     pub(super) ask: super::repair::Ask,
     pub(super) peers: [Peer; SERVERS_MAX],
     pub(super) draining: bool,
+    pub(super) leaving: super::epoch::Leaving,
     pub(super) chores: Chores,
     pub(super) scratch: Box<[u8]>,
     pub(super) counters: Counters,
@@ -247,7 +250,7 @@ impl<W: Copy> Core<W> {
         self.control_flow(now);
         let rests_until = if is_brief { self.repair_rests_until() } else { now.local };
         let repair_at = if rests_until > now.local { rests_until } else { self.tend_waiting(now, out) };
-        let again = again.min(repair_at).min(deliver_at);
+        let again = again.min(repair_at).min(deliver_at).min(self.fetch_due());
         self.chores.expect(again);
         self.watch.expect(again.max(now.local));
         again.min(self.paths_turn(now, out))
@@ -267,6 +270,7 @@ impl<W: Copy> Core<W> {
         let mut rng = fastrand::Rng::with_seed(settings.seed);
         let incarnation = Incarnation::new(rng.u64(1..));
         let mut paths_rng = fastrand::Rng::with_seed(!settings.seed);
+        let spare = (settings.servers > 1).then(|| planted_ledger(&settings));
         Self {
             incarnation,
             genesis: genesis::Genesis::default(),
@@ -283,7 +287,7 @@ impl<W: Copy> Core<W> {
             paths: Box::new(super::paths::Paths::new(settings.servers, settings.body_max, &mut paths_rng)),
             behind: super::epoch::Behind::default(),
             reopening: super::epoch::Reopening::default(),
-            join: Box::new(super::join::Join::new(settings.body_max)),
+            join: Box::new(super::join::Join::new(settings.body_max, spare)),
             offers: Box::default(),
             idle: super::idle::Idle::default(),
             acks: None,
@@ -297,6 +301,7 @@ impl<W: Copy> Core<W> {
             ask: super::repair::Ask::default(),
             peers: [Peer::default(); SERVERS_MAX],
             draining: false,
+            leaving: super::epoch::Leaving::default(),
             chores: Chores::default(),
             scratch: vec![0; body_max(PAYLOAD_MAX)].into_boxed_slice(),
             counters: Counters::default(),
@@ -309,7 +314,7 @@ impl<W: Copy> Core<W> {
     #[must_use]
     pub fn memory(settings: &Settings) -> usize {
         Streams::memory(settings)
-            + settings.limits.bytes()
+            + settings.limits.bytes() * if settings.servers > 1 { 2 } else { 1 }
             + super::measure::Measure::memory(settings.servers)
             + super::paths::Paths::memory(settings.servers, settings.body_max)
             + Inflight::<W>::memory(settings.inflight)
@@ -339,9 +344,14 @@ impl<W: Copy> Core<W> {
         self.configuration.as_ref()
     }
 
-    /// Whether the current configuration names this process, so that it may acknowledge and order.
+    /// Whether this process has entered a configuration that names it, so that it may acknowledge and order.
     #[must_use]
     pub fn is_member(&self) -> bool {
+        self.has_place() && !self.join.lacks_bases
+    }
+
+    /// Whether the current configuration names this process.
+    pub(crate) fn has_place(&self) -> bool {
         let held = self.configuration.as_ref();
         held.is_some_and(|held| held.incarnation(self.settings.me) == Some(self.incarnation))
     }
@@ -380,31 +390,6 @@ impl<W: Copy> Core<W> {
     #[must_use]
     pub fn under_way(&self) -> usize {
         self.inflight.len()
-    }
-
-    /// Stops admitting requests. Requests in flight are still completed.
-    pub fn drain(&mut self) {
-        self.draining = true;
-    }
-
-    /// Whether this server was asked to leave.
-    #[must_use]
-    pub fn is_draining(&self) -> bool {
-        self.draining
-    }
-
-    /// Whether this server has answered all its requests, and has sent the acknowledgements and the promise that its
-    /// peers' requests wait for.
-    #[must_use]
-    pub fn is_drained(&self) -> bool {
-        self.draining && self.inflight.is_empty() && !self.broadcast.is_header_waiting()
-    }
-
-    /// Whether this server was asked to leave and has delivered all its own entries. Its stream may then be closed at
-    /// its current length, and no peer needs to wait for it. Headers carry this as the `draining` flag.
-    pub(super) fn leaves(&self) -> bool {
-        let is_delivered = || self.streams.own().is_none_or(|own| own.head().is_none());
-        self.draining && self.inflight.is_empty() && !self.streams.has_backlog() && is_delivered()
     }
 
     /// Writes a body into the scratch memory and sends it.

@@ -129,7 +129,7 @@ impl<W: Copy> Core<W> {
         let Some((held, mut offset)) = stream.head_place() else {
             panic!("stream {} lost its undelivered frame {}", stream.id, stream.head_frame());
         };
-        let (id, range, is_own) = (stream.id, held.range(), self.streams.writes(stream.id));
+        let (id, range) = (stream.id, held.range());
         let frame = stream.store.bytes_at(range.clone()).unwrap_or_default();
         if offset == FRAME_HEAD_LEN {
             self.ledger.warm(Entries::of(frame));
@@ -138,6 +138,7 @@ impl<W: Copy> Core<W> {
         let timing = self.timing(now, held.came(), id.server == self.settings.me);
         let (first, before, has_overlay) = (offset, *delivered, self.overlay.is_some());
         let oldest = stream.head().unwrap_or_default();
+        let is_own = self.streams.is_awaited(id, oldest);
         // Time stamps rise within a frame, so the ends of a run stand for all of it.
         self.streams.note_merged((oldest, id.server));
         let goes_on = loop {

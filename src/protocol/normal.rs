@@ -40,6 +40,9 @@ impl<W: Copy> Core<W> {
         if echo > peer.echoed {
             (peer.echoed, peer.hears) = (echo, Some(now.local));
         }
+        if header.flags.draining {
+            self.leaving.note_stops(now.local, from, self.broadcast.last_sent());
+        }
         self.copies.note_echoes(from.server, echo, header.echo.as_slice());
         let came = LocalTime::new(now.local.get().saturating_sub(now.clock.since(stamps.received).get()));
         let shown = header.flags.clock_ok.then_some(stamps.sent);
@@ -248,8 +251,8 @@ impl<W: Copy> Core<W> {
     }
 
     /// R-DISCARD: discards a frame once it is delivered here and every place holds it. When memory is short, all
-    /// unsuspected places are enough; when it is exhausted, a majority is. Fewer are never enough: a server that lacks
-    /// the frame must discard its state and rejoin, and if it is one of the last f + 1, the order would be lost.
+    /// unsuspected places are enough; when it is exhausted, a majority is. A server that lacks the frame then needs a
+    /// snapshot, so the order would wait for that if it were one of the last f + 1.
     pub(super) fn discard(&mut self) {
         let Some(acks) = self.acks.as_ref() else { return };
         let left = self.reopening.left();
@@ -263,17 +266,21 @@ impl<W: Copy> Core<W> {
         let in_touch = if stay.count_ones() as usize >= self.majority() { stay } else { heard };
         // No server relies on a learner's frames, or on frames that servers in a later epoch also hold.
         let (is_learner, is_behind) = (!self.is_member(), self.is_behind());
-        // Without insurance, a server that discards its state can never become a member again.
-        let begins_anew = self.bound().is_some();
+        // A change cannot end without the frames that it lacks, so room for those comes first.
+        let is_changing = self.is_changing();
+        // Without insurance, all wait for a server that lags.
+        let goes_on_without = self.bound().is_some();
         // If every frame is sent twice, keep it until all second copies have gone out.
         let always = self.settings.redundancy == super::machine::Redundancy::Always;
         let twice = self.copies.least(self.settings.me, self.settings.servers);
         let own = self.streams.own_row();
-        for (row, stream) in self.streams.listed_mut().iter_mut().enumerate() {
+        let streams = if is_learner { self.streams.live_mut() } else { self.streams.listed_mut() };
+        for (row, stream) in streams.iter_mut().enumerate() {
             let all = FrameNo::new(u64::MAX);
-            let enough = || if is_learner || is_behind { all } else { acks.by_majority(row, in_touch, me) };
+            let needs_room = is_learner || is_behind || (is_changing && !stream.is_complete());
+            let enough = || if needs_room { all } else { acks.by_majority(row, in_touch, me) };
             let short = || if is_learner { all } else { acks.among(row, living).min(enough()) };
-            let none_left = || if begins_anew { enough() } else { FrameNo::default() };
+            let none_left = || if goes_on_without { enough() } else { FrameNo::default() };
             let everywhere = acks.everywhere(row);
             let kept = always && Some(row) == own;
             stream.discard(if kept { everywhere.min(twice) } else { everywhere }, short, none_left);

@@ -64,6 +64,20 @@ pub enum RemovedRule {
     ContinueStream,
     /// GONE is ignored (S20).
     IgnoreGone,
+    /// R-SNAP: a member that is too far behind discards its state (S60).
+    ForgetWhenBehind,
+    /// R-SNAP: a snapshot of the same epoch lifts the fence (S21).
+    SnapshotWithoutFence,
+    /// R-SNAP: a snapshot replaces the frames that are held beyond its position (S25).
+    SnapshotDropsFrames,
+    /// R-JUMP: a member votes in a snapshot's configuration before it holds the bases (S30).
+    JumpWithoutBase,
+    /// R-LEAVE: a silent server counts as stopping (S62).
+    SilenceMeansStop,
+    /// R-LEAVE: a server leaves without recent word from those that stay (S63).
+    LeaveOnOldNews,
+    /// The back-off of reopening holds even when too few servers write (S64).
+    BackOffAlways,
     /// R-ACCEPT: streams closed by an earlier epoch take no frames (S22).
     RefuseCarried,
     /// A snapshot does not raise the clock (S24).

@@ -114,7 +114,7 @@ impl<W: Copy> Core<W> {
             let key = RequestKey { principal: entry.principal, session: entry.session, request: entry.request };
             self.streams[row].foresee(next);
             if let Outcome::Numbered(order) = outcome
-                && self.streams.writes(self.streams[row].id)
+                && self.streams.is_awaited(self.streams[row].id, ts)
             {
                 self.tell_early(overlay, key, order, out);
             }

@@ -3,10 +3,11 @@
 //! **Why.** Datagrams get lost. The frame numbers in the next frame, header or acknowledgement reveal a gap at once.
 //! Ordering waits until the gap is filled, so repair cannot wait for a timeout of seconds.
 //! **Limits**: a PULL names at most 64 frames, and the next PULL is sent when they have arrived. Retries back off by
-//! doubling: up to a second for a PULL, up to a beat for an ASK.
+//! doubling: up to D for a PULL, up to a beat for an ASK. Frames that the peers have discarded come by snapshot (`join`).
 //! **Not here**: second copies and relays on a failing sender's behalf (`copies`).
-use super::machine::{Core, Now, Outbox, Sender, To};
+use super::machine::{Core, Now, Outbox, Sender, SnapshotReason, To};
 use super::merge::Blocked;
+use super::plant::RemovedRule;
 use super::{FrameNo, LocalTime, ServerId, Span, StreamId};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;
@@ -14,6 +15,9 @@ use crate::wire::peer::{Ask as AskMessage, ConfigRequest, Gone, Own, PeerMessage
 
 /// The minimum delay before a retry.
 const WAIT_MIN: Span = Span::micros(200);
+
+/// Once a peer has discarded a frame, so many unanswered pulls show that the others cannot send it either.
+const PULLS_AFTER_GONE: u32 = 6;
 
 /// The retry state of ASK, which requests promises and acknowledgements.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,8 +62,16 @@ impl<W: Copy> Core<W> {
     pub(super) fn repair(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let mut next = LocalTime::NEVER;
         for row in 0..self.streams.live().len() {
-            if self.streams[row].pull_due().is_some_and(|due| due <= now.local) {
+            let Some(due) = self.streams[row].pull_due() else { continue };
+            if due <= now.local {
                 self.pull(now, row, out);
+                if self.configuration.is_none() {
+                    // A learner without a ledger has started over.
+                    return now.local;
+                }
+            }
+            if let Some(bound) = self.bound() {
+                self.streams[row].pull_again_by(now.local.plus(bound.max(self.settings.beat)));
             }
             next = next.min(self.streams[row].pull_due().unwrap_or(LocalTime::NEVER));
         }
@@ -76,7 +88,8 @@ impl<W: Copy> Core<W> {
             self.streams[row].put_off(now.local, beat);
             return;
         };
-        let target = self.holder(row, from, self.streams[row].pull_tries());
+        let (tries, without) = (self.streams[row].pull_tries(), self.streams[row].gone_from(from));
+        let target = self.holder(row, from, tries);
         let stream = &mut self.streams[row];
         stream.pulled(to, now.local, eta);
         let id = stream.id;
@@ -86,6 +99,19 @@ impl<W: Copy> Core<W> {
             let fits = header.put(body).and_then(|()| Pull { stream: id, from, to }.put(body));
             assert!(fits.is_ok(), "a header and a PULL must fit a datagram");
         });
+        let others = self.holders(row, from) & self.everybody_else() & !self.suspects() & !without;
+        // A later configuration may end the stream before that frame.
+        let is_needed = !self.is_behind() || from <= self.needed(row);
+        if without != 0 && is_needed && (others == 0 || tries >= PULLS_AFTER_GONE) {
+            self.fall_behind(now, SnapshotReason::Gone { stream: id, frame: from }, without, out);
+        }
+    }
+
+    /// Handles GONE: the peer has discarded a frame that is missing here.
+    fn gone(&mut self, now: Now, from: ServerId, got: &Gone) {
+        if let Some(row) = self.streams.row_of(got.stream).filter(|_| !self.settings.plant.is(RemovedRule::IgnoreGone)) {
+            self.streams[row].gone_at(got.s, from, now.local);
+        }
     }
 
     fn holder(&self, row: usize, s: FrameNo, tries: u32) -> ServerId {
@@ -108,7 +134,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// The servers that may hold frame `s` of `row`, as a bit mask of places.
-    pub(super) fn holders(&self, row: usize, s: FrameNo) -> u8 {
+    fn holders(&self, row: usize, s: FrameNo) -> u8 {
         if !self.is_member() {
             // A learner's streams start where its snapshot source stood. The source may hold frames that their owners
             // have discarded.
@@ -199,8 +225,8 @@ impl<W: Copy> Core<W> {
                 self.hello(now, from, &hello, out);
             }
             PeerMessage::Config(config) => self.take_configuration(now, from.server, &config.body(), out),
-            PeerMessage::Gone(gone) => self.gone(now, from.server, &gone, out),
-            PeerMessage::Exists(exists) => self.outrun(&exists, out),
+            PeerMessage::Gone(gone) => self.gone(now, from.server, &gone),
+            PeerMessage::Exists(exists) => self.outrun(now, from, &exists, out),
             PeerMessage::SnapRequest(request) => self.snapshot_wanted(now, from, &request, out),
             PeerMessage::Snap(snap) => self.snapshot_came(now, from, &snap, out),
             PeerMessage::Sketch(sketch) => self.take_sketch(now, from, &sketch),

@@ -83,6 +83,9 @@ impl<W: Copy> Core<W> {
         let mut header = self.header(now);
         let Some(row) = self.streams.own_row() else { return true };
         let (last, promised) = (self.streams[row].len(), header.own);
+        // After a jump, peers may have pulled frames that were then delivered and discarded before any broadcast.
+        let discarded = FrameNo::new(self.streams[row].store.first().get() - 1);
+        self.broadcast.note_frames(self.broadcast.sent_through().max(discarded));
         let room = self.room_for_all() - header.len() - HEAD_LEN;
         while self.broadcast.sent_through() < last {
             if out.room(To::Others) == 0 {
@@ -203,6 +206,9 @@ impl<W: Copy> Core<W> {
         let stance = Stance { leaves: header.flags.draining, ..self.stance() };
         self.broadcast.note_header(now.local, stance, self.hlc.last(), header.acks.as_slice());
         self.quiet.note_broadcast();
+        if header.flags.draining {
+            self.leaving.note_stops(now.local, self.sender(), header.sent);
+        }
     }
 
     fn stance(&self) -> Stance {

@@ -142,6 +142,11 @@ impl Gap {
     }
 }
 
+/// Whether a stream can stand where a snapshot says.
+pub(super) fn is_possible(told: &StreamRow) -> bool {
+    told.next.get().checked_sub(1).is_some_and(|delivered| told.fin.is_none_or(|fin| delivered <= fin.get()))
+}
+
 /// A stream.
 #[derive(Debug)]
 pub struct Stream {
@@ -235,17 +240,27 @@ impl Stream {
     /// Starts a stream in unused memory, at the position given by a snapshot. Returns `None` if that position is
     /// impossible.
     pub fn begin_at(&mut self, told: &StreamRow) -> Option<()> {
-        let StreamRow { stream, ts0, fin, next, offset, done_ts } = *told;
-        let offset = usize::try_from(offset).ok()?;
-        let delivered = FrameNo::new(next.get().checked_sub(1)?);
-        if self.used || fin.is_some_and(|fin| delivered > fin) {
+        if self.used || !is_possible(told) {
             return None;
         }
-        self.begin(stream, ts0.max(done_ts));
-        self.ts0 = ts0;
-        self.store.skip_to(next);
-        (self.next, self.offset, self.done_ts, self.fin) = (next, offset, done_ts, fin);
+        self.begin(told.stream, told.ts0);
+        self.fin = told.fin;
+        self.skip_to(told, LocalTime::default());
         Some(())
+    }
+
+    /// R-SNAP: moves the delivery position forward to a snapshot's. Frames that are held beyond it stay, because they
+    /// may have been acknowledged (S25).
+    pub(super) fn skip_to(&mut self, told: &StreamRow, now: LocalTime) {
+        if self.store.len().next() < told.next || self.plant.is(RemovedRule::SnapshotDropsFrames) {
+            self.store.skip_to(told.next);
+        }
+        (self.next, self.offset) = (told.next, usize::try_from(told.offset).unwrap_or(usize::MAX));
+        self.done_ts = told.done_ts;
+        self.find_head();
+        self.grow(self.last_ts.max(told.done_ts));
+        self.gap.pulling = Pulling::Idle;
+        self.settle(now, Span::default());
     }
 
     /// The stream's position, for a snapshot.
@@ -299,6 +314,11 @@ impl Stream {
     /// If fewer than `cut` frames are held, or more are delivered: the order would be lost.
     pub fn close(&mut self, cut: FrameNo, is_own: bool) {
         assert!(self.store.len() >= cut, "stream {} is closed at {cut}, held are {}", self.id, self.store.len());
+        self.end_at(cut, is_own);
+    }
+
+    /// Like [`Stream::close`], for a cut that a snapshot tells. Frames below it may still be missing.
+    pub(super) fn end_at(&mut self, cut: FrameNo, is_own: bool) {
         let delivered = FrameNo::new(self.next.get() - 1);
         assert!(delivered <= cut && (delivered < cut || self.offset <= FRAME_HEAD_LEN), "delivered past the cut {cut}");
         assert!(self.foreseen <= (cut.next(), FRAME_HEAD_LEN), "answered past the cut {cut}");
@@ -662,6 +682,14 @@ impl Stream {
         self.gap.pulling = Pulling::Asked { to, known: self.gap.known, at: now, due, tries: tries + 1 };
     }
 
+    /// Caps the timeout of the pending pull. A reply that took long once, for example across a pause of this process,
+    /// must not delay the next repair.
+    pub(super) fn pull_again_by(&mut self, latest: LocalTime) {
+        if let Pulling::Asked { due, .. } = &mut self.gap.pulling {
+            *due = latest.min(*due);
+        }
+    }
+
     /// Resets the backoff and pulls at once, because a peer that may have the frames is heard again.
     pub fn pull_anew(&mut self, now: LocalTime) {
         if self.pull_tries() > 1 {
@@ -718,7 +746,7 @@ impl Stream {
     /// would fill the store. It discards only as many as needed, because a returning server catches up from the rest.
     ///
     /// When no further frame fits, it discards the oldest frames that `enough` servers hold to continue. A server that
-    /// lacks them must rejoin. Otherwise a live server that makes no progress, because nobody hears it or it is in
+    /// lacks them needs a snapshot. Otherwise a live server that makes no progress, because nobody hears it or it is in
     /// another epoch, would stop the order for all.
     pub fn discard(&mut self, everywhere: FrameNo, living: impl FnOnce() -> FrameNo, enough: impl FnOnce() -> FrameNo) {
         let delivered = FrameNo::new(self.next.get() - 1);

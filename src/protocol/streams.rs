@@ -15,7 +15,7 @@ use super::case2::FrameArrival;
 use super::config::{Configuration, Row};
 use super::machine::Settings;
 use super::plant::{Plant, RemovedRule};
-use super::stream::{Acceptance, Stream};
+use super::stream::{Acceptance, Stream, is_possible};
 use super::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
 use crate::wire::Few;
 use crate::wire::builder::FrameBuilder;
@@ -38,6 +38,8 @@ pub(super) struct Streams {
     /// The frame of this round.
     building: FrameBuilder,
     backlog: bool,
+    /// No client waits here for own entries up to this time stamp.
+    released: Timestamp,
     max_ts: Timestamp,
     merged: (Timestamp, ServerId),
     plant: Plant,
@@ -60,6 +62,7 @@ impl Streams {
             own: None,
             building: FrameBuilder::new(frame_room),
             backlog: false,
+            released: Timestamp::default(),
             max_ts: Timestamp::default(),
             merged: Default::default(),
             plant,
@@ -254,6 +257,17 @@ impl Streams {
         stream.server == self.me && self.named_by.is_some_and(|since| stream.opened >= since)
     }
 
+    /// Whether an entry is this incarnation's, and has its request in the in-flight table.
+    #[inline]
+    pub(super) fn is_awaited(&self, stream: StreamId, ts: Timestamp) -> bool {
+        self.writes(stream) && ts > self.released
+    }
+
+    /// Own entries up to `ts` have left the in-flight table. They are neither answered here nor stamped again.
+    pub(super) fn release_through(&mut self, ts: Timestamp) {
+        self.released = ts;
+    }
+
     /// The row that new entries are appended to: this server's open stream. Without one, they are parked past the end
     /// of its last closed stream, where they are not sent, and move into the next stream that opens.
     fn written(&self) -> Option<usize> {
@@ -338,22 +352,13 @@ impl Streams {
 
 /// Changing the configuration.
 impl Streams {
-    /// Whether all bases of `value` are held here.
+    /// Whether all bases of `value` are held here, and all closed streams up to their cuts: no later value lists those.
     pub(super) fn holds(&self, value: &Configuration) -> bool {
         let plain = |row: &Row| {
             let stream = self.live().iter().find(|stream| stream.id == row.stream);
             stream.map_or(row.base == FrameNo::default(), |stream| stream.store.len() >= row.base)
         };
-        value.rows().iter().all(plain)
-    }
-
-    /// Marks the bases of `value` as known to exist, so that missing frames are pulled at once.
-    pub(super) fn want(&mut self, now: LocalTime, value: &Configuration) {
-        for row in value.rows() {
-            if let Some(at) = self.row_of(row.stream).filter(|_| !self.writes(row.stream)) {
-                self.all[at].note_known(row.base, now, Span::default());
-            }
-        }
+        value.rows().iter().all(plain) && self.live().iter().all(|held| held.fin().is_none_or(|fin| held.len() == fin))
     }
 
     /// Whether there is memory for the streams that `entered` opens.
@@ -362,15 +367,16 @@ impl Streams {
         self.all.iter().filter(|stream| is_free(stream, entered)).count() >= new
     }
 
-    /// Records that the configuration of `epoch` names this incarnation.
-    pub(super) fn note_named(&mut self, epoch: Epoch) {
-        self.named_by.get_or_insert(epoch);
+    /// Records that `entered` names this incarnation. After a jump, its open stream may be of an earlier epoch.
+    pub(super) fn note_named(&mut self, entered: &Configuration) {
+        let opened = entered.open_row(self.me).map(|row| entered.rows()[row].stream.opened);
+        self.named_by.get_or_insert(opened.unwrap_or(entered.epoch));
     }
 
     /// Closes and opens streams as `entered` says. The caller has checked [`Self::has_room_for`].
     pub(super) fn enter(&mut self, entered: &Configuration, is_named: bool) {
         for row in entered.rows().iter().filter(|row| !row.open) {
-            if let Some(at) = self.place_of(row.stream) {
+            if let Some(at) = self.place_of(row.stream).filter(|at| self.all[*at].fin().is_none()) {
                 let (cut, is_own) = (self.cut(at, row), self.writes(row.stream));
                 self.all[at].close(cut, is_own);
             }
@@ -408,6 +414,11 @@ impl Streams {
         }
         self.open_rows = entered.open_rows();
         self.rows = entered.rows().len();
+        self.gather();
+    }
+
+    /// Moves the streams that are in use, and not listed, behind the listed ones.
+    fn gather(&mut self) {
         let mut live = self.rows;
         for at in self.rows..self.all.len() {
             if self.all[at].is_used() {
@@ -417,37 +428,70 @@ impl Streams {
         }
         self.live = live;
     }
+}
 
-    /// Takes the streams from a snapshot. Returns `None` if they do not match its configuration.
-    pub(super) fn restore(
+/// Installing a snapshot (R-SNAP). `mine` is this server's epoch, if it has one.
+impl Streams {
+    /// Whether the streams of a snapshot match its configuration, and those that are held here.
+    pub(super) fn fits_snapshot(
+        &self,
+        mine: Option<Epoch>,
+        theirs: &Configuration,
+        told: &[StreamRow],
+        is_further: bool,
+    ) -> bool {
+        let is_listed = |(row, told): (&Row, &StreamRow)| {
+            let is_known = self.row_of(row.stream).is_some() || Some(row.stream.opened) > mine;
+            row.stream == told.stream && row.open == told.fin.is_none() && (is_known || Some(theirs.epoch) <= mine)
+        };
+        let goes_on = |told: &StreamRow| {
+            let Some(held) = self.row_of(told.stream).map(|row| self.all[row].told()) else { return true };
+            !is_further || (held.next, held.offset) <= (told.next, told.offset)
+        };
+        (theirs.rows().len()..=self.all.len()).contains(&told.len())
+            && theirs.rows().iter().zip(told).all(is_listed)
+            && told.iter().skip(theirs.rows().len()).all(|told| told.fin.is_some())
+            && told.iter().all(|told| is_possible(told) && goes_on(told))
+    }
+
+    /// Takes the cuts and the new streams of a snapshot of epoch `theirs`, and its delivery positions if it
+    /// `is_further`. If that epoch is later, the caller enters it next.
+    pub(super) fn merge_snapshot(
         &mut self,
         now: LocalTime,
-        entered: &Configuration,
+        mine: Option<Epoch>,
+        theirs: Epoch,
         moment: &Moment,
-        streams: &[StreamRow],
-    ) -> Option<()> {
-        let listed = |(row, told): (&Row, &StreamRow)| row.stream == told.stream && row.open == told.fin.is_none();
-        let fits = streams.len() >= entered.rows().len()
-            && streams.len() <= self.all.len()
-            && entered.rows().iter().zip(streams).all(listed)
-            && streams.iter().skip(entered.rows().len()).all(|told| told.fin.is_some())
-            && streams.iter().all(|told| told.next.get() > 0);
-        if !fits {
-            return None;
+        told: &[StreamRow],
+        is_further: bool,
+    ) {
+        for at in 0..self.live {
+            let (is_own, held) = (self.writes(self.all[at].id), &mut self.all[at]);
+            let Some(told) = told.iter().find(|told| told.stream == held.id) else {
+                // R-FINISHED: the source has delivered it to its end. So has this server, with the further ledger.
+                if held.id.opened <= theirs {
+                    held.reset();
+                }
+                continue;
+            };
+            if let Some(fin) = told.fin.filter(|_| held.fin().is_none()) {
+                held.end_at(fin, is_own);
+            }
+            if is_further {
+                held.skip_to(told, now);
+            }
         }
-        for (stream, told) in self.all.iter_mut().zip(streams) {
+        for told in told.iter().filter(|told| Some(told.stream.opened) > mine) {
             let from_its_start = StreamRow { next: FrameNo::new(1), offset: 0, done_ts: told.ts0, ..*told };
-            let plain = self.plant.is(RemovedRule::SnapshotWithoutDone);
-            stream.begin_at(if plain { &from_its_start } else { told })?;
-            stream.note_known(told.fin.unwrap_or_default(), now, Span::default());
+            let told = if self.plant.is(RemovedRule::SnapshotWithoutDone) { &from_its_start } else { told };
+            let begun = self.all.iter_mut().find(|free| !free.is_used()).and_then(|free| free.begin_at(told));
+            assert!(begun.is_some(), "only the streams of the snapshot are held, and they fit");
         }
-        (self.open_rows, self.rows) = (entered.open_rows(), entered.rows().len());
-        self.live = streams.len();
+        self.gather();
         if !self.plant.is(RemovedRule::SnapshotWithoutClock) {
-            self.max_ts = moment.max_ts;
+            self.max_ts = self.max_ts.max(moment.max_ts);
         }
-        self.merged = moment.merged;
-        Some(())
+        self.merged = self.merged.max(moment.merged);
     }
 }
 

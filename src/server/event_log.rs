@@ -10,7 +10,7 @@ use super::assembly::Assembly;
 use super::config::as_written;
 use super::figures::House;
 use super::run::{REPORT_EVERY, ids};
-use crate::protocol::machine::{Apart, Event, GaveUp, Step, Waited};
+use crate::protocol::machine::{Apart, Event, SnapshotReason, Step, Waited};
 use crate::stats::metrics::{CHANGEABLE, State};
 use crate::types::{Epoch, Incarnation, Instance, LocalTime, ServerId, Span};
 use crate::wire::PAYLOAD_MIN;
@@ -58,7 +58,16 @@ impl LogLine {
                 Self::new(Info, "entered", entered_words(epoch, instance, step))
             }
             Event::NotNamed { instance, standing } => Self::new(Kept, "started_anew", anew_words(instance, standing)),
-            Event::GaveUp { why } => Self::new(Warn, "gave_up", gave_up_words(why)),
+            Event::GaveUp { why } => {
+                Self::new(Warn, "gave_up", format!("this process begins anew, with a snapshot: {}", reason_words(why)))
+            }
+            Event::CatchesUp { why, source } => Self::new(Warn, "catches_up", catches_up_words(why, source)),
+            Event::CopyFailed { why } => {
+                Self::new(Warn, "copy_failed", format!("this server tries its copy again: {}", reason_words(why)))
+            }
+            Event::CaughtUp { epoch, order } => {
+                Self::new(Info, "caught_up", format!("this server has caught up to number {order}, in epoch {epoch}"))
+            }
             Event::PeerNotNamed { server, incarnation, is_second } => {
                 let (loud, kind) = if is_second { (Error, "peer_second") } else { (Kept, "peer_started_anew") };
                 Self::new(loud, kind, not_named_words(server, incarnation, is_second)).about(server)
@@ -169,7 +178,7 @@ impl EventLog {
 /// Whether an event only says that a server has to catch up. A lost instance has nothing to catch up with.
 const fn is_about_catching_up(event: &Event) -> bool {
     matches!(event, Event::NotNamed { .. } | Event::GaveUp { .. } | Event::PeerNotNamed { is_second: false, .. })
-        && !matches!(event, Event::GaveUp { why: GaveUp::Restored { .. } })
+        && !matches!(event, Event::GaveUp { why: SnapshotReason::Restored { .. } })
 }
 
 /// A parenthesis for a log message that says how long a server was waited for; empty if it was not.
@@ -277,34 +286,37 @@ fn kept_out_words(by: ServerId) -> String {
     )
 }
 
-/// The log message for a process that has to discard its state and rejoin.
-fn gave_up_words(why: GaveUp) -> String {
-    let why = match why {
-        GaveUp::Replaced => "the others have gone on without it, and closed its place".to_owned(),
-        GaveUp::Gone { stream, frame } => {
+fn catches_up_words(why: SnapshotReason, source: ServerId) -> String {
+    format!("this server is far behind: {}. It copies the order from server {source}, and keeps its vote", reason_words(why))
+}
+
+/// Why a process needs a snapshot.
+fn reason_words(why: SnapshotReason) -> String {
+    match why {
+        SnapshotReason::Replaced => "the others have gone on without it, and closed its place".to_owned(),
+        SnapshotReason::Gone { stream, frame } => {
             format!("nobody has frame {frame} of stream {stream} any more, which it lacks")
         }
-        GaveUp::Outrun { epoch } => format!("the others are at epoch {epoch}, and keep no way there from its own"),
-        GaveUp::NoRoom { epoch } => {
-            format!("the frames it needs for epoch {epoch}, where the others are, find no room")
+        SnapshotReason::Outrun { epoch } => format!("the others are at epoch {epoch}, and keep no way there from its own"),
+        SnapshotReason::NoRoom { epoch } => {
+            format!("the frames it needs for epoch {epoch} find no room")
         }
-        GaveUp::Overtaken => "the snapshot it took was overtaken by new entries".to_owned(),
-        GaveUp::Unanswered => "the server that gave it a snapshot fell silent".to_owned(),
-        GaveUp::Refused => "the snapshot it took contradicts itself".to_owned(),
-        GaveUp::Restored { witness: None } => {
+        SnapshotReason::Overtaken => "the snapshot it took was overtaken by new entries".to_owned(),
+        SnapshotReason::Unanswered => "the server that gave it a snapshot fell silent".to_owned(),
+        SnapshotReason::Refused => "the snapshot it took contradicts itself".to_owned(),
+        SnapshotReason::Restored { witness: None } => {
             "its virtual machine was restored from a snapshot, as the hypervisor says".to_owned()
         }
-        GaveUp::Restored { witness: Some(server) } => format!(
+        SnapshotReason::Restored { witness: Some(server) } => format!(
             "server {server} has heard more from this process than it remembers, so its virtual machine was restored or copied"
         ),
-        GaveUp::Unused => "too few servers are left of an instance in which nothing was ordered".to_owned(),
-        GaveUp::NoMemory { bytes } => format!(
+        SnapshotReason::Unused => "too few servers are left of an instance in which nothing was ordered".to_owned(),
+        SnapshotReason::NoMemory { bytes } => format!(
             "the other servers keep more than it has memory for, by {} MiB: make room on this host, or lower \
              ledger.retain_entries on all servers",
             bytes.div_ceil(1 << 20)
         ),
-    };
-    format!("this process begins anew, with a snapshot: {why}")
+    }
 }
 
 /// The log message for a path whose maximum datagram size has changed.

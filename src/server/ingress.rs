@@ -347,7 +347,7 @@ impl Ingress {
             return;
         }
         if word != 0 && self.stop_word().wrapping_sub(word) < STOP_WORD_TTL.get() {
-            self.stop.request();
+            self.stop.request_with_all();
         }
         self.stop_asked = Some(reply);
     }
@@ -390,7 +390,7 @@ impl Ingress {
 
     fn tell_all(&mut self, io: &mut dyn Io) -> usize {
         let stop_asked = self.stop_asked.take().map(|reply| {
-            let word = if self.stop.is_requested() { 0 } else { self.stop_word().max(1) };
+            let word = if self.stop.is_with_all() { 0 } else { self.stop_word().max(1) };
             (reply, StopWord { word })
         });
         let Self {

@@ -9,6 +9,7 @@
 use std::net::SocketAddr;
 
 use super::readers::{ReadRules, ReaderLink, Readers, Source};
+use super::run::DRAIN_MAX;
 use super::slice::{LONGEST_ANSWER, Slice};
 use super::slots::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Trust, Want};
 use super::stamps::ReceiveStamps;
@@ -45,8 +46,9 @@ mod shown;
 pub const OUT_MAX: usize = 256;
 /// The value of the gauge `needed` when stopping this server ends the order.
 pub const ENDS_ORDER: u64 = 2;
-/// Minimum and maximum time for which a drained server waits for its peers' last entries.
-const LINGER: Span = Span::millis(50);
+/// Minimum and maximum time for which a server that is free to end waits for its peers' last entries. Servers that get
+/// their signals together notice them within the minimum, and so hear of each other.
+const LINGER: Span = Span::millis(100);
 const LINGER_MAX: Span = Span::secs(1);
 /// Maximum number of requests taken in one turn, so that peers' datagrams are read in between.
 const TAKE_MAX: usize = 1_024;
@@ -134,8 +136,8 @@ pub struct Order {
     received: LocalTime,
     clock: Timekeeper,
     whereabouts: Whereabouts,
-    /// After a stop request: when the last request of this server's clients was finished.
-    drained: Option<LocalTime>,
+    /// After a stop request: since when the order does not need this server.
+    free_since: Option<LocalTime>,
     /// When the shares of the busiest principals were last published.
     shares_told: LocalTime,
     /// When the other metrics were.
@@ -253,7 +255,7 @@ impl Order {
             received: LocalTime::default(),
             clock,
             whereabouts,
-            drained: None,
+            free_since: None,
             shares_told: LocalTime::default(),
             published: LocalTime::default(),
             is_shown_safe: false,
@@ -351,34 +353,27 @@ impl Order {
         LocalTime::new(now.local.get().saturating_sub(lag.get())).min(now.read)
     }
 
-    /// Whether the role may end: a stop was requested, its clients are answered, and no peer's entry waits here. Peers
-    /// that stop at the same time may still need its promises, so it waits [`LINGER`] for their last entries. Peers
-    /// that keep running never stop sending, so it leaves after [`LINGER_MAX`] anyway, unless too few servers would
-    /// remain.
+    /// Whether the role may end: a stop was requested, and the order does not need this server (R-LEAVE). It then waits
+    /// up to [`DRAIN_MAX`] for its clients' answers, and up to [`LINGER_MAX`] until no peer's entry waits here.
     fn is_done(&mut self, now: Now) -> bool {
-        if !self.stop.is_requested() {
+        if !self.core.is_draining() {
             return false;
         }
         if self.core.configuration().is_none() || self.core.is_lost() {
             // Either there is nothing to finish, or it can never be finished.
+            self.out.counts.needed.set(0);
             return true;
         }
-        if !self.core.is_drained() {
+        let is_needed = self.core.stays(now) != Stays::No;
+        self.out.counts.needed.set(u64::from(is_needed));
+        if is_needed {
+            self.free_since = None;
             return false;
         }
-        let since = now.local.since(*self.drained.get_or_insert(now.local));
+        let since = now.local.since(*self.free_since.get_or_insert(now.local));
         let complete = self.core.streams().iter().all(crate::protocol::stream::Stream::is_complete);
-        let stays = self.core.stays(now);
-        self.out.counts.needed.set(u64::from(stays == Stays::UntilReplaced));
-        match stays {
-            Stays::UntilReplaced => false,
-            // Once a change of configuration closes its stream, no peer waits for it. Until then it helps with that
-            // change.
-            Stays::UntilClosed => since >= LINGER_MAX,
-            Stays::No => {
-                since >= LINGER_MAX || (since >= LINGER && complete && self.core.blocked() == Blocked::Nothing)
-            }
-        }
+        let is_quiet = complete && self.core.blocked() == Blocked::Nothing;
+        since >= if !self.core.is_drained() { DRAIN_MAX } else if is_quiet { LINGER } else { LINGER_MAX }
     }
 
     /// Nothing may be numbered until the instance is saved on disk. Cluster time must also be known, or new sessions
@@ -550,7 +545,7 @@ impl Role for Order {
         let now =
             Now { clock: self.clock.dial().at(now.oscillator), local: now.local, heard: self.heard(now, more_input) };
         if self.stop.is_requested() {
-            self.core.drain();
+            if self.stop.is_with_all() { self.core.drain_with_all() } else { self.core.drain() }
         }
         self.out.now = now.local;
         self.keep_fresh(now.local, io);
@@ -599,8 +594,6 @@ impl Role for Order {
         self.out.told.iter_mut().for_each(Outlet::flush);
         self.out.counts.turns.add(1);
         let wake = wake.min(wake_readers).min(now.local.plus(TURN_EVERY));
-        // Poll again soon while lingering.
-        let wake = self.drained.map_or(wake, |_| wake.min(now.local.plus(LINGER)));
         let delivered = delivered.map_or(0, |(_, count)| usize::try_from(count).unwrap_or(0));
         Turn::new(taken + sent + read + delivered, if more { LocalTime::default() } else { wake })
     }

@@ -2,9 +2,9 @@
 //!
 //! **Why a separate thread.** The roles never format or block. They send small event values through a ring, and this
 //! otherwise idle thread logs them.
-//! **Invariants**: on SIGTERM or SIGINT the server drains: it admits no more requests and finishes those it holds. A
-//! second signal, or [`DRAIN_MAX`], ends it at once, which is still a clean exit if it held nothing. A server without
-//! which the order would be lost stays until a server that left earlier is back, for at most [`STAY_MAX`].
+//! **Invariants**: on SIGTERM or SIGINT the server drains: it admits no more requests, finishes those it holds, and ends
+//! once the order does not need it. A second signal, or [`STAY_MAX`], ends it at once. That is still a clean exit if it
+//! held nothing, but the log says what is at stake.
 //! **Not here**: what the roles do.
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,8 +30,10 @@ use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 
 /// How long a server may take to finish what it holds.
 pub const DRAIN_MAX: Span = Span::secs(5);
-/// How long a server that holds nothing may stay because too few would be left without it.
+/// How long a server may stay because too few would be left without it.
 pub const STAY_MAX: Span = Span::secs(30);
+/// Every stopping server is needed until its peers have answered. The log tells of a longer stay.
+const STAY_USUAL: Span = Span::millis(300);
 /// How often the log is written and signals are checked.
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
 pub(super) const REPORT_EVERY: Span = Span::secs(10);
@@ -102,7 +104,7 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
 }
 
 fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
-    let (counts, mut figures_of, forced) = (server.counts, server.figures, server.stop.is_forced());
+    let (counts, mut figures_of) = (server.counts, server.figures);
     let (mut died, mut engine) = (false, CoreReport::default());
     for core in server.cores {
         match core.join() {
@@ -118,16 +120,21 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
         return End::Died;
     }
     let left = counts.order.look(|order| order.under_way.get());
-    // A forced stop leaves no request unanswered if the server was only waiting for its peers' last entries.
-    if forced && left > 0 {
+    let needed = counts.order.look(|order| order.needed.get());
+    if needed == ENDS_ORDER {
+        warn!("{ENDS_WORDS}");
+    } else if needed != 0 {
+        error!("{AT_STAKE}");
+        figures_of.note("left_while_needed", AT_STAKE);
+    }
+    if left > 0 {
         error!(left, "ended before all was finished: other servers did not answer in time");
         figures_of.ended(Ended::Cut, &counts);
         return End::Cut { left };
     }
-    if counts.order.look(|order| order.needed.get()) == ENDS_ORDER {
-        warn!("{ENDS_WORDS}");
+    if needed == 0 || needed == ENDS_ORDER {
+        info!("ended in good order");
     }
-    info!("ended in good order");
     figures_of.ended(Ended::Drained, &counts);
     End::Drained
 }
@@ -184,11 +191,11 @@ impl Report {
     /// Whether to force a stop that was requested `ago`. Logs once if the server stays only because its peers need it.
     fn is_late(&mut self, server: &Assembly, ago: Span) -> bool {
         let needed = server.counts.order.look(|order| order.needed.get() == 1);
-        if needed && !self.needed {
+        if needed && ago >= STAY_USUAL && !self.needed {
             self.needed = true;
             warn!("{}", needed_words(server.id));
         }
-        ago >= if needed { STAY_MAX } else { DRAIN_MAX }
+        ago >= STAY_MAX
     }
 
     fn new() -> Self {
@@ -358,6 +365,10 @@ fn drop_mends(reasons: &str) -> String {
 /// Logged when all servers stop.
 const ENDS_WORDS: &str = "the order ends here: all servers stop, and they keep it in memory only. To keep it next time, restart \
                           one server at a time, each when `ordain status` says that all are safe to stop";
+/// Logged when a server ends although the order needs it.
+const AT_STAKE: &str = "this server ends although too few others are known to hold the order. If a majority of the servers has \
+                        now lost its memory, the order is lost for good. Do not stop or restart any server that still runs or is \
+                        paused; start this one again, and look at `ordain status`";
 /// Logged when the kernel does not time-stamp datagrams.
 const UNSTAMPED: &str = "datagrams come without the kernel's receive stamps: each is stamped when it is read, so that \
                          delays measured here include this server's own";
@@ -397,8 +408,9 @@ fn figures(engine: &CoreReport) -> String {
 /// The log message for a server that was asked to stop but is still needed.
 fn needed_words(id: ServerId) -> String {
     format!(
-        "server {id} stays for now: another one is down, and without both the order would be forgotten. It ends when that \
-         one is a member again, or all others are asked to stop too, or in {} s; a second signal ends it at once",
+        "server {id} stays for now: another one is down, silent, behind or stopping too, and without both the order could \
+         be lost. It ends once a majority holds the order without it, or all servers are asked to stop, or in {} s; a second \
+         signal ends it at once",
         STAY_MAX.get() / 1_000_000_000
     )
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use crate::protocol::config::Configuration;
 use crate::protocol::ledger::Limits;
-use crate::protocol::machine::{Core, To};
+use crate::protocol::machine::{Core, Event, SnapshotReason, To};
 use crate::types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp, TxId};
 use crate::wire::frame::FrameView;
 use crate::wire::header::Header;
@@ -183,12 +183,6 @@ impl Checks {
         self.views[server] = View::default();
     }
 
-    /// Whether a process at this place has entered the newest configuration that any has.
-    pub(super) fn is_up_to_date(&self, server: usize) -> bool {
-        let view = &self.views[server];
-        view.living && view.epoch == self.entered.keys().next_back().copied()
-    }
-
     /// Whether a process at this place has entered a configuration and lives.
     pub(super) fn is_living(&self, server: usize) -> bool {
         self.views[server].living
@@ -212,7 +206,6 @@ impl Checks {
             self.configuration = Some(*configuration);
             self.instances += 1;
         }
-        self.views[server].living = true;
         self.views[server].epoch = Some(configuration.epoch);
         if let Some(held) = self.entered.get(&configuration.epoch) {
             hold!(
@@ -269,23 +262,28 @@ impl Checks {
         desk: &SimulatedClients,
     ) -> Result<(), Broken> {
         if self.views[server].inc != core.sender().incarnation {
-            // It discarded its state, which is equivalent to a crash.
+            let was_unused = said.events.contains(&Event::GaveUp { why: SnapshotReason::Unused });
+            let is_member = self.views[server].living && !was_unused;
+            hold!(!is_member, "I11", "server {} is a member and discards its state: {:?}", server + 1, said.events);
             self.views[server] = View { inc: core.sender().incarnation, ..View::default() };
         }
         let Some(configuration) = core.configuration() else {
             hold!(said.answers.is_empty(), "membership", "server {} answers without a configuration", server + 1);
             return Ok(());
         };
+        let has_jumped = said.events.iter().any(|event| matches!(event, Event::CaughtUp { .. }));
+        self.views[server].whole &= !has_jumped;
         if !core.is_member() {
             return self.learner(server, core, said, desk);
         }
         let first = self.views[server].epoch.map_or(0, |epoch| epoch.get() + 1);
         for epoch in first..=configuration.epoch.get() {
-            let Some(entered) = core.kept(Epoch::new(epoch)) else {
-                return Err(Broken { rule: "I1", what: format!("server {} skipped epoch {epoch}", server + 1) });
-            };
-            self.enter(server, entered)?;
+            match core.kept(Epoch::new(epoch)) {
+                Some(entered) => self.enter(server, entered)?,
+                None => hold!(has_jumped, "I1", "server {} skipped epoch {epoch}", server + 1),
+            }
         }
+        self.views[server].living = true;
         self.views[server].lens.resize(self.rows.len(), 0);
         self.own_frames(server, core)?;
         self.frames_held(server, core)?;
@@ -298,8 +296,8 @@ impl Checks {
         self.provisional(server, core.sender().incarnation, said, desk)
     }
 
-    /// Checks that a learner neither answers nor acknowledges, and that its frames and deliveries match everybody
-    /// else's.
+    /// Checks that a learner, or a member that lacks its bases after a jump, neither answers nor acknowledges, and that
+    /// its frames and deliveries match everybody else's.
     fn learner(
         &mut self,
         server: usize,
@@ -314,6 +312,9 @@ impl Checks {
         }
         let held = self.entered.get(&configuration.epoch);
         hold!(held == Some(configuration), "I1", "server {} follows {configuration:?}, not {held:?}", server + 1);
+        if self.views[server].living {
+            self.own_frames(server, core)?;
+        }
         self.views[server].epoch = Some(configuration.epoch);
         self.views[server].lens.resize(self.rows.len(), 0);
         self.frames_held(server, core)?;
@@ -327,7 +328,7 @@ impl Checks {
         self.follow(server, core, said, desk)
     }
 
-    /// Checks a step's deliveries, counting from the position at which the process started.
+    /// Checks a step's deliveries, counting from the position of the last snapshot that the process installed.
     fn follow(
         &mut self,
         server: usize,
@@ -341,8 +342,10 @@ impl Checks {
             let taken = core.ledger().delivered() - told;
             let last = self.order.get(index(taken)).map_or(0, |at| at.last);
             let view = &mut self.views[server];
+            hold!(taken >= view.delivered as u64, "I6", "server {} goes back to entry {taken}", server + 1);
             view.whole = true;
-            (view.delivered, view.last) = (usize::try_from(taken).unwrap_or(usize::MAX), last);
+            // Its last record and hash are compared below.
+            (view.delivered, view.last) = (usize::try_from(taken).unwrap_or(usize::MAX), last.saturating_sub(1));
         }
         for (stream, ts) in &said.merged {
             self.delivery(server, *stream, ts.get(), configuration, desk)?;

@@ -230,7 +230,7 @@ pub struct Tally {
     pub cuts: u64,
     /// Network partitions.
     pub partitions: u64,
-    /// Schedules in which too few members were left: memory was short, and servers that others needed had been killed.
+    /// Always 0: a schedule that loses its majority is a violation.
     pub majorities_lost: u64,
     /// Servers stopped for a while.
     pub pauses: u64,
@@ -246,7 +246,9 @@ pub struct Tally {
     pub epochs: u64,
     /// Snapshots taken whole.
     pub snapshots: u64,
-    /// Times that a server discarded its state to rejoin.
+    /// Times that a server that was far behind caught up by a snapshot.
+    pub catch_ups: u64,
+    /// Times that a learner discarded its state and began again.
     pub given_up: u64,
     /// Simulated time from the end of the faults until all was answered, and every server a member again.
     pub recovery_ns: u64,
@@ -280,7 +282,6 @@ impl Tally {
         self.moves += other.moves;
         self.cuts += other.cuts;
         self.partitions += other.partitions;
-        self.majorities_lost += other.majorities_lost;
         self.pauses += other.pauses;
         self.clock_jumps += other.clock_jumps;
         self.restarts += other.restarts;
@@ -289,6 +290,7 @@ impl Tally {
         self.epochs += other.epochs;
         self.snapshots += other.snapshots;
         self.given_up += other.given_up;
+        self.catch_ups += other.catch_ups;
         self.recovery_ns += other.recovery_ns;
         self.instances += other.instances;
         self.overloads += other.overloads;

@@ -16,6 +16,8 @@ struct Link {
     jitter_ns: u64,
     loss_ppm: u32,
     cut_until: u64,
+    /// A further loss, and when it ends.
+    leak: (u32, u64),
     /// When the last datagram arrives: an earlier arrival after it is a reordering.
     newest_arrival: u64,
 }
@@ -62,7 +64,7 @@ impl Network {
         self.late_ppm = 0;
         for link in self.links.iter_mut().flatten() {
             link.loss_ppm = 0;
-            link.cut_until = 0;
+            (link.cut_until, link.leak) = Default::default();
             link.delay_ns = link.delay_ns.min(400_000);
             // New datagrams may overtake those still in transit, so that none waits behind a straggler.
             link.newest_arrival = 0;
@@ -72,6 +74,11 @@ impl Network {
     /// Nothing gets through from `from` to `to` before `until`.
     pub(super) fn cut(&mut self, from: usize, to: usize, until: u64) {
         self.links[from][to].cut_until = until;
+    }
+
+    /// A further share of the datagrams from `from` to `to` is lost before `until`.
+    pub(super) fn leak(&mut self, from: usize, to: usize, loss_ppm: u32, until: u64) {
+        self.links[from][to].leak = (loss_ppm, until);
     }
 
     /// When the copies of a datagram sent now arrive.
@@ -88,7 +95,8 @@ impl Network {
         let mut arrivals = [None; 2];
         tally.duplicated += copies as u64 - 1;
         for arrival in arrivals.iter_mut().take(copies) {
-            if now < link.cut_until || (link.loss_ppm > 0 && chance(rng, link.loss_ppm)) {
+            let leaks = now < link.leak.1 && chance(rng, link.leak.0);
+            if now < link.cut_until || leaks || (link.loss_ppm > 0 && chance(rng, link.loss_ppm)) {
                 tally.losses += 1;
                 continue;
             }

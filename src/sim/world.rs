@@ -30,6 +30,7 @@ mod burden;
 mod letters;
 mod lives;
 mod replays;
+mod storms;
 mod stuck;
 
 /// Faults stop no later than this.
@@ -109,9 +110,7 @@ enum Happening {
     Restart {
         server: usize,
     },
-    Leave {
-        server: usize,
-    },
+    Storm(storms::Gust),
     /// An operator changes settings.
     Change,
     /// Recorded datagrams are sent again.
@@ -183,6 +182,8 @@ pub struct World {
     burden: Burden,
     holes: Holes,
     replays: Option<Replays>,
+    /// The generator of a stormy schedule.
+    storm: Option<fastrand::Rng>,
 }
 
 impl World {
@@ -194,7 +195,8 @@ impl World {
         settings.speaks = holes.speech();
         let network = Network::draw(&mut rng, schedule.faults);
         let grain = Grain::draw(&mut rng);
-        let desk = SimulatedClients::draw(&mut rng, schedule.faults);
+        let mut desk = SimulatedClients::draw(&mut rng, schedule.faults);
+        let storm = storms::draw(schedule, &mut settings, &mut desk);
         let burden = Burden::draw(schedule, &mut settings);
         let servers = (0..schedule.servers).filter_map(ServerId::from_place).map(|me| {
             let seed = rng.u64(..);
@@ -238,10 +240,11 @@ impl World {
             burden,
             holes,
             replays: Replays::draw(schedule),
+            storm,
             flapping: None,
             rng,
         };
-        if schedule.faults.come_back() && world.rng.u32(0..4) == 0 {
+        if schedule.faults.come_back() && world.rng.u32(0..4) == 0 && world.storm.is_none() {
             world.flapping = Some(world.rng.usize(0..schedule.servers));
         }
         world.begin();
@@ -269,6 +272,9 @@ impl World {
         }
         if self.replays.is_some() {
             self.put(0, Happening::Replay);
+        }
+        if self.storm.is_some() {
+            self.put(5_000_000, Happening::Storm(storms::Gust::Begin));
         }
         if self.burden.edits_settings() {
             self.put(10_000_000, Happening::Change);
@@ -335,10 +341,6 @@ impl World {
                     self.heal();
                 }
             }
-            Some(at) if self.now > at + LIVENESS_NS && self.is_majority_lost() => {
-                self.tally.majorities_lost += 1;
-                return Ok(true);
-            }
             Some(at) if self.now > at + LIVENESS_NS => return Err(self.stuck("faults have ceased")),
             Some(_) if self.tally.steps > STEPS_MAX => return Err(self.stuck("too many steps")),
             Some(_) => {}
@@ -348,7 +350,8 @@ impl World {
 
     /// Every server is a member again.
     fn all_back(&self) -> bool {
-        self.servers.iter().all(|server| !server.dead && (self.servers.len() == 1 || server.core.is_safe_to_stop()))
+        let is_back = |core: &Core<u32>| self.servers.len() == 1 || (core.is_safe_to_stop() && !core.is_draining());
+        self.servers.iter().all(|server| !server.dead && is_back(&server.core))
     }
 
     fn heal(&mut self) {
@@ -391,7 +394,7 @@ impl World {
             Happening::Send { ask } => self.send(ask),
             Happening::Fault => self.fault(),
             Happening::Restart { server } => self.restart(server),
-            Happening::Leave { server } => self.leave(server),
+            Happening::Storm(gust) => self.blow(gust),
             Happening::Replay => self.replay(),
             Happening::Change => self.change_settings(),
         }
@@ -453,7 +456,7 @@ impl World {
             }
         }
         self.post(server, now.clock, opened);
-        Ok(())
+        self.leave_if_free(server, now)
     }
 
     /// Hands what a step put out to the network.
@@ -575,9 +578,7 @@ impl World {
         let is_long = self.schedule.faults == Faults::Long && self.rng.usize(0..2) == 1;
         let until = self.now + self.rng.u64(200_000..if is_long { 300_000_000 } else { 20_000_000 });
         if let Some(server) = self.flapping.filter(|_| self.rng.bool()) {
-            self.servers[server].paused_until = until;
-            self.tally.pauses += 1;
-            self.wake(server, until);
+            self.pause(server, until);
             let again = until + self.rng.u64(100_000..10_000_000);
             self.put(again, Happening::Fault);
             return;
@@ -594,11 +595,7 @@ impl World {
             }
             // Only for some seeds, so that the schedules that once found a bug stay unchanged.
             _ if self.schedule.seed.is_multiple_of(5) && self.rng.u32(0..3) == 0 => self.part(),
-            0 => {
-                self.servers[server].paused_until = until;
-                self.tally.pauses += 1;
-                self.wake(server, until);
-            }
+            0 => self.pause(server, until),
             1 => {
                 let ahead = self.schedule.faults.come_back() && self.rng.bool();
                 let clock = &mut self.servers[server].clock;
@@ -615,8 +612,15 @@ impl World {
                 self.tally.cuts += u64::from(other != server);
             }
         }
-        let again = self.now + self.rng.u64(500_000..8_000_000);
+        // In a storm the others must get on, or nobody falls behind.
+        let again = self.now + self.rng.u64(500_000..8_000_000) * if self.storm.is_some() { 16 } else { 1 };
         self.put(again, Happening::Fault);
+    }
+
+    fn pause(&mut self, server: usize, until: u64) {
+        self.servers[server].paused_until = until;
+        self.tally.pauses += 1;
+        self.wake(server, until);
     }
 
     /// Partitions the servers into two sides for a while.
@@ -673,8 +677,6 @@ fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
         max_ahead: Span::millis(2),
         min_gap: Span::millis(50),
         inflight: [4, 64][rng.usize(0..2)],
-        // Without snapshots, a lagging server must be able to pull every frame it lacks, so none of those may be
-        // discarded.
         frames: 2
             * servers
             * body_max

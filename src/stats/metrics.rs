@@ -359,15 +359,17 @@ with_counters! {
         turns: Counter, "";
         /// 1 once this process is a member.
         member: Gauge, "";
+        /// 1 while this server is too far behind and copies the order from another. It keeps its vote meanwhile.
+        catching_up: Gauge, "";
         /// A running instance in which this process has no place; 0: none is known.
         not_named: Gauge, "";
         /// The instance this server belongs to and leaves only when told to; 0: none yet.
         remembered: Gauge, "";
         /// Bit k is set while genesis waits for place k.
         awaited: Gauge, "";
-        /// 1 if nobody waits for this server, so that it may be stopped without holding up the others.
+        /// 1 if any one server may be stopped: all are members, hear this one, and have acknowledged what it delivered.
         safe_to_stop: Gauge, "";
-        /// 1 while this drained server stays only because the order would be lost without it; 2: the order ended with
+        /// 1 while this stopping server stays only because the order would be lost without it; 2: the order ended with
         /// it.
         needed: Gauge, "";
         /// Requests of this server's clients that are being ordered.

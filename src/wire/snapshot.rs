@@ -78,6 +78,13 @@ pub struct Head {
     pub counters: [u64; COUNTED],
 }
 
+impl Head {
+    /// How many entries were delivered.
+    pub(crate) const fn delivered(&self) -> u64 {
+        self.counters[0]
+    }
+}
+
 /// A participant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeRow {

@@ -179,6 +179,9 @@ fn trouble(server: &Report, all: &[Report]) -> Option<String> {
         Some("no_quorum") => {
             return Some(format!("server {id} is in touch with too few others: look at the network between them"));
         }
+        _ if of_order(server, "catching_up") == Some(1) => {
+            return Some(format!("server {id} is far behind, and copies the order: stop no other until it is done"));
+        }
         _ => {}
     }
     let deaf = server.peers.iter().find(|peer| peer.one_way_fault == Some(true))?;
@@ -195,11 +198,15 @@ fn narrow_path(servers: &[Report]) -> Option<String> {
     ))
 }
 
+/// A metric of the role `order`.
+fn of_order(server: &Report, name: &str) -> Option<u64> {
+    server.metrics.get("order")?.get(name)?.as_u64()
+}
+
 /// The servers that are not running yet, if another waits for them to form a first instance.
 fn missing_at_the_start(servers: &[Report]) -> Option<String> {
-    let told = |server: &Report, name: &str| server.metrics.get("order")?.get(name)?.as_u64();
-    let waits = |server: &&Report| is_live(server) && told(server, "remembered") == Some(0);
-    let awaited = servers.iter().filter(waits).filter_map(|server| told(server, "awaited")).reduce(|a, b| a | b)?;
+    let waits = |server: &&Report| is_live(server) && of_order(server, "remembered") == Some(0);
+    let awaited = servers.iter().filter(waits).filter_map(|server| of_order(server, "awaited")).reduce(|a, b| a | b)?;
     let is_missing = |id: &u64| awaited & (1 << (id - 1)) != 0;
     let missing = servers.iter().filter(|server| !is_live(server)).filter_map(|server| server.id).filter(is_missing);
     let names: Vec<String> = missing.map(|id| format!("server {id}")).collect();

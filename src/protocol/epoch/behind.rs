@@ -1,19 +1,14 @@
 //! Catching up with later epochs: the state of a server that is behind, and the configurations that the others keep for it.
 use super::super::config::Configuration;
 use super::super::peer::Peer;
-use super::super::{Epoch, LocalTime, ServerId, Span};
+use super::super::{Epoch, LocalTime, ServerId};
 use super::CHAIN;
-
-/// How long a server may make no progress towards a configuration that the others have entered, before it gives up.
-const STANDS_MAX: Span = Span::secs(1);
 
 /// The state of a lagging server: which peer is in a later epoch, and when to ask for the next configuration.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) struct Behind {
     of: Option<ServerId>,
     ask_at: LocalTime,
-    /// A progress count (frames held plus entries delivered), and when it last changed.
-    stands: (u64, LocalTime),
 }
 
 impl Behind {
@@ -39,18 +34,6 @@ impl Behind {
     /// This server has entered `epoch`. It stops asking, unless the peer has shown a still later one.
     pub(super) fn enter(&mut self, epoch: Epoch, peers: &[Peer]) {
         self.of = self.of.filter(|of| peers[of.place()].later.is_some_and(|later| later.epoch > epoch));
-    }
-
-    /// Whether `reached` has not changed for [`STANDS_MAX`].
-    pub(super) fn is_stuck(&mut self, now: LocalTime, reached: u64) -> bool {
-        if self.stands.0 != reached {
-            self.stands = (reached, now);
-        }
-        now.since(self.stands.1) >= STANDS_MAX
-    }
-
-    pub(super) fn forget_progress(&mut self) {
-        self.stands.0 = u64::MAX;
     }
 }
 

@@ -62,6 +62,11 @@ impl Change {
         self.fence
     }
 
+    /// Whether a ballot is promised, or a value waits for its bases.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.fence != 0 || self.asked.is_some() || self.next.is_some()
+    }
+
     pub(super) fn accepted(&self) -> Option<Accepted> {
         self.acc
     }

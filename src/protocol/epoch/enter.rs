@@ -27,21 +27,24 @@ impl<W: Copy> Core<W> {
         self.install(now, next, out)
     }
 
-    /// Puts the first or the next configuration in force. Returns false, and changes nothing, if there is no room for
-    /// the streams it opens.
+    /// Puts a configuration in force: the first, the next, or that of a snapshot (R-JUMP). Returns false, and changes
+    /// nothing, if there is no room for the streams it opens.
     pub(in super::super) fn install(&mut self, now: Now, entered: Configuration, out: &mut impl Outbox<W>) -> bool {
         if !self.streams.has_room_for(&entered) {
             return false;
         }
         let is_named = entered.incarnation(self.settings.me) == Some(self.incarnation);
         if is_named {
-            self.streams.note_named(entered.epoch);
+            self.streams.note_named(&entered);
         }
         // Entries that are already stamped belong to the old stream.
         self.streams.close_frame(now.local);
         let step = self.configuration.as_ref().map(|before| self.step_to(now, before, &entered));
         let own_before = self.streams.own_id();
         self.streams.enter(&entered, is_named);
+        let votes_at_once = [RemovedRule::JumpWithoutBase, RemovedRule::EnterWithoutBase];
+        self.join.lacks_bases =
+            !self.streams.holds(&entered) && !votes_at_once.into_iter().any(|rule| self.settings.plant.is(rule));
         if self.streams.own_id() != own_before {
             self.broadcast.begin_stream();
         }
@@ -60,9 +63,12 @@ impl<W: Copy> Core<W> {
             .fold(0_u8, |bits, server| bits | 1 << server.place());
         self.watch.enter(now.local, !entered.open_places());
         self.reopening.note_left(leaving & !entered.open_places(), entered.open_places());
+        self.leaving.enter(self.broadcast.last_sent());
         self.measure.enter(&entered);
         self.copies.enter(&entered);
-        self.memory.goes_on();
+        if !self.is_taking() {
+            self.memory.goes_on();
+        }
         let before = self.configuration.replace(entered);
         // Acknowledge now: a ballot may be promised in this same round, and peers must know that the bases are held
         // here.
@@ -126,6 +132,10 @@ impl<W: Copy> Core<W> {
         while self.streams.own_row().is_some() {
             let Some(at) = self.streams.next_to_restamp() else { return };
             let Some((entry, next)) = self.streams[at].pending_entry() else { return };
+            if !self.streams.is_awaited(self.streams[at].id, entry.ts) {
+                self.streams[at].pending_advance(next);
+                continue;
+            }
             let mut ids = [0; 4 * PARTICIPANTS_MAX];
             let bytes = entry.participants.bytes();
             ids[..bytes.len()].copy_from_slice(bytes);
@@ -206,6 +216,6 @@ impl<W: Copy> Core<W> {
         }
         let Some(value) = self.valid(body) else { return self.defect(from, out) };
         self.change.decide(value);
-        self.want(now, &value, from);
+        self.want(now, from);
     }
 }

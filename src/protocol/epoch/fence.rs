@@ -68,6 +68,11 @@ impl<W: Copy> Core<W> {
         self.settings.servers / 2 + 1
     }
 
+    /// Whether the places in this bit mask are a majority.
+    pub(super) fn is_majority(&self, places: u8) -> bool {
+        places.count_ones() as usize >= self.majority()
+    }
+
     /// Promises a ballot. From now on nothing is acknowledged in this epoch, ever.
     ///
     /// # Panics

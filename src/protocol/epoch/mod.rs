@@ -5,15 +5,16 @@
 //! members of e agree on it by single-decree Paxos (Lamport, "The Part-Time Parliament"). A member that has promised a
 //! ballot stops acknowledging in e, so a majority's reports cover everything decided in e.
 //! **Phases**: `suspect` (detects silent servers), `fence` (R-FENCE: ballots, reports), `choose` (R-CHOOSE), `agree`
-//! (R-PROPOSE, R-AGREE, R-LEARN), `enter` (R-ENTER), `reopen` (when a server gets a new stream). Incoming messages only
-//! change state, and [`Core::turn`] sends the resulting messages, so a report is always built after its fence.
+//! (R-PROPOSE, R-AGREE, R-LEARN), `enter` (R-ENTER), `reopen` (when a server gets a new stream), `leave` (R-LEAVE).
+//! Incoming messages only change state, and [`Core::turn`] sends the resulting messages, so a report is always built
+//! after its fence.
 //! **Invariants**: a ballot has one owner; a fence never falls within an epoch; a server accepts, proposes or enters a
 //! value only if it holds the value's bases.
 //! **Limits**: one value and one report per place. The last [`CHAIN`] configurations are kept for lagging servers.
-//! **Not here**: a server that lags by more than [`CHAIN`] epochs, or needs frames that all have discarded, discards
-//! its state and rejoins (`join`).
+//! **Not here**: a server that lags by more than [`CHAIN`] epochs, or needs frames that all have discarded, installs a
+//! snapshot (`join`).
 use super::config::Configuration;
-use super::machine::{Core, Event, GaveUp, Now, Outbox, Sender};
+use super::machine::{Core, Event, Now, Outbox, Sender};
 use super::plant::RemovedRule;
 use super::{Epoch, FrameNo, LocalTime, ROWS_MAX, ServerId, Span, Timestamp};
 use crate::wire::peer::PeerMessage;
@@ -25,13 +26,15 @@ mod change;
 pub mod choose;
 mod enter;
 mod fence;
+mod leave;
 mod reopen;
 mod suspect;
 
 pub(super) use behind::{Behind, Chain};
 pub(super) use change::Change;
+pub(super) use leave::Leaving;
+pub use leave::Stays;
 pub(super) use reopen::Reopening;
-pub use reopen::Stays;
 pub(super) use suspect::FailureDetector;
 pub use suspect::Waited;
 
@@ -166,12 +169,9 @@ impl<W: Copy> Core<W> {
             }
         }
         while self.try_enter(now, out) {}
-        if self.stands_still(now) {
-            self.give_up(GaveUp::NoRoom { epoch: self.epoch().next() }, out);
-            return now.local;
-        }
+        let room_at = self.watch_room(now, self.lacks_room(), self.pair(), out);
         let ask_at = if self.change.next().is_none() { self.behind.due() } else { LocalTime::NEVER };
-        watch_at.min(self.change.due()).min(ask_at).min(self.reopening_due(now))
+        watch_at.min(self.change.due()).min(ask_at).min(room_at).min(self.reopening_due(now))
     }
 
     /// Notes that a peer is in a later epoch, so that the next configuration will be requested.
@@ -184,19 +184,39 @@ impl<W: Copy> Core<W> {
         self.behind.of().is_some() || self.change.next().is_some()
     }
 
-    /// Whether the others entered the next configuration long ago and this server is stuck: undeliverable frames leave
-    /// no room for the bases it needs. A majority holds everything that was ordered, so nothing is lost if it discards
-    /// its state and rejoins.
-    fn stands_still(&mut self, now: Now) -> bool {
-        let Some(next) = self.change.next().map(|next| next.epoch) else {
-            self.behind.forget_progress();
-            return false;
-        };
-        let held: u64 = self.streams.live().iter().map(|stream| stream.len().get()).sum();
-        let reached = held.saturating_add(self.ledger.delivered());
-        let beyond = |peer: &&super::peer::Peer| peer.later.is_some_and(|later| later.epoch >= next);
-        let is_long = self.behind.is_stuck(now.local, reached);
-        is_long && self.peers.iter().filter(beyond).count() >= self.majority()
+    /// Whether this server takes part in a change, or has yet to complete one.
+    pub(super) fn is_changing(&self) -> bool {
+        self.change.is_under_way() || self.join.lacks_bases
+    }
+
+    /// Whether a change needs frames or streams for which there is no room here.
+    fn lacks_room(&self) -> bool {
+        let is_full = |row: usize| self.streams[row].len() < self.needed(row) && !self.streams.has_room(row);
+        self.is_changing()
+            && ((0..self.streams.live().len()).any(is_full)
+                || self.change.next().is_some_and(|next| !self.streams.has_room_for(next)))
+    }
+
+    /// The length of a stream that the current configuration, or a value for the next, requires.
+    pub(super) fn needed(&self, row: usize) -> FrameNo {
+        let base = self.configuration.as_ref().and_then(|held| held.rows().get(row)).map(|row| row.base);
+        self.wanted_base(row).max(self.streams[row].fin().or(base).unwrap_or_default())
+    }
+
+    /// Schedules an immediate pull of all that is [needed](Self::needed).
+    pub(super) fn want_bases(&mut self, now: Now) {
+        for row in 0..self.streams.live().len() {
+            let needed = self.needed(row);
+            self.streams[row].note_known(needed, now.local, Span::default());
+        }
+    }
+
+    /// Begins a change although nothing asks for one, which any member may do.
+    pub(crate) fn change_for_nothing(&mut self, now: Now) {
+        if self.is_member() && !self.change.is_under_way() {
+            self.chores.call();
+            self.fence_under(now, self.own_ballot(), crate::wire::peer::Reason::Reopen);
+        }
     }
 
     /// The base of the open stream `row` in the decided next configuration; zero if there is none.
@@ -206,11 +226,11 @@ impl<W: Copy> Core<W> {
         listed.map_or(FrameNo::default(), |row| row.base)
     }
 
-    /// Schedules an immediate pull of the bases of `value`. These frames exist, and would have arrived by now if they
-    /// had been sent.
-    fn want(&mut self, now: Now, value: &Configuration, holder: ServerId) {
+    /// Schedules an immediate pull of the bases of a value that `holder` holds. These frames exist, and would have
+    /// arrived by now if they had been sent.
+    fn want(&mut self, now: Now, holder: ServerId) {
         self.change.note_holder(holder);
-        self.streams.want(now.local, value);
+        self.want_bases(now);
     }
 
     /// The servers that may hold frame `s` of `row`, judging by the change: those that reported it and, if it is within

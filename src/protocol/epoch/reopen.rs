@@ -3,25 +3,16 @@
 //!
 //! **Why a back-off.** A change stalls all servers for about one and a half round trips, and a flapping server must
 //! cost only a bounded share of the time (S35). The first reopening after a quiet minute is immediate.
+//! **Why it never delays recovery.** It holds only while a majority writes, keeps up and stays. Otherwise the order
+//! waits for the flapping server anyway, so that gets its stream at once (S64).
 //! **Limits**: the back-off doubles from 10 ms to 10 s, and halves with every quiet minute. The lowest unsuspected
 //! member with an open stream proposes the change; the others do so only if it fails to.
 use super::super::config::Configuration;
 use super::super::machine::{Core, Now};
+use super::super::plant::RemovedRule;
 use super::super::{LocalTime, SERVERS_MAX, Span};
 use super::choose::Wishes;
 use crate::wire::peer::Reason;
-
-/// Why a server that was asked to leave must keep running for now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stays {
-    /// It may stop: a majority goes on without it, or all servers are leaving, or none could continue.
-    No,
-    /// A change is about to close its stream, or too few of the others are known to have completed that change.
-    UntilClosed,
-    /// Without it, too few servers would hold the order. A server that left or was killed must rejoin first. Otherwise
-    /// the instance would be lost, although a server with the full state keeps running.
-    UntilReplaced,
-}
 
 const WAIT_MIN: Span = Span::millis(10);
 const WAIT_MAX: Span = Span::secs(10);
@@ -67,16 +58,20 @@ impl<W: Copy> Core<W> {
                 of.closed = now.local;
             } else if row.stream.opened == entered.epoch && entered.epoch.get() > 0 {
                 let quiet = of.last.map_or(0, |last| now.local.since(last).get() / QUIET.get()).min(63);
-                let wait = (of.wait.get() * 2).max(WAIT_MIN.get()).min(WAIT_MAX.get()) >> quiet;
+                // A back-off that was cut short has proved nothing.
+                let factor = if now.local.since(of.closed) < of.wait { 1 } else { 2 };
+                let wait = (of.wait.get() * factor).max(WAIT_MIN.get()).min(WAIT_MAX.get()) >> quiet;
                 of.wait = if wait < WAIT_MIN.get() { Span::default() } else { Span::new(wait) };
                 of.last = Some(now.local);
             }
         }
     }
 
-    /// This server has entered, has no stream, and wants one.
+    /// This server has entered, has no stream, and wants one. One that is stopping wants it for its last requests, or so
+    /// that another can leave first.
     pub(in super::super) fn wants_open(&self) -> bool {
-        self.is_member() && self.streams.own_row().is_none() && (!self.draining || !self.inflight.is_empty())
+        let is_useful = || !self.draining || !self.inflight.is_empty() || !self.is_majority(self.open_places());
+        self.streams.own_row().is_none() && self.is_member() && !self.is_catching_up() && is_useful()
     }
 
     /// When `place` may have a stream, if it asks for one.
@@ -86,72 +81,26 @@ impl<W: Copy> Core<W> {
         } else {
             self.peers[place].news.want_open && self.watch.suspects & (1 << place) == 0
         };
-        let open = self.configuration.as_ref().map_or(0, Configuration::open_places);
+        if !asks || self.open_places() & (1 << place) != 0 {
+            return None;
+        }
         let of = &self.reopening.of[place];
-        (asks && open & (1 << place) == 0).then(|| of.closed.plus(of.wait))
+        let is_needed = !self.is_majority(self.writers() & !self.watch.lagging & !self.leavers());
+        if is_needed && !self.settings.plant.is(RemovedRule::BackOffAlways) {
+            return Some(of.closed);
+        }
+        // All would wait for the first promise of a server that still has much to pull.
+        (self.watch.lagging & (1 << place) == 0).then(|| of.closed.plus(of.wait))
+    }
+
+    /// Bit k: place k has an open stream.
+    pub(super) fn open_places(&self) -> u8 {
+        self.configuration.as_ref().map_or(0, Configuration::open_places)
     }
 
     /// Bit k: place k writes, and is not suspected.
-    fn writers(&self) -> u8 {
-        self.configuration.as_ref().map_or(0, Configuration::open_places) & !self.watch.suspects
-    }
-
-    /// Bit k: place k writes, is not suspected, and was heard in this configuration.
-    fn entered_writers(&self) -> u8 {
-        self.writers() & (self.acks.as_ref().map_or(0, |acks| acks.entered()) | (1 << self.settings.me.place()))
-    }
-
-    /// Bit k: place k says that it leaves.
-    fn leavers(&self) -> u8 {
-        let leaves = |place: &usize| {
-            if *place == self.settings.me.place() { self.leaves() } else { self.peers[*place].news.leaves }
-        };
-        (0..self.settings.servers).filter(leaves).fold(0, |bits, place| bits | (1 << place))
-    }
-
-    /// The leaving places whose open streams may be closed now, as a bit mask. A majority must remain that writes, is
-    /// unsuspected, and has entered the configuration; a server that was only admitted does not count yet. If several
-    /// leave at once, the lowest places go first.
-    pub(in super::super) fn drains(&self) -> u8 {
-        let writers = self.entered_writers();
-        let mut spare = (writers.count_ones() as usize).saturating_sub(self.majority());
-        let mut drains = 0;
-        for place in (0..self.settings.servers).filter(|place| writers & self.leavers() & (1 << place) != 0) {
-            if spare > 0 {
-                drains |= 1 << place;
-                spare -= 1;
-            }
-        }
-        drains
-    }
-
-    /// Why this server, which was asked to leave, must keep running for now.
-    #[must_use]
-    pub fn stays(&self, now: Now) -> Stays {
-        let me = 1 << self.settings.me.place();
-        let writers = self.writers();
-        if !self.is_member() || self.bound().is_none() || !self.has_quorum(now) {
-            return Stays::No;
-        }
-        if self.drains() & me != 0 {
-            return Stays::UntilClosed;
-        }
-        let is_enough = |places: u8| places & me == 0 && places.count_ones() as usize >= self.majority();
-        // A closed stream is not enough: a server that has just died is not suspected yet, but it never enters.
-        if is_enough(self.entered_writers()) || writers & !self.leavers() & !me == 0 {
-            Stays::No
-        } else if is_enough(writers) {
-            Stays::UntilClosed
-        } else {
-            Stays::UntilReplaced
-        }
-    }
-
-    /// Whether the order ends when this server leaves, because all other writers are leaving too.
-    #[must_use]
-    pub fn ends_order(&self) -> bool {
-        let me = 1 << self.settings.me.place();
-        self.is_member() && self.writers() & me != 0 && self.writers() & !self.leavers() & !me == 0
+    pub(super) fn writers(&self) -> u8 {
+        self.open_places() & !self.watch.suspects
     }
 
     /// The openings, departures and admissions that a change proposed now should include.
@@ -168,12 +117,10 @@ impl<W: Copy> Core<W> {
 
     /// How many members would propose before this one.
     fn rank(&self) -> u64 {
-        let open = self.configuration.as_ref().map_or(0, Configuration::open_places);
-        let me = self.settings.me.place();
-        let before = (0..me).filter(|place| self.watch.suspects & (1 << place) == 0);
-        let ahead = if open & (1 << me) == 0 { self.settings.servers } else { 0 };
-        let before = before.filter(|place| ahead > 0 || open & (1 << place) != 0).count();
-        (before + ahead) as u64
+        let (me, writers) = (1 << self.settings.me.place(), self.writers());
+        let lower = (me - 1) & !self.watch.suspects & !self.reopening.left();
+        let before = if writers & me == 0 { writers | lower } else { writers & lower };
+        before.count_ones().into()
     }
 
     /// When this server will propose the requested openings and closings, unless another does first.

@@ -5,10 +5,11 @@
 //! starts a change.
 //! **Invariants**: a suspicion only ever costs time. Time in which this process was stalled, or left its input unread,
 //! does not count against peers.
-//! **Limits**: the check runs at the earliest deadline, and in every round while a server is suspected.
+//! **Limits**: the check runs at the earliest deadline, and in every round while a server is suspected or lags.
 use super::super::broadcast::REST_BEATS;
 use super::super::machine::{Core, Event, Now, Outbox};
-use super::super::{LocalTime, SERVERS_MAX, ServerId, Span};
+use super::super::stream::Stream;
+use super::super::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span};
 
 /// A server is suspected after this many idle beats of silence, or after D if that is longer. An entry never waits
 /// longer than D, whatever the beat.
@@ -35,6 +36,8 @@ pub(in super::super) struct FailureDetector {
     pub(super) suspects: u8,
     /// Bit k: it suspects place k, and does not hear it either.
     silent: u8,
+    /// Bit k: place k did not keep up at the last check, suspected or not.
+    pub(super) lagging: u8,
     /// When the configuration was entered, or this process last resumed after a stall. No timeout starts earlier.
     pub(super) since: LocalTime,
     /// When the earliest deadline comes.
@@ -58,8 +61,12 @@ impl FailureDetector {
         self.suspects &= closed;
         self.silent &= closed;
         self.waits = [None; SERVERS_MAX];
-        self.since = now;
-        self.check_at = now;
+        self.restart(now);
+    }
+
+    /// Restarts the timeouts, because this server could not watch until now.
+    pub(in super::super) fn restart(&mut self, now: LocalTime) {
+        (self.since, self.check_at) = (now, now);
     }
 
     /// When the configuration was entered, or this process last went on after a pause.
@@ -106,19 +113,25 @@ impl<W: Copy> Core<W> {
         self.watch.suspects
     }
 
-    /// Whether one more server may be stopped: all places have entered the configuration with a stream of their own, and
-    /// nobody is suspected.
-    #[must_use]
-    pub fn is_safe_to_stop(&self) -> bool {
-        let all = self.everybody();
-        let entered = self.acks.as_ref().map_or(0, |acks| acks.entered() | (1 << self.settings.me.place()));
-        let open = self.configuration.as_ref().map_or(0, super::super::config::Configuration::open_places);
-        let others = self.settings.servers > 1 && self.bound().is_some();
-        others
-            && self.is_member()
-            && entered & open & all == all
-            && self.watch.suspects == 0
-            && self.change.fence() == 0
+    /// How old news of a peer may be, and still count as recent: twice as long as an idle server may be silent.
+    fn recently(&self) -> Span {
+        Span::new(2 * self.patience(self.silence_bound(self.bound().unwrap_or_default())).get())
+    }
+
+    /// The peers that do not keep up, as a bit mask: they have not [recently](Self::recently) shown that they hear this
+    /// server, or have not acknowledged a frame that arrived before that and is delivered here.
+    pub(super) fn lagging(&self, now: LocalTime) -> u8 {
+        let Some(acks) = &self.acks else { return 0 };
+        let recently = self.recently();
+        let is_old = |at: LocalTime| now.since(at) > recently;
+        let lacks = |(stream, acked): (&Stream, &FrameNo)| {
+            acked.next() < stream.head_frame() && stream.store.held(acked.next()).is_none_or(|held| is_old(held.accepted))
+        };
+        let lags = |peer: &ServerId| {
+            let has_entered = acks.entered() & (1 << peer.place()) != 0;
+            is_old(self.last_heard_by(*peer)) || (has_entered && self.streams.open().iter().zip(acks.of(*peer)).any(lacks))
+        };
+        self.others().filter(lags).fold(0, |bits, peer| bits | (1 << peer.place()))
     }
 
     /// The timeout: D plus the clock error. D is doubled if this server's clock is not trusted.
@@ -156,15 +169,15 @@ impl<W: Copy> Core<W> {
         let Some(bound) = self.bound().filter(|_| self.is_member()) else { return LocalTime::NEVER };
         let slept = self.watch.expected.is_some_and(|at| now.local.since(at).get() * 2 > bound.get());
         if slept {
-            self.watch.since = now.local;
-            self.watch.check_at = now.local;
+            self.watch.restart(now.local);
         }
-        if self.watch.suspects == 0 && now.local < self.watch.check_at {
+        if self.watch.suspects | self.watch.lagging == 0 && now.local < self.watch.check_at {
             return self.watch_again_at();
         }
         // This time never moves backwards.
         self.watch.heard = self.watch.heard.max(now.heard);
         let heard = self.watch.heard;
+        self.watch.lagging = self.lagging(heard);
         let Some(configuration) = &self.configuration else { return LocalTime::NEVER };
         let vacant = configuration.vacant_places();
         let kept = self.watch.suspects & !configuration.open_places();

@@ -7,9 +7,9 @@
 //! could keep a server out by replaying its old request.
 //! **Why a brake.** Under heavy load, new records overtake the snapshot, or new frames overflow the learner. If a place
 //! needs another snapshot and the order outruns that one too, flow control brakes for as long as it makes progress.
-//! **Limits**: one snapshot at a time. A round sends [`DATAGRAMS`] datagrams and scans a limited number of positions
-//! for each, so that it stays short. A snapshot ends when its receiver asks for admission, or requests no more for
-//! [`PATIENCE`].
+//! **Limits**: one snapshot at a time, and a member's goes before a learner's, since the order may wait for its vote. A
+//! round sends [`DATAGRAMS`] datagrams and scans a limited number of positions for each, so that it stays short. A
+//! snapshot ends when its receiver requests its end, asks for admission, or requests no more for [`PATIENCE`].
 use super::super::config::Configuration;
 use super::super::ledger::Snapshot;
 use super::super::machine::{Core, Now, Outbox, Sender, To};
@@ -62,6 +62,10 @@ impl Giving {
         self.before() + self.snapshot.end()
     }
 
+    fn goes_to(&self, process: Sender) -> bool {
+        (self.to.server, self.to.incarnation) == (process.server, process.incarnation)
+    }
+
     fn is_outrun(&self, delivered: u64) -> bool {
         delivered.saturating_sub(self.snapshot.delivered()) > LEAD + self.snapshot.records_before(self.furthest) / PACE
     }
@@ -91,12 +95,17 @@ impl<W: Copy> Core<W> {
             return;
         }
         let credit = usize::try_from(got.credit).unwrap_or(0);
-        let another = |giving: &Giving| giving.to.server != from.server && now.local.since(giving.asked) < PATIENCE;
+        let another = |giving: &Giving| {
+            let gives_way = self.is_named(from) && !self.is_named(giving.to);
+            giving.to.server != from.server && now.local.since(giving.asked) < PATIENCE && !gives_way
+        };
         let is_busy = self.join.giving.as_ref().is_some_and(another);
         let of_this =
-            |giving: &&mut Giving| giving.to == from && got.id == giving.snapshot.number() && got.from <= giving.end();
+            |giving: &&mut Giving| giving.goes_to(from) && got.id == giving.snapshot.number() && got.from <= giving.end();
         if let Some(giving) = self.join.giving.as_mut().filter(of_this) {
-            if got.from > giving.furthest {
+            if got.from == giving.end() {
+                self.snapshot_taken(from);
+            } else if got.from > giving.furthest {
                 // The receiver made progress, so this credit adds to what is in flight. A repeated request would not
                 // prove it alive.
                 (giving.furthest, giving.asked) = (got.from, now.local);
@@ -112,11 +121,9 @@ impl<W: Copy> Core<W> {
             self.snapshot_over(from, got.id, out);
         } else if is_busy {
             // The requester will retry soon.
-        } else if let Some(giving) = self.join.giving.as_mut().filter(|giving| giving.to == from) {
+        } else if let Some(giving) = self.join.giving.as_mut().filter(|held| held.goes_to(from) && held.furthest == 0) {
             // The first request was delayed, or the rows are in transit. A new snapshot would abort the current one.
-            if giving.furthest == 0 {
-                (giving.at, giving.credit) = (0, credit);
-            }
+            (giving.at, giving.credit) = (0, credit);
         } else if self.spends_nonce(now, from.server, got.from) {
             // A recent nonce proves that this is the current process at its place, so abort any snapshot for a
             // predecessor.
@@ -159,10 +166,9 @@ impl<W: Copy> Core<W> {
         self.counters.snapshots_given += 1;
     }
 
-    /// Ends the snapshot for a learner that asks for admission and so has all of it. Another learner may then request
-    /// one.
+    /// Ends the snapshot for a process that needs no more of it. Another may then request one.
     pub(super) fn snapshot_taken(&mut self, by: Sender) {
-        if self.join.giving.as_ref().is_some_and(|giving| giving.to == by) {
+        if self.join.giving.as_ref().is_some_and(|giving| giving.goes_to(by)) {
             self.join.giving = None;
             self.ledger.end_snapshot();
         }

@@ -1,23 +1,23 @@
-//! How a process that remembers nothing becomes a member again (R-SNAP, R-REMOVED).
+//! State transfer: how a restarted process becomes a member again, and how a server that is far behind catches up
+//! (R-SNAP, R-JUMP, R-REMOVED).
 //!
 //! **Why as a learner.** A restarted process is a new incarnation, and does not vote until an epoch names it. So losing
 //! all memory is equivalent to a permanent crash. The process fetches a complete snapshot from one member (`take`
 //! receives, `give` sends), follows the order from there, and asks for admission. A member that suspects its
-//! predecessor proposes it (`admit`).
-//! **Refinement**: a member never installs a snapshot over existing state. It may lack frames that no peer still holds,
-//! lag by more epochs than are kept, or have no room for the frames it needs to catch up. It then discards its state,
-//! which is equivalent to a crash, and rejoins.
+//! predecessor proposes it (`admit`). A server that has state fetches the same snapshot, and stays who it is
+//! (`catch_up`).
 //! **Invariants**: a learner acknowledges, reports and accepts nothing; it delivers nothing before its ledger is whole.
+//! Only four kinds of process discard their state ([`Core::give_up`]).
 //! **Limits**: one snapshot is given at a time. **Not here**: genesis.
 use alloc::boxed::Box;
 use alloc::vec;
 
-use super::inflight::{AnswerState, Waiting};
-use super::machine::{Core, Event, Now, Outbox};
-use super::plant::RemovedRule;
-use super::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span, StreamId};
+use super::ledger::Ledger;
+use super::machine::{Core, Event, Now, Outbox, Sender};
+use super::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, StreamId};
 
 mod admit;
+mod catch_up;
 mod give;
 mod take;
 
@@ -25,9 +25,9 @@ pub(super) use admit::Admission;
 pub(super) use give::Giving;
 pub(super) use take::SnapshotFetch;
 
-/// Why a process discarded its state, to rejoin as a new incarnation.
+/// Why a process needs a snapshot, or another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GaveUp {
+pub enum SnapshotReason {
     /// A decided configuration names another incarnation in its place.
     Replaced,
     /// No reachable peer still has a frame that is missing here.
@@ -42,7 +42,7 @@ pub enum GaveUp {
         /// The epoch that the others are in.
         epoch: Epoch,
     },
-    /// The others have entered the next configuration, and there is no room here for its bases.
+    /// There is no room here for the bases of the next configuration, and nothing can be delivered to make some.
     NoRoom {
         /// The epoch of that configuration.
         epoch: Epoch,
@@ -70,9 +70,15 @@ pub enum GaveUp {
 /// The state of joining, on both the learner's and the member's side.
 #[derive(Debug)]
 pub(super) struct Join {
-    /// The snapshot being received. Set as soon as this process hears of a running instance.
+    /// The snapshot being received. A process without state begins one as soon as it hears of a running instance.
     pub(super) seek: Option<SnapshotFetch>,
-    pub(super) taking: super::ledger::Taking,
+    taking: super::ledger::Taking,
+    /// The ledger that a snapshot is written into; a cluster of one has none. It holds leftovers if it `is_used`.
+    spare: Option<Ledger>,
+    is_spare_used: bool,
+    catch_up: catch_up::CatchUp,
+    /// The configuration came with a snapshot, and its bases are not all held yet.
+    pub(super) lacks_bases: bool,
     /// The snapshot being given.
     pub(super) giving: Option<Giving>,
     /// For each place: when a snapshot for it last made progress.
@@ -87,10 +93,14 @@ pub(super) struct Join {
 }
 
 impl Join {
-    pub(super) fn new(body_max: usize) -> Self {
+    pub(super) fn new(body_max: usize, spare: Option<Ledger>) -> Self {
         Self {
             seek: None,
             taking: super::ledger::Taking::new(),
+            spare,
+            is_spare_used: false,
+            catch_up: catch_up::CatchUp::default(),
+            lacks_bases: false,
             giving: None,
             gave: [None; SERVERS_MAX],
             admission: Admission::default(),
@@ -99,13 +109,21 @@ impl Join {
             rests_until: LocalTime::default(),
         }
     }
+
+    /// Readies the spare ledger for the first row of a snapshot.
+    fn clear_spare(&mut self) {
+        self.taking.clear();
+        if core::mem::replace(&mut self.is_spare_used, true) {
+            self.spare.iter_mut().for_each(Ledger::clear);
+        }
+    }
 }
 
 impl<W: Copy> Core<W> {
-    /// Whether a snapshot is being received, so that the ledger is incomplete.
+    /// Whether this process has no ledger yet, because its first snapshot is still arriving.
     #[must_use]
     pub fn is_taking(&self) -> bool {
-        self.join.seek.is_some()
+        self.join.seek.as_ref().is_some_and(|seek| seek.lag.is_none())
     }
 
     /// The instance that this process follows, or is about to.
@@ -115,39 +133,43 @@ impl<W: Copy> Core<W> {
 
     /// Runs every round: receives or sends a snapshot, or asks for admission. Returns when to call again.
     pub(super) fn join_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        if self.join.was_member && !self.has_place() {
+            // R-REMOVED: a decided configuration names another in its place.
+            self.give_up(SnapshotReason::Replaced, out);
+            return now.local;
+        }
+        if self.join.lacks_bases && self.configuration.as_ref().is_some_and(|held| self.streams.holds(held)) {
+            self.join.lacks_bases = false;
+            self.watch.restart(now.local);
+        }
+        let mut again = LocalTime::NEVER;
+        if self.join.seek.is_some() {
+            self.review_catch_up(now, out);
+            again = self.seek_turn(now, out);
+        }
         if self.is_member() {
             self.join.was_member = true;
             self.note_progress(now);
-            return self.give(now, out);
+            again.min(self.give(now, out))
+        } else if self.configuration.is_some() && self.join.seek.is_none() && !self.has_place() {
+            self.ask_admission(now, out)
+        } else {
+            again
         }
-        if self.join.was_member {
-            // R-REMOVED: a decided configuration names another in its place.
-            self.give_up(GaveUp::Replaced, out);
-            return now.local;
-        }
-        if self.join.seek.is_some() {
-            return self.seek_turn(now, out);
-        }
-        if self.configuration.is_some() { self.ask_admission(now, out) } else { LocalTime::NEVER }
     }
 
     /// R-RESTORED. `seed` must be new: the restored generator would draw incarnations and sessions a second time.
     pub fn restored(&mut self, witness: Option<ServerId>, seed: u64, out: &mut impl Outbox<W>) {
         self.rng = fastrand::Rng::with_seed(seed);
-        self.give_up(GaveUp::Restored { witness }, out);
+        self.give_up(SnapshotReason::Restored { witness }, out);
     }
 
-    /// Discards all state and becomes a new incarnation. To the other servers, this looks like a crash.
-    pub(super) fn give_up(&mut self, why: GaveUp, out: &mut impl Outbox<W>) {
+    /// Discards all state and becomes a new incarnation. To the other servers, this looks like a crash. So it is only for
+    /// a process whose vote counts for nothing: one that was replaced or restored, a learner without a ledger, or a
+    /// member of an instance that never ordered.
+    pub(super) fn give_up(&mut self, why: SnapshotReason, out: &mut impl Outbox<W>) {
         out.event(Event::GaveUp { why });
-        while let Some(Waiting { key, waiter, told, .. }) = self.inflight.pop() {
-            // A refusal would tell a client that its provisional answer was wrong. Send none; the client will ask
-            // another server.
-            if let Some(waiter) = waiter.filter(|_| told != AnswerState::Provisionally) {
-                self.turn_away(key, waiter, out);
-            }
-        }
-        self.flow.clear();
+        self.release_clients(out);
         self.incarnation = Incarnation::new(self.rng.u64(1..));
         self.genesis = Default::default();
         if let Some(left) = self.configuration.take() {
@@ -161,7 +183,6 @@ impl<W: Copy> Core<W> {
         self.behind = Default::default();
         self.reopening = Default::default();
         self.ledger.clear();
-        self.forget_foreseen();
         self.broadcast = Default::default();
         self.ask = Default::default();
         *self.copies = Default::default();
@@ -169,7 +190,7 @@ impl<W: Copy> Core<W> {
         *self.offers = Default::default();
         self.idle = Default::default();
         self.join.seek = None;
-        self.join.taking.clear();
+        self.join.catch_up = catch_up::CatchUp::default();
         self.join.giving = None;
         self.join.admission = Admission::default();
         self.join.was_member = false;
@@ -186,28 +207,10 @@ impl<W: Copy> Core<W> {
         self.everybody() & !(1 << self.settings.me.place())
     }
 
-    /// Handles GONE: the peer has discarded a frame that is missing here. Once every reachable holder has said so, this
-    /// process must discard its state.
-    pub(super) fn gone(&mut self, now: Now, from: ServerId, got: &crate::wire::peer::Gone, out: &mut impl Outbox<W>) {
-        let Some(row) = self.streams.row_of(got.stream) else { return };
-        let without = self.streams[row].gone_at(got.s, from, now.local);
-        if without == 0 || self.settings.plant.is(RemovedRule::IgnoreGone) {
-            return;
-        }
-        let heard =
-            |(_, peer): &(usize, &super::peer::Peer)| peer.heard.is_some_and(|at| now.local.since(at) < Span::secs(1));
-        let in_touch = self.peers.iter().enumerate().filter(heard).fold(0, |bits, (place, _)| bits | (1 << place));
-        let holders = self.holders(row, got.s) & in_touch & self.everybody_else();
-        if holders & !without == 0 {
-            self.give_up(GaveUp::Gone { stream: got.stream, frame: got.s }, out);
-        }
-    }
-
     /// Handles an EXISTS of this instance, which is the reply when a requested configuration is no longer kept.
-    pub(super) fn outrun(&mut self, exists: &crate::wire::peer::Exists, out: &mut impl Outbox<W>) {
-        let epoch = self.epoch();
-        if exists.instance == self.instance() && exists.epoch > epoch.next() {
-            self.give_up(GaveUp::Outrun { epoch: exists.epoch }, out);
+    pub(super) fn outrun(&mut self, now: Now, from: Sender, got: &crate::wire::peer::Exists, out: &mut impl Outbox<W>) {
+        if got.instance == self.instance() && got.epoch > self.epoch().next() {
+            self.fall_behind(now, SnapshotReason::Outrun { epoch: got.epoch }, 1 << from.server.place(), out);
         }
     }
 }

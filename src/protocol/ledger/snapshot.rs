@@ -74,7 +74,7 @@ impl Snapshot {
     /// How many entries were delivered before it.
     #[must_use]
     pub const fn delivered(&self) -> u64 {
-        self.head.counters[0]
+        self.head.delivered()
     }
 }
 
@@ -126,6 +126,13 @@ impl Ledger {
     /// Ends the current snapshot.
     pub const fn end_snapshot(&mut self) {
         self.sessions.keep_for(0);
+    }
+
+    /// Swaps this ledger for `other`. That ends the current snapshot, and the numbers of snapshots go on rising.
+    pub(in crate::protocol) fn trade_places(&mut self, other: &mut Self) {
+        self.end_snapshot();
+        other.snapshots = self.snapshots + 1;
+        core::mem::swap(self, other);
     }
 
     /// Passes a snapshot's rows to `put`, starting at position `from`, until `put` has no room or `most` positions were

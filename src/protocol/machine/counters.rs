@@ -83,11 +83,13 @@ macro_rules! with_counters {
         restamped: Counter, "";
         /// Idle participants that the ledger forgot because ids ran short.
         ids_forgotten: Counter, "";
-        /// Snapshot transfers started for servers without state.
+        /// Snapshot transfers started for servers that were restarted or are far behind.
         snapshots_given: Counter, "";
         /// Snapshots that this server received completely.
         snapshots_taken: Counter, "";
-        /// Times this process discarded its state and rejoined because no server still had the data it lacked.
+        /// Times this process was too far behind and caught up by a snapshot, without giving up its vote.
+        catch_ups: Counter, "";
+        /// Times this process discarded its state and rejoined: it was replaced or restored, or its first snapshot failed.
         given_up: Counter, "";
         /// Provisional answers given.
         provisional: Counter, "";

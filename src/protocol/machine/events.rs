@@ -1,6 +1,6 @@
 //! The changes of state that a core reports for the log.
-use super::{Apart, GaveUp, Waited};
-use crate::types::{Epoch, Incarnation, Instance, ServerId, Span};
+use super::{Apart, SnapshotReason, Waited};
+use crate::types::{Epoch, Incarnation, Instance, OrderNo, ServerId, Span};
 use crate::wire::change::Reason;
 #[cfg(doc)]
 use crate::{protocol::ledger::Limits, wire::peer::Terms};
@@ -43,7 +43,26 @@ pub enum Event {
     /// This process could not continue from its state. It discards the state and rejoins as a new incarnation.
     GaveUp {
         /// The reason.
-        why: GaveUp,
+        why: SnapshotReason,
+    },
+    /// This server is too far behind to pull what it lacks. It copies a snapshot, and keeps its state meanwhile.
+    CatchesUp {
+        /// The reason.
+        why: SnapshotReason,
+        /// From which server.
+        source: ServerId,
+    },
+    /// That copy has failed, and will be tried again.
+    CopyFailed {
+        /// The reason.
+        why: SnapshotReason,
+    },
+    /// That copy is installed.
+    CaughtUp {
+        /// The epoch reached.
+        epoch: Epoch,
+        /// The order number reached.
+        order: OrderNo,
     },
     /// This server's instance is lost: its members can no longer form a majority.
     Lost {

@@ -38,6 +38,7 @@ impl Order {
         counts.instance.set(core.instance().get());
         counts.epoch.set(core.configuration().map_or(0, |held| u64::from(held.epoch.get())));
         counts.under_way.set(wide(core.under_way()));
+        counts.catching_up.set(u64::from(core.is_catching_up()));
         counts.member.set(u64::from(core.is_member()));
         counts.not_named.set(core.not_named().map_or(0, Instance::get));
         counts.remembered.set(core.remembered().get());
@@ -112,6 +113,7 @@ fn state(core: &Core<Waiter>, is_stopping: bool) -> State {
         (None, true) if is_stopping => State::Draining,
         (None, true) if core.fence() != 0 => State::Fenced,
         (None, true) => State::Member,
+        (None, false) if core.has_place() => State::Fenced,
         (None, false) => State::NoQuorum,
     }
 }

@@ -1,12 +1,14 @@
 //! Crashes or gracefully stops simulated servers, and restarts them without state.
 //!
-//! **Invariants**: a server is stopped only if a majority that holds the order remains.
+//! **The fault budget.** Only a death counts: a place is down from the end of its process until a successor has entered
+//! a configuration. A server that is paused, cut off or far behind is up. Within that budget no schedule may be stuck.
+//! **Stops are not budgeted.** A member may be asked to stop at any moment, and ends when its core says that it may.
 //! **Not here**: when that happens (`world`), and other faults.
 use super::{Happening, World};
-use crate::protocol::machine::{Core, Settings};
+use crate::protocol::epoch::Stays;
+use crate::protocol::machine::{Core, Now, Settings};
 use crate::protocol::plant::RemovedRule;
-use crate::protocol::stream::Stream;
-use crate::sim::Faults;
+use crate::sim::check::{Broken, hold};
 use crate::types::ServerId;
 
 impl World {
@@ -45,53 +47,38 @@ impl World {
         }
     }
 
-    /// Asks a server to leave in good order; some time later it ends, whether or not it had finished by then.
+    /// Asks a server to stop, unless all others are stopping: that would ask for the end of the order.
     pub(super) fn ask_to_leave(&mut self, server: usize) {
-        if !self.can_spare(server) {
-            return;
+        let is_stopping = |at: usize| !self.servers[at].dead && self.servers[at].core.is_draining();
+        let is_last = (0..self.servers.len()).all(|at| at == server || is_stopping(at));
+        // Any process but a member ends at once, as in a crash.
+        if !is_last && (self.checks.is_living(server) || self.can_spare(server)) {
+            self.servers[server].core.drain();
+            self.wake(server, self.now + 1_000);
         }
-        self.servers[server].core.drain();
-        self.wake(server, self.now + 1_000);
-        let at = self.now + self.rng.u64(1_000_000..40_000_000);
-        self.put(at, Happening::Leave { server });
     }
 
-    /// Stops a draining server once it can be spared. It admits no requests meanwhile.
-    pub(super) fn leave(&mut self, server: usize) {
-        if self.servers[server].dead || !self.servers[server].core.is_draining() {
-            // It was killed meanwhile, and may have been started again.
-            return;
-        }
-        if !self.can_spare(server) {
-            self.put(self.now + 5_000_000, Happening::Leave { server });
-            return;
-        }
+    /// Ends a stopping server at some step after its core has allowed that, now and then with requests left. R-LEAVE: a
+    /// majority of members must remain.
+    pub(super) fn leave_if_free(&mut self, server: usize, now: Now) -> Result<(), Broken> {
         let core = &self.servers[server].core;
-        let me = core.sender().server;
-        let closed = core.configuration().is_some_and(|held| held.open_row(me).is_none());
-        if core.is_drained() && closed {
-            self.tally.drains += 1
-        } else {
-            self.tally.crashes += 1
+        if !core.is_draining() || core.stays(now) != Stays::No {
+            return Ok(());
         }
-        self.end(server);
+        if self.rng.u32(0..if core.is_drained() { 2 } else { 32 }) == 0 {
+            let left = (0..self.servers.len()).filter(|at| *at != server && self.checks.is_living(*at)).count();
+            let is_enough = left * 2 > self.servers.len() || !self.checks.is_living(server);
+            hold!(is_enough, "R-LEAVE", "server {} ends, and {left} members are left", server + 1);
+            self.tally.drains += 1;
+            self.end(server);
+        }
+        Ok(())
     }
 
-    /// Whether a majority is up, and has entered the configuration, without this server. If memory is short, that
-    /// majority must also hold all frames that this server holds: frames held by a majority may then be discarded, so a
-    /// server that lacks them counts as down.
+    /// Whether a majority is up without this server. One that is stopping may end at any moment, so it does not count.
     pub(super) fn can_spare(&self, server: usize) -> bool {
-        let all = self.servers[server].core.streams();
-        let lacks = |core: &Core<u32>| {
-            let lacks = |held: &Stream| all.iter().any(|stream| stream.id == held.id && stream.len() > held.len());
-            self.schedule.faults == Faults::Long && core.streams().iter().any(lacks)
-        };
-        let is_up = |at: &usize| {
-            let server = &self.servers[*at];
-            !server.dead && server.core.is_member() && self.checks.is_up_to_date(*at) && !lacks(&server.core)
-        };
-        let left = (0..self.servers.len()).filter(|at| *at != server).filter(is_up).count();
-        left * 2 > self.servers.len() && !self.servers[server].dead && self.checks.is_living(server)
+        let is_up = |at: &usize| *at != server && self.checks.is_living(*at) && !self.servers[*at].core.is_draining();
+        (0..self.servers.len()).filter(is_up).count() * 2 > self.servers.len() && !self.servers[server].dead
     }
 
     pub(super) fn end(&mut self, server: usize) {
@@ -108,6 +95,7 @@ impl World {
         let counters = self.servers[server].core.counters();
         self.tally.snapshots += counters.snapshots_taken;
         self.tally.given_up += counters.given_up;
+        self.tally.catch_ups += counters.catch_ups;
     }
 
     pub(super) fn restart(&mut self, server: usize) {

@@ -1,15 +1,8 @@
-//! Describes what each server waits for in a stuck schedule, and detects the one case in which being stuck is allowed.
-use super::{Broken, Faults, World};
+//! Describes what each server waits for in a stuck schedule.
+use super::{Broken, World};
 use crate::protocol::stream::Stream;
 
 impl World {
-    /// If memory is short, a server that needs discarded frames loses its state, as in a crash. Together with real
-    /// crashes, that can cost the majority, which ends the instance.
-    pub(super) fn is_majority_lost(&self) -> bool {
-        let members = self.servers.iter().filter(|server| !server.dead && server.core.is_member()).count();
-        self.schedule.faults == Faults::Long && members * 2 <= self.servers.len()
-    }
-
     /// Builds the violation report for a stuck schedule.
     pub(super) fn stuck(&self, why: &str) -> Broken {
         let open = self.desk.asks.iter().filter(|ask| ask.done.is_none()).map(|ask| (ask.client, ask.request));

@@ -1,0 +1,174 @@
+//! R-LEAVE: when a server that was asked to stop may end.
+//!
+//! **How.** It finishes its requests, and says in its headers that it stops. An epoch then closes its stream, if a
+//! majority of streams stays open. It ends once a majority with open streams has entered its epoch and keeps up.
+//! **Why that keeps the order.** A server with an open stream cannot leave in that epoch, and one that has left enters
+//! no later epoch. So the last to leave has counted only servers that stay, and of two that stop together, one waits
+//! for the other's successor. Each of them has answered a header of this epoch, sent after the request to stop, so
+//! none was dead or deaf then.
+//! **Why words, and never silence.** The order ends only if an operator stops the whole cluster, or if every server has
+//! said that it stops. A silent server may only be paused (S62).
+//! **Limits**: none here; the caller decides how long a server may stay.
+use super::super::machine::{Core, Now, Sender};
+use super::super::plant::RemovedRule;
+use super::super::{Incarnation, LocalTime, SERVERS_MAX, Span, Timestamp};
+
+/// How long the last servers wait for the successor of one that has already left: it may only be restarting.
+const SUCCESSOR_WAIT: Span = Span::secs(3);
+
+/// Why a server that was asked to leave must keep running for now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stays {
+    /// It may stop: a majority goes on without it, or the order ends anyway.
+    No,
+    /// A change is about to close its stream.
+    UntilClosed,
+    /// Without it, too few servers are known to hold the order. Another must rejoin, catch up or be heard first.
+    UntilReplaced,
+}
+
+/// Who has said that it stops.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in super::super) struct Leaving {
+    /// The `sent` of this server's last header before it was asked to stop, or entered its epoch if that was later.
+    asked: Timestamp,
+    /// The same, for the last time that a process first said that it stops.
+    last_news: Timestamp,
+    /// An operator stops all servers.
+    is_for_all: bool,
+    /// By place: the process that has said so, and since when.
+    stops: [(Incarnation, LocalTime); SERVERS_MAX],
+}
+
+impl Leaving {
+    pub(super) fn enter(&mut self, last_sent: Timestamp) {
+        self.asked = last_sent;
+    }
+
+    /// Notes that a process says that it stops. `last_sent` is that of this server's last header.
+    pub(in super::super) fn note_stops(&mut self, now: LocalTime, who: Sender, last_sent: Timestamp) {
+        let stops = &mut self.stops[who.server.place()];
+        if stops.0 != who.incarnation {
+            (*stops, self.last_news) = ((who.incarnation, now), last_sent);
+        }
+    }
+}
+
+impl<W: Copy> Core<W> {
+    /// Stops admitting requests. Requests in flight are still completed.
+    pub fn drain(&mut self) {
+        if !core::mem::replace(&mut self.draining, true) {
+            self.leaving.asked = self.broadcast.last_sent();
+        }
+    }
+
+    /// Like [`drain`](Self::drain), as part of a stop of all servers. This server does not stay for the order's sake.
+    pub(crate) fn drain_with_all(&mut self) {
+        self.drain();
+        self.leaving.is_for_all = true;
+    }
+
+    /// Whether this server was asked to leave.
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        self.draining
+    }
+
+    /// Whether this server has answered all its requests, and has sent the acknowledgements and the promise that its
+    /// peers' requests wait for.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.draining && self.inflight.is_empty() && !self.broadcast.is_header_waiting()
+    }
+
+    /// Whether this server was asked to leave and has delivered all its own entries. Its stream may then be closed at
+    /// its current length, and no peer needs to wait for it. Headers carry this as the `draining` flag.
+    pub(in super::super) fn leaves(&self) -> bool {
+        let is_delivered = || self.streams.own().is_none_or(|own| own.head().is_none());
+        self.draining && self.inflight.is_empty() && !self.streams.has_backlog() && is_delivered()
+    }
+
+    /// Bit k: place k says that it leaves.
+    pub(super) fn leavers(&self) -> u8 {
+        let leaves = |place: &usize| {
+            if *place == self.settings.me.place() { self.leaves() } else { self.peers[*place].news.leaves }
+        };
+        (0..self.settings.servers).filter(leaves).fold(0, |bits, place| bits | (1 << place))
+    }
+
+    /// Bit k: place k has entered this configuration with an open stream, is not suspected, and keeps up. A server that
+    /// was only admitted does not count yet.
+    fn sound_writers(&self, lagging: u8) -> u8 {
+        self.writers() & self.acks.as_ref().map_or(0, |acks| acks.entered()) & !lagging
+    }
+
+    /// The leaving places whose open streams may be closed now, as a bit mask: a majority of sound writers must remain.
+    /// If several leave at once, the lowest places go first.
+    pub(super) fn drains(&self) -> u8 {
+        let (leavers, sound) = (self.leavers() & self.open_places(), self.sound_writers(self.watch.lagging));
+        let places = (0..self.settings.servers).map(|place| 1 << place).filter(|place| leavers & place != 0);
+        places.fold(0, |drains, place| if self.is_majority(sound & !drains & !place) { drains | place } else { drains })
+    }
+
+    /// Whether any one server may be stopped: every place is a sound writer, and no change is under way.
+    #[must_use]
+    pub fn is_safe_to_stop(&self) -> bool {
+        self.bound().is_some()
+            && self.is_member()
+            && self.sound_writers(self.watch.lagging) == self.everybody()
+            && self.change.fence() == 0
+            && !self.is_behind()
+            && !self.is_catching_up()
+    }
+
+    /// Why this server, which was asked to leave, must keep running for now.
+    #[must_use]
+    pub fn stays(&self, now: Now) -> Stays {
+        // No majority counts on a learner. Without insurance, no server is ever replaced.
+        let counts = self.is_member() || self.join.was_member;
+        if !counts || self.bound().is_none() || self.is_lost() || self.ends_at().is_some_and(|at| at <= now.local) {
+            return Stays::No;
+        }
+        let me = 1 << self.settings.me.place();
+        let has_answered = |place: &usize| self.peers[*place].echoed > self.leaving.asked;
+        let answered = (0..self.settings.servers).filter(has_answered).fold(0, |bits, place| bits | (1 << place));
+        let stay = match self.settings.plant.is(RemovedRule::LeaveOnOldNews) {
+            false => self.sound_writers(self.lagging(now.local)) & answered & !me,
+            true => self.sound_writers(0) & !me,
+        };
+        match self.is_majority(stay) {
+            false => Stays::UntilReplaced,
+            true if self.open_places() & me != 0 || self.is_behind() => Stays::UntilClosed,
+            true => Stays::No,
+        }
+    }
+
+    /// Whether the order ends when this server leaves, because all servers stop.
+    #[must_use]
+    pub fn ends_order(&self) -> bool {
+        self.is_member() && (self.settings.servers == 1 || self.ends_at().is_some())
+    }
+
+    /// If all servers stop: from when on this one need not stay.
+    fn ends_at(&self) -> Option<LocalTime> {
+        if self.leaving.is_for_all {
+            return Some(LocalTime::default());
+        }
+        let (mut last_said, mut has_left) = (LocalTime::default(), false);
+        for (place, named) in self.configuration.as_ref()?.incarnations().iter().enumerate() {
+            let (who, since) = self.leaving.stops[place];
+            let is_silent = self.watch.silent_now() & (1 << place) != 0;
+            if is_silent && self.settings.plant.is(RemovedRule::SilenceMeansStop) {
+                continue;
+            }
+            // Nobody has said anything at a vacant place, and nobody has to.
+            if who != *named || self.memory.successor_heard(place, *named) >= Some(since) {
+                return None;
+            }
+            last_said = last_said.max(since);
+            let is_peer = place != self.settings.me.place() && named.get() != 0;
+            has_left |= is_peer && self.peers[place].echoed <= self.leaving.last_news;
+        }
+        Some(if has_left { last_said.plus(SUCCESSOR_WAIT) } else { last_said })
+    }
+}
