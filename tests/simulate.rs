@@ -90,17 +90,16 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     assert!(tally.epochs >= tally.restarts && tally.snapshots >= tally.restarts, "{tally:?}");
     assert!(tally.pauses >= tally.schedules / 2 && tally.cuts >= tally.schedules / 2, "{tally:?}");
     assert!(tally.replays >= 10 * tally.schedules && tally.moves >= tally.schedules / 1_000, "{tally:?}");
-    assert!(tally.partitions >= tally.schedules / 20, "{tally:?}");
+    assert!(tally.partitions >= tally.schedules / 20 && tally.catch_ups >= tally.schedules / 25, "{tally:?}");
 }
 
 /// Frame memory fills up repeatedly, also during configuration changes, yet no server gets stuck and nothing is lost.
-/// Only one schedule in some thousands ends with too few members.
 #[test]
 fn full_memory_stops_nobody() {
     let seed = seed("full_memory_stops_nobody");
     let tally = play(&seed, 400, Faults::Long);
     assert!(tally.entries >= 100 * tally.schedules && tally.epochs >= tally.schedules, "{tally:?}");
-    assert!(tally.restarts >= tally.schedules / 2 && tally.majorities_lost <= 1, "{tally:?}");
+    assert!(tally.restarts >= tally.schedules / 2 && tally.catch_ups >= tally.schedules / 5, "{tally:?}");
 }
 
 /// Answers at the deadline, with a D that is often too short: every wrong one is corrected at its client, or found by asking

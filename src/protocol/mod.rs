@@ -35,9 +35,10 @@
 //! | R-AGREE | A member accepts a proposal only if its ballot is not below the one promised, and once it holds every base. | [`epoch`] (`agree`) |
 //! | R-LEARN | A value that a majority accepted under one ballot is the next configuration. So is a value that any server has entered. | [`epoch`] (`agree`) |
 //! | R-ENTER | A server enters the next configuration once it holds every base in it. It permanently discards frames past a cut, and stamps its own entries from those frames again. Streams that stay open continue unchanged. | [`epoch`] (`enter`) |
-//! | R-JUMP | No configuration is skipped. A server discards its state and rejoins if it lags by more configurations than the others keep, or needs frames that all others have discarded (GONE). | [`epoch`], `join` |
+//! | R-JUMP | Only a snapshot skips configurations. A server takes the snapshot's configuration if that is later than its own, and does not vote until it holds the bases and every closed stream up to its cut. | `join` (`catch_up`) |
 //! | R-REMOVED | A process that learns that another incarnation has its place discards its state. | `join` |
-//! | R-SNAP | Only a process without state installs a snapshot, and it installs all of it: configuration, clock, streams with their delivery positions, and ledger with sessions, all from the same moment. The process is a learner, and delivers nothing until the snapshot is complete. | `join`, [`ledger`] |
+//! | R-SNAP | A snapshot is of one moment: configuration, clock, streams with their delivery positions, and ledger with sessions. A process without state installs one as a learner, and delivers nothing until it is whole. A server that needs discarded frames (GONE), configurations that nobody keeps, or room, installs one once it is whole, and stays who it is: it keeps its incarnation, the further of the two ledgers, all frames beyond that, and within an epoch its fence and accepted value. | `join`, [`ledger`] |
+//! | R-LEAVE | A server that is asked to stop ends once its stream is closed and a majority with open streams has entered its epoch, has answered it since, and has acknowledged what it delivered. Otherwise it ends only if an operator stops the cluster or every server has said that it stops. | [`epoch`] (`leave`) |
 //! | R-FRESH | A server accepts a peer's datagram only if it is the addressee; the sender has answered a challenge (CHECK) from this process and has not fallen silent since; and the datagram's mark is new, and later than that answer's. | [`fresh`] |
 //! | R-RESTORED | A process discards its state and reseeds its random generator if its virtual machine was restored, or if a peer has received more from it than it remembers sending. | [`fresh`], `join` |
 //! | R-LIMITS | The limits in force, never a server's own settings, determine what the ledger keeps and refuses. An entry puts new limits in force once every member offers them. | `offers`, [`ledger`] |
@@ -67,7 +68,7 @@
 //! | [`config`], [`epoch`] | what a configuration is, and the step to the next: suspicion, ballots, choice, entering |
 //! | [`bound`], `measure` | D from measured delays |
 //! | [`case2`] | counts the entries that the paper's rule would have misordered |
-//! | [`genesis`], `join`, `lost` | how an instance begins, how a restarted process joins it, and when it is lost |
+//! | [`genesis`], `join`, `lost` | how an instance begins, how a restarted process joins it and a lagging one catches up, and when it is lost |
 //! | [`ledger`] | numbers, sessions, records, pages, snapshots |
 //! | [`plant`] | disables single rules, in test builds only |
 //!

@@ -79,11 +79,11 @@ impl<W: Copy> Core<W> {
     }
 
     /// Sends a PULL: first to the stream's owner, then in turn to the peers that acknowledged the missing frames.
-    /// Postponed while there is no room for the frames.
+    /// Postponed while there is no room for a whole frame, unless a change waits: the frames may be shorter.
     #[inline(never)]
     fn pull(&mut self, now: Now, row: usize, out: &mut impl Outbox<W>) {
         let (eta, beat) = (self.eta(), self.settings.beat);
-        let has_room = self.streams.has_room(row);
+        let has_room = self.streams.has_room(row) || self.is_changing();
         let Some((from, to)) = self.streams[row].missing().filter(|_| has_room) else {
             self.streams[row].put_off(now.local, beat);
             return;
@@ -109,7 +109,8 @@ impl<W: Copy> Core<W> {
 
     /// Handles GONE: the peer has discarded a frame that is missing here.
     fn gone(&mut self, now: Now, from: ServerId, got: &Gone) {
-        if let Some(row) = self.streams.row_of(got.stream).filter(|_| !self.settings.plant.is(RemovedRule::IgnoreGone)) {
+        if let Some(row) = self.streams.row_of(got.stream).filter(|_| !self.settings.plant.is(RemovedRule::IgnoreGone))
+        {
             self.streams[row].gone_at(got.s, from, now.local);
         }
     }

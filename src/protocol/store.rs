@@ -211,6 +211,20 @@ impl Store {
         used / 3 > self.bytes.len() / 4 || (self.last.get() - self.first.get()) / 3 > self.frames.len() as u64 / 4
     }
 
+    /// Moves the frames together, so that all free bytes are in one piece. Takes time in proportion to the store's size.
+    pub(super) fn compact(&mut self) {
+        let Some(head) = self.held(self.first).map(|held| held.start).filter(|head| *head > 0) else { return };
+        self.bytes.rotate_left(head);
+        let mut end = 0;
+        for s in self.first.get()..=self.last.get() {
+            let slot = self.slot(FrameNo::new(s));
+            let held = &mut self.frames[slot];
+            let (start, len) = ((held.start + self.bytes.len() - head) % self.bytes.len(), usize::from(held.len));
+            self.bytes.copy_within(start..start + len, end);
+            (held.start, end) = (end, end + len);
+        }
+    }
+
     /// Drops all frames up to and including `s`.
     pub fn drop_through(&mut self, s: FrameNo) {
         self.first = self.first.max(s.min(self.last).next());

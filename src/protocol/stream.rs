@@ -244,7 +244,8 @@ impl Stream {
             return None;
         }
         self.begin(told.stream, told.ts0);
-        self.fin = told.fin;
+        // It may be this server's own, opened and closed in epochs that it skips.
+        told.fin.inspect(|fin| self.end_at(*fin, true));
         self.skip_to(told, LocalTime::default());
         Some(())
     }

@@ -287,7 +287,10 @@ fn kept_out_words(by: ServerId) -> String {
 }
 
 fn catches_up_words(why: SnapshotReason, source: ServerId) -> String {
-    format!("this server is far behind: {}. It copies the order from server {source}, and keeps its vote", reason_words(why))
+    format!(
+        "this server is far behind: {}. It copies the order from server {source}, and keeps its vote",
+        reason_words(why)
+    )
 }
 
 /// Why a process needs a snapshot.
@@ -297,7 +300,9 @@ fn reason_words(why: SnapshotReason) -> String {
         SnapshotReason::Gone { stream, frame } => {
             format!("nobody has frame {frame} of stream {stream} any more, which it lacks")
         }
-        SnapshotReason::Outrun { epoch } => format!("the others are at epoch {epoch}, and keep no way there from its own"),
+        SnapshotReason::Outrun { epoch } => {
+            format!("the others are at epoch {epoch}, and keep no way there from its own")
+        }
         SnapshotReason::NoRoom { epoch } => {
             format!("the frames it needs for epoch {epoch} find no room")
         }

@@ -373,7 +373,14 @@ impl Order {
         let since = now.local.since(*self.free_since.get_or_insert(now.local));
         let complete = self.core.streams().iter().all(crate::protocol::stream::Stream::is_complete);
         let is_quiet = complete && self.core.blocked() == Blocked::Nothing;
-        since >= if !self.core.is_drained() { DRAIN_MAX } else if is_quiet { LINGER } else { LINGER_MAX }
+        since
+            >= if !self.core.is_drained() {
+                DRAIN_MAX
+            } else if is_quiet {
+                LINGER
+            } else {
+                LINGER_MAX
+            }
     }
 
     /// Nothing may be numbered until the instance is saved on disk. Cluster time must also be known, or new sessions

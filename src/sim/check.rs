@@ -110,6 +110,8 @@ struct View {
     /// The process, and whether its ledger is whole.
     inc: Incarnation,
     whole: bool,
+    /// Grows whenever it installs a snapshot.
+    installed: u64,
     living: bool,
     epoch: Option<Epoch>,
     /// The epoch of its last report, and the lengths by row in its first report of that epoch.
@@ -135,6 +137,8 @@ pub(super) struct Checks {
     /// Prefix hash by order number.
     hashes: Vec<u64>,
     views: [View; SERVERS_MAX],
+    /// The processes that have ended.
+    ended: Vec<Incarnation>,
     /// By place and stream: the most frames that any process there ever held.
     ever: [Vec<u64>; SERVERS_MAX],
     /// The largest order number answered anywhere.
@@ -156,6 +160,7 @@ impl Checks {
             model: Model::new(limits),
             hashes: Vec::new(),
             views: Default::default(),
+            ended: Vec::new(),
             ever: Default::default(),
             answered: 0,
             given: Vec::new(),
@@ -180,7 +185,7 @@ impl Checks {
 
     /// Records that the process at this place died. Its acknowledgements stay valid.
     pub(super) fn died(&mut self, server: usize) {
-        self.views[server] = View::default();
+        self.ended.push(std::mem::take(&mut self.views[server]).inc);
     }
 
     /// Whether a process at this place has entered a configuration and lives.
@@ -261,7 +266,22 @@ impl Checks {
         said: &CoreOutput,
         desk: &SimulatedClients,
     ) -> Result<(), Broken> {
+        self.step(server, core, said, desk)?;
+        let defect = said.events.iter().find(|event| matches!(event, Event::PeerDefect { .. }));
+        hold!(defect.is_none(), "defect", "server {} rejects what a peer has sent: {defect:?}", server + 1);
+        Ok(())
+    }
+
+    fn step(
+        &mut self,
+        server: usize,
+        core: &Core<u32>,
+        said: &CoreOutput,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
         if self.views[server].inc != core.sender().incarnation {
+            let is_new = !self.ended.contains(&core.sender().incarnation);
+            hold!(is_new, "I11", "server {} goes on as a process that has ended", server + 1);
             let was_unused = said.events.contains(&Event::GaveUp { why: SnapshotReason::Unused });
             let is_member = self.views[server].living && !was_unused;
             hold!(!is_member, "I11", "server {} is a member and discards its state: {:?}", server + 1, said.events);
@@ -271,7 +291,8 @@ impl Checks {
             hold!(said.answers.is_empty(), "membership", "server {} answers without a configuration", server + 1);
             return Ok(());
         };
-        let has_jumped = said.events.iter().any(|event| matches!(event, Event::CaughtUp { .. }));
+        let installed = core.counters().catch_ups + core.counters().snapshots_taken;
+        let has_jumped = std::mem::replace(&mut self.views[server].installed, installed) != installed;
         self.views[server].whole &= !has_jumped;
         if !core.is_member() {
             return self.learner(server, core, said, desk);
@@ -492,6 +513,8 @@ impl Checks {
             let Ok(message) = message else {
                 return Err(Broken { rule: "wire", what: format!("server {} sent {message:?}", server + 1) });
             };
+            let votes = matches!(message, PeerMessage::Report(_) | PeerMessage::Accept(_) | PeerMessage::Accepted(_));
+            hold!(!votes || self.views[server].living, "I9", "server {} votes as a learner", server + 1);
             match message {
                 PeerMessage::Header(header) => self.header(server, &header)?,
                 PeerMessage::Own(own) => self.promise(own.stream, own.last, own.promise)?,

@@ -4,8 +4,9 @@
 //! schedule takes a millisecond, and a failed one can be replayed bit for bit.
 //! **How.** [`run`] plays one schedule in a [`world`], which is driven by a heap of events. Datagrams travel as bytes.
 //! Servers handle several inputs per turn, pause, crash and restart, and clients retry. After every step of a server,
-//! the simulator checks the invariants (I1 to I10) and then the replies to clients. At the end the faults stop; every
-//! request must then be answered, and all servers must agree.
+//! the simulator checks the invariants (I1 to I11) and then the replies to clients. At the end the faults stop; every
+//! request must then be answered, and all servers must agree. Only deaths count against the fault budget, and no
+//! schedule is excused.
 //! **Map.** `net`, `clock` and `client` simulate the environment, and `outbox` collects a core's output. `check`,
 //! `told` and `provisional` check the invariants, certain replies and provisional answers; `model` is their reference
 //! ledger. `runs` plays many schedules. The tests are in `planted` (removed rules), `scenarios` (scripts for the
@@ -18,7 +19,7 @@
 //! # Invariants
 //! | | checked after every step of a server |
 //! |---|---|
-//! | I1 | each epoch has one configuration, and epochs are entered in sequence; two instances never both have live members |
+//! | I1 | each epoch has one configuration, and only a snapshot skips epochs; two instances never both have live members |
 //! | I2 | one writer: all copies of a frame are identical; time stamps rise within a stream, and from each of a server's streams to its next |
 //! | I3 | a server that has entered a configuration holds, or has delivered, all its bases |
 //! | I4 | a report covers every frame that its sender acknowledges in that epoch, before or after the report |
@@ -28,6 +29,7 @@
 //! | I8 | no frame after `last` has a time stamp at or below the promise |
 //! | I9 | a server counts only messages whose incarnation and epoch match its own configuration |
 //! | I10 | no core gets a datagram twice, or one for another server, or one older than its process; no replay changes a server's address, or makes a server believe that it was restored |
+//! | I11 | a member never discards its state, and no process goes on as one that has ended |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of [`crate::protocol`]. Each scenario passes with all rules, and fails with its rule
@@ -53,14 +55,17 @@
 //! | S17 | a learner votes | R-SNAP | `planted` |
 //! | S18 | an admitted learner continues its predecessor's stream | R-CHOOSE | `planted` |
 //! | S19 | a frame of a stream that is over everywhere else | R-FINISHED | by construction |
-//! | S20 | a lagging server needs frames that all others have discarded | R-JUMP | `planted` |
-//! | S21, S23, S25, S30 | a snapshot that mixes moments, falls behind what is held, or skips an epoch | R-SNAP, R-JUMP | by construction |
+//! | S20 | a lagging server needs frames that all others have discarded | R-SNAP | `planted` |
+//! | S21 | a member that has promised a ballot installs a snapshot of its own epoch | R-SNAP | `planted` |
 //! | S22 | a stream closed by an epoch before the last still lacks frames | R-ACCEPT | `scenarios` |
+//! | S23 | the only source in a later epoch has delivered no more than the member that lags | R-JUMP | `timed` |
 //! | S24 | a snapshot has time stamps above the receiver's clock | R-SNAP | `scenarios` |
+//! | S25 | a member holds acknowledged frames beyond the position of a snapshot | R-SNAP | `planted` |
 //! | S26 | a snapshot without its sessions, or without how far its streams are delivered | R-SNAP | `planted` |
 //! | S27 | one request is stamped by two servers | the ledger | `scenarios` |
 //! | S28 | a report built from cached values | R-FENCE | by construction |
 //! | S29 | a promise made for an earlier stream of the same server | R-TAKE | `scenarios`, `planted` |
+//! | S30 | a member skips epochs, and lacks the bases of the one that it reaches | R-JUMP | `planted`, `timed` |
 //! | S31 | a wrong provisional answer: (a) a smaller entry arrives late, (b) the answering server dies, (d) that server is cut off | R-PROVISIONAL, R-CONFIRM | `scenarios`, `planted` |
 //! | S32 | all servers are killed and admitted again, one after the other | R-SNAP | `scenarios` |
 //! | S33 | only one server learns that a configuration is decided, passes it to another, and dies | R-CHOOSE | `scenarios` |
@@ -86,6 +91,11 @@
 //! | S53 | recorded datagrams of any type, age and addressee are sent again | R-FRESH | `planted`, `scenarios`, [`Faults::All`], `tests/system` |
 //! | S54 | a virtual machine is restored from a snapshot | R-RESTORED | `protocol::fresh`, `tests/system` |
 //! | S55 | a server comes back at another address | `protocol::addresses` | [`Faults::All`] |
+//! | S60 | a member is away until its frames are gone, and then another dies | R-SNAP | `planted`, `timed`, `tests/system` |
+//! | S61 | two members copy from a source that dies | R-SNAP | `timed`, `tests/system` |
+//! | S62 | a server is asked to stop while one peer is dead and the other silent | R-LEAVE | `planted`, `timed`, `tests/system` |
+//! | S63 | a server is asked to stop while a peer is deaf, behind, copying, or has just died | R-LEAVE | `timed`, `tests/system` |
+//! | S64 | a crash while the others are in their back-off | `epoch::reopen` | `timed`, `tests/system` |
 use std::fmt;
 
 mod check;
@@ -130,7 +140,9 @@ pub enum Faults {
     /// All of the above, and killed servers restart without state; some flap, clocks step ahead, and D is often shorter
     /// than the delays. Some schedules add links that drop long datagrams, overload, ended sessions, or a rolling
     /// upgrade or change of settings.
-    /// In some, recorded datagrams are sent again, and servers come back at other addresses.
+    /// In some, recorded datagrams are sent again, and servers come back at other addresses. Servers are asked to stop
+    /// at any moment. In some, frame memory is small, and servers fall far behind: by long pauses, by links that flap
+    /// or leak, or by many epochs.
     All,
     /// All of the above for longer, under a load that keeps filling the frame memory, so that a returning server needs
     /// discarded frames; as many servers as can be spared are killed at once.

@@ -6,11 +6,13 @@ use super::lab::{A, B, C, End, Lab, Letter};
 use crate::protocol::machine::{Core, Insurance};
 use crate::types::{Span, TxId};
 
+mod behind;
 mod copies;
 mod holes;
 mod losses;
 mod quiet;
 mod rejoin;
+mod stops;
 
 const MS: u64 = 1_000_000;
 const US: u64 = 1_000;

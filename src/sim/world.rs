@@ -488,6 +488,11 @@ impl World {
         for at in arrivals {
             self.put(at, Happening::Arrive { server, input: input.clone() });
         }
+        if self.burden.ends_sessions() && self.healed_at.is_none() && self.rng.u32(0..16) == 0 {
+            // A copy that may come after the end of its session (S50).
+            let at = self.now + self.rng.u64(0..40_000_000);
+            self.put(at, Happening::Arrive { server, input: input.clone() });
+        }
     }
 
     fn open(&mut self, client: usize) {

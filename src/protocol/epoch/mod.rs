@@ -169,7 +169,7 @@ impl<W: Copy> Core<W> {
             }
         }
         while self.try_enter(now, out) {}
-        let room_at = self.watch_room(now, self.lacks_room(), self.pair(), out);
+        let room_at = self.watch_room(now, self.pair(), out);
         let ask_at = if self.change.next().is_none() { self.behind.due() } else { LocalTime::NEVER };
         watch_at.min(self.change.due()).min(ask_at).min(room_at).min(self.reopening_due(now))
     }
@@ -190,7 +190,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// Whether a change needs frames or streams for which there is no room here.
-    fn lacks_room(&self) -> bool {
+    pub(super) fn lacks_room(&self) -> bool {
         let is_full = |row: usize| self.streams[row].len() < self.needed(row) && !self.streams.has_room(row);
         self.is_changing()
             && ((0..self.streams.live().len()).any(is_full)

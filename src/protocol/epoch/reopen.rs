@@ -52,14 +52,15 @@ impl<W: Copy> Core<W> {
     /// Records which streams a newly entered configuration opened and closed.
     pub(super) fn note_openings(&mut self, now: Now, entered: &Configuration) {
         self.reopening.wished = None;
+        // A back-off that was lifted does not grow.
+        let going_on = entered.rows().iter().filter(|row| row.open && row.stream.opened < entered.epoch).count();
+        let factor = if going_on < self.majority() { 1 } else { 2 };
         for row in entered.rows() {
             let Some(of) = self.reopening.of.get_mut(row.stream.server.place()) else { continue };
             if !row.open {
                 of.closed = now.local;
             } else if row.stream.opened == entered.epoch && entered.epoch.get() > 0 {
                 let quiet = of.last.map_or(0, |last| now.local.since(last).get() / QUIET.get()).min(63);
-                // A back-off that was cut short has proved nothing.
-                let factor = if now.local.since(of.closed) < of.wait { 1 } else { 2 };
                 let wait = (of.wait.get() * factor).max(WAIT_MIN.get()).min(WAIT_MAX.get()) >> quiet;
                 of.wait = if wait < WAIT_MIN.get() { Span::default() } else { Span::new(wait) };
                 of.last = Some(now.local);

@@ -125,11 +125,13 @@ impl<W: Copy> Core<W> {
         let recently = self.recently();
         let is_old = |at: LocalTime| now.since(at) > recently;
         let lacks = |(stream, acked): (&Stream, &FrameNo)| {
-            acked.next() < stream.head_frame() && stream.store.held(acked.next()).is_none_or(|held| is_old(held.accepted))
+            acked.next() < stream.head_frame()
+                && stream.store.held(acked.next()).is_none_or(|held| is_old(held.accepted))
         };
         let lags = |peer: &ServerId| {
             let has_entered = acks.entered() & (1 << peer.place()) != 0;
-            is_old(self.last_heard_by(*peer)) || (has_entered && self.streams.open().iter().zip(acks.of(*peer)).any(lacks))
+            is_old(self.last_heard_by(*peer))
+                || (has_entered && self.streams.open().iter().zip(acks.of(*peer)).any(lacks))
         };
         self.others().filter(lags).fold(0, |bits, peer| bits | (1 << peer.place()))
     }

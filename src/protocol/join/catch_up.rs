@@ -22,6 +22,8 @@ pub(super) struct Lag {
     why: SnapshotReason,
     epoch: Epoch,
     delivered: u64,
+    /// The places that the failure detector found silent. It does not know processes of later epochs.
+    silent: u8,
 }
 
 /// What a server remembers between attempts to catch up.
@@ -42,12 +44,15 @@ impl CatchUp {
         self.rests_until = now.plus(WAIT_MIN);
     }
 
-    /// The first of the places in `candidates` that has not failed. Once all have, each gets another turn.
-    fn source(&mut self, candidates: u8) -> Option<ServerId> {
+    /// One of the places in `candidates` that has not failed, and if possible is not `silent`. Once all have failed, each
+    /// gets another turn.
+    fn source(&mut self, candidates: u8, silent: u8) -> Option<ServerId> {
         if candidates & !self.failed == 0 {
             self.failed &= !candidates;
         }
-        ServerId::from_place((candidates & !self.failed).trailing_zeros() as usize)
+        let untried = candidates & !self.failed;
+        let best = if untried & !silent == 0 { untried } else { untried & !silent };
+        ServerId::from_place(best.trailing_zeros() as usize)
     }
 }
 
@@ -59,7 +64,13 @@ impl<W: Copy> Core<W> {
 
     /// Begins to copy a snapshot from one of the places in `sources`. The cause shows again if that fails.
     #[cold]
-    pub(in super::super) fn fall_behind(&mut self, now: Now, why: SnapshotReason, sources: u8, out: &mut impl Outbox<W>) {
+    pub(in super::super) fn fall_behind(
+        &mut self,
+        now: Now,
+        why: SnapshotReason,
+        sources: u8,
+        out: &mut impl Outbox<W>,
+    ) {
         if self.is_taking() {
             return self.fetch_failed(now, why, out);
         }
@@ -69,39 +80,35 @@ impl<W: Copy> Core<W> {
         if self.is_catching_up() || now.local < self.join.rests_until.max(self.join.catch_up.rests_until) {
             return;
         }
-        let Some(source) = self.join.catch_up.source(sources & !self.watch.silent_now()) else { return };
-        let lag = Lag { why, epoch: self.epoch(), delivered: self.ledger.delivered() };
+        let lag = Lag { why, epoch: self.epoch(), delivered: self.ledger.delivered(), silent: self.watch.silent_now() };
+        let Some(source) = self.join.catch_up.source(sources, lag.silent) else { return };
         self.join.seek = Some(SnapshotFetch::new(self.instance(), source, Some(lag)));
         self.chores.call();
         out.event(Event::CatchesUp { why, source });
     }
 
-    /// Ends a copy that is not needed any more, or whose source the failure detector finds silent.
+    /// Ends a copy that is not needed any more, or whose source has fallen silent.
     pub(super) fn review_catch_up(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let Some(SnapshotFetch { lag: Some(lag), source, .. }) = self.join.seek else { return };
         let is_needed = match lag.why {
             SnapshotReason::Gone { stream, frame } => self.streams.row_of(stream).is_some_and(|row| {
                 self.streams[row].len() < frame && self.streams[row].fin().is_none_or(|fin| frame <= fin)
             }),
-            SnapshotReason::NoRoom { .. } => (lag.epoch, lag.delivered) == (self.epoch(), self.ledger.delivered()),
+            SnapshotReason::NoRoom { .. } => lag.delivered == self.ledger.delivered() && self.lacks_room(),
             _ => lag.epoch == self.epoch(),
         };
         if !is_needed {
             self.end_fetch(out);
-        } else if self.watch.silent_now() & (1 << source.place()) != 0 {
+        } else if self.watch.silent_now() & !lag.silent & (1 << source.place()) != 0 {
             self.fetch_failed(now, SnapshotReason::Unanswered, out);
         }
     }
 
     /// A change may need room that only delivery can make, while delivery waits for that change. After `patience`
-    /// without progress, a peer that has delivered more has to help. Returns when to look again.
-    pub(in super::super) fn watch_room(
-        &mut self,
-        now: Now,
-        lacks_room: bool,
-        patience: Span,
-        out: &mut impl Outbox<W>,
-    ) -> LocalTime {
+    /// without progress, the stores are compacted, and a peer that has delivered more has to help. Returns when to look
+    /// again.
+    pub(in super::super) fn watch_room(&mut self, now: Now, patience: Span, out: &mut impl Outbox<W>) -> LocalTime {
+        let lacks_room = self.lacks_room();
         let (stalled, delivered) = (&mut self.join.catch_up.stalled, self.ledger.delivered());
         stalled.take_if(|(then, _)| !lacks_room || *then != delivered);
         if !lacks_room {
@@ -112,6 +119,7 @@ impl<W: Copy> Core<W> {
             return since.plus(patience);
         }
         *since = now.local;
+        self.streams.live_mut().iter_mut().for_each(|stream| stream.store.compact());
         self.fall_behind(now, SnapshotReason::NoRoom { epoch: self.epoch().next() }, self.everybody_else(), out);
         now.local
     }

@@ -100,8 +100,9 @@ impl<W: Copy> Core<W> {
             giving.to.server != from.server && now.local.since(giving.asked) < PATIENCE && !gives_way
         };
         let is_busy = self.join.giving.as_ref().is_some_and(another);
-        let of_this =
-            |giving: &&mut Giving| giving.goes_to(from) && got.id == giving.snapshot.number() && got.from <= giving.end();
+        let of_this = |giving: &&mut Giving| {
+            giving.goes_to(from) && got.id == giving.snapshot.number() && got.from <= giving.end()
+        };
         if let Some(giving) = self.join.giving.as_mut().filter(of_this) {
             if got.from == giving.end() {
                 self.snapshot_taken(from);

@@ -6,8 +6,8 @@ use crate::sim::lab::{A, B, C, D, E, Lab};
 use crate::types::Refusal;
 
 /// The one-way delay of all links.
-const WAY: u64 = 25 * US;
-const ROUND_TRIP: u64 = 2 * WAY;
+pub(super) const WAY: u64 = 25 * US;
+pub(super) const ROUND_TRIP: u64 = 2 * WAY;
 /// Requests of [`Timed::settled`].
 const SETTLED: usize = 5_000;
 /// The minimum time after which a client considers a server silent (`client::machine`).
@@ -15,7 +15,7 @@ const NOTICE: u64 = 5 * MS;
 
 impl Timed {
     /// Some load at all servers, so that delays are known; all of it answered.
-    fn settled(servers: usize, fault: Option<RemovedRule>) -> Self {
+    pub(super) fn settled(servers: usize, fault: Option<RemovedRule>) -> Self {
         let mut timed = Self::of(Lab::formed(servers, fault), WAY);
         let all: Vec<usize> = (0..servers).collect();
         timed.load(&all, 200 * US, 1_000 * MS);
@@ -26,19 +26,19 @@ impl Timed {
     }
 
     /// Cuts all links of a server. Datagrams in transit still arrive.
-    fn lose(&mut self, server: usize) {
+    pub(super) fn lose(&mut self, server: usize) {
         (0..self.delay.len()).for_each(|other| self.cut(server, other));
     }
 
     /// Restores all links of a server.
-    fn connect(&mut self, server: usize) {
+    pub(super) fn connect(&mut self, server: usize) {
         for other in 0..self.delay.len() {
             (self.delay[server][other], self.delay[other][server]) = (Some(WAY), Some(WAY));
         }
     }
 
     /// Restarts a server without state.
-    fn replace(&mut self, server: usize) {
+    pub(super) fn replace(&mut self, server: usize) {
         self.lab.restart(server);
         self.lab.cores[server].set_insurance(Insurance::Measured);
         self.lab.again[server] = self.lab.local;
@@ -47,7 +47,7 @@ impl Timed {
     }
 
     /// Sends requests to these servers in turn until `done`, which is checked every few microseconds.
-    fn load_until(&mut self, servers: &[usize], done: impl Fn(&Self) -> bool) {
+    pub(super) fn load_until(&mut self, servers: &[usize], done: impl Fn(&Self) -> bool) {
         for server in servers.iter().cycle().take(20_000) {
             self.ask(*server);
             for _ in 0..40 {
@@ -61,12 +61,12 @@ impl Timed {
     }
 
     /// The longest D of these.
-    fn bound(&self, of: &[usize]) -> u64 {
+    pub(super) fn bound(&self, of: &[usize]) -> u64 {
         of.iter().map(|server| self.lab.cores[*server].bound().unwrap().get()).max().unwrap()
     }
 
     /// The highest latency of any request sent to these servers.
-    fn longest(&self, of: &[usize]) -> u64 {
+    pub(super) fn longest(&self, of: &[usize]) -> u64 {
         self.took.iter().filter(|(server, _)| of.contains(server)).map(|(_, took)| *took).max().unwrap()
     }
 
@@ -75,7 +75,7 @@ impl Timed {
     }
 
     /// All are members, and may be stopped.
-    fn is_whole(&self) -> bool {
+    pub(super) fn is_whole(&self) -> bool {
         self.lab.cores.iter().all(Core::is_safe_to_stop)
     }
 }
@@ -169,7 +169,7 @@ fn one_link_that_fails_one_way_costs_no_epoch() {
 
 /// R-DISCARD: for half a second nobody hears C, while C hears one or both others. Its stream is closed and it makes no
 /// progress, but it is alive. Keeping frames for it must not stop the order when the others' memory is full. C finds
-/// that frames are gone, discards its state and rejoins. Found on real servers at 20,000 requests a second.
+/// that frames are gone, and installs a snapshot. Found on real servers at 20,000 requests a second.
 #[test]
 fn a_server_that_nobody_hears_stops_nobody_and_is_a_member_again() {
     for hears_a in [Some(WAY), None] {
@@ -186,8 +186,8 @@ fn a_server_that_nobody_hears_stops_nobody_and_is_a_member_again() {
 }
 
 /// R-DISCARD: C hears nobody for a while (and may be unheard too), so the others' memory fills with frames that it
-/// lacks. A dies, then C returns. Only B holds the whole order, and must keep it for C however full its memory is: if C
-/// had to rejoin, no majority could admit it.
+/// lacks. A dies, then C returns. Only B holds the whole order, and keeps it for C however full its memory is, so that
+/// the order does not wait for a snapshot.
 #[test]
 fn who_lacks_what_one_other_holds_gets_it_though_memory_is_full() {
     // There is room for 102 frames. Frames discarded before A is suspected are lost.
@@ -207,7 +207,8 @@ fn who_lacks_what_one_other_holds_gets_it_though_memory_is_full() {
         (timed.delay[B][C], timed.delay[C][B]) = (Some(WAY), Some(WAY));
         timed.run(timed.now + 50 * MS);
         let [of_b, of_c] = [B, C].map(|server| timed.lab.cores[server].is_member());
-        assert!(of_b && of_c, "{held} frames held, C was heard: {is_heard}");
+        let snapshots = timed.counters(|counters| counters.snapshots_given);
+        assert!(of_b && of_c && snapshots == 0, "{held} frames held, C was heard: {is_heard}");
         timed.replace(A);
         timed.load_until(&[B, C], Timed::is_whole);
     }
@@ -419,7 +420,7 @@ fn one_that_leaves_just_after_another_died_stays_until_that_one_is_back() {
         timed.run(timed.now + MS);
         assert_ne!(stays(&timed), Stays::No);
     }
-    assert_eq!(timed.lab.cores[A].configuration().unwrap().open_places(), 1 << B);
+    assert_eq!(timed.lab.cores[A].configuration().unwrap().open_places(), 1 << A | 1 << B, "A writes again");
     timed.load(&[B], 200 * US, 50 * MS);
     assert_eq!(stays(&timed), Stays::UntilReplaced);
     timed.replace(C);

@@ -121,6 +121,10 @@ impl Burden {
         if self.is_upgrade { Speaks::NOTHING } else { Speaks::ALL }
     }
 
+    pub(super) const fn ends_sessions(&self) -> bool {
+        self.ends
+    }
+
     pub(super) const fn is_upgrade(&self) -> bool {
         self.is_upgrade
     }

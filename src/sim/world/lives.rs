@@ -7,7 +7,6 @@
 use super::{Happening, World};
 use crate::protocol::epoch::Stays;
 use crate::protocol::machine::{Core, Now, Settings};
-use crate::protocol::plant::RemovedRule;
 use crate::sim::check::{Broken, hold};
 use crate::types::ServerId;
 
@@ -113,8 +112,7 @@ impl World {
         self.tally.restarts += 1;
         if let Some(replays) = &mut self.replays {
             // Only servers that check freshness learn addresses here.
-            let all_check = !self.burden.is_upgrade() && !self.schedule.plant.is(RemovedRule::TakeReplays);
-            let may_move = self.healed_at.is_none() && all_check;
+            let may_move = self.healed_at.is_none() && !self.burden.is_upgrade();
             self.tally.moves += u64::from(replays.restart(server, self.now, may_move));
         }
         self.wake(server, self.now + 1_000);

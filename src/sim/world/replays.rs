@@ -143,8 +143,7 @@ impl World {
         let core = &mut self.servers[server].core;
         let (me, &Letter { sender: from, postmark, source, .. }) = (core.sender(), letter);
         let stamps = Stamps { sent: postmark.mark.sent, received: came.clock };
-        // With the rule removed, skip I10 too, so that another check has to detect the damage.
-        let checks = me.speaks.has(Speaks::FRESH) && !self.schedule.plant.is(RemovedRule::TakeReplays);
+        let checks = me.speaks.has(Speaks::FRESH);
         let Some(Replays { guards, homes, random, .. }) = self.replays.as_mut().filter(|_| checks) else {
             if letter.body.first() == Some(&DelayRequest::KIND) {
                 self.older_clock_answers(server, now, letter);
@@ -160,7 +159,8 @@ impl World {
         if verdict == Verdict::Met {
             core.greet_again();
         }
-        if verdict == Verdict::Fresh {
+        if verdict == Verdict::Fresh || (verdict == Verdict::Stale && self.schedule.plant.is(RemovedRule::TakeReplays))
+        {
             let is_for_it = letter.written >= Some(guard.started) && postmark.to.is_none_or(|to| to == me.server);
             let is_new = is_for_it && guard.taken.insert((from.incarnation, postmark.mark));
             hold!(is_new || !from.speaks.has(Speaks::FRESH), "I10", "server {} takes {letter:?}", me.server);

@@ -1,0 +1,147 @@
+//! R-LEAVE: servers are asked to stop while others are dead, silent, deaf, behind or stopping too.
+use super::{MS, Timed, US};
+use crate::protocol::epoch::Stays;
+use crate::protocol::plant::RemovedRule;
+use crate::sim::lab::{A, B, C};
+
+impl Timed {
+    fn stop(&mut self, server: usize) {
+        self.lab.cores[server].drain();
+        self.lab.again[server] = 0;
+    }
+
+    /// After how long a stopping server may end, if that is within `length`.
+    fn ends_within(&mut self, server: usize, length: u64) -> Option<u64> {
+        let began = self.now;
+        while self.lab.cores[server].stays(self.lab.at(server)) != Stays::No {
+            if self.now - began >= length {
+                return None;
+            }
+            self.run(self.now + 100 * US);
+        }
+        Some(self.now - began)
+    }
+
+    /// Three servers whose streams are open, with nothing under way.
+    fn idle(fault: Option<RemovedRule>) -> Self {
+        let mut timed = Self::settled(3, fault);
+        timed.run(timed.now + 30 * MS);
+        timed
+    }
+}
+
+/// S62. A is dead, C is asked to stop, and B is silent for a while. Returns whether C ends then.
+fn s62(fault: Option<RemovedRule>) -> (Timed, bool) {
+    let mut timed = Timed::idle(fault);
+    timed.lose(A);
+    timed.stop(C);
+    assert_eq!(timed.ends_within(C, 1_000 * MS), None);
+    timed.lose(B);
+    let ends = timed.ends_within(C, 10_000 * MS).is_some();
+    (timed, ends)
+}
+
+#[test]
+fn s62_a_stopping_server_outlasts_any_silence_and_ends_when_the_dead_one_is_back() {
+    let (mut timed, ends) = s62(None);
+    assert!(!ends);
+    timed.connect(B);
+    timed.replace(A);
+    assert!(timed.ends_within(C, 500 * MS).is_some() && timed.lab.cores[A].is_member());
+    assert!(!timed.lab.cores[C].ends_order());
+}
+
+#[test]
+fn s62_if_silence_counts_as_stopping_it_ends_the_order() {
+    assert!(s62(Some(RemovedRule::SilenceMeansStop)).1);
+}
+
+/// S63. C's stream is closed already, since it is in its back-off. A dies, and C is asked to stop before it suspects A.
+fn s63(fault: Option<RemovedRule>) -> bool {
+    let mut timed = Timed::idle(fault);
+    for _ in 0..4 {
+        timed.load_until(&[A], Timed::is_whole);
+        timed.lose(C);
+        timed.load(&[A], MS, 5 * MS);
+        timed.connect(C);
+        timed.run(timed.now + 25 * MS);
+    }
+    assert_eq!(timed.lab.cores[C].configuration().unwrap().open_places(), 0b011);
+    timed.lose(A);
+    timed.flying.clear();
+    timed.stop(C);
+    timed.ends_within(C, 1_000 * MS).is_some()
+}
+
+#[test]
+fn s63_a_server_that_died_a_moment_ago_is_not_counted_on() {
+    assert!(!s63(None));
+    assert!(s63(Some(RemovedRule::LeaveOnOldNews)));
+}
+
+/// B is heard, and hears nobody. Nobody suspects it, since no entry waits.
+#[test]
+fn s63_a_deaf_server_is_not_counted_on_and_nobody_is_safe_to_stop() {
+    let mut timed = Timed::idle(None);
+    (timed.delay[A][B], timed.delay[C][B]) = (None, None);
+    timed.run(timed.now + 200 * MS);
+    assert!(timed.lab.cores.iter().all(|core| !core.is_safe_to_stop()));
+    timed.stop(C);
+    assert_eq!(timed.ends_within(C, 2_000 * MS), None);
+    timed.connect(B);
+    assert!(timed.ends_within(C, 100 * MS).is_some());
+}
+
+/// B hears headers, but no frame gets through to it. Its promises keep the order going.
+#[test]
+fn s63_a_server_that_does_not_acknowledge_is_not_counted_on() {
+    let mut timed = Timed::idle(None);
+    (timed.longest[A][B], timed.longest[C][B]) = (200, 200);
+    timed.load(&[A], 50 * MS, 300 * MS);
+    assert!(!timed.lab.cores[A].is_safe_to_stop() && timed.lab.cores[A].suspects() == 0);
+    timed.stop(C);
+    assert_eq!(timed.ends_within(C, 1_000 * MS), None);
+    (timed.longest[A][B], timed.longest[C][B]) = (usize::MAX, usize::MAX);
+    assert!(timed.ends_within(C, 100 * MS).is_some());
+}
+
+/// A has left and is restarted, but cannot finish its copy. B and C are asked to stop, and leave one after the other.
+#[test]
+fn servers_that_stop_wait_for_one_that_is_still_copying_and_then_for_each_other() {
+    let mut timed = Timed::idle(None);
+    timed.stop(A);
+    assert!(timed.ends_within(A, 30 * MS).is_some());
+    timed.replace(A);
+    (timed.longest[B][A], timed.longest[C][A]) = (600, 600);
+    timed.run(timed.now + 100 * MS);
+    [B, C].into_iter().for_each(|server| timed.stop(server));
+    assert_eq!([B, C].map(|server| timed.ends_within(server, 5_000 * MS)), [None; 2]);
+    (timed.longest[B][A], timed.longest[C][A]) = (usize::MAX, usize::MAX);
+    assert!(timed.ends_within(B, 1_000 * MS).is_some());
+    timed.lose(B);
+    assert_eq!(timed.ends_within(C, 5_000 * MS), None);
+    timed.replace(B);
+    assert!(timed.ends_within(C, 1_000 * MS).is_some() && !timed.lab.cores[C].ends_order());
+}
+
+#[test]
+fn when_all_say_that_they_stop_the_order_ends_at_once() {
+    let mut timed = Timed::idle(None);
+    [A, B, C].into_iter().for_each(|server| timed.stop(server));
+    timed.run(timed.now + 30 * MS);
+    for server in [A, B, C] {
+        assert!(timed.ends_within(server, 0).is_some() && timed.lab.cores[server].ends_order());
+    }
+}
+
+/// A has left before the others are asked to stop. It may be restarting, so they wait a little.
+#[test]
+fn the_last_to_stop_wait_for_the_successor_of_one_that_has_left() {
+    let mut timed = Timed::idle(None);
+    timed.stop(A);
+    assert!(timed.ends_within(A, 30 * MS).is_some());
+    timed.lose(A);
+    [B, C].into_iter().for_each(|server| timed.stop(server));
+    let waited = timed.ends_within(B, 10_000 * MS);
+    assert!(waited.is_some_and(|waited| (3_000 * MS..3_100 * MS).contains(&waited)), "{waited:?}");
+}
