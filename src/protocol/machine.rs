@@ -4,7 +4,8 @@
 //! replayed. The caller passes in authenticated datagrams and validated requests. It then calls [`Core::turn`] once per
 //! round of its loop, and no later than the time that the previous call returned.
 //! **Invariants**: the entries stamped in a round are in a closed frame before that round sends a header or delivers,
-//! so a promise never overtakes the entries it covers. Nothing is allocated after [`Core::new`].
+//! so a promise never overtakes the entries it covers. Nothing is allocated after [`Core::new`], unless peers
+//! are configured for more memory than this server.
 //! **Limits**: [`Settings::inflight`] own requests in flight, [`Settings::frames`] bytes of frames. Beyond that,
 //! requests are refused as `overloaded` and counted.
 //! **Not here**: which requests are taken (`admit`); the rules themselves: `normal` (R-STAMP to R-TAKE), `merge` (R-DELIVER), `repair` (PULL, ASK),

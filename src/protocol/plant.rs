@@ -78,6 +78,8 @@ pub enum RemovedRule {
     LeaveOnOldNews,
     /// The back-off of reopening holds even when too few servers write (S64).
     BackOffAlways,
+    /// The JOIN of a dead learner still counts after another process has got its place (S65).
+    KeepOldJoiners,
     /// R-ACCEPT: streams closed by an earlier epoch take no frames (S22).
     RefuseCarried,
     /// A snapshot does not raise the clock (S24).

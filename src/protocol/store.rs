@@ -3,7 +3,7 @@
 //! **Why.** A frame is stored once, delivered in place, and resent on a pull without being encoded again. A stream's
 //! frames are added and removed in order, so a ring of bytes holds them without fragmentation.
 //! **Invariants**: frames are dense; each lies in one piece; nothing is overwritten before it is dropped.
-//! **Limits**: the bytes and the number of frames are fixed at construction. The return value reports a full store.
+//! **Limits**: the bytes and the number of frames are set at construction. The return value reports a full store.
 //! **Not here**: which frames are acceptable, when they may be dropped.
 use super::case2::{Cause, FrameArrival};
 use super::{FrameNo, LocalTime, Timestamp};
@@ -211,18 +211,20 @@ impl Store {
         used / 3 > self.bytes.len() / 4 || (self.last.get() - self.first.get()) / 3 > self.frames.len() as u64 / 4
     }
 
-    /// Moves the frames together, so that all free bytes are in one piece. Takes time in proportion to the store's size.
-    pub(super) fn compact(&mut self) {
-        let Some(head) = self.held(self.first).map(|held| held.start).filter(|head| *head > 0) else { return };
-        self.bytes.rotate_left(head);
-        let mut end = 0;
-        for s in self.first.get()..=self.last.get() {
-            let slot = self.slot(FrameNo::new(s));
-            let held = &mut self.frames[slot];
-            let (start, len) = ((held.start + self.bytes.len() - head) % self.bytes.len(), usize::from(held.len));
-            self.bytes.copy_within(start..start + len, end);
-            (held.start, end) = (end, end + len);
+    /// The bytes that it has for frames.
+    pub(super) fn size(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Moves the frames into a new store of twice the size.
+    pub(super) fn enlarge(&mut self) {
+        let mut larger = Self::new(2 * self.size());
+        larger.skip_to(self.first);
+        while let (Some(held), Some(frame)) = (self.held(larger.last.next()), self.bytes(larger.last.next())) {
+            let has_room = larger.push(frame, held.last_ts, held.came());
+            assert!(has_room, "the frames fit a larger store");
         }
+        *self = larger;
     }
 
     /// Drops all frames up to and including `s`.
@@ -256,6 +258,9 @@ mod tests {
             let mut plain: VecDeque<Vec<u8>> = VecDeque::new();
             let mut first = 1_u64;
             for (n, (kind, len)) in steps.into_iter().enumerate() {
+                if n == 150 {
+                    store.enlarge();
+                }
                 if kind == 0 && !plain.is_empty() {
                     store.drop_through(FrameNo::new(first));
                     plain.pop_front();

@@ -127,7 +127,8 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
         error!("{AT_STAKE}");
         figures_of.note("left_while_needed", AT_STAKE);
     }
-    if left > 0 {
+    // The requests of a lost instance cannot be answered by waiting.
+    if left > 0 && counts.order.look(|order| order.state.get()) != State::Lost.number() {
         error!(left, "ended before all was finished: other servers did not answer in time");
         figures_of.ended(Ended::Cut, &counts);
         return End::Cut { left };

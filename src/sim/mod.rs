@@ -96,6 +96,7 @@
 //! | S62 | a server is asked to stop while one peer is dead and the other silent | R-LEAVE | `planted`, `timed`, `tests/system` |
 //! | S63 | a server is asked to stop while a peer is deaf, behind, copying, or has just died | R-LEAVE | `timed`, `tests/system` |
 //! | S64 | a crash while the others are in their back-off | `epoch::reopen` | `timed`, `tests/system` |
+//! | S65 | a learner asks one member for its place and dies; its successor is admitted, and pauses | `join::admit` | `timed` |
 use std::fmt;
 
 mod check;

@@ -12,13 +12,14 @@
 //! - proposals under another server's ballot (S10 e);
 //! - pledges to several coordinators, or from only a majority (S37);
 //! - a stop on old news of a peer that has just died (S63, in `timed`);
+//! - a dead learner that is admitted over a live member (S65, in `timed`);
 //! - a back-off that delays recovery (S64, in `timed`: it costs only time).
 //!
 //! **Rules that hold by construction** cannot be removed. Only a configuration creates a stream, never a frame, so a
 //! finished stream cannot restart (S19). A report is built from the frames held when it is sent (S28).
 //!
-//! **Redundant, but kept**: only reports and votes of the configuration's incarnations count (I9), and a long-delayed
-//! JOIN admits nobody. As long as only members vote, neither check guards against anything that can happen.
+//! **Redundant, but kept**: only reports and votes of the configuration's incarnations count (I9). As long as only
+//! members vote, that check guards against nothing that can happen.
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::{Faults, Mode, Schedule, run, schedule_seed, servers_of};

@@ -204,6 +204,7 @@ impl World {
                 me,
                 seed,
                 table_seed: seed,
+                frames: storms::frames(&settings, storm.is_some(), seed),
                 speaks: burden.first_speech().and(holes.speech()),
                 ..settings.clone()
             };

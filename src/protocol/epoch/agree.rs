@@ -10,7 +10,7 @@ use super::super::machine::{Core, Now, Outbox, To};
 use super::super::plant::RemovedRule;
 use super::super::{FrameNo, ServerId};
 use super::change::Accepted;
-use super::choose::{choose, is_idle};
+use super::choose::{Wishes, choose, is_idle};
 use crate::wire::config::{CONFIG_LEN_MAX, ConfigBody};
 use crate::wire::peer::{Accept, Reason, Value, ValueRequest};
 
@@ -39,8 +39,10 @@ impl<W: Copy> Core<W> {
         let value = match carried {
             Some((_, value)) => Some(value),
             None => {
-                let wishes = self.wishes(now);
-                choose(&entered, self.change.reports(), &wishes, self.settings.me.place(), plant)
+                let with = |wishes| choose(&entered, self.change.reports(), &wishes, self.settings.me.place(), plant);
+                // A value that nobody has room to enter would stop all delivery, which alone makes room.
+                let value = with(self.wishes(now)).filter(|value| self.streams.has_room_for(value));
+                value.or_else(|| with(Wishes::default()))
             }
         };
         let Some(value) = value else { return };

@@ -54,7 +54,7 @@ impl<W: Copy> Core<W> {
         self.acks = Some(Acks::new(&entered));
         *self.change = Change::default();
         self.chain.keep(entered);
-        self.note_change(now);
+        self.note_change(now, &entered);
         self.note_openings(now, &entered);
         let waits = self.watch;
         let leaving = (0..self.settings.servers)

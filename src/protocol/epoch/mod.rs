@@ -191,10 +191,14 @@ impl<W: Copy> Core<W> {
 
     /// Whether a change needs frames or streams for which there is no room here.
     pub(super) fn lacks_room(&self) -> bool {
-        let is_full = |row: usize| self.streams[row].len() < self.needed(row) && !self.streams.has_room(row);
         self.is_changing()
-            && ((0..self.streams.live().len()).any(is_full)
+            && ((0..self.streams.live().len()).any(|row| self.is_too_full(row))
                 || self.change.next().is_some_and(|next| !self.streams.has_room_for(next)))
+    }
+
+    /// Whether frames of a stream are [needed](Self::needed), and its store is full of undelivered ones.
+    pub(super) fn is_too_full(&self, row: usize) -> bool {
+        self.streams[row].len() < self.needed(row) && !self.streams.has_room(row)
     }
 
     /// The length of a stream that the current configuration, or a value for the next, requires.

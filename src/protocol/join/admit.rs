@@ -4,7 +4,9 @@
 //! that recently echoed that member's nonce. The place must also be vacant, or its process must have left or be
 //! suspected by the proposer. This keeps out a second process of a live server.
 //! **Limits**: one incarnation a place; no admission within `epoch.min_gap` of the last change.
+use super::super::config::Configuration;
 use super::super::machine::{Core, Now, Outbox, Sender, To};
+use super::super::plant::RemovedRule;
 use super::super::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span};
 use crate::wire::peer::{Challenge, Join as JoinMessage};
 
@@ -39,9 +41,18 @@ pub(in super::super) struct Admission {
 }
 
 impl<W: Copy> Core<W> {
-    /// Records when a configuration was entered.
-    pub(in super::super) fn note_change(&mut self, now: Now) {
-        self.join.admission.changed = now.local;
+    /// Records that a configuration is being entered. Whoever else asked for a place that it fills must ask anew: that
+    /// process has probably died, and must not replace the live one (S65).
+    pub(in super::super) fn note_change(&mut self, now: Now, entered: &Configuration) {
+        let admission = &mut self.join.admission;
+        admission.changed = now.local;
+        if self.settings.plant.is(RemovedRule::KeepOldJoiners) {
+            return;
+        }
+        let before = self.configuration.iter().flat_map(Configuration::incarnations);
+        for (place, _) in before.zip(entered.incarnations()).enumerate().filter(|(_, (old, new))| old != new) {
+            (admission.joiners[place], admission.nonces[place].0) = (None, 0);
+        }
     }
 
     /// When the configuration was entered.

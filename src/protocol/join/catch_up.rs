@@ -12,6 +12,7 @@
 use super::super::inflight::{AnswerState, Waiting};
 use super::super::machine::{Core, Event, Now, Outbox};
 use super::super::plant::RemovedRule;
+use super::super::store::Store;
 use super::super::{Epoch, LocalTime, ServerId, Span};
 use super::take::WAIT_MIN;
 use super::{SnapshotFetch, SnapshotReason};
@@ -105,8 +106,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// A change may need room that only delivery can make, while delivery waits for that change. After `patience`
-    /// without progress, the stores are compacted, and a peer that has delivered more has to help. Returns when to look
-    /// again.
+    /// without progress, a peer that has delivered more has to help. Returns when to look again.
     pub(in super::super) fn watch_room(&mut self, now: Now, patience: Span, out: &mut impl Outbox<W>) -> LocalTime {
         let lacks_room = self.lacks_room();
         let (stalled, delivered) = (&mut self.join.catch_up.stalled, self.ledger.delivered());
@@ -119,7 +119,6 @@ impl<W: Copy> Core<W> {
             return since.plus(patience);
         }
         *since = now.local;
-        self.streams.live_mut().iter_mut().for_each(|stream| stream.store.compact());
         self.fall_behind(now, SnapshotReason::NoRoom { epoch: self.epoch().next() }, self.everybody_else(), out);
         now.local
     }
@@ -130,6 +129,7 @@ impl<W: Copy> Core<W> {
         let seek = self.join.seek.as_ref()?;
         if !is_further && seek.configuration?.epoch <= self.epoch() {
             self.join.catch_up.pass_over(now.local, seek.source);
+            self.enlarge_stores(out);
             return Some(());
         }
         self.install_streams(now, is_further, out)?;
@@ -140,6 +140,17 @@ impl<W: Copy> Core<W> {
         self.counters.catch_ups += 1;
         out.event(Event::CaughtUp { epoch: self.epoch(), order: self.ledger.last_order() });
         Some(())
+    }
+
+    /// The last resort for a change that waits for room, when no snapshot helps: a peer's `ledger.frames` may be larger,
+    /// or its frames may lie closer together. No store grows beyond twice what that peer needs.
+    fn enlarge_stores(&mut self, out: &mut impl Outbox<W>) {
+        for row in 0..self.streams.live().len() {
+            if self.is_too_full(row) && out.has_memory(Store::memory(2 * self.streams[row].store.size())) {
+                self.streams[row].store.enlarge();
+                self.counters.stores_enlarged += 1;
+            }
+        }
     }
 
     /// Takes the snapshot's configuration if that is later, and its delivery positions if it `is_further`.

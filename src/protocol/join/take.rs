@@ -109,11 +109,10 @@ impl<W: Copy> Core<W> {
 
     /// Ends the fetch. A request for the snapshot's end frees the source for another server.
     pub(super) fn end_fetch(&mut self, out: &mut impl Outbox<W>) -> Option<SnapshotFetch> {
-        let seek = self.join.seek.take()?;
-        if seek.id != 0 {
-            self.request_rows(seek.source, SnapRequest { id: seek.id, from: seek.end, credit: 0 }, out);
+        if let Some(SnapshotFetch { source, id: id @ 1.., end, .. }) = self.join.seek {
+            self.request_rows(source, SnapRequest { id, from: end, credit: 0 }, out);
         }
-        Some(seek)
+        self.join.seek.take()
     }
 
     /// A process without state starts over. Any other keeps what it has, and will try another source.

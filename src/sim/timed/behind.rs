@@ -162,3 +162,31 @@ fn s64_with_a_back_off_that_always_holds_it_costs_seconds() {
     let (outage, _) = s64(Some(RemovedRule::BackOffAlways));
     assert!(outage.is_none_or(|outage| outage > 1_000 * MS), "{outage:?}");
 }
+
+/// S65. A learner asks only B for C's place, and dies. A admits its successor, which then pauses. Returns whether that
+/// successor still has the place afterwards.
+fn s65(fault: Option<RemovedRule>) -> bool {
+    let mut timed = Timed::settled(3, fault);
+    timed.lose(C);
+    timed.load_until(&[A], |timed| timed.lab.epoch(A) == 1);
+    timed.run(timed.now + 5 * MS);
+    for unheard_by in [A, B] {
+        timed.replace(C);
+        timed.cut(C, unheard_by);
+        timed.run(timed.now + 15 * MS);
+    }
+    while !timed.lab.cores[C].is_member() {
+        assert!(timed.now < 2_000 * MS, "C is not admitted");
+        timed.run(timed.now + MS);
+    }
+    let member = timed.lab.cores[C].sender();
+    timed.lose(C);
+    timed.run(timed.now + 400 * MS);
+    timed.lab.cores[A].configuration().unwrap().incarnation(member.server) == Some(member.incarnation)
+}
+
+#[test]
+fn s65_a_dead_learner_does_not_replace_a_member_that_pauses() {
+    assert!(s65(None));
+    assert!(!s65(Some(RemovedRule::KeepOldJoiners)));
+}

@@ -100,7 +100,8 @@ impl World {
     pub(super) fn restart(&mut self, server: usize) {
         let Some(me) = ServerId::from_place(server) else { return };
         let seed = self.rng.u64(..);
-        let mut settings = Settings { me, seed, table_seed: seed, ..self.settings.clone() };
+        let frames = super::storms::frames(&self.settings, self.storm.is_some(), seed);
+        let mut settings = Settings { me, seed, table_seed: seed, frames, ..self.settings.clone() };
         // All servers need the same settings to form an instance.
         if self.checks.ordered() > 0 {
             self.burden.configure(&mut settings);

@@ -40,6 +40,11 @@ pub(super) fn draw(schedule: &Schedule, settings: &mut Settings, desk: &mut Simu
     Some(random)
 }
 
+/// The frame memory of a process with this seed. In a storm, some have more than the others.
+pub(super) const fn frames(settings: &Settings, is_stormy: bool, seed: u64) -> usize {
+    if is_stormy && seed.is_multiple_of(8) { 3 * settings.frames } else { settings.frames }
+}
+
 impl World {
     /// The storm goes on, until the faults end.
     pub(super) fn blow(&mut self, gust: Gust) {
