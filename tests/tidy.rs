@@ -5,6 +5,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+#[path = "../bench/runs/parts.rs"]
+#[expect(dead_code, reason = "only the files of the parts are checked here")]
+mod parts;
+
 /// Longest file, tests included; a file without its tests has to be shorter (800).
 const LINES_MAX: usize = 1_000;
 const LINES_WITHOUT_TESTS_MAX: usize = 800;
@@ -74,6 +78,12 @@ fn every_file_says_what_it_is_and_fits_a_reader() {
             wrong.push(format!("{}: {lines} lines, {product} without tests", path.display()));
         }
     }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn every_source_file_belongs_to_a_part_of_the_instruction_budget() {
+    let wrong = parts::faults(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).unwrap();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

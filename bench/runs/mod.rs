@@ -13,6 +13,7 @@ pub(super) mod gate;
 pub(super) mod growth;
 pub(super) mod light;
 pub(super) mod overload;
+pub(super) mod parts;
 pub(super) mod peers;
 pub(super) mod redis;
 pub(super) mod replay;

@@ -46,7 +46,7 @@ use ordain::wire::peer::Terms;
 use ordain::wire::{Few, PAYLOAD_DEFAULT, Speaks, body_max};
 use serde_json::{Map, Value, json};
 
-use super::callgrind;
+use super::{callgrind, parts};
 use crate::support::figures::{Figures, count, round, spreads};
 use crate::support::process;
 use crate::support::{Args, Failure, Found};
@@ -68,42 +68,6 @@ const CLIENT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(10
 /// Stages, in the order of an entry's way; each is one call into the product.
 const STAGES: [&str; 6] =
     ["client_ask", "ingress_datagram", "order_datagram", "order_turn", "ingress_turn", "client_answer"];
-
-/// What part of the source belongs to what part of the work.
-const PARTS: [(&str, &[&str]); 9] = [
-    // All other crates on the way of an entry work on its tags.
-    ("seal_and_open", &["/registry/", "src/keys/", "src/wire/auth.rs", "src/wire/envelope.rs", "src/wire/bulk.rs"]),
-    (
-        "parse_request",
-        &[
-            "src/wire/client.rs",
-            "src/wire/participants.rs",
-            "src/server/ingress.rs",
-            "src/server/ingress/packets.rs",
-            "src/server/slots.rs",
-        ],
-    ),
-    (
-        "stamp_and_frame",
-        &["src/wire/builder.rs", "src/protocol/hlc.rs", "src/protocol/inflight.rs", "src/protocol/machine.rs"],
-    ),
-    ("accept_frame", &["src/wire/frame.rs", "src/protocol/stream.rs", "src/protocol/store.rs"]),
-    (
-        "header_make_and_take",
-        &[
-            "src/wire/header.rs",
-            "src/wire/peer.rs",
-            "src/protocol/acks.rs",
-            "src/protocol/normal.rs",
-            "src/protocol/config.rs",
-            "src/protocol/repair.rs",
-        ],
-    ),
-    ("merge_and_ledger", &["src/protocol/merge.rs", "src/protocol/ledger/"]),
-    ("answer_encode", &["src/wire/answer.rs", "src/server/order.rs", "src/server/order/outbox.rs"]),
-    ("rings_and_bytes", &["src/engine/", "src/wire/bytes.rs", "src/server/counts.rs", "src/protocol/mod.rs"]),
-    ("client", &["src/client/"]),
-];
 
 /// What a run of the driver is to do.
 #[derive(Clone, Copy, Debug)]
@@ -497,11 +461,12 @@ impl Plan {
         let said = String::from_utf8_lossy(&output.stdout);
         let object: Value = serde_json::from_str(&said)
             .map_err(|_| format!("the driver said: {said} {}", String::from_utf8_lossy(&output.stderr)))?;
-        let ns = |name: &str| object["ns"][name].as_f64().unwrap_or(0.0);
+        let number = |value: &Value| value.as_f64().unwrap_or_else(|| panic!("the driver left a figure out: {said}"));
+        let ns = |name: &str| number(&object["ns"][name]);
         let mut figures: Figures = STAGES.iter().map(|name| (*name, ns(name))).collect();
         let servers: f64 = STAGES[1..5].iter().map(|name| ns(name)).sum();
         figures.extend([("servers", servers), ("all", servers + ns(STAGES[0]) + ns(STAGES[5]))]);
-        figures.insert("datagrams", object["datagrams"].as_f64().unwrap_or(0.0));
+        figures.insert("datagrams", number(&object["datagrams"]));
         Ok(figures)
     }
 
@@ -532,19 +497,23 @@ impl Plan {
     }
 }
 
+/// The part of a file, as callgrind names it.
+fn part_of(file: &str) -> &'static str {
+    match file {
+        callgrind::COPYING => callgrind::COPYING,
+        _ if file.contains("/registry/") => parts::TAGS,
+        _ if file.contains("bench/") => "driver",
+        _ => file.rsplit_once("src/").and_then(|(_, file)| parts::of(file)).map_or("library", |part| part.name),
+    }
+}
+
 fn by_stage_and_part(counted: &callgrind::Counted, entries: f64) -> Value {
     let per_entry = |value: u64| json!(round(count(value) / entries));
     let stages: Map<String, Value> =
         STAGES.iter().map(|stage| ((*stage).to_owned(), per_entry(counted.of(&format!("stages::{stage}"))))).collect();
     let mut parts: BTreeMap<&str, u64> = BTreeMap::new();
     for (file, value) in &counted.by_file {
-        let part = PARTS.iter().find(|(_, files)| files.iter().any(|part| file.contains(part))).map(|(name, _)| *name);
-        let rest = match file.as_str() {
-            callgrind::COPYING => callgrind::COPYING,
-            file if file.contains("bench/") => "driver",
-            _ => "library",
-        };
-        *parts.entry(part.unwrap_or(rest)).or_insert(0) += value;
+        *parts.entry(part_of(file)).or_insert(0) += value;
     }
     let parts: Map<String, Value> =
         parts.into_iter().map(|(name, value)| (name.to_owned(), per_entry(value))).collect();

@@ -6,6 +6,8 @@
 //! **Invariants**: nothing refused here was stamped here; every stamped request is in the in-flight table.
 //! **Limits**: the window, and never more than [`Settings::inflight`](super::machine::Settings) requests in flight.
 //! **Not here**: stamping (`normal`), how large the window is (`flow`).
+//!
+//! **Budget**: 350 instructions an entry to admit it, with flow control (`bench/budget.rs`).
 use super::answer::{Answer, Standing};
 use super::inflight::{AnswerState, RequestKey, Waiting};
 use super::ledger::{Lookup, Participants, hash};

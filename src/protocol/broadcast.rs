@@ -3,6 +3,8 @@
 //! **Why.** A server sends a header when its state differs from this record, or when a heartbeat (a *beat*) is due.
 //! **Invariants**: the send times (`sent`) of an incarnation's headers rise strictly.
 //! **Not here**: building and sending headers (`speak`).
+//!
+//! **Budget**: 250 instructions an entry to decide what is sent to whom, and when (`bench/budget.rs`).
 use super::stream::Stream;
 use super::streams::Streams;
 use super::{Epoch, FrameNo, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, Span, Timestamp};

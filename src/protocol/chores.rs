@@ -6,6 +6,8 @@
 //! **Invariants**: no timer is late, because a round that begins at or after the time that the core asked for is never
 //! brief. A chore that nothing announced may wait, which is no different from a slow server.
 //! **Limits**: a round is not brief if the chores are [`BEATS_MAX`] beats or [`ENTRIES_MAX`] entries old.
+//!
+//! **Budget**: 100 instructions an entry for all that is not on an entry's way (`bench/budget.rs`).
 use super::machine::{Core, Now};
 use super::{LocalTime, Span};
 

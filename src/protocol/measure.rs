@@ -11,6 +11,8 @@
 //! **Cost**: a few divisions and one counter per datagram. Every 100 ms a server computes the sketches of its links and
 //! the worst pair of them. That takes 30 us with three servers and 130 us with seven, on a 2.6 GHz virtual processor.
 //! **Not here**: how D is used as a timeout (`epoch::suspect`), the arithmetic (`bound`).
+//!
+//! **Budget**: 275 instructions an entry for clocks, delays and metrics (`bench/budget.rs`).
 use super::bound::histogram::Delays;
 use super::bound::quantile::SAMPLES_MIN;
 use super::bound::{Bound, BoundTerms, Hops, PUBLISH_EVERY};

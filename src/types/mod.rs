@@ -1,4 +1,6 @@
 //! The types and limits that all other modules share. This module uses no other, and compiles without std.
+//!
+//! **Budget**: 275 instructions an entry for numbers, ids and lists of participants (`bench/budget.rs`).
 
 mod ids;
 mod numbers;
