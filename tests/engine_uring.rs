@@ -13,6 +13,8 @@ use ordain::protocol::{LocalTime, Span};
 
 #[path = "shared/again.rs"]
 mod again;
+#[path = "shared/untested.rs"]
+mod untested;
 
 use again::until_undisturbed;
 
@@ -92,9 +94,14 @@ fn echo_brings_every_byte_back_over_ipv4() {
     echo_between("127.0.0.1");
 }
 
+fn has_ipv6() -> bool {
+    let bound = UdpSocket::bind("[::1]:0");
+    bound.inspect_err(|cause| untested::not_tested(&format!("the loopback has no IPv6 address: {cause}"))).is_ok()
+}
+
 #[test]
 fn echo_brings_every_byte_back_over_ipv6() {
-    if UdpSocket::bind("[::1]:0").is_ok() {
+    if has_ipv6() {
         echo_between("[::1]");
     }
 }
@@ -340,10 +347,7 @@ fn sockets_of_one_core_keep_their_datagrams_apart() {
 
 #[test]
 fn datagrams_of_one_turn_to_one_destination_leave_as_one_batch_in_order() {
-    for host in ["127.0.0.1", "[::1]"] {
-        if UdpSocket::bind(format!("{host}:0")).is_err() {
-            continue;
-        }
+    for host in std::iter::once("127.0.0.1").chain(has_ipv6().then_some("[::1]")) {
         let (mut left, _) = uring(UringConfig::default(), vec![socket(host, SocketOptions::default())]);
         let others: Vec<_> = (0..2).map(|_| UdpSocket::bind(format!("{host}:0")).expect("a socket")).collect();
         let to: Vec<_> = others.iter().map(|other| other.local_addr().expect("an address")).collect();

@@ -99,7 +99,10 @@ fn call_ends_when_the_servers_have_gone() {
     let local = LocalCluster::start(1).unwrap();
     let client = AsyncClient::open(cluster(&local), Options { timeout: Span::millis(500), ..patient() }).unwrap();
     run(async move {
-        while client.order(tx(1), &NODES, 0).await.is_err() {}
+        // The timeout is short for the sake of the second call, and may pass before the server has begun.
+        while let Err(error) = client.order(tx(1), &NODES, 0).await {
+            assert!(error.may_mend(), "{error}");
+        }
         drop(local);
         assert!(client.order(tx(2), &NODES, 0).await.unwrap_err().may_mend());
     });

@@ -23,7 +23,8 @@ struct Seeded {
 
 impl Seeded {
     fn new(test: &'static str) -> Self {
-        let seed = std::env::var("ORDAIN_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(20_260_701);
+        let seed =
+            std::env::var("ORDAIN_SEED").map_or(20_260_701, |seed| seed.parse().expect("ORDAIN_SEED is a number"));
         Self { seed, test, rng: Rng::with_seed(seed) }
     }
 }

@@ -71,6 +71,7 @@ pub(crate) struct Counts {
 impl Counts {
     /// One count; 0 if nothing of it happened.
     pub(crate) fn of(&self, name: &str) -> f64 {
+        super::counted::assert_is_counter(name);
         count(self.by_name.get(name).copied().unwrap_or(0))
     }
 

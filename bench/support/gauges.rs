@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ordain::engine::clock;
 use ordain::protocol::Span;
+use ordain::stats::metrics::{Block as _, Order};
 use ordain::stats::read::Live;
 
 use super::Failure;
@@ -66,6 +67,7 @@ impl Gauges {
     }
 
     fn each(&self, name: &str) -> impl Iterator<Item = u64> {
+        assert!(Order::METRICS.iter().any(|metric| metric.name == name), "no metric is named {name}");
         self.servers.iter().map(move |server| server.value(name))
     }
 

@@ -8,6 +8,8 @@
 
 pub(crate) mod calm;
 pub(crate) mod cluster;
+#[path = "../../tests/shared/counted.rs"]
+mod counted;
 pub(crate) mod crowd;
 pub(crate) mod curves;
 mod duties;

@@ -15,6 +15,7 @@ use ordain::wire::proof::Challenge;
 use ordain::wire::records::{Follow, Lookup, Page, Query, RecordsWriter};
 use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Opened, Participants, open_client, seal_server};
 
+use super::releases::{FIRST, each_since};
 use super::status::of;
 use super::support::{Cluster, PATIENCE, RawClient, Said, tx_id, wait_for};
 
@@ -190,16 +191,16 @@ fn reader_ignores_a_recorded_page_of_an_earlier_instance() {
 
 #[test]
 fn older_program_orders_queries_and_follows() {
-    let Some(before) = std::env::var_os("ORDAIN_TEST_BEFORE") else {
-        println!("ORDAIN_TEST_BEFORE names no older program: nothing was tried");
-        return;
-    };
+    each_since(FIRST, orders_queries_and_follows);
+}
+
+fn orders_queries_and_follows(old: &dyn Fn() -> Command) {
     // In the shortest datagrams, each of these records is cut in two.
-    let mut cluster = Cluster::prepare_by(Command::new(&before), 1, &["wire.payload=592"]);
+    let mut cluster = Cluster::prepare_by(old(), 1, &["wire.payload=592"]);
     cluster.spawn(1, &[]);
     cluster.wait_log(1, "ready: instance");
     let lines = |args: &[&str]| {
-        let mut command = Command::new(&before);
+        let mut command = old();
         let output =
             command.args(args).args(["--timeout", "60s", "--json", "--config"]).arg(cluster.config()).output().unwrap();
         assert!(output.status.success(), "{args:?}: {output:?}");
@@ -213,14 +214,13 @@ fn older_program_orders_queries_and_follows() {
 
 #[test]
 fn library_reads_at_an_older_server() {
-    let Some(before) = std::env::var_os("ORDAIN_TEST_BEFORE") else {
-        println!("ORDAIN_TEST_BEFORE names no older program: nothing was tried");
-        return;
-    };
-    let mut cluster = Cluster::prepare_by(Command::new(&before), 1, &[]);
-    cluster.spawn_by(Command::new(&before), 1, &[]);
-    cluster.wait_log(1, "ready: instance");
-    let servers = Servers::new(vec![cluster.client_address(1)], &Identity::derive(&cluster.key(), "audit").unwrap());
-    let mut reader = Reader::new(servers, None, TIMEOUT).unwrap();
-    assert_eq!(reader.tx(tx_id(1)).unwrap(), None);
+    each_since(FIRST, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 1, &[]);
+        cluster.spawn_by(old(), 1, &[]);
+        cluster.wait_log(1, "ready: instance");
+        let servers =
+            Servers::new(vec![cluster.client_address(1)], &Identity::derive(&cluster.key(), "audit").unwrap());
+        let mut reader = Reader::new(servers, None, TIMEOUT).unwrap();
+        assert_eq!(reader.tx(tx_id(1)).unwrap(), None);
+    });
 }

@@ -1,8 +1,8 @@
 //! Settings are changed on one server after the other, under load: nothing is lost, and in the end all go by the new ones.
 use std::path::Path;
 
-use super::losses::Load;
-use super::support::{Cluster, ordain, wait_for};
+use super::load::Load;
+use super::support::{Cluster, assert_verified, ordain, wait_for};
 
 /// What each server says in `ordain status --json`, one a line; none while one does not answer.
 fn reports(config: &Path) -> Option<Vec<serde_json::Value>> {
@@ -19,9 +19,9 @@ fn all_say(cluster: &Cluster, what: impl Fn(&serde_json::Value) -> bool) -> bool
 fn values(cluster: &Cluster, key: &str) -> Vec<(u64, u64)> {
     let value = |report: &serde_json::Value| {
         let setting = &report["settings"][key];
-        (setting["in_force"].as_u64().unwrap_or(0), setting["offered"].as_u64().unwrap_or(0))
+        (setting["in_force"].as_u64().unwrap(), setting["offered"].as_u64().unwrap())
     };
-    reports(&cluster.config()).unwrap_or_default().iter().map(value).collect()
+    wait_for("all servers to answer", || reports(&cluster.config())).iter().map(value).collect()
 }
 
 fn restart_with(cluster: &mut Cluster, id: u8, settings: &[&str]) {
@@ -40,21 +40,7 @@ fn settings_are_changed_server_by_server_under_load() {
     let changed = [format!("{KEY}={new}"), "wire.payload=1200".to_owned(), "ledger.retain_entries=5000".to_owned()];
     let changed = changed.each_ref().map(String::as_str);
     let trace = cluster.config().with_file_name("trace");
-    let client = Load::start(
-        &cluster,
-        &[
-            "--rate",
-            "500",
-            "--duration",
-            "600s",
-            "--warmup",
-            "0s",
-            "--participants",
-            "1..30",
-            "--trace",
-            trace.to_str().unwrap(),
-        ],
-    );
+    let client = Load::endless(&cluster, 500, &trace, &["--participants", "1..30"]);
     restart_with(&mut cluster, 3, &changed);
     assert_eq!(values(&cluster, KEY), [(old, old), (old, old), (old, new)], "one of three offers it");
     restart_with(&mut cluster, 1, &changed);
@@ -72,9 +58,6 @@ fn settings_are_changed_server_by_server_under_load() {
     cluster.spawn(2, &[]);
     wait_for("all to be members", || all_say(&cluster, |report| report["safe_to_stop"] == true).then_some(()));
     assert_eq!(values(&cluster, KEY), [(new, new), (new, old), (new, new)]);
-    let report = client.finish();
-    assert_eq!((&report["unanswered"], &report["contradictions"]), (&0.into(), &0.into()), "{report}");
-    assert!(report["ordered"].as_u64().unwrap() > 100, "{report}");
-    let verdict = ordain().arg("verify").arg(&trace).output().unwrap();
-    assert!(verdict.status.success(), "{}", String::from_utf8_lossy(&verdict.stdout));
+    client.assert_nothing_lost();
+    assert_verified(&[trace]);
 }

@@ -11,7 +11,7 @@ use ordain::stats::read::Live;
 use serde_json::Value;
 
 use super::again::until_undisturbed;
-use super::losses::Load;
+use super::load::Load;
 use super::status::{fresh, of, wait_status};
 use super::support::{Cluster, PATIENCE, RawClient, ordain, wait_for};
 
@@ -157,11 +157,11 @@ fn planted_sets(cluster: &Cluster, told: &Value) -> i64 {
 /// status tells both.
 #[test]
 fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
+    // On a busy machine it takes longer until the clock is trusted; it is to be set after that.
+    let mut set_at = ["4s", "16s"].into_iter();
     until_undisturbed(|| {
-        // On a busy machine it takes longer until the clock is trusted; it is to be set after that.
-        let mut tries = ["4s", "16s", "50s"].into_iter().map(day_off);
-        let (cluster, told) =
-            tries.find_map(|(cluster, told)| Some((cluster, told?))).expect("trusted before it was set");
+        let (cluster, told) = day_off(set_at.next().unwrap_or("50s"));
+        let Some(told) = told else { return (false, "the clock was set before it was trusted".to_owned()) };
         let mut client = RawClient::new(&cluster, "local");
         client.open(cluster.client_address(3));
         let mut order = |number: u64| {

@@ -1,10 +1,9 @@
 //! Servers are terminated or paused, and the others continue.
-use std::fs;
 use std::time::Duration;
 
-use super::losses::Load;
+use super::load::{Load, assert_served};
 use super::status::of;
-use super::support::{Cluster, RawClient, STEADY, Said, assert_nothing_lost, ordain, wait_for};
+use super::support::{Cluster, RawClient, STEADY, Said, assert_verified, wait_for};
 
 /// SIGTERM to each server in turn, under load at all three: it finishes what it holds, has its stream closed by a change that
 /// is for that alone, and ends with 0; started again, it is a member again. Nothing is lost, as `ordain verify` sees.
@@ -13,12 +12,9 @@ fn told_to_stop_under_load_a_server_leaves_by_a_change_and_comes_back() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
     let scratch = tempfile::tempdir().unwrap();
     let trace = scratch.path().join("trace.jsonl");
-    let path = trace.to_str().unwrap();
-    let load = Load::endless(&cluster, "1000", &trace);
-    let lines = || fs::read(&trace).map_or(0, |bytes| bytes.iter().filter(|byte| **byte == b'\n').count());
+    let load = Load::endless(&cluster, 1_000, &trace, &["--history", "2"]);
     for leaving in [2, 3, 1] {
-        let seen = lines();
-        wait_for("orders in the trace", || (lines() > seen + 300).then_some(()));
+        assert_served(std::slice::from_ref(&load));
         assert_eq!(cluster.terminate(leaving).code(), Some(0), "{}", cluster.log(leaving));
         for id in (1..=3).filter(|id| *id != leaving) {
             cluster.wait_log(id, &format!("server {leaving} has left in good order"));
@@ -26,10 +22,8 @@ fn told_to_stop_under_load_a_server_leaves_by_a_change_and_comes_back() {
         cluster.spawn(leaving, &[]);
         cluster.wait_log(leaving, &format!("server {leaving} ready"));
     }
-    let report = load.finish();
-    assert_nothing_lost(&report);
-    let verify = ordain().args(["verify", path]).output().unwrap();
-    assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&verify.stdout));
+    load.assert_nothing_lost();
+    assert_verified(&[trace]);
 }
 
 /// SIGTERM to two of three at once, as in an upgrade that does not wait. One exits; the other logs that it is needed,

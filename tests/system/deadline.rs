@@ -6,9 +6,9 @@ use ordain::client::trace::Line;
 use ordain::protocol::OrderNo;
 use ordain::wire::client::ToClient;
 
-use super::losses::Load;
+use super::load::Load;
 use super::status::of;
-use super::support::{Cluster, RawClient, Said, assert_nothing_lost, ordain, wait_for};
+use super::support::{Cluster, RawClient, Said, ordain, wait_for};
 
 /// The replies that a client got to one request.
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ fn places_told_early_under_load_all_become_certain() {
     let scratch = tempfile::tempdir().unwrap();
     let trace = scratch.path().join("trace");
     let path = trace.to_str().unwrap();
-    let load = Load::endless(&cluster, "2000", &trace);
+    let load = Load::endless(&cluster, 2_000, &trace, &["--history", "2"]);
     let text = || fs::read_to_string(&trace).unwrap_or_default();
     let goes_on = || {
         let before = text().lines().count();
@@ -105,10 +105,8 @@ fn places_told_early_under_load_all_become_certain() {
         text().lines().find_map(|line| Line::parse(line).ok()?.told_ns)
     });
     cluster.kill(1);
-    goes_on();
-    let report = load.finish();
+    let report = load.assert_nothing_lost();
     let count = |name: &str| report[name].as_u64().unwrap_or_else(|| panic!("{name}: {report}"));
-    assert_nothing_lost(&report);
     assert!(count("provisional") > 0, "{report}");
     assert_eq!(count("confirmed") + count("corrected"), count("provisional"), "{report}");
     let verify = ordain().args(["verify", "--from", "1", path]).output().unwrap();

@@ -1,46 +1,19 @@
 //! Floods a server with ten times more invalid datagrams than its receive rings hold, while it orders; and tests a
 //! noisy client.
 use std::net::{SocketAddr, UdpSocket};
-use std::process::{Child, Stdio};
 
+use ordain::engine::clock;
 use ordain::protocol::{Incarnation, Instance, ServerId, Span, Timestamp};
 use ordain::wire::auth::{ClusterKey, principal_id};
 use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, PeerEnvelope, seal_client, seal_peer};
 
 use super::again::until_undisturbed;
+use super::load::{Load, assert_each_ordered_or_shed};
 use super::status::{fresh, of, wait_status};
-use super::support::{Cluster, RawClient, STEADY, Said, assert_nothing_lost, ordain, wait_for};
+use super::support::{Cluster, RawClient, STEADY, Said, assert_verified, keep_checking, ordain, wait_for};
 
 /// What each ring of the default configuration holds.
 const RING: u64 = 1_024;
-
-/// `ordain load`, running; ended with the test.
-struct Load(Child);
-
-impl Load {
-    fn start(cluster: &Cluster, args: &[&str]) -> Self {
-        let mut load = ordain();
-        load.args(["load", "--json", "--config"]).arg(cluster.config()).args(args);
-        Self(load.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap())
-    }
-
-    fn is_running(&mut self) -> bool {
-        self.0.try_wait().unwrap().is_none()
-    }
-
-    /// Its report, once it has ended.
-    fn report(mut self) -> serde_json::Value {
-        wait_for("the load to end", || self.0.try_wait().unwrap());
-        serde_json::from_reader(self.0.stdout.take().unwrap()).unwrap()
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
 
 /// Two datagrams for each port that a server must drop: garbage, and one that is right in everything but its key.
 struct Enemy {
@@ -96,6 +69,13 @@ fn number(report: &serde_json::Value, field: &str) -> u64 {
 /// second are ordered there: none is lost, memory does not grow, each drop is counted by its reason.
 #[test]
 fn a_flood_while_ordering_costs_no_request_and_no_memory() {
+    until_undisturbed(|| {
+        let report = flood_while_ordering();
+        (number(&report, "ordered") == number(&report, "offered"), report)
+    });
+}
+
+fn flood_while_ordering() -> serde_json::Value {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", "engine.receive_buffers=1024"]);
     let warm = Load::start(&cluster, &["--rate", "5000", "--duration", "1s", "--warmup", "100ms", "--server", "1"]);
     assert!(number(&warm.report(), "ordered") > 0);
@@ -106,7 +86,7 @@ fn a_flood_while_ordering_costs_no_request_and_no_memory() {
         enemy.flood(RING);
     }
     let report = load.report();
-    assert_nothing_lost(&report);
+    assert_each_ordered_or_shed(&report);
     let after = cluster.resident_kib(1);
     // Allow for the second load's records, which each touch about 100 bytes of the preallocated tables.
     assert!(after < before + 8_192, "memory grew from {before} to {after} KiB");
@@ -116,34 +96,34 @@ fn a_flood_while_ordering_costs_no_request_and_no_memory() {
     assert!(cluster.counted(1, "peer_dropped_tag") > 100, "{}", cluster.log(1));
     assert!(dropped <= enemy.sent, "{dropped} dropped of {}", enemy.sent);
     assert!(dropped + kernel + 64 >= enemy.sent, "{dropped} and {kernel} by the kernel of {}", enemy.sent);
+    report
 }
 
 /// A burst of ten times the provided buffers at each port ends the multishot receives (ENOBUFS). The server rearms
 /// them, counts that, and resumes ordering at once.
 #[test]
 fn receive_buffers_that_run_dry_do_not_silence_a_server() {
-    let mut cluster = Cluster::start_with(3, &["engine.receive_buffers=64", "ledger.profile=laptop"]);
+    let mut cluster = Cluster::start_with(3, &["engine.receive_buffers=64", "ledger.profile=laptop", STEADY]);
     let to = cluster.client_address(1);
     let mut client = RawClient::new(&cluster, "local");
     client.open(to);
     let mut enemy = Enemy::of(&cluster, 1);
-    let mut best = Span::secs(60);
+    let mut round = 0;
     // A fast server refills buffers while the kernel uses them, so repeat until they have run out.
-    let ran_dry = || of(&cluster, 1)["metrics"]["io.order"]["no_buffers"].as_u64().unwrap() >= 2;
-    for round in 1..=60 {
-        if round > 5 && best < Span::millis(100) && ran_dry() {
-            break;
-        }
-        cluster.stop(1);
-        enemy.flood(640);
-        cluster.signal(1, "-CONT");
-        let begun = ordain::engine::clock::monotonic();
-        let said = client.order(to, round, round, &[7], 0);
-        best = best.min(ordain::engine::clock::monotonic().since(begun));
-        assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == round), "{said:?}");
-    }
-    // Judge the best round: the machine may have been busy in the others.
-    assert!(best < Span::millis(100), "ordering resumed after {best} at best");
+    wait_for("the buffers to run dry", || {
+        until_undisturbed(|| {
+            round += 1;
+            cluster.stop(1);
+            enemy.flood(640);
+            cluster.signal(1, "-CONT");
+            let begun = clock::monotonic();
+            let said = client.order(to, round, round, &[7], 0);
+            let took = clock::monotonic().since(begun);
+            assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == round), "{said:?}");
+            (took < Span::millis(100), format!("ordering resumed after {took}"))
+        });
+        (round >= 5 && of(&cluster, 1)["metrics"]["io.order"]["no_buffers"].as_u64().unwrap() >= 2).then_some(())
+    });
     assert_eq!(cluster.terminate(1).code(), Some(0));
     let [dry, rearmed, lost] = ["no_buffers", "rearmed", "kernel_drops"].map(|name| cluster.counted(1, name));
     assert!(dry >= 2 && rearmed >= dry && lost == 0, "{}", cluster.log(1));
@@ -238,11 +218,7 @@ fn numbers_have_no_gap_across_pauses_retries_and_a_flood() {
     let cluster = Cluster::start_with(3, &["engine.receive_buffers=64", "ledger.profile=laptop"]);
     let scratch = tempfile::tempdir().unwrap();
     let trace = scratch.path().join("trace.jsonl");
-    let trace = trace.to_str().unwrap();
-    let load = super::losses::Load::start(
-        &cluster,
-        &["--rate", "3000", "--duration", "300s", "--warmup", "0s", "--history", "4", "--trace", trace],
-    );
+    let load = Load::endless(&cluster, 3_000, &trace, &["--history", "4"]);
     let mut enemy = Enemy::of(&cluster, 2);
     let goes_on = |id| {
         let before = fresh(&cluster, id)["n_ordered"].as_u64().unwrap();
@@ -251,15 +227,11 @@ fn numbers_have_no_gap_across_pauses_retries_and_a_flood() {
     goes_on(1);
     for id in [1, 2, 3] {
         cluster.stop(id);
-        let begun = ordain::engine::clock::monotonic();
         enemy.flood(640);
-        wait_for("a pause", || (ordain::engine::clock::monotonic().since(begun) >= Span::millis(200)).then_some(()));
+        keep_checking(Span::millis(200), || ());
         cluster.signal(id, "-CONT");
         goes_on(id);
     }
-    let report = load.finish();
-    assert_nothing_lost(&report);
-    let verify = ordain().args(["verify", trace]).output().unwrap();
-    let text = String::from_utf8_lossy(&verify.stdout).into_owned() + &String::from_utf8_lossy(&verify.stderr);
-    assert_eq!(verify.status.code(), Some(0), "{text}");
+    load.assert_nothing_lost();
+    assert_verified(&[trace]);
 }

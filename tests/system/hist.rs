@@ -1,13 +1,13 @@
 //! Latencies as files: what `ordain load` and servers write, what other programs read of it, and what a full disk or a kill leaves.
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
 use super::support::{Cluster, UNLIMITED, ordain, wait_for};
+use super::untested::not_tested;
 
 /// Reads a log with the format's reader in Python, and prints of every tag its rows, values, and the greatest.
 const PYTHON: &str = r#"
@@ -101,10 +101,7 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
     assert!(page.contains("<svg") && page.contains(&format!("<td>{ordered}<")) && !page.contains("http://ordain"));
 
     let Some(python) = python() else {
-        // Write directly, because the print macros are captured when a test passes.
-        let text =
-            "\nNOT TESTED with another reader: install the Python package hdrhistogram, or set ORDAIN_TEST_PYTHON\n";
-        return drop(std::io::stderr().write_all(text.as_bytes()));
+        return not_tested("there is no other reader: pip install hdrhistogram, or set ORDAIN_TEST_PYTHON");
     };
     for path in [dir.join("a.hlog"), dir.join("m.hlog"), own] {
         let mut command = Command::new(&python);

@@ -1,6 +1,9 @@
 //! What a cluster costs when nobody asks anything.
 use std::fs;
 
+use ordain::types::Span;
+
+use super::again::until_no_stall_explains;
 use super::support::{Cluster, wait_for};
 
 /// The length of one measurement.
@@ -10,8 +13,8 @@ const WINDOW_NS: u64 = 3_000_000_000;
 fn cpu_ns(pid: u32) -> u64 {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let spent = |task: fs::DirEntry| {
-        let text = fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
-        text.split_whitespace().next().and_then(|ns| ns.parse::<u64>().ok()).unwrap_or(0)
+        let text = fs::read_to_string(task.path().join("schedstat")).unwrap();
+        text.split_whitespace().next().unwrap().parse::<u64>().unwrap()
     };
     tasks.flatten().map(spent).sum()
 }
@@ -21,8 +24,7 @@ fn uptime_ns() -> u64 {
     ordain::engine::clock::monotonic().since(ordain::protocol::LocalTime::default()).get()
 }
 
-/// Each server's share of a processor during one idle window. Other work on the machine inflates it (cold caches), so
-/// the test uses the minimum of several windows.
+/// Each server's share of a processor during one idle window.
 fn share_of_a_window(cluster: &Cluster) -> [f64; 3] {
     let (begun, before) = (uptime_ns(), [1, 2, 3].map(|id| cpu_ns(cluster.pid(id))));
     wait_for("a window of rest", || (uptime_ns() - begun >= WINDOW_NS).then_some(()));
@@ -35,10 +37,11 @@ fn share_of_a_window(cluster: &Cluster) -> [f64; 3] {
 #[test]
 fn an_idle_cluster_of_three_costs_at_most_two_percent_a_server() {
     let mut cluster = Cluster::start(3);
-    wait_for("a window in which every server takes at most 2 %", || {
+    until_no_stall_explains(|| {
         let shares = share_of_a_window(&cluster);
-        println!("shares of a processor: {shares:?}");
-        shares.iter().all(|share| *share <= 0.02).then_some(())
+        // Any other work that keeps a processor for a while leaves the caches cold, which inflates the shares.
+        let miss = (Span::millis(1), format!("shares of a processor: {shares:?}"));
+        if shares.iter().all(|share| *share <= 0.02) { Ok(()) } else { Err(miss) }
     });
     (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
     for id in 1..=3 {

@@ -1,11 +1,12 @@
 //! An operator changes the cluster key and revokes a principal while clients order.
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use super::support::{Cluster, assert_nothing_lost, ordain, wait_for};
+use super::load::Load;
+use super::support::{Cluster, ordain, wait_for};
 
 /// Hides the stats files from a command, so that it asks the servers as it does from another host.
 const REMOTE: &str = "--set state_dir=elsewhere-{id}";
@@ -64,29 +65,10 @@ fn has_dropped(cluster: &Cluster, reason: &str) -> bool {
     reports.any(|report| !report.unwrap()["dropped"][reason].is_null())
 }
 
-/// A client that orders until it is finished or dropped.
-struct Load(Child);
-
-impl Load {
-    fn start(cluster: &Cluster, key: &str) -> Self {
-        let words = format!("load --json --rate 200 --warmup 0s --duration 300s --timeout 30s --trace {key}.trace");
-        let mut load = client(cluster, key, &words);
-        Self(load.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap())
-    }
-
-    fn finish(mut self) {
-        assert!(Command::new("kill").args(["-INT", &self.0.id().to_string()]).status().unwrap().success());
-        let report: Value = serde_json::from_reader(self.0.stdout.take().unwrap()).unwrap();
-        assert_nothing_lost(&report);
-        assert!(report["ordered"].as_u64().unwrap() > 0, "{report}");
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
+/// A client with this key that orders until it is finished or dropped.
+fn load(cluster: &Cluster, key: &str) -> Load {
+    let trace = cluster.config().with_file_name(format!("{key}.trace"));
+    Load::endless_by(client(cluster, key, "load --json --timeout 30s"), 200, &trace)
 }
 
 #[test]
@@ -95,7 +77,7 @@ fn the_cluster_key_is_changed_under_load_and_the_old_one_is_refused_afterwards()
     let file = cluster.config().with_file_name("cluster.key");
     fs::copy(&file, file.with_file_name("stolen.key")).unwrap();
     expect(&cluster, "keygen --client billing old", 0, "");
-    let old = Load::start(&cluster, "old");
+    let old = load(&cluster, "old");
 
     expect(&cluster, "key switch", 2, "`ordain key add` starts one");
     expect(&cluster, "key add", 0, "added a new key");
@@ -105,19 +87,19 @@ fn the_cluster_key_is_changed_under_load_and_the_old_one_is_refused_afterwards()
 
     expect(&cluster, &format!("key switch {REMOTE}"), 0, "switched");
     expect(&cluster, "keygen --client billing new", 0, "");
-    let new = Load::start(&cluster, "new");
+    let new = load(&cluster, "new");
     restart(&mut cluster, &[1]);
     expect(&cluster, "key end", 1, "server 2 does not use the new key yet");
     restart(&mut cluster, &[2, 3]);
     expect(&cluster, "status", 0, "old keys were used by billing (");
     expect(&cluster, &format!("status {REMOTE}"), 0, "old keys were used by billing (");
     expect(&cluster, "key end", 1, "old keys were used by billing (");
-    old.finish();
+    old.assert_nothing_lost();
 
     expect(&cluster, "key end --force", 0, "removed the old key");
     restart(&mut cluster, &[1, 2, 3]);
     assert_refused(&cluster, "old");
-    new.finish();
+    new.assert_nothing_lost();
     let verdict = command(&cluster, "verify old.trace new.trace").output().unwrap();
     assert!(verdict.status.success(), "{verdict:?}");
     assert_served(&cluster, "new");

@@ -1,13 +1,11 @@
 //! Links between servers, cut one way and both ways.
 //!
-//! **Where that is not allowed** (it takes root), or nftables is missing, such a test says so aloud and checks nothing; with
-//! `ORDAIN_TEST_LINKS=required` in the environment, as `.ci/run` sets it where namespaces can be made, it fails.
-use std::io::Write as _;
-
+//! **Limits**: needs root and nftables; without them such a test says that it was left out.
 use ordain::protocol::Refusal;
 
 use super::status::of;
 use super::support::{Cluster, RawClient, Said, wait_for};
+use super::untested::not_tested;
 
 #[path = "../shared/links.rs"]
 mod network;
@@ -33,16 +31,11 @@ impl Network {
 pub(crate) fn in_own_network(test: impl FnOnce(&Network) + Send) {
     let run = || match Links::make() {
         Ok(links) => test(&Network(links)),
-        Err(why) => {
-            let required = std::env::var("ORDAIN_TEST_LINKS").is_ok_and(|word| word == "required");
-            assert!(!required, "{why}");
-            // Write directly, because the print macros are captured when a test passes.
-            let text = format!("\nNOT TESTED, since links cannot be cut here (run as root, install nftables): {why}\n");
-            drop(std::io::stderr().write_all(text.as_bytes()));
-        }
+        Err(why) => not_tested(&format!("links cannot be cut (run as root, install iproute2 and nftables): {why}")),
     };
+    let named = std::thread::Builder::new().name(std::thread::current().name().unwrap().to_owned());
     std::thread::scope(|scope| {
-        if let Err(panic) = scope.spawn(run).join() {
+        if let Err(panic) = named.spawn_scoped(scope, run).unwrap().join() {
             std::panic::resume_unwind(panic);
         }
     });

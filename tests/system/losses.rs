@@ -1,64 +1,20 @@
 //! Real servers under load are killed, paused or cut off.
 //!
-//! Each time the others continue, and the server rejoins by itself. In the end every request has a result, `ordain
+//! Each time the others serve the whole load, and the server rejoins by itself. In the end every request has a result, `ordain
 //! verify` accepts the traces of all generators together (numbers are dense), and every server returns every answered
 //! transaction under its number.
 use std::collections::BTreeMap;
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
 
 use ordain::client::trace::{self, Outcome};
+use ordain::engine::clock;
+use ordain::types::Span;
 use serde_json::Value;
 
 use super::links::{Network, in_own_network};
-use super::status::of;
-use super::support::{Cluster, assert_nothing_lost, ordain, wait_for};
-
-/// A load under way; it ends with the test.
-pub(crate) struct Load(Option<Child>);
-
-impl Load {
-    pub(crate) fn start(cluster: &Cluster, more: &[&str]) -> Self {
-        Self::start_by(ordain(), cluster, more)
-    }
-
-    /// Starts the load of another build.
-    pub(crate) fn start_by(mut command: Command, cluster: &Cluster, more: &[&str]) -> Self {
-        command.args(["load", "--json", "--config"]).arg(cluster.config()).args(more);
-        Self(Some(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()))
-    }
-
-    /// One that goes on until it is told to end.
-    pub(crate) fn endless(cluster: &Cluster, rate: &str, trace: &Path) -> Self {
-        let trace = trace.to_str().unwrap();
-        let more = ["--duration", "300s", "--warmup", "0s", "--history", "2", "--rate", rate, "--trace", trace];
-        Self::start(cluster, &more)
-    }
-
-    /// Waits for the load to end and returns its report.
-    pub(crate) fn report(mut self) -> Value {
-        let output = self.0.take().unwrap().wait_with_output().unwrap();
-        serde_json::from_slice(&output.stdout).unwrap()
-    }
-
-    /// Ends the load, letting its requests in flight finish.
-    pub(crate) fn finish(self) -> Value {
-        let id = self.0.as_ref().unwrap().id().to_string();
-        assert!(Command::new("kill").args(["-INT", &id]).status().unwrap().success());
-        self.report()
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.0.take() {
-            drop(child.kill());
-            drop(child.wait());
-        }
-    }
-}
+use super::load::{Load, assert_each_ordered_or_shed, assert_served};
+use super::status::{of, wait_whole};
+use super::support::{Cluster, assert_verified, keep_checking, ordain, wait_for};
 
 /// Three servers, and two generators that ask all of them.
 struct Trial {
@@ -70,53 +26,39 @@ struct Trial {
 
 impl Trial {
     /// Starts a trial with `rate` requests a second in total.
-    fn begin(rate: u32) -> Self {
+    fn begin(rate: u64) -> Self {
         let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
         let scratch = tempfile::tempdir().unwrap();
         let traces = ["a", "b"].map(|name| scratch.path().join(name)).to_vec();
-        let loads = traces.iter().map(|trace| Load::endless(&cluster, &(rate / 2).to_string(), trace)).collect();
+        let loads = traces.iter().map(|trace| Load::endless(&cluster, rate / 2, trace, &["--history", "2"])).collect();
         let trial = Self { cluster, loads, traces, _scratch: scratch };
         trial.goes_on();
         trial
     }
 
-    /// Waits until both generators have got some hundred more answers.
+    /// Checks that both generators get their whole rate.
+    #[track_caller]
     fn goes_on(&self) {
-        let lens = || self.traces.iter().map(|trace| fs::metadata(trace).map_or(0, |file| file.len()));
-        let before: Vec<u64> = lens().collect();
-        wait_for("answers", || lens().zip(&before).all(|(now, before)| now > before + 200_000).then_some(()));
+        assert_served(&self.loads);
     }
 
-    /// All servers are members, none is suspected.
-    fn is_whole(&self) {
-        let whole = || (1..=3).all(|id| of(&self.cluster, id)["safe_to_stop"] == true);
-        wait_for("all three to be members", || whole().then_some(()));
-    }
-
-    /// Pauses one server for `long`; if that is long enough, checks that the others continue.
-    #[expect(clippy::disallowed_methods, reason = "the pause is of that length")]
-    fn pause(&self, id: u8, long: Duration) {
+    /// Pauses one server for `long` at least; if that is long enough, checks that the others continue.
+    fn pause(&self, id: u8, long: Span) {
         self.cluster.stop(id);
-        let until = Instant::now() + long;
-        if long >= Duration::from_secs(2) {
+        let until = clock::monotonic().plus(long);
+        if long >= Span::secs(2) {
             self.goes_on();
         }
-        while Instant::now() < until {
-            std::thread::sleep(until - Instant::now());
-        }
+        keep_checking(until.since(clock::monotonic()), || ());
         self.cluster.signal(id, "-CONT");
-        self.is_whole();
+        wait_whole(&self.cluster);
         self.goes_on();
     }
 
     /// Ends the load and checks all results.
     fn end(mut self) {
-        for load in self.loads.drain(..) {
-            assert_nothing_lost(&load.finish());
-        }
-        let verify = ordain().arg("verify").args(&self.traces).output().unwrap();
-        let text = String::from_utf8_lossy(&verify.stdout).into_owned() + &String::from_utf8_lossy(&verify.stderr);
-        assert_eq!(verify.status.code(), Some(0), "{text}");
+        self.loads.drain(..).for_each(|load| assert_each_ordered_or_shed(&load.finish()));
+        assert_verified(&self.traces);
         let lines = self.traces.iter().flat_map(|path| trace::read(path).unwrap());
         let answered = lines.filter(|line| line.outcome == Outcome::Ordered);
         let answered: BTreeMap<u64, String> = answered.map(|line| (line.order.get(), line.tx.to_string())).collect();
@@ -147,14 +89,14 @@ fn tells_all(cluster: &Cluster, id: u8, answered: &BTreeMap<u64, String>) {
 }
 
 /// Kills each server in turn with SIGKILL, and restarts it once the others have continued.
-fn killed_in_turn(rate: u32) {
+fn killed_in_turn(rate: u64) {
     let mut trial = Trial::begin(rate);
     for id in 1..=3 {
         trial.cluster.kill(id);
         trial.goes_on();
         trial.cluster.spawn(id, &[]);
         trial.cluster.wait_log(id, &format!("server {id} ready"));
-        trial.is_whole();
+        wait_whole(&trial.cluster);
     }
     trial.goes_on();
     trial.end();
@@ -172,10 +114,10 @@ fn each_server_killed_in_turn_at_20000_a_second_loses_nothing() {
 
 /// Pauses servers for longer and longer; after the longest pauses the others have discarded what the returning server
 /// lacks.
-fn stopped_for_ever_longer(rate: u32) {
+fn stopped_for_ever_longer(rate: u64) {
     let trial = Trial::begin(rate);
     for (id, ms) in [(1, 20), (2, 200), (3, 2_000), (1, 20_000)] {
-        trial.pause(id, Duration::from_millis(ms));
+        trial.pause(id, Span::millis(ms));
     }
     trial.end();
 }
@@ -202,7 +144,7 @@ fn is_deaf(cluster: &Cluster, to: u8, peer: u8) -> bool {
 }
 
 /// One link fails one way, then a server is heard by nobody, then one is cut off altogether; clients reach all of them.
-fn cut_off(rate: u32, links: &Network) {
+fn cut_off(rate: u64, links: &Network) {
     let trial = Trial::begin(rate);
     let cluster = &trial.cluster;
     links.cut(cluster, 1, 2);
@@ -212,13 +154,13 @@ fn cut_off(rate: u32, links: &Network) {
     links.heal();
     wait_for("1 to know that 2 hears it", || (!is_deaf(cluster, 1, 2)).then_some(()));
     for (id, cuts) in [(3, &[(3, 1), (3, 2)][..]), (1, &[(1, 2), (1, 3), (2, 1), (3, 1)])] {
-        trial.is_whole();
+        wait_whole(&trial.cluster);
         cuts.iter().for_each(|(from, to)| links.cut(cluster, *from, *to));
         wait_for("it to say that it has no quorum", || (of(cluster, id)["state"] == "no_quorum").then_some(()));
         trial.goes_on();
         links.heal();
     }
-    trial.is_whole();
+    wait_whole(&trial.cluster);
     trial.goes_on();
     trial.end();
 }

@@ -1,9 +1,7 @@
 //! Hosts that come back with another address, and names that do not resolve.
-use std::fs;
-
-use super::losses::Load;
-use super::status::of;
-use super::support::{Cluster, RawClient, Said, assert_nothing_lost, ordain, wait_for};
+use super::load::Load;
+use super::status::{wait_status, wait_whole};
+use super::support::{Cluster, RawClient, Said, assert_verified, ordain};
 
 /// A host dies under load and is replaced at an address that the others' configuration does not have. They accept it
 /// because its datagrams verify. Nothing is lost, and it is a member again.
@@ -12,20 +10,15 @@ fn host_is_replaced_by_one_with_another_address_under_load() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     let scratch = tempfile::tempdir().unwrap();
     let trace = scratch.path().join("trace.jsonl");
-    let load = Load::endless(&cluster, "5000", &trace);
-    let lines = || fs::read(&trace).map_or(0, |bytes| bytes.iter().filter(|byte| **byte == b'\n').count());
-    wait_for("orders in the trace", || (lines() > 2_000).then_some(()));
+    let load = Load::endless(&cluster, 5_000, &trace, &["--history", "2"]);
+    wait_status(&cluster, 1, |server| server["n_ordered"].as_u64() > Some(2_000));
     cluster.kill(3);
     cluster.spawn(3, &["server.3.host=127.0.0.9"]);
     cluster.wait_log(3, "server 3 ready");
     cluster.wait_log(1, "server 3 is at 127.0.0.9:");
-    wait_for("all to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true).then_some(()));
-    let seen = lines();
-    wait_for("orders after that", || (lines() > seen + 2_000).then_some(()));
-    let report = load.finish();
-    assert_nothing_lost(&report);
-    let verify = ordain().arg("verify").arg(&trace).output().unwrap();
-    assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&verify.stdout));
+    wait_whole(&cluster);
+    load.assert_nothing_lost();
+    assert_verified(&[trace]);
 }
 
 /// One host's name does not resolve. The other servers start, order and log that name, and a client works without it

@@ -2,7 +2,7 @@
 use std::process::Stdio;
 
 use super::again::until_undisturbed;
-use super::support::{Cluster, ordain, wait_for};
+use super::support::{Cluster, ordain};
 
 /// Slows every entry down, so that the servers order only some thousand a second on any machine.
 const SLOW: [&str; 3] = ["engine.test.enabled=true", "engine.test.slow=150us", "ledger.sessions_per_key=64"];
@@ -45,18 +45,15 @@ fn ten_times_the_capacity_costs_the_excess_and_the_next_run_is_served_whole() {
 #[test]
 fn runs_of_order_one_after_the_other_never_use_up_the_sessions() {
     let cluster = Cluster::start_with(3, &["ledger.sessions=16", "ledger.sessions_per_key=4"]);
-    let mut ordered = 0;
     for run in 0..24_u32 {
         let tx = format!("{run:032x}");
-        wait_for("a run of `ordain order`", || {
+        until_undisturbed(|| {
             let mut order = ordain();
             order.args(["order", "--participants", "1,2", "--tx", &tx, "--config"]).arg(cluster.config());
             let output = order.output().unwrap();
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
             assert!(!said.contains("sessions_full"), "run {run}: {said}");
-            output.status.success().then_some(())
+            (output.status.success(), said)
         });
-        ordered += 1;
     }
-    assert_eq!(ordered, 24);
 }

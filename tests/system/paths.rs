@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::links::in_own_network;
-use super::losses::Load;
+use super::load::Load;
 use super::status::{of, wait_status};
 use super::support::{Cluster, wait_for};
 
@@ -30,7 +30,7 @@ fn load(cluster: &Cluster) -> Load {
 }
 
 fn ordered(cluster: &Cluster) -> u64 {
-    of(cluster, 1)["n_ordered"].as_u64().unwrap_or(0)
+    of(cluster, 1)["n_ordered"].as_u64().unwrap()
 }
 
 #[track_caller]

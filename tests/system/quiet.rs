@@ -11,9 +11,9 @@ fn only_the_author_is_answered_at_once_and_all_deliver() {
     wait_for("headers to the author alone", || {
         for _ in 0..10 {
             request += 1;
-            if let Said::Ordered { order, .. } = client.order(author, request, request, &[5], 0) {
-                last = order.get();
-            }
+            let said = client.order(author, request, request, &[5], 0);
+            let Said::Ordered { order, .. } = said else { panic!("{said:?}") };
+            last = order.get();
         }
         (2..=3).all(|id| metric(&cluster, id, "headers_to_author") > 0).then_some(())
     });

@@ -12,7 +12,7 @@ use ordain::wire::fresh::Check;
 use ordain::wire::peer::{Exists, Hello, Join, PeerMessage, Pledge, Prepare, Snap, messages};
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, Kind, Speaks, open_peer, seal_peer_with};
 
-use super::status::{fresh, of};
+use super::status::{fresh, of, wait_whole};
 use super::support::{Cluster, RawClient, Said, ordain, wait_for};
 
 const SMALL: [&str; 1] = ["ledger.profile=laptop"];
@@ -88,10 +88,6 @@ impl Recorder {
     }
 }
 
-fn all_members(cluster: &Cluster) {
-    wait_for("all to be members", || (1..=3).all(|id| of(cluster, id)["safe_to_stop"] == true).then_some(()));
-}
-
 pub(crate) fn metric(cluster: &Cluster, id: u8, name: &str) -> u64 {
     of(cluster, id)["metrics"]["order"][name].as_u64().unwrap()
 }
@@ -120,7 +116,7 @@ fn record_an_instance(cluster: &mut Cluster) -> (Tape, String) {
     library.args(["order", "--participants", "9", "--timeout", "60s", "--config"]).arg(cluster.config());
     library.args((1..=3).map(|id| format!("--set=server.{id}.client_port={}", recorder.front(id + 2).port())));
     assert!(library.output().unwrap().status.success());
-    all_members(cluster);
+    wait_whole(cluster);
     cluster.kill(3);
     recorder.spawn(cluster, 3, &[]);
     cluster.wait_log(3, "ready: instance");
@@ -240,7 +236,7 @@ fn clock_answers_each_question_of_this_instance_once() {
 fn begins_anew(cluster: &Cluster, words: &str) {
     cluster.wait_log(3, words);
     wait_for("its snapshot", || (metric(cluster, 3, "snapshots_taken") > 0).then_some(()));
-    all_members(cluster);
+    wait_whole(cluster);
     assert_eq!([2, 1].map(|tx| order(cluster, cluster.client_address(3), tx)), [2, 1]);
 }
 
@@ -256,7 +252,7 @@ fn s54_server_begins_anew_when_the_generation_of_its_machine_changes() {
     cluster.spawn(3, &[&format!("vm_clock={}", page.path().display())]);
     (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
     assert_eq!(order(&cluster, cluster.client_address(3), 1), 1);
-    all_members(&cluster);
+    wait_whole(&cluster);
     assert!(!cluster.log(3).contains("restored"), "{}", cluster.log(3));
     page.as_file().write_all_at(&[8], 104).unwrap();
     begins_anew(&cluster, "restored from a snapshot, as the hypervisor says");
@@ -269,7 +265,7 @@ fn s54_server_begins_anew_when_a_peer_has_heard_more_than_it_remembers() {
     let (recorder, key, to) = (Recorder::before(&cluster), cluster.key().peer(), cluster.peer_address(3));
     recorder.start(&mut cluster, &[]);
     assert_eq!(order(&cluster, cluster.client_address(3), 1), 1);
-    all_members(&cluster);
+    wait_whole(&cluster);
     let words = "has heard more from this process than it remembers";
     wait_for("it to notice", || {
         let is_check = |(at, it): &(SocketAddr, Vec<u8>)| *at == to && it[ENVELOPE_LEN] == Check::KIND;

@@ -65,6 +65,13 @@ pub(crate) fn wait_status(cluster: &Cluster, id: u8, condition: impl Fn(&Value) 
     server
 }
 
+/// Waits until every server says that any one may be stopped.
+#[track_caller]
+pub(crate) fn wait_whole(cluster: &Cluster) {
+    let is_whole = || cluster.ids().all(|id| of(cluster, id)["safe_to_stop"] == true);
+    wait_for("all servers to be members", || is_whole().then_some(()));
+}
+
 /// A status that includes all that the server did before this call.
 pub(crate) fn fresh(cluster: &Cluster, id: u8) -> Value {
     let written = |server: &Value| server["metrics"]["house"]["written_local_ns"].as_u64().unwrap();
@@ -202,7 +209,7 @@ fn status_shows_killed_and_stopped_servers_with_their_last_figures() {
     assert!(dead["written_ago_ms"].as_f64().unwrap() >= 0.0);
     assert_eq!(of(&cluster, 1)["running"], true);
     // Only server 2 would remember the order without it, so it stays; after a second signal it exits cleanly.
-    wait_status(&cluster, 1, |server| server["epoch"] != 0 && server["safe_to_stop"] == false);
+    wait_status(&cluster, 1, |server| server["epoch"].as_u64().unwrap() > 0 && server["safe_to_stop"] == false);
     cluster.signal(1, "-TERM");
     cluster.wait_log(1, "server 1 stays for now");
     assert_eq!(cluster.terminate(1).code(), Some(0), "{}", cluster.log(1));

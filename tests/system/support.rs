@@ -5,6 +5,7 @@
 //! Any thread may stall for half a second at any time. Then healthy servers are passed over ([`STEADY`] prevents that),
 //! and flow control refuses requests ([`UNLIMITED`]). The stats file and the log lag behind events, and behind each other.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -12,13 +13,15 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use ordain::protocol::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, TxId};
+use ordain::engine::clock;
+use ordain::protocol::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Span, TxId};
 use ordain::wire::auth::{ClusterKey, PrincipalKey, principal_id};
 use ordain::wire::client::{Open, RequestView, ToClient, parse_to_client, put_session};
 use ordain::wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, OVERHEAD, Opened, Participants, open_server, seal_client,
 };
 
+use super::counted::assert_is_counter;
 use super::status::wait_status;
 
 /// A D so long that no stall of the host changes the configuration or costs the quorum.
@@ -47,15 +50,20 @@ pub(crate) fn within_patience<T>(mut condition: impl FnMut() -> Option<T>) -> Op
     }
 }
 
-/// Checks the report of a load: every request was ordered once, except those that flow control refused by name.
-/// Flow control rightly refuses even most of a high rate while the test's host is busy.
+/// Runs `check` again and again for this long, for what must stay as it is.
+pub(crate) fn keep_checking(long: Span, mut check: impl FnMut()) {
+    let until = clock::monotonic().plus(long);
+    wait_for("the time to pass", || {
+        check();
+        (clock::monotonic() >= until).then_some(())
+    });
+}
+
+/// Checks that `ordain verify` accepts these traces together.
 #[track_caller]
-pub(crate) fn assert_nothing_lost(report: &serde_json::Value) {
-    let refused = |reason: &str| report["refused"][reason].as_u64().unwrap_or(0);
-    let (ordered, excess) = (report["ordered"].as_u64().unwrap(), refused("overloaded") + refused("held_back"));
-    assert_eq!(report["offered"], ordered + excess, "{report}");
-    assert!(excess < 9 * ordered, "{report}");
-    assert_eq!((&report["duplicates"], &report["contradictions"]), (&0.into(), &0.into()), "{report}");
+pub(crate) fn assert_verified(traces: &[impl AsRef<OsStr>]) {
+    let verify = ordain().arg("verify").args(traces).output().unwrap();
+    assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&[verify.stdout, verify.stderr].concat()));
 }
 
 /// A cluster of real processes on the loopback; its processes end with it.
@@ -153,6 +161,11 @@ impl Cluster {
         self.servers[usize::from(id) - 1] = Some(child);
     }
 
+    /// The ids of all servers, running or not.
+    pub(crate) fn ids(&self) -> std::ops::RangeInclusive<u8> {
+        1..=u8::try_from(self.servers.len()).unwrap()
+    }
+
     pub(crate) fn config(&self) -> PathBuf {
         self.dir.path().join("c/ordain.toml")
     }
@@ -189,9 +202,12 @@ impl Cluster {
     }
 
     /// One figure of the `counted:` line a server writes when it ends.
+    #[track_caller]
     pub(crate) fn counted(&self, id: u8, name: &str) -> u64 {
+        assert_is_counter(name);
         let log = self.log(id);
-        let line = log.lines().rfind(|line| line.contains("counted:")).unwrap_or_default();
+        let line = log.lines().rfind(|line| line.contains("counted:"));
+        let line = line.unwrap_or_else(|| panic!("server {id} has not said what it counted:\n{log}"));
         let mut fields = line.split_whitespace().filter_map(|word| word.strip_prefix(&format!("{name}=")));
         let value = fields.next().map_or(0, |value| value.parse().unwrap());
         assert_eq!(fields.next(), None, "two figures are named {name}: {line}");

@@ -17,6 +17,7 @@ use serde_json::Value;
 
 use super::replays::metric;
 use super::support::{Cluster, RawClient, STEADY, Said, ordain, wait_for};
+use super::untested::not_tested;
 
 /// Runs `ordain status` for a whole cluster; with `from_afar`, without access to its stats files.
 fn status(cluster: &Cluster, words: &[&str], from_afar: bool) -> Output {
@@ -250,11 +251,7 @@ fn with_prometheus(test: impl FnOnce()) {
     if is_there("promtool") && is_there("prometheus") {
         return test();
     }
-    let required = std::env::var("ORDAIN_TEST_PROMETHEUS").is_ok_and(|word| word == "required");
-    assert!(!required, "promtool or prometheus is missing");
-    // Write directly, because the print macros are captured when a test passes.
-    let text = "\nNOT TESTED, since promtool or prometheus is missing (Debian: apt-get install prometheus)\n";
-    drop(std::io::stderr().write_all(text.as_bytes()));
+    not_tested("promtool or prometheus is missing (Debian: apt-get install prometheus)");
 }
 
 fn monitoring() -> PathBuf {

@@ -2,7 +2,7 @@
 # Installs the package on three hosts with a real systemd; has them order, lose a server, upgrade, reboot, and be rid of it.
 # The hosts are containers in network namespaces of their own. Needs root, and Debian's systemd-container and mmdebstrap.
 #   run.sh PROGRAM      the ordain to package, such as target/debug/ordain
-# Where it cannot run it says why and ends well, unless ORDAIN_TEST_SYSTEMD=required. ORDAIN_TEST_RATE: requests a second.
+# Where it cannot run it says why, and fails if ORDAIN_TEST_REQUIRED is set. ORDAIN_TEST_RATE: requests a second.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 program=$(realpath "${1:?give the program, such as target/debug/ordain}")
@@ -10,13 +10,13 @@ rate=${ORDAIN_TEST_RATE:-2000}
 cache=$PWD/target/systemd-test
 
 cannot() {
-  echo "systemd test: not run: $1" >&2
-  [ "${ORDAIN_TEST_SYSTEMD:-}" = required ] && exit 1
+  echo "NOT TESTED: systemd: $1" >&2
+  [ -n "${ORDAIN_TEST_REQUIRED+set}" ] && exit 1
   exit 0
 }
 [ "$(id -u)" = 0 ] || cannot "it needs root"
-for tool in systemd-nspawn mmdebstrap ip nsenter dpkg-deb; do
-  command -v "$tool" >/dev/null || cannot "there is no $tool: apt-get install systemd-container mmdebstrap iproute2"
+for tool in systemd-nspawn mmdebstrap ip nsenter dpkg-deb python3; do
+  command -v "$tool" >/dev/null || cannot "there is no $tool: apt-get install systemd-container mmdebstrap iproute2 python3"
 done
 unshare --net --mount true 2>/dev/null || cannot "namespaces cannot be made here"
 
@@ -177,7 +177,7 @@ is_member() {
 }
 for host in 1 2 3; do until_true 60 "server $host is a member" is_member $host; done
 
-# Loads the cluster for SECONDS; `end_load` waits for that, and sees that nothing was lost.
+# Loads the cluster for SECONDS; `end_load` waits for that, and sees that nothing was lost and that service is back.
 begin_load() {
   client load --config "$etc/ordain.toml" --rate "$rate" --duration "$1s" --trace "$work/trace" --json \
     >"$work/load.json" 2>"$work/load.err" &
@@ -193,6 +193,8 @@ print("systemd test: %s: %d offered, %d unanswered, refused %s, longest gap %s m
       (sys.argv[2], load["offered"], load["unanswered"], load["refused"], load["longest_gap_ms"]["overall"]))
 sys.exit(load["unanswered"] != 0)
 END
+  python3 tests/systemd/served.py ip netns exec "$tag-client" \
+    "$program" load --config "$etc/ordain.toml" --rate "$rate" --duration 2s --json || fail "service is not back"
 }
 
 # ---- killed, hung, rebooted under load ----
