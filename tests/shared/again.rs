@@ -32,10 +32,15 @@ pub(crate) fn until_no_stall_explains<T: Display>(mut attempt: impl FnMut() -> R
     for number in 1.. {
         let (result, stall) = with_longest_stall(&mut attempt);
         let Err((least, seen)) = result else { return };
-        assert!(stall >= least, "missed the target, and the host stalled for only {stall}, less than {least}: {seen}");
+        let [stall, least] = [stall, least].map(|span| Duration::from_nanos(span.get()));
+        assert!(
+            stall >= least,
+            "missed the target, and the host stalled for only {stall:.1?}, less than {least:.1?}: {seen}"
+        );
         assert!(number < ATTEMPTS_MAX, "missed the target {number} times, while the host stalled each time: {seen}");
         let test = thread::current().name().unwrap_or("a test").to_owned();
-        let text = format!("\nREPEATED: {test} missed its target in attempt {number}; the host stalled for {stall}\n");
+        let text =
+            format!("\nREPEATED: {test} missed its target in attempt {number}; the host stalled for {stall:.1?}\n");
         // Write directly, because the print macros are captured when a test passes.
         drop(std::io::stderr().write_all(text.as_bytes()));
     }

@@ -142,7 +142,7 @@ impl Service {
         let back = (0..BACK_WITHIN).find(|slice| self.is_served(*slice));
         let stays = back.is_some_and(|back| (back..back + STAYS_FOR).all(|slice| self.is_served(slice)));
         let judged = &self.ordered[..back.map_or(BACK_WITHIN, |back| back + STAYS_FOR)];
-        (stays, format!("of {} requests in each {SLICE}, these were ordered: {judged:?}", self.due))
+        (stays, format!("of {} requests in each slice, these were ordered: {judged:?}", self.due))
     }
 
     fn is_served(&mut self, slice: usize) -> bool {
