@@ -30,11 +30,12 @@ fn keeps_its_epoch(cluster: &Cluster, work: impl Fn()) {
 #[test]
 fn a_healthy_cluster_keeps_its_epoch_at_rest_and_under_load() {
     let cluster = Cluster::start(3);
-    keeps_its_epoch(&cluster, || keep_checking(Span::secs(2), || ()));
-    for rate in ["200", "5000"] {
+    // D begins at its ceiling and falls as delays are measured. So the high rate comes first, and rest last.
+    for rate in ["20000", "200"] {
         keeps_its_epoch(&cluster, || {
             let report = Load::start(&cluster, &["--rate", rate, "--duration", "2s", "--warmup", "0s"]).report();
             assert!(report["ordered"].as_u64().unwrap() > 0, "{report}");
         });
     }
+    keeps_its_epoch(&cluster, || keep_checking(Span::secs(2), || ()));
 }
