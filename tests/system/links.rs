@@ -1,6 +1,8 @@
 //! Links between servers, cut one way and both ways.
 //!
 //! **Limits**: needs root and nftables; without them such a test says that it was left out.
+use std::process::Command;
+
 use ordain::protocol::Refusal;
 
 use super::status::of;
@@ -21,10 +23,23 @@ impl Network {
         self.0.cut(cluster.peer_address(from).port(), cluster.peer_address(to).port()).unwrap();
     }
 
+    /// Lets only 50 long datagrams a second reach server `to`: headers pass, and a snapshot takes many seconds.
+    pub(crate) fn throttle(&self, cluster: &Cluster, to: u8) {
+        let port = cluster.peer_address(to).port();
+        lose(&format!("udp dport {port} meta length > 400 limit rate over 50/second"));
+    }
+
     /// All links are there again.
     pub(crate) fn heal(&self) {
         self.0.heal().unwrap();
     }
+}
+
+/// From now on, packets that match are lost in this thread's own network, until [`Network::heal`].
+pub(crate) fn lose(matching: &str) {
+    let rule = format!("add rule ip cut in {matching} drop");
+    let output = Command::new("nft").arg(&rule).output().unwrap();
+    assert!(output.status.success(), "{rule}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Runs a test in a network of its own.

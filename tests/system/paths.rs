@@ -1,11 +1,9 @@
 //! Paths that silently drop long datagrams: ordering continues, and the log and status name the size.
 //!
 //! Offloads are off, so that the rule judges every datagram by itself, as a tunnel does.
-use std::process::Command;
-
 use serde_json::Value;
 
-use super::links::in_own_network;
+use super::links::{in_own_network, lose};
 use super::load::Load;
 use super::status::{of, wait_status};
 use super::support::{Cluster, wait_for};
@@ -17,9 +15,7 @@ const SETTINGS: [&str; 2] = ["ledger.profile=laptop", "engine.offload=off"];
 
 /// From now on, what is longer than [`PACKET`] and matches is lost. (The network is the test's own; it ends with it.)
 fn lose_long(matching: &str) {
-    let rule = format!("add rule ip cut in {matching} meta length > {PACKET} drop");
-    let output = Command::new("nft").arg(&rule).output().unwrap();
-    assert!(output.status.success(), "{rule}: {}", String::from_utf8_lossy(&output.stderr));
+    lose(&format!("{matching} meta length > {PACKET}"));
 }
 
 /// A load of requests with many participants, so that frames, requests and answers are long.
