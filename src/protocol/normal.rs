@@ -4,7 +4,7 @@
 //! **Not here**: R-PROMISE and broadcasts (`speak`), delivery (`merge`), pulling (`repair`).
 use super::broadcast::REST_BEATS;
 use super::machine::{Core, Event, Now, Outbox, Request, Sender, Stamps};
-use super::peer::News;
+use super::peer::{News, Peer};
 use super::plant::RemovedRule;
 use super::stream::Acceptance;
 use super::{FrameNo, LocalTime, ServerId, Span, StreamId};
@@ -198,7 +198,8 @@ impl<W: Copy> Core<W> {
         }
         if header.epoch > epoch && first_hand {
             self.lags(header.from);
-            let later = &mut self.peers[header.from.place()].later;
+            let Peer { later, heard_later, .. } = &mut self.peers[header.from.place()];
+            *heard_later = header.flags.member.then_some(now.local);
             if later.is_none_or(|held| (held.epoch, held.sent) <= (header.epoch, header.sent)) {
                 *later = Some(*header);
             }

@@ -27,6 +27,8 @@ pub(super) struct Peer {
     pub(super) news: News,
     /// Its newest header of a later epoch, to be processed on entering that epoch.
     pub(super) later: Option<Header>,
+    /// When a member of a later epoch was last heard from that place.
+    pub(super) heard_later: Option<LocalTime>,
     /// The peer's incarnation, and the features it supports beyond wire version 1.
     pub(super) speaks: (Incarnation, Speaks),
     /// When a process that lacks some of this server's features was last heard from that place.

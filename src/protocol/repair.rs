@@ -225,7 +225,7 @@ impl<W: Copy> Core<W> {
                 self.note_fresh(now, from, out);
                 self.hello(now, from, &hello, out);
             }
-            PeerMessage::Config(config) => self.take_configuration(now, from.server, &config.body(), out),
+            PeerMessage::Config(config) => self.take_configuration(from.server, &config.body(), out),
             PeerMessage::Gone(gone) => self.gone(now, from.server, &gone),
             PeerMessage::Exists(exists) => self.outrun(now, from, &exists, out),
             PeerMessage::SnapRequest(request) => self.snapshot_wanted(now, from, &request, out),

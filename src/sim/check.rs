@@ -5,18 +5,15 @@
 //! originals, new deliveries with one list shared by all servers, and new answers with a reference ledger.
 //! **Invariants**: the reference data comes from the authors' cores, never from what a receiver says about other
 //! servers.
-//! **Limits**: one instance at a time. **Not here**: checking answers to clients (`told`), the reference ledger
+//! **Limits**: one instance at a time. **Not here**: checking datagrams (`sent`) and answers to clients (`told`), the reference ledger
 //! (`model`).
 use std::collections::BTreeMap;
 
 use crate::protocol::config::Configuration;
 use crate::protocol::ledger::Limits;
 use crate::protocol::machine::{Core, Event, SnapshotReason, To};
-use crate::types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp, TxId};
+use crate::types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, TxId};
 use crate::wire::frame::FrameView;
-use crate::wire::header::Header;
-use crate::wire::path::PathMessage;
-use crate::wire::peer::{PeerMessage, Report, messages};
 
 use super::client::SimulatedClients;
 use super::model::{Body, Fate, Key, Model};
@@ -41,6 +38,8 @@ macro_rules! hold {
     };
 }
 pub(super) use hold;
+
+mod sent;
 
 /// A frame as its author made it.
 #[derive(Debug)]
@@ -488,130 +487,6 @@ impl Checks {
                 of.base
             );
         }
-        Ok(())
-    }
-
-    /// Checks the datagrams of a step. A datagram that left in pieces is also checked whole, since its receiver acts on
-    /// the promises and acknowledgements in it. A server sends all its pieces in one step, in order.
-    fn letters(&mut self, server: usize, said: &CoreOutput) -> Result<(), Broken> {
-        let mut joined = Vec::new();
-        for (_, _, letter) in &said.letters {
-            self.letter(server, letter)?;
-            if let Some(Ok(PeerMessage::Path(PathMessage::Piece(piece)))) = messages(letter).next() {
-                joined.extend_from_slice(piece.bytes);
-                if piece.part + 1 == piece.parts {
-                    self.letter(server, &std::mem::take(&mut joined))?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks an outgoing datagram: frames are unaltered, promises hold, and acknowledged frames are held.
-    fn letter(&mut self, server: usize, letter: &[u8]) -> Result<(), Broken> {
-        for message in messages(letter) {
-            let Ok(message) = message else {
-                return Err(Broken { rule: "wire", what: format!("server {} sent {message:?}", server + 1) });
-            };
-            let votes = matches!(message, PeerMessage::Report(_) | PeerMessage::Accept(_) | PeerMessage::Accepted(_));
-            hold!(!votes || self.views[server].living, "I9", "server {} votes as a learner", server + 1);
-            match message {
-                PeerMessage::Header(header) => self.header(server, &header)?,
-                PeerMessage::Own(own) => self.promise(own.stream, own.last, own.promise)?,
-                PeerMessage::Report(report) => self.reported(server, &report)?,
-                PeerMessage::Frame(frame) => {
-                    let at = self.row(frame.stream());
-                    let made = self.rows[at].frames.get(index(frame.number().get()));
-                    let same = made.is_some_and(|made| *made.bytes == *frame.bytes());
-                    hold!(same, "I2", "server {} sent frame {} otherwise", server + 1, frame.number());
-                }
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// I4: a report counts all that was acknowledged in its epoch, before it or after.
-    fn reported(&mut self, server: usize, report: &Report<'_>) -> Result<(), Broken> {
-        let view = &mut self.views[server];
-        if view.reported.is_none_or(|(epoch, _)| epoch != report.epoch) {
-            let mut lens = [0; ROWS_MAX];
-            lens.iter_mut().zip(report.lens.as_slice()).for_each(|(to, len)| *to = len.get());
-            view.reported = Some((report.epoch, lens));
-        }
-        if view.acked.0 == report.epoch {
-            for (row, (len, acked)) in report.lens.as_slice().iter().zip(view.acked.1).enumerate() {
-                hold!(
-                    len.get() >= acked,
-                    "I4",
-                    "server {} reports {len} frames of row {row}, acknowledged {acked}",
-                    server + 1
-                );
-            }
-        }
-        Ok(())
-    }
-
-    fn header(&mut self, server: usize, header: &Header) -> Result<(), Broken> {
-        let Some(configuration) = self.entered.get(&header.epoch).copied() else { return Ok(()) };
-        hold!(header.from.place() == server, "I9", "server {} speaks for {}", server + 1, header.from);
-        let named = configuration.incarnation(header.from) == Some(header.inc);
-        hold!(named || header.acks.is_empty(), "R-ACK", "server {} acknowledges unnamed", server + 1);
-        let reported = self.views[server].reported.filter(|(epoch, _)| *epoch == header.epoch);
-        for (row, (acknowledged, of)) in header.acks.as_slice().iter().zip(configuration.rows()).enumerate() {
-            let reported = reported.map_or(u64::MAX, |(_, lens)| lens[row]);
-            hold!(
-                acknowledged.get() <= reported,
-                "I4",
-                "server {} acknowledges {acknowledged} frames of {} in epoch {}, of which it had reported {reported}",
-                server + 1,
-                of.stream,
-                header.epoch
-            );
-            let at = self.row(of.stream);
-            let view = &mut self.views[server];
-            // The same step may then have entered a later configuration, which cut the stream. In that case check only
-            // that the frames were made.
-            let is_past = view.epoch.is_some_and(|epoch| epoch > header.epoch);
-            let held = if is_past { self.rows[at].frames.len() as u64 } else { view.lens[at] };
-            hold!(
-                acknowledged.get() <= held,
-                "I4",
-                "server {} acknowledges {acknowledged} frames of {}, holds {held}",
-                server + 1,
-                of.stream
-            );
-            if view.acked.0 != header.epoch {
-                view.acked = (header.epoch, [0; SERVERS_MAX]);
-            }
-            view.acked.1[row] = view.acked.1[row].max(acknowledged.get());
-        }
-        let hash = self.hash(header.ordered.get());
-        hold!(
-            header.ordered.get() == 0 || hash.is_none_or(|hash| hash == header.hash),
-            "I7",
-            "server {} says hash {:x} at {}",
-            server + 1,
-            header.hash,
-            header.ordered
-        );
-        let (Some(own), Some(stream)) = (header.own, header.own_stream()) else { return Ok(()) };
-        self.promise(stream, own.last, own.promise)
-    }
-
-    /// I8: no frame after `last` has a time stamp at or below the promise. Later frames are compared when made.
-    fn promise(&mut self, of: StreamId, last: FrameNo, promise: Timestamp) -> Result<(), Broken> {
-        let at = self.row(of);
-        let row = &mut self.rows[at];
-        hold!(last.get() <= row.frames.len() as u64, "I8", "a promise speaks of frame {last} of {of}, never made");
-        let next = usize::try_from(last.get()).ok().and_then(|next| row.frames.get(next));
-        hold!(
-            next.is_none_or(|next| next.first_ts > promise.get()),
-            "I8",
-            "{of} promised {promise} past frame {last}, the next begins at {:?}",
-            next.map(|next| next.first_ts)
-        );
-        row.said = row.said.max(promise.get());
         Ok(())
     }
 

@@ -54,8 +54,7 @@ impl<W: Copy> Core<W> {
             }
         }
         self.change.choose(value);
-        let me = self.settings.me;
-        self.want(now, me);
+        self.change.note_holder(self.settings.me);
     }
 
     /// R-PROPOSE: once all bases are held, the owner accepts the value itself, then sends ACCEPT to all.
@@ -79,7 +78,7 @@ impl<W: Copy> Core<W> {
         }
         let digest = got.value.digest();
         if self.change.take_proposal(now.local, from, Accepted { ballot: got.ballot, value, digest }) {
-            self.want(now, from);
+            self.change.note_holder(from);
         }
     }
 
@@ -103,7 +102,7 @@ impl<W: Copy> Core<W> {
         if let Some(value) = self.change.value_of(digest) {
             self.change.decide(value);
             let holder = ServerId::from_place(of).unwrap_or_default();
-            self.want(now, holder);
+            self.change.note_holder(holder);
         } else if self.change.is_repeat_due(now.local) {
             self.change.repeat_at(now.local.plus(self.again()));
             let epoch = self.epoch();

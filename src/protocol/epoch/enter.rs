@@ -200,13 +200,7 @@ impl<W: Copy> Core<W> {
 
     /// Handles a CONFIG that its sender has entered. If it directly follows this server's, it is the decided next
     /// configuration.
-    pub(in super::super) fn take_configuration(
-        &mut self,
-        now: Now,
-        from: ServerId,
-        body: &ConfigBody,
-        out: &mut impl Outbox<W>,
-    ) {
+    pub(in super::super) fn take_configuration(&mut self, from: ServerId, body: &ConfigBody, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
         if body.epoch > epoch.next() {
             self.lags(from);
@@ -216,6 +210,6 @@ impl<W: Copy> Core<W> {
         }
         let Some(value) = self.valid(body) else { return self.defect(from, out) };
         self.change.decide(value);
-        self.want(now, from);
+        self.change.note_holder(from);
     }
 }

@@ -63,7 +63,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// Like [`drain`](Self::drain), as part of a stop of all servers. This server does not stay for the order's sake.
-    pub(crate) fn drain_with_all(&mut self) {
+    pub fn drain_with_all(&mut self) {
         self.drain();
         self.leaving.is_for_all = true;
     }

@@ -169,6 +169,9 @@ impl<W: Copy> Core<W> {
             }
         }
         while self.try_enter(now, out) {}
+        if self.is_changing() {
+            self.want_bases(now);
+        }
         let room_at = self.watch_room(now, self.pair(), out);
         let ask_at = if self.change.next().is_none() { self.behind.due() } else { LocalTime::NEVER };
         watch_at.min(self.change.due()).min(ask_at).min(room_at).min(self.reopening_due(now))
@@ -207,16 +210,18 @@ impl<W: Copy> Core<W> {
         self.wanted_base(row).max(self.streams[row].fin().or(base).unwrap_or_default())
     }
 
-    /// Schedules an immediate pull of all that is [needed](Self::needed).
-    pub(super) fn want_bases(&mut self, now: Now) {
+    /// Schedules an immediate pull of all that is [needed](Self::needed). These frames exist, and would have arrived by
+    /// now if they had been sent.
+    fn want_bases(&mut self, now: Now) {
         for row in 0..self.streams.live().len() {
             let needed = self.needed(row);
             self.streams[row].note_known(needed, now.local, Span::default());
         }
     }
 
-    /// Begins a change although nothing asks for one, which any member may do.
-    pub(crate) fn change_for_nothing(&mut self, now: Now) {
+    /// Begins a change although nothing asks for one, which any member may do. For simulations.
+    #[doc(hidden)]
+    pub fn change_for_nothing(&mut self, now: Now) {
         if self.is_member() && !self.change.is_under_way() {
             self.chores.call();
             self.fence_under(now, self.own_ballot(), crate::wire::peer::Reason::Reopen);
@@ -228,13 +233,6 @@ impl<W: Copy> Core<W> {
         let next = self.change.next().zip(self.streams.open().get(row));
         let listed = next.and_then(|(next, stream)| next.rows().get(next.row_of(stream.id)?));
         listed.map_or(FrameNo::default(), |row| row.base)
-    }
-
-    /// Schedules an immediate pull of the bases of a value that `holder` holds. These frames exist, and would have
-    /// arrived by now if they had been sent.
-    fn want(&mut self, now: Now, holder: ServerId) {
-        self.change.note_holder(holder);
-        self.want_bases(now);
     }
 
     /// The servers that may hold frame `s` of `row`, judging by the change: those that reported it and, if it is within

@@ -114,7 +114,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// How old news of a peer may be, and still count as recent: twice as long as an idle server may be silent.
-    fn recently(&self) -> Span {
+    pub(in super::super) fn recently(&self) -> Span {
         Span::new(2 * self.patience(self.silence_bound(self.bound().unwrap_or_default())).get())
     }
 

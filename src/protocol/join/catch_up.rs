@@ -11,6 +11,7 @@
 //! **Not here**: the transfer (`take`, `give`).
 use super::super::inflight::{AnswerState, Waiting};
 use super::super::machine::{Core, Event, Now, Outbox};
+use super::super::peer::Peer;
 use super::super::plant::RemovedRule;
 use super::super::store::Store;
 use super::super::{Epoch, LocalTime, ServerId, Span};
@@ -23,8 +24,6 @@ pub(super) struct Lag {
     why: SnapshotReason,
     epoch: Epoch,
     delivered: u64,
-    /// The places that the failure detector found silent. It does not know processes of later epochs.
-    silent: u8,
 }
 
 /// What a server remembers between attempts to catch up.
@@ -45,15 +44,12 @@ impl CatchUp {
         self.rests_until = now.plus(WAIT_MIN);
     }
 
-    /// One of the places in `candidates` that has not failed, and if possible is not `silent`. Once all have failed, each
-    /// gets another turn.
-    fn source(&mut self, candidates: u8, silent: u8) -> Option<ServerId> {
+    /// The first of the places in `candidates` that has not failed. Once all have, each gets another turn.
+    fn source(&mut self, candidates: u8) -> Option<ServerId> {
         if candidates & !self.failed == 0 {
             self.failed &= !candidates;
         }
-        let untried = candidates & !self.failed;
-        let best = if untried & !silent == 0 { untried } else { untried & !silent };
-        ServerId::from_place(best.trailing_zeros() as usize)
+        ServerId::from_place((candidates & !self.failed).trailing_zeros() as usize)
     }
 }
 
@@ -81,11 +77,20 @@ impl<W: Copy> Core<W> {
         if self.is_catching_up() || now.local < self.join.rests_until.max(self.join.catch_up.rests_until) {
             return;
         }
-        let lag = Lag { why, epoch: self.epoch(), delivered: self.ledger.delivered(), silent: self.watch.silent_now() };
-        let Some(source) = self.join.catch_up.source(sources, lag.silent) else { return };
+        let lag = Lag { why, epoch: self.epoch(), delivered: self.ledger.delivered() };
+        let sources = sources & self.members_heard(now);
+        let Some(source) = self.join.catch_up.source(sources) else { return };
         self.join.seek = Some(SnapshotFetch::new(self.instance(), source, Some(lag)));
         self.chores.call();
         out.event(Event::CatchesUp { why, source });
+    }
+
+    /// Bit k: a member at place k was heard recently. The failure detector cannot tell: it does not know the processes of
+    /// later epochs.
+    fn members_heard(&self, now: Now) -> u8 {
+        let is_heard =
+            |peer: &Peer| peer.heard.max(peer.heard_later).is_some_and(|at| now.heard.since(at) <= self.recently());
+        self.peers.iter().enumerate().fold(0, |bits, (place, peer)| bits | u8::from(is_heard(peer)) << place)
     }
 
     /// Ends a copy that is not needed any more, or whose source has fallen silent.
@@ -100,7 +105,7 @@ impl<W: Copy> Core<W> {
         };
         if !is_needed {
             self.end_fetch(out);
-        } else if self.watch.silent_now() & !lag.silent & (1 << source.place()) != 0 {
+        } else if self.members_heard(now) & (1 << source.place()) == 0 {
             self.fetch_failed(now, SnapshotReason::Unanswered, out);
         }
     }
@@ -173,7 +178,6 @@ impl<W: Copy> Core<W> {
         } else if self.settings.plant.is(RemovedRule::SnapshotWithoutFence) {
             *self.change = Default::default();
         }
-        self.want_bases(now);
         // The entries that follow the snapshot are old, which says nothing about load.
         self.flow.excuse(now.local);
         Some(())
