@@ -89,15 +89,16 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         alarms.look(&server.counts, &mut server.figures, now);
         // Relaxed: the signal count guards no other data; its partner is the handler's add.
         let signals = signals.load(Ordering::Relaxed);
+        // Not in the look that begins the stop: the roles first say whether the order needs this server.
+        if asked_at.is_some_and(|at| reported.is_late(&server, now.since(at)) || signals > 1) {
+            server.stop.force();
+        }
         // `ordain stop` requests a stop without a signal.
         if (signals > 0 || server.stop.is_requested()) && asked_at.is_none() {
             info!("asked to stop: finishing what is held");
             manager.stopping();
             server.stop.request();
             asked_at = Some(now);
-        }
-        if asked_at.is_some_and(|at| reported.is_late(&server, now.since(at))) || signals > 1 {
-            server.stop.force();
         }
     }
     end(server, asked_at)

@@ -67,14 +67,15 @@ fn all_that_asks_for_huge_pages_is_prepared_before_the_server_begins() {
     assert!(asking >> 20 <= present_mib, "{asking} bytes ask for huge pages, {present_mib} MiB were prepared");
 }
 
-/// A `laptop` server uses at most 64 MB of its own, even when its ledger is full and wraps around.
+/// A `laptop` server uses at most 64 MB of its own besides the spare ledger, even when its ledger is full and wraps around.
 #[test]
-fn laptop_profile_takes_at_most_64_mb() {
+fn laptop_profile_takes_at_most_64_mb_and_a_spare_ledger() {
+    let spare = ordain::protocol::ledger::Limits::laptop().bytes() as u64;
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     order(&cluster, 210_000);
     for id in 1..=3 {
         let (own, resident, stated) = (cluster.own_kib(id) << 10, cluster.resident_kib(id) << 10, stated(&cluster, id));
-        assert!(own <= 64_000_000, "server {id}: {own} bytes of its own, {stated} stated");
+        assert!(own <= 64_000_000 + spare, "server {id}: {own} bytes of its own, {stated} stated");
         assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
     }
 }

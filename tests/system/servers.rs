@@ -243,16 +243,21 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
     assert_eq!(refused, Said::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 });
 }
 
-/// A second SIGTERM speeds up the stop. A server without requests still exits with 0, whenever the signal arrives.
+/// A second SIGTERM speeds up the stop. A server without requests still exits with 0, whenever the signal arrives. If the
+/// order needs it, its log says so as an error.
 #[test]
-fn a_server_that_holds_nothing_and_is_hurried_ends_in_good_order() {
+fn a_server_that_holds_nothing_and_is_hurried_ends_at_once_and_says_what_is_at_stake() {
     for n in [1, 3] {
         let mut cluster = Cluster::start_with(n, &["ledger.profile=laptop"]);
         for id in 1..=n {
             cluster.signal(id, "-TERM");
             cluster.signal(id, "-INT");
             assert_eq!(cluster.ended(id).code(), Some(0), "{}", cluster.log(id));
-            assert!(cluster.log(id).contains("ended in good order"), "{}", cluster.log(id));
+            let log = cluster.log(id);
+            let is_at_stake = log.contains("ERROR this server ends although too few others");
+            assert_ne!(log.contains("ended in good order"), is_at_stake, "{log}");
+            // The first of three may or may not have heard its peers in time.
+            assert!(is_at_stake == (id > 1) || (n, id) == (3, 1), "{log}");
         }
     }
 }

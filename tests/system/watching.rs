@@ -95,11 +95,13 @@ fn a_look_from_afar_shows_every_server_and_a_lost_majority_is_said_once() {
         cluster_says_no(&mut client, &cluster, request);
     }
     // After a stall of its own, a server gives its peers time again, and admits requests that it can never finish.
+    cluster.signal(1, "-TERM");
+    cluster.wait_log(1, "server 1 stays for now");
     let code = cluster.terminate(1).code();
     assert_eq!(code, Some(if metric(&cluster, 1, "under_way") == 0 { 0 } else { 69 }));
     let log = cluster.log(1);
-    let is_error = |line: &&str| line.contains("ERROR") && !line.contains("ended before all was finished");
-    let errors: Vec<&str> = log.lines().filter(is_error).collect();
+    let (running, _) = log.split_once("ERROR this server ends although").expect(&log);
+    let errors: Vec<&str> = running.lines().filter(|line| line.contains("ERROR")).collect();
     let [error] = &errors[..] else { panic!("one line of error, not:\n{log}") };
     assert!(error.contains("servers 2, 3") && error.contains("start them again"), "{error}");
 }

@@ -1,5 +1,5 @@
 //! Checks what a server sends to its peers: frames, promises, acknowledgements and votes (I2, I4, I8, I9).
-use super::{Broken, Checks, hold, index};
+use super::{Broken, Checks, index};
 use crate::sim::outbox::CoreOutput;
 use crate::types::{FrameNo, ROWS_MAX, SERVERS_MAX, StreamId, Timestamp};
 use crate::wire::header::Header;
