@@ -276,7 +276,9 @@ const fn mend(why: Refusal) -> &'static str {
         Refusal::Overloaded => {
             "clients ask for more than this server can order; spread them over all servers, or slow them down"
         }
-        Refusal::NotMember => "this server is not a member yet; clients turn to the others until it has caught up",
+        Refusal::NotMember => {
+            "this server is not a member yet, or far behind; clients turn to the others until it has caught up"
+        }
         Refusal::SessionsFull => {
             "clients open too many sessions; have them keep theirs, or raise the limit they reached: ledger.sessions_per_key for \
              one principal, ledger.sessions for all"

@@ -263,7 +263,8 @@ impl<W: Copy> Core<W> {
     /// When the first entry that waits for the promise of `row` has waited too long. Any entry, not only the smallest: a
     /// second crash must not hide behind the first.
     fn promise_due(&self, now: Now, row: usize, bound: Span) -> LocalTime {
-        if self.quiet.is_on() {
+        // A server that is far behind cannot take promises, which is nobody else's fault.
+        if self.quiet.is_on() || self.is_catching_up() {
             return LocalTime::NEVER;
         }
         let promise = self.streams[row].promise();

@@ -143,6 +143,7 @@ impl<W: Copy> Core<W> {
         }
         self.join.catch_up = CatchUp::default();
         self.counters.catch_ups += 1;
+        self.watch.restart(now.local);
         out.event(Event::CaughtUp { epoch: self.epoch(), order: self.ledger.last_order() });
         Some(())
     }
