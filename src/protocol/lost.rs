@@ -12,8 +12,12 @@ use super::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 
 /// How long a process counts as having no state after it last said so.
 const FRESH_TTL: Span = Span::secs(1);
-/// A member heard within this time counts as alive, so a second process at its place does not replace it.
+/// Another process proves a member dead only if it is heard after this much of the member's silence. Before that it may
+/// be a second process, or a predecessor.
 const ALIVE: Span = Span::millis(500);
+
+/// Longer than a datagram is under way.
+const TOGETHER: Span = Span::millis(200);
 
 /// What this process knows about which servers still have their state.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,6 +46,11 @@ impl Memory {
         for (fresh, member) in self.fresh.iter_mut().zip(members) {
             fresh.take_if(|(inc, _)| inc == member);
         }
+    }
+
+    /// A configuration has given `place` to a new process. Whoever asked for it before proves nothing about that one.
+    pub(super) fn fill(&mut self, place: usize) {
+        self.fresh[place] = None;
     }
 
     /// When a process other than `named` last asked for `place`.
@@ -104,22 +113,22 @@ impl<W: Copy> Core<W> {
         inc == from.incarnation && self.peers[from.server.place()].heard > Some(since)
     }
 
-    /// How many places have lost their memory, as far as is known.
+    /// How many places are known to be without their memory at the same time.
     fn forgetful(&self, now: Now) -> usize {
-        let within = |at: LocalTime, long: Span| now.local.since(at) < long;
-        let is_lost = |place: &usize| {
-            let named = self.configuration.as_ref().and_then(|held| held.incarnations().get(*place).copied());
-            if *place == self.settings.me.place() {
-                return !self.has_place();
-            }
-            if named == Some(Incarnation::default()) {
-                return true;
-            }
-            let lives = named.is_some() && self.peers[*place].heard.is_some_and(|at| within(at, ALIVE));
-            let fresh = self.memory.fresh[*place].filter(|(_, at)| within(*at, FRESH_TTL));
-            !lives && fresh.is_some_and(|(inc, _)| Some(inc) != named)
+        let named = |place: usize| self.configuration.as_ref().and_then(|held| held.incarnations().get(place).copied());
+        let peers = || self.others().map(ServerId::place);
+        let is_vacant = |place: &usize| named(*place) == Some(Incarnation::default());
+        let last_fresh = |place: usize| {
+            let (inc, at) = self.memory.fresh[place].filter(|_| !is_vacant(&place))?;
+            let heard = self.peers[place].heard.filter(|_| named(place).is_some());
+            let is_dead = heard.is_none_or(|heard| at.since(heard) >= ALIVE);
+            (Some(inc) != named(place) && now.local.since(at) < FRESH_TTL && is_dead).then_some(at)
         };
-        (0..self.settings.servers).filter(is_lost).count()
+        // One may have become a member before the next one died, so each must still be fresh after the last appeared.
+        let fresh = peers().filter(|place| last_fresh(*place).is_some());
+        let appeared = fresh.map(|place| self.memory.appeared[place].1).max().unwrap_or_default();
+        let together = peers().filter_map(last_fresh).filter(|at| at.since(appeared) >= TOGETHER).count();
+        together + peers().filter(is_vacant).count() + usize::from(!self.has_place())
     }
 
     /// Runs every round, and detects when the instance becomes certain or is lost.
@@ -132,6 +141,13 @@ impl<W: Copy> Core<W> {
         }
         let knows = self.configuration.is_some() || self.memory.remembered != Instance::NONE;
         if self.memory.lost || !knows || self.forgetful(now) <= self.settings.servers / 2 {
+            return;
+        }
+        // A member that knows more may know a successor that was admitted.
+        let hears_later =
+            self.peers.iter().filter_map(|peer| peer.heard_later).any(|at| now.local.since(at) < FRESH_TTL);
+        let is_outdated = hears_later || (self.configuration.is_none() && self.sought().is_some());
+        if is_outdated {
             return;
         }
         if self.is_member() && self.memory.remembered == Instance::NONE && self.ledger.delivered() == 0 {

@@ -7,7 +7,7 @@
 //! if no smaller entry could still arrive. The rest of the protocol is unaffected.
 //! **Why errors are always noticed.** Only decided entries are answered, so this same server delivers each of them by
 //! R-DELIVER and compares the result. If it matches the prediction, the client gets CONFIRMED, otherwise the correct
-//! answer. If this server dies first, the client asks another, which answers once the place is certain.
+//! answer. If this server dies or installs a snapshot first, the client asks another, which answers once the place is certain.
 //! **A retry gets only a certain answer**, and so does a second copy of a request. So no two servers or incarnations
 //! ever answer one request provisionally, and confirmations cannot be confused.
 //! **Invariants**, asserted in release: a provisionally answered entry is never cut off or skipped.

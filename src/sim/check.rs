@@ -115,6 +115,8 @@ struct View {
     epoch: Option<Epoch>,
     /// The epoch of its last report, and the lengths by row in its first report of that epoch.
     reported: Option<(Epoch, [u64; ROWS_MAX])>,
+    /// The highest ballot that it promised, in which epoch.
+    fence: (Epoch, u32),
     /// What it acknowledged, by row, in which epoch.
     acked: (Epoch, [u64; SERVERS_MAX]),
 }
@@ -266,6 +268,11 @@ impl Checks {
         desk: &SimulatedClients,
     ) -> Result<(), Broken> {
         self.step(server, core, said, desk)?;
+        let is_lost = said.events.iter().any(|event| matches!(event, Event::Lost { .. }));
+        let living = self.views.iter().filter(|view| view.living).count();
+        let lives =
+            self.configuration.is_some_and(|held| living >= held.majority() && held.instance == core.instance());
+        hold!(!is_lost || !lives, "I11", "server {} calls an instance with {living} members lost", server + 1);
         let defect = said.events.iter().find(|event| matches!(event, Event::PeerDefect { .. }));
         hold!(defect.is_none(), "defect", "server {} rejects what a peer has sent: {defect:?}", server + 1);
         Ok(())
@@ -292,7 +299,10 @@ impl Checks {
         };
         let installed = core.counters().catch_ups + core.counters().snapshots_taken;
         let has_jumped = std::mem::replace(&mut self.views[server].installed, installed) != installed;
-        self.views[server].whole &= !has_jumped;
+        if has_jumped {
+            self.views[server].whole = false;
+            self.release(server);
+        }
         if !core.is_member() {
             return self.learner(server, core, said, desk);
         }
@@ -305,6 +315,9 @@ impl Checks {
         }
         self.views[server].living = true;
         self.views[server].lens.resize(self.rows.len(), 0);
+        let (fence, before) = ((configuration.epoch, core.fence()), self.views[server].fence);
+        hold!(fence >= before, "I4", "the fence of server {} falls from {before:?} to {fence:?}", server + 1);
+        self.views[server].fence = fence;
         self.own_frames(server, core)?;
         self.frames_held(server, core)?;
         self.bases_held(server, configuration)?;

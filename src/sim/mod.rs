@@ -22,14 +22,14 @@
 //! | I1 | each epoch has one configuration, and only a snapshot skips epochs; two instances never both have live members |
 //! | I2 | one writer: all copies of a frame are identical; time stamps rise within a stream, and from each of a server's streams to its next |
 //! | I3 | a server that has entered a configuration holds, or has delivered, all its bases |
-//! | I4 | a report covers every frame that its sender acknowledges in that epoch, before or after the report |
+//! | I4 | a report covers every frame that its sender acknowledges in that epoch, before or after the report; a fence never falls within an epoch |
 //! | I5 | a decided frame is at or below every later base of its stream, and never past a cut |
 //! | I6 | all servers deliver prefixes of one sequence, which rises by (time stamp, server) |
 //! | I7 | at the same order number, ledgers equal each other and a reference ledger; a request has at most one number |
 //! | I8 | no frame after `last` has a time stamp at or below the promise |
 //! | I9 | a server counts only messages whose incarnation and epoch match its own configuration |
 //! | I10 | no core gets a datagram twice, or one for another server, or one older than its process; no replay changes a server's address, or makes a server believe that it was restored |
-//! | I11 | a member never discards its state, and no process goes on as one that has ended |
+//! | I11 | a member never discards its state, and no process goes on as one that has ended; nobody calls an instance lost that has a majority |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of [`crate::protocol`]. Each scenario passes with all rules, and fails with its rule

@@ -90,7 +90,7 @@ caught! {
     s17_votes_of_learners: LearnerVotes, All, 10, "I9", "votes";
     s18_predecessors_streams_written_on: ContinueStream, All, 500, "defect", "rejects";
     s20_gone_not_listened_to: IgnoreGone, Long, 500, "stuck", "lacks Some";
-    s21_a_snapshot_that_lifts_the_fence: SnapshotWithoutFence, Long, 500, "I4", "had reported";
+    s21_a_snapshot_that_lifts_the_fence: SnapshotWithoutFence, Long, 500, "I4", "falls";
     s25_a_snapshot_that_drops_held_frames: SnapshotDropsFrames, Long, 500, "I2", "held";
     s26_snapshots_without_what_is_delivered: SnapshotWithoutDone, All, 10, "assertion", "delivered";
     s26_snapshots_without_sessions: SnapshotWithoutSessions, All, 10, "defect", "rejects";

@@ -36,6 +36,11 @@ impl Checks {
         self.given.iter_mut().filter(is_it).for_each(|given| given.due = true);
     }
 
+    /// A server has installed a snapshot. As after a crash, its clients must ask again for what is certain.
+    pub(super) fn release(&mut self, server: usize) {
+        self.given.iter_mut().filter(|given| given.server == server).for_each(|given| given.ended = true);
+    }
+
     /// Checks the provisional answers, confirmations and corrections of one step.
     pub(super) fn provisional(
         &mut self,

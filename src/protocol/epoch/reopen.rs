@@ -52,16 +52,15 @@ impl<W: Copy> Core<W> {
     /// Records which streams a newly entered configuration opened and closed.
     pub(super) fn note_openings(&mut self, now: Now, entered: &Configuration) {
         self.reopening.wished = None;
-        // A back-off that was lifted does not grow.
-        let going_on = entered.rows().iter().filter(|row| row.open && row.stream.opened < entered.epoch).count();
-        let factor = if going_on < self.majority() { 1 } else { 2 };
         for row in entered.rows() {
             let Some(of) = self.reopening.of.get_mut(row.stream.server.place()) else { continue };
             if !row.open {
                 of.closed = now.local;
             } else if row.stream.opened == entered.epoch && entered.epoch.get() > 0 {
-                let quiet = of.last.map_or(0, |last| now.local.since(last).get() / QUIET.get()).min(63);
-                let wait = (of.wait.get() * factor).max(WAIT_MIN.get()).min(WAIT_MAX.get()) >> quiet;
+                let passed = of.last.map_or(0, |last| now.local.since(last).get());
+                // It grows only by time that has passed, so not when it was lifted.
+                let wait = (2 * of.wait.get().min(passed)).max(of.wait.get());
+                let wait = wait.clamp(WAIT_MIN.get(), WAIT_MAX.get()) >> (passed / QUIET.get()).min(63);
                 of.wait = if wait < WAIT_MIN.get() { Span::default() } else { Span::new(wait) };
                 of.last = Some(now.local);
             }

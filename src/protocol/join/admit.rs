@@ -52,6 +52,7 @@ impl<W: Copy> Core<W> {
         let before = self.configuration.iter().flat_map(Configuration::incarnations);
         for (place, _) in before.zip(entered.incarnations()).enumerate().filter(|(_, (old, new))| old != new) {
             (admission.joiners[place], admission.nonces[place].0) = (None, 0);
+            self.memory.fill(place);
         }
     }
 

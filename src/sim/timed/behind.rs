@@ -123,7 +123,8 @@ fn s61_two_members_copy_from_a_source_that_dies() {
     timed.run(timed.now + 200 * US);
     assert_eq!(ledgers(&timed), before);
     let outage = timed.outage(&[C]);
-    assert!(outage.is_some_and(|outage| outage < 150 * MS), "{outage:?}");
+    // A source is given up after 160 ms of silence, and the two copy one after the other.
+    assert!(outage.is_some_and(|outage| outage < 250 * MS), "{outage:?}");
     timed.assert_level(&[C, D, E]);
 }
 
