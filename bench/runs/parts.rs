@@ -23,12 +23,12 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "parse_request",
         budget_in: Some("src/server/ingress.rs"),
-        paths: "wire/client.rs wire/participants.rs server/ingress.rs server/ingress/packets.rs server/slots.rs",
+        paths: "wire/client.rs wire/participants.rs wire/since.rs server/ingress.rs server/ingress/packets.rs server/slots.rs",
     },
     Part {
         name: "admit",
         budget_in: Some("src/protocol/admit.rs"),
-        paths: "flow/ protocol/admit.rs protocol/answer.rs protocol/provisional.rs
+        paths: "flow/ protocol/admit.rs protocol/answer.rs protocol/once.rs protocol/provisional.rs
                 server/ingress/ server/allowed.rs server/crowd.rs server/key_use.rs server/weights.rs wire/proof.rs",
     },
     Part {
@@ -39,7 +39,7 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "accept_frame",
         budget_in: Some("src/protocol/stream.rs"),
-        paths: "wire/frame.rs protocol/stream.rs protocol/store.rs",
+        paths: "wire/frame.rs wire/frame/since.rs protocol/stream.rs protocol/store.rs",
     },
     Part {
         name: "header_make_and_take",

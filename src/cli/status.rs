@@ -21,6 +21,7 @@ pub(super) mod line;
 pub(super) mod look;
 mod metrics;
 pub mod report;
+pub mod retention;
 mod table;
 pub mod verdict;
 
@@ -80,6 +81,9 @@ not known:
                  way; how late entries are delivered here (lag_ns), where they are
                  latest (governing_ns, slowest), and may be (target_ns); shares:
                  the principals that ask most
+  retention      how many seconds the records cover (records_s), and the
+                 transaction ids (ids_s); null while none was dropped;
+                 retries_checked: a retry that comes later is refused
   keys           public ids of its cluster keys: current, and next or old during
                  a change; old_users: the principals that it heard last with an
                  old key; see `ordain key --help`

@@ -12,7 +12,8 @@ use super::answer::{Answer, Standing};
 use super::inflight::{AnswerState, RequestKey, Waiting};
 use super::ledger::{Lookup, Participants, hash};
 use super::machine::{Core, Now, Outbox, Refused, Request};
-use super::{Instance, Principal, Refusal, RequestNo, SessionId, Span, TxId};
+use super::plant::RemovedRule;
+use super::{Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
 use crate::wire::Speaks;
 
 /// The retry delay given to a client when there is no room for a frame.
@@ -37,6 +38,24 @@ impl<W: Copy> Core<W> {
         // This clock may lag behind the ledger's time. Use the later one, or the new session could already be expired.
         let created = self.pace(now).max(self.ledger.time());
         Some(SessionId { created, nonce: self.rng.u64(..) })
+    }
+
+    /// Like [`Core::request`], for a client that may name an order number from before its first attempt (R-ONCE).
+    pub(crate) fn request_since(
+        &mut self,
+        now: Now,
+        request: &Request<'_>,
+        since: Option<OrderNo>,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) {
+        let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
+        if let Some((why, is_final, retry_after)) = self.unwilling(request) {
+            self.refuse(key, waiter, why, is_final, retry_after, out);
+        } else if !self.answer_known(key, request, waiter, out) {
+            let since = since.filter(|_| !self.settings.plant.is(RemovedRule::IgnoreFirstAttempt));
+            self.admit(now, key, request, since.unwrap_or(self.ledger.last_order()), waiter, out);
+        }
     }
 
     /// Answers or refuses a request whose outcome the ledger already knows. Returns false if it does not know it.
@@ -66,11 +85,12 @@ impl<W: Copy> Core<W> {
     }
 
     /// Joins a request to its earlier copy if that is under way. Otherwise stamps it, if there is a quorum and room.
-    pub(super) fn admit(
+    fn admit(
         &mut self,
         now: Now,
         key: RequestKey,
         request: &Request<'_>,
+        since: OrderNo,
         waiter: W,
         out: &mut impl Outbox<W>,
     ) {
@@ -107,7 +127,7 @@ impl<W: Copy> Core<W> {
         };
         let told = if request.is_retry { AnswerState::Certainty } else { AnswerState::Nothing };
         let waiting = Waiting { key, tx: request.tx, body, depth: request.depth, told, waiter: Some(waiter), share };
-        if !self.put_under_way(now, request, waiting) {
+        if !self.put_under_way(now, request, since, waiting) {
             self.refuse(key, waiter, Refusal::Overloaded, false, NO_ROOM, out);
         }
     }
@@ -119,28 +139,38 @@ impl<W: Copy> Core<W> {
 
     /// Stamps a request and records its waiter. Returns false if there is no room for its frame.
     #[inline(always)]
-    fn put_under_way(&mut self, now: Now, request: &Request<'_>, waiting: Waiting<W>) -> bool {
-        if !self.stamp(now, request) {
+    fn put_under_way(&mut self, now: Now, request: &Request<'_>, since: OrderNo, waiting: Waiting<W>) -> bool {
+        if !self.stamp_since(now, request, since) {
             self.flow.leave(waiting.share);
             return false;
         }
-        let pushed = self.inflight.push(waiting);
+        let pushed = self.inflight.push_since(waiting, since);
         assert!(pushed, "a stamped request must fit into the in-flight table");
         true
+    }
+
+    /// Stamps a request in flight again. It names the same number as before, because it is as old as before.
+    pub(super) fn stamp(&mut self, now: Now, request: &Request<'_>) -> bool {
+        let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
+        let as_new = self.settings.plant.is(RemovedRule::RestampAsNew);
+        let since = if as_new { self.last_given() } else { self.inflight.since(&key).unwrap_or_default() };
+        self.stamp_since(now, request, since)
     }
 
     /// Ends a client's session by putting an entry into the order, if all members support that. If they do not, or
     /// there is no room now, the session expires once it has been unused for long enough.
     pub fn end_session(&mut self, now: Now, principal: Principal, session: SessionId) {
+        if self.all_speak(Speaks::SESSION_END, now) && self.ledger.has_session(principal, session) {
+            self.put_end(now, principal, session);
+        }
+    }
+
+    /// Stamps the entry that ends a session, if there is a quorum and room.
+    pub(super) fn put_end(&mut self, now: Now, principal: Principal, session: SessionId) {
         let is_ready = self.is_member() && !self.draining && !self.streams.has_backlog() && !self.inflight.is_full();
-        if !is_ready || !self.all_speak(Speaks::SESSION_END, now) || !self.has_quorum(now) {
-            return;
+        if is_ready && self.has_quorum(now) {
+            self.put_unasked(now, &unasked(RequestKey { principal, session, request: END }, TxId::default()));
         }
-        let key = RequestKey { principal, session, request: END };
-        if !self.ledger.has_session(principal, session) || self.inflight.find(&key).is_some() {
-            return;
-        }
-        self.put_unasked(now, &unasked(key, TxId::default()));
     }
 
     /// Stamps a control entry, which gets no number and has no waiter. Returns false if there is no room for it.
@@ -152,7 +182,7 @@ impl<W: Copy> Core<W> {
         }
         let share = self.flow.enter_always(now.local, principal);
         let waiting = Waiting { key, tx, body: 0, depth: 0, told: AnswerState::Certainty, waiter: None, share };
-        self.put_under_way(now, request, waiting)
+        self.put_under_way(now, request, self.ledger.last_order(), waiting)
     }
 
     /// If the request cannot be admitted, returns the reason, whether the refusal is final, and the retry delay.

@@ -7,7 +7,7 @@
 //! **Limits**: the capacity is fixed at construction. When the table is full, requests are refused as `overloaded`.
 //! **Not here**: whether a request was answered before (the ledger knows).
 use super::ledger::hash::TableHasher;
-use super::{Principal, RequestNo, SessionId, TxId};
+use super::{OrderNo, Principal, RequestNo, SessionId, TxId};
 use crate::flow::shares::Share;
 use crate::types::prefetch;
 use alloc::boxed::Box;
@@ -57,8 +57,8 @@ pub struct Waiting<W> {
 /// Under load a request has left the cache when its entry is delivered. So slots are prefetched this far ahead.
 const AHEAD: usize = 3;
 
-/// A request, and the ticket of the one that entered its bucket before it.
-type Slot<W> = Option<(Waiting<W>, u32)>;
+/// A request, the ticket of the one that entered its bucket before it, and the number that its entry names (R-ONCE).
+type Slot<W> = Option<(Waiting<W>, u32, OrderNo)>;
 
 /// The requests in flight: a queue with a hash index that nothing is ever deleted from.
 ///
@@ -145,30 +145,46 @@ impl<W: Copy> Inflight<W> {
     /// Finds the request in flight with this key.
     #[inline(always)]
     pub fn find(&mut self, key: &RequestKey) -> Option<&mut Waiting<W>> {
+        self.slot(key).map(|(waiting, ..)| waiting)
+    }
+
+    /// The number from before the first attempt at the request in flight with this key.
+    pub(super) fn since(&mut self, key: &RequestKey) -> Option<OrderNo> {
+        self.slot(key).map(|(.., since)| *since)
+    }
+
+    #[inline(always)]
+    fn slot(&mut self, key: &RequestKey) -> Option<&mut (Waiting<W>, u32, OrderNo)> {
         let bucket = self.bucket(key);
         let (mut ticket, mut newer) = (self.index[bucket], self.len);
         let at = loop {
             let steps = Some(ticket.wrapping_sub(self.first) as usize).filter(|steps| *steps < newer)?;
             let at = self.after_head(steps);
-            let (waiting, before) = self.slots[at].as_ref()?;
+            let (waiting, before, _) = self.slots[at].as_ref()?;
             if waiting.key == *key {
                 break at;
             }
             (ticket, newer) = (*before, steps);
         };
-        self.slots[at].as_mut().map(|(waiting, _)| waiting)
+        self.slots[at].as_mut()
     }
 
     /// Appends a newly stamped request. Returns false if the table is full. The key must not be in the table already.
     #[inline(always)]
-    #[expect(clippy::cast_possible_truncation, reason = "a table holds at most 2^24 requests")]
     pub fn push(&mut self, waiting: Waiting<W>) -> bool {
+        self.push_since(waiting, OrderNo::default())
+    }
+
+    /// Like [`Inflight::push`], with a number from before the request's first attempt.
+    #[inline(always)]
+    #[expect(clippy::cast_possible_truncation, reason = "a table holds at most 2^24 requests")]
+    pub(super) fn push_since(&mut self, waiting: Waiting<W>, since: OrderNo) -> bool {
         if self.is_full() {
             return false;
         }
         let (bucket, tail) = (self.bucket(&waiting.key), self.after_head(self.len));
         let before = core::mem::replace(&mut self.index[bucket], self.first.wrapping_add(self.len as u32));
-        self.slots[tail] = Some((waiting, before));
+        self.slots[tail] = Some((waiting, before, since));
         self.len += 1;
         true
     }
@@ -183,7 +199,7 @@ impl<W: Copy> Inflight<W> {
         }
         self.head = if self.len == 0 { 0 } else { self.after_head(1) };
         self.first = self.first.wrapping_add(1);
-        self.slots[at].map(|(waiting, _)| waiting)
+        self.slots[at].map(|(waiting, ..)| waiting)
     }
 }
 

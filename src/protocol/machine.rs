@@ -15,7 +15,7 @@ use super::broadcast::Broadcast;
 use super::chores::Chores;
 use super::config::Configuration;
 use super::hlc::{Hlc, Pace};
-use super::inflight::{Inflight, RequestKey};
+use super::inflight::Inflight;
 use super::ledger::{Ledger, Overlay};
 use super::peer::Peer;
 use super::stream::{Acceptance, Stream};
@@ -80,6 +80,7 @@ pub struct Core<W> {
     pub(super) join: Box<super::join::Join>,
     pub(super) offers: Box<super::offers::Offers>,
     pub(super) idle: super::idle::Idle,
+    pub(super) once: super::once::Once,
     pub(super) acks: Option<Acks>,
     pub(super) hlc: Hlc,
     pub(super) pace: Pace,
@@ -104,12 +105,7 @@ impl<W: Copy> Core<W> {
     /// # Panics
     /// If a stamped request does not fit into the in-flight table. That is a bug that endangers the order.
     pub fn request(&mut self, now: Now, request: &Request<'_>, waiter: W, out: &mut impl Outbox<W>) {
-        let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
-        if let Some((why, is_final, retry_after)) = self.unwilling(request) {
-            self.refuse(key, waiter, why, is_final, retry_after, out);
-        } else if !self.answer_known(key, request, waiter, out) {
-            self.admit(now, key, request, waiter, out);
-        }
+        self.request_since(now, request, None, waiter, out);
     }
 
     /// Handles an authenticated datagram from a peer. Messages that do not parse are counted and dropped.
@@ -291,6 +287,7 @@ impl<W: Copy> Core<W> {
             join: Box::new(super::join::Join::new(settings.body_max, spare)),
             offers: Box::default(),
             idle: super::idle::Idle::default(),
+            once: super::once::Once::default(),
             acks: None,
             hlc: Hlc::new(settings.plant),
             pace: Pace::default(),
@@ -329,6 +326,7 @@ impl<W: Copy> Core<W> {
     #[must_use]
     pub fn sender(&self) -> Sender {
         let speaks = self.settings.speaks.without(if self.quiet.consents() { Speaks::NOTHING } else { Speaks::QUIET });
+        let speaks = speaks.with(self.once_speech());
         Sender { server: self.settings.me, incarnation: self.incarnation, instance: self.instance(), speaks }
     }
 

@@ -8,14 +8,14 @@
 //! **Limits**: none of its own; it stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
 //! **Not here**: which streams there are, and where a closed one ends (`epoch`).
 //!
-//! **Budget**: 2,100 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
+//! **Budget**: 2,200 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use super::answer::{Answer, Standing};
 use super::inflight::{AnswerState, Waiting};
 use super::ledger::{Ledger, Limits, Outcome};
 use super::machine::{Core, Event, Now, Outbox, Refused};
 use super::plant::RemovedRule;
 use super::{FrameNo, Refusal, RequestNo, Span, Timestamp};
-use crate::wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, id_share};
+use crate::wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, Since, id_share};
 
 /// What holds back the first undelivered entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,6 +155,7 @@ impl<W: Copy> Core<W> {
                     break false;
                 }
             }
+            self.ledger.expect(frame.and_then(|frame| Since::at(frame, offset)));
             (*delivered, offset) = (*delivered + 1, next);
             // Control entries have no waiter, so their refusals are never sent.
             let purpose = entry.purpose();
@@ -165,11 +166,7 @@ impl<W: Copy> Core<W> {
                     Outcome::Refused(Refusal::SessionUnknown)
                 }
                 Purpose::Forget => {
-                    let count = self.ledger.forget_idle(entry.ts, super::OrderNo::new(entry.session.nonce));
-                    self.counters.ids_forgotten += count;
-                    if count > 0 {
-                        out.event(Event::IdsForgotten { count });
-                    }
+                    self.counters.ids_forgotten += forget_idle(&mut self.ledger, &entry, out);
                     Outcome::Refused(Refusal::Malformed)
                 }
                 Purpose::Limits => {
@@ -249,6 +246,16 @@ impl<W: Copy> Core<W> {
             }
         }
     }
+}
+
+/// Delivers an entry that forgets idle participants. Reports and returns how many they were.
+#[cold]
+fn forget_idle<W>(ledger: &mut Ledger, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> u64 {
+    let count = ledger.forget_idle(entry.ts, super::OrderNo::new(entry.session.nonce));
+    if count > 0 {
+        out.event(Event::IdsForgotten { count });
+    }
+    count
 }
 
 /// Delivers an entry that brings new limits, and reports those that change.

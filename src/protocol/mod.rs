@@ -42,6 +42,7 @@
 //! | R-FRESH | A server accepts a peer's datagram only if it is the addressee; the sender has answered a challenge (CHECK) from this process and has not fallen silent since; and the datagram's mark is new, and later than that answer's. | [`fresh`] |
 //! | R-RESTORED | A process discards its state and reseeds its random generator if its virtual machine was restored, or if a peer has received more from it than it remembers sending. | [`fresh`], `join` |
 //! | R-LIMITS | The limits in force, never a server's own settings, determine what the ledger keeps and refuses. An entry puts new limits in force once every member offers them. | `offers`, [`ledger`] |
+//! | R-ONCE | An entry names an order number from before its transaction's first attempt. It is not numbered if the ledger has forgotten any id after that number. The last `retain_entries` ids are remembered, however wide their transactions are. | `once`, [`ledger`] |
 //! | R-FINISHED | Only a configuration creates a stream. A frame never does, so a finished stream cannot start again. | `normal`, [`epoch`] |
 //! | R-DISCARD | A server discards a frame once it has delivered it and all servers hold it. If memory runs short, it is enough that all unsuspected servers hold it; if memory is exhausted, that a majority does. A server never discards a frame that it has not delivered. | [`stream`] |
 //!
@@ -55,6 +56,7 @@
 //! | [`machine`] | one server's core: its inputs, outputs and counters |
 //! | `admit`, `speech` | admission of requests; the features that members support beyond wire version 1 |
 //! | `offers` | settings that servers exchange, and how the limits in force change |
+//! | `once` | which number an entry names so that its transaction gets no second place, and when |
 //! | `idle` | when idle participants are forgotten, if that is switched on |
 //! | `normal`, [`stream`], [`store`], [`acks`], [`hlc`], [`inflight`] | the normal path: streams, stored frames, acknowledgements, the logical clock, requests in flight |
 //! | `streams`, `peer` | all streams of a server, by row, and the frame that it writes; what it knows of each peer |
@@ -99,6 +101,7 @@ mod measure;
 pub mod merge;
 mod normal;
 mod offers;
+mod once;
 pub mod path;
 mod paths;
 mod peer;

@@ -73,7 +73,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// R-STAMP: `ts := max(hlc + 1, clock)`, appended to the frame of this round. False if there is no room for it.
-    pub(super) fn stamp(&mut self, now: Now, request: &Request<'_>) -> bool {
+    pub(super) fn stamp_since(&mut self, now: Now, request: &Request<'_>, since: super::OrderNo) -> bool {
         if !self.streams.can_write() {
             return false;
         }
@@ -85,7 +85,7 @@ impl<W: Copy> Core<W> {
             tx: request.tx,
             participants: request.participants,
         };
-        let is_written = self.streams.write(now.local, &entry, self.id_share(now));
+        let is_written = self.streams.write(now.local, &entry, self.named(now, since), self.id_share(now));
         self.counters.stamped += u64::from(is_written);
         is_written
     }
@@ -229,6 +229,7 @@ impl<W: Copy> Core<W> {
     fn take_news(&mut self, now: Now, header: &Header, out: &mut impl Outbox<W>) {
         // While a snapshot is still arriving, the ledger has no order to compare.
         let differs = !self.is_taking() && self.ledger.hash_at(header.ordered).is_some_and(|hash| hash != header.hash);
+        self.note_reported(header.ordered);
         let Some(peer) = self.peers.get_mut(header.from.place()) else { return };
         // A send time far in the future would make all later headers look stale.
         let sent = header.sent.min(now.clock.plus(Span::secs(1)));

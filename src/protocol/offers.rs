@@ -114,6 +114,7 @@ impl<W: Copy> Core<W> {
     pub(super) fn offers_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if now.local >= self.offers.look_at {
             self.offers.look_at = now.local.plus(LOOK_EVERY);
+            self.once_turn(now);
             self.offers.again = self.look_at_offers(now, out).max(self.offers.look_at);
         }
         self.offers.again
@@ -198,7 +199,8 @@ impl<W: Copy> Core<W> {
         let Some((differs, why)) = self.difference(now, from, terms) else {
             // An older build cannot learn of changed limits, so it must wait until the ledger holds no trace of a
             // change.
-            return self.is_member() && !from.speaks.has(Speaks::SETTINGS) && !self.ledger.is_plain();
+            let has_changed = self.is_member() && !from.speaks.has(Speaks::SETTINGS) && !self.ledger.is_plain();
+            return has_changed || self.make_way(now, from);
         };
         if why == Apart::Older && self.others_speak(Speaks::SETTINGS, from.server, now).is_none() {
             // The peers' features are not known yet. The sender will ask again.

@@ -31,8 +31,9 @@ pub(super) struct Peer {
     pub(super) heard_later: Option<LocalTime>,
     /// The peer's incarnation, and the features it supports beyond wire version 1.
     pub(super) speaks: (Incarnation, Speaks),
-    /// When a process that lacks some of this server's features was last heard from that place.
-    pub(super) spoke_less: Option<LocalTime>,
+    /// When a process that lacks some of this server's features was last heard from that place, and which
+    /// features the processes there have lacked of late.
+    pub(super) spoke_less: (LocalTime, Speaks),
 }
 
 /// The latest status that a member reported in the current configuration.

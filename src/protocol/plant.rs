@@ -92,6 +92,10 @@ pub enum RemovedRule {
     LedgerKeepsDuplicates,
     /// The ledger forgets that a session was ended (S50).
     LedgerForgetsEnds,
+    /// R-ONCE: a server ignores the number that the client names (S70).
+    IgnoreFirstAttempt,
+    /// R-ONCE: an entry that is stamped again names the present number (S71).
+    RestampAsNew,
     /// Genesis: a server pledges to every coordinator that asks (S37).
     PledgeToAnyone,
     /// Genesis: the pledges of a majority are enough (S37).

@@ -21,6 +21,7 @@ use super::ledger::{Outcome, Overlay};
 use super::machine::{Core, Insurance, Now, Outbox};
 use super::stream::Next;
 use super::{LocalTime, OrderNo, ServerId, Span, Timestamp};
+use crate::wire::frame::Since;
 
 /// Provisional answers stop when the oldest has waited for this multiple of D.
 const PATIENCE: u64 = 20;
@@ -108,6 +109,11 @@ impl<W: Copy> Core<W> {
             }
             let Some((entry, next)) = self.streams[row].unforeseen_entry() else { return LocalTime::NEVER };
             let share = self.streams.id_share(row, self.streams[row].unforeseen().0);
+            let (frame, offset) = self.streams[row].unforeseen();
+            let since = self.streams[row].store.bytes(frame).and_then(|bytes| Since::at(bytes, offset));
+            if since.is_some_and(|since| !overlay.can_tell(&self.ledger, since)) {
+                return LocalTime::NEVER;
+            }
             let Some(outcome) = overlay.foresee(&self.ledger, &entry, share, server) else {
                 return LocalTime::NEVER;
             };

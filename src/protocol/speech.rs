@@ -6,12 +6,25 @@
 //! snapshot covers everything earlier. So a cluster can be upgraded and downgraded one server at a time.
 //! **Not here**: how features are advertised ([`crate::wire::speaks`]).
 use super::machine::{Core, Now, Sender};
-use super::{ServerId, Span};
+use super::peer::Peer;
+use super::{Incarnation, ServerId, Span};
 use crate::wire::Speaks;
 use crate::wire::frame::IdShare;
 
 /// The maximum interval between the messages of a joining process.
-const HEARD: Span = Span::secs(1);
+pub(super) const HEARD: Span = Span::secs(1);
+
+impl Peer {
+    /// The features that any process heard recently from this place has lacked.
+    fn lacked(&self, now: Now) -> Speaks {
+        let (at, lacked) = self.spoke_less;
+        if now.local.since(at) < HEARD { lacked } else { Speaks::NOTHING }
+    }
+
+    fn has_lacked(&self, feature: Speaks, now: Now) -> bool {
+        self.lacked(now).and(feature) != Speaks::NOTHING
+    }
+}
 
 impl<W: Copy> Core<W> {
     /// Records the features of the sender of an authentic datagram.
@@ -22,21 +35,30 @@ impl<W: Copy> Core<W> {
         if let Some(peer) = self.peers.get_mut(from.server.place()) {
             peer.speaks = (from.incarnation, from.speaks);
             if !from.speaks.has(mine) {
-                peer.spoke_less = Some(now.local);
+                peer.spoke_less = (now.local, peer.lacked(now).with(mine.without(from.speaks)));
+                self.note_older(now, from);
             }
         }
     }
 
     /// Whether every member is known to support `feature`, and no process without it was heard recently.
     pub(super) fn all_speak(&self, feature: Speaks, now: Now) -> bool {
+        self.places_speak(feature, now, |standing, (of, speaks)| of == standing && speaks.has(feature))
+    }
+
+    /// Like `all_speak`. `is_known` judges a member by the process that was last heard at its place, and its features.
+    pub(super) fn places_speak(
+        &self,
+        feature: Speaks,
+        now: Now,
+        is_known: impl Fn(Incarnation, (Incarnation, Speaks)) -> bool,
+    ) -> bool {
         let Some(entered) = &self.configuration else { return false };
         let speaks = |server: ServerId| {
             let (Some(standing), Some(peer)) = (entered.incarnation(server), self.peers.get(server.place())) else {
                 return false;
             };
-            let (of, speaks) = peer.speaks;
-            let is_known = standing.get() == 0 || (of == standing && speaks.has(feature));
-            is_known && peer.spoke_less.is_none_or(|at| now.local.since(at) >= HEARD)
+            (standing.get() == 0 || is_known(standing, peer.speaks)) && !peer.has_lacked(feature, now)
         };
         self.settings.speaks.has(feature) && self.others().all(speaks)
     }
@@ -61,7 +83,7 @@ impl<W: Copy> Core<W> {
         let speaks = |server: ServerId| {
             let peer = self.peers.get(server.place())?;
             let (of, speaks) = peer.speaks;
-            let spoke_less = peer.spoke_less.is_some_and(|at| now.local.since(at) < HEARD);
+            let spoke_less = peer.has_lacked(feature, now);
             let is_gone = now.local.since(self.changed_at()) >= HEARD;
             if of.get() == 0 { is_gone.then_some(true) } else { Some(speaks.has(feature) && !spoke_less) }
         };

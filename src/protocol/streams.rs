@@ -19,7 +19,7 @@ use super::stream::{Acceptance, Stream, is_possible};
 use super::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
 use crate::wire::Few;
 use crate::wire::builder::FrameBuilder;
-use crate::wire::frame::{EntryView, FrameView, IdShare, id_share};
+use crate::wire::frame::{EntryView, FrameView, IdShare, Since, id_share};
 use crate::wire::snapshot::{Moment, StreamRow};
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut, Range};
@@ -292,15 +292,21 @@ impl Streams {
     /// Appends an entry to the frame of this round. If that frame is full, closes it and begins the next. Returns false if
     /// there is no room for a new frame. A new frame carries `share`.
     #[inline]
-    pub(super) fn write(&mut self, now: LocalTime, entry: &EntryView<'_>, share: IdShare) -> bool {
-        if !self.building.is_empty() && self.building.push(entry).is_ok() {
+    pub(super) fn write(
+        &mut self,
+        now: LocalTime,
+        entry: &EntryView<'_>,
+        since: Option<Since>,
+        share: IdShare,
+    ) -> bool {
+        if !self.building.is_empty() && self.building.push_since(entry, since).is_ok() {
             return true;
         }
         self.close_frame(now);
         let Some(row) = self.written().filter(|row| self.has_room(*row)) else { return false };
         self.building.start(self.all[row].id, self.all[row].store.len().next());
         self.building.set_id_share(share);
-        let pushed = self.building.push(entry);
+        let pushed = self.building.push_since(entry, since);
         assert!(pushed.is_ok(), "an entry must fit an empty frame");
         true
     }

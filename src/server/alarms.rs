@@ -29,6 +29,12 @@ const BURST_OVER: Span = Span::secs(10);
 const STANDSTILL: Span = Span::millis(500);
 /// How long after a stall refusals of late requests are ignored.
 const STALE: Span = Span::secs(3);
+/// Retention must cover a request and its retry, each with the library's default timeout.
+const RETENTION_LEAST: Span = Span::secs(10);
+/// A short retention is over when it is longer by a tenth, so that a rate near the limit does not fill the log.
+const RETENTION_OVER: Span = Span::secs(11);
+/// How long retries may go unchecked before that is logged. Servers that start together hear each other sooner.
+const UNCHECKED_PATIENCE: Span = Span::secs(5);
 /// Maximum number of principals named in a log line.
 const NAMED_MAX: usize = 3;
 
@@ -75,6 +81,8 @@ pub(super) struct Alarms {
     /// When this server began to order with the others; `None` if it does not.
     counting: Option<LocalTime>,
     clock: Lasting,
+    retention: Lasting,
+    unchecked: Lasting,
     refusals: Lasting,
     /// The last sample: its time, the refusals by reason, and the number of stamped requests.
     counted: (LocalTime, [u64; Refusal::ALL.len()], u64),
@@ -87,9 +95,9 @@ pub(super) struct Alarms {
 
 impl Alarms {
     pub(super) fn new(id: ServerId, servers: usize) -> Self {
-        let (quorum, clock, refusals) = Default::default();
+        let (quorum, clock, retention, unchecked, refusals) = Default::default();
         let (counting, counted, burst, looked, resumed) = Default::default();
-        Self { id, servers, quorum, counting, clock, refusals, counted, burst, looked, resumed }
+        Self { id, servers, quorum, counting, clock, retention, unchecked, refusals, counted, burst, looked, resumed }
     }
 
     /// Checks the metrics, and logs alarms that began or ended.
@@ -99,6 +107,7 @@ impl Alarms {
         }
         let is_alone = self.look_at_quorum(counts, figures, now);
         self.look_at_clock(counts, figures, now, is_alone);
+        self.look_at_retention(counts, figures, now, is_alone == Some(false));
         self.look_at_refusals(counts, figures, now);
     }
 
@@ -150,6 +159,34 @@ impl Alarms {
                 warn!("{text}");
             }
             Say::Over(after) => info!("cluster time is trusted again after {} s", seconds(after)),
+        }
+    }
+
+    fn look_at_retention(&mut self, counts: &Counts, figures: &mut House, now: LocalTime, orders: bool) {
+        let [records, ids, checked] = counts
+            .order
+            .look(|of| [&of.retention_ns, &of.id_retention_ns, &of.retries_checked].map(|gauge| gauge.get()));
+        let least = if self.retention.told { RETENTION_OVER } else { RETENTION_LEAST };
+        match self.retention.look(orders.then_some((1..least.get()).contains(&records)), now, Span::default()) {
+            Say::Nothing => {}
+            Say::Begun => {
+                let text = retention_words(Span::new(records), records != ids);
+                figures.note("short_retention", &text);
+                warn!("{text}");
+            }
+            Say::Over(after) => info!("retention covers two default timeouts again after {} s", seconds(after)),
+        }
+        match self.unchecked.look(orders.then_some(checked == 0), now, UNCHECKED_PATIENCE) {
+            Say::Nothing => {}
+            Say::Begun => {
+                let text = "retries are not checked: one that comes after its record is gone gets a second place. A server \
+                            has an older version, or has not been heard yet: upgrade it, or start it";
+                figures.note("retries_unchecked", text);
+                warn!("{text}");
+            }
+            Say::Over(after) => {
+                info!("retries are checked after {} s: all servers are of a version that does", seconds(after))
+            }
         }
     }
 
@@ -245,6 +282,17 @@ fn clock_words(why: Option<Reason>) -> String {
     )
 }
 
+/// The log message for a short retention. `is_wide`: records go before their ids.
+fn retention_words(covers: Span, is_wide: bool) -> String {
+    format!(
+        "retention covers only {} s, less than two default timeouts of a client ({} s): a later retry is refused as \
+         window_exceeded, and one without a retry token may get a second place. Raise {} on all servers",
+        seconds(covers),
+        RETENTION_LEAST.get() / Span::secs(1).get(),
+        if is_wide { "ledger.retain_parts" } else { "ledger.retain_entries and ledger.retain_parts" }
+    )
+}
+
 /// The principals that send the most requests, according to flow control.
 fn shares(counts: &Counts) -> Vec<Share> {
     counts.order.look(|order| {
@@ -290,8 +338,8 @@ const fn mend(why: Refusal) -> &'static str {
         Refusal::WrongInstance => "clients still expect an earlier order; they must accept the new instance",
         Refusal::Version => "clients speak another version; use the client of this release",
         Refusal::WindowExceeded => {
-            "requests came so late that their sessions had gone on without them; look for a slow network, or for clients with too \
-             many requests under way"
+            "requests came so late that their sessions had gone on without them, or that retention had; look for a slow \
+             network or for clients with too many requests under way, or raise ledger.retain_entries"
         }
         _ => "a client breaks the rules of its session; its own log names the request",
     }

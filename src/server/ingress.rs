@@ -243,12 +243,12 @@ impl Ingress {
             key_use::note_old(envelope.principal, self.now, &self.counts);
         }
         let room = Some(from.room).filter(|room| *room > 0);
-        let Ok(messages) = parse_to_server(body, envelope.session) else {
+        let Ok(mut messages) = parse_to_server(body, envelope.session) else {
             self.counts.client_dropped[DropReason::Malformed.index()].add(1);
             self.refuse(from, RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
             return;
         };
-        for (session, message) in messages {
+        while let Some((session, message)) = messages.next() {
             let reply = Reply { session, ..from };
             match message {
                 ToServer::Open(open) => self.open(reply, open.nonce, open.name),
@@ -277,6 +277,7 @@ impl Ingress {
                         slot.tx = request.tx;
                         slot.depth = request.depth;
                         slot.is_retry = request.retry;
+                        slot.since = messages.since();
                         slot.instance = envelope.instance;
                         slot.set_participants(request.participants.bytes());
                     });

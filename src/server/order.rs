@@ -36,7 +36,7 @@ use crate::types::{Instance, LocalTime, RequestNo, SERVERS_MAX, Span, Timestamp,
 use crate::wire::auth::PeerKey;
 use crate::wire::client::OpenedSession;
 use crate::wire::fresh::Postmark;
-use crate::wire::{DropReason, PAYLOAD_MAX, Speaks};
+use crate::wire::{DropReason, PAYLOAD_MAX, Speaks, since};
 
 mod freshness;
 mod outbox;
@@ -435,7 +435,7 @@ fn place(core: &mut Core<Waiter>, now: Now, asked: &RequestSlot, waiter: Waiter,
         instance: asked.instance,
         is_retry: asked.is_retry,
     };
-    core.request(now, &request, waiter, out);
+    core.request_since(now, &request, asked.since, waiter, out);
 }
 
 /// Refuses a request because this server is not a member yet, or no longer.
@@ -445,7 +445,7 @@ fn turn_away(core: &mut Core<Waiter>, asked: &RequestSlot, waiter: Waiter, out: 
     core.turn_away(RequestKey { principal, session, request }, waiter, out);
 }
 
-fn open(core: &mut Core<Waiter>, now: Now, asked: &RequestSlot, waiter: Waiter, payload_max: usize, out: &mut Out) {
+fn open(core: &mut Core<Waiter>, now: Now, asked: &RequestSlot, mut waiter: Waiter, payload_max: usize, out: &mut Out) {
     let Some(session) = core.open_session(now).filter(|_| !core.is_lost()) else {
         return turn_away(core, asked, waiter, out);
     };
@@ -463,6 +463,9 @@ fn open(core: &mut Core<Waiter>, now: Now, asked: &RequestSlot, waiter: Waiter, 
     };
     core.flow().name(now.local, asked.reply.principal, asked.participants());
     let grant = core.flow().grant_of(asked.reply.principal);
+    if asked.reply.extras.reads_since() {
+        waiter.reply.session = since::as_session(core.last_given());
+    }
     out.tell(waiter, sender.instance, grant, |body| {
         let fits = message.put(body);
         debug_assert!(fits.is_ok(), "an OPENED fits every slot");

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use crate::engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
 use crate::keys::keyring::KeySlot;
-use crate::types::{Instance, LocalTime, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
+use crate::types::{Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
 use crate::wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
 use crate::wire::bulk::Extras;
 use crate::wire::bytes::HEAD_LEN;
@@ -100,6 +100,8 @@ pub struct RequestSlot {
     pub depth: u8,
     /// The request may have been sent before.
     pub is_retry: bool,
+    /// An order number from before the transaction's first attempt, if the client named one.
+    pub(crate) since: Option<OrderNo>,
     len: u16,
     participants: [u8; 4 * PARTICIPANTS_MAX],
 }
@@ -114,6 +116,7 @@ impl Default for RequestSlot {
             depth: 0,
             instance: Instance::NONE,
             is_retry: false,
+            since: None,
             at: LocalTime::default(),
             len: 0,
             participants: [0; 4 * PARTICIPANTS_MAX],

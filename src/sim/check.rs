@@ -13,7 +13,7 @@ use crate::protocol::config::Configuration;
 use crate::protocol::ledger::Limits;
 use crate::protocol::machine::{Core, Event, SnapshotReason, To};
 use crate::types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, TxId};
-use crate::wire::frame::FrameView;
+use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
 
 use super::client::SimulatedClients;
 use super::model::{Body, Fate, Key, Model};
@@ -53,6 +53,7 @@ struct Frame {
 struct Stamped {
     /// The percentage of participant ids that its principal must leave.
     leaves: u8,
+    since: Option<Since>,
     ts: u64,
     frame: u64,
     key: Key,
@@ -96,6 +97,8 @@ struct Placed {
     /// The last number given when it was delivered, and the first that is retained then.
     last: u64,
     from: u64,
+    /// How many sessions there are then.
+    sessions: usize,
 }
 
 /// What was seen of a process.
@@ -146,6 +149,7 @@ pub(super) struct Checks {
     pub(super) answered: u64,
     /// Provisional answers.
     pub(super) given: Vec<Given>,
+    pub(super) places: super::once::Places,
 }
 
 impl Checks {
@@ -165,6 +169,7 @@ impl Checks {
             ever: Default::default(),
             answered: 0,
             given: Vec::new(),
+            places: Default::default(),
         }
     }
 
@@ -385,7 +390,8 @@ impl Checks {
         }
         let (told, seen) = (core.ledger().delivered(), self.views[server].delivered);
         hold!(seen as u64 == told, "I6", "server {} delivered {told} entries, and told of {seen}", server + 1);
-        self.ledger(server, core)
+        self.ledger(server, core)?;
+        self.places.check(server, said, desk)
     }
 
     /// I2 and I8 at the author: a new frame's time stamps are above all earlier ones in its stream, above every promise
@@ -414,7 +420,9 @@ impl Checks {
                     stream.id,
                     row.said
                 );
-                for entry in frame.entries() {
+                let mut offset = FRAME_HEAD_LEN;
+                while let Some((entry, next)) = EntryView::at(frame.bytes(), offset) {
+                    let since = Since::at(frame.bytes(), std::mem::replace(&mut offset, next));
                     let ts = entry.ts.get();
                     let before = row.entries.last().map_or(0, |entry| entry.ts);
                     hold!(ts > before, "I2", "stream {}: {ts} after {before}", stream.id);
@@ -428,6 +436,7 @@ impl Checks {
                     let participants = entry.participants.bytes().as_chunks::<4>().0;
                     row.entries.push(Stamped {
                         leaves: crate::wire::frame::id_share(frame.bytes()).byte(),
+                        since,
                         ts,
                         frame: s.get(),
                         key: (entry.principal.get(), entry.session, entry.request.get()),
@@ -616,6 +625,8 @@ impl Checks {
         let holders = self.ever.iter().filter(|ever| ever.get(row).is_some_and(|held| *held >= frame)).count();
         let servers = configuration.servers();
         hold!(holders * 2 > servers, "I5", "frame {frame} of {stream}: delivered, held by {holders} of {servers}");
+        let last = self.model.last();
+        self.model.expect(entry.since.map(|since| last.saturating_sub(since.behind(OrderNo::new(last)))));
         let fate = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
         if let Fate::Numbered(order) = fate {
             let floor = desk.floor(&entry.key, entry.body.tx);
@@ -628,7 +639,7 @@ impl Checks {
         }
         let entry = self.rows[row].placed;
         let (last, from) = (self.model.last(), self.model.retained_from());
-        self.order.push(Placed { row, server: owner, ts, entry, last, from });
+        self.order.push(Placed { row, server: owner, ts, entry, last, from, sessions: self.model.sessions() });
         self.rows[row].placed += 1;
         Ok(())
     }
@@ -659,6 +670,9 @@ impl Checks {
             let parts: Vec<(u32, u64)> = record.parts().map(|part| (part.id.get(), part.seq.get())).collect();
             self.record(order, record.ts().get(), record.tx(), &parts)?;
         }
+        let (held, expected) =
+            (ledger.sessions_len(), delivered.checked_sub(1).map_or(0, |at| self.order[at].sessions));
+        hold!(held == expected, "I7", "server {} has {held} sessions, not {expected}", server + 1);
         self.views[server].last = last;
         Ok(())
     }

@@ -2,12 +2,14 @@
 //!
 //! **What they do wrong on purpose**: another request for the same transaction (a host that restarted), the same
 //! transaction with other participants, the same request number for another transaction.
+//! **First attempts.** For three transactions in four, every request names the last number answered before the first of
+//! them was sent (R-ONCE). The others say nothing, like released clients.
 //! **Invariants**: all attempts at a request carry the same body; only the depth may differ.
 //! **Limits**: at most [`ASKS_MAX`] requests a client, so a session never outruns its window.
 //! **Not here**: whether answers are right (`told`).
 use super::Faults;
 use super::model::{Body, Key};
-use crate::types::{HISTORY_MAX, Refusal, SessionId, TxId, WINDOW};
+use crate::types::{HISTORY_MAX, OrderNo, Refusal, SessionId, TxId, WINDOW};
 
 /// Maximum number of requests per client, and so per session.
 pub(super) const ASKS_MAX: usize = WINDOW;
@@ -52,6 +54,8 @@ pub(super) struct SimulatedClients {
     /// Attempts: which request, to which depth.
     attempts: Vec<(usize, u8)>,
     pub(super) open: usize,
+    /// Whether servers of an older build take part, which do not read what requests name.
+    pub(super) meets_older: bool,
 }
 
 impl SimulatedClients {
@@ -91,7 +95,7 @@ impl SimulatedClients {
             asks.push(Ask { client, request, body, start_ns, floor: None, done: None, tries: 0, held_until: None });
         }
         let open = asks.len();
-        Self { clients: vec![Client::default(); clients], asks, attempts: Vec::new(), open }
+        Self { clients: vec![Client::default(); clients], asks, attempts: Vec::new(), open, meets_older: false }
     }
 
     /// The principal of a client.
@@ -130,6 +134,12 @@ impl SimulatedClients {
         let client = usize::try_from(key.0.checked_sub(1)?).ok()?;
         let same = |ask: &&Ask| ask.client == client && ask.request == key.2 && ask.body.tx == tx;
         self.asks.iter().filter(same).filter_map(|ask| ask.floor).min()
+    }
+
+    /// The number that the requests for a transaction name, if they name one.
+    pub(super) fn since(&self, tx: TxId) -> Option<OrderNo> {
+        let floors = self.asks.iter().filter(|ask| ask.body.tx == tx).filter_map(|ask| ask.floor);
+        floors.min().filter(|_| !tx.bytes()[8].is_multiple_of(4)).map(OrderNo::new)
     }
 
     /// How many bodies were sent under one key.

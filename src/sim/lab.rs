@@ -140,6 +140,8 @@ pub(super) struct Lab {
     pub(super) id_share: IdShare,
     /// How many requests new processes may have in flight, and their bytes for frames.
     pub(super) room: (usize, usize),
+    /// The order number that requests name from now on (R-ONCE).
+    pub(super) since: Option<OrderNo>,
     lives: u64,
 }
 
@@ -179,6 +181,7 @@ impl Lab {
             is_short: false,
             id_share: IdShare::ALL,
             room: (16, 60_000),
+            since: None,
             lives: 0,
         };
         for place in 0..servers {
@@ -317,6 +320,7 @@ impl Lab {
 
     /// Like `ask_for`, without a turn, so more requests can join the same round.
     pub(super) fn ask_without_turn(&mut self, server: usize, tx: TxId, request: u64, waiter: u32) {
+        let since = self.since;
         self.with(server, |core, now, said| {
             let request = Request {
                 principal: Principal::new(1),
@@ -328,7 +332,7 @@ impl Lab {
                 instance: Instance::NONE,
                 is_retry: false,
             };
-            core.request(now, &request, waiter, said);
+            core.request_since(now, &request, since, waiter, said);
         });
     }
 

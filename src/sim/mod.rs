@@ -30,6 +30,7 @@
 //! | I9 | a server counts only messages whose incarnation and epoch match its own configuration |
 //! | I10 | no core gets a datagram twice, or one for another server, or one older than its process; no replay changes a server's address, or makes a server believe that it was restored |
 //! | I11 | a member never discards its state, and no process goes on as one that has ended; nobody calls an instance lost that has a majority |
+//! | I12 | no transaction whose requests say when it was first attempted gets two numbers |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of [`crate::protocol`]. Each scenario passes with all rules, and fails with its rule
@@ -97,6 +98,8 @@
 //! | S63 | a server is asked to stop while a peer is deaf, behind, copying, or has just died | R-LEAVE | `timed`, `tests/system` |
 //! | S64 | a crash while the others are in their back-off | `epoch::reopen` | `timed`, `tests/system` |
 //! | S65 | a learner asks one member for its place and dies; its successor is admitted, and pauses | `join::admit` | `timed` |
+//! | S70 | a retry comes after others have pushed its record out, or its id | R-ONCE | `scenarios`, `planted` |
+//! | S71 | a first attempt comes last, from a server that was paused | R-ONCE | `scenarios` |
 use std::fmt;
 
 mod check;
@@ -104,6 +107,7 @@ mod client;
 mod clock;
 mod model;
 mod net;
+mod once;
 mod outbox;
 mod provisional;
 mod runs;

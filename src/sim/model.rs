@@ -53,6 +53,9 @@ pub(super) struct Model {
     limits: Limits,
     /// No number below is retained, whatever the limits are.
     gone: u64,
+    /// The number that the next entry names (R-ONCE), and the last number whose id is forgotten.
+    since: Option<u64>,
+    forgotten: u64,
     changes: u64,
     sessions: BTreeMap<(u64, SessionId), Session>,
     records: Vec<Record>,
@@ -71,6 +74,8 @@ impl Model {
         Self {
             limits,
             gone: 0,
+            since: None,
+            forgotten: 0,
             changes: 0,
             sessions: BTreeMap::new(),
             records: Vec::new(),
@@ -92,6 +97,14 @@ impl Model {
         (self.last() + 1).saturating_sub(self.limits.retain_entries as u64).max(self.gone).max(1)
     }
 
+    /// Takes the number that the next entry names.
+    pub(super) fn expect(&mut self, since: Option<u64>) {
+        // Ids outlive their records only from one such entry to the next.
+        let by_count = self.last().saturating_sub(self.limits.retain_entries as u64).max(self.forgotten);
+        self.forgotten = if since.and(self.since).is_some() { by_count } else { self.retained_from() - 1 };
+        self.since = since;
+    }
+
     /// How often other limits came into force.
     pub(super) const fn changes(&self) -> u64 {
         self.changes
@@ -102,7 +115,14 @@ impl Model {
         self.gone = self.retained_from();
         self.changes += u64::from(limits != self.limits);
         self.limits = limits;
+        self.drop_records();
+    }
+
+    /// Drops the oldest records until their number and that of their participants are within the limits.
+    fn drop_records(&mut self) {
         self.gone = self.retained_from();
+        let parts = |from| (from..=self.last()).filter_map(|order| self.record(order)).map(|record| record.seqs.len());
+        self.gone = (self.gone..).find(|from| parts(*from).sum::<usize>() <= self.limits.retain_parts).unwrap_or(0);
     }
 
     /// The record of a number.
@@ -116,6 +136,11 @@ impl Model {
             Ok(order) => Some(*order),
             Err(_) => None,
         }
+    }
+
+    /// How many sessions have begun and were not ended.
+    pub(super) fn sessions(&self) -> usize {
+        self.sessions.values().filter(|held| !held.ended).count()
     }
 
     /// Whether a session has been ended by its client.
@@ -210,10 +235,13 @@ impl Model {
     }
 
     fn place(&mut self, ts: u64, principal: u64, body: &Body, leaves: u8) -> Fate {
-        let known = self.by_tx.get(&body.tx.bytes()).copied().filter(|order| *order >= self.retained_from());
-        if let Some(order) = known {
+        let known = self.by_tx.get(&body.tx.bytes()).copied();
+        if let Some(order) = known.filter(|order| *order >= self.retained_from()) {
             let same = self.record(order).is_some_and(|record| record.body == *body);
             return if same { Fate::Repeated(order) } else { Fate::Refused(Refusal::TxDiffers) };
+        }
+        if self.since.is_some_and(|since| since < self.forgotten || known.is_some_and(|order| order > self.forgotten)) {
+            return Fate::Refused(Refusal::WindowExceeded);
         }
         let new = body.participants.iter().filter(|id| !self.known.contains_key(id)).count();
         let own = self.introduced.values().filter(|by| **by == principal).count();
@@ -234,6 +262,7 @@ impl Model {
         }
         self.by_tx.insert(body.tx.bytes(), order);
         self.records.push(Record { ts, body: body.clone(), seqs });
+        self.drop_records();
         Fate::Numbered(order)
     }
 }

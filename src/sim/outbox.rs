@@ -39,8 +39,8 @@ pub(super) struct CoreOutput {
     /// Refusals, each with its waiter.
     pub(super) refusals: Vec<(u32, Refused)>,
     pub(super) events: Vec<Event>,
-    /// Numbers given in this step.
-    pub(super) delivered: Vec<u64>,
+    /// Numbers given in this step, each with its transaction and whether R-ONCE was in force.
+    pub(super) delivered: Vec<(u64, TxId, bool)>,
     /// Entries delivered in this step.
     pub(super) merged: Vec<(StreamId, Timestamp)>,
     /// Maximum number of entries delivered per step; zero for no limit.
@@ -101,8 +101,8 @@ impl Outbox<u32> for CoreOutput {
         self.slice == 0 || delivered < self.slice
     }
 
-    fn delivered(&mut self, order: OrderNo, _: &Ledger) {
-        self.delivered.push(order.get());
+    fn delivered(&mut self, order: OrderNo, ledger: &Ledger) {
+        self.delivered.extend(ledger.record(order).map(|record| (order.get(), record.tx(), ledger.checks_retries())));
     }
 
     fn merged(&mut self, stream: StreamId, ts: Timestamp) {

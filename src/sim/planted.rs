@@ -73,6 +73,7 @@ caught! {
     s14_stamps_by_the_clock_alone: StampBelowPromise, Loss, 10, "hlc", "fell";
     s15_accepted_gaps: AcceptGaps, Loss, 10, "I6", "two orders";
     s16_promises_without_their_prefix: PromiseWithoutPrefix, Loss, 10, "R-TAKE", "promise";
+    s70_first_attempts_that_are_ignored: IgnoreFirstAttempt, All, 100, "I12", "which has";
     s27_duplicates_kept_by_the_ledger: LedgerKeepsDuplicates, Loss, 10, "I7", "numbers";
     s3_foreign_acknowledgements: CountForeignAcks, All, 50, "I9", "counts";
     s4_acknowledgements_after_the_fence: AcknowledgeFenced, All, 10, "I4", "had reported";
@@ -97,7 +98,7 @@ caught! {
     s29_promises_of_another_life_of_the_stream: PromiseOfOtherStream, All, 4_000, "R-TAKE", "promise";
     s30_votes_after_a_jump_without_the_bases: JumpWithoutBase, Long, 500, "I3", "base";
     s31_corrections_withheld: WithholdCorrections, All, 100, "a wrong answer stands", "";
-    s50_sessions_that_begin_again_after_their_end: LedgerForgetsEnds, All, 200, "I7", "numbers";
+    s50_sessions_that_begin_again_after_their_end: LedgerForgetsEnds, All, 200, "I7", "sessions";
     s53_replays_that_reach_the_core: TakeReplays, All, 100, "I10", "takes";
     s60_a_member_that_forgets_when_it_is_behind: ForgetWhenBehind, All, 100, "I11", "discards";
     s62_silence_taken_for_a_stop: SilenceMeansStop, All, 500, "R-LEAVE", "members are left";

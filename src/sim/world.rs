@@ -198,6 +198,7 @@ impl World {
         let mut desk = SimulatedClients::draw(&mut rng, schedule.faults);
         let storm = storms::draw(schedule, &mut settings, &mut desk);
         let burden = Burden::draw(schedule, &mut settings);
+        desk.meets_older = burden.is_upgrade();
         let servers = (0..schedule.servers).filter_map(ServerId::from_place).map(|me| {
             let seed = rng.u64(..);
             let settings = Settings {
@@ -434,7 +435,7 @@ impl World {
                         instance,
                         is_retry,
                     };
-                    node.core.request(now, &request, waiter, &mut self.said);
+                    node.core.request_since(now, &request, self.desk.since(request.tx), waiter, &mut self.said);
                 }
             }
         }
@@ -649,7 +650,7 @@ fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
     let body_max = crate::wire::body_max(payload);
     let limits = Limits {
         retain_entries: [8, 64, 256][rng.usize(0..3)],
-        retain_parts: 4_096,
+        retain_parts: if schedule.seed.is_multiple_of(3) { PARTICIPANTS_MAX } else { 4_096 },
         sessions: 16,
         sessions_per_key: 4,
         session_ttl: Span::secs(3_600),

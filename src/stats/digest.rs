@@ -103,6 +103,9 @@ pub const FIGURES: &[(&str, &str)] = &[
     ("house", "key_revocations"),
     ("house", "old_key_user"),
     ("house", "old_key_idle_ms"),
+    ("order", "retention_ns"),
+    ("order", "id_retention_ns"),
+    ("order", "retries_checked"),
 ];
 
 /// Packs the figures of a running server.

@@ -474,6 +474,12 @@ with_counters! {
         clock_wall_set: Counter, "";
         /// The insurance against a silent server that is now in force: [`InForce`](crate::protocol::machine::InForce).
         insurance: Gauge, "";
+        /// The age of the oldest record, which is how long a retry is told its place; 0: no record was dropped yet.
+        retention_ns: Gauge, "ns";
+        /// The age of the oldest transaction id that is remembered; 0: no id was forgotten yet.
+        id_retention_ns: Gauge, "ns";
+        /// 1 if a retry that comes too late is refused; 0 while a server of an older version takes part.
+        retries_checked: Gauge, "";
         /// Settings in force here, with times in ns; the ledger's limits are the same at every server.
         settings_in_force: Gauge of CHANGEABLE, "";
         /// Settings that this server is configured with and offers, with times in ns.

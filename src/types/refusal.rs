@@ -12,7 +12,8 @@ pub enum Refusal {
     NoQuorum = 2,
     /// The server is not a member of the cluster (it has just started, or is draining).
     NotMember = 3,
-    /// The request number is too old for its session's window, or its record is past retention.
+    /// The request number is too old for its session's window, or the transaction may have a place that is
+    /// past retention.
     WindowExceeded = 4,
     /// The session is older than its time to live, from the future, or another principal's.
     SessionUnknown = 5,

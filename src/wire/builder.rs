@@ -10,7 +10,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 
 use super::bytes::{Fields, Full};
-use super::frame::{ENTRY_LEN_MAX, EntryView, FRAME_HEAD_LEN, FrameView, IdShare, TS_MAX};
+use super::frame::{ENTRY_LEN_MAX, EntryView, FRAME_HEAD_LEN, FrameView, IdShare, Since, TS_MAX};
 use crate::types::{FrameNo, PARTICIPANTS_MAX, StreamId, Timestamp};
 
 /// Builds one frame payload after the other in its own memory, taken at construction.
@@ -100,21 +100,33 @@ impl FrameBuilder {
     /// [`TS_MAX`]: a defect of the caller.
     #[inline]
     pub fn push(&mut self, entry: &EntryView<'_>) -> Result<(), Full> {
+        self.push_since(entry, None)
+    }
+
+    /// Like [`FrameBuilder::push`], for an entry that may name a number from before its first attempt.
+    #[inline]
+    pub(crate) fn push_since(&mut self, entry: &EntryView<'_>, since: Option<Since>) -> Result<(), Full> {
         let n = entry.participants.len();
         assert!(n <= PARTICIPANTS_MAX, "entry of {n} participants");
         let rises = self.count == 0 || entry.ts > self.last;
         assert!(rises && entry.ts.get() <= TS_MAX, "time stamp {} after {}", entry.ts, self.last);
         let room = self.limit.saturating_sub(self.len);
-        let full = Full { need: entry.len(), room };
+        let len = entry.len() + since.map_or(0, |_| Since::LEN);
+        let full = Full { need: len, room };
         let base = if self.count == 0 { entry.ts } else { self.base };
         let Ok(delta) = u32::try_from(entry.ts.since(base).get()) else { return Err(full) };
-        let (Some(count), true) = (self.count.checked_add(1), entry.len() <= room) else { return Err(full) };
-        let mut f = Fields::new(&mut self.buf[self.len..self.len + entry.len()]);
+        let (Some(count), true) = (self.count.checked_add(1), len <= room) else { return Err(full) };
+        let mut f = Fields::new(&mut self.buf[self.len..self.len + len]);
         f.field(delta).field(entry.principal).field(entry.session).field(entry.request).field(entry.tx);
-        let flag = entry.purpose().flag();
+        let flags = entry.purpose().flag() | since.map_or(0, |_| Since::FLAG);
+        let ([first, second], rest) = since.unwrap_or_default().bytes();
         // At most 64, asserted above.
-        f.field(u8::try_from(n).unwrap_or(u8::MAX)).bytes(&[flag, 0, 0]).bytes(entry.participants.bytes()).done();
-        (self.len, self.count, self.base, self.last) = (self.len + entry.len(), count, base, entry.ts);
+        f.field(u8::try_from(n).unwrap_or(u8::MAX)).bytes(&[flags, first, second]);
+        if since.is_some() {
+            f.bytes(&rest);
+        }
+        f.bytes(entry.participants.bytes()).done();
+        (self.len, self.count, self.base, self.last) = (self.len + len, count, base, entry.ts);
         Ok(())
     }
 
@@ -140,8 +152,36 @@ impl FrameBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Epoch, Principal, RequestNo, ServerId, SessionId, TxId};
+    use crate::types::{Epoch, OrderNo, Principal, RequestNo, ServerId, SessionId, TxId};
     use crate::wire::Participants;
+
+    #[test]
+    fn entries_with_and_without_a_number_share_a_frame() {
+        let mut builder = FrameBuilder::new(1_000);
+        builder.start(StreamId::default(), FrameNo::new(1));
+        let last = OrderNo::new((7 << 48) + 2);
+        let behind = [Some(0), None, Some(5), Some((1 << 47) + 3), None];
+        let entry = |at: usize| EntryView {
+            ts: Timestamp::new(at as u64),
+            principal: Principal::new(1),
+            session: SessionId::default(),
+            request: RequestNo::new(3),
+            tx: TxId::default(),
+            participants: Participants::held(&[[7, 0, 0, 0], [8, 0, 0, 0]][..at % 3]),
+        };
+        for (at, behind) in behind.iter().enumerate() {
+            let since = behind.map(|behind| Since::of(OrderNo::new(last.get() - behind)));
+            builder.push_since(&entry(at), since).unwrap();
+        }
+        let (bytes, mut offset) = (builder.finish().bytes(), FRAME_HEAD_LEN);
+        assert!(FrameView::parse(bytes).is_ok() && FrameView::parse(&bytes[..bytes.len() - 1]).is_err());
+        for (at, behind) in behind.into_iter().enumerate() {
+            let (read, next) = EntryView::at(bytes, offset).unwrap();
+            assert_eq!((read, EntryView::after(bytes, offset)), (entry(at), Some(next)));
+            assert_eq!(Since::at(bytes, offset).map(|since| since.behind(last)), behind);
+            offset = next;
+        }
+    }
 
     #[test]
     fn the_end_of_a_session_travels_as_an_entry_without_participants() {

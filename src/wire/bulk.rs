@@ -1,7 +1,8 @@
 //! Two extras that make long datagrams cheaper: the AES tag between clients and servers, and PAD. A client needs neither.
 //!
-//! Client and server each state in byte 6 of the envelope what they can read: 0x02 the AES tag, 0x04 PAD. Version 1
-//! sends zero there and ignores it. Servers offer both to each other in [`super::speaks`].
+//! Client and server each state in byte 6 of the envelope what they can read: 0x02 the AES tag, 0x04 PAD, and 0x08
+//! [SINCE](super::since). Version 1 sends zero there and ignores it.
+//! Servers offer both extras to each other in [`super::speaks`].
 //!
 //! # The AES tag
 //! Byte 3 of the envelope is 6 from a client, and 7 from a server. The rest of the layout stays.
@@ -45,17 +46,18 @@ pub struct Extras(u8);
 impl Extras {
     const AES: u8 = 2;
     const PAD: u8 = 4;
+    const SINCE: u8 = 8;
 
-    /// What this build offers: PAD, and the AES tag if `has_aes`.
+    /// What this build offers: PAD, SINCE, and the AES tag if `has_aes`.
     #[must_use]
     pub const fn offer(has_aes: bool) -> Self {
-        Self(if has_aes { Self::PAD | Self::AES } else { Self::PAD })
+        Self(Self::PAD | Self::SINCE | if has_aes { Self::AES } else { 0 })
     }
 
     /// The offer in an opened datagram between a client and a server.
     #[must_use]
     pub fn of(datagram: &[u8]) -> Self {
-        Self(datagram.get(FLAGS_AT).map_or(0, |flags| flags & (Self::AES | Self::PAD)))
+        Self(datagram.get(FLAGS_AT).map_or(0, |flags| flags & Self::offer(true).0))
     }
 
     /// Whether a body of this length should get the AES tag.
@@ -68,6 +70,12 @@ impl Extras {
     #[must_use]
     pub const fn reads_pad(self) -> bool {
         self.0 & Self::PAD != 0
+    }
+
+    /// Whether the sender reads [SINCE](super::since).
+    #[must_use]
+    pub const fn reads_since(self) -> bool {
+        self.0 & Self::SINCE != 0
     }
 }
 

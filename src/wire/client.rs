@@ -41,7 +41,8 @@
 //!    the request does not count as answered in 4.
 //! 10. Answers may come twice, late, or from a server that was asked long ago: match them by session and request.
 //!
-//! A client should also prove its address ([`super::proof`]), so that replaying its datagrams from another address has
+//! A client should also say when it first attempted each transaction ([`super::since`]), so that no retry gets a second
+//! place. And it should prove its address ([`super::proof`]), so that replaying its datagrams from another address has
 //! no effect. Each message's **Replay** note says what happens if a server or client does process a replay.
 //!
 //! # A first datagram
@@ -91,10 +92,11 @@ use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
 use super::participants::Participants;
 use super::records::{Follow, Query, RECORDS, RecordsView};
+use super::since::of_session;
 use super::state::{Look, StateView};
 use super::stop::{Stop, StopWord};
 use super::{WireError, body_max};
-use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, Refusal, RequestNo, SessionId, Timestamp, TxId};
+use crate::types::{HISTORY_MAX, OrderNo, PARTICIPANTS_MAX, Refusal, RequestNo, SessionId, Timestamp, TxId};
 
 /// Message type of SESSION, in both directions.
 pub const SESSION: u8 = 0x40;
@@ -113,7 +115,7 @@ const RETRY: u8 = 1;
 
 const _: () = {
     assert!(RequestNo::LEN + TxId::LEN + 4 == REQUEST_HEAD_LEN);
-    let longest = SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX;
+    let longest = 2 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX;
     assert!(longest <= body_max(super::PAYLOAD_MIN));
 };
 
@@ -614,7 +616,7 @@ macro_rules! direction {
                     $message::read(raw)?;
                 }
             }
-            Ok($messages { left: RawMessages::new(body), session })
+            Ok($messages { left: RawMessages::new(body), session, since: of_session(session) })
         }
 
         /// The messages of a validated body, each with its session as set by the SESSION messages.
@@ -622,6 +624,15 @@ macro_rules! direction {
         pub struct $messages<'a> {
             left: RawMessages<'a>,
             session: SessionId,
+            since: Option<OrderNo>,
+        }
+
+        impl $messages<'_> {
+            /// The number of the last [SINCE](super::since) before the message that was just returned.
+            #[must_use]
+            pub const fn since(&self) -> Option<OrderNo> {
+                self.since
+            }
         }
 
         impl<'a> Iterator for $messages<'a> {
@@ -639,7 +650,7 @@ macro_rules! direction {
                     let step = $message::read(raw);
                     debug_assert!(step.is_ok(), "validated when parsed");
                     match step.ok()? {
-                        Step::Switch(session) => self.session = session,
+                        Step::Switch(session) => (self.session, self.since) = (session, of_session(session).or(self.since)),
                         Step::Message(message) => return Some((self.session, message)),
                     }
                 }

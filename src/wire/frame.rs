@@ -9,8 +9,9 @@
 //!      8    8 s, frame number, from 1                36   16 tx id
 //!     16    8 base, ts of the first entry, ns        52    1 n, participants, 1..64
 //!     24      entries                                53    1 flags: 1 the end of a session, 2 new limits: n is 0
-//!                                                    54    2 reserved, 0
-//!                                                    56   4n participants, distinct
+//!                                                            4 is added if `since` follows
+//!                                                    54    2 reserved, 0; with flag 4, 6 bytes: `since`
+//!                                              56 or 60   4n participants, distinct
 //! ```
 //!
 //! An entry without participants ends its session. If its request number is 0, it instead sets new limits of the
@@ -19,6 +20,9 @@
 //!
 //! Flag 3 is like flag 2, but the first half of the session is 0 and the second is an order number: the ledger forgets the
 //! participants that no later record names. It goes only to servers that speak the quota.
+//!
+//! `since` is the low 48 bits of an order number from before the transaction's first attempt ([`super::since`]). It goes only to servers that speak
+//! it.
 //!
 //! `quota` is the [`IdShare`] that applies to the frame's entries. It is 0 unless all servers speak it.
 //!
@@ -39,8 +43,10 @@ use crate::types::{
 };
 
 mod share;
+mod since;
 
 pub use share::IdShare;
+pub(crate) use since::Since;
 
 /// Message type of a frame.
 pub const FRAME: u8 = 2;
@@ -58,7 +64,7 @@ pub const ENTRY_HEAD_LEN: usize = 56;
 /// frame can keep stamping without overflow.
 pub const TS_MAX: u64 = i64::MAX as u64;
 /// Longest entry.
-pub const ENTRY_LEN_MAX: usize = ENTRY_HEAD_LEN + 4 * PARTICIPANTS_MAX;
+pub const ENTRY_LEN_MAX: usize = ENTRY_HEAD_LEN + 4 * PARTICIPANTS_MAX + Since::LEN;
 
 const _: () = {
     let head = 1 + 1 + u16::LEN + Epoch::LEN + FrameNo::LEN + Timestamp::LEN;
@@ -69,7 +75,7 @@ const _: () = {
     assert!(heads + FRAME_HEAD_LEN + ENTRY_LEN_MAX <= super::body_max(super::PAYLOAD_MIN));
 };
 
-/// Bytes of an entry with `participants`.
+/// Bytes of an entry with `participants`, without `since`.
 #[must_use]
 pub const fn entry_len(participants: usize) -> usize {
     ENTRY_HEAD_LEN + 4 * participants
@@ -141,8 +147,8 @@ impl<'a> EntryView<'a> {
         let base = u64::from_le_bytes(*frame.get(16..FRAME_HEAD_LEN)?.first_chunk()?);
         let offset = offset.max(FRAME_HEAD_LEN);
         let (head, rest) = frame.get(offset..)?.split_first_chunk::<ENTRY_HEAD_LEN>()?;
-        let participants = Participants::new(rest.get(..4 * usize::from(head[52]))?);
-        let next = offset + entry_len(participants.len());
+        let (start, end) = (Since::len(head[53]), Since::len(head[53]) + 4 * usize::from(head[52]));
+        let (participants, next) = (Participants::new(rest.get(start..end)?), offset + ENTRY_HEAD_LEN + end);
         Some((entry(head, base.wrapping_add(delta(head).into()), participants), next))
     }
 
@@ -150,7 +156,8 @@ impl<'a> EntryView<'a> {
     #[must_use]
     #[inline]
     pub fn after(frame: &[u8], offset: usize) -> Option<usize> {
-        let next = offset + entry_len(usize::from(*frame.get(offset + 52)?));
+        let [n, flags] = *frame.get(offset + 52..)?.first_chunk()?;
+        let next = offset + entry_len(usize::from(n)) + Since::len(flags);
         (next <= frame.len()).then_some(next)
     }
 
@@ -163,7 +170,7 @@ impl<'a> EntryView<'a> {
         base.checked_add(u64::from(delta)).map(Timestamp::new)
     }
 
-    /// Bytes it takes in a frame.
+    /// Bytes it takes in a frame, without `since`.
     #[must_use]
     pub const fn len(&self) -> usize {
         entry_len(self.participants.len())
@@ -201,14 +208,15 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
     let head: &[u8; ENTRY_HEAD_LEN] = r.chunk()?;
     let delta = delta(head);
     let (n, flags) = (head[52], part::<3>(head, 53));
-    let [flag, zeros @ ..] = flags;
-    if flag > FORGET || zeros != [0; 2] {
+    let [flags, zeros @ ..] = flags;
+    let (flag, since_len) = (flags & !Since::FLAG, Since::len(flags));
+    if flag > FORGET || (since_len == 0 && zeros != [0; 2]) {
         return Err(r.not_zero("reserved"));
     }
     if (n == 0) != (flag != 0) || usize::from(n) > PARTICIPANTS_MAX {
         return Err(r.range("participants", n, 1, PARTICIPANTS_MAX));
     }
-    let participants = Participants::new(r.slice(4 * usize::from(n))?);
+    let participants = Participants::new(&r.slice(4 * usize::from(n) + since_len)?[since_len..]);
     let Some(ts) = base.checked_add(u64::from(delta)).filter(|ts| *ts <= TS_MAX) else {
         return Err(r.range("base ts", base, 0, usize::try_from(TS_MAX).unwrap_or(usize::MAX)));
     };

@@ -15,6 +15,7 @@
 //! | [`clock`] | messages of the servers' clocks |
 //! | [`path`] | size probes between servers, and pieces of larger datagrams |
 //! | [`client`], [`answer`], [`records`], [`state`], [`stop`] | messages between clients and servers |
+//! | [`since`] | how a request says when its transaction was first attempted |
 //! | [`proof`] | how a client shows that it receives at its address |
 //! | [`bulk`] | optional extras for long datagrams: a quicker tag, and padding |
 //! | [`forward`] | responses from a Tx host to a participant |
@@ -52,6 +53,7 @@ pub mod path;
 pub mod peer;
 pub mod proof;
 pub mod records;
+pub mod since;
 pub mod snapshot;
 pub mod speaks;
 pub mod state;

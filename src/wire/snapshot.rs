@@ -14,6 +14,8 @@
 //! | 10 | [`LimitsRow`]: the limits in force, and the room that all other rows need | 104 |
 //! | 11 | [`QuotaRow`]: a principal's count of participant ids | 14 |
 //! | 12 | [`NodeRow`], then the [`QuotaRow::owner`] that the participant counts for | 30 |
+//! | 13 | how many ids without a record follow; only after the head, and only if entries name a number | 8 |
+//! | 14 | the time stamp and id of a transaction without a record; oldest first, between the records | 24 |
 //!
 //! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
 //! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
@@ -80,6 +82,7 @@ pub struct Head {
 
 impl Head {
     /// How many entries were delivered.
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers take snapshots"))]
     pub(crate) const fn delivered(&self) -> u64 {
         self.counters[0]
     }
@@ -221,6 +224,10 @@ pub enum Row {
     Quota(QuotaRow),
     /// A participant, and the [`QuotaRow::owner`] that it counts for.
     OwnedNode(NodeRow, u16),
+    /// How many transactions before the first record are remembered by their ids.
+    Ids(u64),
+    /// One of them.
+    Id(Timestamp, TxId),
 }
 
 impl Row {
@@ -239,6 +246,8 @@ impl Row {
             Self::Limits(_) => LIMITS_LEN,
             Self::Quota(_) => QUOTA_LEN,
             Self::OwnedNode(..) => NODE_LEN + 2,
+            Self::Ids(_) => 8,
+            Self::Id(..) => 8 + TxId::LEN,
             Self::Record(row) => RECORD_LEN + PART_LEN * row.parts.len(),
         }
     }
@@ -288,6 +297,12 @@ impl Row {
             }
             Self::OwnedNode(row, owner) => {
                 f.field(12_u8).field(row.id).all(&row.anchors).field(row.seq).field(row.last).field(*owner);
+            }
+            Self::Ids(count) => {
+                f.field(13_u8).field(*count);
+            }
+            Self::Id(ts, tx) => {
+                f.field(14_u8).field(*ts).field(*tx);
             }
             Self::Record(row) => {
                 f.field(4_u8).field(row.ts).field(row.tx).field(row.total).field(row.from).field(row.parts.count());
@@ -440,7 +455,9 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         10 => Row::Limits(read_limits(r)?),
         11 => Row::Quota(QuotaRow { principal: r.field("principal")?, ids: r.field("ids")?, owner: r.field("owner")? }),
         12 => Row::OwnedNode(read_node(r)?, r.field("owner")?),
-        other => return Err(r.range("row tag", other, 1, 12)),
+        13 => Row::Ids(r.field("ids")?),
+        14 => Row::Id(r.field("ts")?, r.field("tx")?),
+        other => return Err(r.range("row tag", other, 1, 14)),
     })
 }
 
@@ -478,6 +495,8 @@ mod tests {
             Row::Stream(StreamRow { fin: Some(FrameNo::new(0)), next: FrameNo::new(1), ..StreamRow::default() }),
             Row::Stream(StreamRow { next: FrameNo::new(9), offset: 40, ..StreamRow::default() }),
             Row::Ended(SessionId { created: Timestamp::new(8), nonce: 9 }),
+            Row::Ids(3),
+            Row::Id(Timestamp::new(4), TxId::new([5; 16])),
             Row::Quota(QuotaRow { principal: Principal::new(3), ids: 4, owner: 5 }),
             Row::OwnedNode(NodeRow { id: NodeId::new(1), last: 5, ..NodeRow::default() }, 6),
             Row::Limits(LimitsRow { limits: [1, 2, 3, 4, 5, 6], room: [7; LIMITS], oldest: Timestamp::new(8) }),
@@ -512,6 +531,6 @@ mod tests {
             (0..random.usize(1..4)).for_each(|_| spoilt[random.usize(0..len)] = random.u8(..));
             assert!(rows(&spoilt).filter(Result::is_err).count() <= 1);
         }
-        assert!(rows(&[13]).next().unwrap().is_err());
+        assert!(rows(&[15]).next().unwrap().is_err());
     }
 }

@@ -8,11 +8,13 @@
 //!                          2 marks in the envelope, and CHECK ([`super::fresh`])
 //!                          4 PAD ([`super::bulk`])
 //!                          8 settings that differ: OFFER, and new limits as an entry of the order
+//!                          16 the sender has 512 in force
 //!                          32 the quota of participant ids, in frames and snapshots
 //!                          64 the sender wants the AES tag on long datagrams
 //!                          128 the sender can wait for acknowledgements of frames that are not its own
 //!                          256 the messages of [`super::path`]
-//! speaks, to a client:     1 END (message 0x46); 2 and 4: see [`super::bulk`]
+//!                          512 entries that name a number from before the first attempt, and ids in snapshots
+//! speaks, to a client:     1 END (message 0x46); 2 and 4: see [`super::bulk`]; 8: see [`super::since`]
 //! grant: how many requests of this client may be under way at this server
 //!        0: the server says nothing about it; 65,535: as many as the client likes
 //! ```
@@ -57,6 +59,10 @@ impl Speaks {
     pub const QUIET: Self = Self(128);
     /// Probes of a path, and large datagrams in pieces.
     pub const PATHS: Self = Self(256);
+    /// Entries name an order number from before their first attempt, and snapshots carry ids without a record.
+    pub const ONCE: Self = Self(512);
+    /// The sender has [`Self::ONCE`] in force. That comes and goes, so it is no part of [`Self::ALL`].
+    pub const ONCE_IN_FORCE: Self = Self(16);
     /// A datagram may end in PAD.
     pub const PAD: Self = Self(4);
     /// All features that this build supports.
@@ -67,6 +73,7 @@ impl Speaks {
             | Self::QUOTA.0
             | Self::QUIET.0
             | Self::PATHS.0
+            | Self::ONCE.0
             | Self::PAD.0,
     );
 

@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 use super::flow::Flow;
 use super::keys::Keys;
 use super::metrics::metrics;
+use super::retention::Retention;
 use crate::clock::Reason;
 use crate::protocol::machine::InForce;
 use crate::server::stamps::Device;
@@ -105,6 +106,8 @@ pub struct Report {
     pub refused: BTreeMap<String, u64>,
     /// How many requests are admitted, and whose; null where flow control is not there.
     pub flow: Option<Flow>,
+    /// How many seconds its records and ids cover; null for a server of an older version.
+    pub retention: Option<Retention>,
     /// Its cluster keys, and who uses an old one.
     pub keys: Option<Keys>,
     /// Each queue's depth, high-water mark and capacity.
@@ -488,6 +491,7 @@ impl Report {
             rates: view.rates(),
             refused: view.reasons(&[("order", "refused", ""), ("ingress", "turned_away", "")]),
             flow: read.block("order").and_then(Flow::of),
+            retention: read.block("order").and_then(Retention::of),
             keys: read.block("house").and_then(Keys::of),
             queues: view.queues(),
             // The larger of the sockets' own count, and the count carried by datagrams since `house` read that.

@@ -82,6 +82,9 @@ fn head(report: &Report, page: &mut Page) {
         or_dash(report.n_ordered),
         report.safe_to_stop.map_or("-", |safe| if safe { "yes" } else { "no" })
     ));
+    if let Some(retention) = &report.retention {
+        page.line(format_args!("  retention  {}", retention.words()));
+    }
     settings(report, page);
     if let Some(keys) = &report.keys {
         page.line(format_args!("  key        {}", keys.words()));

@@ -91,6 +91,7 @@ impl<W: Copy> Core<W> {
                 }
             }
         }
+        self.once_turn(now);
         self.take_later(now, out);
         self.stamp_pending(now);
         true

@@ -91,7 +91,7 @@ impl<W: Copy> Core<W> {
         got: &SnapRequest,
         out: &mut impl Outbox<W>,
     ) {
-        if !self.is_member() || self.lacks_quota(from) {
+        if !self.is_member() || self.lacks_quota(from) || self.lacks_once(now, from) {
             return;
         }
         let credit = usize::try_from(got.credit).unwrap_or(0);

@@ -14,7 +14,8 @@
 //!    `window_exceeded` if its record is past retention. A refused number gets the same refusal for the same body, and
 //!    is evaluated afresh for another body. A slot remembers only the last refusal.
 //! 4. Transaction: if it has a retained record, that is the answer (`Repeated`). If the participants or their order
-//!    differ, the outcome is `tx_differs`. The session remembers either outcome.
+//!    differ, the outcome is `tx_differs`. If only its id is remembered, or may have been forgotten (`once`), it is
+//!    `window_exceeded`. The session remembers each of these outcomes.
 //! 5. Participants: room for all new ones, within the principal's share (`quota`), else `participants_full`, remembered.
 //! 6. The entry gets the next order number, and the next sequence number of each participant.
 //!
@@ -22,7 +23,7 @@
 //! `sessions_full`, and `session_unknown` for a session too far in the future, are temporary, so a retry may succeed.
 //!
 //! **Invariants**, asserted in release: stamps rise from delivery to delivery; order numbers and sequences are dense;
-//! a request has at most one number, and so has a transaction within retention.
+//! a request has at most one number, and so has a transaction, within retention or under R-ONCE.
 //! **Limits**: [`Limits`], all allocated by [`Ledger::new`]. Tables grow only through an entry that raises a limit
 //! (`force`).
 //! **Reading**: [`Ledger::page`] returns a transaction's record, a participant's sequence, or the order.
@@ -36,7 +37,7 @@ use super::{OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, SessionId, S
 use crate::types::NodeId;
 /// A delivered request, in the form in which a stream stores it.
 pub use crate::wire::frame::EntryView as Entry;
-use crate::wire::frame::IdShare;
+use crate::wire::frame::{IdShare, Since};
 
 mod ended;
 mod force;
@@ -45,6 +46,7 @@ mod index;
 mod limits;
 mod lru;
 mod nodes;
+mod once;
 mod overlay;
 mod pages;
 mod quota;
@@ -134,6 +136,8 @@ pub struct Ledger {
     nodes: Nodes,
     quota: Quota,
     records: Records,
+    /// The number that the entry being delivered names.
+    since: Since,
     hash: u64,
     hashes: Box<[u64; HASHES_KEPT]>,
     /// Hashes from this number on are known.
@@ -183,6 +187,7 @@ impl Ledger {
             nodes: Nodes::growing(limits.participants, places),
             quota: Quota::new(),
             records: Records::new(limits.retain_entries, limits.retain_parts, Spare::Eighth, places),
+            since: Since::default(),
             hash: HASH_OF_NOTHING,
             hashes,
             hashes_from: OrderNo::new(0),
@@ -330,7 +335,7 @@ impl Ledger {
     /// The number of a transaction, while its record is retained.
     #[must_use]
     pub fn by_tx(&self, tx: TxId) -> Option<OrderNo> {
-        self.records.find(tx)
+        self.records.find(tx).filter(|order| *order >= self.retained_from())
     }
 
     /// A participant's latest sequence number, and the order number of its record (which may be past retention).
@@ -571,12 +576,15 @@ impl Ledger {
         let tx = self.records.hashed(entry.tx);
         let known = if self.forgets_duplicates() { None } else { self.records.find_hashed(way, tx) };
         if let Some(order) = known {
-            let same = self.records.record(order).is_some_and(|record| record.answers(entry.tx, entry.participants));
-            if !same {
+            let Some(record) = self.records.record(order) else { return Outcome::Refused(Refusal::WindowExceeded) };
+            if !record.answers(entry.tx, entry.participants) {
                 return Outcome::Refused(Refusal::TxDiffers);
             }
             self.counters.txs_repeated += 1;
             return Outcome::Repeated(order);
+        }
+        if self.may_have_forgotten() {
+            return Outcome::Refused(Refusal::WindowExceeded);
         }
         let found = self.nodes.find_all(entry.participants);
         if found.new > 0 && !self.take_ids(entry.principal, share, found.new) {

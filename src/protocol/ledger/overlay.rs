@@ -19,7 +19,7 @@ use super::records::{self, History, Part, Record, Records, Spare};
 use super::sessions::RequestOutcome;
 use super::{Entry, Ledger, Outcome};
 use crate::types::{OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Timestamp, WINDOW};
-use crate::wire::frame::IdShare;
+use crate::wire::frame::{IdShare, Since};
 
 /// The average number of participants per entry that there is room for.
 pub(super) const PARTS: usize = 4;
@@ -120,6 +120,18 @@ impl Overlay {
         self.opened += usize::from(opens);
         self.newcomers += usize::from(newcomers);
         Some(outcome)
+    }
+
+    /// Whether every record after the number that the next entry names will be retained when that entry is delivered.
+    /// If not, R-ONCE might refuse it.
+    pub(crate) fn can_tell(&self, ledger: &Ledger, since: Since) -> bool {
+        let ahead = if self.entries.is_empty() { (0, 0) } else { (self.records.len(), self.records.parts_len()) };
+        let behind = since.behind(OrderNo::new(ledger.last_order().get() + ahead.0 as u64));
+        let delivered = match behind.saturating_sub(ahead.0 as u64) {
+            0 => Some((0, 0)),
+            more => ledger.records.since(OrderNo::new((ledger.last_order().get() + 1).saturating_sub(more))),
+        };
+        delivered.is_some_and(|(records, parts)| ledger.records.keeps((records + ahead.0, parts + ahead.1)))
     }
 
     /// Marks the last predicted entry as answered.

@@ -7,7 +7,8 @@
 //! **Why the rings exceed retention.** A snapshot sends the records that were retained when it began, while new ones
 //! arrive. So the oldest records must outlive their retention until they are sent ([`Records::held`]).
 //! **Invariants**, asserted in release: numbers are dense. Records are dropped oldest first.
-//! **Limits**: `retain_entries` records, `retain_parts` parts; whichever is full first evicts.
+//! **Limits**: `retain_entries` records, `retain_parts` parts; whichever is full first evicts. A record that is
+//! dropped for its parts may leave its id, which counts against `retain_entries` alone (`once`).
 //! **Not here**: which entries get a number (`mod`).
 
 use alloc::vec;
@@ -122,6 +123,9 @@ pub(super) struct Records {
     parts_len: usize,
     most: usize,
     parts_most: usize,
+    /// How many ids are remembered: those of the records and, if `keeps_ids`, some before them.
+    ids_len: usize,
+    keeps_ids: bool,
     /// The first record whose parts begin in the previous lap of their ring, and in the present one.
     laps: [OrderNo; 2],
     /// Where the next record's parts begin.
@@ -143,6 +147,8 @@ impl Records {
             parts_len: 0,
             most: entries,
             parts_most: parts,
+            ids_len: 0,
+            keeps_ids: false,
             laps: [OrderNo::new(1); 2],
             parts_next: 0,
         }
@@ -161,19 +167,63 @@ impl Records {
         OrderNo::new(self.last.get() - self.len as u64 + 1)
     }
 
+    pub(super) const fn ids_len(&self) -> usize {
+        self.ids_len
+    }
+
+    /// The oldest number whose id is remembered; one past the last if none is.
+    pub(super) const fn first_id(&self) -> OrderNo {
+        OrderNo::new(self.last.get() - self.ids_len as u64 + 1)
+    }
+
+    pub(super) const fn keeps_ids(&self) -> bool {
+        self.keeps_ids
+    }
+
+    /// Sets whether ids outlive their records. If not, forgets those that have.
+    pub(super) const fn keep_ids(&mut self, keeps_ids: bool) {
+        self.keeps_ids = keeps_ids;
+        if !keeps_ids {
+            self.ids_len = self.len;
+        }
+    }
+
+    /// Makes room for `count` ids before the first record of a snapshot. Returns false if they do not fit.
+    pub(super) fn expect_ids(&mut self, count: u64) -> bool {
+        let fits = |count: &usize| *count <= self.most && self.ids_len == 0 && !self.keeps_ids;
+        let (Some(ids), Some(before)) = (usize::try_from(count).ok().filter(fits), self.last.get().checked_sub(count))
+        else {
+            return false;
+        };
+        self.by_tx.clear(OrderNo::new(before));
+        (self.ids_len, self.keeps_ids) = (ids, true);
+        true
+    }
+
+    /// Restores the expected id at this index, counted from the oldest. Returns false if there is none.
+    pub(super) fn restore_id(&mut self, index: usize, ts: Timestamp, tx: TxId) -> bool {
+        if index >= self.ids_len - self.len {
+            return false;
+        }
+        let (row, order) = (self.row(self.ids_len - 1 - index), OrderNo::new(self.first_id().get() + index as u64));
+        self.rows[row] = Row { ts, tx, first_part: 0, parts: 0 };
+        self.by_tx.restore(self.places.tx(tx), order, self.retained());
+        true
+    }
+
     #[inline(always)]
     pub(super) const fn hashed(&self, tx: TxId) -> HashedTx {
         HashedTx { tx, hash: self.places.tx(tx) }
     }
 
-    /// The record of a transaction.
+    /// The number of a transaction while its id is remembered. Its record may be gone.
     pub(super) fn find(&self, tx: TxId) -> Option<OrderNo> {
         self.find_hashed(Plain, self.hashed(tx))
     }
 
     #[inline(always)]
     pub(super) fn find_hashed(&self, way: impl Search, HashedTx { tx, hash }: HashedTx) -> Option<OrderNo> {
-        let is = move |order| self.record(order).is_some_and(|record| record.row.tx == tx);
+        let is = move |order| self.held_id(order).is_some_and(|(_, held)| held == tx);
         self.by_tx.find(way, hash, self.retained(), is)
     }
 
@@ -192,11 +242,20 @@ impl Records {
 
     /// The record of a number while it is in the rings, retained or not. For snapshots: answers never depend on it.
     pub(super) fn held(&self, order: OrderNo) -> Option<Record<'_>> {
-        let back = self.last.get().checked_sub(order.get()).and_then(|back| usize::try_from(back).ok());
-        let row = &self.rows[self.row(back.filter(|back| *back < self.rows.len())?)];
+        let row = self.held_row(order)?;
         let [previous, present] = self.laps;
         let is_whole = order >= present || (order >= previous && row.first_part as usize >= self.parts_next);
         is_whole.then_some(Record { records: self, row, order })
+    }
+
+    /// The time stamp and id of a number that was remembered, while its row is in the ring.
+    pub(super) fn held_id(&self, order: OrderNo) -> Option<(Timestamp, TxId)> {
+        self.held_row(order).map(|row| (row.ts, row.tx))
+    }
+
+    fn held_row(&self, order: OrderNo) -> Option<&Row> {
+        let back = usize::try_from(self.last.get().checked_sub(order.get())?).ok()?;
+        (back < self.rows.len()).then(|| &self.rows[self.row(back)])
     }
 
     /// The row of the record that is `back` records before the newest.
@@ -252,6 +311,7 @@ impl Records {
             self.drop_oldest();
             dropped += 1;
         }
+        self.keep_ids(self.keeps_ids);
         dropped
     }
 
@@ -277,6 +337,7 @@ impl Records {
         self.last = self.last.next();
         // These stay within the lengths of the rings, so they cannot wrap.
         (self.len, self.parts_len) = (self.len.wrapping_add(1), self.parts_len.wrapping_add(wanted));
+        self.ids_len = self.ids_len.wrapping_add(1).min(self.most);
         self.by_tx.insert(hash, retained);
     }
 
@@ -286,6 +347,7 @@ impl Records {
         self.last = last;
         self.newest = self.rows.len() - 1;
         (self.len, self.parts_len, self.parts_next) = (0, 0, 0);
+        self.keep_ids(false);
         self.laps = [last.next(); 2];
     }
 
@@ -331,7 +393,8 @@ impl Records {
             if parts_since(middle) <= parts_most { fits = middle } else { beyond = middle }
         }
         let (dropped, parts) = (self.len - fits, parts_since(fits));
-        (self.len, self.parts_len) = (fits, parts);
+        (self.len, self.parts_len, self.ids_len) = (fits, parts, self.ids_len.min(most));
+        self.keep_ids(self.keeps_ids);
         dropped as u64
     }
 
@@ -339,6 +402,7 @@ impl Records {
     pub(super) fn drop_first(&mut self) {
         if self.len > 0 {
             self.drop_oldest();
+            self.keep_ids(self.keeps_ids);
         }
     }
 
@@ -349,7 +413,7 @@ impl Records {
     }
 
     const fn retained(&self) -> Retained {
-        Retained { last: self.last.get(), len: self.len as u64 }
+        Retained { last: self.last.get(), len: self.ids_len as u64 }
     }
 
     /// The part that a link leads to, while its record is retained.

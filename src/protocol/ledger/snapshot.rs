@@ -12,7 +12,7 @@
 //! snapshot position on, as often as asked. The head comes first, then the records (oldest first, because those expire
 //! first), the participants, the sessions, the ids of ended sessions, and the quota's counts. The receiver, [`Taking`],
 //! fills an empty ledger in that order and checks the totals. The ledger then delivers the entries that follow the
-//! snapshot.
+//! snapshot. Ids without a record (`once`) are spread evenly between the records, because the oldest of both expire first.
 //! **Invariants**: a restored ledger behaves exactly like one that delivered everything itself, except that it lacks
 //! the prefix hashes from before the snapshot.
 //! **Limits**: one snapshot at a time. It is [`Overtaken`] when a record that it still needs is gone. That happens if
@@ -50,6 +50,10 @@ pub struct Snapshot {
     end: u64,
     /// The position of the oldest ended session.
     ended: u64,
+    /// How many ids have no record; `None` unless R-ONCE is in force.
+    ids: Option<u64>,
+    /// The positions that each record takes, with its part of these ids.
+    stride: u64,
 }
 
 impl Snapshot {
@@ -68,7 +72,7 @@ impl Snapshot {
     /// About how many records lie before a position.
     #[must_use]
     pub fn records_before(&self, at: u64) -> u64 {
-        at.min(self.records_end) / RECORD_ROWS
+        at.min(self.records_end) / self.stride
     }
 
     /// How many entries were delivered before it.
@@ -114,13 +118,26 @@ impl Ledger {
             sessions: wide(self.sessions.len()),
             counters: counted(&self.counters, self.sessions.evicted()),
         };
-        let records_end = 1 + wide(self.records.len()) * RECORD_ROWS;
+        let ids = self.checks_retries().then(|| head.first.get() - self.ids_from().get());
+        let stride = RECORD_ROWS + ids.unwrap_or(0).div_ceil(wide(self.records.len().max(1)));
+        let records_end = 1 + u64::from(ids.is_some()) + wide(self.records.len()) * stride;
         let nodes_end = records_end + wide(self.nodes.rows());
         let sessions_end = nodes_end + wide(self.sessions.rows()) * SESSION_ROWS;
         let (ended, next) = self.sessions.ended().held();
         let ended_end = sessions_end + (next - ended);
         let end = ended_end + wide(self.quota.keep());
-        Snapshot { number: self.snapshots, head, records_end, nodes_end, sessions_end, ended_end, end, ended }
+        Snapshot {
+            number: self.snapshots,
+            head,
+            records_end,
+            nodes_end,
+            sessions_end,
+            ended_end,
+            end,
+            ended,
+            ids,
+            stride,
+        }
     }
 
     /// Ends the current snapshot.
@@ -170,8 +187,7 @@ impl Ledger {
             return Ok(Some(Row::Head(snapshot.head)));
         }
         if at < snapshot.records_end {
-            let order = OrderNo::new(snapshot.head.first.get() + (at - 1) / RECORD_ROWS);
-            return self.piece(order, narrow((at - 1) % RECORD_ROWS) * PIECE_PARTS);
+            return self.record_row(snapshot, at - 1);
         }
         if at < snapshot.nodes_end {
             let Some((id, stand)) = self.nodes.row(narrow(at - snapshot.records_end)) else { return Ok(None) };
@@ -200,6 +216,22 @@ impl Ledger {
                 if place.is_multiple_of(SESSION_ROWS) { Row::Session(row) } else { Row::Slots(slots) }
             },
         ))
+    }
+
+    /// The row at a position among the records and ids, if there is one.
+    fn record_row(&self, snapshot: &Snapshot, at: u64) -> Result<Option<Row>, Overtaken> {
+        let Snapshot { head, ids, stride, .. } = *snapshot;
+        let Some(at) = at.checked_sub(u64::from(ids.is_some())) else { return Ok(ids.map(Row::Ids)) };
+        let (record, within, ids) = (at / stride, at % stride, ids.unwrap_or(0));
+        let Some(id) = within.checked_sub(RECORD_ROWS).map(|id| record * (stride - RECORD_ROWS) + id) else {
+            let from = usize::try_from(within).expect("below RECORD_ROWS") * PIECE_PARTS;
+            return self.piece(OrderNo::new(head.first.get() + record), from);
+        };
+        if id >= ids {
+            return Ok(None);
+        }
+        let (ts, tx) = self.records.held_id(OrderNo::new(head.first.get() - ids + id)).ok_or(Overtaken)?;
+        Ok(Some(Row::Id(ts, tx)))
     }
 
     /// A row with as many of a record's parts as fit, starting at `from`; `None` if no parts remain.
@@ -266,6 +298,8 @@ pub struct Taking {
     record: Option<RecordRow>,
     parts: usize,
     held: Box<[PartFields]>,
+    /// How many ids without a record were announced, and how many have come.
+    ids: (u64, usize),
 }
 
 impl Taking {
@@ -278,6 +312,7 @@ impl Taking {
     /// Starts over. The ledger must be empty ([`Ledger::clear`]).
     pub fn clear(&mut self) {
         (self.head, self.stage, self.session, self.record, self.parts) = (None, 0, None, None, 0);
+        self.ids = (0, 0);
     }
 
     /// Applies the next row.
@@ -316,6 +351,15 @@ impl Taking {
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("session"))
             }
             Row::Record(row) => self.record(ledger, &head, row),
+            Row::Ids(count) => {
+                self.ids.0 = *count;
+                ledger.records.expect_ids(*count).then_some(()).ok_or(SnapshotError::DoesNotFit("count of ids"))
+            }
+            Row::Id(ts, tx) => {
+                let fits = ledger.records.restore_id(self.ids.1, *ts, *tx);
+                self.ids.1 += 1;
+                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("transaction id"))
+            }
             Row::Ended(id) => {
                 let fits = ledger.sessions.restore_ended(*id);
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("ended session"))
@@ -375,6 +419,8 @@ impl Taking {
         let wide = |rows: usize| rows as u64;
         let same = |what, one: u64, other: u64| if one == other { Ok(()) } else { Err(SnapshotError::NotWhole(what)) };
         same("records", ledger.records.last().get(), head.last.get())?;
+        same("transaction ids", wide(self.ids.1), self.ids.0)?;
+        same("transaction ids", ledger.ids_from().get().saturating_add(self.ids.0), head.first.get())?;
         same("parts", wide(ledger.records.parts_len()), head.parts)?;
         same("participants", wide(ledger.nodes.len()), head.nodes)?;
         same("sessions", wide(ledger.sessions.len()), head.sessions)?;
@@ -398,7 +444,7 @@ impl Taking {
 const fn stage_of(row: &Row) -> u8 {
     match row {
         Row::Head(_) | Row::Configuration(_) | Row::Moment(_) | Row::Stream(_) | Row::Limits(_) => 0,
-        Row::Record(_) => 1,
+        Row::Record(_) | Row::Ids(_) | Row::Id(..) => 1,
         Row::Node(_) | Row::OwnedNode(..) => 2,
         Row::Session(_) | Row::Slots(_) => 3,
         Row::Ended(_) => 4,

@@ -169,6 +169,19 @@ impl Txs {
         }
     }
 
+    /// Inserts a retained number that may be older than others, as a snapshot brings them.
+    pub(super) fn restore(&mut self, hash: u32, order: OrderNo, retained: Retained) {
+        let (mut at, back) = (self.home(hash), retained.last - order.get());
+        while retained.back(self.lines[at].slots[SLOTS - 1]).is_some() {
+            self.lines[at].passed_on = self.lines[at].passed_on.max(order.get());
+            at = self.after(at);
+        }
+        let slots = &mut self.lines[at].slots;
+        let newer = slots.iter().take_while(|slot| retained.back(**slot).is_some_and(|other| other < back)).count();
+        slots.copy_within(newer..SLOTS - 1, newer + 1);
+        slots[newer] = Slot { hash, order: low(order.get()) };
+    }
+
     #[cold]
     fn overflow(&mut self, hash: u32, retained: Retained) {
         let (order, mut at) = (retained.last + 1, self.home(hash));

@@ -25,6 +25,7 @@ impl Order {
         }
         self.published = now.local;
         self.out.counts.insurance.set(self.core.in_force(now) as u64);
+        self.publish_retention(now.clock);
         self.publish(engine);
         LocalTime::NEVER
     }
@@ -75,6 +76,15 @@ impl Order {
         }
         let awaited = core.awaited().fold(0, |bits, server| bits | (1 << server.place()));
         counts.awaited.set(if core.configuration().is_some() { 0 } else { awaited });
+    }
+
+    fn publish_retention(&self, clock: Timestamp) {
+        let (ledger, counts) = (self.core.ledger(), &self.out.counts);
+        let now = clock.max(ledger.time());
+        let [records, ids] = ledger.oldest().map(|oldest| oldest.map_or(0, |ts| now.since(ts).get().max(1)));
+        counts.retention_ns.set(records);
+        counts.id_retention_ns.set(ids);
+        counts.retries_checked.set(u64::from(ledger.checks_retries()));
     }
 
     fn publish_flow(&mut self, now: LocalTime) {

@@ -110,6 +110,8 @@ fn s39(fault: Option<RemovedRule>, held: usize) -> (Lab, String) {
     assert_eq!(lab.cores[A].ledger().delivered(), 0);
     let sender = lab.cores[B].sender();
     frames.iter().take(held).for_each(|frame| lab.hand(&Letter { from: B, to: A, sender, ..frame.clone() }));
+    // If d named c's number, R-ONCE would refuse it at a server that has passed over c, and hide the fault.
+    lab.since = Some(Default::default());
     lab.ask(C, 'd', 4);
     for _ in 0..4 {
         lab.settle_if(|letter| !unheard(letter) && !of_old(letter));

@@ -4,6 +4,7 @@
 mod change;
 mod deadline;
 mod join;
+mod once;
 mod settings;
 
 use std::collections::BTreeSet;
@@ -26,6 +27,8 @@ fn all_delivered(lab: &mut Lab, expected: &str) {
 fn s1(fault: Option<RemovedRule>) -> Lab {
     let mut lab = Lab::formed(3, fault);
     lab.clocks = vec![1_000, 2_001, 2_002];
+    // If c named b's number, R-ONCE would refuse it at a server that has passed over b, and hide the fault.
+    lab.since = Some(Default::default());
     lab.ask(B, 'b', 1);
     lab.pass(B, C);
     lab.lose(B, A);

@@ -18,7 +18,7 @@ use crate::protocol::machine::{Differs, Settings};
 use crate::sim::check::Broken;
 use crate::sim::{Faults, Schedule};
 use crate::types::{ServerId, Span};
-use crate::wire::frame::{IdShare, id_share};
+use crate::wire::frame::{FRAME_HEAD_LEN, IdShare, id_share};
 use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::snapshot::LIMITS;
 use crate::wire::{Few, PAYLOAD_MIN, Speaks, body_max};
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// A process is never sent a quota or the end of a session that it would not understand.
+    /// A process is never sent a quota, a number in an entry, or the end of a session that it would not understand.
     pub(super) fn understands(&self, server: usize, input: &Input) -> Result<(), Broken> {
         let Input::Letter(Letter { body, .. }) = input else { return Ok(()) };
         if self.servers[server].core.sender().speaks.has(Speaks::SESSION_END) {
@@ -205,6 +205,7 @@ impl World {
         for message in messages(body) {
             if let Ok(PeerMessage::Frame(frame)) = message
                 && (id_share(frame.bytes()) != IdShare::ALL
+                    || frame.bytes().len() != FRAME_HEAD_LEN + frame.entries().map(|entry| entry.len()).sum::<usize>()
                     || frame.entries().any(|entry| entry.participants.is_empty()))
             {
                 let server = ServerId::from_place(server).unwrap_or_default();

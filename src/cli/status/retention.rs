@@ -1,0 +1,35 @@
+//! How far back a server remembers, as the field `retention` of `ordain status --json`.
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::stats::read::ReadBlock;
+
+/// How long a retry has to get its answer.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Retention {
+    /// The seconds that the records cover. A later retry is not told its place. Null while no record was dropped.
+    pub records_s: Option<f64>,
+    /// The seconds that the remembered ids cover. A later retry is refused even if it has no place. Null while no id was
+    /// forgotten.
+    pub ids_s: Option<f64>,
+    /// Whether a retry that comes too late is refused. Not while a server of an older version takes part.
+    pub retries_checked: bool,
+}
+
+impl Retention {
+    pub(super) fn of(order: &ReadBlock) -> Option<Self> {
+        let seconds = |name| order.value(name).filter(|ns| *ns > 0).map(|ns| Duration::from_nanos(ns).as_secs_f64());
+        let retries_checked = order.value("retries_checked")? == 1;
+        Some(Self { records_s: seconds("retention_ns"), ids_s: seconds("id_retention_ns"), retries_checked })
+    }
+
+    /// Its line in a server's page.
+    pub(super) fn words(&self) -> String {
+        let covers =
+            |seconds: Option<f64>| seconds.map_or_else(|| "the whole order".to_owned(), |s| format!("{s:.1} s"));
+        let checked = if self.retries_checked { "are refused" } else { "are not checked" };
+        format!("records cover {}, ids {}; late retries {checked}", covers(self.records_s), covers(self.ids_s))
+    }
+}

@@ -1,0 +1,66 @@
+//! SINCE: an order number that a client learnt before its first attempt at a transaction.
+//!
+//! Every place of that transaction lies after the number. So a ledger that has forgotten ids after it can no longer tell
+//! whether the transaction is new, and refuses it as `window_exceeded`.
+//!
+//! ```text
+//! a SESSION message, or the session of an envelope:
+//! offset  0                         8
+//!         | ff ff ff ff ff ff ff ff | order number, u64 |
+//! ```
+//!
+//! - **From a client**, it applies to all REQUESTs after it in the datagram, up to the next SINCE. A SESSION must follow
+//!   it. Send the same number with every attempt at a transaction, including the first, in whatever session.
+//! - **From a server**, it is the session of an OPENED, and tells the last order number that the server knows. Only a
+//!   client that sets 0x08 in byte 6 of its envelope and has proved its address gets it. Servers that read SINCE set that
+//!   bit too. The order number of any certain answer serves as well.
+//!
+//! **Why a session's form.** No session is created at that time, and version 1 reads any number of SESSION messages in a
+//! row. So a client need not know which build it speaks to, and never loses the number by guessing wrong.
+//! **Replay**: a number that was given stays given. **Not here**: the number in an entry ([`super::frame`]).
+use super::bytes::{BodyWriter, Full};
+use super::client::put_session;
+use crate::types::{OrderNo, SessionId, Timestamp};
+
+const NEVER: Timestamp = Timestamp::new(u64::MAX);
+
+/// The session id that stands for a number.
+#[must_use]
+pub const fn as_session(since: OrderNo) -> SessionId {
+    SessionId { created: NEVER, nonce: since.get() }
+}
+
+/// The number that a session id stands for; `None` for a real session.
+#[must_use]
+#[inline]
+pub fn of_session(session: SessionId) -> Option<OrderNo> {
+    (session.created == NEVER).then_some(OrderNo::new(session.nonce))
+}
+
+/// Appends SINCE. It replaces the session in force, so [`put_session`] writes the next request's session again.
+///
+/// # Errors
+/// [`Full`] if it does not fit; nothing is written or noted then.
+pub fn put_since(body: &mut BodyWriter<'_>, in_force: &mut SessionId, since: OrderNo) -> Result<(), Full> {
+    put_session(body, in_force, as_session(since))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::client::{parse_to_server, put_close};
+
+    #[test]
+    fn a_number_applies_to_all_that_follows_it_and_leaves_the_sessions_alone() {
+        let (mut buf, session) = ([0; 200], SessionId { created: Timestamp::new(5), nonce: 6 });
+        let (mut body, mut in_force) = (BodyWriter::new(&mut buf), session);
+        let said = [None, Some(OrderNo::new(0)), None, Some(OrderNo::new(9))];
+        for since in said {
+            since.into_iter().for_each(|since| put_since(&mut body, &mut in_force, since).unwrap());
+            put_session(&mut body, &mut in_force, session).and_then(|()| put_close(&mut body)).unwrap();
+        }
+        let mut messages = parse_to_server(body.bytes(), session).unwrap();
+        let read = said.map(|_| (messages.next().unwrap().0, messages.since().map(OrderNo::get)));
+        assert_eq!(read, [None, Some(0), Some(0), Some(9)].map(|since| (session, since)));
+    }
+}
