@@ -10,6 +10,7 @@
 //! |---|---|
 //! | say where the servers are, and who asks | [`Cluster`], [`Identity`] |
 //! | have transactions ordered | [`Client`], or [`AsyncClient`] in async code |
+//! | ask again after a restart, and never get a second place | [`RetryToken`] |
 //! | pass a place on to its participants | [`Place::forward`] |
 //! | apply transactions in order | [`Forward`], [`Participant`] |
 //! | read the order | [`Reader`] |
@@ -49,8 +50,9 @@
 //!    every server: the ledger numbers it, and the server that was asked answers.
 //!
 //! # Guarantees and their limits
-//! Numbers are dense from 1 and the same at every server. Within retention, each request and each transaction gets one
-//! number. A majority holds every answered request. Clocks only affect speed. If a server falls silent, the others
+//! Numbers are dense from 1 and the same at every server. Each request gets one number, and so does each transaction
+//! whose attempts carry its [`RetryToken`]. A majority holds every answered request.
+//! Clocks only affect speed. If a server falls silent, the others
 //! change the configuration and continue without it. A restarted server fetches a snapshot and is admitted in its
 //! predecessor's place (`protocol::epoch`, `protocol::join`). New requests are answered only while a majority of the
 //! servers have their state.
@@ -108,6 +110,7 @@ pub use client::cluster::Cluster;
 pub use client::fetch::FetchError;
 pub use client::gate::{GateError, Participant, Response};
 pub use client::query::{QueryError, Reader};
+pub use client::token::{RetryToken, RetryTokenError};
 pub use client::tx_host::{
     Ask, AsyncClient, Choice, Client, Done, Handle, OpenError, Options, OrderError, Place, PlacePart, Proof,
     Provisional, SubmitError,

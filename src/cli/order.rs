@@ -2,23 +2,26 @@
 //!
 //! **Not here**: the client ([`crate::client::tx_host`]).
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use super::target::{Ids, Target, confirm_wait, ids, number, span, tx_id};
 use super::{Error, Status, out};
 use crate::client::seed;
+use crate::client::token::RetryToken;
 use crate::client::trace::Line;
 use crate::client::tx_host::{Ask, Client, Done, Options, OrderError, Place, Proof, Provisional, SubmitError};
 use crate::engine::clock;
-use crate::types::{NodeId, PARTICIPANTS_MAX, Span, TxId};
+use crate::types::{Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
 
 const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 1,2,3
   ordain order --config d/ordain.toml --participants 7 --history 16 --json
   ordain order --config d/ordain.toml --participants 7 --tx 000102030405060708090a0b0c0d0e0f
 
-Ask again with the same --tx as often as needed: a transaction gets one place. Exit status: 0 ordered; 1 refused; \
-69 no answer in time.";
+If no answer comes in time, it prints the command to ask again with. That command gets the first place, or a refusal once \
+the servers can no longer tell; never a second place. The same --tx without its --retry-token is safe only while the servers \
+remember the id. Exit status: 0 ordered; 1 refused; 69 no answer in time.";
 
 /// What `ordain order` takes.
 #[derive(Debug, clap::Args)]
@@ -29,6 +32,9 @@ pub struct Args {
     /// The transaction's id; a random one if not given
     #[arg(long, value_name = "HEX32", value_parser = tx_id)]
     tx: Option<TxId>,
+    /// How far the order had come before the first attempt at --tx: as printed then, or an instance and any earlier number
+    #[arg(long, value_name = "INSTANCE-NUMBER", requires = "tx")]
+    retry_token: Option<RetryToken>,
     /// The participants: ids from 0 to 4294967295, up to 64 of them, such as 1,2,3 or 1-3
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
     participants: Vec<Ids>,
@@ -75,15 +81,18 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     // Report refusals at once: the user can decide whether to try again.
     let provisional = if args.provisional { Provisional::PassOn } else { Provisional::Hold };
     let (timeout, confirm_wait) = (args.timeout, confirm_wait(config.as_ref()));
-    let options = Options { in_flight_max: 1, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
+    let instance = args.retry_token.map_or(Instance::NONE, RetryToken::instance);
+    let options =
+        Options { in_flight_max: 1, instance, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
     let begun = clock::monotonic();
     let ask = Ask { tx, participants: &ids, depth: args.history, user: 0 };
     let asked = Client::connect(cluster, options).map_err(Error::from).and_then(|mut client| {
-        client.try_submit(&ask).map_err(OrderError::Submit)?;
-        Ok(client)
+        let token = args.retry_token.map_or_else(|| client.retry_token(), Ok)?;
+        client.try_submit_with(token, &ask).map_err(OrderError::Submit)?;
+        Ok((client, token))
     });
-    let mut client = match asked {
-        Ok(client) => client,
+    let (mut client, token) = match asked {
+        Ok(asked) => asked,
         Err(error) => {
             if args.json {
                 // Scripts expect one line even if the request fails.
@@ -94,11 +103,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             return Err(error);
         }
     };
+    let failed = |error| failed(error, || retry_command(std::env::args_os(), args, tx, token));
     loop {
-        client.poll(Span::secs(1)).map_err(|cause| failed(cause.into(), tx))?;
+        client.poll(Span::secs(1)).map_err(|cause| failed(cause.into()))?;
         while let Some(done) = client.next() {
             let is_last = done.is_last();
-            print(done, &ids, args)?;
+            print(done, &ids, args, failed)?;
             if is_last {
                 return Ok(Status::Done.into());
             }
@@ -106,25 +116,37 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
 }
 
-fn print(done: Done, ids: &[NodeId], args: &Args) -> Result<(), Error> {
+fn print(done: Done, ids: &[NodeId], args: &Args, failed: impl Fn(OrderError) -> Error) -> Result<(), Error> {
     let (tx, took, early) = (done.tx, done.took(), done.early.filter(|_| args.provisional));
     if args.json {
         text_line(&done.line(ids))?;
-        done.result.map_err(|error| failed(error, tx))?;
+        done.result.map_err(failed)?;
     } else {
-        let place = done.result.map_err(|error| failed(error, tx))?;
+        let place = done.result.map_err(failed)?;
         out::text(text(tx, &place, took, early.map(|early| early.proof)))?;
     }
     Ok(())
 }
 
-/// Adds `--tx ID` to an error after which the transaction may have a place, because the user needs the id to ask again.
-fn failed(error: OrderError, tx: TxId) -> Error {
+/// Adds the command to ask again with to an error after which the transaction may have a place.
+fn failed(error: OrderError, command: impl FnOnce() -> String) -> Error {
     if !matches!(error, OrderError::Deadline(_) | OrderError::Io(_)) {
         return error.into();
     }
-    let text = format!("{error}: --tx {tx}");
+    let text = format!("{error}: {}", command());
     Error::new(Error::from(error).status(), text)
+}
+
+/// The command as it was typed, with the id and the token if it had none, quoted for a shell.
+fn retry_command(typed: impl Iterator<Item = OsString>, args: &Args, tx: TxId, token: RetryToken) -> String {
+    let quoted = |word: OsString| {
+        let word = word.to_string_lossy();
+        let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./,:=@".contains(c));
+        if is_plain { word.into_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    };
+    let tx = args.tx.is_none().then(|| format!("--tx {tx}"));
+    let token = args.retry_token.is_none().then(|| format!("--retry-token {token}"));
+    typed.map(quoted).chain(token).chain(tx).collect::<Vec<_>>().join(" ")
 }
 
 fn text_line(line: &Line) -> Result<(), Error> {

@@ -28,6 +28,7 @@ pub mod stall;
 #[cfg(feature = "server")]
 pub mod stats;
 pub mod stop;
+pub(crate) mod token;
 pub mod trace;
 pub mod tx_host;
 #[cfg(feature = "server")]

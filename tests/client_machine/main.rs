@@ -5,6 +5,7 @@ mod crowd;
 mod grants;
 mod provisional;
 mod rig;
+mod since;
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -9,8 +9,9 @@ use ordain::protocol::{
 };
 use ordain::wire::answer::{AnswerHead, AnswerKind, AnswerSource, PartHead, put_answer};
 use ordain::wire::auth::{ClusterKey, KeyCache};
+use ordain::wire::bulk::{Extras, Seal};
 use ordain::wire::client::{OpenedSession, Refused, ToServer, parse_to_server};
-use ordain::wire::envelope::seal_server_with;
+use ordain::wire::since::as_session;
 use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, Opened, open_client};
 
 pub(crate) const PAYLOAD: usize = 1472;
@@ -34,6 +35,8 @@ pub(crate) struct Seen {
     pub(crate) retry: bool,
     pub(crate) ids: Vec<NodeId>,
     pub(crate) depth: u8,
+    /// The order number that it names.
+    pub(crate) since: Option<u64>,
 }
 
 /// What became of a request, by the caller's mark.
@@ -69,6 +72,8 @@ pub(crate) struct Rig {
     pub(crate) instance: Instance,
     /// The notice that the servers send; empty by default, as with older builds.
     pub(crate) notice: Notice,
+    /// The last order number, if the servers are of a build that tells it.
+    pub(crate) last: Option<u64>,
     pub(crate) now: LocalTime,
     /// Datagrams the machine sent and nobody looked at yet.
     pub(crate) sent: Vec<(ServerId, Vec<u8>)>,
@@ -93,6 +98,7 @@ impl Rig {
             principal,
             instance: INSTANCE,
             notice: Notice::default(),
+            last: None,
             now: LocalTime::new(1_000_000),
             sent: Vec::new(),
             over: Vec::new(),
@@ -171,7 +177,8 @@ impl Rig {
         for (server, datagram) in std::mem::take(&mut self.sent) {
             let Ok(Opened::Body(envelope, body)) = open_client(&datagram, &mut self.keys) else { panic!("no client") };
             let mut opened = Vec::new();
-            for (session, message) in parse_to_server(body, envelope.session).unwrap() {
+            let mut messages = parse_to_server(body, envelope.session).unwrap();
+            while let Some((session, message)) = messages.next() {
                 match message {
                     ToServer::Open(open) => opened.push(open.nonce),
                     ToServer::Request(view) => requests.push(Seen {
@@ -182,6 +189,7 @@ impl Rig {
                         retry: view.retry,
                         ids: view.participants.iter().collect(),
                         depth: view.depth,
+                        since: messages.since().map(OrderNo::get),
                     }),
                     ToServer::End => self.over.push((server, session)),
                     other => panic!("{other:?}"),
@@ -193,6 +201,7 @@ impl Rig {
                 let (id, payload_max) = (server.id(), 1472);
                 let opened =
                     OpenedSession { nonce, session, window: 64, payload_max, credit: 64, server: id, servers: 3 };
+                let session = self.last.map_or(session, |last| as_session(OrderNo::new(last)));
                 self.say(server, session, |body| opened.put(body).unwrap());
             }
         }
@@ -216,7 +225,9 @@ impl Rig {
         put(&mut body);
         let len = body.len();
         let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session };
-        let len = seal_server_with(&mut buf, &envelope, self.notice, len, &self.key.principal(self.principal));
+        let offer = self.last.map_or(Extras::default(), |_| Extras::offer(false));
+        let seal = Seal { key: &self.key.principal(self.principal), aes: None, offer };
+        let len = seal.for_client(&mut buf, &envelope, self.notice, len);
         buf.truncate(len);
         buf
     }

@@ -44,6 +44,7 @@ mod losses;
 mod maps;
 mod memory;
 mod moved;
+mod once;
 mod overload;
 mod paths;
 mod principals;

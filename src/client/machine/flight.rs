@@ -8,7 +8,7 @@
 
 use super::provisional::Provisional;
 use super::types::Verdict;
-use crate::types::{LocalTime, NodeId, RequestNo, ServerId, TxId};
+use crate::types::{LocalTime, NodeId, OrderNo, RequestNo, ServerId, TxId};
 
 /// No slot.
 pub(super) const NONE: u32 = u32::MAX;
@@ -109,6 +109,12 @@ impl Queue {
 pub(super) struct Servers(u8);
 
 impl Servers {
+    pub(super) const fn all(servers: usize) -> Self {
+        Self((1 << servers) - 1)
+    }
+    pub(super) const fn remove(&mut self, server: ServerId) {
+        self.0 &= !(1 << server.place());
+    }
     pub(super) const fn has(self, server: ServerId) -> bool {
         self.0 & (1 << server.place()) != 0
     }
@@ -129,6 +135,8 @@ pub(super) struct Flight {
     pub(super) session: u32,
     pub(super) request: RequestNo,
     pub(super) tx: TxId,
+    /// A number from before its transaction's first attempt; `None` until it is sent, unless the caller gave one.
+    pub(super) since: Option<OrderNo>,
     pub(super) depth: u8,
     pub(super) participants: u8,
     /// What its answer takes of the socket's buffer (`grants`).

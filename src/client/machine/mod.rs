@@ -18,7 +18,8 @@
 //! falls silent, its requests move to the others. A request ends as [`End::Refused`] only if every attempt was refused.
 //! A server that was asked twice may have admitted either attempt, so its refusal proves nothing. With
 //! [`Config::insist`] temporary refusals are retried too. If a request's session has expired and no server admitted the
-//! request, it moves to another session with a new number.
+//! request, it moves to another session with a new number. To ask again after a request has ended, pass its
+//! [`Completion::token`] to [`Machine::submit_with`] (`since`).
 //!
 //! **Provisional answers** are reported at once, and confirmed or corrected later: see `provisional`.
 //!
@@ -44,7 +45,9 @@ mod provisional;
 mod refusals;
 mod retries;
 mod seals;
+mod sending;
 mod sessions;
+mod since;
 mod sizes;
 mod types;
 
@@ -60,8 +63,10 @@ use self::refusals::tells_loss;
 use self::retries::REFUSED;
 use self::seals::Seals;
 use self::sessions::Sessions;
+use self::since::Learnt;
 use self::sizes::Sizes;
 use super::cluster::RefusedSession;
+use super::token::RetryToken;
 use crate::types::{
     HISTORY_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SERVERS_MAX, ServerId,
     SessionId, Span, WINDOW,
@@ -69,10 +74,11 @@ use crate::types::{
 use crate::wire::answer::AnswerView;
 use crate::wire::auth::{NameError, principal_id};
 use crate::wire::bulk::{Extras, pad};
-use crate::wire::client::{RequestView, ToClient, parse_to_client, put_session};
+use crate::wire::client::{ToClient, parse_to_client};
 use crate::wire::proof::Challenge;
+use crate::wire::since::of_session;
 use crate::wire::{
-    BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, OVERHEAD, Opened, PAYLOAD_MIN, Participants, body_max,
+    BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, Opened, PAYLOAD_MIN, Participants, body_max,
 };
 
 pub use self::types::{
@@ -135,6 +141,7 @@ pub struct Machine {
     held_until: LocalTime,
     answers: Answers,
     store: Store,
+    learnt: Learnt,
     counters: Counters,
 }
 
@@ -191,6 +198,7 @@ impl Machine {
             held_until: LocalTime::default(),
             answers: Answers::default(),
             store: Store::new(requests),
+            learnt: Learnt::default(),
             counters: Counters::default(),
             config,
         };
@@ -203,10 +211,12 @@ impl Machine {
     ///
     /// # Errors
     /// [`SubmitError`]: nothing was taken.
-    ///
-    /// # Panics
-    /// Never: it checks for a free slot before it takes one.
     pub fn submit(&mut self, now: LocalTime, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
+        self.submit_since(now, ask, None)
+    }
+
+    #[inline]
+    fn submit_since(&mut self, now: LocalTime, ask: &Ask<'_>, since: Option<OrderNo>) -> Result<Handle, SubmitError> {
         let (got, most) = (ask.participants.len(), self.config.participants_max);
         if got == 0 || got > most {
             return Err(SubmitError::Participants { got, most });
@@ -235,6 +245,7 @@ impl Machine {
             session,
             request,
             tx: ask.tx,
+            since,
             depth: ask.depth,
             participants: u8::try_from(got).expect("at most PARTICIPANTS_MAX"),
             answer_room: answer_room(got, ask.depth),
@@ -254,6 +265,9 @@ impl Machine {
             self.enqueue(slot, Queue::Homeless);
         }
         self.want_enough();
+        if since.is_none() && self.learnt.is_named {
+            self.want_recent(now);
+        }
         Ok(Handle { slot, generation: self.pool.get(slot).generation })
     }
 
@@ -285,10 +299,13 @@ impl Machine {
         self.heard(now, at);
         self.rooms[at].hear(now, notice);
         self.seals.note(now, server, datagram);
+        self.learnt.is_named |= Extras::of(datagram).reads_since();
         self.sizes[at].back.came(datagram.len(), self.config.payload_max);
         for (session, message) in messages {
             match message {
-                ToClient::Opened(opened) => self.opened(&opened),
+                ToClient::Opened(opened) => {
+                    self.opened(now, &opened, of_session(session).filter(|_| envelope.instance == self.instance));
+                }
                 ToClient::Answer(view) | ToClient::Corrected(view) => self.answered(now, server, session, &view, sink),
                 ToClient::Refused(refused) if refused.request.get() == 0 => {
                     self.refused_session(server, envelope.instance, &refused);
@@ -319,6 +336,9 @@ impl Machine {
         self.ask_refused(now);
         self.rehouse(now);
         self.reopen(now);
+        if self.learnt.due().is_some() {
+            self.ask_number(now);
+        }
         if self.held_back.is_some_and(|until| until <= now || self.opens_at() <= now) {
             self.held_back = None;
         }
@@ -335,8 +355,10 @@ impl Machine {
     /// A server for which there is something to send.
     #[must_use]
     pub fn output(&self) -> Option<ServerId> {
+        let is_held = self.learnt.holds_requests(self.config.servers);
         let waiting = |place: &usize| {
-            self.out[*place].first().is_some() || !self.opens[*place].is_empty() || self.challenges[*place].is_some()
+            let opens = !self.opens[*place].is_empty() || self.learnt.asks(server(*place));
+            (self.out[*place].first().is_some() && !is_held) || opens || self.challenges[*place].is_some()
         };
         (0..self.config.servers).find(waiting).map(server)
     }
@@ -360,7 +382,8 @@ impl Machine {
         if full < PAYLOAD_MIN {
             return 0;
         }
-        let opens = !self.opens[server.place()].is_empty();
+        let is_held = self.learnt.holds_requests(self.config.servers);
+        let opens = !self.opens[server.place()].is_empty() || self.learnt.asks(server) || is_held;
         let is_again = self.out[server.place()].first().is_some_and(|slot| self.pool.get(slot).attempts > 0);
         let sizes = &mut self.sizes[server.place()];
         sizes.there.look(now);
@@ -376,6 +399,7 @@ impl Machine {
         // Every build reads a retry.
         let offered = if is_again { Extras::default() } else { self.seals.offered(now, server) };
         if opens {
+            self.put_question(server, &mut body);
             self.put_opens(now, server.place(), &mut body);
         } else {
             self.put_requests(now, server, session, &mut body);
@@ -400,7 +424,7 @@ impl Machine {
         let age = self.age.first().map(|slot| self.times_out(slot));
         let opening = self.opening.front().map(|(_, sent)| sent.plus(self.open_pause()));
         let silent = (0..self.config.servers).map(|at| self.silent_at(at));
-        let others = silent.chain(self.refused_due()).chain(self.held_back);
+        let others = silent.chain(self.refused_due()).chain(self.held_back).chain(self.learnt.due());
         waits.chain(age).chain(opening).chain(others).min().unwrap_or(LocalTime::NEVER)
     }
 
@@ -537,54 +561,6 @@ impl Machine {
         }
     }
 
-    fn put_requests(&mut self, now: LocalTime, server: ServerId, mut in_force: SessionId, body: &mut BodyWriter<'_>) {
-        let longest = self.sizes[server.place()].there.limit(self.config.payload_max, true);
-        for _ in 0..self.config.requests_per_datagram {
-            let Some(slot) = self.out[server.place()].first() else { return };
-            let flight = self.pool.get(slot);
-            let session = self.sessions.get(flight.session).id;
-            let request = RequestView {
-                request: flight.request,
-                tx: flight.tx,
-                depth: flight.depth,
-                retry: flight.attempts > 0,
-                participants: Participants::new(self.pool.participants(slot)),
-            };
-            let whole = body.len();
-            let fits = put_session(body, &mut in_force, session).and_then(|()| request.put(body)).is_ok();
-            // A retry starts a new datagram if this one would exceed the size limit for retries.
-            let is_long = request.retry && whole > 0 && body.len() + OVERHEAD > longest;
-            if !fits || is_long {
-                return body.truncate(whole);
-            }
-            self.dequeue(slot);
-            self.pool.get_mut(slot).reach = u16::try_from(body.len() + OVERHEAD).unwrap_or(u16::MAX);
-            self.note_sent(slot, now, server);
-        }
-    }
-
-    fn note_sent(&mut self, slot: u32, now: LocalTime, server: ServerId) {
-        let attempts = self.pool.get(slot).attempts;
-        self.counters.retries += u64::from(attempts > 0);
-        // The first retry at a live server does not raise the backoff level.
-        let is_copy = self.pool.get(slot).here > 0 && !self.peers[server.place()].avoid;
-        let level = u8::try_from(attempts - u32::from(is_copy)).unwrap_or(LEVELS).min(LEVELS - 1);
-        let expires = now.plus(self.attempt_pause(server, level));
-        let flight = self.pool.get_mut(slot);
-        if flight.attempts == 0 {
-            flight.sent = now;
-        }
-        flight.attempts += 1;
-        flight.here = flight.here.saturating_add(1);
-        flight.resent = now;
-        if flight.once.has(server) {
-            flight.again.add(server);
-        }
-        flight.once.add(server);
-        flight.expires = expires;
-        self.enqueue(slot, Queue::Wait(level));
-    }
-
     fn answered(
         &mut self,
         now: LocalTime,
@@ -608,6 +584,9 @@ impl Machine {
         };
         if view.total() != self.pool.get(slot).participants {
             return self.drop(DropReason::Malformed);
+        }
+        if !head.provisional {
+            self.learnt.take(now, self.pool.get(slot).sent, head.order);
         }
         let was_told = self.pool.get(slot).early.is_some();
         if !was_told {
@@ -686,6 +665,7 @@ impl Machine {
             self.retired.pop_front();
         }
         self.retired.push_back(from);
+        self.learnt.forget();
         while let Some(slot) = self.age.first() {
             self.finish(slot, End::InstanceChanged(to), OrderNo::default(), sink);
         }
@@ -733,6 +713,7 @@ impl Machine {
             };
             Early { told: early.told, proof }
         });
+        let is_same = !matches!(end, End::InstanceChanged(_));
         Completion {
             handle: Handle { slot, generation: flight.generation },
             user: flight.user,
@@ -748,6 +729,7 @@ impl Machine {
             attempts: flight.attempts,
             said: flight.said.map(|said| said.refusal),
             early,
+            token: flight.since.filter(|_| is_same).map(|since| RetryToken::new(self.instance, since)),
             end,
         }
     }

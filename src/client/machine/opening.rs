@@ -9,8 +9,9 @@
 //! supports END.
 
 use super::sessions::State;
+use super::since::Learnt;
 use super::{Machine, next, pause};
-use crate::types::{LocalTime, ServerId, SessionId, Span, WINDOW};
+use crate::types::{LocalTime, OrderNo, ServerId, SessionId, Span, WINDOW};
 use crate::wire::client::{Open, OpenedSession, put_end, put_session};
 use crate::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, PAYLOAD_MIN, body_max, seal_client};
 
@@ -92,11 +93,18 @@ impl Machine {
         }
     }
 
-    pub(super) fn opened(&mut self, opened: &OpenedSession) {
+    /// `last`: the last order number, if the server tells it.
+    pub(super) fn opened(&mut self, now: LocalTime, opened: &OpenedSession, last: Option<OrderNo>) {
+        if Learnt::is_question(opened.nonce) {
+            return self.learnt.replied(now, opened.nonce, last);
+        }
         let Some(session) = self.opening_of(opened.nonce) else {
             self.counters.late += 1;
             return;
         };
+        if let (State::Opening(sent), Some(last)) = (self.sessions.get(session).state, last) {
+            self.learnt.take(now, sent, last);
+        }
         self.config.payload_max = self.config.payload_max.min(usize::from(opened.payload_max)).max(PAYLOAD_MIN);
         self.sessions.opened(session, opened.session, opened.window);
         self.open_attempts = 0;

@@ -33,7 +33,7 @@ impl Machine {
     /// Whether a message is about one of this client's sessions or OPENs.
     pub(super) fn concerns(&self, session: SessionId, message: &ToClient<'_>) -> bool {
         if let ToClient::Opened(opened) = message {
-            return self.opening_of(opened.nonce).is_some();
+            return self.opening_of(opened.nonce).is_some() || self.learnt.awaits(opened.nonce);
         }
         self.sessions.find(session).is_some()
     }
@@ -41,6 +41,7 @@ impl Machine {
     /// A session was refused; `instance`: the one that the envelope names.
     pub(super) fn refused_session(&mut self, server: ServerId, instance: Instance, refused: &Refused) {
         self.open_refused = Some(verdict(refused));
+        self.learnt.refused(server);
         self.refusals[server.place()] = Some((refused.reason, refused.tells_loss().then_some(instance)));
     }
 
@@ -61,7 +62,8 @@ impl Machine {
         let flight = self.pool.get_mut(slot);
         flight.said = Some(verdict);
         // The client uses a number only after the one a window below has finished, so it cannot have overrun the
-        // window. The request was ordered and its record is past retention. Every server would give the same reply.
+        // window. So the servers can no longer tell whether the transaction has a place, or which.
+        // Every server would give the same reply.
         if refused.reason == Refusal::WindowExceeded {
             return self.finish(slot, End::Unanswered, OrderNo::default(), sink);
         }

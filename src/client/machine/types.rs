@@ -5,6 +5,7 @@
 use std::error::Error;
 use std::fmt;
 
+use crate::client::token::RetryToken;
 use crate::client::trace::{Earlier, Line, Outcome, Part};
 use crate::types::{
     HISTORY_MAX, Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, RequestNo, ServerId, SessionId, Span, TxId,
@@ -187,8 +188,8 @@ pub enum Proof {
 pub enum End<'a> {
     /// The transaction has its place. The view is complete, and certain except in [`Event::Provisional`].
     Ordered(AnswerView<'a>),
-    /// No final reply came in time. The transaction may have a place; ask for it again to find out. Also used when its
-    /// place is no longer retained: then [`Completion::said`] is [`Refusal::WindowExceeded`].
+    /// No final reply came in time. The transaction may have a place; ask for it again to find out. Also used when the
+    /// servers can no longer tell: then [`Completion::said`] is [`Refusal::WindowExceeded`].
     Unanswered,
     /// It has no place, and no attempt at it can get one any more.
     Refused(Verdict),
@@ -251,6 +252,8 @@ pub struct Completion<'a> {
     pub said: Option<Refusal>,
     /// The status of its provisional answer, if it got one.
     pub early: Option<Early>,
+    /// What to pass to [`super::Machine::submit_with`] to ask again; `None` if the next attempt counts as the first.
+    pub token: Option<RetryToken>,
     /// How it ended.
     pub end: End<'a>,
 }

@@ -84,8 +84,8 @@ error_from!(OpenError: Name(NameError), Socket(SocketError));
 /// ([`OrderError::may_mend`]).
 pub enum OrderError {
     /// No final reply came in time. The transaction may have its place: **ask again with the same id**, as often as
-    /// needed. It gets only one place while its record is retained (`ledger.retain_entries`). If the error persists, an
-    /// operator must check the servers.
+    /// needed, through this client or with its [`RetryToken`](crate::RetryToken). It gets only one place. If the error
+    /// persists, an operator must check the servers.
     Deadline(
         /// The latest refusal from any server.
         Option<Refusal>,
@@ -102,9 +102,10 @@ pub enum OrderError {
     NoQuorum,
     /// The servers reached are not members of the cluster, yet or any more. Nothing was ordered. Ask again later.
     NotMember,
-    /// The transaction was ordered, but the answer was lost for so long that the servers no longer retain its record
-    /// (`ledger.retain_entries`; a higher rate uses it up sooner). **Do not ask again**: it could get a second place.
-    /// Its participants know its place once they have received later ones. Raise the limit, or shorten the timeout.
+    /// The servers can no longer tell whether the transaction has a place, or which: its first attempt is further back
+    /// than they retain records (`ledger.retain_entries`, `ledger.retain_parts`; a higher rate uses them up sooner).
+    /// **Do not ask again without its token**: it could get a second place. If it has one, its participants know it once
+    /// they have received later ones. Raise the limits, or shorten the timeout.
     WindowExceeded,
     /// Servers open sessions and then do not know them. Nothing was ordered; the client tried several. Ask again later; if it
     /// goes on, the servers' clocks or tables are at fault: an operator must look.
@@ -135,7 +136,8 @@ pub enum OrderError {
     Submit(SubmitError),
     /// The client could not be opened.
     Open(OpenError),
-    /// The socket failed; requests stay in flight, and may be ordered. Make a new client, and ask again with the same ids.
+    /// The socket failed; requests stay in flight, and may be ordered. Make a new client, and ask again with the same ids
+    /// and their tokens.
     Io(io::Error),
 }
 
@@ -158,7 +160,8 @@ impl fmt::Display for OrderError {
             Self::NotMember => write!(f, "no server reached is a member of the cluster; ask again later"),
             Self::WindowExceeded => write!(
                 f,
-                "the transaction was ordered, and its record is past retention: ask its participants, not the servers"
+                "the servers can no longer tell whether the transaction has a place: its first attempt is past retention; \
+                 ask its participants, not the servers"
             ),
             Self::SessionUnknown => {
                 write!(f, "servers open sessions that they do not know afterwards; ask again later")

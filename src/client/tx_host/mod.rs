@@ -16,7 +16,7 @@
 //! for part in place.parts() {
 //!     println!("participant {}: {tx} is its number {}", part.id, part.seq);
 //! }
-//! // Asked again, by whomever, in whatever life of the Tx host: the same place.
+//! // Asked again while the servers retain its record: the same place.
 //! assert_eq!(client.order(tx, &[NodeId::new(12), NodeId::new(30)], 4)?, place);
 //! # Ok(())
 //! # }
@@ -114,8 +114,8 @@
 //! server ([`crate::client::machine`] says how long that takes), and the deadline. It ends every request exactly once.
 //!
 //! You must give every transaction a unique id, pass places on to participants, and ask again with the same id after
-//! [`OrderError::Deadline`], also after a restart of your own. Asking again returns the same place only while the
-//! record is retained, so a restart must take less time than that.
+//! [`OrderError::Deadline`]. That returns the same place, or [`OrderError::WindowExceeded`] once the servers can no longer
+//! tell. To ask again through another client, as after a restart of your own, save a [`RetryToken`] with the id.
 //!
 //! # Provisional places
 //! Servers with `insurance.mode = deadline` answer in time even while one of them is silent, and such an answer is provisional:
@@ -159,6 +159,7 @@ mod forward;
 mod names;
 mod place;
 mod tasks;
+mod tokens;
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -169,8 +170,9 @@ pub use self::error::{OpenError, OrderError};
 pub use self::place::{Done, Place, PlacePart};
 pub use self::tasks::AsyncClient;
 use super::cluster::Cluster;
-use super::machine::{self, Event, Machine, PeerView, Verdict};
+use super::machine::{self, End, Event, Machine, PeerView, Verdict};
 pub use super::machine::{Ask, Choice, Early, Handle, Proof, SubmitError};
+use super::token::RetryToken;
 use crate::engine::net::{Coalesce, Socket, SocketOptions};
 use crate::engine::{clock, poll};
 use crate::types::{Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, TxId, WINDOW};
@@ -321,14 +323,21 @@ struct TurnResults {
     /// A new instance that the program has not accepted yet.
     changed: Option<Instance>,
     other_version: Option<(ServerId, u8)>,
+    undecided: tokens::Undecided,
 }
 
 impl TurnResults {
     fn take(&mut self, now: LocalTime, event: Event<'_>) {
+        if let Event::Done(machine::Completion { tx, token: Some(token), end: End::Unanswered, .. }) = event {
+            self.undecided.keep(tx, token);
+        }
         match event {
             Event::Done(done) if self.awaited == Some(done.handle) => self.found = Some(Done::of(now, &done)),
             Event::Done(done) => self.done.push_back(Done::of(now, &done)),
-            Event::InstanceChanged { to, .. } => self.changed = Some(to),
+            Event::InstanceChanged { to, .. } => {
+                self.changed = Some(to);
+                self.undecided.clear();
+            }
             Event::OtherVersion(server, version) => self.other_version = Some((server, version)),
             Event::Provisional(done) => {
                 if self.provisional == Provisional::PassOn && self.awaited != Some(done.handle) {
@@ -423,23 +432,33 @@ impl Client {
     /// # Errors
     /// [`OrderError`]: see there whether the transaction may have its place all the same.
     pub fn order(&mut self, tx: TxId, participants: &[NodeId], depth: u8) -> Result<Place, OrderError> {
+        self.order_by(&Ask { tx, participants, depth, user: 0 }, None)
+    }
+
+    fn order_by(&mut self, ask: &Ask<'_>, token: Option<RetryToken>) -> Result<Place, OrderError> {
         let deadline = clock::monotonic().plus(self.timeout);
-        let ask = Ask { tx, participants, depth, user: 0 };
         let handle = loop {
-            match self.submit_by(&ask, deadline)? {
+            match self.submit_by(ask, token, deadline)? {
                 Some(handle) => break handle,
                 None => self.turn(deadline)?,
             }
         };
         self.told.awaited = Some(handle);
         let done = self.await_found(deadline);
-        self.told.awaited = None;
+        // After a failure of the socket, this keeps the request's token.
+        self.give_up(handle);
+        (self.told.awaited, self.told.found) = (None, None);
         done?.result
     }
 
     /// Submits a request that may wait for room or a session until `deadline`; `None` if it has to wait.
-    fn submit_by(&mut self, ask: &Ask<'_>, deadline: LocalTime) -> Result<Option<Handle>, OrderError> {
-        match self.try_submit(ask) {
+    fn submit_by(
+        &mut self,
+        ask: &Ask<'_>,
+        token: Option<RetryToken>,
+        deadline: LocalTime,
+    ) -> Result<Option<Handle>, OrderError> {
+        match self.submit(ask, token) {
             Ok(handle) => Ok(Some(handle)),
             Err(SubmitError::InstanceChanged(to)) => Err(OrderError::InstanceChanged(to)),
             Err(SubmitError::Full | SubmitError::NoSession) if clock::monotonic() < deadline => Ok(None),
@@ -471,13 +490,20 @@ impl Client {
     /// # Errors
     /// [`SubmitError`]: nothing was taken. [`SubmitError::Full`] is backpressure; [`Client::held_back`] says more.
     pub fn try_submit(&mut self, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
+        self.submit(ask, None)
+    }
+
+    fn submit(&mut self, ask: &Ask<'_>, token: Option<RetryToken>) -> Result<Handle, SubmitError> {
         if let Some(to) = self.told.changed {
             return Err(SubmitError::InstanceChanged(to));
         }
         if self.machine.in_flight() + self.told.done.len() >= self.in_flight_max {
             return Err(SubmitError::Full);
         }
-        self.machine.submit(clock::monotonic(), ask)
+        match self.earliest(ask.tx, token) {
+            Some(token) => self.machine.submit_with(clock::monotonic(), ask, token),
+            None => self.machine.submit(clock::monotonic(), ask),
+        }
     }
 
     /// After [`SubmitError::Full`]: the longest time to wait before trying again, if the servers accept no more now.

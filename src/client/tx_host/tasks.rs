@@ -17,9 +17,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, SyncSender, TrySendError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use self::driver::Request;
+use self::driver::{Call, Request};
 use super::{Client, Counters, Options, OrderError, Place, Provisional, SubmitError};
 use crate::client::cluster::Cluster;
+use crate::client::token::RetryToken;
 use crate::engine::clock;
 use crate::types::{Instance, NodeId, Span, TxId};
 
@@ -39,7 +40,7 @@ pub struct AsyncClient(Arc<Shared>);
 struct Shared {
     client: Mutex<Client>,
     timeout: Span,
-    queue: SyncSender<Request>,
+    queue: SyncSender<Call>,
     queue_full: AtomicU64,
     /// A byte written here wakes the thread, and so does closing it.
     bell: UnixStream,
@@ -50,6 +51,21 @@ struct Shared {
 /// Ignores poison: after a panic of the thread, callers get errors and no panic of their own.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Has the client keep the token of a call whose future is dropped, because nobody learns how that call ends.
+struct Abandoned<'a> {
+    client: &'a Mutex<Client>,
+    tx: TxId,
+    watch: Option<reply::Watch<Place>>,
+}
+
+impl Drop for Abandoned<'_> {
+    fn drop(&mut self) {
+        if let Some(token) = self.watch.take().and_then(|watch| watch.abandon()) {
+            lock(self.client).keep_token(self.tx, token);
+        }
+    }
 }
 
 impl AsyncClient {
@@ -83,12 +99,65 @@ impl AsyncClient {
     /// # Errors
     /// [`OrderError`]. If [`Options::in_flight_max`] calls wait to be sent already, it is [`SubmitError::Full`] at once.
     pub async fn order(&self, tx: TxId, participants: &[NodeId], depth: u8) -> Result<Place, OrderError> {
-        let Shared { timeout, queue, queue_full, bell, rung, .. } = &*self.0;
+        self.order_by(None, tx, participants, depth).await
+    }
+
+    /// See [`Client::order_with`].
+    ///
+    /// # Errors
+    /// As [`AsyncClient::order`], and [`OrderError::InstanceChanged`] if the token is of another instance.
+    pub async fn order_with(
+        &self,
+        token: RetryToken,
+        tx: TxId,
+        participants: &[NodeId],
+        depth: u8,
+    ) -> Result<Place, OrderError> {
+        self.order_by(Some(token), tx, participants, depth).await
+    }
+
+    /// See [`Client::retry_token`].
+    ///
+    /// # Errors
+    /// Why no server replied within the timeout, or [`SubmitError::Full`] as for [`AsyncClient::order`].
+    pub async fn retry_token(&self) -> Result<RetryToken, OrderError> {
         let (reply, result) = reply::pair();
-        let deadline = clock::monotonic().plus(*timeout);
-        let request = Request { tx, participants: participants.to_vec(), depth, deadline, reply };
-        // If the thread has ended, the request is dropped here, and its reply says so.
-        if let Err(TrySendError::Full(_)) = queue.try_send(request) {
+        self.call(Call::Token(clock::monotonic().plus(self.0.timeout), reply))?;
+        result.await
+    }
+
+    /// See [`Client::retry_token_of`].
+    #[must_use]
+    pub fn retry_token_of(&self, tx: TxId) -> Option<RetryToken> {
+        lock(&self.0.client).retry_token_of(tx)
+    }
+
+    /// See [`Client::retry_tokens_dropped`].
+    #[must_use]
+    pub fn retry_tokens_dropped(&self) -> u64 {
+        lock(&self.0.client).retry_tokens_dropped()
+    }
+
+    async fn order_by(
+        &self,
+        token: Option<RetryToken>,
+        tx: TxId,
+        participants: &[NodeId],
+        depth: u8,
+    ) -> Result<Place, OrderError> {
+        let (reply, result) = reply::pair();
+        let (deadline, watch) = (clock::monotonic().plus(self.0.timeout), reply.watch());
+        self.call(Call::Order(Request { tx, token, participants: participants.to_vec(), depth, deadline, reply }))?;
+        let mut abandoned = Abandoned { client: &self.0.client, tx, watch: Some(watch) };
+        let result = result.await;
+        abandoned.watch = None;
+        result
+    }
+
+    fn call(&self, call: Call) -> Result<(), OrderError> {
+        let Shared { queue, queue_full, bell, rung, .. } = &*self.0;
+        // If the thread has ended, the call is dropped here, and its reply says so.
+        if let Err(TrySendError::Full(_)) = queue.try_send(call) {
             // Relaxed: only a count.
             queue_full.fetch_add(1, Ordering::Relaxed);
             return Err(SubmitError::Full.into());
@@ -98,7 +167,7 @@ impl AsyncClient {
             // The write fails if the thread has ended, or if unread bytes wake it anyway.
             drop((&*bell).write(&[0]));
         }
-        result.await
+        Ok(())
     }
 
     /// See [`Client::instance`].

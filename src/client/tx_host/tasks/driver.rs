@@ -14,38 +14,49 @@ use std::thread;
 
 use super::reply::Reply;
 use super::{Shared, lock};
-use crate::client::tx_host::{Ask, Client, Handle};
+use crate::client::token::RetryToken;
+use crate::client::tx_host::{Ask, Client, Handle, OrderError, Place};
 use crate::engine::{clock, poll};
 use crate::types::{LocalTime, NodeId, TxId};
 
 /// Requests submitted before answers have their turn.
 const SUBMIT_BATCH: usize = 256;
 
+/// What a task asks for.
+pub(super) enum Call {
+    Order(Request),
+    /// A retry token, by this deadline.
+    Token(LocalTime, Reply<RetryToken>),
+}
+
 /// One call of `order`.
 pub(super) struct Request {
     pub(super) tx: TxId,
+    pub(super) token: Option<RetryToken>,
     pub(super) participants: Vec<NodeId>,
     pub(super) depth: u8,
     pub(super) deadline: LocalTime,
-    pub(super) reply: Reply,
+    pub(super) reply: Reply<Place>,
 }
 
 struct Driver {
-    queue: Receiver<Request>,
-    /// The oldest request, while the client has no room for it.
-    held: Option<Request>,
+    queue: Receiver<Call>,
+    /// The oldest call, while the client has no room or no token for it.
+    held: Option<Call>,
     /// By number of submission. All have the same timeout, so the first is due first.
     in_flight: BTreeMap<u64, (Handle, Request)>,
     submitted: u64,
     /// The replies of this turn. They wake their tasks once the client is unlocked.
-    ended: Vec<Reply>,
+    ended: Vec<Reply<Place>>,
+    tokens: Vec<Reply<RetryToken>>,
 }
 
 /// Starts the thread. It ends when `shared` is dropped or the socket fails.
-pub(super) fn start(shared: &Arc<Shared>, queue: Receiver<Request>, bell: UnixStream) -> io::Result<()> {
+pub(super) fn start(shared: &Arc<Shared>, queue: Receiver<Call>, bell: UnixStream) -> io::Result<()> {
     let socket = lock(&shared.client).as_fd().try_clone_to_owned()?;
     let shared = Arc::downgrade(shared);
-    let mut driver = Driver { queue, held: None, in_flight: BTreeMap::new(), submitted: 0, ended: Vec::new() };
+    let mut driver =
+        Driver { queue, held: None, in_flight: BTreeMap::new(), submitted: 0, ended: Vec::new(), tokens: Vec::new() };
     let run = move || {
         if let Err(error) = driver.run(&shared, &socket, &bell) {
             for (_, request) in driver.in_flight.into_values() {
@@ -66,6 +77,7 @@ impl Driver {
             let due = self.turn(&mut lock(&shared.client))?;
             drop(shared);
             self.ended.clear();
+            self.tokens.clear();
             poll::any_readable([socket.as_fd(), bell.as_fd()], due)?;
         }
         Ok(())
@@ -91,22 +103,37 @@ impl Driver {
     /// Submits requests while the client has room. Returns when the queue needs another look at the latest.
     fn submit(&mut self, client: &mut Client) -> LocalTime {
         for _ in 0..SUBMIT_BATCH {
-            let Some(request) = self.held.take().or_else(|| self.queue.try_recv().ok()) else {
-                return LocalTime::NEVER;
-            };
-            let Request { tx, ref participants, depth, deadline, .. } = request;
-            match client.submit_by(&Ask { tx, participants, depth, user: self.submitted }, deadline) {
-                Ok(Some(handle)) => {
-                    self.in_flight.insert(self.submitted, (handle, request));
-                    self.submitted += 1;
-                }
-                Ok(None) => {
-                    self.held = Some(request);
-                    return deadline;
-                }
-                Err(error) => self.ended.push(request.reply.with(Err(error))),
+            match self.held.take().or_else(|| self.queue.try_recv().ok()) {
+                None => return LocalTime::NEVER,
+                Some(Call::Token(deadline, reply)) => match client.token_by(deadline).transpose() {
+                    Some(result) => self.tokens.push(reply.with(result)),
+                    None => self.held = Some(Call::Token(deadline, reply)),
+                },
+                Some(Call::Order(request)) => match self.submit_one(client, &request) {
+                    Ok(Some(handle)) => {
+                        self.in_flight.insert(self.submitted, (handle, request));
+                        self.submitted += 1;
+                    }
+                    Ok(None) => self.held = Some(Call::Order(request)),
+                    Err(error) => self.ended.push(request.reply.with(Err(error))),
+                },
+            }
+            if let Some(Call::Token(deadline, _) | Call::Order(Request { deadline, .. })) = self.held {
+                return deadline;
             }
         }
         LocalTime::default()
+    }
+
+    /// Submits a request with a token that its task can see; `None` if it has to wait.
+    fn submit_one(&self, client: &mut Client, request: &Request) -> Result<Option<Handle>, OrderError> {
+        let &Request { tx, token, ref participants, depth, deadline, .. } = request;
+        let token = client.earliest(tx, token).map_or_else(|| client.token_by(deadline), |token| Ok(Some(token)))?;
+        let Some(token) = token else { return Ok(None) };
+        let handle = client.submit_by(&Ask { tx, participants, depth, user: self.submitted }, Some(token), deadline)?;
+        if handle.is_some() && request.reply.submitted(token) {
+            client.keep_token(tx, token);
+        }
+        Ok(handle)
     }
 }

@@ -1,0 +1,102 @@
+//! The retry token: what a Tx host keeps with a transaction's id, so that no retry gets a second place.
+//!
+//! **Not here**: how it travels ([`crate::wire::since`]).
+
+use std::error::Error;
+use std::fmt;
+use std::str::FromStr;
+
+use crate::types::{Instance, OrderNo};
+
+/// How far the order had come before a transaction's first attempt.
+///
+/// Every attempt with the same token gets the same place, or [`WindowExceeded`](crate::OrderError::WindowExceeded) once
+/// the servers can no longer tell. A program that may restart takes a token before the first attempt, and saves it with the
+/// id. Its text is `INSTANCE-NUMBER`.
+///
+/// ```
+/// use ordain::{Instance, OrderNo, RetryToken};
+///
+/// let token: RetryToken = "79a438a57ffd58d2-1500".parse()?;
+/// assert_eq!(token, RetryToken::new(Instance::new(0x79a4_38a5_7ffd_58d2), OrderNo::new(1_500)));
+/// assert_eq!(token.to_string(), "79a438a57ffd58d2-1500");
+/// # Ok::<(), ordain::RetryTokenError>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetryToken {
+    instance: Instance,
+    order: OrderNo,
+}
+
+impl RetryToken {
+    /// From a certain order number that was known before the first attempt, and its instance.
+    #[must_use]
+    pub const fn new(instance: Instance, order: OrderNo) -> Self {
+        Self { instance, order }
+    }
+
+    /// The instance that the number belongs to.
+    #[must_use]
+    pub const fn instance(self) -> Instance {
+        self.instance
+    }
+
+    /// The transaction has no place at or before this number.
+    #[must_use]
+    pub const fn order(self) -> OrderNo {
+        self.order
+    }
+}
+
+impl fmt::Display for RetryToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.instance, self.order.get())
+    }
+}
+
+impl FromStr for RetryToken {
+    type Err = RetryTokenError;
+
+    fn from_str(text: &str) -> Result<Self, RetryTokenError> {
+        let number = |digits: &str, radix| {
+            u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+')).ok_or(RetryTokenError)
+        };
+        let (instance, order) =
+            text.split_once('-').filter(|(instance, _)| instance.len() == 16).ok_or(RetryTokenError)?;
+        Ok(Self::new(Instance::new(number(instance, 16)?), OrderNo::new(number(order, 10)?)))
+    }
+}
+
+/// A text is not a [`RetryToken`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetryTokenError;
+
+impl fmt::Display for RetryTokenError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "a retry token is an instance of 16 hexadecimal digits, `-` and an order number: 79a438a57ffd58d2-1500",
+        )
+    }
+}
+
+impl Error for RetryTokenError {}
+
+debug_as_text!(RetryTokenError);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_token_is_read() {
+        let largest = RetryToken::new(Instance::new(1), OrderNo::new(u64::MAX));
+        assert_eq!(largest.to_string().parse(), Ok(largest));
+        for text in
+            ["", "15", "1-15", "79a438a57ffd58d2-", "79a438a57ffd58dx-1", "79a438a57ffd58d2-+1", "79a438a57ffd58d2-1a"]
+        {
+            assert_eq!(text.parse::<RetryToken>(), Err(RetryTokenError), "{text}");
+        }
+    }
+}
