@@ -57,7 +57,7 @@
 //! | S18 | an admitted learner continues its predecessor's stream | R-CHOOSE | `planted` |
 //! | S19 | a frame of a stream that is over everywhere else | R-FINISHED | by construction |
 //! | S20 | a lagging server needs frames that all others have discarded | R-SNAP | `planted` |
-//! | S21 | a member that has promised a ballot installs a snapshot of its own epoch | R-SNAP | `planted` |
+//! | S21 | a member that has promised a ballot installs a snapshot of its own epoch | R-SNAP | `timed` |
 //! | S22 | a stream closed by an epoch before the last still lacks frames | R-ACCEPT | `scenarios` |
 //! | S23 | the only source in a later epoch has delivered no more than the member that lags | R-JUMP | `timed` |
 //! | S24 | a snapshot has time stamps above the receiver's clock | R-SNAP | `scenarios` |

@@ -11,6 +11,7 @@
 //! - omitting only ts0 (S5, in `epoch::choose`: the logical clock masks it);
 //! - proposals under another server's ballot (S10 e);
 //! - pledges to several coordinators, or from only a majority (S37);
+//! - a snapshot that lifts the fence (S21, in `timed`);
 //! - a stop on old news of a peer that has just died (S63, in `timed`);
 //! - a dead learner that is admitted over a live member (S65, in `timed`);
 //! - a back-off that delays recovery (S64, in `timed`: it costs only time).
@@ -91,7 +92,6 @@ caught! {
     s17_votes_of_learners: LearnerVotes, All, 10, "I9", "votes";
     s18_predecessors_streams_written_on: ContinueStream, All, 500, "defect", "rejects";
     s20_gone_not_listened_to: IgnoreGone, Long, 500, "stuck", "lacks Some";
-    s21_a_snapshot_that_lifts_the_fence: SnapshotWithoutFence, Long, 500, "I4", "falls";
     s25_a_snapshot_that_drops_held_frames: SnapshotDropsFrames, Long, 500, "I2", "held";
     s26_snapshots_without_what_is_delivered: SnapshotWithoutDone, All, 10, "assertion", "delivered";
     s26_snapshots_without_sessions: SnapshotWithoutSessions, All, 10, "defect", "rejects";

@@ -9,7 +9,6 @@
 //! it lies past a cut (S25); after a jump the server does not vote until it holds the bases (I3).
 //! **Limits**: one snapshot at a time, into the spare ledger that is allocated at start.
 //! **Not here**: the transfer (`take`, `give`).
-use super::super::inflight::{AnswerState, Waiting};
 use super::super::machine::{Core, Event, Now, Outbox};
 use super::super::peer::Peer;
 use super::super::plant::RemovedRule;
@@ -168,7 +167,7 @@ impl<W: Copy> Core<W> {
             return None;
         }
         self.streams.close_frame(now.local);
-        self.release_clients(out);
+        self.release_clients();
         self.streams.merge_snapshot(now.local, mine, theirs.epoch, &moment, streams.as_slice(), is_further);
         if !self.settings.plant.is(RemovedRule::SnapshotWithoutClock) {
             self.hlc.raise(moment.hlc);
@@ -193,16 +192,10 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Sends the clients of all requests in flight to another server: their entries may be delivered within a snapshot,
-    /// where no answer is made. A retry finds the answer in the ledger.
-    pub(super) fn release_clients(&mut self, out: &mut impl Outbox<W>) {
-        while let Some(Waiting { key, waiter, told, .. }) = self.inflight.pop() {
-            // A refusal would tell a client that its provisional answer was wrong. Send none; the client will ask
-            // another server.
-            if let Some(waiter) = waiter.filter(|_| told != AnswerState::Provisionally) {
-                self.turn_away(key, waiter, out);
-            }
-        }
+    /// Forgets the clients of all requests in flight: their entries may be delivered within a snapshot, where no answer is
+    /// made. They get no refusal, since that would say that nothing was ordered. A retry finds the answer in the ledger.
+    pub(super) fn release_clients(&mut self) {
+        while self.inflight.pop().is_some() {}
         self.flow.clear();
         self.forget_foreseen();
         self.streams.release_through(self.hlc.last());

@@ -169,7 +169,7 @@ impl<W: Copy> Core<W> {
     /// member of an instance that never ordered.
     pub(super) fn give_up(&mut self, why: SnapshotReason, out: &mut impl Outbox<W>) {
         out.event(Event::GaveUp { why });
-        self.release_clients(out);
+        self.release_clients();
         self.incarnation = Incarnation::new(self.rng.u64(1..));
         self.genesis = Default::default();
         if let Some(left) = self.configuration.take() {

@@ -4,6 +4,7 @@ use super::{MS, Timed, US};
 use crate::protocol::epoch::CHAIN;
 use crate::protocol::plant::RemovedRule;
 use crate::sim::lab::{A, B, C, D, E, Letter};
+use crate::types::Span;
 use crate::wire::peer::PeerMessage;
 
 impl Timed {
@@ -67,6 +68,36 @@ fn s60_a_member_whose_frames_are_gone_copies_the_order_and_votes() {
 #[test]
 fn s60_if_it_forgets_who_it_is_nothing_is_ordered_any_more() {
     assert_eq!(s60(Some(RemovedRule::ForgetWhenBehind)).1, None);
+}
+
+/// S21. No frames reach C, but its promises keep its stream open. A dies, and C promises a ballot whose bases it can get
+/// only by a snapshot of its own epoch. Returns whether its fence stands until it enters the next.
+fn s21(fault: Option<RemovedRule>) -> bool {
+    let mut timed = Timed::settled(3, fault);
+    timed.lab.insure(Span::millis(100));
+    (timed.longest[A][C], timed.longest[B][C]) = (200, 200);
+    timed.load(&[A, B], MS, 400 * MS);
+    timed.lose(A);
+    let fence = |timed: &Timed| timed.lab.cores[C].fence();
+    // A first ballot would be promised again at once.
+    timed.load_until(&[B], |timed| fence(timed) >= 6);
+    timed.longest[B][C] = usize::MAX;
+    while timed.lab.epoch(C) == 0 {
+        assert!(timed.now < 5_000 * MS, "{}", timed.lab.cores[C].changing());
+        let before = fence(&timed);
+        timed.run(timed.now + 5 * US);
+        if timed.lab.epoch(C) == 0 && fence(&timed) < before {
+            return false;
+        }
+    }
+    assert_eq!(timed.lab.cores[C].counters().catch_ups, 1);
+    true
+}
+
+#[test]
+fn s21_a_snapshot_of_its_own_epoch_leaves_a_member_fenced() {
+    assert!(s21(None));
+    assert!(!s21(Some(RemovedRule::SnapshotWithoutFence)));
 }
 
 /// R-JUMP: C misses more epochs than anybody keeps, and then A dies. With no entry in between, B's ledger is no further
