@@ -92,7 +92,7 @@ choice! {
     Profile {
         /// For a dedicated host.
         Standard = "standard",
-        /// For a small or shared machine: a fifth of the records, 64 MB in all.
+        /// For a small or shared machine: a fifth of the records, about 100 MB in all.
         Laptop = "laptop",
     }
 }
@@ -358,7 +358,7 @@ settings! {
     }
     /// What is kept, all of it allocated at start. Sizes other than `frames` are in force once all servers have them.
     ledger("ledger."): Ledger {
-        /// Defaults for sizes, here and below: `standard`, or `laptop` for small and shared machines (64 MB a server, besides its program).
+        /// Defaults for sizes, here and below: `standard`, or `laptop` for small and shared machines (about 100 MB a server, besides its program).
         profile: Profile = "standard", Local, Kind::Choice(Profile::WORDS);
         /// Records kept, for retries, histories and queries.
         retain_entries: usize = "1000000" / "200000", Agreed, Kind::Count { min: 1_000, max: 1 << 28, unit: "entries" };

@@ -19,6 +19,10 @@ use super::PATIENCE;
 use crate::engine::clock;
 use crate::server::config::Config;
 use crate::server::{keys, template};
+use crate::types::Span;
+
+/// Servers that stop together have ended by then.
+const HURRY_AFTER: Span = Span::secs(2);
 
 /// A directory that is removed when dropped.
 pub(super) struct Scratch(pub(super) PathBuf);
@@ -153,13 +157,24 @@ impl Servers {
         Ok(())
     }
 
+    fn terminate_all(&mut self) {
+        for child in &mut self.children {
+            if runs(child) {
+                terminate(i32::try_from(child.id()).unwrap_or(0));
+            }
+        }
+    }
+
     /// Sends SIGTERM to all servers and waits for them. If one does not exit cleanly, prints the end of its log and
     /// returns false.
     pub(super) fn end(&mut self) -> Result<bool, Error> {
-        for child in &self.children {
-            let pid = i32::try_from(child.id()).unwrap_or(0);
-            terminate(pid);
+        self.terminate_all();
+        // If one is down, the others stay for the order's sake until they get a second signal.
+        let hurry_at = clock::monotonic().plus(HURRY_AFTER);
+        while clock::monotonic() < hurry_at && self.children.iter_mut().any(runs) {
+            std::thread::park_timeout(Duration::from_millis(5));
         }
+        self.terminate_all();
         let until = clock::monotonic().plus(PATIENCE);
         let mut well = true;
         for (at, child) in self.children.iter_mut().enumerate() {
@@ -181,6 +196,10 @@ impl Servers {
         }
         Ok(well)
     }
+}
+
+fn runs(child: &mut Child) -> bool {
+    matches!(child.try_wait(), Ok(None))
 }
 
 /// SIGTERM to an own child.
