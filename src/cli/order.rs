@@ -19,7 +19,7 @@ const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 7 --history 16 --json
   ordain order --config d/ordain.toml --participants 7 --tx 000102030405060708090a0b0c0d0e0f
 
-If no answer comes in time, it prints the command to ask again with. That command gets the first place, or a refusal once \
+If the request was sent and no answer comes in time, it prints the command to ask again with. That command gets the first place, or a refusal once \
 the servers can no longer tell; never a second place. The same --tx without its --retry-token is safe only while the servers \
 remember the id. Exit status: 0 ordered; 1 refused; 69 no answer in time.";
 
@@ -88,7 +88,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let ask = Ask { tx, participants: &ids, depth: args.history, user: 0 };
     let asked = Client::connect(cluster, options).map_err(Error::from).and_then(|mut client| {
         let token = args.retry_token.map_or_else(|| client.retry_token(), Ok)?;
-        client.try_submit_with(token, &ask).map_err(OrderError::Submit)?;
+        client.try_submit_with(token, &ask).map_err(|error| failed(OrderError::Submit(error), args, tx, token))?;
         Ok((client, token))
     });
     let (mut client, token) = match asked {
@@ -103,7 +103,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             return Err(error);
         }
     };
-    let failed = |error| failed(error, || retry_command(std::env::args_os(), args, tx, token));
+    let failed = |error| failed(error, args, tx, token);
     loop {
         client.poll(Span::secs(1)).map_err(|cause| failed(cause.into()))?;
         while let Some(done) = client.next() {
@@ -128,12 +128,28 @@ fn print(done: Done, ids: &[NodeId], args: &Args, failed: impl Fn(OrderError) ->
     Ok(())
 }
 
-/// Adds the command to ask again with to an error after which the transaction may have a place.
-fn failed(error: OrderError, command: impl FnOnce() -> String) -> Error {
-    if !matches!(error, OrderError::Deadline(_) | OrderError::Io(_)) {
-        return error.into();
-    }
-    let text = format!("{error}: {}", command());
+/// Adds what to do next. After an error that leaves the place open, that is the command to ask again with.
+fn failed(error: OrderError, args: &Args, tx: TxId, token: RetryToken) -> Error {
+    let text = match error {
+        OrderError::Deadline(_) | OrderError::Io(_) => {
+            if args.tx.is_some() && args.retry_token.is_none() {
+                out::note(
+                    "ordain: if this id was asked for before, use the --retry-token of that first attempt instead",
+                );
+            }
+            format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token))
+        }
+        OrderError::InstanceChanged(running) | OrderError::Submit(SubmitError::InstanceChanged(running))
+            if args.retry_token.is_some() =>
+        {
+            return Error::no(format!(
+                "--retry-token is of instance {}, but the cluster runs instance {running}. Check the token. If it is right, \
+                 the cluster began a new order, in which that attempt has no place: ask without --retry-token",
+                token.instance()
+            ));
+        }
+        _ => return error.into(),
+    };
     Error::new(Error::from(error).status(), text)
 }
 

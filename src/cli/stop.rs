@@ -57,7 +57,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     for (id, server) in (1..).zip(&seen) {
         let why = match (Absence::of(server), heard_by(server, &seen)) {
             (Absence::Older, _) => "runs an older version: stop each server on its own host (SIGTERM)".to_owned(),
-            (_, Some(by)) => format!("says nothing, though server {by} heard it a moment ago: {LOOK_HERE}"),
+            (_, Some(by)) => format!(
+                "says nothing, though server {by} heard it a moment ago. If it has just ended, try again. Else {LOOK_HERE}"
+            ),
             (_, None) => continue,
         };
         return Err(Error::unreachable(format!("nothing was stopped: server {id} {why}")));

@@ -54,6 +54,12 @@ impl<W: Copy> Core<W> {
             self.refuse(key, waiter, why, is_final, retry_after, out);
         } else if !self.answer_known(key, request, waiter, out) {
             let since = since.filter(|_| !self.settings.plant.is(RemovedRule::IgnoreFirstAttempt));
+            // While an older build takes part, delivery cannot refuse a late retry. This server still can.
+            let is_late =
+                |since: OrderNo| since.next() < self.ledger.ids_from() && self.ledger.by_tx(request.tx).is_none();
+            if !self.ledger.checks_retries() && self.settings.speaks.has(Speaks::ONCE) && since.is_some_and(is_late) {
+                return self.refuse(key, waiter, Refusal::WindowExceeded, false, Span::default(), out);
+            }
             self.admit(now, key, request, since.unwrap_or(self.ledger.last_order()), waiter, out);
         }
     }

@@ -53,9 +53,9 @@ impl Memory {
         self.fresh[place] = None;
     }
 
-    /// When a process other than `named` last asked for `place`.
-    pub(super) fn successor_heard(&self, place: usize, named: Incarnation) -> Option<LocalTime> {
-        self.fresh[place].filter(|(inc, _)| *inc != named).map(|(_, at)| at)
+    /// Whether a process has asked for `place` since that was last filled.
+    pub(super) fn was_asked_for(&self, place: usize) -> bool {
+        self.fresh[place].is_some()
     }
 
     /// Notes that a configuration was entered, so the instance is not lost.

@@ -41,7 +41,7 @@ impl<W: Copy> Core<W> {
             (peer.echoed, peer.hears) = (echo, Some(now.local));
         }
         if header.flags.draining {
-            self.leaving.note_stops(now.local, from, self.broadcast.last_sent());
+            self.leaving.note_stops(from, self.broadcast.last_sent());
         }
         self.copies.note_echoes(from.server, echo, header.echo.as_slice());
         let came = LocalTime::new(now.local.get().saturating_sub(now.clock.since(stamps.received).get()));

@@ -207,7 +207,7 @@ impl<W: Copy> Core<W> {
         self.broadcast.note_header(now.local, stance, self.hlc.last(), header.acks.as_slice());
         self.quiet.note_broadcast();
         if header.flags.draining {
-            self.leaving.note_stops(now.local, self.sender(), header.sent);
+            self.leaving.note_stops(self.sender(), header.sent);
         }
     }
 

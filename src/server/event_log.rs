@@ -288,7 +288,7 @@ fn kept_out_words(by: ServerId) -> String {
 
 fn catches_up_words(why: SnapshotReason, source: ServerId) -> String {
     format!(
-        "this server is far behind: {}. It copies the order from server {source}, and keeps its vote",
+        "this server is far behind: {}. It copies the order from server {source}, and keeps what it has until the copy is whole",
         reason_words(why)
     )
 }

@@ -136,8 +136,8 @@ pub struct Order {
     received: LocalTime,
     clock: Timekeeper,
     whereabouts: Whereabouts,
-    /// After a stop request: since when the order does not need this server.
-    free_since: Option<LocalTime>,
+    /// After a stop request: since when the order does not need this server, and whether that is because all stop.
+    free_since: Option<(LocalTime, bool)>,
     /// When the shares of the busiest principals were last published.
     shares_told: LocalTime,
     /// When the other metrics were.
@@ -370,7 +370,10 @@ impl Order {
             self.free_since = None;
             return false;
         }
-        let since = now.local.since(*self.free_since.get_or_insert(now.local));
+        // When all turn out to stop, linger anew: the others must hear from this server after that.
+        let ends_order = self.core.ends_order();
+        self.free_since.take_if(|(_, ended)| *ended != ends_order);
+        let since = now.local.since(self.free_since.get_or_insert((now.local, ends_order)).0);
         let complete = self.core.streams().iter().all(crate::protocol::stream::Stream::is_complete);
         let is_quiet = complete && self.core.blocked() == Blocked::Nothing;
         since

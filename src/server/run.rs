@@ -411,8 +411,8 @@ fn figures(engine: &CoreReport) -> String {
 fn needed_words(id: ServerId) -> String {
     format!(
         "server {id} stays for now: another one is down, silent, behind or stopping too, and without both the order could \
-         be lost. It ends once a majority holds the order without it, or all servers are asked to stop, or in {} s; a second \
-         signal ends it at once",
+         be lost. It ends once a majority holds the order without it, or in {} s. To end the order now, send a second \
+         signal or run `ordain stop --all`",
         STAY_MAX.get() / 1_000_000_000
     )
 }

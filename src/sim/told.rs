@@ -85,7 +85,8 @@ impl Checks {
             // No simulated session outgrows the window of 64, so only retention can cause this refusal.
             Refusal::WindowExceeded => {
                 let left = self.model.answer(&key).is_some_and(|order| order < from);
-                (left || self.model.was_refused(&key, body.tx, why)) && !refused.is_final
+                let is_late = desk.since(body.tx).is_some_and(|since| since.get() + 1 < from);
+                (left || is_late || self.model.was_refused(&key, body.tx, why)) && !refused.is_final
             }
             Refusal::WrongInstance => self.instances > 1,
             Refusal::RequestDiffers => desk.bodies(&key) > 1,

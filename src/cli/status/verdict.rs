@@ -29,6 +29,9 @@ impl Verdict {
     #[must_use]
     pub fn of(servers: &[Report]) -> Self {
         let orders = servers.iter().any(|server| is_live(server) && matches!(server.state, Some("member" | "fenced")));
+        // A member notices only after a while that too few are left.
+        let is_out = |server: &&Report| server.running == Some(false) || is_copying(server);
+        let orders = orders && servers.iter().filter(is_out).count() <= servers.len() / 2;
         if !orders && servers.iter().all(|server| Absence::of(server) == Absence::Silent) {
             return Self { status: Status::Unreachable, line: format!("not known whether it orders: {UNREACHED}") };
         }
@@ -68,6 +71,11 @@ impl Verdict {
 /// Whether a server is running and not frozen.
 pub(in crate::cli) fn is_live(server: &Report) -> bool {
     server.running == Some(true) && server.frozen == Some(false)
+}
+
+/// Whether a server copies the order from another, after a start or because it is far behind.
+fn is_copying(server: &Report) -> bool {
+    is_live(server) && (server.state == Some("learner") || of_order(server, "catching_up") == Some(1))
 }
 
 /// Whether the server replies, but is too old a version to report its status.
@@ -179,7 +187,7 @@ fn trouble(server: &Report, all: &[Report]) -> Option<String> {
         Some("no_quorum") => {
             return Some(format!("server {id} is in touch with too few others: look at the network between them"));
         }
-        _ if of_order(server, "catching_up") == Some(1) => {
+        _ if is_copying(server) => {
             return Some(format!("server {id} is far behind, and copies the order: stop no other until it is done"));
         }
         _ => {}
@@ -251,6 +259,12 @@ fn why_not(servers: &[Report]) -> String {
     if servers.iter().filter(|server| is_live(server)).all(|server| server.state == Some("draining")) {
         return "the servers are being stopped".to_owned();
     }
+    if let Some(id) = servers.iter().find(|server| is_copying(server)).and_then(|server| server.id) {
+        let others = if text.is_empty() { String::new() } else { format!("{text}; ") };
+        return format!(
+            "{others}server {id} still copies the order: stop no server, and look at the network between them if this lasts"
+        );
+    }
     if text.is_empty() {
         return format!(
             "{live} servers run, and too few are in touch with each other: look whether UDP gets through between them"
@@ -313,6 +327,18 @@ mod tests {
             status == Status::Unreachable && line.contains("server 2 was killed, server 3 was killed; 2 of 3"),
             "{line}"
         );
+    }
+
+    #[test]
+    fn nothing_is_ordered_while_the_majority_needs_a_server_that_copies() {
+        let order = serde_json::json!({ "catching_up": 1 });
+        let behind =
+            || Report { metrics: [("order".to_owned(), order.clone())].into_iter().collect(), ..up(3, "member") };
+        let (status, line) = said(&[up(1, "member"), up(2, "member"), behind()]);
+        assert!(status == Status::No && line.starts_with("orders, but server 3 is far behind"), "{line}");
+        let killed = Report { running: Some(false), frozen: None, ..up(1, "member") };
+        let (status, line) = said(&[killed, up(2, "fenced"), behind()]);
+        assert!(status == Status::Unreachable && line.contains("was killed; server 3 still copies"), "{line}");
     }
 
     #[test]

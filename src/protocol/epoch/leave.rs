@@ -7,14 +7,12 @@
 //! for the other's successor. Each of them has answered a header of this epoch, sent after the request to stop, so
 //! none was dead or deaf then.
 //! **Why words, and never silence.** The order ends only if an operator stops the whole cluster, or if every server has
-//! said that it stops. A silent server may only be paused (S62).
+//! said that it stops, and has answered after the last one did. A silent server may only be paused (S62), and one that
+//! has left may have a successor that is not heard here.
 //! **Limits**: none here; the caller decides how long a server may stay.
 use super::super::machine::{Core, Now, Sender};
 use super::super::plant::RemovedRule;
-use super::super::{Incarnation, LocalTime, SERVERS_MAX, Span, Timestamp};
-
-/// How long the last servers wait for the successor of one that has already left: it may only be restarting.
-const SUCCESSOR_WAIT: Span = Span::secs(3);
+use super::super::{Incarnation, SERVERS_MAX, Timestamp};
 
 /// Why a server that was asked to leave must keep running for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +34,8 @@ pub(in super::super) struct Leaving {
     last_news: Timestamp,
     /// An operator stops all servers.
     is_for_all: bool,
-    /// By place: the process that has said so, and since when.
-    stops: [(Incarnation, LocalTime); SERVERS_MAX],
+    /// By place: the process that has said so.
+    stops: [Incarnation; SERVERS_MAX],
 }
 
 impl Leaving {
@@ -46,10 +44,9 @@ impl Leaving {
     }
 
     /// Notes that a process says that it stops. `last_sent` is that of this server's last header.
-    pub(in super::super) fn note_stops(&mut self, now: LocalTime, who: Sender, last_sent: Timestamp) {
-        let stops = &mut self.stops[who.server.place()];
-        if stops.0 != who.incarnation {
-            (*stops, self.last_news) = ((who.incarnation, now), last_sent);
+    pub(in super::super) fn note_stops(&mut self, who: Sender, last_sent: Timestamp) {
+        if core::mem::replace(&mut self.stops[who.server.place()], who.incarnation) != who.incarnation {
+            self.last_news = last_sent;
         }
     }
 }
@@ -126,7 +123,7 @@ impl<W: Copy> Core<W> {
     pub fn stays(&self, now: Now) -> Stays {
         // No majority counts on a learner. Without insurance, no server is ever replaced.
         let counts = self.is_member() || self.join.was_member;
-        if !counts || self.bound().is_none() || self.is_lost() || self.ends_at().is_some_and(|at| at <= now.local) {
+        if !counts || self.bound().is_none() || self.is_lost() || self.do_all_stop() {
             return Stays::No;
         }
         let me = 1 << self.settings.me.place();
@@ -146,29 +143,20 @@ impl<W: Copy> Core<W> {
     /// Whether the order ends when this server leaves, because all servers stop.
     #[must_use]
     pub fn ends_order(&self) -> bool {
-        self.is_member() && (self.settings.servers == 1 || self.ends_at().is_some())
+        self.is_member() && (self.settings.servers == 1 || self.do_all_stop())
     }
 
-    /// If all servers stop: from when on this one need not stay.
-    fn ends_at(&self) -> Option<LocalTime> {
-        if self.leaving.is_for_all {
-            return Some(LocalTime::default());
-        }
-        let (mut last_said, mut has_left) = (LocalTime::default(), false);
-        for (place, named) in self.configuration.as_ref()?.incarnations().iter().enumerate() {
-            let (who, since) = self.leaving.stops[place];
+    fn do_all_stop(&self) -> bool {
+        let stops = |(place, named): (usize, &Incarnation)| {
             let is_silent = self.watch.silent_now() & (1 << place) != 0;
-            if is_silent && self.settings.plant.is(RemovedRule::SilenceMeansStop) {
-                continue;
+            let is_there = place == self.settings.me.place() || self.peers[place].echoed > self.leaving.last_news;
+            match named.get() {
+                0 => !self.memory.was_asked_for(place),
+                _ if is_silent && self.settings.plant.is(RemovedRule::SilenceMeansStop) => true,
+                _ => self.leaving.stops[place] == *named && is_there,
             }
-            // Nobody has said anything at a vacant place, and nobody has to.
-            if who != *named || self.memory.successor_heard(place, *named) >= Some(since) {
-                return None;
-            }
-            last_said = last_said.max(since);
-            let is_peer = place != self.settings.me.place() && named.get() != 0;
-            has_left |= is_peer && self.peers[place].echoed <= self.leaving.last_news;
-        }
-        Some(if has_left { last_said.plus(SUCCESSOR_WAIT) } else { last_said })
+        };
+        self.leaving.is_for_all
+            || self.configuration.as_ref().is_some_and(|held| held.incarnations().iter().enumerate().all(stops))
     }
 }

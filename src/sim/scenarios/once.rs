@@ -139,7 +139,8 @@ fn an_older_build_ends_the_rule_even_in_an_idle_cluster_and_the_last_upgrade_bri
     trial.0.speaks = newer.without(Speaks::ONCE);
     trial.restart(C);
     assert_eq!((trial.checks_retries(), trial.0.cores[A].ledger().ids_from().get()), ([false; 3], 8));
-    assert_eq!((trial.ask(C, 'y', Some(0)), trial.ask(A, 'z', Some(0))), (Ok(72), Ok(73)));
+    assert_eq!((trial.ask(C, 'y', Some(0)), trial.ask(A, 'z', Some(70))), (Ok(72), Ok(73)));
+    assert_eq!(trial.ask(A, 'x', Some(0)), CANNOT_TELL, "a new server checks the token when it takes the request");
     assert_eq!(trial.checks_retries(), [false; 3]);
     trial.0.speaks = newer;
     trial.restart(C);

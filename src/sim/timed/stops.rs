@@ -134,14 +134,16 @@ fn when_all_say_that_they_stop_the_order_ends_at_once() {
     }
 }
 
-/// A has left before the others are asked to stop. It may be restarting, so they wait a little.
+/// A has left before the others are asked to stop. Its successor runs, but is not heard for a while.
 #[test]
-fn the_last_to_stop_wait_for_the_successor_of_one_that_has_left() {
+fn s62_a_server_that_has_left_does_not_count_as_stopping() {
     let mut timed = Timed::idle(None);
     timed.stop(A);
     assert!(timed.ends_within(A, 30 * MS).is_some());
+    timed.replace(A);
     timed.lose(A);
     [B, C].into_iter().for_each(|server| timed.stop(server));
-    let waited = timed.ends_within(B, 10_000 * MS);
-    assert!(waited.is_some_and(|waited| (3_000 * MS..3_100 * MS).contains(&waited)), "{waited:?}");
+    assert_eq!([B, C].map(|server| timed.ends_within(server, 10_000 * MS)), [None; 2]);
+    timed.connect(A);
+    assert!(timed.ends_within(B, 1_000 * MS).is_some() && !timed.lab.cores[B].ends_order());
 }
