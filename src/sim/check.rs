@@ -211,7 +211,9 @@ impl Checks {
                 server + 1,
                 self.configuration
             );
+            let inc = self.views[server].inc;
             *self = Self { instances: self.instances, ..Self::new(self.limits) };
+            self.views[server].inc = inc;
         }
         if self.configuration.is_none() {
             self.configuration = Some(*configuration);

@@ -49,8 +49,8 @@ impl<W: Copy> Core<W> {
         if self.settings.plant.is(RemovedRule::KeepOldJoiners) {
             return;
         }
-        let before = self.configuration.iter().flat_map(Configuration::incarnations);
-        for (place, _) in before.zip(entered.incarnations()).enumerate().filter(|(_, (old, new))| old != new) {
+        let before = self.configuration.as_ref().map_or(&[][..], Configuration::incarnations);
+        for place in (0..entered.servers()).filter(|place| before.get(*place) != entered.incarnations().get(*place)) {
             (admission.joiners[place], admission.nonces[place].0) = (None, 0);
             self.memory.fill(place);
         }
