@@ -12,7 +12,7 @@ use std::process::Command;
 pub(crate) struct Links(());
 
 /// Runs a command to completion. If it fails, returns its error output.
-fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
+pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let output = Command::new(program).args(arguments).output().map_err(|cause| format!("{program}: {cause}"))?;
     let said = String::from_utf8_lossy(&output.stderr);
     if output.status.success() { Ok(()) } else { Err(format!("{program} {}: {said}", arguments.join(" "))) }

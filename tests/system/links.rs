@@ -1,6 +1,7 @@
 //! Links between servers, cut one way and both ways.
 //!
 //! **Limits**: needs root and nftables; without them such a test says that it was left out.
+use std::fs::File;
 use std::process::Command;
 
 use ordain::protocol::Refusal;
@@ -8,11 +9,12 @@ use ordain::protocol::Refusal;
 use super::status::of;
 use super::support::{Cluster, RawClient, Said, wait_for};
 use super::untested::not_tested;
+use super::wan::Wan;
 
 #[path = "../shared/links.rs"]
 mod network;
 
-use network::Links;
+pub(crate) use network::{Links, run};
 
 /// The links between a cluster's servers, in a network of its own.
 pub(crate) struct Network(Links);
@@ -53,6 +55,14 @@ pub(crate) fn in_own_network(test: impl FnOnce(&Network) + Send) {
         if let Err(panic) = named.spawn_scoped(scope, run).unwrap().join() {
             std::panic::resume_unwind(panic);
         }
+    });
+}
+
+/// Runs a test in a network of its own, with delay and loss as it chooses. See [`Cluster::start_on`].
+pub(crate) fn on_wan(test: impl FnOnce(&Wan) + Send) {
+    in_own_network(|network| match File::open("/dev/net/tun") {
+        Ok(_) => test(&Wan::make(&network.0, 1).unwrap()),
+        Err(why) => not_tested(&format!("delay and loss cannot be emulated without /dev/net/tun: {why}")),
     });
 }
 

@@ -29,6 +29,7 @@ mod counted;
 mod crash;
 mod deadline;
 mod disk;
+mod emulator;
 mod flood;
 mod healthy;
 mod hiccups;
@@ -68,4 +69,6 @@ mod tx_host;
 #[path = "../shared/untested.rs"]
 mod untested;
 mod upgrade;
+#[path = "../shared/wan.rs"]
+mod wan;
 mod watching;

@@ -7,7 +7,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -23,6 +23,7 @@ use ordain::wire::{
 
 use super::counted::assert_is_counter;
 use super::status::wait_status;
+use super::wan::Wan;
 
 /// A D so long that no stall of the host changes the configuration or costs the quorum.
 pub(crate) const STEADY: &str = "insurance.fixed_d=2s";
@@ -70,6 +71,8 @@ pub(crate) fn assert_verified(traces: &[impl AsRef<OsStr>]) {
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
     base_port: u16,
+    /// The address of a server, by its id.
+    host: fn(u8) -> Ipv4Addr,
     servers: Vec<Option<Child>>,
     settings: Vec<String>,
 }
@@ -107,14 +110,34 @@ impl Cluster {
 
     /// `n` servers with settings overridden, started and ready. Their figures show that they count on each other.
     pub(crate) fn start_with(n: u8, settings: &[&str]) -> Self {
-        let mut cluster = Self::prepare(n, settings);
-        (1..=n).for_each(|id| cluster.spawn(id, &[]));
-        (1..=n).for_each(|id| cluster.wait_log(id, "ready: instance"));
-        let is_insured = n > 1 && !settings.contains(&"insurance.mode=off");
-        for id in 1..=n {
-            wait_status(&cluster, id, |server| server["state"] == "member" && server["safe_to_stop"] == is_insured);
+        Self::prepare(n, settings).started()
+    }
+
+    /// The same on an emulated network, where each server is the host of its id.
+    pub(crate) fn start_on(wan: &Wan, n: u8, settings: &[&str]) -> Self {
+        Self::prepare(n, settings).moved_to(wan).started()
+    }
+
+    /// Gives each server of a prepared cluster its own host. It keeps its ports, by which links are cut.
+    pub(crate) fn moved_to(mut self, _: &Wan) -> Self {
+        let line = |host: Ipv4Addr| format!("host = \"{host}\"");
+        let mut text = fs::read_to_string(self.config()).unwrap();
+        for id in self.ids() {
+            text = text.replacen(&line(Ipv4Addr::LOCALHOST), &line(Wan::address(id)), 1);
         }
-        cluster
+        fs::write(self.config(), text).unwrap();
+        self.host = Wan::address;
+        self
+    }
+
+    fn started(mut self) -> Self {
+        self.ids().for_each(|id| self.spawn(id, &[]));
+        self.ids().for_each(|id| self.wait_log(id, "ready: instance"));
+        let is_insured = self.servers.len() > 1 && !self.settings.iter().any(|set| set == "insurance.mode=off");
+        for id in self.ids() {
+            wait_status(&self, id, |server| server["state"] == "member" && server["safe_to_stop"] == is_insured);
+        }
+        self
     }
 
     /// A configuration, and nothing started.
@@ -142,7 +165,7 @@ impl Cluster {
             .unwrap();
         assert!(status.success());
         let settings = settings.iter().map(|text| (*text).to_owned()).collect();
-        Self { dir, base_port, servers: (0..n).map(|_| None).collect(), settings }
+        Self { dir, base_port, host: |_| Ipv4Addr::LOCALHOST, servers: (0..n).map(|_| None).collect(), settings }
     }
 
     /// Starts one server; its log is a file of its own, made anew.
@@ -180,11 +203,11 @@ impl Cluster {
     }
 
     pub(crate) fn peer_address(&self, id: u8) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], self.base_port + 2 * (u16::from(id) - 1)))
+        SocketAddr::from(((self.host)(id), self.base_port + 2 * (u16::from(id) - 1)))
     }
 
     pub(crate) fn client_address(&self, id: u8) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], self.base_port + 2 * (u16::from(id) - 1) + 1))
+        SocketAddr::from(((self.host)(id), self.base_port + 2 * (u16::from(id) - 1) + 1))
     }
 
     fn log_path(&self, id: u8) -> PathBuf {
