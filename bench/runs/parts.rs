@@ -50,6 +50,7 @@ pub(crate) const PARTS: &[Part] = &[
         name: "broadcast",
         budget_in: Some("src/protocol/broadcast.rs"),
         paths: "protocol/addresses.rs protocol/broadcast.rs protocol/copies.rs protocol/fresh/ protocol/idle.rs
+                protocol/distance.rs
                 protocol/machine/ protocol/path.rs protocol/paths.rs protocol/peer.rs protocol/pieces.rs protocol/quiet.rs
                 protocol/speak.rs protocol/speech.rs protocol/streams.rs server/order/freshness.rs server/whereabouts.rs
                 wire/frame/ wire/fresh.rs wire/mod.rs wire/path.rs wire/speaks.rs",

@@ -16,7 +16,7 @@ const FRESH_TTL: Span = Span::secs(1);
 /// be a second process, or a predecessor.
 const ALIVE: Span = Span::millis(500);
 
-/// Longer than a datagram is under way.
+/// Longer than a datagram is under way, beyond the round trip.
 const TOGETHER: Span = Span::millis(200);
 
 /// What this process knows about which servers still have their state.
@@ -127,7 +127,8 @@ impl<W: Copy> Core<W> {
         // One may have become a member before the next one died, so each must still be fresh after the last appeared.
         let fresh = peers().filter(|place| last_fresh(*place).is_some());
         let appeared = fresh.map(|place| self.memory.appeared[place].1).max().unwrap_or_default();
-        let together = peers().filter_map(last_fresh).filter(|at| at.since(appeared) >= TOGETHER).count();
+        let is_later = |at: &LocalTime| at.since(appeared.plus(self.farthest(u8::MAX, now.local))) >= TOGETHER;
+        let together = peers().filter_map(last_fresh).filter(is_later).count();
         together + peers().filter(is_vacant).count() + usize::from(!self.has_place())
     }
 

@@ -91,6 +91,7 @@ pub struct Core<W> {
     pub(super) flow: Box<flow::Control>,
     pub(super) ask: super::repair::Ask,
     pub(super) peers: [Peer; SERVERS_MAX],
+    pub(super) distances: [super::distance::Distance; SERVERS_MAX],
     pub(super) draining: bool,
     pub(super) leaving: super::epoch::Leaving,
     pub(super) chores: Chores,
@@ -121,6 +122,7 @@ impl<W: Copy> Core<W> {
         }
         self.meet(now, &from);
         self.note_speech(now, from);
+        self.ping_when_due(now, &from, out);
         if PathMessage::is_all_of(body) {
             return self.path_datagram(now, from, stamps, body, out);
         }
@@ -298,6 +300,7 @@ impl<W: Copy> Core<W> {
             flow: Box::new(flow::Control::new(&settings.flow, settings.inflight, settings.me.byte())),
             ask: super::repair::Ask::default(),
             peers: [Peer::default(); SERVERS_MAX],
+            distances: Default::default(),
             draining: false,
             leaving: super::epoch::Leaving::default(),
             chores: Chores::default(),

@@ -249,6 +249,11 @@ impl<W: Copy> Core<W> {
         self.measure.parts
     }
 
+    /// Whether D is as long as it may be.
+    pub(super) fn is_at_ceiling(&self) -> bool {
+        self.measure.parts.d >= self.measure.bound.ceiling()
+    }
+
     /// This server's own worst delay, in ns, as its headers state it; 0: unknown.
     #[must_use]
     pub fn own_delay(&self) -> u32 {
@@ -264,6 +269,7 @@ impl<W: Copy> Core<W> {
     /// Sets what is done about silent servers.
     pub fn set_insurance(&mut self, insurance: Insurance) {
         self.settings.insurance = insurance;
+        self.set_quorum_lapse(self.measure.bound.round_trip());
     }
 
     /// Sets whether cluster time is trusted here, and its maximum difference from a peer's. While it is untrusted,
@@ -320,7 +326,7 @@ impl<W: Copy> Core<W> {
             return;
         }
         let mut unread = now.clock.since(stamps.received);
-        if unread > self.settings.delays.ceil {
+        if unread > bound.ceiling() {
             *away = now.clock;
         }
         if stamps.received <= *away {
@@ -376,15 +382,21 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    fn update_bound(&mut self, now: Now) {
+    pub(super) fn update_bound(&mut self, now: Now) {
         let counted = self.configuration.as_ref().map_or(0, Configuration::open_places);
         let others = self.measure.etas.iter().enumerate().filter(|(place, _)| counted & (1 << place) != 0);
         let eta = others.map(|(_, eta)| *eta).max().unwrap_or_default().max(self.eta());
+        // Entries also wait for links between other servers. No measured eta is a beat longer than two round trips.
+        let theirs =
+            if self.settings.delays.eta.is_some() { 0 } else { eta.get().saturating_sub(self.settings.beat.get()) };
+        let round_trip = self.ordering_round_trip(now.local).max(Span::new(theirs / 2));
+        self.measure.bound.set_round_trip(round_trip);
         let parts = self.measure.bound.parts(counted, eta, now.local);
         if parts.d < self.measure.parts.d {
             self.watch.look_again();
         }
         self.measure.parts = parts;
+        self.set_quorum_lapse(round_trip);
     }
 
     /// When due, recomputes D and tells the peers how long their datagrams take. Returns when to call again.

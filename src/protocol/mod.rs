@@ -68,7 +68,7 @@
 //! | [`path`], `paths`, `pieces` | the largest datagram that each network path carries; splitting larger ones into pieces |
 //! | [`repair`], `copies` | requesting missing frames and promises; resending and relaying frames that peers may lack |
 //! | [`config`], [`epoch`] | what a configuration is, and the step to the next: suspicion, ballots, choice, entering |
-//! | [`bound`], `measure` | D from measured delays |
+//! | [`bound`], `measure`, `distance` | D from measured delays; the round trip to each peer |
 //! | [`case2`] | counts the entries that the paper's rule would have misordered |
 //! | [`genesis`], `join`, `lost` | how an instance begins, how a restarted process joins it and a lagging one catches up, and when it is lost |
 //! | [`ledger`] | numbers, sessions, records, pages, snapshots |
@@ -87,6 +87,7 @@ pub mod case2;
 mod chores;
 pub mod config;
 mod copies;
+mod distance;
 pub mod epoch;
 pub mod fresh;
 pub mod genesis;

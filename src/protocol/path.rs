@@ -30,7 +30,7 @@ pub const MISSES: u32 = 5;
 pub const TRIES: u32 = 4;
 /// The pause after the first trial that was lost; each further one doubles it.
 const PAUSE: Span = Span::millis(1);
-/// The initial and the maximum timeout for a reply.
+/// The initial and the maximum timeout for a reply, beyond the round trip.
 const PATIENCE: Span = Span::millis(20);
 const PATIENCE_MAX: Span = Span::secs(1);
 
@@ -167,6 +167,11 @@ impl Path {
         self.next = self.next.wrapping_add(sizes.len() as u64);
         (self.sizes, self.waits, self.due) = (sizes, true, now.plus(self.patience));
         Some(Round { first, sizes })
+    }
+
+    /// Extends the timeout of the round that was just sent by the path's round trip.
+    pub(super) fn allow_for(&mut self, round_trip: Span) {
+        self.due = self.due.plus(round_trip);
     }
 
     /// Handles the reply to a probe of size `bytes`. Returns true if the path's size is now known and has changed.

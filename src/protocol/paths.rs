@@ -7,6 +7,7 @@
 //! cannot continue.
 //! **Versions.** A peer that does not support [`Speaks::PATHS`] is sent no probes and no pieces.
 //! **Limits**: those of `path` and `pieces`. **Not here**: how a size is found (`path`).
+use super::distance::PING_LEN;
 use super::machine::{Core, Event, Now, Outbox, Sender, Stamps, To};
 use super::path::{LEAST, Path, Round};
 use super::pieces::Pieces;
@@ -147,7 +148,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// Sends a path message without splitting it.
-    fn say(&mut self, to: ServerId, message: &PathMessage<'_>, out: &mut impl Outbox<W>) {
+    pub(super) fn say(&mut self, to: ServerId, message: &PathMessage<'_>, out: &mut impl Outbox<W>) {
         let mut scratch = core::mem::take(&mut self.paths.scratch);
         let mut body = BodyWriter::new(&mut scratch);
         let fits = message.put(&mut body);
@@ -182,6 +183,8 @@ impl<W: Copy> Core<W> {
                 self.paths.of[place].used(now.local);
             }
             let Some(Round { first, sizes }) = self.paths.of[place].round(now.local) else { continue };
+            let trip = self.farthest(1 << place, now.local);
+            self.paths.of[place].allow_for(trip);
             for (at, size) in (0..).zip(sizes.as_slice()) {
                 let padding = body_max(usize::from(*size)).saturating_sub(Probe::BODY_MIN);
                 self.counters.probes_sent += 1;
@@ -223,8 +226,12 @@ impl<W: Copy> Core<W> {
     }
 
     fn probed(&mut self, now: Now, from: ServerId, probed: Probed, out: &mut impl Outbox<W>) {
+        let bytes = usize::try_from(probed.bytes).unwrap_or(usize::MAX);
+        if bytes == PING_LEN {
+            return self.pinged(now, from, probed.nonce);
+        }
         let Some(path) = self.paths.of.get_mut(from.place()) else { return };
-        let (before, bytes) = (path.carries(), usize::try_from(probed.bytes).unwrap_or(usize::MAX));
+        let before = path.carries();
         let is_news = path.came(probed.nonce, bytes, now.local);
         let carries = path.carries();
         self.paths.look_again();

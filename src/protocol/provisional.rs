@@ -64,12 +64,14 @@ impl<W: Copy> Core<W> {
     /// The insurance currently in effect.
     #[must_use]
     pub fn in_force(&self, now: Now) -> InForce {
-        let Some(bound) = self.bound() else { return InForce::Off };
+        if self.bound().is_none() {
+            return InForce::Off;
+        }
         let is_measured = self.settings.insurance == Insurance::Measured;
         match self.overlay {
             None => InForce::Quorum,
             Some(_) if !self.trusts_clock(now) => InForce::DeadlineWithoutClock,
-            Some(_) if is_measured && bound >= self.settings.delays.ceil => InForce::DeadlineWithoutBound,
+            Some(_) if is_measured && self.is_at_ceiling() => InForce::DeadlineWithoutBound,
             Some(_) => InForce::Deadline,
         }
     }

@@ -30,7 +30,7 @@ const FRAMES_MAX: u32 = 16;
 const AFTER_LATE: Span = Span::millis(2);
 const AFTER_LOAD: Span = Span::millis(100);
 const AFTER_READER: Span = Span::secs(1);
-/// The longest that a reader waits for the headers that were held back.
+/// The longest that a reader waits for the headers that were held back, beyond the round trip.
 const CATCH_UP: Span = Span::millis(100);
 
 /// Which peers need this server's next header at once.
@@ -153,7 +153,7 @@ impl<W: Copy> Core<W> {
     /// undelivered.
     #[must_use]
     pub fn catches_up_until(&self, now: LocalTime) -> Option<LocalTime> {
-        let until = self.quiet.ended.plus(CATCH_UP);
+        let until = self.quiet.ended.plus(CATCH_UP).plus(self.ordering_round_trip(now));
         (now < until && self.oldest_waiting().is_some_and(|accepted| accepted <= self.quiet.ended)).then_some(until)
     }
 

@@ -3,8 +3,10 @@
 //! **Why.** Datagrams get lost. The frame numbers in the next frame, header or acknowledgement reveal a gap at once.
 //! Ordering waits until the gap is filled, so repair cannot wait for a timeout of seconds.
 //! **Limits**: a PULL names at most 64 frames, and the next PULL is sent when they have arrived. Retries back off by
-//! doubling: up to D for a PULL, up to a beat for an ASK. Frames that the peers have discarded come by snapshot (`join`).
+//! doubling: up to D for a PULL, up to a beat for an ASK, but never to less than the round trip. Frames that the peers
+//! have discarded come by snapshot (`join`).
 //! **Not here**: second copies and relays on a failing sender's behalf (`copies`).
+use super::config::Configuration;
 use super::machine::{Core, Now, Outbox, Sender, SnapshotReason, To};
 use super::merge::Blocked;
 use super::plant::RemovedRule;
@@ -13,6 +15,7 @@ use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;
 use crate::wire::peer::{Ask as AskMessage, ConfigRequest, Gone, Own, PeerMessage, Pull};
 
+const ETA_MIN: Span = Span::micros(100);
 /// The minimum delay before a retry.
 const WAIT_MIN: Span = Span::micros(200);
 
@@ -32,8 +35,8 @@ pub struct Ask {
 
 impl<W: Copy> Core<W> {
     /// How long a peer's acknowledgement may take before it counts as late, unless eta is configured: the 99th
-    /// percentile of its recent acknowledgements plus `ack_delay`, clamped between 100 us and a beat. With too few
-    /// samples, the smoothed delay provides the estimate.
+    /// percentile of its recent acknowledgements plus `ack_delay`. With too few samples, the smoothed delay provides
+    /// the estimate. It is at least 100 us and a little more than the round trip, and at most a beat and two round trips.
     #[must_use]
     pub fn eta_of(&self, server: ServerId) -> Span {
         if let Some(eta) = self.settings.delays.eta {
@@ -41,21 +44,23 @@ impl<W: Copy> Core<W> {
         }
         let delay = self.peers.get(server.place()).and_then(|peer| peer.delay);
         let smoothed = delay.map_or(0, |(mean, off)| 2 * (mean.get() + 4 * off.get()));
-        let round_trip = self.acknowledged_in(server).map_or(smoothed, Span::get);
-        let eta = Span::new(round_trip.saturating_add(self.settings.ack_delay.get()));
-        eta.clamp(Span::micros(100), self.settings.beat.max(Span::micros(100)))
+        let usual = self.acknowledged_in(server).map_or(smoothed, Span::get);
+        let trip = self.round_trip(server).unwrap_or_default().get();
+        let eta = usual.saturating_add(self.settings.ack_delay.get()).min(self.settings.beat.get() + 2 * trip);
+        Span::new(eta.max(trip + trip / 8)).max(ETA_MIN)
     }
 
-    /// The largest eta of a peer that is not suspected.
+    /// The largest eta of a peer that ordering waits for: one with an open stream that is not suspected.
     #[must_use]
     pub fn eta(&self) -> Span {
-        let living = self.others().filter(|server| self.suspects() & (1 << server.place()) == 0);
-        living.map(|server| self.eta_of(server)).max().unwrap_or(Span::micros(100))
+        let awaited = self.configuration.as_ref().map_or(u8::MAX, Configuration::open_places) & !self.suspects();
+        let awaited = self.others().filter(|server| awaited & (1 << server.place()) != 0);
+        awaited.map(|server| self.eta_of(server)).max().unwrap_or(ETA_MIN)
     }
 
     fn wait(&self, tries: u32) -> Span {
-        let wait = self.eta().max(WAIT_MIN).get() << tries.min(6);
-        Span::new(wait.min(self.settings.beat.max(WAIT_MIN).get()))
+        let first = self.eta().max(WAIT_MIN);
+        Span::new(first.get() << tries.min(6)).min(self.settings.beat.max(first))
     }
 
     /// Sends the PULLs and ASKs that are due. Returns when to call again.
@@ -71,7 +76,8 @@ impl<W: Copy> Core<W> {
                 }
             }
             if let Some(bound) = self.bound() {
-                self.streams[row].pull_again_by(now.local.plus(bound.max(self.settings.beat)));
+                let answered = Span::new(2 * self.farthest(!self.watch.silent_now(), now.local).get());
+                self.streams[row].pull_again_by(now.local.plus(bound.max(self.settings.beat).max(answered)));
             }
             next = next.min(self.streams[row].pull_due().unwrap_or(LocalTime::NEVER));
         }
@@ -82,14 +88,14 @@ impl<W: Copy> Core<W> {
     /// Postponed while there is no room for a whole frame, unless a change waits: the frames may be shorter.
     #[inline(never)]
     fn pull(&mut self, now: Now, row: usize, out: &mut impl Outbox<W>) {
-        let (eta, beat) = (self.eta(), self.settings.beat);
         let has_room = self.streams.has_room(row) || self.is_changing();
         let Some((from, to)) = self.streams[row].missing().filter(|_| has_room) else {
-            self.streams[row].put_off(now.local, beat);
+            self.streams[row].put_off(now.local, self.settings.beat);
             return;
         };
         let (tries, without) = (self.streams[row].pull_tries(), self.streams[row].gone_from(from));
         let target = self.holder(row, from, tries);
+        let eta = self.eta().max(self.eta_of(target));
         let stream = &mut self.streams[row];
         stream.pulled(to, now.local, eta);
         let id = stream.id;

@@ -46,8 +46,8 @@ mod shown;
 pub const OUT_MAX: usize = 256;
 /// The value of the gauge `needed` when stopping this server ends the order.
 pub const ENDS_ORDER: u64 = 2;
-/// Minimum and maximum time for which a server that is free to end waits for its peers' last entries. Servers that get
-/// their signals together notice them within the minimum, and so hear of each other.
+/// Minimum and maximum time for which a server that is free to end waits for its peers' last entries, beyond the round
+/// trip. Servers that get their signals together notice them within the minimum, and so hear of each other.
 const LINGER: Span = Span::millis(100);
 const LINGER_MAX: Span = Span::secs(1);
 /// Maximum number of requests taken in one turn, so that peers' datagrams are read in between.
@@ -373,7 +373,8 @@ impl Order {
         // When all turn out to stop, linger anew: the others must hear from this server after that.
         let ends_order = self.core.ends_order();
         self.free_since.take_if(|(_, ended)| *ended != ends_order);
-        let since = now.local.since(self.free_since.get_or_insert((now.local, ends_order)).0);
+        let free_since = self.free_since.get_or_insert((now.local, ends_order)).0;
+        let since = now.local.since(free_since.plus(self.core.farthest(u8::MAX, now.local)));
         let complete = self.core.streams().iter().all(crate::protocol::stream::Stream::is_complete);
         let is_quiet = complete && self.core.blocked() == Blocked::Nothing;
         since

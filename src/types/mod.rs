@@ -8,6 +8,7 @@ mod participants;
 mod planted;
 mod prefetch;
 mod refusal;
+mod round_trip;
 
 pub use ids::{Incarnation, Instance, Principal, ServerId, SessionId, StreamId, TxId};
 pub use numbers::{
@@ -17,6 +18,7 @@ pub use participants::{Participants, ParticipantsError, ParticipantsIter};
 pub use planted::Planted;
 pub use prefetch::prefetch;
 pub use refusal::Refusal;
+pub(crate) use round_trip::RoundTrip;
 
 /// Maximum number of servers in a cluster (which has 1, 3, 5 or 7).
 pub const SERVERS_MAX: usize = 7;

@@ -18,6 +18,7 @@
 //! **Rules.** Each server measures its incoming links and publishes a sketch (a set of quantiles) of each every
 //! [`PUBLISH_EVERY`]. Its headers state d, the 99.99 % quantile of its worst link, which peers use until a sketch
 //! arrives. Links that are unknown, or silent for [`SILENT_AFTER`], are ignored. If all are unknown, D is the ceiling.
+//! The ceiling is the configured one, or [`TRIPS`] round trips if that is longer.
 //! **Invariants**: floor <= D <= ceiling. **Limits**: [`SERVERS_MAX`] links, all memory taken at construction.
 //! **Not here**: when to suspect; clock error (eps is added once, by whoever uses D).
 
@@ -36,12 +37,15 @@ pub const PUBLISH_EVERY: Span = Span::millis(100);
 /// A link or a sketch is ignored after this long without an update.
 pub const SILENT_AFTER: Span = Span::secs(1);
 
+/// The two hops and 2 eta take three round trips. The ceiling leaves a fourth for their variation.
+const TRIPS: u64 = 4;
+
 /// The constants in D.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// D is at least this.
     pub floor: Span,
-    /// D is at most this.
+    /// D is at most this, unless the servers are too far apart for it.
     pub ceil: Span,
     /// How long a receiver waits, beyond eta, before it relays.
     pub omega: Span,
@@ -137,6 +141,8 @@ pub struct Bound {
     told: [[Option<PeerSketch>; SERVERS_MAX]; SERVERS_MAX],
     /// By server: d as its headers state it; 0 is unknown.
     stated: [u32; SERVERS_MAX],
+    /// The longest round trip that D must cover.
+    round_trip: Span,
 }
 
 impl Bound {
@@ -154,7 +160,21 @@ impl Bound {
             refreshed: None,
             told: [[None; SERVERS_MAX]; SERVERS_MAX],
             stated: [0; SERVERS_MAX],
+            round_trip: Span::default(),
         }
+    }
+
+    pub(super) fn round_trip(&self) -> Span {
+        self.round_trip
+    }
+
+    pub(super) fn set_round_trip(&mut self, round_trip: Span) {
+        self.round_trip = round_trip;
+    }
+
+    /// The largest D.
+    pub(super) fn ceiling(&self) -> Span {
+        self.limits.ceil.max(Span::new(TRIPS * self.round_trip.get()))
     }
 
     /// Records that a datagram from `from` took `delay` (receive stamp minus send stamp, in cluster time). Caps it at
@@ -275,7 +295,7 @@ impl Bound {
     /// D over the servers whose bits are set in `counted`, with the largest eta that any of them states.
     #[must_use]
     pub fn parts(&self, counted: u8, eta: Span, now: LocalTime) -> BoundTerms {
-        let Limits { floor, ceil, omega, .. } = self.limits;
+        let (Limits { floor, omega, .. }, ceil) = (self.limits, self.ceiling());
         let put_off = self.limits.put_off(self.servers);
         let counts = |place: usize| place != self.me.place() && counted & (1 << place) != 0;
         let others = || (0..self.servers).filter(|place| counts(*place));

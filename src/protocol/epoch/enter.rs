@@ -70,6 +70,7 @@ impl<W: Copy> Core<W> {
             self.memory.goes_on();
         }
         let before = self.configuration.replace(entered);
+        self.update_bound(now);
         // Acknowledge now: a ballot may be promised in this same round, and peers must know that the bases are held
         // here.
         self.acknowledge();

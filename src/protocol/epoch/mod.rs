@@ -75,14 +75,17 @@ impl<W: Copy> Core<W> {
         )
     }
 
-    /// How long to wait for a peer's reply during a change: the estimated round trip.
+    /// How long to wait for a peer's reply during a change. A majority may need a server that D does not cover.
     fn pair(&self) -> Span {
-        self.bound().unwrap_or(Span::millis(100))
+        self.bound().unwrap_or(Span::millis(100)).max(Span::new(2 * self.majority_round_trip().get()))
     }
 
     /// The retry interval for unanswered messages.
     fn again(&self) -> Span {
-        Span::new((self.eta().get() * 4).clamp(Span::millis(1).get(), self.pair().get().max(1_000_000)))
+        // Most of a distant peer's eta is its round trip, which does not vary.
+        let trip = self.majority_round_trip().get();
+        let wait = 4 * self.eta().get().saturating_sub(trip) + trip + trip / 8;
+        Span::new(wait).min(self.pair()).max(Span::millis(1))
     }
 
     /// Whether the current configuration names the sender's incarnation at its place (I9).

@@ -52,6 +52,8 @@ pub(in super::super) struct FailureDetector {
     raised: [(LocalTime, Span); SERVERS_MAX],
     /// The time up to which all received datagrams have been processed.
     heard: LocalTime,
+    /// How long a majority may be out of touch; `None` if servers are never suspected.
+    quorum_lapse: Option<Span>,
 }
 
 impl FailureDetector {
@@ -123,12 +125,12 @@ impl<W: Copy> Core<W> {
     pub(super) fn lagging(&self, now: LocalTime) -> u8 {
         let Some(acks) = &self.acks else { return 0 };
         let recently = self.recently();
-        let is_old = |at: LocalTime| now.since(at) > recently;
-        let lacks = |(stream, acked): (&Stream, &FrameNo)| {
-            acked.next() < stream.head_frame()
-                && stream.store.held(acked.next()).is_none_or(|held| is_old(held.accepted))
-        };
         let lags = |peer: &ServerId| {
+            let is_old = |at: LocalTime| now.since(at.plus(self.round_trip(*peer).unwrap_or_default())) > recently;
+            let lacks = |(stream, acked): (&Stream, &FrameNo)| {
+                acked.next() < stream.head_frame()
+                    && stream.store.held(acked.next()).is_none_or(|held| is_old(held.accepted))
+            };
             let has_entered = acks.entered() & (1 << peer.place()) != 0;
             is_old(self.last_heard_by(*peer))
                 || (has_entered && self.streams.open().iter().zip(acks.of(*peer)).any(lacks))
@@ -146,11 +148,18 @@ impl<W: Copy> Core<W> {
     /// links decide nothing, and their clients must be told so.)
     #[must_use]
     pub fn has_quorum(&self, now: Now) -> bool {
-        let Some(bound) = self.bound() else { return true };
-        let long = Span::new(bound.max(self.settings.beat).get() * QUORUM_BOUNDS);
+        let Some(long) = self.watch.quorum_lapse else { return true };
         let heard = |server: &ServerId| self.peers[server.place()].heard.unwrap_or_default().max(self.watch.since);
         let of_late = |server: &ServerId| now.local.since(heard(server).min(self.heard_by(*server))) < long;
         self.others().filter(of_late).count() >= self.settings.servers / 2
+    }
+
+    /// Adapts [`has_quorum`](Self::has_quorum) to a new D. The part of D that is distance does not vary, so it is not
+    /// multiplied.
+    pub(in super::super) fn set_quorum_lapse(&mut self, round_trip: Span) {
+        let distance = 3 * round_trip.max(self.majority_round_trip()).get();
+        let varies = |bound: Span| bound.get().saturating_sub(distance).max(self.settings.beat.get());
+        self.watch.quorum_lapse = self.bound().map(|bound| Span::new(varies(bound) * QUORUM_BOUNDS + distance));
     }
 
     /// When a peer last showed that it hears this server; not before the configuration was entered.

@@ -61,13 +61,13 @@ impl<W: Copy> Core<W> {
         self.join.admission.changed
     }
 
-    /// Records this server's progress of about one D ago. A learner that has reached it counts as caught up.
+    /// Records this server's progress of about one D and a round trip ago. A learner that has reached it counts as caught up.
     pub(super) fn note_progress(&mut self, now: Now) {
         let bound = self.bound().unwrap_or(PROGRESS);
-        let delivered = self.ledger.delivered();
-        let [last, before] = &mut self.join.admission.progress;
-        if now.local.since(last.0) >= bound {
-            (*before, *last) = (*last, (now.local, delivered));
+        let [last, _] = self.join.admission.progress;
+        let ends = last.0.plus(bound);
+        if now.local >= ends && now.local >= ends.plus(self.farthest(u8::MAX, now.local)) {
+            self.join.admission.progress = [(now.local, self.ledger.delivered()), last];
         }
     }
 
