@@ -19,6 +19,7 @@ pub fn by_name(name: &str, ordain: &str) -> ExitCode {
         "floor" => runs::floor::run,
         "growth" => runs::growth::run,
         "light" => runs::light::run,
+        "networks" => runs::networks::run,
         "overload" => runs::overload::run,
         "peers" => runs::peers::run,
         "saturation" => runs::saturation::run,

@@ -207,11 +207,7 @@ fn cut(args: &Args, long: Span) -> Result<Found, Failure> {
 
 /// Cuts all links of the server for `long`, then measures how long it takes until all servers are safe to stop.
 fn cut_off(cluster: &Cluster, links: &Links, long: Span) -> Result<Figures, Failure> {
-    let safe = |id: u8| {
-        let snapshot = Snapshot::read(&cluster.stats(id)).ok();
-        snapshot.and_then(|snapshot| snapshot.block("order")?.value("safe_to_stop")) == Some(1)
-    };
-    let whole = || (1..=SERVERS).all(safe);
+    let whole = || cluster.is_whole();
     let (settled, first) = (clock::monotonic().plus(SETTLE), cluster.peer_port(VICTIM));
     while clock::monotonic() < settled {
         std::thread::park_timeout(Duration::from_millis(10));

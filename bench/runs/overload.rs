@@ -12,7 +12,6 @@ mod samples;
 mod slow_server;
 mod step;
 mod sweep;
-mod targets;
 
 use std::fs;
 
@@ -21,10 +20,10 @@ use serde_json::{Map, Value, json};
 
 use self::samples::Samples;
 use self::sweep::Kind;
-use self::targets::Targets;
 use crate::support::curves::{self, Panel};
 use crate::support::figures::spreads;
 use crate::support::floor::Floor;
+use crate::support::targets::Targets;
 use crate::support::{Args, Failure, Found, load};
 
 const SERVERS: u8 = 3;

@@ -5,10 +5,11 @@
 //! **Not here**: loading it (`load`).
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::net::UdpSocket;
+use std::error::Error;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fmt, fs};
 
 use ordain::client::cluster::Cluster as Addresses;
 use ordain::protocol::Span;
@@ -16,10 +17,12 @@ use ordain::server::config::Config;
 use ordain::server::keys::{self, Identity, LOCAL};
 use ordain::server::template;
 use ordain::stats::file_name;
+use ordain::stats::read::Snapshot;
 
 use super::Failure;
 use super::figures::count;
 use super::process::{self, Process};
+use super::wan::Wan;
 
 /// How long servers may take to get ready, and to end.
 pub(crate) const PATIENCE: Span = Span::secs(10);
@@ -52,10 +55,23 @@ fn bare(text: &str) -> String {
     out
 }
 
+/// A server runs, but was not ready in time.
+#[derive(Debug)]
+pub(crate) struct NotReady(String);
+
+impl fmt::Display for NotReady {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0)
+    }
+}
+
+impl Error for NotReady {}
+
 /// Running servers.
 pub(crate) struct Cluster {
     servers: Vec<Process>,
-    base: u16,
+    program: PathBuf,
+    peer_ports: Vec<u16>,
     dir: tempfile::TempDir,
     addresses: Addresses,
 }
@@ -106,19 +122,31 @@ impl Cluster {
         Self::start_anew(super::ordain(), n, settings, each)
     }
 
+    /// Like `start_program`, on an emulated network, where each server is the host of its id.
+    pub(crate) fn start_on(_: &Wan, program: &Path, n: u8, settings: &[(&str, &str)]) -> Result<Self, Failure> {
+        Self::try_start(program, &(1..=n).map(Wan::address).collect::<Vec<_>>(), settings, &[])
+    }
+
     fn start_anew(program: &Path, n: u8, settings: &[(&str, &str)], each: &[Vec<String>]) -> Result<Self, Failure> {
+        let hosts = vec![Ipv4Addr::LOCALHOST; usize::from(n)];
         for _ in 0..STARTS - 1 {
-            match Self::try_start(program, n, settings, each) {
+            match Self::try_start(program, &hosts, settings, each) {
                 Err(failure) if failure.to_string().contains("port is in use") => {}
                 done => return done,
             }
         }
-        Self::try_start(program, n, settings, each)
+        Self::try_start(program, &hosts, settings, each)
     }
 
-    fn try_start(program: &Path, n: u8, settings: &[(&str, &str)], each: &[Vec<String>]) -> Result<Self, Failure> {
+    fn try_start(
+        program: &Path,
+        hosts: &[Ipv4Addr],
+        settings: &[(&str, &str)],
+        each: &[Vec<String>],
+    ) -> Result<Self, Failure> {
         let dir = tempfile::tempdir()?;
-        let hosts = vec!["127.0.0.1".to_owned(); usize::from(n)];
+        let n = u8::try_from(hosts.len())?;
+        let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
         let base = free_ports(template::PORTS * u16::from(n))?;
         let entries = template::entries(&hosts, base).ok_or("no ports")?;
         let path = dir.path().join("ordain.toml");
@@ -133,18 +161,32 @@ impl Cluster {
             key: *identity.key(),
             payload_max: config.settings().wire.payload,
         };
-        let mut cluster = Self { servers: Vec::new(), base, dir, addresses };
+        let peer_ports = entries.iter().map(|entry| entry.peer_port).collect();
+        let mut cluster = Self { servers: Vec::new(), program: program.to_owned(), peer_ports, dir, addresses };
         for id in 1..=n {
-            let mut command = process::command(program);
-            command.args(["serve", "--config"]).arg(&path).args(["--id", &id.to_string()]);
             let own = each.get(usize::from(id) - 1).map_or(&[][..], Vec::as_slice);
-            for setting in own {
-                command.args(["--set", setting]);
-            }
-            cluster.servers.push(Process::start(&mut command, &cluster.log(usize::from(id)))?);
+            cluster.servers.push(cluster.spawn(id, own)?);
         }
         cluster.wait_ready()?;
         Ok(cluster)
+    }
+
+    fn spawn(&self, id: u8, own: &[String]) -> Result<Process, Failure> {
+        let mut command = process::command(&self.program);
+        command.args(["serve", "--config"]).arg(self.config()).args(["--id", &id.to_string()]);
+        for setting in own {
+            command.args(["--set", setting]);
+        }
+        Ok(Process::start(&mut command, &self.log(usize::from(id)))?)
+    }
+
+    /// Starts a killed server again, with the settings that all share. Does not wait until it is ready.
+    pub(crate) fn restart(&mut self, id: u8) -> Result<(), Failure> {
+        let at = usize::from(id) - 1;
+        // The old process holds the ports until it has ended.
+        drop(self.servers.remove(at));
+        self.servers.insert(at, self.spawn(id, &[])?);
+        Ok(())
     }
 
     /// Its configuration.
@@ -169,9 +211,9 @@ impl Cluster {
             ended = self.servers.iter_mut().position(|server| server.ended().is_some());
             ended.is_some() || logs.iter().all(is_ready)
         });
-        let late = ended.or_else(|| logs.iter().position(|log| !is_ready(log)));
         let told = |at: usize| format!("server {} did not get ready; it said: {}", at + 1, self.said(at + 1));
-        late.map_or(Ok(()), |at| Err(told(at).into()))
+        let late = logs.iter().position(|log| !is_ready(log)).map(|at| NotReady(told(at)).into());
+        ended.map(|at| told(at).into()).or(late).map_or(Ok(()), Err)
     }
 
     /// The addresses for clients.
@@ -189,6 +231,12 @@ impl Cluster {
         self.dir.path().join(format!("state-{id}")).join(file_name(id))
     }
 
+    /// Whether every server says that any one may be stopped.
+    pub(crate) fn is_whole(&self) -> bool {
+        let safe = |id| Snapshot::read(&self.stats(id)).ok()?.block("order")?.value("safe_to_stop");
+        (1..).zip(&self.servers).all(|(id, _)| safe(id) == Some(1))
+    }
+
     /// Sends a server a signal: `-STOP`, `-CONT`, `-KILL`.
     pub(crate) fn signal(&self, id: u8, signal: &str) -> Result<(), Failure> {
         let server = &self.servers[usize::from(id) - 1];
@@ -198,7 +246,7 @@ impl Cluster {
 
     /// The port a server hears its peers on.
     pub(crate) fn peer_port(&self, id: u8) -> u16 {
-        self.base + template::PORTS * (u16::from(id) - 1)
+        self.peer_ports[usize::from(id) - 1]
     }
 
     /// The servers' engine and waiting mode, from the log.

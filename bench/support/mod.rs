@@ -22,7 +22,12 @@ pub(crate) mod load;
 pub(crate) mod plot;
 pub(crate) mod process;
 pub(crate) mod settling;
+#[path = "../../tests/shared/stalls.rs"]
+pub(crate) mod stalls;
+pub(crate) mod targets;
 pub(crate) mod throttle;
+#[path = "../../tests/shared/wan.rs"]
+pub(crate) mod wan;
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -60,7 +65,7 @@ pub(crate) struct Args {
     /// One line, for programs; otherwise indented, for people
     #[arg(long)]
     pub(crate) json: bool,
-    /// Fewer and shorter rounds: ends within 40 s
+    /// Fewer and shorter rounds: ends within 40 s (networks: two minutes)
     #[arg(long)]
     pub(crate) quick: bool,
     /// Rounds of everything that is interleaved
@@ -84,10 +89,13 @@ pub(crate) struct Args {
     /// Measure these parts alone (overload) [default: all]
     #[arg(long, value_name = "PART,..", value_enum, value_delimiter = ',')]
     pub(crate) parts: Vec<runs::overload::Part>,
+    /// Measure these parts alone (networks) [default: all]
+    #[arg(long, value_name = "PART,..", value_enum, value_delimiter = ',')]
+    pub(crate) only: Vec<runs::networks::Part>,
     /// Append each round's figures to this file, to split a long run into pieces (overload)
     #[arg(long, value_name = "FILE")]
     pub(crate) samples: Option<PathBuf>,
-    /// An older `ordain`, which is measured in the same rounds (light, overload, peers, saturation)
+    /// An older `ordain`, which is measured in the same rounds (light, networks, overload, peers, saturation)
     #[arg(long, value_name = "FILE")]
     pub(crate) before: Option<PathBuf>,
     /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload, stages)

@@ -1,23 +1,20 @@
 //! A process that gets a part of its processor time only, as a container over its quota does.
 //!
-//! **How.** The process is stopped and continued in turn. Both periods are short, so it appears slow but not silent.
+//! **How.** The process is stopped and continued in turn.
 #![expect(unsafe_code, reason = "kill, which has no safe name")]
 use std::time::Duration;
 
 use ordain::engine::clock;
 use ordain::protocol::Span;
 
-/// How long it runs at a time.
-const RUN: Duration = Duration::from_micros(700);
-
-/// Lets the process run only 1/`parts` of the time, for `span`. It runs freely afterwards.
-pub(crate) fn throttle(pid: u32, parts: u32, span: Span) {
+/// Lets the process run only 1/`parts` of the time, `run` at a time, for `span`. It runs freely afterwards.
+pub(crate) fn throttle(pid: u32, run: Duration, parts: u32, span: Span) {
     let until = clock::monotonic().plus(span);
     while clock::monotonic() < until {
         signal(pid, libc::SIGSTOP);
-        std::thread::park_timeout(RUN * (parts - 1));
+        std::thread::park_timeout(run * (parts - 1));
         signal(pid, libc::SIGCONT);
-        std::thread::park_timeout(RUN);
+        std::thread::park_timeout(run);
     }
 }
 

@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 
 use super::super::stages;
 use super::samples::Samples;
-use super::targets::{Target, Targets};
 use super::{SERVERS, slowed};
 use crate::support::cluster::Cluster;
 use crate::support::figures::{Figures, Spread, count, round};
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure};
 
 const PAIRS: &str = "pairs";

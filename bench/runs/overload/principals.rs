@@ -3,13 +3,13 @@
 use ordain::protocol::Span;
 
 use super::samples::Samples;
-use super::targets::{Target, Targets};
 use super::{SERVERS, slowed};
 use crate::support::cluster::Cluster;
 use crate::support::crowd::{Asked, Crowd, Stretch};
 use crate::support::figures::count;
 use crate::support::gauges::Gauges;
 use crate::support::settling::level;
+use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure};
 
 /// The name of this part's samples.

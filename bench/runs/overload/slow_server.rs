@@ -6,7 +6,6 @@ use std::time::Duration;
 use ordain::protocol::Span;
 
 use super::samples::Samples;
-use super::targets::{Target, Targets};
 use super::{SERVERS, slowed};
 use crate::support::Failure;
 use crate::support::cluster::Cluster;
@@ -14,6 +13,7 @@ use crate::support::crowd::{Crowd, Stretch};
 use crate::support::figures::count;
 use crate::support::gauges::{Flow, Gauges, watched};
 use crate::support::settling::{level, settled_ms};
+use crate::support::targets::{Target, Targets};
 use crate::support::throttle::throttle;
 
 /// The name of this part's samples.
@@ -21,6 +21,8 @@ pub(super) const OF: &str = "slow server";
 /// The server that slows down, and by what factor.
 const VICTIM: u8 = 2;
 const TIMES: u32 = 3;
+/// How long it runs at a time: so briefly that it appears slow but not silent.
+const RUN: Duration = Duration::from_micros(700);
 /// The offered load, as a fraction of the servers' capacity.
 const LOAD: f64 = 0.8;
 /// When the server slows down, when it recovers, and when the load ends.
@@ -42,7 +44,7 @@ pub(super) fn measure(capacity: f64, samples: &mut Samples) -> Result<(), Failur
     let (asked, flows) = thread::scope(|scope| {
         scope.spawn(move || {
             thread::park_timeout(Duration::from_nanos(SLOW.get()));
-            throttle(pid, TIMES, Span::new(WELL.get() - SLOW.get()));
+            throttle(pid, RUN, TIMES, Span::new(WELL.get() - SLOW.get()));
         });
         watched(&gauges, || crowd.run(&plan))
     });

@@ -3,7 +3,6 @@
 use ordain::protocol::Span;
 
 use super::samples::Samples;
-use super::targets::{Target, Targets};
 use super::{SERVERS, slowed};
 use crate::support::Failure;
 use crate::support::cluster::Cluster;
@@ -11,6 +10,7 @@ use crate::support::crowd::{Crowd, Stretch};
 use crate::support::figures::Spread;
 use crate::support::gauges::{Gauges, watched};
 use crate::support::settling::{level, settled_ms};
+use crate::support::targets::{Target, Targets};
 
 /// The name of this part's samples.
 pub(super) const OF: &str = "step";

@@ -11,13 +11,13 @@ use ordain::protocol::Span;
 use serde_json::{Value, json};
 
 use super::samples::Samples;
-use super::targets::{Target, Targets};
 use super::{SERVERS, slowed};
 use crate::support::cluster::Cluster;
 use crate::support::curves::Curve;
 use crate::support::figures::{Spread, count};
 use crate::support::gauges::{Gauges, Troubles};
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure};
 
 /// The offered loads, as multiples of the servers' capacity.

@@ -1,0 +1,126 @@
+//! `networks`: what distance, a slow server, loss and a costly neighbour do to three servers with default settings.
+//!
+//! **Rounds.** Each round runs every case on a new network and cluster, and the sides of a ratio follow each other on
+//! that cluster. `--before` adds an older program to each round. A table of the medians goes to stderr.
+//! **Time limits.** Every wait has one. A figure that is missing from any round "did not end", and misses its target.
+//! **Limits**: one host; a round takes two minutes. **Not here**: each case (`cases`), its processes (`rig`).
+
+mod cases;
+mod rig;
+
+use std::collections::BTreeSet;
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use ordain::engine::clock;
+use ordain::protocol::Span;
+use serde_json::{Map, Value, json};
+
+use self::cases::{Case, Fault};
+use self::rig::{DidNotEnd, Rig};
+use crate::support::figures::{Figures, count, spread, spreads};
+use crate::support::floor::Floor;
+use crate::support::links::Links;
+use crate::support::targets::Targets;
+use crate::support::wan::Wan;
+use crate::support::{self, Args, Failure, Found};
+
+/// The parts that can be measured separately.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Part {
+    /// Round trips of 1 to 200 ms between the servers
+    Distance,
+    /// One server is far away, or often stopped
+    SlowServer,
+    /// A rejoin and a reader under loss
+    Loss,
+    /// A modest principal beside one with large answers
+    Cost,
+}
+
+const CASES: [(Part, &str, Case); 10] = [
+    (Part::Distance, "round_trip_1ms", Case::Distance(Span::millis(1))),
+    (Part::Distance, "round_trip_20ms", Case::Distance(Span::millis(20))),
+    (Part::Distance, "round_trip_100ms", Case::Distance(Span::millis(100))),
+    (Part::Distance, "round_trip_200ms", Case::Distance(Span::millis(200))),
+    (Part::Distance, "long_pipe_20ms", Case::LongPipe(Span::millis(20))),
+    (Part::SlowServer, "one_20ms_away", Case::SlowServer(Fault::Away(Span::millis(20)))),
+    (Part::SlowServer, "one_stopped_4_of_5ms", Case::SlowServer(Fault::Stopped(Span::millis(1)))),
+    (Part::SlowServer, "one_stopped_40_of_50ms", Case::SlowServer(Fault::Stopped(Span::millis(10)))),
+    (Part::Loss, "loss", Case::Loss),
+    (Part::Cost, "costly_neighbour", Case::Cost),
+];
+
+/// A case's name, the case, and its figures round by round.
+type Runs = (&'static str, Case, Vec<Figures>);
+
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
+    let wanted = CASES.iter().filter(|(part, ..)| args.only.is_empty() || args.only.contains(part));
+    let empty: Vec<Runs> = wanted.map(|(_, name, case)| (*name, *case, Vec::new())).collect();
+    let programs = [Some(support::ordain()), args.before.as_deref()].into_iter().flatten();
+    let mut sides: Vec<_> = programs.map(|program| (program, empty.clone())).collect();
+    let (mut floors, mut engine) = (Vec::new(), String::new());
+    for round in 0..args.rounds(1, 3) {
+        let bare = Floor::pair()?.open(1_000.0, Span::millis(500))?;
+        for at in 0..empty.len() {
+            for (program, runs) in &mut sides {
+                let (name, case, runs) = &mut runs[at];
+                let found = measure(program, (name, *case), round, bare["latency_p50_us"] / 1e3, &mut engine);
+                runs.push(found.map_err(|failure| format!("{name}: {failure}"))?);
+            }
+        }
+        floors.push(bare);
+    }
+    let mut figures = judge(sides[0].0, &sides[0].1)?;
+    if let Some((program, runs)) = sides.get(1) {
+        figures.insert("before".to_owned(), judge(program, runs)?.into());
+    }
+    Ok(Found { engine, waiting: "park", floor: json!({"pair": spreads(&floors)}), figures })
+}
+
+/// One case in one round. If it does not end, returns the figures that it had by then.
+fn measure(
+    program: &Path,
+    (name, case): (&str, Case),
+    round: u32,
+    client_ms: f64,
+    engine: &mut String,
+) -> Result<Figures, Failure> {
+    let wan = Wan::make(&Links::make()?, u64::from(round))?;
+    let (mut figures, begun) = (Figures::new(), clock::monotonic());
+    let done = Rig::start(program, &wan, case.round_trip()).and_then(|mut rig| {
+        *engine = rig.cluster.engine();
+        case.measure(&mut rig, client_ms, &mut figures)
+    });
+    let end = match done {
+        Ok(()) => "done".to_owned(),
+        Err(failure) => failure.downcast::<DidNotEnd>()?.to_string(),
+    };
+    let took_s = clock::monotonic().since(begun).get() / Span::secs(1).get();
+    writeln!(io::stderr(), "round {}, {name}, {}, after {took_s} s: {end}", round + 1, program.display())?;
+    figures.insert("emulator_overflows", count(wan.overflows()));
+    Ok(figures)
+}
+
+/// Compares one program's figures with their targets, and prints the table.
+fn judge(program: &Path, all: &[Runs]) -> Result<Map<String, Value>, Failure> {
+    let (mut cases, mut targets, mut table) = (Map::new(), Targets::default(), io::stderr().lock());
+    writeln!(table, "\n{}\n{:24}{:32}{:>12}  target", program.display(), "case", "figure", "median")?;
+    for (name, case, runs) in all {
+        let aims = case.targets();
+        let names = runs.iter().flat_map(Figures::keys).chain(aims.iter().map(|(figure, _)| figure));
+        for figure in names.collect::<BTreeSet<_>>() {
+            let (found, key) = (spread(runs, figure), format!("{name}.{figure}"));
+            let has_ended = found.runs == runs.len();
+            let verdict = aims.iter().find(|(of, _)| of == figure).map_or_else(String::new, |(_, target)| {
+                targets.judge_all(&key, found, runs.len(), *target);
+                format!("{target}: {}", if targets.missed().contains(&key.as_str()) { "MISSED" } else { "met" })
+            });
+            let median = if has_ended { found.median.to_string() } else { "did not end".to_owned() };
+            writeln!(table, "{}", format!("{name:24}{figure:32}{median:>12}  {verdict}").trim_end())?;
+        }
+        cases.insert((*name).to_owned(), spreads(runs));
+    }
+    let parts = [("cases", cases.into()), ("missed", json!(targets.missed())), ("targets", targets.into_value())];
+    Ok(parts.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+}
