@@ -4,7 +4,7 @@
 //! entry has to wait for a second copy.
 //! **How.** An exponential moving average over about [`OVER`] requests. At ten requests a second, that is half a
 //! minute.
-//! **Limits**: the direction of a loss is unknown. A reply that arrives after the next request counts as lost.
+//! **Limits**: the direction of a loss is unknown. A reply that a later one overtakes counts as lost.
 
 /// The number of requests that the average spans.
 const OVER: i64 = 256;

@@ -9,11 +9,11 @@
 //! **Limits**: a peer is answered once in [`ANSWER_EVERY`]. **Not here**: the arithmetic of readings (`pair`).
 
 use super::line::{Line, SLEW_MAX_PPB, part};
-use super::loss::Loss;
 use super::pair::{Drift, Exchange, Outcome, Pair, half};
 use super::plant::OmittedTerm;
+use super::requests::Requests;
 pub use super::words::{Counters, Now, Reason, Role, Settings, Standing};
-use crate::types::{Incarnation, Reading, SERVERS_MAX, ServerId, Span, Timestamp};
+use crate::types::{Incarnation, Reading, RoundTrip, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::clock::{DelayRequest, FollowUp, Sync};
 
 /// The interval between requests while the clock is not trusted.
@@ -22,6 +22,8 @@ const HURRY: Span = Span::millis(10);
 pub const ANSWER_EVERY: Span = Span::millis(2);
 /// After an inconsistent reading, a peer is not followed for this long, if there are alternatives.
 const DOUBT: Span = Span::secs(2);
+/// A server without any time counts its send stamps from zero, and never gets this far.
+const NO_TIME: Timestamp = Timestamp::new(1_000_000_000);
 /// The allowance for rounding errors in a bound.
 const ROUNDING: u64 = 8;
 
@@ -43,8 +45,8 @@ struct PeerTime {
 struct Peer {
     inc: Incarnation,
     pair: Pair,
-    /// The outstanding request: when it was written, and when it actually left.
-    asked: Option<(Reading, Reading)>,
+    requests: Requests,
+    round_trip: RoundTrip,
     /// The exchange taken last, and its `asked`.
     taken: Option<(Exchange, Reading)>,
     told: Option<PeerTime>,
@@ -52,7 +54,6 @@ struct Peer {
     answered: Option<Reading>,
     /// When the peer's last inconsistent reading arrived.
     odd_at: Option<Reading>,
-    loss: Loss,
 }
 
 /// One server's clock.
@@ -82,6 +83,8 @@ pub struct Clock {
     stirred: bool,
     /// The newest send stamp heard from a trusted server, and when that was heard: cluster time is past this.
     floor: Option<(Timestamp, Reading)>,
+    /// The time to stamp with while no server has cluster time, and when it was taken.
+    guess: Option<(Timestamp, Reading)>,
     counters: Counters,
 }
 
@@ -93,13 +96,13 @@ impl Clock {
         let peer = Peer {
             inc: Incarnation::default(),
             pair: Pair::new(drift),
-            asked: None,
+            requests: Requests::new(),
+            round_trip: RoundTrip::default(),
             taken: None,
             told: None,
             heard: None,
             answered: None,
             odd_at: None,
-            loss: Loss::default(),
         };
         Self {
             settings,
@@ -119,6 +122,7 @@ impl Clock {
             ask_at: Reading::default(),
             stirred: false,
             floor: None,
+            guess: None,
             counters: Counters::default(),
         }
     }
@@ -127,7 +131,7 @@ impl Clock {
     pub fn set_member(&mut self, inc: Incarnation, is_member: bool) {
         if self.inc != inc {
             self.inc = inc;
-            self.peers.iter_mut().for_each(|peer| peer.asked = None);
+            self.peers.iter_mut().for_each(|peer| peer.requests.clear());
         }
         self.is_member = is_member;
     }
@@ -149,6 +153,37 @@ impl Clock {
         if let Some(sent) = sent.filter(|_| self.distrust.is_some()) {
             self.floor = Some((sent, now));
         }
+    }
+
+    /// Records the send stamp of a peer that does not trust its clock. All guesses follow the one that is furthest ahead.
+    pub(crate) fn heard_guess(&mut self, now: Reading, sent: Timestamp) {
+        if self.line.is_none() && sent > self.guessed(now).unwrap_or(NO_TIME) {
+            self.guess = Some((sent, now));
+        }
+    }
+
+    fn guessed(&self, now: Reading) -> Option<Timestamp> {
+        self.guess.map(|(time, at)| time.plus(now.since(at)))
+    }
+
+    /// What an untrusted clock stamps with: the [floor](Self::floor), or else the guess.
+    pub(crate) fn rough(&self) -> Option<(Timestamp, Reading)> {
+        self.floor.or(self.guess)
+    }
+
+    fn round_trip(&self, place: usize) -> Span {
+        self.peers[place].round_trip.get().unwrap_or_default()
+    }
+
+    /// The longest round trip to a peer.
+    fn farthest(&self) -> Span {
+        self.others().map(|place| self.round_trip(place)).max().unwrap_or_default()
+    }
+
+    /// The largest error that is tolerated at this distance. A reading may be off by one round trip, and the followed
+    /// peer's by another.
+    fn limit(&self, round_trip: Span) -> Span {
+        self.settings.limit.max(Span::new(2 * round_trip.get()))
     }
 
     fn live_for(&self) -> Span {
@@ -221,7 +256,7 @@ impl Clock {
     /// Unanswered requests per million recent requests to a peer; `None` if there were too few.
     #[must_use]
     pub fn loss_ppm(&self, server: ServerId) -> Option<u32> {
-        self.peers.get(server.place())?.loss.ppm()
+        self.peers.get(server.place())?.requests.loss.ppm()
     }
 
     /// The clock's status at a reading.
@@ -254,7 +289,7 @@ impl Clock {
 
     /// The error bound against the previously followed peer. Servers that hear that peer may rely on it for a while.
     fn as_before(&self, now: Reading) -> Span {
-        let left = self.left.filter(|(_, at)| now.since(*at) < self.fresh_for());
+        let left = self.left.filter(|(_, at)| now.since(*at) < self.known_after());
         left.map_or(Span::default(), |(eps, at)| Span::new(eps.get().saturating_add(self.bent(now.since(at)))))
     }
 
@@ -334,13 +369,14 @@ impl Clock {
             self.distrust(here, Reason::Backwards);
             self.peers.iter_mut().for_each(|peer| {
                 peer.pair.forget();
-                (peer.asked, peer.taken, peer.heard, peer.answered, peer.told) = (None, None, None, None, None);
+                peer.requests.clear();
+                (peer.taken, peer.heard, peer.answered, peer.told) = (None, None, None, None);
             });
             (self.floor, self.able_since, self.ask_at) = (None, None, here);
         }
         (self.last, self.stirred) = (here, false);
         self.choose(now);
-        if self.is_trusted() && self.eps(here).is_none_or(|eps| eps > self.settings.limit) {
+        if self.is_trusted() && self.eps(here).is_none_or(|eps| eps > self.limit(self.farthest())) {
             self.distrust(here, Reason::Uncertain);
         }
         if self.settings.servers == 1 || here < self.ask_at {
@@ -376,13 +412,13 @@ impl Clock {
         let followed = self.role == ServerId::from_place(place).map_or(Role::Free, Role::Follows);
         let recent = if followed { self.fresh_for() } else { self.settings.interval.max(self.live_for()) };
         self.is_live(now, place)
-            && now.since(told.since) < recent
+            && self.age(now, place, &told) < recent
             && told.eps.is_some()
             && told.reference != Some(me)
             && told.reference.is_some()
             && !self.doubts(now, place)
             && (lower || !tied)
-            && peer.pair.bounds(now).is_some_and(|bounds| half(bounds) <= self.settings.limit.get())
+            && peer.pair.bounds(now).is_some_and(|bounds| half(bounds) <= self.limit(self.round_trip(place)).get())
     }
 
     /// Whether a peer recently gave an inconsistent reading. If most live peers did, that is no evidence against them.
@@ -432,13 +468,26 @@ impl Clock {
     /// Whether a lower place is heard that may be trusted, though it cannot be followed now.
     fn should_follow(&self, here: Reading) -> bool {
         (0..self.settings.me.place()).filter(|place| self.is_live(here, *place)).any(|place| {
-            let peer = &self.peers[place];
-            let told = peer.told.filter(|told| here.since(told.since) < self.fresh_for());
-            !self.doubts(here, place) && told.is_some_and(|told| told.eps.is_some() && told.is_member)
+            !self.doubts(here, place)
+                && self.fresh_report(here, place).is_some_and(|told| told.eps.is_some() && told.is_member)
         })
     }
 
-    /// How long a peer's report stays valid.
+    /// How long ago a peer's report arrived, if it was quick.
+    fn age(&self, now: Reading, place: usize, told: &PeerTime) -> Span {
+        now.since(told.since.plus(self.round_trip(place)))
+    }
+
+    fn fresh_report(&self, now: Reading, place: usize) -> Option<PeerTime> {
+        self.peers[place].told.filter(|told| self.age(now, place, told) < self.fresh_for())
+    }
+
+    /// After this time no peer relies on an earlier report of this server, even if it measures a longer round trip.
+    fn known_after(&self) -> Span {
+        Span::new(self.fresh_for().get() + 2 * self.farthest().get())
+    }
+
+    /// How long a peer's report stays valid after its arrival.
     fn fresh_for(&self) -> Span {
         Span::new((3 * self.settings.interval.get()).max(2 * self.settings.silence.get()))
     }
@@ -466,7 +515,7 @@ impl Clock {
     fn is_followed_by_all(&self, here: Reading) -> bool {
         let (mut following, mut all) = (1, true);
         for place in self.others().filter(|place| self.is_live(here, *place)) {
-            let told = self.peers[place].told.filter(|told| here.since(told.since) < self.fresh_for());
+            let told = self.fresh_report(here, place);
             let trusted = told.is_some_and(|told| told.eps.is_some());
             let follows = told.is_some_and(|told| told.reference == Some(self.settings.me));
             following += usize::from(trusted && follows);
@@ -486,17 +535,21 @@ impl Clock {
             return;
         }
         let since = *self.able_since.get_or_insert(here);
+        if self.line.is_none() && self.rough().is_none() && here.since(since) >= self.fresh_for() {
+            // The peers' readings may never come, and numbering must not wait for them.
+            self.guess = Some((now.wall, here));
+        }
         let (mut without, mut ever, mut unknown) = (1, self.line.is_some() || self.floor.is_some(), 0);
         for place in self.others().filter(|place| self.is_live(here, *place)) {
             let Some(told) = self.peers[place].told else { continue };
-            let none = told.eps.is_none() && here.since(told.since) < self.fresh_for();
+            let none = told.eps.is_none() && self.age(here, place, &told) < self.fresh_for();
             without += usize::from(none);
             unknown += usize::from(!none);
             ever |= told.cluster.get() > 0;
         }
         // An untrusted peer may still become trusted through a formerly trusted server's report. Wait until such
         // reports have expired.
-        let unheard = if ever || self.settings.me.place() > 0 { self.fresh_for() } else { Span::default() };
+        let unheard = if ever || self.settings.me.place() > 0 { self.known_after() } else { Span::default() };
         let settled = self
             .others()
             .filter(|place| self.is_live(here, *place))
@@ -505,7 +558,7 @@ impl Clock {
         if unknown > 0 || without <= self.settings.servers / 2 || !settled {
             return;
         }
-        let at = self.safe(here).or(self.cluster(here)).unwrap_or(now.wall);
+        let at = self.safe(here).or(self.cluster(here)).or(self.guessed(here)).unwrap_or(now.wall);
         let rate = self.line.map_or(0, |line| line.rate_ppb());
         self.counters.steps += u64::from(self.line.is_some());
         self.line = Some(Line::through(here, at, rate));
@@ -520,8 +573,7 @@ impl Clock {
             // Earlier readings say nothing about a clock that has changed.
             self.peers.iter_mut().for_each(|peer| peer.pair.prove_again());
         }
-        self.distrust = Some(why);
-        self.able_since = None;
+        (self.distrust, self.able_since, self.guess) = (Some(why), None, None);
         // Keep the current time as the floor, unless the oscillator itself is unreliable.
         let goes_on = !matches!(why, Reason::Jumped | Reason::Backwards);
         self.floor = self.line.filter(|_| goes_on).map(|line| (line.at(here), here));
@@ -535,19 +587,15 @@ impl Clock {
         // Count no loss while untrusted, when requests go out faster than busy servers reply, or if the peer is silent.
         let counts = self.is_trusted() && self.is_live(now, server.place());
         if let Some(peer) = self.peers.get_mut(server.place()) {
-            if counts && peer.asked.is_some() {
-                peer.loss.note(true);
-            }
-            peer.asked = Some((now, now));
+            peer.requests.add(now, counts);
         }
         DelayRequest { sent: now }
     }
 
     /// Records the kernel's send stamp of a request.
     pub fn left(&mut self, server: ServerId, request: DelayRequest, left: Reading) {
-        let Some(peer) = self.peers.get_mut(server.place()) else { return };
-        if let Some((_, as_left)) = peer.asked.as_mut().filter(|(asked, _)| *asked == request.sent && *asked <= left) {
-            *as_left = left;
+        if let Some(peer) = self.peers.get_mut(server.place()) {
+            peer.requests.left(request.sent, left);
         }
     }
 
@@ -589,12 +637,10 @@ impl Clock {
     pub fn take(&mut self, now: Reading, from: ServerId, inc: Incarnation, sync: &Sync, received: Reading) {
         let mine = self.inc;
         let Some(peer) = self.peers.get_mut(from.place()) else { return };
-        let Some((_, left)) = peer.asked.filter(|(asked, _)| *asked == sync.asked && sync.asker == mine) else {
+        let Some(left) = (sync.asker == mine).then(|| peer.requests.answered(sync.asked)).flatten() else {
             self.counters.refused += 1;
             return;
         };
-        peer.asked = None;
-        peer.loss.note(false);
         if peer.inc != inc {
             if self.role == Role::Follows(from) {
                 let before = self.eps(now);
@@ -623,6 +669,7 @@ impl Clock {
             self.leave(now, before);
         }
         let peer = &mut self.peers[from.place()];
+        peer.round_trip.note(exchange.round_trip());
         peer.taken = Some((exchange, sync.asked));
         peer.told = Some(PeerTime {
             at: sync.sent,
@@ -702,7 +749,7 @@ impl Clock {
         for place in self.others().filter(|place| self.is_live(now, *place)) {
             let pair = &self.peers[place].pair;
             live += 1;
-            let wide = pair.bounds(now).is_some_and(|bounds| half(bounds) > self.settings.limit.get());
+            let wide = pair.bounds(now).is_some_and(|bounds| half(bounds) > self.limit(self.round_trip(place)).get());
             odd += usize::from(wide && pair.is_odd());
         }
         2 * odd > live
@@ -723,11 +770,11 @@ impl Clock {
             return;
         }
         // Wait until former followers have heard that trust was lost. Only then is a step safe.
-        let known = self.lost_at.is_none_or(|at| now.since(at) >= self.fresh_for());
+        let known = self.lost_at.is_none_or(|at| now.since(at) >= self.known_after());
         let usable = peer.pair.is_usable() && known;
         self.counters.steps += u64::from(self.line.is_some() && self.distrust != Some(Reason::Gathering));
         self.line = Some(Line::through(now, Timestamp::new(theirs), rate));
-        let within = self.eps(now).is_some_and(|eps| eps <= self.settings.limit);
+        let within = self.eps(now).is_some_and(|eps| eps <= self.limit(self.farthest()));
         self.distrust = match (usable, within) {
             (true, true) => None,
             (true, false) => Some(Reason::Uncertain),

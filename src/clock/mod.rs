@@ -19,7 +19,9 @@
 //! **Trust.** A clock becomes trusted once a few consecutive readings agree and eps is below [`Settings::limit`]. It
 //! loses trust when eps exceeds that limit, when the readings of most peers are inconsistent at once (so its own clock
 //! has jumped), or when it goes backwards. It recovers by itself. Cluster time steps while the clock is untrusted, and
-//! is slewed once it is trusted.
+//! is slewed once it is trusted. No reading is more exact than its round trip, so between distant servers the limit is two
+//! round trips.
+//! If no clock becomes trusted at all, the servers share a *guess*: the wall clock of the one that would be the reference.
 //! A jump of a server's own oscillator shows only at the next reading. Until then that server's eps is wrong, but no
 //! other server's is. (Oscillators do not normally jump, but that of a suspended virtual machine stands still.)
 //!
@@ -30,7 +32,7 @@
 //! | `words` | its settings, status and counters |
 //! | `pair` | what is known of one other server's oscillator: bounds, jumps, the fitted line |
 //! | [`mod@line`] | cluster time as a function of this server's oscillator |
-//! | `loss` | the loss rate of the link to one peer |
+//! | `requests`, `loss` | the open requests to one peer; the loss rate of that link |
 //! | [`beside`] | converts time stamps of the host's other clocks to oscillator readings |
 //! | [`hook`] | faults of an oscillator, for tests |
 //! | [`plant`] | parts of the bound left out, in test builds only |
@@ -47,6 +49,7 @@ mod loss;
 pub mod machine;
 mod pair;
 pub mod plant;
+mod requests;
 #[cfg(test)]
 mod trial;
 mod words;

@@ -115,6 +115,11 @@ impl Exchange {
         self.t4.less(self.t3)
     }
 
+    /// The time that request and reply were under way.
+    pub(super) fn round_trip(&self) -> Span {
+        Span::new(self.t4.since(self.t1).get().saturating_sub(self.t3.since(self.t2).get()))
+    }
+
     /// The middle of the bounds, and half their width, at the middle of the exchange.
     fn sample(&self) -> Sample {
         let half = half((self.low(), self.high()));

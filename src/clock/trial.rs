@@ -139,6 +139,10 @@ struct World {
     servers: Vec<Server>,
     /// Least delay by link, and how often a datagram is late.
     routes: Vec<(u64, u32)>,
+    /// A further delay of every datagram that goes to or comes from the server at this place.
+    distances: Vec<u64>,
+    /// Whether the clock's own datagrams are lost.
+    is_blocked: bool,
     trouble: Trouble,
     liar: Option<usize>,
     /// When the reference fell silent; cleared when another takes over.
@@ -158,6 +162,8 @@ impl World {
             events: BinaryHeap::new(),
             servers,
             routes: vec![(0, 0); count * count],
+            distances: vec![0; count],
+            is_blocked: false,
             trouble,
             liar,
             vacant: None,
@@ -202,8 +208,8 @@ impl World {
             // A heavy tail: up to a thousand times as long.
             delay += (20_000 * US / self.rng.u64(1..1_000)).min(20 * MS);
         }
-        if self.rng.u32(0..100) >= 4 {
-            let arrives = leaves + delay;
+        if self.rng.u32(0..100) >= 4 && (!self.is_blocked || matches!(letter, Letter::Beat(_))) {
+            let arrives = leaves + delay + self.distances[from].max(self.distances[to]);
             let stamped = self.rng.u32(0..10) > 0;
             let read =
                 arrives + if self.rng.u32(0..50) == 0 { self.rng.u64(0..5 * MS) } else { self.rng.u64(500..40 * US) };
@@ -605,6 +611,44 @@ fn truth_is_within_eps_though_clocks_jump() {
 #[test]
 fn truth_is_within_eps_among_the_honest_though_one_lies() {
     assert!(holds(Trouble::Noise, 0..12).samples > 100_000);
+}
+
+/// Round trips of 20 to 200 ms, equal and unequal.
+#[test]
+fn distant_clocks_become_trusted_and_truth_is_within_eps() {
+    let layouts = [[10; 3], [100; 3], [0, 0, 100], [100, 0, 0], [0, 30, 60]];
+    for (seed, millis) in (0..).zip(layouts) {
+        for trouble in [Trouble::None, Trouble::KillReference] {
+            let mut world = World::new(seed, 3, trouble, Plant::NONE);
+            world.distances = millis.map(|millis| millis * MS).to_vec();
+            world.run(8_000 * MS);
+            let Found { violations, steps, trusted_after, first, .. } = world.found;
+            assert_eq!((violations, steps), (0, 0), "{millis:?}, {trouble:?}: {first:?}");
+            let losses: u64 = world.servers.iter().map(|server| server.clock.counters().losses).sum();
+            let is_steady = (1..2_000 * MS).contains(&trusted_after) && losses == 0;
+            assert!(is_steady || trouble != Trouble::None, "{millis:?}: after {trusted_after} ns, {losses} losses");
+        }
+    }
+}
+
+/// The reference goes on from its guess, so time does not step when the readings come at last.
+#[test]
+fn without_any_reading_the_lowest_server_guesses_the_time() {
+    let mut world = World::new(1, 3, Trouble::None, Plant::NONE);
+    world.is_blocked = true;
+    world.run(500 * MS);
+    let guesses: Vec<_> = world.servers.iter().map(|server| server.clock.rough()).collect();
+    let [Some((time, at)), None, None] = guesses[..] else { panic!("{guesses:?}") };
+    let (here, other) = (world.here(1, world.now), &mut world.servers[1].clock);
+    other.heard_guess(here, Timestamp::new(7));
+    assert_eq!(other.rough(), None, "a count is no time");
+    [time, Timestamp::new(time.get() - MS)].into_iter().for_each(|sent| other.heard_guess(here, sent));
+    assert_eq!(other.rough(), Some((time, here)));
+    world.is_blocked = false;
+    world.run(1_000 * MS);
+    assert!(world.servers.iter().all(|server| server.clock.is_trusted()));
+    let here = world.here(0, world.now);
+    assert_eq!(world.servers[0].clock.cluster(here), Some(time.plus(here.since(at))));
 }
 
 /// One oscillator exceeds the drift limit. The other servers' bounds still hold, and inconsistent readings are counted.

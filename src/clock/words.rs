@@ -19,7 +19,7 @@ pub struct Settings {
     /// A peer that is silent for this long counts as down. A live peer sends many datagrams in this time, and any kind
     /// counts.
     pub silence: Span,
-    /// Past this eps the clock is not trusted.
+    /// Past this eps, or two round trips if that is more, the clock is not trusted.
     pub limit: Span,
     /// A part of the bound left out, in tests.
     pub plant: Plant,

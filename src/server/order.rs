@@ -339,7 +339,9 @@ impl Order {
         }
         let again = self.clock.turn(now, self.core.sender(), self.out.freshness.marker(), self.core.is_member());
         self.out.dial = self.clock.dial();
-        self.core.set_clock(self.out.dial.is_trusted(), self.clock.pairwise(now));
+        // Only servers with open streams stamp entries.
+        let writers = self.core.configuration().map_or(u8::MAX, |held| held.open_places());
+        self.core.set_clock(self.out.dial.is_trusted(), self.clock.pairwise_among(now, writers));
         again
     }
 
@@ -387,8 +389,8 @@ impl Order {
             }
     }
 
-    /// Nothing may be numbered until the instance is saved on disk. Cluster time must also be known, or new sessions
-    /// would get a creation time that is too old.
+    /// Nothing may be numbered until the instance is saved on disk. Cluster time or a guess at it must also be known, or
+    /// new sessions would get a creation time that is too old.
     fn may_number(&self) -> bool {
         self.kept.get() == self.core.instance() && self.clock.is_known()
     }

@@ -312,7 +312,8 @@ settings! {
     bound("bound."): Bound {
         /// Minimum wait for a silent server, however short recent delays were.
         floor: Span = "250us", Local, Kind::Duration { min: 10_000, max: 10 * SECOND };
-        /// Maximum wait before the others go on without a silent server; also used until delays are measured.
+        /// Maximum wait before the others go on without a silent server, or four round trips if that is more; also used
+        /// until delays are measured.
         ceil: Span = "100ms", Local, Kind::Duration { min: 250_000, max: 10 * SECOND };
         /// The share of recent delays that the wait covers. If lower, healthy servers are suspected more often.
         quantile: Quantile = "99.99%", Local, Kind::Choice(Quantile::WORDS);
@@ -333,7 +334,8 @@ settings! {
         /// How often each server reads each other's clock; more often where `drift_ppm` lets a reading age by more than 12.5 us
         /// in between.
         interval: Span = "100ms", Local, Kind::Duration { min: 5_000_000, max: SECOND };
-        /// Past this bound on its error a clock is not trusted: time stamps follow the others', D is doubled.
+        /// Past this bound on its error, or two round trips if that is more, a clock is not trusted: time stamps follow
+        /// the others', D is doubled.
         trust_limit: Span = "1ms", Local, Kind::Duration { min: 1_000, max: 100_000_000 };
         /// Receive time stamps from the network device: `auto` uses them if they are enabled (`hwstamp_ctl -i DEVICE -t
         /// 1 -r 1`) and agree with the kernel's; or `off`.

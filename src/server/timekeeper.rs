@@ -92,8 +92,8 @@ impl Dial {
         u32::try_from(u64::from(self.eps_ns).saturating_add(more)).unwrap_or(UNTRUSTED).min(UNTRUSTED - 1)
     }
 
-    /// Cluster time at the oscillator reading `host`. If the clock is not trusted, a time that is certainly past; zero
-    /// while cluster time is unknown.
+    /// Cluster time at the oscillator reading `host`. If the clock is not trusted, a time that is certainly past, or
+    /// the servers' guess; zero while there is neither.
     #[inline]
     #[must_use]
     pub fn at(&self, host: Reading) -> Timestamp {
@@ -186,7 +186,7 @@ impl Timekeeper {
         self.dial
     }
 
-    /// Whether cluster time was known here at any time.
+    /// Whether cluster time, or a guess at it, was known here at any time.
     #[must_use]
     pub fn is_known(&self) -> bool {
         self.known
@@ -220,7 +220,11 @@ impl Timekeeper {
             *stated = (eps_ns, now.local);
         }
         let trusted = eps_ns != UNTRUSTED;
-        self.clock.heard(self.hook.reading(now.oscillator), from, inc, trusted.then_some(sent));
+        let here = self.hook.reading(now.oscillator);
+        self.clock.heard(here, from, inc, trusted.then_some(sent));
+        if !trusted {
+            self.clock.heard_guess(here, sent);
+        }
         if !self.dial.shows() {
             self.show(now.oscillator);
             self.again = LocalTime::default();
@@ -329,9 +333,9 @@ impl Timekeeper {
         let grows = i64::try_from(grows.saturating_mul(1_000_000_000 / SHOWN_FOR.get())).unwrap_or(i64::MAX);
         (self.dial.shown, self.dial.aging_ppb) = (now, grows.max(self.clock.aging_ppb()));
         self.shown_until = now.plus(SHOWN_FOR);
-        self.known |= trusted || self.clock.floor().is_some();
+        self.known |= trusted || self.clock.rough().is_some();
         self.dial.line = self.clock.line().filter(|_| trusted);
-        self.dial.floor = self.clock.floor();
+        self.dial.floor = self.clock.rough();
         self.dial.eps_ns = eps.map_or(UNTRUSTED, |eps| u32::try_from(eps.get()).unwrap_or(UNTRUSTED - 1));
         self.show_all(now, here);
     }
@@ -381,8 +385,14 @@ impl Timekeeper {
     /// clock is not trusted, because nothing relies on cluster time then.
     #[must_use]
     pub fn pairwise(&self, now: EngineNow) -> Span {
+        self.pairwise_among(now, u8::MAX)
+    }
+
+    /// The same for these places only (a bit mask).
+    pub(crate) fn pairwise_among(&self, now: EngineNow, places: u8) -> Span {
         let mine = Some(self.dial.eps_at(now.oscillator)).filter(|eps| *eps != UNTRUSTED);
-        let pairs = (0..SERVERS_MAX).filter_map(|place| self.pair(now, place));
+        let pairs =
+            (0..SERVERS_MAX).filter(|place| places & (1 << place) != 0).filter_map(|place| self.pair(now, place));
         pairs.max().unwrap_or(Span::new(mine.map_or(0, u64::from)))
     }
 

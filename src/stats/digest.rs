@@ -106,6 +106,7 @@ pub const FIGURES: &[(&str, &str)] = &[
     ("order", "retention_ns"),
     ("order", "id_retention_ns"),
     ("order", "retries_checked"),
+    ("order", "unready"),
 ];
 
 /// Packs the figures of a running server.

@@ -35,6 +35,7 @@ const LEFT_OUT: &[&str] = &[
     "clock_distrust",
     "clock_cluster_ns",
     "clock_known",
+    "unready",
     "clock_stamps",
     "clock_device",
     "ended",

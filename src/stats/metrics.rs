@@ -446,8 +446,10 @@ with_counters! {
         clock_offset_ns: Gauge, "ns";
         /// Cluster time, trusted or not; 0: not known.
         clock_cluster_ns: Gauge, "ns";
-        /// 1 once cluster time was known here: no request is admitted before.
+        /// 1 once cluster time, or a guess at it, was known here: no request is admitted before.
         clock_known: Gauge, "";
+        /// 1 while this server refuses all requests, because it has not saved its instance or knows no time yet.
+        unready: Gauge, "";
         /// Flags for the clock's datagrams that the kernel time-stamps: 1 received ones, 2 sent ones.
         clock_stamps: Gauge, "";
         /// The status code of the network device's time stamps; 6: they are used for received datagrams.

@@ -28,7 +28,7 @@ impl Verdict {
     /// Judges the reports of all servers of a cluster, given in the order of their ids.
     #[must_use]
     pub fn of(servers: &[Report]) -> Self {
-        let orders = servers.iter().any(|server| is_live(server) && matches!(server.state, Some("member" | "fenced")));
+        let orders = servers.iter().any(|server| is_member(server) && of_order(server, "unready") != Some(1));
         // A member notices only after a while that too few are left.
         let is_out = |server: &&Report| server.running == Some(false) || is_copying(server);
         let orders = orders && servers.iter().filter(is_out).count() <= servers.len() / 2;
@@ -71,6 +71,10 @@ impl Verdict {
 /// Whether a server is running and not frozen.
 pub(in crate::cli) fn is_live(server: &Report) -> bool {
     server.running == Some(true) && server.frozen == Some(false)
+}
+
+fn is_member(server: &Report) -> bool {
+    is_live(server) && matches!(server.state, Some("member" | "fenced"))
 }
 
 /// Whether a server copies the order from another, after a start or because it is far behind.
@@ -265,6 +269,9 @@ fn why_not(servers: &[Report]) -> String {
             "{others}server {id} still copies the order: stop no server, and look at the network between them if this lasts"
         );
     }
+    if servers.iter().any(is_member) {
+        return "no server has saved its instance and learnt the time yet: read their logs if this lasts".to_owned();
+    }
     if text.is_empty() {
         return format!(
             "{live} servers run, and too few are in touch with each other: look whether UDP gets through between them"
@@ -315,6 +322,17 @@ mod tests {
         let all: Vec<Report> = (1..=3).map(|id| up(id, "member")).collect();
         assert_eq!(said(&all), (Status::Done, "orders; any one server may be stopped".to_owned()));
         assert_eq!(said(&all[..1]).0, Status::Done);
+    }
+
+    #[test]
+    fn members_that_all_refuse_requests_do_not_order() {
+        let unready = |id| {
+            let mut report = up(id, "member");
+            report.metrics.insert("order".to_owned(), serde_json::json!({ "unready": 1 }));
+            report
+        };
+        let (status, line) = said(&[1, 2, 3].map(unready));
+        assert!(status == Status::Unreachable && line.starts_with("does not order: no server has saved"), "{line}");
     }
 
     #[test]

@@ -44,6 +44,7 @@ impl Order {
         counts.not_named.set(core.not_named().map_or(0, Instance::get));
         counts.remembered.set(core.remembered().get());
         self.is_shown_safe = core.is_safe_to_stop() && self.may_number();
+        counts.unready.set(u64::from(!self.may_number()));
         counts.safe_to_stop.set(u64::from(self.is_shown_safe));
         counts.publish_counters(core.counters());
         let parts = core.bound_parts();
