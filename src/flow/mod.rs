@@ -171,6 +171,11 @@ impl Control {
         self.window.excuse(now);
     }
 
+    /// Sets the round trip that ordering an entry takes.
+    pub(crate) fn set_round_trip(&mut self, now: LocalTime, round_trip: Span) {
+        self.window.set_round_trip(now, round_trip);
+    }
+
     /// Records how long a request waited before it was processed.
     #[inline]
     pub fn waited(&mut self, wait: Span) {

@@ -67,6 +67,8 @@ struct Trial {
     /// How long an entry takes.
     cost: u64,
     busy_until: u64,
+    /// The round trip between the servers.
+    round_trip: u64,
     /// Stalls a second, and how long each is.
     stalls: (f64, u64),
     /// Added to the lag that server 3 states.
@@ -88,6 +90,7 @@ impl Trial {
             now: 1_000_000_000,
             cost,
             busy_until: 0,
+            round_trip: 0,
             stalls: (20.0, 4_000_000),
             slow: 0,
             waits: Vec::new(),
@@ -158,7 +161,7 @@ impl Trial {
                 match self.controls[client.server].admit(now, client.principal) {
                     Ok(share) => {
                         self.in_flight[at] += 1;
-                        let due = self.now + CALM;
+                        let due = self.now + CALM + self.round_trip;
                         self.queue.push_back(Flight { client: at, share, due, stamped: self.now });
                     }
                     Err(wait) => {
@@ -176,7 +179,9 @@ impl Trial {
         let mut lags: Vec<(u8, u16)> = (0..3).zip(self.controls.iter().map(Control::stated)).collect();
         lags[2].1 = lags[2].1.max(self.slow);
         for control in &mut self.controls {
-            control.turn(LocalTime::new(self.now), Some(Span::millis(12)), lags.iter().copied());
+            let (now, bound) = (LocalTime::new(self.now), Span::new(12_000_000 + 3 * self.round_trip));
+            control.set_round_trip(now, Span::new(self.round_trip));
+            control.turn(now, Some(bound), lags.iter().copied());
         }
     }
 }
@@ -228,6 +233,33 @@ fn overload_costs_the_excess_whether_clients_keep_to_grants_or_not() {
             }
         }
     }
+}
+
+#[test]
+fn a_long_pipe_is_filled_and_overload_adds_little_to_it() {
+    for (seed, millis) in (0..2).flat_map(|seed| [5, 20, 100, 200].map(|millis| (seed, millis))) {
+        let mut trial = Trial::new(seed, 5_000, crowd(9, 100_000.0, true));
+        (trial.round_trip, trial.stalls) = (millis * 1_000_000, (5.0, 2_000_000));
+        trial.play(100 + 3 * millis, 1.0);
+        let within = total(&trial.play(1_000, 1.0));
+        assert_eq!(within.refused + within.held, 0, "seed {seed}, {millis} ms");
+        trial.play(500 + 10 * millis, 6.0);
+        let mut busy = total(&trial.play(2_000, 6.0));
+        let goodput = busy.ordered as f64 / (2.0 * trial.capacity());
+        let told = (seed, millis, goodput, busy.p99_ms());
+        assert!(goodput > 0.9 && busy.p99_ms() < 40.0 + 2.5 * millis as f64, "{told:?}");
+    }
+}
+
+#[test]
+fn the_window_follows_a_route_that_becomes_long_under_load() {
+    let mut trial = Trial::new(1, 5_000, crowd(9, 100_000.0, true));
+    trial.stalls = (0.0, 1);
+    trial.play(500, 1.0);
+    trial.round_trip = 100_000_000;
+    trial.play(4_000, 1.0);
+    let after = total(&trial.play(500, 1.0));
+    assert_eq!(after.refused + after.held, 0);
 }
 
 #[test]

@@ -17,6 +17,10 @@
 //! the window has room for the requests that arrive in twice that time, and entries delayed in this way are not
 //! measured.
 //!
+//! **A long pipe is no queue.** Between distant servers an entry is in flight for a round trip even at light load. That
+//! time, the *pipe*, is no lag. The window covers it on top of the target, and grows more slowly, since each step shows only
+//! a pipe later.
+//!
 //! **Not here**: whose requests they are (`shares`).
 
 use super::View;
@@ -38,6 +42,8 @@ const RANGE: u32 = 8;
 const COST: u64 = 20_000;
 /// The light-load baseline is the smallest interval mean within the last one to two periods of this length.
 const CALM: Span = Span::secs(5);
+/// For this long after the window has limited admissions, the round trip may still include a queue.
+const DRAINED: Span = Span::secs(1);
 /// The counts of admissions and refusals decay by 1 / `FORGET` at every update, so "recent" means about 60 ms.
 const FORGET: u64 = 16;
 /// The minimum and maximum retry delay.
@@ -88,8 +94,10 @@ pub struct Window {
     rests_until: LocalTime,
     ages: Mean,
     waits: Mean,
-    /// Since the last update: the peak number in flight, the number admitted, and the number refused.
+    /// The peak number in flight since `used_since`, which is at least a pipe ago.
     used: u32,
+    used_since: LocalTime,
+    /// Since the last update: the number admitted, and the number refused.
     admitted: u32,
     refused: u32,
     /// The mean of the interval before.
@@ -107,6 +115,10 @@ pub struct Window {
     excused: LocalTime,
     /// D.
     bound: Span,
+    /// The age that distance alone can give an entry, in ns.
+    pipe: u64,
+    /// When the window last limited admissions, although it could still shrink.
+    pressed: Option<LocalTime>,
     retry: Span,
     /// Recent admissions and refusals. They decay at every update ([`FORGET`]).
     late: (u64, u64),
@@ -127,6 +139,7 @@ impl Window {
             ages: Mean::default(),
             waits: Mean::default(),
             used: 0,
+            used_since: LocalTime::default(),
             admitted: 0,
             refused: 0,
             before: None,
@@ -138,6 +151,8 @@ impl Window {
             rate: 0,
             excused: LocalTime::default(),
             bound: Span::default(),
+            pipe: 0,
+            pressed: None,
             retry: Span::new(RETRY.0),
             late: (0, 0),
         };
@@ -156,15 +171,27 @@ impl Window {
         self.lag
     }
 
-    /// What this server can deliver within the target if it does nothing else.
+    /// A round trip within an interval needs no allowance. An entry that a third server acknowledges may take one and a
+    /// half. Under overload the pipe does not grow, or the queue would pass for distance.
+    pub(super) fn set_round_trip(&mut self, now: LocalTime, round_trip: Span) {
+        let pipe = if round_trip > INTERVAL { round_trip.get().min(AGE_MAX) * 3 / 2 } else { 0 };
+        if pipe < self.pipe || self.pressed.is_none_or(|at| now.since(at) >= DRAINED) {
+            self.pipe = pipe;
+            self.size = if self.pressed.is_none() { self.size.max(self.rest()) } else { self.size };
+        }
+    }
+
+    /// What this server can deliver within the pipe and the target if it does nothing else.
     fn most(&self) -> u32 {
-        let most = u32::try_from(self.target.get() / self.cost.max(1)).unwrap_or(u32::MAX);
+        let most = u32::try_from((self.target.get() + self.pipe) / self.cost.max(1)).unwrap_or(u32::MAX);
         most.max(BURST).min(self.limit)
     }
 
     /// The resting size: the window when there is no overload.
     fn rest(&self) -> u32 {
-        let held_up = self.rate.saturating_mul(2 * self.bound.get().min(AGE_MAX) / INTERVAL.get()) / PART;
+        // Room for the part of D that is distance would let a surge queue up for many round trips.
+        let silence = self.bound.get().min(AGE_MAX).saturating_sub(2 * self.pipe);
+        let held_up = self.rate.saturating_mul(2 * silence / INTERVAL.get()) / PART;
         u32::try_from(held_up).unwrap_or(u32::MAX).max(self.most() / 2).clamp(1, self.limit)
     }
 
@@ -228,29 +255,38 @@ impl Window {
         let (target, lag) = (self.target.get(), self.governing.1.get());
         let rest = self.rest();
         let (least, most) = (self.least(), self.most().max(rest));
+        if was_limit && self.size > least {
+            self.pressed = Some(now);
+        }
         if lag <= target && !was_limit {
             let admitted = u64::from(self.admitted) * PART / passed.max(1);
             self.rate = (self.rate * 31 + admitted) / 32;
         }
+        // After an overload, the resting size would only fill the queue again.
+        let returns = self.size < rest && now.since(self.rests_until).get() >= 4 * self.pipe;
         if lag > target {
             if now >= self.rests_until {
                 // Predict the lag of the requests in flight, and scale their number down to meet the target.
                 let ahead = growing(earlier, self.governing.1, passed);
-                let fits = u64::from(self.size.min(self.used.max(least))) * target / ahead;
+                let fits = u64::from(self.size.min(self.used.max(least))) * (target + self.pipe) / (ahead + self.pipe);
                 self.size = u32::try_from(fits).unwrap_or(u32::MAX).max(self.size / 8);
                 // Hold until the existing queue is delivered, plus the two intervals by which the lag trails.
-                self.rests_until = now.plus(Span::new(ahead + 2 * INTERVAL.get()));
+                self.rests_until = now.plus(Span::new(self.pipe + ahead + 2 * INTERVAL.get()));
             }
         } else if was_limit {
             // Grow by at most an eighth, plus a step that is the same for every server, so that their windows converge.
             let step = u64::from(self.size / 8 + most / 32 + 1) * (target - lag) / target;
-            self.size += u32::try_from(step).unwrap_or(0).max(1);
-        } else if self.size < rest {
+            let shows_after = INTERVAL.get() + if returns { 0 } else { self.pipe };
+            self.size += u32::try_from(step * INTERVAL.get() / shows_after).unwrap_or(0).max(1);
+        } else if returns {
             let idle = u32::try_from(passed).unwrap_or(u32::MAX).min(64);
             self.size = self.size.saturating_add((rest / 32).max(1).saturating_mul(idle)).min(rest);
         }
         self.size = self.size.clamp(least, most);
-        (self.used, self.admitted, self.refused) = (0, 0, 0);
+        (self.admitted, self.refused) = (0, 0);
+        if now.since(self.used_since).get() >= self.pipe {
+            (self.used, self.used_since) = (0, now);
+        }
     }
 
     fn set_target(&mut self, bound: Option<Span>) {
@@ -269,7 +305,7 @@ impl Window {
         if let Some(mean) = mean {
             self.calm[0] = self.calm[0].min(mean);
         }
-        let calm = self.calm[0].min(self.calm[1]);
+        let calm = self.calm[0].min(self.calm[1]).max(self.pipe);
         let stands = mean.zip(self.before).map_or(0, |(one, other)| one.min(other));
         self.lag = Span::new(stands.saturating_sub(calm));
         self.before = mean;

@@ -397,6 +397,7 @@ impl<W: Copy> Core<W> {
         }
         self.measure.parts = parts;
         self.set_quorum_lapse(round_trip);
+        self.flow.set_round_trip(now.local, round_trip);
     }
 
     /// When due, recomputes D and tells the peers how long their datagrams take. Returns when to call again.

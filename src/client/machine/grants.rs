@@ -17,6 +17,7 @@
 //! **Invariants.** No other limit applies to a server that sends no grants, such as one of an older build.
 //! **Not here**: which server a request goes to (`retries`).
 
+use super::pipe::Pipe;
 use crate::types::{LocalTime, Span};
 use crate::wire::Notice;
 use crate::wire::answer::{ANSWER_HEAD_LEN, part_len};
@@ -43,7 +44,7 @@ pub(super) struct ServerGrant {
     /// The room that their answers take, and the room that there is.
     answers: usize,
     answers_max: usize,
-    /// The server's latest grant; `None` if it sends no grants.
+    /// The server's latest grant, plus what the pipe holds; `None` if it sends no grants.
     granted: Option<u32>,
     /// When that grant arrived.
     told: LocalTime,
@@ -51,6 +52,7 @@ pub(super) struct ServerGrant {
     limit: u32,
     /// The time that the latest refusal advised.
     closed_until: LocalTime,
+    pub(super) pipe: Pipe,
     /// The server supports END.
     pub(super) ends_sessions: bool,
 }
@@ -66,6 +68,7 @@ impl Default for ServerGrant {
             told,
             limit: NO_LIMIT,
             closed_until,
+            pipe: Pipe::default(),
             ends_sessions: false,
         }
     }
@@ -86,7 +89,7 @@ impl ServerGrant {
             0 if notice.ends_sessions && now.since(self.told) < FRESH => return,
             0 => self.granted = None,
             Notice::FREELY => self.granted = Some(NO_LIMIT),
-            granted => self.granted = Some(u32::from(granted)),
+            granted => self.granted = Some(u32::from(granted).saturating_add(self.pipe.holds())),
         }
         self.told = now;
     }
@@ -106,6 +109,7 @@ impl ServerGrant {
     /// The server answered a request.
     pub(super) const fn answered(&mut self) {
         self.limit = self.limit.saturating_add(1);
+        self.pipe.answered();
     }
 
     /// Records an `overloaded` refusal with the advised time `until`. The refused request is already uncounted.

@@ -40,6 +40,7 @@ mod flight;
 mod grants;
 mod opening;
 mod peers;
+mod pipe;
 mod proofs;
 mod provisional;
 mod refusals;
@@ -85,8 +86,8 @@ pub use self::types::{
     Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, PeerView, Proof, SubmitError, Verdict,
 };
 
-/// Longest pause between two attempts, so that requests lost in a stall are retried soon after it. (`peers` bounds
-/// retry storms.)
+/// Longest pause between two attempts, so that requests lost in a stall are retried soon after it, unless the
+/// server's answers take longer. (`peers` bounds retry storms.)
 const PAUSE_MAX: Span = Span::millis(500);
 /// Levels of backoff: each waits twice as long as the one before.
 const LEVELS: u8 = 8;
@@ -297,17 +298,21 @@ impl Machine {
         }
         let (at, notice) = (server.place(), Notice::of(datagram));
         self.heard(now, at);
+        self.rooms[at].pipe.look(now, self.peers[at].round_trip());
         self.rooms[at].hear(now, notice);
+        self.learnt.expect_within(self.peers[at].usual_within());
         self.seals.note(now, server, datagram);
         self.learnt.is_named |= Extras::of(datagram).reads_since();
         self.sizes[at].back.came(datagram.len(), self.config.payload_max);
         for (session, message) in messages {
             match message {
                 ToClient::Opened(opened) => {
+                    self.rooms[at].pipe.opened(now, opened.nonce);
                     self.opened(now, &opened, of_session(session).filter(|_| envelope.instance == self.instance));
                 }
                 ToClient::Answer(view) | ToClient::Corrected(view) => self.answered(now, server, session, &view, sink),
                 ToClient::Refused(refused) if refused.request.get() == 0 => {
+                    self.rooms[at].pipe.refused();
                     self.refused_session(server, envelope.instance, &refused);
                 }
                 ToClient::Refused(refused) => self.refused(now, server, session, &refused, sink),
@@ -756,5 +761,9 @@ fn next(after: ServerId, servers: usize) -> ServerId {
 /// The timeout of an attempt at this backoff level.
 const fn pause(first: Span, level: u8) -> Span {
     let wide = first.get().saturating_mul(1 << level);
-    Span::new(if wide < PAUSE_MAX.get() { wide } else { PAUSE_MAX.get() })
+    match (wide < PAUSE_MAX.get(), first.get() < PAUSE_MAX.get()) {
+        (true, _) => Span::new(wide),
+        (false, true) => PAUSE_MAX,
+        (false, false) => first,
+    }
 }

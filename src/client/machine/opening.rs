@@ -87,6 +87,7 @@ impl Machine {
                     return;
                 }
                 it.state = State::Opening(now);
+                self.rooms[at].pipe.opens(now, it.nonce);
                 self.opening.push_back((session, now));
             }
             self.opens[at].pop_front();

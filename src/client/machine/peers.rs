@@ -1,8 +1,9 @@
 //! Tracks each server: when it was last heard, how long its answers take, and when it counts as silent.
 //!
 //! **Time to notice.** An attempt times out after twice the server's longest response time of the last one to two
-//! seconds ([`WINDOW`]), clamped to [`super::Config::notice_min`] and [`super::Config::notice_max`]. If the server was
-//! asked once, the response time is exact. If it was asked twice, the time counts from the first attempt, which errs
+//! seconds ([`WINDOW`]), clamped to [`super::Config::notice_min`] and [`super::Config::notice_max`]. For a distant
+//! server the maximum rises above its usual response time. If the server was asked once, the response time is exact.
+//! If it was asked twice, the time counts from the first attempt, which errs
 //! towards waiting longer. If another server answered first, the time waited until then counts. So retries do not slow
 //! a slow cluster further, and a failure in a fast one is noticed quickly. A server counts as silent if it owes an
 //! answer and sends nothing for the length of the timeout.
@@ -22,7 +23,7 @@
 //! **Not here**: which server is asked next (`retries`).
 
 use super::Config;
-use crate::types::{LocalTime, Span};
+use crate::types::{LocalTime, RoundTrip, Span};
 
 /// The longest response time is taken over the current and the previous window of this length.
 const WINDOW: Span = Span::secs(1);
@@ -130,7 +131,17 @@ impl Peer {
             return config.retry_after;
         }
         let longest = self.longest[0].max(self.longest[1]);
-        Span::new(longest.get().saturating_mul(2)).min(config.notice_max).max(config.notice_min)
+        let wanted = Span::new(longest.get().saturating_mul(2));
+        let notice =
+            if wanted <= config.notice_max { wanted } else { config.notice_max.max(self.usual_within()).min(wanted) };
+        notice.max(config.notice_min)
+    }
+
+    /// The time within which its answers usually come. A shorter timeout would repeat every request. Zero if no
+    /// distance explains it.
+    pub(super) fn usual_within(&self) -> Span {
+        let usual = Span::new(self.mean.get().saturating_add(self.mean.get() / 2));
+        if usual <= RoundTrip::MAX { usual } else { Span::default() }
     }
 
     /// Counts one more retry to this server, or fails with the time at which the next is allowed.

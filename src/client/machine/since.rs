@@ -17,6 +17,7 @@ use crate::wire::client::Open;
 /// How long a number is used before a newer one is needed.
 const FRESH: Span = Span::millis(100);
 /// A slower reply may have waited in the socket of a program that was idle, so its number is not recent.
+/// Distant servers get more time.
 const PROMPT: Span = Span::millis(250);
 /// The same for the reply that requests wait for. It is longer than any round trip that a client works with.
 const AWAITED: Span = Span::secs(2);
@@ -39,6 +40,8 @@ struct Question {
 pub(super) struct Learnt {
     pub(super) last: OrderNo,
     fresh_until: LocalTime,
+    /// [`PROMPT`], for the server that was heard last.
+    prompt: Span,
     /// Requests name their number: a server reads it, or the caller has given one.
     pub(super) is_named: bool,
     question: Option<Question>,
@@ -53,10 +56,15 @@ impl Learnt {
         // The answer to a retry may be a place of long ago.
         if order >= self.last {
             self.last = order;
-            if now.since(sent) < PROMPT {
+            if now.since(sent) < self.prompt {
                 self.refresh(now);
             }
         }
+    }
+
+    /// The server whose datagram is being read usually answers within this time.
+    pub(super) fn expect_within(&mut self, usual: Span) {
+        self.prompt = PROMPT.max(usual);
     }
 
     fn refresh(&mut self, now: LocalTime) {

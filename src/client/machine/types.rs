@@ -53,7 +53,7 @@ pub struct Config {
     pub retry_after: Span,
     /// Minimum timeout of an attempt, however fast the server is.
     pub notice_min: Span,
-    /// Maximum timeout of a first attempt, however slow the server is.
+    /// Maximum timeout of a first attempt, unless the server's answers usually take longer.
     pub notice_max: Span,
     /// Keep retrying after a temporary refusal (`overloaded`, `no_quorum`, `not_member`), until the timeout.
     pub insist: bool,

@@ -239,7 +239,7 @@ pub struct Options {
     /// [`Instance::NONE`] (the default) accepts any.
     pub instance: Instance,
     /// Minimum and maximum time to wait for a server's first answer before asking another, within 100 us and 60 s; 5 ms
-    /// and 250 ms if not set.
+    /// and 250 ms if not set. The maximum rises above the usual response time of a distant server, up to 1 s.
     pub notice: (Span, Span),
     /// What is done with places that are not certain yet; they are held if not set.
     pub provisional: Provisional,
