@@ -75,8 +75,8 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// Records a datagram that arrived at `received` and was sent at `sent` by the peer's clock. `sent` is `None` if
-    /// the peer does not trust its clock.
+    /// Records a datagram that was sent at `sent` by the peer's clock. `received` is its arrival, less half the round
+    /// trip. `sent` is `None` if the peer does not trust its clock.
     pub fn heard(&mut self, from: ServerId, sent: Option<Timestamp>, received: LocalTime, servers: usize) {
         let held = &mut self.ahead[from.place()];
         *held = sent.map(|sent| {

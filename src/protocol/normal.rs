@@ -20,6 +20,7 @@ impl<W: Copy> Core<W> {
             return false;
         }
         let open = self.configuration.as_ref().map_or(0, super::config::Configuration::open_places);
+        let way = self.round_trip(from.server).unwrap_or_default().get() / 2;
         let Some(peer) = self.peers.get_mut(from.server.place()) else { return false };
         let (of, newest) = peer.heard_of;
         if of == header.inc && header.sent <= newest {
@@ -44,9 +45,10 @@ impl<W: Copy> Core<W> {
             self.leaving.note_stops(from, self.broadcast.last_sent());
         }
         self.copies.note_echoes(from.server, echo, header.echo.as_slice());
-        let came = LocalTime::new(now.local.get().saturating_sub(now.clock.since(stamps.received).get()));
+        let age = now.clock.since(stamps.received).get().saturating_add(way);
+        let left = LocalTime::new(now.local.get().saturating_sub(age));
         let shown = header.flags.clock_ok.then_some(stamps.sent);
-        self.pace.heard(from.server, shown, came, self.settings.servers);
+        self.pace.heard(from.server, shown, left, self.settings.servers);
         if open & (1 << from.server.place()) == 0 {
             self.watch.heard(from.server.place());
         }

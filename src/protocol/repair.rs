@@ -2,9 +2,9 @@
 //!
 //! **Why.** Datagrams get lost. The frame numbers in the next frame, header or acknowledgement reveal a gap at once.
 //! Ordering waits until the gap is filled, so repair cannot wait for a timeout of seconds.
-//! **Limits**: a PULL names at most 64 frames, and the next PULL is sent when they have arrived. Retries back off by
-//! doubling: up to D for a PULL, up to a beat for an ASK, but never to less than the round trip. Frames that the peers
-//! have discarded come by snapshot (`join`).
+//! **Limits**: a PULL names at most 64 frames. Up to [`PULLS_MAX`] go at once, and the next when those are answered.
+//! Retries back off by doubling: up to D for a PULL, up to a beat for an ASK, but never to less than the round trip. Frames
+//! that the peers have discarded come by snapshot (`join`).
 //! **Not here**: second copies and relays on a failing sender's behalf (`copies`).
 use super::config::Configuration;
 use super::machine::{Core, Now, Outbox, Sender, SnapshotReason, To};
@@ -18,6 +18,10 @@ use crate::wire::peer::{Ask as AskMessage, ConfigRequest, Gone, Own, PeerMessage
 const ETA_MIN: Span = Span::micros(100);
 /// The minimum delay before a retry.
 const WAIT_MIN: Span = Span::micros(200);
+
+/// A long path carries one PULL at a time for each such part of its round trip, up to a maximum.
+const PULL_EVERY: Span = Span::millis(1);
+const PULLS_MAX: u64 = 128;
 
 /// Once a peer has discarded a frame, so many unanswered pulls show that the others cannot send it either.
 const PULLS_AFTER_GONE: u32 = 6;
@@ -95,22 +99,32 @@ impl<W: Copy> Core<W> {
         };
         let (tries, without) = (self.streams[row].pull_tries(), self.streams[row].gone_from(from));
         let target = self.holder(row, from, tries);
-        let eta = self.eta().max(self.eta_of(target));
-        let stream = &mut self.streams[row];
-        stream.pulled(to, now.local, eta);
-        let id = stream.id;
-        self.counters.pulls_sent += 1;
-        let header = self.header(now);
-        self.send(To::One(target), out, |body, _| {
-            let fits = header.put(body).and_then(|()| Pull { stream: id, from, to }.put(body));
-            assert!(fits.is_ok(), "a header and a PULL must fit a datagram");
-        });
+        let (eta, trip) = (self.eta().max(self.eta_of(target)), self.round_trip(target).unwrap_or_default());
+        let (id, mut last) = (self.streams[row].id, to);
+        self.send_pull(now, target, Pull { stream: id, from, to }, out);
+        for _ in 1..(trip.get() / PULL_EVERY.get()).min(PULLS_MAX) {
+            let next = self.streams[row].missing_after(last).filter(|_| out.room(To::One(target)) > 0);
+            let Some((from, to)) = next else { break };
+            self.send_pull(now, target, Pull { stream: id, from, to }, out);
+            last = to;
+        }
+        self.streams[row].pulled(last, now.local, eta);
+        self.streams[row].pull_again_from(now.local.plus(trip));
         let others = self.holders(row, from) & self.everybody_else() & !self.suspects() & !without;
         // A later configuration may end the stream before that frame.
         let is_needed = !self.is_behind() || from <= self.needed(row);
         if without != 0 && is_needed && (others == 0 || tries >= PULLS_AFTER_GONE) {
             self.fall_behind(now, SnapshotReason::Gone { stream: id, frame: from }, without, out);
         }
+    }
+
+    fn send_pull(&mut self, now: Now, to: ServerId, pull: Pull, out: &mut impl Outbox<W>) {
+        self.counters.pulls_sent += 1;
+        let header = self.header(now);
+        self.send(To::One(to), out, |body, _| {
+            let fits = header.put(body).and_then(|()| pull.put(body));
+            assert!(fits.is_ok(), "a header and a PULL must fit a datagram");
+        });
     }
 
     /// Handles GONE: the peer has discarded a frame that is missing here.

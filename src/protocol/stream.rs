@@ -120,6 +120,8 @@ struct Gap {
     pulling: Pulling,
     /// Smoothed time until a pull brings its first frame, and its mean deviation.
     answer: Option<(u64, u64)>,
+    /// No answer to the last pull can be here before this time.
+    answerable: LocalTime,
 }
 
 impl Gap {
@@ -656,7 +658,8 @@ impl Stream {
     pub fn pull_due(&self) -> Option<LocalTime> {
         match self.gap.pulling {
             Pulling::Idle => None,
-            Pulling::Expecting { due } | Pulling::Asked { due, .. } => Some(due),
+            Pulling::Expecting { due } => Some(due),
+            Pulling::Asked { due, .. } => Some(due.max(self.gap.answerable)),
         }
     }
 
@@ -681,6 +684,11 @@ impl Stream {
         let tries = self.pull_tries();
         let due = now.plus(self.gap.wait(eta, tries));
         self.gap.pulling = Pulling::Asked { to, known: self.gap.known, at: now, due, tries: tries + 1 };
+    }
+
+    /// The pending pull is not repeated before this time, however soon earlier ones seemed to be answered.
+    pub(super) fn pull_again_from(&mut self, earliest: LocalTime) {
+        self.gap.answerable = earliest;
     }
 
     /// Caps the timeout of the pending pull. A reply that took long once, for example across a pause of this process,
@@ -728,11 +736,25 @@ impl Stream {
     /// frames.
     #[must_use]
     pub fn missing(&self) -> Option<(FrameNo, FrameNo)> {
-        let from = self.len().next();
-        if from > self.gap.known {
+        self.run_from(self.len().next(), self.gap.known)
+    }
+
+    /// The next frames to pull after frame `last`. A long backlog means that new frames find no room in the reorder buffer
+    /// until the answer is here. So the pulls then reach beyond the known frames, and the peer sends what it has by then.
+    pub(super) fn missing_after(&self, last: FrameNo) -> Option<(FrameNo, FrameNo)> {
+        let backlog = self.gap.known.get().saturating_sub(self.len().get());
+        let overflows = self.fin.is_none() && backlog > REORDER_MAX as u64 / 2;
+        let until = self.gap.known.get() + if overflows { 2 * backlog + REORDER_MAX as u64 } else { 0 };
+        let from = (last.get() + 1..=until).map(FrameNo::new).find(|s| self.early.get(*s).is_none())?;
+        self.run_from(from, FrameNo::new(until))
+    }
+
+    /// The missing frames from `from` up to the next early one, as many as fit a PULL, and none past `until`.
+    fn run_from(&self, from: FrameNo, until: FrameNo) -> Option<(FrameNo, FrameNo)> {
+        if from > until {
             return None;
         }
-        let furthest = FrameNo::new(self.gap.known.get().min(self.len().get() + PULL_FRAMES));
+        let furthest = FrameNo::new(until.get().min(from.get() + PULL_FRAMES - 1));
         let mut to = from;
         while to < furthest && self.early.get(to.next()).is_none() {
             to = to.next();
