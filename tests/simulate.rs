@@ -92,6 +92,16 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     assert!(tally.pauses >= tally.schedules / 2 && tally.cuts >= tally.schedules / 2, "{tally:?}");
     assert!(tally.replays >= 10 * tally.schedules && tally.moves >= tally.schedules / 1_000, "{tally:?}");
     assert!(tally.partitions >= tally.schedules / 20 && tally.catch_ups >= tally.schedules / 25, "{tally:?}");
+    assert!(tally.distances >= tally.schedules / 20, "{tally:?}");
+}
+
+/// The same with round trips of up to 200 ms, equal and unequal.
+#[test]
+fn distances_cost_only_time() {
+    let seed = seed("distances_cost_only_time");
+    let tally = play(&seed, 500, Faults::Far);
+    assert!(tally.distances == tally.schedules && tally.entries >= 10 * tally.schedules, "{tally:?}");
+    assert!(tally.restarts >= tally.schedules / 2 && tally.epochs >= tally.restarts, "{tally:?}");
 }
 
 /// Frame memory fills up repeatedly, also during configuration changes, yet no server gets stuck and nothing is lost.
@@ -174,6 +184,7 @@ fn seeds_that_found_a_fault_find_none_now() {
             Some("crash") => Faults::Crash,
             Some("all") => Faults::All,
             Some("long") => Faults::Long,
+            Some("far") => Faults::Far,
             other => panic!("{}: faults {other:?} in {line:?}", path.display()),
         };
         let mut number = || words.next().and_then(|word| word.parse::<u64>().ok()).expect(line);

@@ -45,9 +45,9 @@ pub struct Args {
     /// stay away. all: loss, servers are killed and come back with nothing in their memory, some pause again and again, clocks
     /// step ahead too, D is often too short, so that the living are suspected and several lead a change at once, and clients ask for
     /// more than the servers can order; servers fall behind the memory for frames, by long pauses, links that flap or leak, or many
-    /// epochs, and are asked to stop at any moment. long: all,
-    /// for longer, with memory that is full again and again, and several servers killed at once [default: loss; with --mode
-    /// deadline all]
+    /// epochs, and are asked to stop at any moment; some are far apart. long: all,
+    /// for longer, with memory that is full again and again, and several servers killed at once. far: all, always with round
+    /// trips of 0.02 to 200 ms [default: loss; with --mode deadline all]
     #[arg(long, value_enum)]
     faults: Option<Faults>,
     /// How to handle a silent server: change the configuration (quorum), or answer provisionally in time (deadline)
@@ -75,6 +75,8 @@ enum Faults {
     All,
     // All of these, for longer, with full memory.
     Long,
+    // All, always with distances.
+    Far,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -124,6 +126,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Faults::Crash => sim::Faults::Crash,
         Faults::All => sim::Faults::All,
         Faults::Long => sim::Faults::Long,
+        Faults::Far => sim::Faults::Far,
     };
     let seed = match args.seed {
         Some(seed) => seed,

@@ -82,7 +82,7 @@
 //! | S43 | two servers do not hear each other, the third hears both | relays | `timed` |
 //! | S44 | a later epoch is heard of before the votes for it | R-LEARN | `timed` |
 //! | S45 | a clock steps | `measure` | `timed` |
-//! | S46 | one peer far away | `copies` | `timed` |
+//! | S46 | one peer far away, or all | `copies`, `protocol::distance` | `timed`, [`Faults::Far`] |
 //! | S47 | a snapshot while nothing of an open stream is undelivered | R-SNAP | `scenarios` |
 //! | S48 | a change while a member has no room for the frames it needs first | R-ACK, R-DISCARD | [`Faults::Long`] |
 //! | S49 | a server has no room for the bases of the next configuration | R-DELIVER | [`Faults::Long`] |
@@ -147,11 +147,13 @@ pub enum Faults {
     /// upgrade or change of settings.
     /// In some, recorded datagrams are sent again, and servers come back at other addresses. Servers are asked to stop
     /// at any moment. In some, frame memory is small, and servers fall far behind: by long pauses, by links that flap
-    /// or leak, or by many epochs.
+    /// or leak, or by many epochs. In some, servers and clients are far apart.
     All,
     /// All of the above for longer, under a load that keeps filling the frame memory, so that a returning server needs
     /// discarded frames; as many servers as can be spared are killed at once.
     Long,
+    /// [`Faults::All`], always with distances: round trips of 0.02 to 200 ms, equal or unequal.
+    Far,
 }
 
 impl Faults {
@@ -164,12 +166,13 @@ impl Faults {
             Self::Crash => "crash",
             Self::All => "all",
             Self::Long => "long",
+            Self::Far => "far",
         }
     }
 
     /// Whether servers that were killed come back.
     const fn come_back(self) -> bool {
-        matches!(self, Self::All | Self::Long)
+        matches!(self, Self::All | Self::Long | Self::Far)
     }
 }
 
@@ -273,6 +276,8 @@ pub struct Tally {
     pub instances: u64,
     /// Schedules in which clients asked for more than the servers could order.
     pub overloads: u64,
+    /// Schedules with distances.
+    pub distances: u64,
     /// Times that new limits of the ledger came into force.
     pub settings: u64,
     /// Refusals given to clients.
@@ -311,6 +316,7 @@ impl Tally {
         self.recovery_ns += other.recovery_ns;
         self.instances += other.instances;
         self.overloads += other.overloads;
+        self.distances += other.distances;
         self.settings += other.settings;
         self.refusals += other.refusals;
         self.provisional += other.provisional;

@@ -13,6 +13,8 @@ const PLACES: usize = OUTSIDE + 1;
 #[derive(Clone, Copy, Debug, Default)]
 struct Link {
     delay_ns: u64,
+    /// A further delay that neither varies nor heals.
+    distance_ns: u64,
     jitter_ns: u64,
     loss_ppm: u32,
     cut_until: u64,
@@ -71,6 +73,11 @@ impl Network {
         }
     }
 
+    /// Puts `to` this much further from `from`, for good.
+    pub(super) fn lengthen(&mut self, from: usize, to: usize, distance_ns: u64) {
+        self.links[from][to].distance_ns = distance_ns;
+    }
+
     /// Nothing gets through from `from` to `to` before `until`.
     pub(super) fn cut(&mut self, from: usize, to: usize, until: u64) {
         self.links[from][to].cut_until = until;
@@ -105,7 +112,7 @@ impl Network {
                 // A tail that halves with every doubling of the delay.
                 delay <<= 1 + rng.u64(1..256).leading_zeros().min(63).saturating_sub(56);
             }
-            let mut at = now + delay;
+            let mut at = now + link.distance_ns + delay;
             if at < link.newest_arrival {
                 if self.faulty {
                     tally.reordered += 1;

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 
 use hdrhistogram::Histogram;
 
-use super::world::LIVENESS_NS;
+use super::world::{LIVENESS_MORE_NS, LIVENESS_NS};
 use super::{Faults, Mode, Schedule, Tally, Violation, replay, run};
 use crate::protocol::plant::Plant;
 
@@ -113,7 +113,8 @@ pub fn servers_of(seed: u64) -> usize {
 /// Never: the bounds are constants.
 #[must_use]
 pub fn recovery_times() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, 2 * LIVENESS_NS, 3).expect("the bounds are in order and three digits are few")
+    Histogram::new_with_bounds(1, 2 * LIVENESS_NS + LIVENESS_MORE_NS, 3)
+        .expect("the bounds are in order and three digits are few")
 }
 
 /// Plays all schedules of a run on as many threads as there are processors. `progress` is told how many are done.

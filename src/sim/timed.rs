@@ -8,6 +8,7 @@ use crate::types::{Span, TxId};
 
 mod behind;
 mod copies;
+mod distances;
 mod holes;
 mod losses;
 mod quiet;

@@ -9,6 +9,8 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use self::burden::Burden;
+use self::distances::Distances;
+pub(super) use self::distances::LIVENESS_MORE_NS;
 use self::letters::{Holes, Letter};
 use self::replays::Replays;
 use super::check::{Broken, Checks};
@@ -27,15 +29,16 @@ use crate::wire::peer::Terms;
 use crate::wire::{OVERHEAD, PAYLOAD_MIN, Speaks};
 
 mod burden;
+mod distances;
 mod letters;
 mod lives;
 mod replays;
 mod storms;
 mod stuck;
 
-/// Faults stop no later than this.
+/// Faults stop no later than this, unless the servers are far apart (`distances`).
 pub const FAULTS_END_NS: u64 = 2_000_000_000;
-/// After the faults stop, every request must be answered within this time.
+/// After the faults stop, every request must be answered within this time. Distances add to it.
 pub const LIVENESS_NS: u64 = 3_000_000_000;
 /// The insurance settings to draw from. The shortest D (listed twice) is below many datagrams' delay, so all servers
 /// are suspected and many lead changes at once.
@@ -180,6 +183,7 @@ pub struct World {
     ends_at: u64,
     instances: u32,
     burden: Burden,
+    distances: Distances,
     holes: Holes,
     replays: Option<Replays>,
     /// The generator of a stormy schedule.
@@ -189,16 +193,20 @@ pub struct World {
 impl World {
     /// Draws everything a schedule begins with.
     #[must_use]
-    pub fn new(schedule: &Schedule) -> Self {
+    pub fn new(asked: &Schedule) -> Self {
+        // Only `Distances` tells the two apart.
+        let schedule =
+            &Schedule { faults: if asked.faults == Faults::Far { Faults::All } else { asked.faults }, ..*asked };
         let mut rng = fastrand::Rng::with_seed(schedule.seed);
         let (holes, mut settings) = (Holes::draw(schedule), draw_settings(&mut rng, schedule));
         settings.speaks = holes.speech();
-        let network = Network::draw(&mut rng, schedule.faults);
+        let mut network = Network::draw(&mut rng, schedule.faults);
         let grain = Grain::draw(&mut rng);
         let mut desk = SimulatedClients::draw(&mut rng, schedule.faults);
         let storm = storms::draw(schedule, &mut settings, &mut desk);
         let burden = Burden::draw(schedule, &mut settings);
         desk.meets_older = burden.is_upgrade();
+        let distances = Distances::draw(asked, burden.is_upgrade(), &mut network, &mut settings, &mut desk);
         let servers = (0..schedule.servers).filter_map(ServerId::from_place).map(|me| {
             let seed = rng.u64(..);
             let settings = Settings {
@@ -206,7 +214,7 @@ impl World {
                 seed,
                 table_seed: seed,
                 frames: storms::frames(&settings, storm.is_some(), seed),
-                speaks: burden.first_speech().and(holes.speech()),
+                speaks: burden.first_speech().and(settings.speaks),
                 ..settings.clone()
             };
             let clock = Clock::draw(&mut rng, grain);
@@ -232,7 +240,12 @@ impl World {
             checks: Checks::new(settings.limits),
             settings,
             desk,
-            tally: Tally { schedules: 1, overloads: u64::from(burden.is_loaded()), ..Tally::default() },
+            tally: Tally {
+                schedules: 1,
+                overloads: u64::from(burden.is_loaded()),
+                distances: u64::from(distances.are_drawn()),
+                ..Tally::default()
+            },
             said: CoreOutput::default(),
             key: ClusterKey::PUBLIC.peer(),
             sealed: vec![0; OVERHEAD],
@@ -240,6 +253,7 @@ impl World {
             ends_at: u64::MAX,
             instances: 0,
             burden,
+            distances,
             holes,
             replays: Replays::draw(schedule),
             storm,
@@ -339,11 +353,11 @@ impl World {
         match self.healed_at {
             None => {
                 let all_sent = self.desk.asks.iter().all(|ask| ask.floor.is_some());
-                if all_sent || self.now >= FAULTS_END_NS {
+                if all_sent || self.now >= self.distances.faults_end() {
                     self.heal();
                 }
             }
-            Some(at) if self.now > at + LIVENESS_NS => return Err(self.stuck("faults have ceased")),
+            Some(at) if self.now > at + self.distances.liveness() => return Err(self.stuck("faults have ceased")),
             Some(_) if self.tally.steps > STEPS_MAX => return Err(self.stuck("too many steps")),
             Some(_) => {}
         }
@@ -363,8 +377,8 @@ impl World {
         self.holes.heal(self.burden.is_upgrade());
         // A fixed D that is too short for the delays is also a fault, so raise it.
         if let Insurance::Fixed(bound) = self.settings.insurance {
-            self.settings.insurance = Insurance::Fixed(bound.max(CALM));
-            self.servers.iter_mut().for_each(|server| server.core.set_insurance(Insurance::Fixed(bound.max(CALM))));
+            self.settings.insurance = Insurance::Fixed(bound.max(Span::new(CALM.get() + self.distances.trips(4))));
+            self.servers.iter_mut().for_each(|server| server.core.set_insurance(self.settings.insurance));
         }
         for server in 0..self.servers.len() {
             if self.servers[server].paused_until > self.now {
@@ -511,7 +525,7 @@ impl World {
     /// A client's retry timeout. It is longer in deadline mode, because a retry never gets a provisional answer.
     fn patience(&mut self, tries: u32) -> u64 {
         let doublings = if self.schedule.mode == Mode::Deadline { tries.max(3) } else { tries };
-        (500_000 + self.rng.u64(0..2_000_000)) << doublings.min(5)
+        ((500_000 + self.rng.u64(0..2_000_000)) << doublings.min(5)) + self.distances.trips(2)
     }
 
     fn send(&mut self, at: usize) {
@@ -553,7 +567,7 @@ impl World {
             Reply::Answered { waiter, standing: Standing::Provisional } => {
                 let ask = self.desk.ask_of(waiter);
                 if self.desk.asks[ask].done.is_none() {
-                    self.desk.asks[ask].held_until = Some(self.now + CONFIRM_WAIT_NS);
+                    self.desk.asks[ask].held_until = Some(self.now + CONFIRM_WAIT_NS + self.distances.trips(4));
                 }
             }
             Reply::Answered { waiter, .. } => {
@@ -583,10 +597,11 @@ impl World {
         }
         let server = self.rng.usize(0..self.servers.len());
         let is_long = self.schedule.faults == Faults::Long && self.rng.usize(0..2) == 1;
-        let until = self.now + self.rng.u64(200_000..if is_long { 300_000_000 } else { 20_000_000 });
+        let until =
+            self.now + self.distances.stretch(self.rng.u64(200_000..if is_long { 300_000_000 } else { 20_000_000 }));
         if let Some(server) = self.flapping.filter(|_| self.rng.bool()) {
             self.pause(server, until);
-            let again = until + self.rng.u64(100_000..10_000_000);
+            let again = until + self.distances.stretch(self.rng.u64(100_000..10_000_000));
             self.put(again, Happening::Fault);
             return;
         }
@@ -620,8 +635,8 @@ impl World {
             }
         }
         // In a storm the others must get on, or nobody falls behind.
-        let again = self.now + self.rng.u64(500_000..8_000_000) * if self.storm.is_some() { 16 } else { 1 };
-        self.put(again, Happening::Fault);
+        let pause = self.rng.u64(500_000..8_000_000) * if self.storm.is_some() { 16 } else { 1 };
+        self.put(self.now + self.distances.stretch(pause), Happening::Fault);
     }
 
     fn pause(&mut self, server: usize, until: u64) {
@@ -632,7 +647,8 @@ impl World {
 
     /// Partitions the servers into two sides for a while.
     fn part(&mut self) {
-        let (count, until) = (self.servers.len(), self.now + self.rng.u64(1_000_000..60_000_000));
+        let (count, until) =
+            (self.servers.len(), self.now + self.distances.stretch(self.rng.u64(1_000_000..60_000_000)));
         let side = self.rng.u32(0..1 << count);
         let is_on_it = |server: usize| side & (1 << server) != 0;
         for from in 0..count {
@@ -676,7 +692,7 @@ fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
         insurance: match schedule.faults {
             _ if is_early => DEADLINES[rng.usize(0..DEADLINES.len())],
             Faults::Crash => INSURANCES[rng.usize(2..INSURANCES.len())],
-            Faults::All | Faults::Long => INSURANCES[rng.usize(0..INSURANCES.len())],
+            Faults::All | Faults::Long | Faults::Far => INSURANCES[rng.usize(0..INSURANCES.len())],
             Faults::None | Faults::Loss => Insurance::Off,
         },
         provisional_max: if is_early { [4, 64][rng.usize(0..2)] } else { 0 },

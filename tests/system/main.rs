@@ -29,6 +29,7 @@ mod counted;
 mod crash;
 mod deadline;
 mod disk;
+mod distance;
 mod emulator;
 mod flood;
 mod healthy;

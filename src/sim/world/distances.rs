@@ -1,0 +1,106 @@
+//! Distances: round trips of up to 200 ms between servers, and to the clients.
+//!
+//! **How.** A distance adds to a link's delay, and stays when the faults end. All else slows down with it: requests and
+//! faults come further apart, or the faults would be over before an instance has formed.
+//! **Limits**: after the faults, a schedule has [`LIVENESS_TRIPS`] round trips more to finish.
+//! **Why a separate generator.** The other schedules then draw the same values with and without distances.
+use crate::protocol::machine::{Insurance, Settings};
+use crate::sim::client::SimulatedClients;
+use crate::sim::net::{Network, OUTSIDE};
+use crate::sim::{Faults, Mode, Schedule};
+use crate::types::Span;
+use crate::wire::Speaks;
+
+/// The longest round trip of a schedule is one of these, in ns.
+const ROUND_TRIPS: [u64; 8] = [20_000, 300_000, 2_000_000, 8_000_000, 20_000_000, 50_000_000, 100_000_000, FARTHEST];
+const FARTHEST: u64 = 200_000_000;
+/// An older build does not measure distances, and bears only the first few.
+const OF_OLDER_BUILDS: usize = 3;
+/// One in so many schedules with all faults has distances.
+const ONE_IN: u32 = 16;
+/// Faults may go on for so many round trips more.
+const FAULTS_TRIPS: u64 = 20;
+/// Enough for several changes whose first leaders fail, and a rejoin after each.
+const LIVENESS_TRIPS: u64 = 100;
+/// The most that distances add to the time after the faults.
+pub(in crate::sim) const LIVENESS_MORE_NS: u64 = LIVENESS_TRIPS * FARTHEST;
+
+/// How far apart the servers of a schedule are.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Distances {
+    /// The longest round trip; zero in a schedule without distances.
+    round_trip: u64,
+}
+
+impl Distances {
+    /// Whether a schedule has distances. If so, adapts its network, settings and requests.
+    pub(super) fn draw(
+        schedule: &Schedule,
+        is_upgrade: bool,
+        network: &mut Network,
+        settings: &mut Settings,
+        desk: &mut SimulatedClients,
+    ) -> Self {
+        let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x6661_7261_7761);
+        let is_drawn = random.u32(0..ONE_IN) == 0 && schedule.faults == Faults::All && schedule.restarts == 0;
+        if !is_drawn && schedule.faults != Faults::Far {
+            return Self::default();
+        }
+        let choices = if is_upgrade { OF_OLDER_BUILDS } else { ROUND_TRIPS.len() };
+        let drawn = Self { round_trip: ROUND_TRIPS[random.usize(0..choices)] };
+        drawn.lay_out(&mut random, schedule.servers, network);
+        desk.asks.iter_mut().for_each(|ask| ask.start_ns = drawn.stretch(ask.start_ns));
+        (settings.speaks, settings.beat) = (Speaks::ALL, Span::millis(10));
+        settings.insurance = match (settings.insurance, random.u64(0..8)) {
+            (_, 4..) if schedule.mode == Mode::Quorum => Insurance::Measured,
+            (Insurance::Fixed(bound), trips) => Insurance::Fixed(Span::new(bound.get() + drawn.trips(trips % 4))),
+            (other, _) => other,
+        };
+        drawn
+    }
+
+    /// Servers are equally far apart, or in two regions, or along a line, or each direction of each link differs.
+    fn lay_out(self, random: &mut fastrand::Rng, servers: usize, network: &mut Network) {
+        let (way, shape) = (self.round_trip / 2, random.u32(0..4));
+        let spot = |_| if shape == 1 { way * random.u64(0..2) } else { random.u64(0..=way) };
+        let spots: Vec<u64> = (0..=servers).map(spot).collect();
+        let are_clients_far = random.bool();
+        for from in 0..servers {
+            for to in (0..servers).filter(|to| *to != from) {
+                let distance = match shape {
+                    0 => way,
+                    1 | 2 => spots[from].abs_diff(spots[to]),
+                    _ => random.u64(0..=way),
+                };
+                network.lengthen(from, to, distance);
+            }
+            let to_clients = if are_clients_far { spots[from].abs_diff(spots[servers]) } else { 0 };
+            network.lengthen(from, OUTSIDE, to_clients);
+            network.lengthen(OUTSIDE, from, to_clients);
+        }
+    }
+
+    pub(super) const fn are_drawn(self) -> bool {
+        self.round_trip > 0
+    }
+
+    /// So many of the longest round trips, in ns.
+    pub(super) const fn trips(self, count: u64) -> u64 {
+        count * self.round_trip
+    }
+
+    /// Scales a time that was chosen for one rack.
+    pub(super) const fn stretch(self, span_ns: u64) -> u64 {
+        span_ns * (1 + self.round_trip / 4_000_000)
+    }
+
+    /// When the faults end at the latest.
+    pub(super) const fn faults_end(self) -> u64 {
+        super::FAULTS_END_NS + self.trips(FAULTS_TRIPS)
+    }
+
+    /// The time after the faults within which all must be done.
+    pub(super) const fn liveness(self) -> u64 {
+        super::LIVENESS_NS + self.trips(LIVENESS_TRIPS)
+    }
+}
