@@ -156,7 +156,7 @@ impl Clock {
     }
 
     /// Records the send stamp of a peer that does not trust its clock. All guesses follow the one that is furthest ahead.
-    pub(crate) fn heard_guess(&mut self, now: Reading, sent: Timestamp) {
+    pub fn heard_guess(&mut self, now: Reading, sent: Timestamp) {
         if self.line.is_none() && sent > self.guessed(now).unwrap_or(NO_TIME) {
             self.guess = Some((sent, now));
         }
