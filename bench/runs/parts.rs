@@ -39,7 +39,7 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "accept_frame",
         budget_in: Some("src/protocol/stream.rs"),
-        paths: "wire/frame.rs wire/frame/since.rs protocol/stream.rs protocol/store.rs",
+        paths: "wire/frame.rs wire/frame/since.rs protocol/stream.rs protocol/stream/ protocol/store.rs",
     },
     Part {
         name: "header_make_and_take",
@@ -89,7 +89,7 @@ pub(crate) const PARTS: &[Part] = &[
                 server/run.rs server/scrape.rs server/servers.rs server/settings.rs server/shortage.rs server/slice.rs
                 server/stages.rs server/template.rs server/value.rs
                 wire/change.rs wire/config.rs wire/error.rs wire/forward.rs wire/genesis.rs wire/records.rs
-                wire/snapshot.rs wire/state.rs wire/stop.rs",
+                wire/snapshot.rs wire/state.rs wire/stop.rs wire/transfer.rs",
     },
 ];
 

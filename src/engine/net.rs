@@ -323,14 +323,14 @@ fn length_of<T>() -> libc::socklen_t {
     libc::socklen_t::try_from(size_of::<T>()).unwrap_or(0)
 }
 
-fn set(fd: &OwnedFd, level: libc::c_int, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
+fn set(fd: &impl AsRawFd, level: libc::c_int, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
     let length = length_of::<libc::c_int>();
     // SAFETY: the value is an int and its length is given.
     let status = unsafe { libc::setsockopt(fd.as_raw_fd(), level, option, (&raw const value).cast(), length) };
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-fn ask(fd: &OwnedFd, option: libc::c_int) -> io::Result<libc::c_int> {
+fn ask(fd: &impl AsRawFd, option: libc::c_int) -> io::Result<libc::c_int> {
     let (mut value, mut length): (libc::c_int, _) = (0, length_of::<libc::c_int>());
     let place = (&raw mut value).cast();
     // SAFETY: the place is an int and its length is given.
@@ -339,13 +339,18 @@ fn ask(fd: &OwnedFd, option: libc::c_int) -> io::Result<libc::c_int> {
 }
 
 /// Requests a buffer size, first trying to exceed the system's limit (needs CAP_NET_ADMIN). Returns what was granted.
-fn buffer(fd: &OwnedFd, asked: Option<usize>, [force, plain]: [libc::c_int; 2]) -> io::Result<Granted> {
+fn buffer(fd: &impl AsRawFd, asked: Option<usize>, [force, plain]: [libc::c_int; 2]) -> io::Result<Granted> {
     if let Some(bytes) = asked {
         let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX / 2).min(libc::c_int::MAX / 2);
         set(fd, libc::SOL_SOCKET, force, bytes).or_else(|_| set(fd, libc::SOL_SOCKET, plain, bytes))?;
     }
     let got = usize::try_from(ask(fd, plain)?).unwrap_or(0) / 2;
     Ok(Granted { asked, got })
+}
+
+/// Asks for a receive buffer of `bytes` for a client's socket. Returns how many it got.
+pub(crate) fn receive_buffer(socket: &impl AsRawFd, bytes: usize) -> io::Result<usize> {
+    Ok(buffer(socket, Some(bytes), [libc::SO_RCVBUFFORCE, libc::SO_RCVBUF])?.got)
 }
 
 fn bind(fd: &OwnedFd, address: SocketAddr) -> io::Result<()> {

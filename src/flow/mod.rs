@@ -10,8 +10,8 @@
 //! carries a *grant*: how many requests the client may have in flight ([`crate::wire::speaks`]). Clients hold back the
 //! rest; if they do not, the excess is refused before stamping.
 //!
-//! **The brake.** A learner cannot copy a ledger that changes faster than it is sent. The server that sends it then states
-//! the highest lag, and all servers admit only a few requests at a time until the copy is done.
+//! **The brake.** A learner cannot copy a ledger that changes faster than it is sent. While the order is ahead of what
+//! the copy allows, the server that sends it states the highest lag, and all servers admit only a few requests at a time.
 //!
 //! **Source of the idea**: credits based on measured queueing delay (Cho et al., "Overload Control for us-scale RPCs
 //! with Breakwater", OSDI 2020); the minimum delay of an interval distinguishes a standing queue from a burst (CoDel,
@@ -207,7 +207,12 @@ impl Control {
         self.brakes_until = self.is_on.then(|| now.plus(BRAKE_HOLDS));
     }
 
-    /// Whether this server asks for that.
+    /// Stops asking for that.
+    pub(crate) const fn release_brake(&mut self) {
+        self.brakes_until = None;
+    }
+
+    /// Whether this server asks for the brake.
     #[must_use]
     pub const fn brakes(&self) -> bool {
         self.brakes_until.is_some()

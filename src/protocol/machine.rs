@@ -286,7 +286,7 @@ impl<W: Copy> Core<W> {
             paths: Box::new(super::paths::Paths::new(settings.servers, settings.body_max, &mut paths_rng)),
             behind: super::epoch::Behind::default(),
             reopening: super::epoch::Reopening::default(),
-            join: Box::new(super::join::Join::new(settings.body_max, spare)),
+            join: Box::new(super::join::Join::new(&settings, spare)),
             offers: Box::default(),
             idle: super::idle::Idle::default(),
             once: super::once::Once::default(),
@@ -321,7 +321,7 @@ impl<W: Copy> Core<W> {
             + Inflight::<W>::memory(settings.inflight)
             + flow::Control::memory()
             + if settings.provisional_max > 0 { Overlay::bytes(settings.provisional_max) } else { 0 }
-            + settings.body_max
+            + super::join::Join::memory(settings)
             + body_max(PAYLOAD_MAX)
     }
 

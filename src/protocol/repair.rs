@@ -2,14 +2,15 @@
 //!
 //! **Why.** Datagrams get lost. The frame numbers in the next frame, header or acknowledgement reveal a gap at once.
 //! Ordering waits until the gap is filled, so repair cannot wait for a timeout of seconds.
-//! **Limits**: a PULL names at most 64 frames. Up to [`PULLS_MAX`] go at once, and the next when those are answered.
-//! Retries back off by doubling: up to D for a PULL, up to a beat for an ASK, but never to less than the round trip. Frames
-//! that the peers have discarded come by snapshot (`join`).
+//! **Limits**: a PULL names at most 64 frames; a sweep (`stream`) sends as many PULLs as the gaps need. Retries back off by
+//! doubling: up to D for a PULL, up to a beat for an ASK, but never to less than the round trip. Frames that the peers
+//! have discarded come by snapshot (`join`).
 //! **Not here**: second copies and relays on a failing sender's behalf (`copies`).
 use super::config::Configuration;
 use super::machine::{Core, Now, Outbox, Sender, SnapshotReason, To};
 use super::merge::Blocked;
 use super::plant::RemovedRule;
+use super::stream::Burst;
 use super::{FrameNo, LocalTime, ServerId, Span, StreamId};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;
@@ -18,10 +19,6 @@ use crate::wire::peer::{Ask as AskMessage, ConfigRequest, Gone, Own, PeerMessage
 const ETA_MIN: Span = Span::micros(100);
 /// The minimum delay before a retry.
 const WAIT_MIN: Span = Span::micros(200);
-
-/// A long path carries one PULL at a time for each such part of its round trip, up to a maximum.
-const PULL_EVERY: Span = Span::millis(1);
-const PULLS_MAX: u64 = 128;
 
 /// Once a peer has discarded a frame, so many unanswered pulls show that the others cannot send it either.
 const PULLS_AFTER_GONE: u32 = 6;
@@ -93,37 +90,35 @@ impl<W: Copy> Core<W> {
     #[inline(never)]
     fn pull(&mut self, now: Now, row: usize, out: &mut impl Outbox<W>) {
         let has_room = self.streams.has_room(row) || self.is_changing();
-        let Some((from, to)) = self.streams[row].missing().filter(|_| has_room) else {
+        let Some((from, _)) = self.streams[row].missing().filter(|_| has_room) else {
             self.streams[row].put_off(now.local, self.settings.beat);
             return;
         };
+        if let Some((target, burst)) = self.streams[row].continue_sweep(now.local) {
+            return self.send_pulls(now, row, target, &burst, out);
+        }
         let (tries, without) = (self.streams[row].pull_tries(), self.streams[row].gone_from(from));
         let target = self.holder(row, from, tries);
-        let (eta, trip) = (self.eta().max(self.eta_of(target)), self.round_trip(target).unwrap_or_default());
-        let (id, mut last) = (self.streams[row].id, to);
-        self.send_pull(now, target, Pull { stream: id, from, to }, out);
-        for _ in 1..(trip.get() / PULL_EVERY.get()).min(PULLS_MAX) {
-            let next = self.streams[row].missing_after(last).filter(|_| out.room(To::One(target)) > 0);
-            let Some((from, to)) = next else { break };
-            self.send_pull(now, target, Pull { stream: id, from, to }, out);
-            last = to;
-        }
-        self.streams[row].pulled(last, now.local, eta);
-        self.streams[row].pull_again_from(now.local.plus(trip));
+        let eta = self.eta().max(self.eta_of(target));
+        let burst = self.streams[row].begin_sweep(target, now.local, eta);
+        let answerable = now.local.plus(self.round_trip(target).unwrap_or_default());
+        self.streams[row].pull_again_from(answerable);
+        self.send_pulls(now, row, target, &burst, out);
         let others = self.holders(row, from) & self.everybody_else() & !self.suspects() & !without;
         // A later configuration may end the stream before that frame.
         let is_needed = !self.is_behind() || from <= self.needed(row);
         if without != 0 && is_needed && (others == 0 || tries >= PULLS_AFTER_GONE) {
-            self.fall_behind(now, SnapshotReason::Gone { stream: id, frame: from }, without, out);
+            self.fall_behind(now, SnapshotReason::Gone { stream: self.streams[row].id, frame: from }, without, out);
         }
     }
 
-    fn send_pull(&mut self, now: Now, to: ServerId, pull: Pull, out: &mut impl Outbox<W>) {
-        self.counters.pulls_sent += 1;
-        let header = self.header(now);
-        self.send(To::One(to), out, |body, _| {
-            let fits = header.put(body).and_then(|()| pull.put(body));
-            assert!(fits.is_ok(), "a header and a PULL must fit a datagram");
+    fn send_pulls(&mut self, now: Now, row: usize, target: ServerId, burst: &Burst, out: &mut impl Outbox<W>) {
+        let (stream, header) = (self.streams[row].id, self.header(now));
+        self.counters.pulls_sent += burst.len() as u64;
+        self.send(To::One(target), out, |body, _| {
+            let mut pulls = burst.as_slice().iter().map(|&(from, to)| Pull { stream, from, to });
+            let fits = header.put(body).and_then(|()| pulls.try_for_each(|pull| pull.put(body)));
+            assert!(fits.is_ok(), "a header and a burst of PULLs must fit a datagram");
         });
     }
 
@@ -249,6 +244,7 @@ impl<W: Copy> Core<W> {
             PeerMessage::Gone(gone) => self.gone(now, from.server, &gone),
             PeerMessage::Exists(exists) => self.outrun(now, from, &exists, out),
             PeerMessage::SnapRequest(request) => self.snapshot_wanted(now, from, &request, out),
+            PeerMessage::SnapRange(range) => self.range_wanted(now, from, &range, out),
             PeerMessage::Snap(snap) => self.snapshot_came(now, from, &snap, out),
             PeerMessage::Sketch(sketch) => self.take_sketch(now, from, &sketch),
             PeerMessage::Join(join) => {

@@ -87,6 +87,13 @@ impl Store {
         self.frames.len() as u64
     }
 
+    /// The mean length of the frames that are held.
+    pub(crate) fn mean_len(&self) -> Option<usize> {
+        let (oldest, newest) = (self.held(self.first)?.start, self.held(self.last)?.range().end);
+        let used = if newest > oldest { newest - oldest } else { self.bytes.len() - oldest + newest };
+        Some(used / usize::try_from(self.last.get() - self.first.get() + 1).ok()?)
+    }
+
     /// No frame is held (though some may have been).
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -4,7 +4,7 @@
 //! promises and pulls need only that number (R-ACCEPT, R-TAKE).
 //! **Invariants**, asserted where the order hangs on them: time stamps rise along the stream; the promise never falls;
 //! a frame that is not delivered is never dropped (R-DISCARD).
-//! **Limits**: the bytes of the store; [`REORDER_MAX`] frames that came too early.
+//! **Limits**: the bytes of the store; [`REORDER_MAX`] or more frames that came too early (`early`).
 //! **Not here**: which streams there are (`config`), when an entry may be delivered (`merge`).
 //!
 //! **Budget**: 450 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
@@ -14,10 +14,14 @@ use super::store::{Held, Store};
 use super::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
 use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
 use crate::wire::snapshot::StreamRow;
-use alloc::boxed::Box;
-use alloc::vec;
 
-/// Maximum number of out-of-order frames that are buffered while earlier ones are pulled.
+mod early;
+mod sweep;
+
+use early::Early;
+pub(super) use sweep::Burst;
+
+/// How many out-of-order frames are buffered while earlier ones are pulled. A stream with a large store buffers more.
 pub const REORDER_MAX: usize = 256;
 /// Maximum number of frames in one PULL.
 const PULL_FRAMES: u64 = crate::wire::peer::PULL_MAX;
@@ -52,50 +56,6 @@ pub enum Next {
     Nothing,
 }
 
-/// The reorder buffer for frames that arrived before an earlier one.
-#[derive(Debug)]
-struct Early {
-    bytes: Box<[u8]>,
-    lens: Box<[Option<(FrameNo, usize)>]>,
-    frame_max: usize,
-}
-
-impl Early {
-    fn new(frame_max: usize) -> Self {
-        Self {
-            bytes: vec![0; frame_max * REORDER_MAX].into_boxed_slice(),
-            lens: vec![None; REORDER_MAX].into_boxed_slice(),
-            frame_max,
-        }
-    }
-
-    fn slot(s: FrameNo) -> usize {
-        usize::try_from(s.get() % REORDER_MAX as u64).unwrap_or(0)
-    }
-
-    fn put(&mut self, s: FrameNo, frame: &[u8]) -> bool {
-        let slot = Self::slot(s);
-        if frame.len() > self.frame_max {
-            return false;
-        }
-        let start = slot * self.frame_max;
-        self.bytes[start..start + frame.len()].copy_from_slice(frame);
-        self.lens[slot] = Some((s, frame.len()));
-        true
-    }
-
-    fn clear(&mut self) {
-        self.lens.fill(None);
-    }
-
-    fn get(&self, s: FrameNo) -> Option<&[u8]> {
-        let slot = Self::slot(s);
-        let (held, len) = self.lens[slot]?;
-        let start = slot * self.frame_max;
-        (held == s).then(|| &self.bytes[start..start + len])
-    }
-}
-
 /// The state of pulling missing frames.
 ///
 /// **Why a state.** Under load everything is late. A frame that just became known is probably in transit, and so is the
@@ -118,6 +78,7 @@ struct Gap {
     /// The furthest frame that anyone is known to hold.
     known: FrameNo,
     pulling: Pulling,
+    sweep: sweep::Sweep,
     /// Smoothed time until a pull brings its first frame, and its mean deviation.
     answer: Option<(u64, u64)>,
     /// No answer to the last pull can be here before this time.
@@ -203,7 +164,7 @@ impl Stream {
             offset: 0,
             head: None,
             foreseen: (FrameNo::default(), 0),
-            early: Early::new(frame_max),
+            early: Early::new(bytes, frame_max),
             longest: frame_max,
             plant,
         }
@@ -212,7 +173,7 @@ impl Stream {
     /// Memory a stream takes.
     #[must_use]
     pub fn memory(bytes: usize, frame_max: usize) -> usize {
-        Store::memory(bytes) + REORDER_MAX * (frame_max + size_of::<Option<(FrameNo, usize)>>())
+        Store::memory(bytes) + Early::memory(bytes, frame_max)
     }
 
     /// Reuses the memory of a finished stream for a new one.
@@ -520,7 +481,7 @@ impl Stream {
             if self.plant.is(RemovedRule::AcceptGaps) {
                 return self.accept_with_gap(frame, came);
             }
-            let near = s.get() - self.len().get() <= REORDER_MAX as u64;
+            let near = s.get() - self.len().get() <= self.early.reach();
             self.longest = self.longest.max(frame.bytes().len());
             return if near && self.early.put(s, frame.bytes()) { Acceptance::Early } else { Acceptance::NoRoom };
         }
@@ -659,7 +620,9 @@ impl Stream {
         match self.gap.pulling {
             Pulling::Idle => None,
             Pulling::Expecting { due } => Some(due),
-            Pulling::Asked { due, .. } => Some(due.max(self.gap.answerable)),
+            Pulling::Asked { due, .. } => {
+                Some(due.max(self.gap.answerable).min(self.gap.sweep.due.unwrap_or(LocalTime::NEVER)))
+            }
         }
     }
 
@@ -732,29 +695,15 @@ impl Stream {
         self.promise = self.promise.max(promise);
     }
 
-    /// The range of the next pull: from the first missing frame until the first buffered early frame, at most 64
+    /// The first gap: from the first missing frame until the first buffered early frame, at most 64
     /// frames.
     #[must_use]
     pub fn missing(&self) -> Option<(FrameNo, FrameNo)> {
-        self.run_from(self.len().next(), self.gap.known)
-    }
-
-    /// The next frames to pull after frame `last`. A long backlog means that new frames find no room in the reorder buffer
-    /// until the answer is here. So the pulls then reach beyond the known frames, and the peer sends what it has by then.
-    pub(super) fn missing_after(&self, last: FrameNo) -> Option<(FrameNo, FrameNo)> {
-        let backlog = self.gap.known.get().saturating_sub(self.len().get());
-        let overflows = self.fin.is_none() && backlog > REORDER_MAX as u64 / 2;
-        let until = self.gap.known.get() + if overflows { 2 * backlog + REORDER_MAX as u64 } else { 0 };
-        let from = (last.get() + 1..=until).map(FrameNo::new).find(|s| self.early.get(*s).is_none())?;
-        self.run_from(from, FrameNo::new(until))
-    }
-
-    /// The missing frames from `from` up to the next early one, as many as fit a PULL, and none past `until`.
-    fn run_from(&self, from: FrameNo, until: FrameNo) -> Option<(FrameNo, FrameNo)> {
-        if from > until {
+        let from = self.len().next();
+        if from > self.gap.known {
             return None;
         }
-        let furthest = FrameNo::new(until.get().min(from.get() + PULL_FRAMES - 1));
+        let furthest = FrameNo::new(self.gap.known.get().min(self.len().get() + PULL_FRAMES));
         let mut to = from;
         while to < furthest && self.early.get(to.next()).is_none() {
             to = to.next();

@@ -140,6 +140,8 @@ pub(super) struct Lab {
     pub(super) id_share: IdShare,
     /// How many requests new processes may have in flight, and their bytes for frames.
     pub(super) room: (usize, usize),
+    /// Whether new processes have flow control.
+    pub(super) has_flow: bool,
     /// The order number that requests name from now on (R-ONCE).
     pub(super) since: Option<OrderNo>,
     lives: u64,
@@ -181,6 +183,7 @@ impl Lab {
             is_short: false,
             id_share: IdShare::ALL,
             room: (16, 60_000),
+            has_flow: false,
             since: None,
             lives: 0,
         };
@@ -251,7 +254,7 @@ impl Lab {
             limits: self.file.unwrap_or(LIMITS),
             id_share: self.id_share,
             participant_ttl: None,
-            flow: flow::Settings { is_on: false, ..flow::Settings::default() },
+            flow: flow::Settings { is_on: self.has_flow, ..flow::Settings::default() },
             speaks: self.speaks,
             terms: Terms { servers: u8::try_from(servers).unwrap(), settings, ..Terms::default() },
             differ,

@@ -7,6 +7,7 @@ use crate::protocol::machine::{Core, Insurance};
 use crate::types::{Span, TxId};
 
 mod behind;
+mod bulk;
 mod copies;
 mod distances;
 mod holes;
@@ -26,6 +27,8 @@ struct Timed {
     delay: Vec<Vec<Option<u64>>>,
     /// By sender and receiver: longer datagrams are silently dropped.
     longest: Vec<Vec<usize>>,
+    /// This percentage of the datagrams is lost. As many are duplicated, and as many are late.
+    faults: (u32, fastrand::Rng),
     flying: BTreeMap<(u64, u64), Letter>,
     count: u64,
     /// By how much each server's clock is ahead; wraps.
@@ -55,6 +58,7 @@ impl Timed {
             now: 0,
             delay: vec![vec![Some(delay); servers]; servers],
             longest: vec![vec![usize::MAX; servers]; servers],
+            faults: (0, fastrand::Rng::with_seed(1)),
             flying: BTreeMap::new(),
             count: 0,
             off: vec![0; servers],
@@ -87,9 +91,13 @@ impl Timed {
             if letter.body.len() + crate::wire::OVERHEAD > self.longest[letter.from][letter.to] {
                 continue;
             }
-            self.count += 1;
+            let [is_lost, is_twice, is_late] = [(); 3].map(|()| self.faults.1.u32(0..100) < self.faults.0);
+            let delay = delay + if is_late { self.faults.1.u64(0..=delay.min(MS)) } else { 0 };
             let arrival = (self.now + delay).next_multiple_of(self.every[letter.to].max(1));
-            self.flying.insert((arrival, self.count), letter);
+            for letter in std::iter::repeat_n(letter, usize::from(!is_lost) << u8::from(is_twice)) {
+                self.count += 1;
+                self.flying.insert((arrival, self.count), letter);
+            }
         }
         let early = std::mem::take(&mut self.lab.ends).into_iter();
         let early = early.filter(|(_, end)| matches!(end, End::Provisional(_))).map(|(waiter, _)| waiter);
@@ -114,10 +122,9 @@ impl Timed {
             self.at(next);
             match self.flying.pop_first() {
                 Some(((at, _), letter)) if at <= wake => {
-                    let together = |(arrival, _): &(u64, u64), other: &mut Letter| {
-                        self.every[letter.to] > 0 && (*arrival, other.to) == (at, letter.to)
-                    };
-                    let more: Vec<Letter> = self.flying.extract_if(.., together).map(|(_, letter)| letter).collect();
+                    let round = (at, 0)..(at + u64::from(self.every[letter.to] > 0), 0);
+                    let together = self.flying.extract_if(round, |_, other| other.to == letter.to);
+                    let more: Vec<Letter> = together.map(|(_, letter)| letter).collect();
                     self.lab.hand_all(std::iter::once(&letter).chain(&more));
                 }
                 kept => {

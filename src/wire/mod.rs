@@ -58,6 +58,7 @@ pub mod snapshot;
 pub mod speaks;
 pub mod state;
 pub mod stop;
+pub(crate) mod transfer;
 
 pub use bytes::{BodyWriter, Few, Full};
 pub use envelope::{

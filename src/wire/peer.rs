@@ -16,7 +16,7 @@
 //! | 12 | SETTINGS_MISMATCH | [`SettingsMismatch`] | 25, 26, 27 | DELAY_REQ, SYNC, FOLLOW_UP | [`super::clock`] |
 //! | 13 | CHALLENGE | [`Challenge`] | 30 | OFFER | [`Offer`] |
 //! | 40, 41, 42 | PROBE, PROBED, PIECE | [`super::path`] | 43 | CHECK | [`super::fresh`] |
-//! | 96 | PAD | [`super::bulk`] | | | |
+//! | 96 | PAD | [`super::bulk`] | 28 | SNAP_RANGE | [`SnapRange`] |
 //!
 //! `aux` is zero in all of them. Fields stand in the order drawn, nothing between them. A **stream** is 8 bytes:
 //! place `k` u8, three zeros, `g` u32.
@@ -137,6 +137,27 @@ fixed_message! {
         from: u64,
         /// How many bytes may be sent before the next request.
         credit: u32,
+    }
+}
+
+fixed_message! {
+    /// SNAP_RANGE: requests one SNAP of a snapshot that has begun. It ends with the range, or when its room is full.
+    ///
+    /// ```text
+    /// offset  0         8           16               18          20
+    ///         | id, u64 | from, u64 | positions, u16 | room, u16 |
+    /// ```
+    ///
+    /// Replayed: the rows go once more to the snapshot's receiver.
+    SnapRange = 28, 20 {
+        /// Which snapshot.
+        id: u64,
+        /// The first position wanted.
+        from: u64,
+        /// How many positions are wanted.
+        positions: u16,
+        /// The longest body that the receiver can keep.
+        room: u16,
     }
 }
 
@@ -347,6 +368,8 @@ peer_messages! {
     Refuse(Refuse),
     /// SNAP_REQ.
     SnapRequest(SnapRequest),
+    /// SNAP_RANGE.
+    SnapRange(SnapRange),
     /// SNAP.
     Snap(Snap<'a>),
     /// SKETCH.
@@ -388,6 +411,7 @@ impl<'a> PeerMessage<'a> {
             Value::KIND => Value::read(payload).map(Self::Value),
             Refuse::KIND => Refuse::read(payload).map(Self::Refuse),
             SnapRequest::KIND => SnapRequest::read(payload).map(Self::SnapRequest),
+            SnapRange::KIND => SnapRange::read(payload).map(Self::SnapRange),
             Snap::KIND => Snap::read(payload).map(Self::Snap),
             Sketch::KIND => Sketch::read(payload).map(Self::Sketch),
             Offer::KIND => Offer::read(payload).map(Self::Offer),

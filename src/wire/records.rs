@@ -175,8 +175,8 @@ fixed_message! {
     /// The client repeats FOLLOW, with `from` set to the next record that it lacks, before the credit is used up and at
     /// least every second. The server drops a subscription that was not renewed for five seconds. A repetition resends
     /// nothing, because the records in between are in transit. If a page begins above the expected number, pages were
-    /// lost: the client sends FOLLOW with another id, and the server restarts from there. `gone_below` shows a client
-    /// that has fallen behind retention where the records continue.
+    /// lost. The client fetches them by QUERY and sets `from` past them; or it sends FOLLOW with another id, and the server
+    /// restarts from there. `gone_below` shows a client that has fallen behind retention where the records continue.
     ///
     /// Until a client has shown that it receives, it gets one page for each FOLLOW ([`super::proof`]).
     ///

@@ -14,6 +14,7 @@
 //!                          128 the sender can wait for acknowledgements of frames that are not its own
 //!                          256 the messages of [`super::path`]
 //!                          512 entries that name a number from before the first attempt, and ids in snapshots
+//!                          1024 SNAP_RANGE: snapshots by selective repeat
 //! speaks, to a client:     1 END (message 0x46); 2 and 4: see [`super::bulk`]; 8: see [`super::since`]
 //! grant: how many requests of this client may be under way at this server
 //!        0: the server says nothing about it; 65,535: as many as the client likes
@@ -63,6 +64,8 @@ impl Speaks {
     pub const ONCE: Self = Self(512);
     /// The sender has [`Self::ONCE`] in force. That comes and goes, so it is no part of [`Self::ALL`].
     pub const ONCE_IN_FORCE: Self = Self(16);
+    /// SNAP_RANGE is answered.
+    pub const RANGES: Self = Self(1024);
     /// A datagram may end in PAD.
     pub const PAD: Self = Self(4);
     /// All features that this build supports.
@@ -74,6 +77,7 @@ impl Speaks {
             | Self::QUIET.0
             | Self::PATHS.0
             | Self::ONCE.0
+            | Self::RANGES.0
             | Self::PAD.0,
     );
 

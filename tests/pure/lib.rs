@@ -12,5 +12,6 @@ pub mod flow;
 pub mod protocol;
 #[path = "../../src/types/mod.rs"]
 pub mod types;
+#[expect(dead_code, reason = "a part of `transfer` serves only readers, which are not pure")]
 #[path = "../../src/wire/mod.rs"]
 pub mod wire;

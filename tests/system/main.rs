@@ -66,6 +66,7 @@ mod strangers;
 mod support;
 mod survival;
 mod tags;
+mod transfer;
 mod tx_host;
 #[path = "../shared/untested.rs"]
 mod untested;

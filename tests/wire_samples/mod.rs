@@ -18,7 +18,8 @@ use ordain::wire::header::{Header, HeaderFlags, OwnPart};
 use ordain::wire::path::{PathMessage, Piece, Probe, Probed};
 use ordain::wire::peer::{
     Accept, Accepted, Ask, Challenge, ConfigRequest, Exists, Gone, Hello, Join, Offer, Own, PeerMessage, Pledge,
-    Prepare, Pull, Reason, Refuse, Report, SettingsMismatch, Sketch, Snap, SnapRequest, Terms, Value, ValueRequest,
+    Prepare, Pull, Reason, Refuse, Report, SettingsMismatch, Sketch, Snap, SnapRange, SnapRequest, Terms, Value,
+    ValueRequest,
 };
 use ordain::wire::records::{Follow, Lookup, Page, Query, RECORDS, RecordSource, RecordsWriter};
 use ordain::wire::state::{Look, StateView};
@@ -145,6 +146,7 @@ pub(crate) fn each_peer_message(mut with: impl FnMut(&str, PeerMessage<'_>)) {
     with("VALUE", PeerMessage::Value(Value { epoch, ballot, value }));
     with("REFUSE", PeerMessage::Refuse(Refuse { epoch, ballot, entered: Epoch::new(4) }));
     with("SNAP_REQ", PeerMessage::SnapRequest(SnapRequest { id: 0xd2, from: 1024, credit: 4096 }));
+    with("SNAP_RANGE", PeerMessage::SnapRange(SnapRange { id: 0xd2, from: 1024, positions: 63, room: 1416 }));
     with("SNAP", PeerMessage::Snap(Snap { id: 0xd2, from: 1024, to: 1027, end: 1028, rows: b"abc" }));
     with("SKETCH", PeerMessage::Sketch(Sketch { link: server(2), samples: 300, points }));
     with("OFFER", PeerMessage::Offer(Offer { inc, wanted: 1, terms: terms() }));

@@ -47,39 +47,53 @@
 //! **Freshness.** A server returns what it has delivered. That includes everything it has answered itself, and, a
 //! moment later, what other servers have answered. Servers may be ahead of each other, but never contradict each other.
 //! **Why no session.** Reading changes nothing, so a query can be repeated as often as needed.
-//! **Invariants**: a page comes from one server at one moment; a follower returns every record once and in order, or
+//! **Invariants**: a page comes from one server; a follower returns every record once and in order, or
 //! fails.
-//! **Limits**: one page, or [`pages::CREDIT_MAX`] records on their way.
+//! **Loss and distance.** Many datagrams are on their way at once, and only lost ones are requested again.
+//! **Limits**: what the socket buffer holds is on its way, and at most [`pages::CREDIT_MAX`] records.
 //! **Not here**: gaps of a participant (`gate`), ordering (`tx_host`).
 
 use std::error::Error;
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use crate::engine::clock;
+use crate::engine::{clock, net, poll};
 use crate::types::{Instance, LocalTime, OrderNo, Principal, Refusal, ServerId, SessionId, Span, TxId};
 use crate::wire::auth::{NameError, principal_id};
 use crate::wire::client::{Refused, ToClient, parse_to_client};
 use crate::wire::proof::Challenge;
-use crate::wire::records::{Lookup, Page, Query, RecordsView};
+use crate::wire::records::{Follow, Lookup, Page, Query, RecordsView};
 use crate::wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, OVERHEAD, Opened, PAYLOAD_MAX, PAYLOAD_MIN, open_server,
     seal_client_proving,
 };
 
+mod following;
 pub mod pages;
+mod reading;
+#[cfg(test)]
+mod tests;
 
+use following::Following;
+use pages::Joiner;
 pub use pages::Record;
-use pages::{Following, Joiner, PageOutcome};
+use reading::{Reading, Retry};
 
-/// How long one server is given to answer before another is asked.
+/// One server is given this long to answer before another is asked, or [`TIMEOUTS`] RTOs if that is longer.
 const PATIENCE: Span = Span::millis(250);
+const TIMEOUTS: u64 = 4;
+/// The receive buffer that a reader asks for, and the least and most pages that it keeps in order.
+const BUFFER: usize = 4 << 20;
+const SLOTS: (usize, usize) = (16, 4_096);
+/// Maximum number of datagrams that are read in a row, and of queries that share a datagram.
+const BATCH: usize = 8;
 /// How long a followed server may stay silent, although it is asked every quarter of a second.
 const SILENCE: Span = Span::secs(1);
-/// A follower's receive timeout, and the most that the time between two polls counts as silence.
+/// The longest that a follower's poll waits, and the most that the time between two polls counts as silence.
 const LOOK: Span = Span::millis(50);
 const LOOK_MAX: Span = Span::millis(100);
 
@@ -181,14 +195,19 @@ pub struct Reader {
     /// Index in [`ROOMS`] of the size limit sent to the servers.
     room: usize,
     buffer: Vec<u8>,
+    reading: Reading,
 }
 
-/// What one datagram from the current server contained.
+/// What the current server sent.
 enum Heard {
     Nothing,
+    Challenge,
     Refused(Refused),
     Pages,
 }
+
+/// Takes a page.
+type Take<'a> = &'a mut dyn FnMut(&mut Reading, &RecordsView<'_>);
 
 impl Reader {
     /// A reader that asks `server`, or any that answers; it gives up after `timeout` without an answer.
@@ -200,6 +219,8 @@ impl Reader {
         let address = *cluster.servers.get(place).ok_or(QueryError::Unreachable)?;
         let local = if server.is_some() { address } else { outermost(&cluster.servers).unwrap_or(address) };
         let socket = UdpSocket::bind(Cluster::local_for(local))?;
+        socket.set_nonblocking(true)?;
+        let slots = (net::receive_buffer(&socket, BUFFER)? / cluster.payload_max.max(1)).clamp(SLOTS.0, SLOTS.1);
         let principal = principal_id(&cluster.name)?;
         let id = super::seed().to_le_bytes();
         Ok(Self {
@@ -214,6 +235,7 @@ impl Reader {
             id: u32::from_le_bytes([id[0], id[1], id[2], id[3]]),
             room: 0,
             buffer: vec![0; PAYLOAD_MAX],
+            reading: Reading::new(slots),
         })
     }
 
@@ -233,7 +255,8 @@ impl Reader {
         Ok(records.pop())
     }
 
-    /// Reads one page: appends at most `limit` records, whole and in order, and returns the page's position.
+    /// Reads one page: appends at most `limit` records, whole and in order, and returns the page's position. A page
+    /// may take many datagrams, so a large `limit` is the fastest.
     ///
     /// # Errors
     /// [`QueryError`]; nothing is appended then. Records past retention are no error here: the page reports them.
@@ -242,9 +265,8 @@ impl Reader {
         let (mut last, mut waited) = (QueryError::Unreachable, Span::default());
         while waited < self.timeout {
             records.truncate(had);
-            let begun = clock::monotonic();
-            let patience = PATIENCE.min(Span::new(self.timeout.get() - waited.get()));
-            match self.attempt(lookup, limit, records, begun.plus(patience)) {
+            let (begun, patience) = (clock::monotonic(), self.patience());
+            match self.attempt(lookup, limit.max(1), records, Span::new(self.timeout.get() - waited.get())) {
                 Ok(Some(page)) => return Ok(page),
                 Ok(None) => {}
                 Err(error @ (QueryError::NotMember(_) | QueryError::Overloaded(_))) => {
@@ -258,7 +280,7 @@ impl Reader {
                 }
             }
             // Time during which this process was stopped does not count as the servers' silence.
-            waited = sum(waited, clock::monotonic().since(begun).min(PATIENCE));
+            waited = sum(waited, clock::monotonic().since(begun).min(patience));
             self.turn_to_next();
             self.room = (self.room + 1) % ROOMS.len();
         }
@@ -271,33 +293,59 @@ impl Reader {
     /// # Errors
     /// If the socket fails.
     pub fn follow(&mut self, from: Option<OrderNo>) -> Result<Follower<'_>, QueryError> {
-        self.id = self.id.wrapping_add(1);
-        self.socket.set_read_timeout(Some(Duration::from_nanos(LOOK.get())))?;
-        let now = clock::monotonic();
-        let following = Following::new(self.id, from.map(OrderNo::get));
+        let (now, id) = (clock::monotonic(), self.next_id());
+        let following = Following::new(&mut self.reading, id, from.map(OrderNo::get));
         let (silent, waited) = (Span::default(), Span::default());
-        Ok(Follower { reader: self, following, looked: now, silent, waited, last: QueryError::Unreachable })
+        Ok(Follower { reader: self, following, looked: now, silent, waited, last: QueryError::Unreachable, gone: None })
     }
 
-    /// Asks one server once; `None` if its reply is late or incomplete.
+    const fn next_id(&mut self) -> u32 {
+        self.id = self.id.wrapping_add(1);
+        self.id
+    }
+
+    fn patience(&self) -> Span {
+        PATIENCE.max(Span::new(self.reading.transfer.round_trip.timeout(0).get() * TIMEOUTS))
+    }
+
+    /// Asks one server; `None` if it does not answer within its patience, or within `left`.
     fn attempt(
         &mut self,
         lookup: Lookup,
         limit: u16,
         records: &mut Vec<Record>,
-        until: LocalTime,
+        left: Span,
     ) -> Result<Option<Page>, QueryError> {
-        self.id = self.id.wrapping_add(1);
-        let id = self.id;
-        self.send(|body| Query { id, limit: limit.max(1), lookup }.put(body))?;
-        let (mut joiner, mut first, mut broken) = (Joiner::default(), None, false);
+        let Some(first) = self.first_datagram(lookup, limit, records, left)? else { return Ok(None) };
+        let end = first.from.saturating_add(limit.into());
+        if !first.more || first.next >= end {
+            return Ok(Some(first));
+        }
+        let id = self.next_id();
+        self.reading.begin(id, lookup, first.next..end);
+        self.read_range(records)?;
+        Ok(Some(Page { more: self.reading.has_more(), next: self.reading.transfer.next(), ..first }))
+    }
+
+    /// Repeats one query until it is answered. Only that tells where the records begin, and whether there are more.
+    fn first_datagram(
+        &mut self,
+        lookup: Lookup,
+        limit: u16,
+        records: &mut Vec<Record>,
+        left: Span,
+    ) -> Result<Option<Page>, QueryError> {
+        let (id, begun) = (self.next_id(), clock::monotonic());
+        let (mut retry, mut joiner, mut first, mut done) = (Retry::default(), Joiner::default(), None, None);
         loop {
-            let now = clock::monotonic();
-            self.socket.set_read_timeout(Some(Duration::from_nanos(until.since(now).get().max(1_000))))?;
-            let mut done = None;
-            let heard = self.receive(&mut |view| {
-                if view.id() == id {
-                    broken |= joiner.join(view, records).is_err();
+            let (now, until) = (clock::monotonic(), begun.plus(self.patience().min(left)));
+            if now >= retry.due(&self.reading.transfer.round_trip) {
+                self.send(|body| Query { id, limit, lookup }.put(body))?;
+                retry.sent(now);
+            }
+            let due = retry.due(&self.reading.transfer.round_trip);
+            let heard = self.receive(until.min(due), &mut |_, view| {
+                if view.id() == id && done.is_none() && joiner.join(view, records).is_ok() {
                     let page = view.page();
                     let whole = *first.get_or_insert(page);
                     // If a record is split across pages, take the start from the first page and the continuation from
@@ -305,16 +353,49 @@ impl Reader {
                     done =
                         (!joiner.is_cut()).then_some(Page { from: whole.from, gone_below: whole.gone_below, ..page });
                 }
+                // Half a record without the other must come again.
+                first = first.filter(|_| joiner.is_cut());
             })?;
-            match (heard, done) {
-                (Heard::Refused(refused), _) => return Err(self.refusal(&refused)),
-                (_, Some(page)) if !broken => return Ok(Some(page)),
+            if done.is_some() || matches!(heard, Heard::Challenge) {
+                retry.answered(clock::monotonic(), &mut self.reading.transfer.round_trip);
+            }
+            match heard {
+                _ if done.is_some() => return Ok(done),
+                Heard::Refused(refused) => return Err(self.refusal(&refused)),
+                // The proof has the effect of a repeated query.
+                Heard::Challenge => retry.sent(clock::monotonic()),
                 // Read all datagrams that have arrived, even if this process is late.
-                (Heard::Nothing, _) if now >= until => return Ok(None),
-                _ if broken => return Ok(None),
+                Heard::Nothing if now >= until => return Ok(None),
                 _ => {}
             }
         }
+    }
+
+    /// Reads the rest of a page. It ends early if the server falls silent or refuses; the next page then shows why.
+    fn read_range(&mut self, records: &mut Vec<Record>) -> Result<(), QueryError> {
+        let mut until = clock::monotonic().plus(self.patience());
+        while !self.reading.is_done() {
+            let (now, had) = (clock::monotonic(), records.len());
+            self.send_queries(now)?;
+            let due = self.reading.transfer.due().min(until);
+            match self.receive(due, &mut |reading, view| reading.take(clock::monotonic(), view, records))? {
+                Heard::Refused(refused) if refused.reason == Refusal::Overloaded => self.reading.transfer.refused(),
+                Heard::Refused(_) => break,
+                _ => {}
+            }
+            if records.len() > had {
+                until = clock::monotonic().plus(self.patience());
+            } else if now >= until {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends one datagram of the queries that are due.
+    fn send_queries(&mut self, now: LocalTime) -> Result<(), QueryError> {
+        let queries: Vec<Query> = std::iter::from_fn(|| self.reading.query(now)).take(BATCH).collect();
+        if queries.is_empty() { Ok(()) } else { self.send(|body| queries.iter().try_for_each(|query| query.put(body))) }
     }
 
     fn turn_to_next(&mut self) {
@@ -342,7 +423,7 @@ impl Reader {
         let mut datagram = [0; PAYLOAD_MIN];
         let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..PAYLOAD_MIN - (OVERHEAD - ENVELOPE_LEN)]);
         let fits = write(&mut body);
-        debug_assert!(fits.is_ok(), "a query fits every datagram");
+        debug_assert!(fits.is_ok(), "a batch of queries fits every datagram");
         let len = body.len();
         let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session: self.session };
         let len = seal_client_proving(&mut datagram, &envelope, ROOMS[self.room], len, &self.cluster.key);
@@ -352,17 +433,35 @@ impl Reader {
             Err(_) if self.address().port() == 0 => Ok(()),
             // An earlier datagram hit a closed port; treat the server as silent.
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
+            // A full send buffer is like a loss.
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Waits for one datagram of the server that is asked, as long as the socket's timeout; hands its pages to `take`.
-    fn receive(&mut self, take: &mut dyn FnMut(&RecordsView<'_>)) -> Result<Heard, QueryError> {
-        let (len, from) = match self.socket.recv_from(&mut self.buffer) {
-            Ok(got) => got,
-            Err(error) if is_lull(error.kind()) => return Ok(Heard::Nothing),
-            Err(error) => return Err(error.into()),
-        };
+    /// Waits for the server that is asked, at most until `until`. Reads a few datagrams, and hands their pages to `take`.
+    fn receive(&mut self, until: LocalTime, take: Take<'_>) -> Result<Heard, QueryError> {
+        let mut heard = Heard::Nothing;
+        if !poll::readable(self.socket.as_fd(), until)? {
+            return Ok(heard);
+        }
+        for _ in 0..BATCH {
+            let (len, from) = match self.socket.recv_from(&mut self.buffer) {
+                Ok(got) => got,
+                Err(error) if is_lull(error.kind()) => break,
+                Err(error) => return Err(error.into()),
+            };
+            match self.open(len, from, take)? {
+                Heard::Nothing => {}
+                Heard::Pages => heard = Heard::Pages,
+                other => return Ok(other),
+            }
+        }
+        Ok(heard)
+    }
+
+    /// Handles the datagram in the buffer.
+    fn open(&mut self, len: usize, from: SocketAddr, take: Take<'_>) -> Result<Heard, QueryError> {
         if from != self.address() {
             return Ok(Heard::Nothing);
         }
@@ -377,7 +476,7 @@ impl Reader {
             return Ok(Heard::Nothing);
         }
         if let Some(challenge) = Challenge::of(body) {
-            return self.send(|body| challenge.proof().put(body)).map(|()| Heard::Nothing);
+            return self.send(|body| challenge.proof().put(body)).map(|()| Heard::Challenge);
         }
         let Ok(messages) = parse_to_client(body, envelope.session) else { return Ok(Heard::Nothing) };
         if envelope.instance != Instance::NONE {
@@ -390,7 +489,7 @@ impl Reader {
         for (_, message) in messages {
             match message {
                 ToClient::Records(view) => {
-                    take(&view);
+                    take(&mut self.reading, &view);
                     heard = Heard::Pages;
                 }
                 ToClient::Refused(refused) => heard = Heard::Refused(refused),
@@ -433,13 +532,15 @@ pub struct Follower<'a> {
     waited: Span,
     /// Why the last server sent none.
     last: QueryError,
+    /// The next record is past retention, and records are available from this number.
+    gone: Option<u64>,
 }
 
 impl Follower<'_> {
     /// The number of the next record.
     #[must_use]
     pub const fn next(&self) -> OrderNo {
-        OrderNo::new(self.following.next())
+        OrderNo::new(self.reader.reading.transfer.next())
     }
 
     /// Waits briefly for the next records and appends them; appends none if nothing new was ordered.
@@ -448,16 +549,20 @@ impl Follower<'_> {
     /// [`QueryError`]: [`QueryError::Gone`] if the next record is past retention; the follower cannot continue then.
     pub fn poll(&mut self, records: &mut Vec<Record>) -> Result<(), QueryError> {
         let Self { reader, following, .. } = self;
-        if let Some(follow) = following.ask(clock::monotonic()) {
+        let now = clock::monotonic();
+        if let Some(follow) = following.ask(&reader.reading, now) {
             reader.send(|body| follow.put(body))?;
         }
-        let mut gone = None;
-        let heard = reader.receive(&mut |view| {
-            if let PageOutcome::Gone(from) = following.take(view, records) {
-                gone = Some(from);
+        reader.send_queries(now)?;
+        let due = following.due(&reader.reading).min(reader.reading.transfer.due()).min(now.plus(LOOK));
+        let had = records.len();
+        let heard = reader.receive(due, &mut |reading, view| {
+            if self.gone.is_none() {
+                self.gone = following.take(reading, clock::monotonic(), view, records).err();
             }
         })?;
-        if let Some(from) = gone {
+        // The records before the gap are returned first.
+        if let Some(from) = self.gone.filter(|_| records.len() == had) {
             return Err(QueryError::Gone { from });
         }
         let now = clock::monotonic();
@@ -465,7 +570,10 @@ impl Follower<'_> {
         self.looked = now;
         (self.silent, self.waited) = (sum(self.silent, passed), sum(self.waited, passed));
         match heard {
-            Heard::Pages => (self.silent, self.waited) = (Span::default(), Span::default()),
+            // Short pages may arrive while the long ones that fill a gap do not.
+            Heard::Pages if records.len() > had || reader.reading.is_done() => {
+                (self.silent, self.waited) = (Span::default(), Span::default());
+            }
             Heard::Refused(refused) => match reader.refusal(&refused) {
                 error @ (QueryError::NotMember(_) | QueryError::Overloaded(_)) => {
                     self.last = error;
@@ -474,12 +582,12 @@ impl Follower<'_> {
                 }
                 error => return Err(error),
             },
-            Heard::Nothing if self.silent >= SILENCE => {
+            _ if self.silent >= SILENCE => {
                 self.last = QueryError::Unreachable;
                 self.reader.room = (self.reader.room + 1) % ROOMS.len();
                 self.turn_to_next();
             }
-            Heard::Nothing => {}
+            _ => {}
         }
         if self.waited >= self.reader.timeout {
             return Err(std::mem::replace(&mut self.last, QueryError::Unreachable));
@@ -492,14 +600,15 @@ impl Follower<'_> {
         self.silent = Span::default();
         if !self.reader.is_fixed {
             self.reader.turn_to_next();
-            self.following.restart();
+            let id = self.reader.next_id();
+            self.following.restart(&mut self.reader.reading, id);
         }
     }
 }
 
 impl Drop for Follower<'_> {
     fn drop(&mut self) {
-        let end = self.following.end();
+        let end = Follow { id: self.following.id, credit: 0, from: Self::next(self) };
         // If it does not arrive, the server finds out by itself.
         drop(self.reader.send(|body| end.put(body)));
     }

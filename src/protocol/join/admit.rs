@@ -93,7 +93,7 @@ impl<W: Copy> Core<W> {
     pub(in super::super) fn challenged(&mut self, now: Now, from: ServerId, got: Challenge) {
         self.join.admission.theirs[from.place()] = got.nonce;
         self.join.admission.ask_at = now.local;
-        self.seek_again(now, from);
+        self.seek_again(now, from, got.nonce);
     }
 
     /// Handles JOIN: records the joiner if it echoes a recent nonce, and otherwise challenges it.

@@ -5,32 +5,33 @@
 //! the normal way.
 //! **Why a nonce.** The request that starts a snapshot must echo a single-use nonce from this member. Otherwise anybody
 //! could keep a server out by replaying its old request.
-//! **Why a brake.** Under heavy load, new records overtake the snapshot, or new frames overflow the learner. If a place
-//! needs another snapshot and the order outruns that one too, flow control brakes for as long as it makes progress.
+//! **How.** A receiver names the ranges that it wants, and each gets one datagram ([`crate::wire::transfer`]). The first
+//! request, and all of an older build, name a position and a credit of bytes instead.
 //! **Limits**: one snapshot at a time, and a member's goes before a learner's, since the order may wait for its vote. A
 //! round sends [`DATAGRAMS`] datagrams and scans a limited number of positions for each, so that it stays short. A
-//! snapshot ends when its receiver requests its end, asks for admission, or requests no more for [`PATIENCE`].
+//! snapshot ends when its receiver requests its end, asks for admission, or requests no more for [`PATIENCE`]. At
+//! most [`WANTED_MAX`] ranges wait; the receiver repeats others. **Not here**: slowing clients down (`brake`).
+use core::ops::Range;
+
 use super::super::config::Configuration;
 use super::super::ledger::Snapshot;
 use super::super::machine::{Core, Now, Outbox, Sender, To};
 use super::super::{LocalTime, SERVERS_MAX, Span};
-use crate::wire::Few;
-use crate::wire::Speaks;
+use crate::wire::bulk::pad;
 use crate::wire::bytes::HEAD_LEN;
-use crate::wire::peer::{Snap, SnapRequest};
+use crate::wire::peer::{Snap, SnapRange, SnapRequest};
 use crate::wire::snapshot::{LimitsRow, Moment, Row, StreamRow};
+use crate::wire::transfer::STRIDE_MAX;
+use crate::wire::{Few, PAYLOAD_MIN, Speaks, body_max};
 
 /// Maximum number of snapshot datagrams per round.
 const DATAGRAMS: usize = 8;
-/// Maximum number of snapshot positions scanned for one datagram.
-const PLACES: u64 = 1024;
+/// Maximum number of requested ranges that wait.
+pub(super) const WANTED_MAX: usize = 1024;
 /// A snapshot is abandoned if its receiver requests no more for this long.
 const PATIENCE: Span = Span::millis(1_000);
 /// A place that needs another snapshot within this time has probably failed with the last one.
 const AGAIN_WITHIN: Span = Span::secs(5);
-/// The order outruns a snapshot when it grows by more than `LEAD` entries, and one for every `PACE` records sent.
-const LEAD: u64 = 2_048;
-const PACE: u64 = 16;
 /// Maximum number of streams that a server holds.
 const STREAMS_MAX: usize = 2 * SERVERS_MAX;
 
@@ -38,18 +39,19 @@ const STREAMS_MAX: usize = 2 * SERVERS_MAX;
 #[derive(Clone, Debug)]
 pub(in super::super) struct Giving {
     to: Sender,
-    snapshot: Snapshot,
+    pub(super) snapshot: Snapshot,
     configuration: Configuration,
     moment: Moment,
-    streams: Few<StreamRow, STREAMS_MAX>,
+    pub(super) streams: Few<StreamRow, STREAMS_MAX>,
     /// The ledger's limits, if the receiver supports them.
     limits: Option<LimitsRow>,
     at: u64,
     /// The furthest position requested, and when it was requested.
-    furthest: u64,
+    pub(super) furthest: u64,
     asked: LocalTime,
     credit: usize,
-    is_again: bool,
+    /// The last snapshot for this place has probably failed.
+    pub(super) is_again: bool,
 }
 
 impl Giving {
@@ -58,7 +60,7 @@ impl Giving {
         3 + self.streams.len() as u64
     }
 
-    const fn end(&self) -> u64 {
+    pub(super) const fn end(&self) -> u64 {
         self.before() + self.snapshot.end()
     }
 
@@ -66,8 +68,8 @@ impl Giving {
         (self.to.server, self.to.incarnation) == (process.server, process.incarnation)
     }
 
-    fn is_outrun(&self, delivered: u64) -> bool {
-        delivered.saturating_sub(self.snapshot.delivered()) > LEAD + self.snapshot.records_before(self.furthest) / PACE
+    const fn has_credit(&self) -> bool {
+        self.credit > 0 && self.at < self.end()
     }
 
     fn row(&self, at: u64) -> Option<Row> {
@@ -111,10 +113,7 @@ impl<W: Copy> Core<W> {
                 // prove it alive.
                 (giving.furthest, giving.asked) = (got.from, now.local);
                 (giving.at, giving.credit) = (giving.at.max(got.from), (giving.credit + credit).min(2 * credit));
-                self.join.gave[from.server.place()] = Some(now.local);
-                if giving.is_again && (self.flow.brakes() || giving.is_outrun(self.ledger.delivered())) {
-                    self.flow.brake(now.local);
-                }
+                self.note_given(now, from);
             } else if got.from == giving.furthest {
                 (giving.at, giving.credit) = (got.from, credit);
             }
@@ -132,6 +131,34 @@ impl<W: Copy> Core<W> {
         } else {
             self.challenge(now, from.server, out);
         }
+    }
+
+    /// Handles SNAP_RANGE.
+    pub(in super::super) fn range_wanted(&mut self, now: Now, from: Sender, got: &SnapRange, out: &mut impl Outbox<W>) {
+        let of_this = |giving: &&mut Giving| giving.goes_to(from) && got.id == giving.snapshot.number();
+        let Some(giving) = self.join.giving.as_mut().filter(of_this) else {
+            return self.snapshot_over(from, got.id, out);
+        };
+        if got.from >= giving.end() || usize::from(got.room) < body_max(PAYLOAD_MIN) {
+            self.counters.messages_refused += 1;
+            return;
+        }
+        giving.asked = now.local;
+        if got.from > giving.furthest {
+            giving.furthest = got.from;
+            self.note_given(now, from);
+        }
+        if self.join.wanted.len() < WANTED_MAX {
+            self.join.wanted.push_back(*got);
+        } else {
+            self.counters.snapshot_requests_dropped += 1;
+        }
+    }
+
+    /// The receiver has made progress.
+    fn note_given(&mut self, now: Now, to: Sender) {
+        self.join.gave[to.server.place()] = Some(now.local);
+        self.set_brake(now);
     }
 
     fn begin_giving(&mut self, now: Now, to: Sender, got: &SnapRequest) {
@@ -164,6 +191,7 @@ impl<W: Copy> Core<W> {
             asked,
             is_again,
         });
+        self.join.wanted.clear();
         self.counters.snapshots_given += 1;
     }
 
@@ -190,41 +218,57 @@ impl<W: Copy> Core<W> {
             self.ledger.end_snapshot();
             return LocalTime::NEVER;
         }
-        let to = To::One(giving.to.server);
-        let mut rows = core::mem::take(&mut self.join.rows);
-        let room = rows.len() - HEAD_LEN - Snap::FIXED_LEN;
-        let mut is_over = false;
-        for _ in 0..DATAGRAMS {
-            if giving.credit == 0 || giving.at == giving.end() || out.room(to) == 0 {
-                break;
+        for _ in 0..DATAGRAMS.min(out.room(To::One(giving.to.server))) {
+            if self.give_next(&mut giving, out).is_none() {
+                self.ledger.end_snapshot();
+                self.snapshot_over(giving.to, giving.snapshot.number(), out);
+                return LocalTime::NEVER;
             }
-            let from = giving.at;
-            let Some(len) = self.fill(&mut giving, &mut rows[..room]) else {
-                is_over = true;
-                break;
-            };
-            let (id, end) = (giving.snapshot.number(), giving.end());
-            let told = Snap { id, from, to: giving.at, end, rows: rows.get(..len).unwrap_or_default() };
-            self.send(to, out, |body, _| {
-                let fits = told.put(body);
-                assert!(fits.is_ok(), "the rows were cut to what fits a datagram");
-            });
-            giving.credit = giving.credit.saturating_sub(len + Snap::FIXED_LEN);
         }
-        self.join.rows = rows;
-        if is_over {
-            self.ledger.end_snapshot();
-            self.snapshot_over(giving.to, giving.snapshot.number(), out);
-            return LocalTime::NEVER;
-        }
-        let more = giving.credit > 0 && giving.at < giving.end();
+        let more = giving.has_credit() || !self.join.wanted.is_empty();
         let again = if more { now.local } else { giving.asked.plus(PATIENCE) };
         self.join.giving = Some(giving);
         again
     }
 
-    /// Writes as many of the snapshot's next rows as fit; `None` if the order has overtaken the snapshot.
-    fn fill(&self, giving: &mut Giving, bytes: &mut [u8]) -> Option<usize> {
+    /// Sends the next datagram, if one is wanted. Returns `None` if the order has overtaken the snapshot.
+    fn give_next(&mut self, giving: &mut Giving, out: &mut impl Outbox<W>) -> Option<()> {
+        if let Some(SnapRange { from, positions, room, .. }) = self.join.wanted.pop_front() {
+            let room = self.room_for(giving.to.server).min(room.into());
+            self.give_rows(giving, from..from + STRIDE_MAX.min(positions.into()), room, out)?;
+        } else if giving.has_credit() {
+            let (to, len) = self.give_rows(giving, giving.at..giving.at + STRIDE_MAX, self.settings.body_max, out)?;
+            (giving.at, giving.credit) = (to, giving.credit.saturating_sub(len + Snap::FIXED_LEN));
+        }
+        Some(())
+    }
+
+    /// Sends as much of a range as fits a body of `room` bytes. Returns where that ends, and the bytes of its rows.
+    fn give_rows(
+        &mut self,
+        giving: &Giving,
+        range: Range<u64>,
+        room: usize,
+        out: &mut impl Outbox<W>,
+    ) -> Option<(u64, usize)> {
+        let (id, from, end) = (giving.snapshot.number(), range.start, giving.end());
+        let mut rows = core::mem::take(&mut self.join.rows);
+        let filled = self.fill(giving, range, &mut rows[..room - HEAD_LEN - Snap::FIXED_LEN]);
+        if let Some((to, len)) = filled {
+            self.send(To::One(giving.to.server), out, |body, _| {
+                let fits = Snap { id, from, to, end, rows: &rows[..len] }.put(body);
+                assert!(fits.is_ok(), "the rows were cut to what fits a datagram");
+                if giving.to.speaks.has(Speaks::PAD) {
+                    pad(body, room);
+                }
+            });
+        }
+        self.join.rows = rows;
+        filled
+    }
+
+    /// Writes as many rows of a range as fit. Returns where they end, and their bytes.
+    fn fill(&self, giving: &Giving, range: Range<u64>, bytes: &mut [u8]) -> Option<(u64, usize)> {
         let mut len = 0;
         let mut put = |row: &Row| {
             let written = bytes.get_mut(len..).and_then(|left| row.write(left));
@@ -232,16 +276,16 @@ impl<W: Copy> Core<W> {
             written.is_some()
         };
         let before = giving.before();
-        while giving.at < before {
-            if let Some(row) = giving.row(giving.at)
-                && !put(&row)
-            {
-                return Some(len);
+        for at in range.start..range.end.min(before) {
+            if giving.row(at).is_some_and(|row| !put(&row)) {
+                return Some((at, len));
             }
-            giving.at += 1;
         }
-        let told = self.ledger.tell(&giving.snapshot, giving.at - before, PLACES, put).ok()?;
-        giving.at = before + told;
-        Some(len)
+        if range.end <= before {
+            return Some((range.end, len));
+        }
+        let from = range.start.max(before);
+        let told = self.ledger.tell(&giving.snapshot, from - before, range.end - from, put).ok()?;
+        Some((before + told, len))
     }
 }

@@ -10,15 +10,19 @@
 //! Only four kinds of process discard their state ([`Core::give_up`]).
 //! **Limits**: one snapshot is given at a time. **Not here**: genesis.
 use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::vec;
 
 use super::ledger::Ledger;
-use super::machine::{Core, Event, Now, Outbox, Sender};
+use super::machine::{Core, Event, Now, Outbox, Sender, Settings};
 use super::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, StreamId};
+use crate::wire::peer::SnapRange;
 
 mod admit;
+mod brake;
 mod catch_up;
 mod give;
+mod pieces;
 mod take;
 
 pub(super) use admit::Admission;
@@ -72,6 +76,7 @@ pub enum SnapshotReason {
 pub(super) struct Join {
     /// The snapshot being received. A process without state begins one as soon as it hears of a running instance.
     pub(super) seek: Option<SnapshotFetch>,
+    pieces: pieces::Pieces,
     taking: super::ledger::Taking,
     /// The ledger that a snapshot is written into; a cluster of one has none. It holds leftovers if it `is_used`.
     spare: Option<Ledger>,
@@ -81,6 +86,8 @@ pub(super) struct Join {
     pub(super) lacks_bases: bool,
     /// The snapshot being given.
     pub(super) giving: Option<Giving>,
+    /// The ranges of it that are still to be sent.
+    wanted: VecDeque<SnapRange>,
     /// For each place: when a snapshot for it last made progress.
     gave: [Option<LocalTime>; SERVERS_MAX],
     pub(super) admission: Admission,
@@ -93,21 +100,28 @@ pub(super) struct Join {
 }
 
 impl Join {
-    pub(super) fn new(body_max: usize, spare: Option<Ledger>) -> Self {
+    pub(super) fn new(settings: &Settings, spare: Option<Ledger>) -> Self {
         Self {
             seek: None,
+            pieces: pieces::Pieces::new(settings),
             taking: super::ledger::Taking::new(),
             spare,
             is_spare_used: false,
             catch_up: catch_up::CatchUp::default(),
             lacks_bases: false,
             giving: None,
+            wanted: VecDeque::with_capacity(give::WANTED_MAX),
             gave: [None; SERVERS_MAX],
             admission: Admission::default(),
-            rows: vec![0; body_max].into_boxed_slice(),
+            rows: vec![0; settings.body_max].into_boxed_slice(),
             was_member: false,
             rests_until: LocalTime::default(),
         }
+    }
+
+    /// The bytes that `new` allocates.
+    pub(super) fn memory(settings: &Settings) -> usize {
+        pieces::Pieces::memory(settings) + give::WANTED_MAX * size_of::<SnapRange>() + settings.body_max
     }
 
     /// Readies the spare ledger for the first row of a snapshot.

@@ -1,11 +1,10 @@
 //! Receives a snapshot, into a spare ledger that replaces the server's own once it is whole.
 //!
-//! **How.** Rows arrive in order of position, one window per request. The next window is requested when half has
-//! arrived, so rows are always in flight. After a loss, all rows from the lost one on are requested again. The first
-//! rows describe the streams. A process without state installs those at once, so that it can store frames while the
-//! ledger is still arriving. Any other changes nothing before the last row, because the source may die.
-//! **Limits**: one and a half times [`WINDOW`] bytes in flight. After [`TRIES`] unanswered requests, another member is
-//! asked.
+//! **How.** The first request gives a credit of bytes, so the oldest records leave before they expire. The rest comes
+//! by selective repeat (`pieces`). An older source gets more credit instead, and resends all rows from a lost one on.
+//! The first rows describe the streams. A process without state installs those at once, so that it can store frames
+//! while the ledger is still arriving. Any other changes nothing before the last row, because the source may die.
+//! **Limits**: a source that sends nothing for [`SILENCE`], or for [`SILENT_TIMEOUTS`] RTOs if that is longer, has failed.
 //! **Not here**: when a server with state needs a snapshot, and how it is installed (`catch_up`).
 use super::super::config::Configuration;
 use super::super::machine::{Core, Event, Now, Outbox, Sender, To};
@@ -13,15 +12,20 @@ use super::super::plant::RemovedRule;
 use super::super::{Incarnation, Instance, LocalTime, ServerId, Span};
 use super::SnapshotReason;
 use super::catch_up::Lag;
-use crate::wire::Few;
 use crate::wire::peer::{Exists, Snap, SnapRequest};
 use crate::wire::snapshot::{Moment, Row, StreamRow, rows};
+use crate::wire::transfer::RoundTrip;
+use crate::wire::{Few, Speaks};
 
-/// The number of bytes per request. The maximum in flight fits a default socket buffer.
-const WINDOW: u32 = 96 * 1024;
-const HALF: usize = WINDOW as usize / 2;
-/// Requests without an answer before another member is asked.
-const TRIES: u32 = 8;
+/// The bytes of one credit. At most one and a half are in flight, which fits a default socket buffer.
+const CREDIT: u32 = 96 * 1024;
+const HALF: usize = CREDIT as usize / 2;
+/// What is missing of the first credit is lost if nothing has come for this long.
+const LULL: Span = Span::millis(1);
+const SILENCE: Span = Span::millis(450);
+const SILENT_TIMEOUTS: u64 = 8;
+/// Maximum number of pieces applied at a time, so that a round stays short when a gap has been filled.
+const PIECES: usize = 16;
 /// The retry delay after there was not enough memory for a snapshot.
 const REST: Span = Span::secs(5);
 pub(super) const WAIT_MIN: Span = Span::millis(5);
@@ -40,11 +44,18 @@ pub(in super::super) struct SnapshotFetch {
     /// The id of the source's snapshot, and its end; zero before the first reply.
     id: u64,
     end: u64,
+    /// The position up to which rows were applied.
     at: u64,
-    /// Bytes requested but not yet received.
+    /// Whether the rest is requested in ranges.
+    has_ranges: bool,
+    /// Bytes of credit that the source has not used.
     due: usize,
     ask_at: LocalTime,
     tries: u32,
+    /// When the source last answered, or was first asked.
+    heard: Option<LocalTime>,
+    /// The nonce that the first request echoes.
+    nonce: u64,
     pub(super) configuration: Option<Configuration>,
     pub(super) moment: Option<Moment>,
     pub(super) streams: Few<StreamRow, STREAMS_MAX>,
@@ -77,27 +88,49 @@ impl<W: Copy> Core<W> {
         self.join.seek.as_ref().map_or(LocalTime::NEVER, |seek| seek.ask_at)
     }
 
-    /// Asks for more when it is due.
+    /// Applies pieces that have waited, and asks for more when it is due.
     pub(super) fn seek_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let wait = Span::new((self.eta().get() * 8).clamp(WAIT_MIN.get(), WAIT_MAX.get()));
+        self.apply_pieces(now, out);
+        let Some(seek) = self.join.seek.as_ref() else { return now.local };
+        if seek.heard.is_none() {
+            let guess = self.eta_of(seek.source).max(WAIT_MIN);
+            self.join.pieces.transfer.round_trip = RoundTrip::new(guess);
+        }
+        let patience = SILENCE.max(Span::new(self.join.pieces.transfer.round_trip.timeout(0).get() * SILENT_TIMEOUTS));
+        let Some(seek) = self.join.seek.as_mut() else { return now.local };
+        let fails_at = seek.heard.get_or_insert(now.local).plus(patience);
+        if now.heard >= fails_at {
+            self.fetch_failed(now, SnapshotReason::Unanswered, out);
+            return now.local;
+        }
+        if seek.has_ranges && seek.due > 0 {
+            if now.local < seek.ask_at {
+                return seek.ask_at;
+            }
+            seek.due = 0;
+        }
+        let (source, id) = (seek.source, seek.id);
+        let again =
+            if seek.has_ranges { self.request_ranges(now, source, id, out) } else { self.give_credit(now, out) };
+        self.join.seek.iter_mut().for_each(|seek| seek.ask_at = again);
+        again
+    }
+
+    /// Sends the first request, or a later one to an older source, if that is due. Returns when the next is.
+    fn give_credit(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Some(seek) = self.join.seek.as_mut() else { return LocalTime::NEVER };
         if now.local < seek.ask_at {
             return seek.ask_at;
         }
-        if seek.tries == TRIES {
-            self.fetch_failed(now, SnapshotReason::Unanswered, out);
-            return now.local;
-        }
-        let wait = Span::new((wait.get() << seek.tries).min(WAIT_MAX.get()));
+        let wait = self.join.pieces.transfer.round_trip.timeout(seek.tries).clamp(WAIT_MIN, WAIT_MAX);
         seek.tries += 1;
-        seek.ask_at = now.local.plus(wait);
         // Requested bytes that did not arrive in time count as lost.
         seek.due = if seek.due > HALF { 2 * HALF } else { seek.due + 2 * HALF };
-        let (to, id, at, again) = (seek.source, seek.id, seek.at, seek.ask_at);
+        let (to, id, at) = (seek.source, seek.id, seek.at);
         // The first request has no position, so that field carries the source's nonce.
         let from = if id == 0 { self.nonce_of(to) } else { at };
-        self.request_rows(to, SnapRequest { id, from, credit: WINDOW }, out);
-        again
+        self.request_rows(to, SnapRequest { id, from, credit: CREDIT }, out);
+        now.local.plus(wait)
     }
 
     fn request_rows(&mut self, to: ServerId, request: SnapRequest, out: &mut impl Outbox<W>) {
@@ -131,15 +164,16 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// Repeats the first request at once when the source sends a CHALLENGE, whose nonce must be echoed.
-    pub(super) fn seek_again(&mut self, now: Now, from: ServerId) {
-        if let Some(seek) = self.join.seek.as_mut().filter(|seek| seek.id == 0 && seek.source == from) {
-            (seek.ask_at, seek.tries) = (now.local, seek.tries.saturating_sub(1));
-        }
+    /// Repeats the first request at once when the source sends a CHALLENGE with a new nonce, which must be echoed.
+    pub(super) fn seek_again(&mut self, now: Now, from: ServerId, nonce: u64) {
+        let is_news = |seek: &&mut SnapshotFetch| seek.id == 0 && seek.source == from && seek.nonce != nonce;
+        let Some(seek) = self.join.seek.as_mut().filter(is_news) else { return };
+        (seek.ask_at, seek.tries, seek.nonce, seek.heard) = (now.local, 0, nonce, None);
     }
 
-    /// Handles SNAP, which carries the next rows or says that the snapshot was aborted.
+    /// Handles SNAP, which carries rows or says that the snapshot was aborted.
     pub(in super::super) fn snapshot_came(&mut self, now: Now, from: Sender, got: &Snap<'_>, out: &mut impl Outbox<W>) {
+        let speaks_ranges = self.settings.speaks.and(from.speaks).has(Speaks::RANGES);
         let Some(seek) = self.join.seek.as_mut().filter(|seek| seek.comes_from(from)) else { return };
         if got.end == 0 {
             if got.id == seek.id {
@@ -148,25 +182,54 @@ impl<W: Copy> Core<W> {
             return;
         }
         let begins = seek.id == 0 && got.from == 0;
+        if seek.has_ranges && got.id == seek.id {
+            if self.join.pieces.keep(now.local, got) {
+                seek.heard = Some(now.local);
+            }
+            seek.due = seek.due.saturating_sub(got.rows.len() + Snap::FIXED_LEN);
+            seek.ask_at = now.local.plus(LULL);
+            return self.apply_pieces(now, out);
+        }
         if !(begins || got.id == seek.id) || got.from != seek.at {
             return;
         }
         (seek.incarnation, seek.id, seek.end) = (Some(from.incarnation), got.id, got.end);
-        (seek.at, seek.tries) = (got.to, 0);
+        (seek.has_ranges, seek.tries, seek.heard) = (speaks_ranges, 0, Some(now.local));
         seek.due = seek.due.saturating_sub(got.rows.len() + Snap::FIXED_LEN);
         let wait = if seek.due <= HALF { Span::default() } else { WAIT_MIN };
-        seek.ask_at = now.local.plus(wait);
+        seek.ask_at = now.local.plus(if speaks_ranges { LULL } else { wait });
         if begins {
+            self.join.pieces.begin(got);
             self.join.clear_spare();
         }
-        let bytes = rows(got.rows).flatten().map(|row| self.room_lacking(&row)).sum();
+        self.apply_rows(now, got.rows, got.to, out);
+    }
+
+    /// Applies a few of the pieces whose turn has come.
+    fn apply_pieces(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        let mut rows = core::mem::take(&mut self.join.rows);
+        for _ in 0..PIECES {
+            let has_ranges = self.join.seek.as_ref().is_some_and(|seek| seek.has_ranges);
+            let Some(len) = has_ranges.then(|| self.join.pieces.pop(&mut rows)).flatten() else { break };
+            self.apply_rows(now, &rows[..len], self.join.pieces.transfer.next(), out);
+        }
+        self.join.rows = rows;
+    }
+
+    /// Applies the next rows, which end at position `to`.
+    fn apply_rows(&mut self, now: Now, got: &[u8], to: u64, out: &mut impl Outbox<W>) {
+        let Some(seek) = self.join.seek.as_mut() else { return };
+        seek.at = to;
+        // The limits come before the head, so later rows need not be read twice.
+        let (server, before_head) = (seek.source, if seek.delivered.is_none() { got } else { &[] });
+        let bytes = rows(before_head).flatten().map(|row| self.room_lacking(&row)).sum();
         if bytes > 0 && !out.has_memory(bytes) {
             return self.fetch_failed(now, SnapshotReason::NoMemory { bytes }, out);
         }
-        let all = rows(got.rows).try_for_each(|row| self.take_row(now, &row.ok()?, out));
+        let all = rows(got).try_for_each(|row| self.take_row(now, &row.ok()?, out));
         if all.and_then(|()| self.finish_if_whole(now, out)).is_none() {
             self.counters.messages_refused += 1;
-            out.event(Event::PeerDefect { server: from.server });
+            out.event(Event::PeerDefect { server });
             self.fetch_failed(now, SnapshotReason::Refused, out);
         }
     }

@@ -85,6 +85,10 @@ macro_rules! with_counters {
         ids_forgotten: Counter, "";
         /// Snapshot transfers started for servers that were restarted or are far behind.
         snapshots_given: Counter, "";
+        /// Requests for rows of a snapshot that were dropped because too many waited.
+        snapshot_requests_dropped: Counter, "";
+        /// Requests for rows of a snapshot that this server repeated.
+        snapshot_retransmits: Counter, "";
         /// Snapshots that this server received completely.
         snapshots_taken: Counter, "";
         /// Times this process was too far behind and caught up by a snapshot, without giving up its vote.

@@ -1,0 +1,144 @@
+//! Reads a range of records with many queries in flight, and puts their pages in order. Uses no socket and no clock.
+//!
+//! **Why queries.** A QUERY names a range and gets one page, which is all that selective repeat needs. So it works with
+//! every server, for the order and for a participant's sequence.
+//! **Invariants**: a record is handed on whole, once, in the order of its numbers.
+//! **Limits**: a fixed number of pages, requested or waiting. **Not here**: which range is due ([`Transfer`]).
+
+use std::ops::Range;
+
+use super::pages::{Joiner, Record};
+use crate::types::{LocalTime, OrderNo, Span};
+use crate::wire::records::{Lookup, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordsView};
+use crate::wire::transfer::{RoundTrip, Transfer};
+
+/// The queries in flight on a short path: half of what a server lets one principal queue by default.
+const USUAL: u64 = 32;
+/// The timeout until a round trip is measured.
+const GUESS: Span = Span::millis(10);
+
+/// The pages of one lookup at one server.
+#[derive(Debug)]
+pub(super) struct Reading {
+    pub(super) transfer: Transfer,
+    slots: Vec<Vec<Record>>,
+    joiner: Joiner,
+    /// The records of the page that is being checked.
+    joined: Vec<Record>,
+    pub(super) id: u32,
+    lookup: Lookup,
+    /// The server had no record from this number on.
+    last: Option<u64>,
+}
+
+impl Reading {
+    /// With room for this many pages.
+    pub(super) fn new(slots: usize) -> Self {
+        Self {
+            transfer: Transfer::new(slots, USUAL, RoundTrip::new(GUESS)),
+            slots: vec![Vec::new(); slots],
+            joiner: Joiner::default(),
+            joined: Vec::new(),
+            id: 0,
+            lookup: Lookup::Order(OrderNo::default()),
+            last: None,
+        }
+    }
+
+    /// Drops what is under way, and reads `range` under a new id. Only a lookup that continues the last keeps the
+    /// window, because a short sequence must not cost a whole window of queries.
+    pub(super) fn begin(&mut self, id: u32, lookup: Lookup, range: Range<u64>) {
+        if lookup != self.lookup.at(self.transfer.next()) {
+            self.transfer.slow_start();
+        }
+        self.transfer.seek(range);
+        (self.id, self.lookup, self.last, self.joiner) = (id, lookup, None, Joiner::default());
+    }
+
+    /// The next query to send. Call it until it returns `None`.
+    pub(super) fn query(&mut self, now: LocalTime) -> Option<Query> {
+        let (range, _) = self.transfer.request(now)?;
+        let limit = u16::try_from(range.end - range.start).unwrap_or(u16::MAX);
+        Some(Query { id: self.id, limit, lookup: self.lookup.at(range.start) })
+    }
+
+    /// Takes a page of a range that ends where the server's records end, or where retention has overtaken the reader.
+    pub(super) fn take(&mut self, now: LocalTime, view: &RecordsView<'_>, whole: &mut Vec<Record>) {
+        let page = view.page();
+        if view.id() != self.id {
+            return;
+        }
+        if page.gone_below {
+            // The next lookup reports it.
+            return self.transfer.set_end(self.transfer.next());
+        }
+        self.keep(now, view, whole);
+        if !page.more && page.next <= self.transfer.end() {
+            self.last = Some(page.next);
+            self.transfer.set_end(page.next);
+        }
+    }
+
+    pub(super) const fn is_done(&self) -> bool {
+        self.transfer.next() >= self.transfer.end()
+    }
+
+    /// Whether the server has records after those handed on.
+    pub(super) fn has_more(&self) -> bool {
+        self.last.is_none_or(|last| self.transfer.next() < last)
+    }
+
+    /// Keeps a page, and appends the records whose turn has come. A page that does not add up counts as lost.
+    pub(super) fn keep(&mut self, now: LocalTime, view: &RecordsView<'_>, whole: &mut Vec<Record>) {
+        let range = view.page().from..view.page().next;
+        // A first failure drops the half of a record whose other half was lost.
+        let is_joined = (0..2).any(|_| {
+            self.joined.clear();
+            self.joiner.join(view, &mut self.joined).is_ok()
+        });
+        let number = |record: &Record| match self.lookup {
+            Lookup::Participant(id, _) => record.seq(id).map(|seq| seq.get()),
+            _ => Some(record.order.get()),
+        };
+        if !is_joined || !self.joined.iter().map(number).eq(range.clone().map(Some)) {
+            return;
+        }
+        let bytes = self.joined.iter().map(|record| RECORD_HEAD_LEN + RECORD_PART_LEN * record.parts.len()).sum();
+        if let Some(slot) = self.transfer.arrived(now, range, bytes) {
+            std::mem::swap(&mut self.slots[slot], &mut self.joined);
+        }
+        while let Some(slot) = self.transfer.pop() {
+            whole.append(&mut self.slots[slot]);
+        }
+    }
+}
+
+/// Times a single request that is repeated until it is answered.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Retry {
+    first: LocalTime,
+    last: LocalTime,
+    tries: u32,
+}
+
+impl Retry {
+    /// When to send it.
+    pub(super) fn due(&self, round_trip: &RoundTrip) -> LocalTime {
+        self.tries.checked_sub(1).map_or(LocalTime::default(), |tries| self.last.plus(round_trip.timeout(tries)))
+    }
+
+    pub(super) const fn sent(&mut self, now: LocalTime) {
+        if self.tries == 0 {
+            self.first = now;
+        }
+        (self.last, self.tries) = (now, self.tries + 1);
+    }
+
+    /// The answer to a repeated request only bounds the round trip, which is still better than a guess.
+    pub(super) fn answered(&self, now: LocalTime, round_trip: &mut RoundTrip) {
+        if self.tries == 1 || (self.tries > 1 && !round_trip.is_measured()) {
+            // A longer wait comes from a pause of either process.
+            round_trip.sample(now.since(self.first).min(super::PATIENCE));
+        }
+    }
+}

@@ -1,0 +1,371 @@
+//! Bulk transfer by selective repeat: the receiver's side, for snapshots and for readers.
+//!
+//! **How.** What is sent has *positions*: rows of a snapshot, or numbers of records. The receiver asks for many short
+//! ranges at once. The sender answers each with one datagram, a *piece*, that begins where the range begins and may end
+//! early. So the sender keeps no state, and the window counts datagrams exactly. Pieces wait here for their turn.
+//! **Loss.** A range is asked for again once a later request has been answered and a round trip has passed (RACK,
+//! RFC 8985). After an RTO without any answer only the last request is repeated, so a stalled sender gets no flood.
+//! **The window** doubles every round trip, up to a rate of one piece per [`PIECE_TIME`]. It shrinks while round trips
+//! show a queue, or while more than a third of the pieces are lost. Less loss than that says little about congestion.
+//! Requests are paced over half a round trip.
+//! **Invariants**: pieces are handed on in order, once, and without a gap.
+//! **Limits**: a fixed number of ranges, requested or waiting. Nothing is allocated after [`Transfer::new`].
+//! **Not here**: the messages, and the bytes of the pieces. The caller keeps those in numbered slots.
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use crate::types::{LocalTime, Span};
+
+/// The most positions in one request.
+pub(crate) const STRIDE_MAX: u64 = 1_024;
+/// The window grows by one piece for each such part of the shortest round trip.
+const PIECE_TIME: Span = Span::micros(50);
+/// The window at the start, and the least that loss leaves of it.
+const WINDOW_MIN: u64 = 8;
+/// The window is counted in these parts of a piece.
+const PARTS: u64 = 4;
+/// Requests that may leave at once in spite of pacing.
+const BURST: u64 = 16;
+/// Delays below this come from scheduling as often as from the network.
+const JITTER: Span = Span::millis(1);
+/// An RTO doubles up to this, or not at all if it is longer.
+const BACKOFF_MAX: Span = Span::millis(50);
+/// Every datagram has room for about this many bytes of a piece.
+const ROOM_MIN: u64 = super::body_max(super::PAYLOAD_MIN) as u64 - 48;
+
+/// The measured round trip, and the retransmission timeout that follows from it (RFC 6298).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RoundTrip {
+    smoothed: u64,
+    deviation: u64,
+    least: Option<u64>,
+}
+
+impl RoundTrip {
+    /// `guess` is the timeout until the first sample.
+    pub(crate) const fn new(guess: Span) -> Self {
+        Self { smoothed: guess.get(), deviation: 0, least: None }
+    }
+
+    pub(crate) fn sample(&mut self, took: Span) {
+        // One pause of either process must not inflate the timeout for long.
+        let took = if self.is_measured() { took.get().min(2 * self.timeout(0).get()) } else { took.get() };
+        (self.smoothed, self.deviation) = match self.least {
+            None => (took, took / 4),
+            Some(_) => ((self.smoothed * 7 + took) / 8, (self.deviation * 3 + self.smoothed.abs_diff(took)) / 4),
+        };
+        self.least = Some(self.least.map_or(took, |least| least.min(took)));
+    }
+
+    /// How long to wait for an answer after `tries` timeouts in a row.
+    pub(crate) fn timeout(&self, tries: u32) -> Span {
+        let first = self.smoothed + (4 * self.deviation).max(self.smoothed / 8).max(JITTER.get());
+        Span::new((first << tries.min(8)).min(first.max(BACKOFF_MAX.get())))
+    }
+
+    pub(crate) const fn is_measured(&self) -> bool {
+        self.least.is_some()
+    }
+
+    fn least(&self) -> u64 {
+        self.least.unwrap_or(0)
+    }
+
+    fn shows_queue(&self) -> bool {
+        self.smoothed > self.least() + self.least() / 4 + JITTER.get()
+    }
+}
+
+/// A range that was requested, or has arrived.
+#[derive(Clone, Debug)]
+struct Segment {
+    range: Range<u64>,
+    /// Where its piece is kept, once that has arrived.
+    slot: Option<usize>,
+}
+
+/// A request without an answer.
+#[derive(Clone, Debug)]
+struct Request {
+    range: Range<u64>,
+    at: LocalTime,
+    /// Its positions were requested before, so an answer may belong to either request (Karn's rule).
+    is_ambiguous: bool,
+}
+
+/// Estimates how many positions fill a datagram.
+#[derive(Clone, Copy, Debug)]
+struct Density {
+    /// Decaying sums over recent pieces.
+    positions: u64,
+    bytes: u64,
+    /// The longest piece so far.
+    room: u64,
+    /// A piece has ended before its range did, so datagrams have no more room than that.
+    was_full: bool,
+}
+
+impl Density {
+    const UNKNOWN: Self = Self { positions: 8, bytes: ROOM_MIN, room: ROOM_MIN, was_full: false };
+
+    fn note(&mut self, positions: u64, bytes: u64) {
+        self.positions = self.positions - self.positions / 8 + positions.min(STRIDE_MAX) * 8;
+        self.bytes = self.bytes - self.bytes / 8 + bytes * 8;
+        self.room = self.room.max(bytes);
+    }
+
+    /// Leaves an eighth free, because the rest of a range that does not fit costs another round trip. Until a datagram
+    /// was full, it tries for more.
+    fn stride(&self) -> u64 {
+        self.fitting(if self.was_full { self.room - self.room / 8 } else { 2 * self.room })
+    }
+
+    fn fitting(&self, bytes: u64) -> u64 {
+        (self.positions * bytes / self.bytes.max(1)).clamp(1, STRIDE_MAX)
+    }
+}
+
+/// The state of one transfer at its receiver.
+#[derive(Debug)]
+pub(crate) struct Transfer {
+    /// The first position that was not handed on, and the end of what may be requested.
+    next: u64,
+    end: u64,
+    /// Sorted and disjoint. What lies between them is still to be requested, but nothing below `covered`.
+    segments: VecDeque<Segment>,
+    covered: u64,
+    /// Nothing from here on was ever requested.
+    untouched: u64,
+    slots: usize,
+    free: Vec<usize>,
+    /// Oldest first. A later request than the first `overtaken` ones has been answered.
+    requests: VecDeque<Request>,
+    overtaken: usize,
+    /// Timeouts since the last answer.
+    tries: u32,
+    /// In [`PARTS`] of a piece.
+    window: u64,
+    /// The pieces in flight on the shortest path, and the most on any.
+    usual: u64,
+    most: u64,
+    /// When the requests so far would all have left at an even pace.
+    paced: LocalTime,
+    density: Density,
+    pub(crate) round_trip: RoundTrip,
+}
+
+impl Transfer {
+    /// The bytes allocated for each slot.
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers state their memory"))]
+    pub(crate) const SLOT_BYTES: usize = size_of::<Segment>() + size_of::<Request>() + size_of::<usize>();
+
+    /// A receiver with this many slots, which keeps `usual` pieces in flight however short the round trip is.
+    pub(crate) fn new(slots: usize, usual: u64, round_trip: RoundTrip) -> Self {
+        Self {
+            next: 0,
+            end: 0,
+            segments: VecDeque::with_capacity(slots),
+            covered: 0,
+            untouched: 0,
+            slots,
+            free: (0..slots).rev().collect(),
+            requests: VecDeque::with_capacity(slots),
+            overtaken: 0,
+            tries: 0,
+            window: WINDOW_MIN * PARTS,
+            usual,
+            most: slots as u64,
+            paced: LocalTime::default(),
+            density: Density::UNKNOWN,
+            round_trip,
+        }
+    }
+
+    /// Drops all requests and pieces, and goes on with `range`. Keeps what was learnt about the path.
+    pub(crate) fn seek(&mut self, range: Range<u64>) {
+        self.free.extend(self.segments.drain(..).filter_map(|segment| segment.slot));
+        self.requests.clear();
+        (self.next, self.covered, self.untouched, self.end) = (range.start, range.start, range.start, range.end);
+        (self.overtaken, self.tries, self.density.was_full) = (0, 0, false);
+    }
+
+    /// Starts with a small window again.
+    pub(crate) const fn slow_start(&mut self) {
+        (self.window, self.most, self.density) = (WINDOW_MIN * PARTS, self.slots as u64, Density::UNKNOWN);
+    }
+
+    /// The sender has refused a request because too many wait there.
+    pub(crate) fn refused(&mut self) {
+        self.most = self.most.min(self.requests.len() as u64 * 3 / 4).max(1);
+    }
+
+    /// Moves the end. What lies past it is dropped.
+    pub(crate) fn set_end(&mut self, end: u64) {
+        self.end = end;
+        while self.segments.back().is_some_and(|last| last.range.start >= end) {
+            self.drop_last();
+        }
+    }
+
+    /// How many positions a sender may push unasked: the window and `more` pieces, as far as slots are free.
+    pub(crate) fn credit(&self, more: u64) -> u64 {
+        (self.limit() + more).min((self.slots - self.segments.len()) as u64) * self.density.fitting(self.density.room)
+    }
+
+    /// The first position that was not handed on.
+    pub(crate) const fn next(&self) -> u64 {
+        self.next
+    }
+
+    pub(crate) const fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// How many pieces may be in flight.
+    fn limit(&self) -> u64 {
+        (self.window / PARTS).min(self.ceiling())
+    }
+
+    fn ceiling(&self) -> u64 {
+        (self.usual + self.round_trip.least() / PIECE_TIME.get()).min(self.most)
+    }
+
+    /// The next range to request, and whether it is a retransmission. Call it until it returns `None`.
+    pub(crate) fn request(&mut self, now: LocalTime) -> Option<(Range<u64>, bool)> {
+        let (range, is_repeated) = if now >= self.retransmit_at() {
+            (self.lost()?, true)
+        } else if now >= self.paced_until(BURST) {
+            (self.fresh()?, false)
+        } else {
+            return None;
+        };
+        self.paced = self.paced.max(now).plus(Span::new(self.gap()));
+        self.requests.push_back(Request { range: range.clone(), at: now, is_ambiguous: range.start < self.untouched });
+        self.untouched = self.untouched.max(range.end);
+        Some((range, is_repeated))
+    }
+
+    /// When [`Self::request`] has something, if no piece arrives.
+    pub(crate) fn due(&self) -> LocalTime {
+        let fresh = if self.next_gap().is_some() { self.paced_until(BURST / 2) } else { LocalTime::NEVER };
+        fresh.min(self.retransmit_at())
+    }
+
+    /// The time between two requests at an even pace.
+    fn gap(&self) -> u64 {
+        self.round_trip.least() / (2 * self.limit())
+    }
+
+    fn paced_until(&self, burst: u64) -> LocalTime {
+        LocalTime::new(self.paced.get().saturating_sub(burst * self.gap()))
+    }
+
+    fn retransmit_at(&self) -> LocalTime {
+        let trip = self.round_trip.smoothed;
+        match (self.requests.front(), self.requests.back()) {
+            (Some(oldest), _) if self.overtaken > 0 => oldest.at.plus(Span::new(trip + trip / 4 + 1)),
+            (_, Some(newest)) => newest.at.plus(self.round_trip.timeout(self.tries)),
+            _ => LocalTime::NEVER,
+        }
+    }
+
+    /// Removes the request that is to be repeated.
+    fn lost(&mut self) -> Option<Range<u64>> {
+        if self.overtaken == 0 {
+            self.tries += 1;
+            return self.requests.pop_back().map(|request| request.range);
+        }
+        self.overtaken -= 1;
+        self.window = (self.window - 2 * PARTS).max(WINDOW_MIN * PARTS);
+        self.requests.pop_front().map(|request| request.range)
+    }
+
+    /// The first positions that nobody has asked for, and their place among the segments, if the window has room.
+    fn next_gap(&self) -> Option<(usize, Range<u64>)> {
+        if self.requests.len() as u64 >= self.limit() {
+            return None;
+        }
+        let at = self.segments.partition_point(|segment| segment.range.start < self.covered);
+        let end = self.segments.get(at).map_or(self.end, |segment| segment.range.start.min(self.end));
+        (self.covered < end && at < self.slots).then_some((at, self.covered..end))
+    }
+
+    fn fresh(&mut self) -> Option<Range<u64>> {
+        let (at, gap) = self.next_gap()?;
+        let range = gap.start..gap.end.min(gap.start.saturating_add(self.density.stride()));
+        self.insert(at, Segment { range: range.clone(), slot: None });
+        Some(range)
+    }
+
+    /// Adds a segment. If all slots are taken the last one gives way, so that a gap can always be filled.
+    fn insert(&mut self, at: usize, segment: Segment) {
+        if self.segments.len() == self.slots {
+            self.drop_last();
+        }
+        self.segments.insert(at, segment);
+        for segment in self.segments.range(at..) {
+            if segment.range.start != self.covered {
+                break;
+            }
+            self.covered = segment.range.end;
+        }
+    }
+
+    fn drop_last(&mut self) {
+        let Some(Segment { range, slot }) = self.segments.pop_back() else { return };
+        self.covered = self.covered.min(range.start);
+        self.free.extend(slot);
+        if let Some(at) = self.requests.iter().rposition(|request| request.range == range) {
+            self.requests.remove(at);
+            self.overtaken -= usize::from(at < self.overtaken);
+        }
+    }
+
+    /// Takes a piece of `bytes` bytes, requested or not. Returns the slot to keep it in; `None` if it is not needed.
+    pub(crate) fn arrived(&mut self, now: LocalTime, range: Range<u64>, bytes: usize) -> Option<usize> {
+        if range.is_empty() || range.start < self.next {
+            return None;
+        }
+        let at = self.segments.partition_point(|segment| segment.range.end <= range.start);
+        match self.segments.get(at).filter(|segment| segment.range.start < range.end).cloned() {
+            None if at < self.slots => self.insert(at, Segment { range: range.clone(), slot: None }),
+            Some(Segment { range: asked, slot: None }) if asked.start == range.start && range.end <= asked.end => {
+                self.answered(now, range.start);
+                if range.end < asked.end {
+                    self.covered = self.covered.min(range.end);
+                    self.density.was_full = true;
+                }
+            }
+            _ => return None,
+        }
+        self.density.note(range.end - range.start, bytes as u64);
+        let is_too_large = self.window > self.usual * PARTS && self.round_trip.shows_queue();
+        let window = if is_too_large { self.window - 1 } else { self.window + PARTS };
+        self.window = window.min(self.ceiling().max(WINDOW_MIN) * PARTS);
+        self.segments[at] = Segment { range, slot: self.free.pop() };
+        self.segments[at].slot
+    }
+
+    fn answered(&mut self, now: LocalTime, from: u64) {
+        let Some(at) = self.requests.iter().position(|request| request.range.start == from) else { return };
+        if let Some(request) = self.requests.remove(at).filter(|request| !request.is_ambiguous) {
+            self.round_trip.sample(now.since(request.at));
+        }
+        self.overtaken = if at < self.overtaken { self.overtaken - 1 } else { at };
+        self.tries = 0;
+    }
+
+    /// Whether the next piece has arrived.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.segments.front().is_some_and(|first| first.range.start == self.next && first.slot.is_some())
+    }
+
+    /// Hands on the next piece, if it has arrived. Its slot may be given out again by the next arrival.
+    pub(crate) fn pop(&mut self) -> Option<usize> {
+        let Segment { range, slot } = self.is_ready().then(|| self.segments.pop_front())??;
+        self.next = range.end;
+        self.free.extend(slot);
+        slot
+    }
+}
