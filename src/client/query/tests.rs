@@ -167,7 +167,9 @@ fn numbers(records: &[Record]) -> Vec<u64> {
 }
 
 const ORDER: Lookup = Lookup::Order(OrderNo::new(1));
-const WAYS: [fn(World, usize) -> (u64, u64); 3] = [
+/// Reads all records with this many slots. Returns the time taken and the pages sent.
+type Way = fn(World, usize) -> (u64, u64);
+const WAYS: [Way; 3] = [
     |world, slots| world.read(ORDER, slots),
     |world, slots| world.read(Lookup::Participant(NodeId::new(0), ParticipantSeq::new(1)), slots),
     World::follow,
