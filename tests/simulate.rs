@@ -87,7 +87,7 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     assert!(tally.entries >= 20 * tally.schedules && tally.losses >= 5 * tally.schedules, "{tally:?}");
     assert!(tally.crashes >= tally.schedules / 2 && tally.drains >= tally.schedules / 10, "{tally:?}");
     assert_eq!(tally.restarts, tally.crashes + tally.drains, "whoever ended came back: {tally:?}");
-    // Learners are killed and stopped too, some before they have their snapshot.
+    assert_eq!(tally.restored + tally.ended_unrestored, tally.restarts, "nobody rejoins without a snapshot: {tally:?}");
     assert!(tally.epochs >= tally.restarts && tally.snapshots >= tally.restarts * 9 / 10, "{tally:?}");
     assert!(tally.pauses >= tally.schedules / 2 && tally.cuts >= tally.schedules / 2, "{tally:?}");
     assert!(tally.replays >= 10 * tally.schedules && tally.moves >= tally.schedules / 1_000, "{tally:?}");

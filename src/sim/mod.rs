@@ -266,6 +266,10 @@ pub struct Tally {
     pub epochs: u64,
     /// Snapshots taken whole.
     pub snapshots: u64,
+    /// Restarted processes that took a snapshot.
+    pub restored: u64,
+    /// Restarted processes that were killed or stopped while they still waited for their first snapshot.
+    pub ended_unrestored: u64,
     /// Times that a server that was far behind caught up by a snapshot.
     pub catch_ups: u64,
     /// Times that a learner discarded its state and began again.
@@ -311,6 +315,8 @@ impl Tally {
         self.drains += other.drains;
         self.epochs += other.epochs;
         self.snapshots += other.snapshots;
+        self.restored += other.restored;
+        self.ended_unrestored += other.ended_unrestored;
         self.given_up += other.given_up;
         self.catch_ups += other.catch_ups;
         self.recovery_ns += other.recovery_ns;

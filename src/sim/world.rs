@@ -155,6 +155,7 @@ struct Server {
     paused_until: u64,
     /// Killed, for good.
     dead: bool,
+    is_restarted: bool,
     /// Maximum number of inputs per turn.
     batch_max: usize,
 }
@@ -226,17 +227,17 @@ impl World {
                 wake_at: 0,
                 paused_until: 0,
                 dead: false,
+                is_restarted: false,
                 batch_max,
             }
         });
-        let servers = servers.collect();
         let mut world = Self {
             schedule: *schedule,
             now: 0,
             made: 0,
             heap: BinaryHeap::new(),
             network,
-            servers,
+            servers: servers.collect(),
             checks: Checks::new(settings.limits),
             settings,
             desk,

@@ -88,13 +88,16 @@ pub(crate) fn command(mut program: Command, cluster: &Cluster, more: &[&str]) ->
     program
 }
 
-/// Checks a report: every request was ordered once, except those that flow control refused by name.
+/// Checks a report: every request was ordered once, except those that flow control refused by name. It rightly refuses
+/// even most of a high rate while the test's host is busy, but a load that is hardly ordered at all proves nothing.
 #[track_caller]
 pub(crate) fn assert_each_ordered_or_shed(report: &Value) {
     let reasons = report["refused"].as_object().unwrap().iter();
     let shed = reasons.filter(|(reason, _)| ["overloaded", "held_back"].contains(&reason.as_str()));
     let shed: u64 = shed.map(|(_, count)| count.as_u64().unwrap()).sum();
-    assert_eq!(report["offered"], report["ordered"].as_u64().unwrap() + shed, "{report}");
+    let ordered = report["ordered"].as_u64().unwrap();
+    assert_eq!(report["offered"], ordered + shed, "{report}");
+    assert!(ordered > 100 && shed < 9 * ordered, "{report}");
     assert_eq!((&report["duplicates"], &report["contradictions"]), (&0.into(), &0.into()), "{report}");
 }
 

@@ -91,7 +91,13 @@ impl World {
 
     /// Adds a process's counters to the tally.
     pub(super) fn count_life(&mut self, server: usize) {
-        let counters = self.servers[server].core.counters();
+        let life = &self.servers[server];
+        let counters = life.core.counters();
+        if life.is_restarted && counters.snapshots_taken > 0 {
+            self.tally.restored += 1;
+        } else if life.is_restarted && life.dead && !life.core.is_member() {
+            self.tally.ended_unrestored += 1;
+        }
         self.tally.snapshots += counters.snapshots_taken;
         self.tally.given_up += counters.given_up;
         self.tally.catch_ups += counters.catch_ups;
@@ -108,6 +114,7 @@ impl World {
         }
         self.servers[server].core = Core::new(settings);
         self.servers[server].dead = false;
+        self.servers[server].is_restarted = true;
         self.servers[server].inbox.clear();
         self.checks.died(server);
         self.tally.restarts += 1;
