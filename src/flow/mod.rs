@@ -6,9 +6,10 @@
 //! **How.** One figure measures the cluster's load. The *lag* is the age of entries at delivery, plus the time requests
 //! waited before processing, minus the same sum at light load. It covers every queue on the way. Each server states its
 //! lag in its headers, and the largest lag of any live server governs, since the order waits for the slowest.
-//! [`window`] turns that into a number of requests, and [`shares`] divides the number among principals. Every answer
-//! carries a *grant*: how many requests the client may have in flight ([`crate::wire::speaks`]). Clients hold back the
-//! rest; if they do not, the excess is refused before stamping.
+//! [`window`] turns that into a number of ordinary small requests, and [`shares`] divides the number among principals.
+//! A large request counts as several (`cost`). Every answer carries a *grant*: how many requests like its recent ones
+//! the client may have in flight ([`crate::wire::speaks`]). Clients hold back the rest; if they do not, the excess is
+//! refused before stamping.
 //!
 //! **The brake.** A learner cannot copy a ledger that changes faster than it is sent. While the order is ahead of what
 //! the copy allows, the server that sends it states the highest lag, and all servers admit only a few requests at a time.
@@ -26,9 +27,11 @@ use alloc::vec::Vec;
 use crate::types::{LocalTime, Principal, Span};
 use crate::wire::Notice;
 
+mod cost;
 pub mod shares;
 pub mod window;
 
+pub(crate) use cost::Cost;
 use shares::{Asker, Share, Shares};
 use window::Window;
 
@@ -61,7 +64,7 @@ impl Default for Settings {
 /// The externally visible state of flow control.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct View {
-    /// Requests that may be under way.
+    /// Ordinary small requests that may be under way.
     pub window: u32,
     /// The target lag.
     pub target: Span,
@@ -81,7 +84,12 @@ pub struct Control {
     is_on: bool,
     window: Window,
     shares: Shares,
+    /// The cost of the requests under way.
     under_way: u32,
+    /// The cost of the large answers that were repeated since the last update.
+    repeated: u32,
+    /// What the entries delivered since the last [`Control::took`] cost beyond as many ordinary requests.
+    delivered_extra: usize,
     /// Until when this server asks for the brake.
     brakes_until: Option<LocalTime>,
     /// The limit that any server's brake puts on the window.
@@ -99,23 +107,54 @@ impl Control {
             window: Window::new(settings.target, most, me),
             shares: Shares::new(&settings.weights),
             under_way: 0,
+            repeated: 0,
+            delivered_extra: 0,
             brakes_until: None,
             cap: u32::MAX,
         }
     }
 
-    /// Admits a request of this principal, or says when it may ask again.
+    /// Admits an ordinary request of this principal, or says when it may ask again.
     ///
     /// # Errors
     /// The retry delay, which grows with the number of recent refusals.
     #[inline]
     pub fn admit(&mut self, now: LocalTime, principal: Principal) -> Result<Share, Span> {
-        let share = self.shares.of(principal, now);
-        if self.is_on && self.under_way >= self.limit(share).0 {
-            return Err(self.window.refused());
+        self.admit_costing(now, principal, Cost::ONE)
+    }
+
+    /// Like [`Control::admit`], for a request of any cost. Any room will do, or large requests could starve.
+    #[inline]
+    pub(crate) fn admit_costing(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> Result<Share, Span> {
+        let share = self.shares.of(principal, now).costing(cost);
+        if self.under_way >= self.open_to_all() && self.is_on && self.room(share).0 == 0 {
+            return Err(self.window.refused(cost.get()));
         }
         self.enter(share);
         Ok(share)
+    }
+
+    /// Charges a request under way anew, because a retry has changed what its answer costs.
+    #[cold]
+    pub(crate) fn recharge(&mut self, share: &mut Share, cost: Cost) {
+        self.release(*share);
+        *share = share.costing(cost);
+        self.enter(*share);
+    }
+
+    /// Whether an answer that the ledger already has may be sent again now. A small one costs no more than a refusal.
+    /// A large one counts towards its principal's share, and those above their share get one window between two updates.
+    pub(crate) fn may_repeat(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> bool {
+        if cost == Cost::ONE || !self.is_on {
+            return true;
+        }
+        let share = self.shares.of(principal, now).costing(cost);
+        let fits = self.repeated < self.size() || self.shares.is_below(share);
+        if fits {
+            self.repeated += cost.get();
+            self.shares.charge(share);
+        }
+        fits
     }
 
     /// The size of the window within its cap.
@@ -124,19 +163,26 @@ impl Control {
         self.window.size().min(self.cap)
     }
 
-    /// Returns the total in flight up to which this principal is admitted, and its minimum grant. A principal above its
-    /// share leaves the last part of the window to the others, which may also exceed the window slightly. A principal
-    /// far below its share is always admitted, because a window that has just shrunk is still full of other principals'
-    /// requests.
+    /// The part of the window that any principal may fill.
     #[inline(always)]
-    fn limit(&self, share: Share) -> (u32, u32) {
+    fn open_to_all(&self) -> u32 {
+        self.size() - self.size() / 4
+    }
+
+    /// Returns the room that is left for this principal, and its minimum grant. A principal above its share leaves the
+    /// last part of the window to the others, which may also exceed the window slightly. A principal far below its share
+    /// always has its part of the window, because one that has just shrunk is still full of other principals' requests.
+    #[inline(always)]
+    fn room(&self, share: Share) -> (u32, u32) {
         let size = self.size();
-        if !self.shares.is_below(share) {
-            return (size - size / 4, 1);
+        let room = (size + size / 4 + RESERVE).saturating_sub(self.under_way);
+        if self.shares.has_one_principal() {
+            (room, shares::AHEAD)
+        } else if self.shares.is_below(share) {
+            (room.max(self.shares.reserved(share, size)), shares::AHEAD)
+        } else {
+            (self.open_to_all().saturating_sub(self.under_way), 1)
         }
-        let limit = size + size / 4 + RESERVE;
-        let is_modest = self.shares.is_far_below(share, size);
-        (if is_modest { limit.max(self.under_way + shares::AHEAD) } else { limit }, shares::AHEAD)
     }
 
     /// Counts an entry that cannot be refused as in flight for this principal.
@@ -146,18 +192,30 @@ impl Control {
         share
     }
 
-    #[inline]
+    #[inline(always)]
     fn enter(&mut self, share: Share) {
-        self.under_way += 1;
+        self.under_way += share.cost().get();
         self.shares.enter(share);
-        self.window.note_used(self.under_way);
+        self.window.note_used(self.under_way, share.cost().get());
     }
 
     /// A request that was admitted is not under way any more.
     #[inline]
     pub fn leave(&mut self, share: Share) {
-        self.under_way = self.under_way.saturating_sub(1);
+        self.delivered_extra = self.delivered_extra.wrapping_add(share.cost().extra() as usize);
+        self.release(share);
+    }
+
+    #[inline(always)]
+    fn release(&mut self, share: Share) {
+        self.under_way = self.under_way.saturating_sub(share.cost().get());
         self.shares.leave(share);
+    }
+
+    /// Records that `count` entries of another server were delivered, of `bytes` in all. Wide ones take longer.
+    #[inline(always)]
+    pub(crate) fn merged(&mut self, count: u32, bytes: usize) {
+        self.delivered_extra = self.delivered_extra.wrapping_add(Cost::extra_of_entries(count, bytes));
     }
 
     /// Records the age of `count` delivered entries.
@@ -184,7 +242,8 @@ impl Control {
 
     /// Records that `count` consecutive entries kept the processor busy for `busy`.
     pub fn took(&mut self, busy: Span, count: u32) {
-        self.window.took(busy, count);
+        let extra = u32::try_from(core::mem::take(&mut self.delivered_extra)).unwrap_or(u32::MAX);
+        self.window.took(busy, count.saturating_add(extra));
     }
 
     /// At the end of a round, updates the window and the shares if that is due. `bound` is D. `lags` are the lags of
@@ -199,6 +258,7 @@ impl Control {
             self.window.look(now, bound, lags);
             self.cap = if is_braked { BRAKED_WINDOW } else { u32::MAX };
             self.shares.look(now);
+            self.repeated = 0;
         }
     }
 
@@ -232,8 +292,8 @@ impl Control {
         if !self.is_on {
             return 0;
         }
-        let (limit, at_once) = self.limit(share);
-        let grant = self.shares.under_way(share).saturating_add(limit.saturating_sub(self.under_way)).max(at_once);
+        let (room, at_once) = self.room(share);
+        let grant = self.shares.requests_with(share, room).max(at_once);
         u16::try_from(grant).unwrap_or(u16::MAX).min(Notice::FREELY - 1)
     }
 

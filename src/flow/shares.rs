@@ -3,6 +3,7 @@
 //! **The rule.** While the window has room, every request is admitted, so unused shares are lent out. Once it is full,
 //! only principals below their share are admitted. A share is the principal's weighted part of all recent admissions.
 //! So a principal that asks for twenty times its share gets only what the others leave, and does not affect them.
+//! Admissions count by their cost (`cost`), so a few large requests take as much of a share as many small ones.
 //!
 //! **Why recent admissions, not requests in flight.** With a hundred principals and a short queue, each share of the
 //! requests in flight is about one. A principal that sends two at once would be refused even if it rarely sends any.
@@ -14,6 +15,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::cost::Cost;
 use crate::types::{LocalTime, Principal, Span};
 
 /// Principals with a share of their own.
@@ -24,7 +26,7 @@ pub const NAME_MAX: usize = 32;
 pub const RECENT: Span = Span::millis(500);
 /// Admission counts decay by 1 / `FORGET` at every update, so "recent" means about 250 ms.
 const FORGET: u32 = 64;
-/// One request, in the fixed-point unit of the admission counts.
+/// One ordinary request, in the fixed-point unit of the admission counts.
 const ONE: u32 = 64;
 /// How many requests a principal may be ahead of its share, because its requests do not arrive evenly.
 pub(super) const AHEAD: u32 = 5;
@@ -34,18 +36,52 @@ const FREE: u16 = u16::MAX;
 /// The row shared by all principals that have none of their own.
 const REST: usize = 0;
 
-/// A principal's row.
+/// A principal's row, and what one request takes of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Share(u16);
+pub struct Share(u16, Cost);
 
-#[derive(Clone, Copy, Debug)]
+impl Share {
+    #[inline(always)]
+    pub(super) const fn costing(self, cost: Cost) -> Self {
+        Self(self.0, cost)
+    }
+
+    #[inline(always)]
+    pub(super) const fn cost(self) -> Cost {
+        self.1
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
 struct Row {
     principal: Principal,
     asked: LocalTime,
     under_way: u32,
-    /// Recent admissions. Each counts as [`ONE`].
+    /// The cost of recent admissions, in which an ordinary request counts as [`ONE`].
     late: u32,
+    /// What the requests under way, and recent admissions, cost beyond as many ordinary ones.
+    extra: u32,
+    late_extra: u32,
     weight: u32,
+}
+
+impl Row {
+    /// How many of this principal's requests cost `cost`, judged by its recent ones.
+    #[inline(always)]
+    fn requests_for(&self, cost: u32) -> u32 {
+        if self.late_extra == 0 {
+            return cost;
+        }
+        let requests = self.late.saturating_sub(self.late_extra).max(1);
+        u32::try_from(u64::from(cost) * u64::from(requests) / u64::from(self.late.max(1))).unwrap_or(cost)
+    }
+
+    /// Decays the recent admissions, and returns what is left.
+    fn decay(&mut self) -> u32 {
+        self.late_extra -= self.late_extra.div_ceil(FORGET);
+        self.late -= self.late.div_ceil(FORGET);
+        self.late
+    }
 }
 
 type Named = (Principal, [u8; NAME_MAX]);
@@ -57,9 +93,9 @@ pub struct Asker {
     pub name: [u8; NAME_MAX],
     /// Its requests under way.
     pub under_way: u32,
-    /// Its part of the window.
+    /// Its part of the window, in requests like its recent ones.
     pub part: u32,
-    /// Its recent admissions, for comparison with other principals.
+    /// The cost of its recent admissions, for comparison with other principals.
     pub late: u32,
 }
 
@@ -86,8 +122,7 @@ pub struct Shares {
 
 impl Shares {
     pub(super) fn new(special: &[(Principal, u16)]) -> Self {
-        let row =
-            Row { principal: Principal::default(), asked: LocalTime::default(), under_way: 0, late: 0, weight: 1 };
+        let row = Row { weight: 1, ..Row::default() };
         let mut free = Vec::with_capacity(PRINCIPALS);
         free.extend((1..=PRINCIPALS).rev().filter_map(|at| u16::try_from(at).ok()));
         Self {
@@ -140,35 +175,56 @@ impl Shares {
     /// The row of a principal; `REST` if it has none.
     pub(super) fn find(&self, principal: Principal) -> Share {
         let row = self.index[self.slot(principal)];
-        if row == FREE { Share::default() } else { Share(row) }
+        if row == FREE { Share::default() } else { Share(row, Cost::ONE) }
     }
 
     fn look_up(&mut self, principal: Principal) -> Share {
         let at = self.slot(principal);
         if self.index[at] != FREE {
-            return Share(self.index[at]);
+            return Share(self.index[at], Cost::ONE);
         }
         let Some(row) = self.free.pop() else { return Share::default() };
         let weight = self.special.iter().find(|(of, _)| *of == principal).map_or(1, |(_, weight)| u32::from(*weight));
-        self.rows[usize::from(row)] = Row { principal, asked: LocalTime::default(), under_way: 0, late: 0, weight };
+        self.rows[usize::from(row)] = Row { principal, weight, ..Row::default() };
         self.index[at] = row;
         self.used.push(row);
         self.weights += weight;
-        Share(row)
+        Share(row, Cost::ONE)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn enter(&mut self, share: Share) {
         let row = &mut self.rows[usize::from(share.0)];
         row.under_way += 1;
-        row.late += ONE;
-        self.late += ONE;
+        if share.1 != Cost::ONE {
+            row.extra += share.1.extra();
+        }
+        self.charge(share);
+    }
+
+    /// Counts a request among its principal's recent admissions.
+    #[inline(always)]
+    pub(super) fn charge(&mut self, share: Share) {
+        let row = &mut self.rows[usize::from(share.0)];
+        // No row has more than all rows together.
+        self.late += share.1.get() * ONE;
+        row.late = row.late.wrapping_add(share.1.get() * ONE);
+        if share.1 != Cost::ONE {
+            row.late_extra += share.1.extra() * ONE;
+        }
     }
 
     #[inline]
     pub(super) fn leave(&mut self, share: Share) {
         let row = &mut self.rows[usize::from(share.0)];
         row.under_way = row.under_way.saturating_sub(1);
+        row.extra = row.extra.saturating_sub(share.1.extra());
+    }
+
+    /// Whether there is nobody to share with.
+    #[inline(always)]
+    pub(super) const fn has_one_principal(&self) -> bool {
+        self.used.len() == 1
     }
 
     /// A principal's weighted part of `of`.
@@ -187,30 +243,32 @@ impl Shares {
         row.late < self.part(row, self.late) + AHEAD * ONE
     }
 
-    /// Whether a principal's recent admissions are below half its share, and it has less in flight than its part of a
-    /// window of `size`.
+    /// The room that a principal has however full the window of `size` is: the rest of its part of the window, if its
+    /// recent admissions are below half its share.
     #[inline]
-    pub(super) fn is_far_below(&self, share: Share, size: u32) -> bool {
+    pub(super) fn reserved(&self, share: Share, size: u32) -> u32 {
         let row = &self.rows[usize::from(share.0)];
-        row.late + ONE <= self.part(row, self.late) / 2 && row.under_way < self.part(row, size)
+        if row.late + ONE > self.part(row, self.late) / 2 {
+            return 0;
+        }
+        let left = self.part(row, size).saturating_sub(row.under_way + row.extra);
+        if left > 0 { left.max(AHEAD) } else { 0 }
     }
 
-    /// How many requests a principal has under way.
-    pub(super) fn under_way(&self, share: Share) -> u32 {
-        self.rows[usize::from(share.0)].under_way
+    /// How many requests a principal has under way, and how many more fit into `room`.
+    #[inline]
+    pub(super) fn requests_with(&self, share: Share, room: u32) -> u32 {
+        let row = &self.rows[usize::from(share.0)];
+        row.under_way.saturating_add(row.requests_for(room))
     }
 
     /// Decays the admission counts, and removes inactive principals that have nothing in flight.
     pub(super) fn look(&mut self, now: LocalTime) {
-        self.late = 0;
-        let rest = &mut self.rows[REST];
-        rest.late -= rest.late.div_ceil(FORGET);
-        self.late += rest.late;
+        self.late = self.rows[REST].decay();
         let mut at = 0;
         while let Some(row) = self.used.get(at).copied() {
             let held = &mut self.rows[usize::from(row)];
-            held.late -= held.late.div_ceil(FORGET);
-            self.late += held.late;
+            self.late += held.decay();
             if held.under_way == 0 && now.since(held.asked) >= RECENT {
                 self.weights -= held.weight;
                 self.late -= held.late;
@@ -243,7 +301,7 @@ impl Shares {
     }
 
     pub(super) fn clear(&mut self) {
-        self.rows.iter_mut().for_each(|row| row.under_way = 0);
+        self.rows.iter_mut().for_each(|row| (row.under_way, row.extra) = (0, 0));
     }
 
     pub(super) fn active(&self) -> u32 {
@@ -280,7 +338,7 @@ impl Shares {
                 found[at..count].rotate_right(1);
                 let Row { principal, under_way, late, .. } = *row;
                 let name = self.name_of(principal);
-                found[at] = Asker { name, under_way, part: self.part(row, size).max(1), late };
+                found[at] = Asker { name, under_way, part: row.requests_for(self.part(row, size)).max(1), late };
             }
         }
         count

@@ -1,8 +1,8 @@
 //! Tests flow control against a simulated cluster: servers in front of one shared queue, and clients that obey their
 //! grants, ignore them, or vanish.
 //!
-//! **The queue**: the entries of all servers are ordered one at a time at a fixed cost, and the processor stalls
-//! occasionally. So the queue grows as in an overloaded cluster.
+//! **The queue**: the entries of all servers are ordered one at a time at a cost that their size fixes, and the
+//! processor stalls occasionally. So the queue grows as in an overloaded cluster.
 //! **Bounds** stated here are what users may expect; they have room for other seeds, and every test plays several.
 
 #![expect(
@@ -16,8 +16,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::shares::Share;
-use super::{Control, Settings};
+use super::{Control, Cost, Settings};
 use crate::types::{LocalTime, Principal, Span};
+use crate::wire::frame::entry_len;
 
 const STEP: u64 = 50_000;
 const SERVERS: usize = 3;
@@ -31,6 +32,23 @@ struct Client {
     server: usize,
     per_second: f64,
     keeps: bool,
+    shape: Shape,
+}
+
+/// A client's requests, and how many times as long as a small one each really takes: to be recorded, and in all.
+#[derive(Clone, Copy)]
+struct Shape {
+    participants: usize,
+    depth: u8,
+    recorded: u64,
+    takes: u64,
+}
+
+const SMALL: Shape = Shape { participants: 2, depth: 1, recorded: 1, takes: 1 };
+
+/// The largest request. What it takes depends on the host, so tests play less and more than it is charged.
+const fn largest(takes: u64) -> Shape {
+    Shape { participants: 64, depth: 16, recorded: 9, takes }
 }
 
 struct Flight {
@@ -118,9 +136,9 @@ impl Trial {
     }
 
     fn order(&mut self, figures: &mut [Figures]) {
-        let mut count = 0;
+        let (mut count, mut busy) = (0, [0; SERVERS]);
         while let Some(next) = self.queue.front() {
-            let done = self.busy_until.max(next.due) + self.cost;
+            let done = self.busy_until.max(next.due) + self.cost * self.clients[next.client].shape.takes;
             if done > self.now {
                 break;
             }
@@ -129,7 +147,15 @@ impl Trial {
             let Some(flight) = self.queue.pop_front() else { break };
             let client = self.clients[flight.client];
             let age = done - flight.stamped;
-            self.controls.iter_mut().for_each(|control| control.delivered(LocalTime::new(done), Span::new(age), 1));
+            for (server, control) in self.controls.iter_mut().enumerate() {
+                control.delivered(LocalTime::new(done), Span::new(age), 1);
+                if server == client.server {
+                    busy[server] += self.cost * client.shape.takes;
+                } else {
+                    busy[server] += self.cost * client.shape.recorded;
+                    control.merged(1, entry_len(client.shape.participants));
+                }
+            }
             let control = &mut self.controls[client.server];
             control.leave(flight.share);
             self.grants[flight.client] = control.grant(flight.share);
@@ -138,8 +164,7 @@ impl Trial {
             figures[flight.client].ages.push(age);
         }
         if count > 0 {
-            let busy = Span::new(self.cost * u64::from(count));
-            self.controls.iter_mut().for_each(|control| control.took(busy, count));
+            self.controls.iter_mut().zip(busy).for_each(|(control, busy)| control.took(Span::new(busy), count));
         }
     }
 
@@ -157,8 +182,8 @@ impl Trial {
                     figures[at].held += 1;
                     continue;
                 }
-                let now = LocalTime::new(self.now);
-                match self.controls[client.server].admit(now, client.principal) {
+                let (now, cost) = (LocalTime::new(self.now), Cost::of(client.shape.participants, client.shape.depth));
+                match self.controls[client.server].admit_costing(now, client.principal, cost) {
                     Ok(share) => {
                         self.in_flight[at] += 1;
                         let due = self.now + CALM + self.round_trip;
@@ -197,6 +222,7 @@ fn crowd(count: usize, capacity: f64, keeps: bool) -> Vec<Client> {
         server: at % SERVERS,
         per_second: capacity / count as f64,
         keeps,
+        shape: SMALL,
     };
     (0..count).map(client).collect()
 }
@@ -321,7 +347,7 @@ fn a_server_that_dies_costs_nobody_a_refusal() {
 fn a_greedy_principal_takes_nothing_from_the_others() {
     for seed in 0..4 {
         let mut clients = crowd(99, 23_000.0 * 0.7, true);
-        clients.push(Client { principal: principal(5_000), server: 0, per_second: 0.0, keeps: false });
+        clients.push(Client { principal: principal(5_000), per_second: 0.0, keeps: false, ..clients[0] });
         let mut trial = Trial::new(seed, 43_000, clients);
         trial.stalls = (20.0, 1_000_000);
         trial.play(300, 1.0);
@@ -333,6 +359,71 @@ fn a_greedy_principal_takes_nothing_from_the_others() {
         assert!(share > 0.95, "seed {seed}: the others got {share} of what they asked for");
         assert!(figures[99].ordered > 1_000 && figures[99].refused > 0, "seed {seed}: {}", figures[99].ordered);
     }
+}
+
+/// One principal with a client at each of these servers.
+fn spread(id: u64, servers: &[usize], per_second: f64, keeps: bool, shape: Shape) -> impl Iterator<Item = Client> {
+    let per_second = per_second / servers.len() as f64;
+    servers.iter().map(move |&server| Client { principal: principal(id), server, per_second, keeps, shape })
+}
+
+#[test]
+fn a_flood_of_the_largest_requests_takes_nothing_from_a_modest_principal() {
+    let places: [(&[usize], &[usize]); 3] = [(&[0, 1, 2], &[0, 1, 2]), (&[0], &[0]), (&[1], &[0])];
+    for (seed, (modest_at, greedy_at)) in (0..3).flat_map(|seed| places.map(|at| (seed, at))) {
+        for (cost, takes, keeps) in [(1_000, 25, true), (1_000, 120, false), (2_500, 57, true), (2_500, 57, false)] {
+            let capacity = 1e9 / cost as f64;
+            let modest = spread(1, modest_at, capacity / 40.0, true, SMALL);
+            let greedy = spread(2, greedy_at, 10.0 * capacity / takes as f64, keeps, largest(takes));
+            let mut trial = Trial::new(seed, cost, modest.chain(greedy).collect());
+            trial.stalls = (20.0, 1_000_000);
+            trial.play(200, 1.0);
+            let figures = trial.play(1_000, 1.0);
+            let (mut modest, greedy) = (total(&figures[..modest_at.len()]), total(&figures[modest_at.len()..]));
+            let (kept, lent) =
+                (modest.ordered as f64 / modest.offered as f64, (greedy.ordered * takes) as f64 / capacity);
+            let told = (seed, modest_at, greedy_at, cost, takes, keeps, kept, lent, modest.p99_ms());
+            assert!(kept > 0.99 && lent > 0.85 && modest.p99_ms() < 40.0, "{told:?}");
+        }
+    }
+}
+
+#[test]
+fn large_and_small_requests_that_both_flood_get_equal_time() {
+    for (seed, keeps) in (0..4).flat_map(|seed| [(seed, true), (seed, false)]) {
+        let small = spread(1, &[0, 1, 2], 1_200_000.0, keeps, SMALL);
+        let large = spread(2, &[0, 1, 2], 1_200_000.0 / 57.0, keeps, largest(57));
+        let mut trial = Trial::new(seed, 2_500, small.chain(large).collect());
+        trial.play(300, 1.0);
+        let figures = trial.play(1_000, 1.0);
+        let ratio = (57 * total(&figures[3..]).ordered) as f64 / total(&figures[..3]).ordered as f64;
+        assert!((0.8..1.25).contains(&ratio), "seed {seed}, {keeps}: {ratio}");
+    }
+}
+
+#[test]
+fn large_answers_to_retries_are_limited_only_above_the_share() {
+    let (mut control, large) = (Control::new(&Settings::default(), 8_192, 0), Cost::of(64, 16));
+    let (now, [greedy, modest]) = (LocalTime::new(1), [1, 2].map(principal));
+    let repeated =
+        |control: &mut Control, now, cost| (0..100).filter(|_| control.may_repeat(now, greedy, cost)).count();
+    assert_eq!(repeated(&mut control, now, large), 100, "nobody else asks");
+    control.admit(now, modest).unwrap();
+    assert_eq!([large, Cost::ONE].map(|cost| repeated(&mut control, now, cost)), [0, 100]);
+    assert!(control.may_repeat(now, modest, large));
+    let later = now.plus(super::window::INTERVAL);
+    control.turn(later, None, [].into_iter());
+    assert_eq!(repeated(&mut control, later, large), control.view().window.div_ceil(large.get()) as usize);
+}
+
+#[test]
+fn a_retry_that_asks_for_a_deeper_history_pays_for_it() {
+    let (mut control, now) = (Control::new(&Settings::default(), 8_192, 0), LocalTime::new(1));
+    let mut share = control.admit_costing(now, principal(1), Cost::of(64, 0)).unwrap();
+    control.recharge(&mut share, Cost::of(64, 16));
+    assert_eq!(control.under_way, 57);
+    control.leave(share);
+    assert_eq!(control.under_way, 0);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The window: how many client requests a server may have in flight.
+//! The window: how many client requests a server may have in flight. A large one counts as several (`cost`).
 //!
 //! **How it moves.** Every [`INTERVAL`] the governing lag is compared with the target. Above the target, the window
 //! shrinks in proportion to the excess. It then holds until newly admitted requests show in the lag, or it would shrink
@@ -200,14 +200,14 @@ impl Window {
     }
 
     #[inline]
-    pub(super) fn note_used(&mut self, under_way: u32) {
+    pub(super) fn note_used(&mut self, under_way: u32, cost: u32) {
         self.used = self.used.max(under_way);
-        self.admitted += 1;
+        self.admitted += cost;
     }
 
     /// Counts a refusal, and returns the retry delay.
-    pub(super) fn refused(&mut self) -> Span {
-        self.refused += 1;
+    pub(super) fn refused(&mut self, cost: u32) -> Span {
+        self.refused += cost;
         self.retry
     }
 

@@ -2,7 +2,8 @@
 //!
 //! **Why flow control comes last.** A request that is already answered or in flight needs no new entry, so a client
 //! that retries under load still gets its answer. Only requests that need stamping count against the window
-//! ([`crate::flow`]).
+//! ([`crate::flow`]). A large answer that is repeated counts towards its principal's share. It may be withheld, but is
+//! never refused, because a refusal says that the request has no place.
 //! **Invariants**: nothing refused here was stamped here; every stamped request is in the in-flight table.
 //! **Limits**: the window, and never more than [`Settings::inflight`](super::machine::Settings) requests in flight.
 //! **Not here**: stamping (`normal`), how large the window is (`flow`).
@@ -14,6 +15,7 @@ use super::ledger::{Lookup, Participants, hash};
 use super::machine::{Core, Now, Outbox, Refused, Request};
 use super::plant::RemovedRule;
 use super::{Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
+use crate::flow::Cost;
 use crate::wire::Speaks;
 
 /// The retry delay given to a client when there is no room for a frame.
@@ -26,6 +28,11 @@ pub(super) fn unasked(key: RequestKey, tx: TxId) -> Request<'static> {
     let RequestKey { principal, session, request } = key;
     let (participants, instance) = (Participants::default(), Instance::NONE);
     Request { principal, session, request, tx, participants, depth: 0, instance, is_retry: false }
+}
+
+#[inline(always)]
+fn cost(request: &Request<'_>) -> Cost {
+    Cost::of(request.participants.len(), request.depth)
 }
 
 impl<W: Copy> Core<W> {
@@ -52,27 +59,35 @@ impl<W: Copy> Core<W> {
         let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
         if let Some((why, is_final, retry_after)) = self.unwilling(request) {
             self.refuse(key, waiter, why, is_final, retry_after, out);
-        } else if !self.answer_known(key, request, waiter, out) {
+        } else if !self.answer_known(now, key, request, waiter, out) {
             let since = since.filter(|_| !self.settings.plant.is(RemovedRule::IgnoreFirstAttempt));
             // While an older build takes part, delivery cannot refuse a late retry. This server still can.
             let is_late =
                 |since: OrderNo| since.next() < self.ledger.ids_from() && self.ledger.by_tx(request.tx).is_none();
-            if !self.ledger.checks_retries() && self.settings.speaks.has(Speaks::ONCE) && since.is_some_and(is_late) {
-                return self.refuse(key, waiter, Refusal::WindowExceeded, false, Span::default(), out);
+            if !self.ledger.checks_retries() {
+                core::hint::cold_path();
+                if self.settings.speaks.has(Speaks::ONCE) && since.is_some_and(is_late) {
+                    return self.refuse(key, waiter, Refusal::WindowExceeded, false, Span::default(), out);
+                }
             }
             self.admit(now, key, request, since.unwrap_or(self.ledger.last_order()), waiter, out);
         }
     }
 
     /// Answers or refuses a request whose outcome the ledger already knows. Returns false if it does not know it.
-    pub(super) fn answer_known(
+    fn answer_known(
         &mut self,
+        now: Now,
         key: RequestKey,
         request: &Request<'_>,
         waiter: W,
         out: &mut impl Outbox<W>,
     ) -> bool {
         match self.ledger.lookup(key.principal, key.session, key.request, request.tx, request.participants) {
+            Lookup::Answered(_) if !self.flow.may_repeat(now.local, key.principal, cost(request)) => {
+                self.counters.repeats_withheld += 1;
+                true
+            }
             Lookup::Answered(order) => {
                 let (depth, instance, standing) = (request.depth, self.instance(), Standing::Certain);
                 let (ledger, grant) = (&self.ledger, self.flow.grant_of(key.principal));
@@ -105,7 +120,9 @@ impl<W: Copy> Core<W> {
         if let Some(waiting) = self.inflight.find(&key) {
             if waiting.tx == request.tx && waiting.body == body {
                 waiting.waiter = Some(waiter);
-                waiting.depth = request.depth;
+                if core::mem::replace(&mut waiting.depth, request.depth) != request.depth {
+                    self.flow.recharge(&mut waiting.share, cost(request));
+                }
                 waiting.told = AnswerState::Certainty;
                 self.counters.retries_joined += 1;
                 if !has_quorum {
@@ -127,7 +144,7 @@ impl<W: Copy> Core<W> {
             self.refuse(key, waiter, Refusal::Overloaded, false, NO_ROOM, out);
             return;
         }
-        let share = match self.flow.admit(now.local, key.principal) {
+        let share = match self.flow.admit_costing(now.local, key.principal, cost(request)) {
             Ok(share) => share,
             Err(retry_after) => return self.refuse(key, waiter, Refusal::Overloaded, false, retry_after, out),
         };

@@ -8,7 +8,7 @@
 //! **Limits**: none of its own; it stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
 //! **Not here**: which streams there are, and where a closed one ends (`epoch`).
 //!
-//! **Budget**: 2,200 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
+//! **Budget**: 2,100 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use super::answer::{Answer, Standing};
 use super::inflight::{AnswerState, Waiting};
 use super::ledger::{Ledger, Limits, Outcome};
@@ -126,37 +126,26 @@ impl<W: Copy> Core<W> {
     #[inline(never)]
     fn deliver_run(&mut self, now: Now, row: usize, delivered: &mut u32, out: &mut impl Outbox<W>) -> bool {
         let (stream, end) = (&self.streams[row], self.run_end(row));
-        let Some((held, mut offset)) = stream.head_place() else {
+        let Some((held, first)) = stream.head_place() else {
             panic!("stream {} lost its undelivered frame {}", stream.id, stream.head_frame());
         };
-        let (id, range) = (stream.id, held.range());
-        let frame = stream.store.bytes_at(range.clone()).unwrap_or_default();
-        if offset == FRAME_HEAD_LEN {
+        let (id, oldest) = (stream.id, stream.head().unwrap_or_default());
+        let bytes = self.streams[row].store.lend();
+        let frame = bytes.get(held.range()).unwrap_or_default();
+        if first == FRAME_HEAD_LEN {
             self.ledger.warm(Entries::of(frame));
         }
         let share = id_share(frame);
         let timing = self.timing(now, held.came(), id.server == self.settings.me);
-        let (first, before, has_overlay) = (offset, *delivered, self.overlay.is_some());
-        let oldest = stream.head().unwrap_or_default();
+        let (mut left, mut so_far, has_overlay) = (Entries::from(frame, first), *delivered, self.overlay.is_some());
         let is_own = self.streams.is_awaited(id, oldest);
         // Time stamps rise within a frame, so the ends of a run stand for all of it.
         self.streams.note_merged((oldest, id.server));
         let goes_on = loop {
-            let frame = self.streams[row].store.bytes_at(range.clone());
-            let Some((entry, next)) = frame.and_then(|frame| EntryView::at(frame, offset)) else {
-                assert!(offset > first && offset == range.len(), "stream {id} lost an undelivered entry");
-                break true;
-            };
-            if offset > first {
-                if entry.ts > end {
-                    break true;
-                }
-                if !out.goes_on(*delivered) {
-                    break false;
-                }
-            }
-            self.ledger.expect(frame.and_then(|frame| Since::at(frame, offset)));
-            (*delivered, offset) = (*delivered + 1, next);
+            let since = Since::at(left.rest(), 0);
+            let Some(entry) = left.next() else { panic!("stream {id} lost an undelivered entry") };
+            self.ledger.expect(since);
+            so_far += 1;
             // Control entries have no waiter, so their refusals are never sent.
             let purpose = entry.purpose();
             let outcome = match purpose {
@@ -187,10 +176,20 @@ impl<W: Copy> Core<W> {
             if is_own {
                 self.finish_own(request, outcome, foreseen, out);
             }
+            if left.next_ts().is_none_or(|ts| ts > end) {
+                break true;
+            }
+            if !out.goes_on(so_far) {
+                break false;
+            }
         };
-        let count = *delivered - before;
+        let (count, offset) = (so_far - core::mem::replace(delivered, so_far), frame.len() - left.rest().len());
+        self.streams[row].store.take_back(bytes);
         if count > 1 {
             self.streams.note_merged((self.ledger.time(), id.server));
+        }
+        if !is_own {
+            self.flow.merged(count, offset - first);
         }
         self.count_completions(now, oldest, count, &timing);
         self.streams[row].advance(offset);

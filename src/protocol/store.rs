@@ -130,6 +130,19 @@ impl Store {
         self.bytes.get(range)
     }
 
+    /// Takes out the bytes of all frames, so that they can be read while the rest of the core changes. Until
+    /// [`Store::take_back`], no frame can be read here.
+    #[inline]
+    pub(super) fn lend(&mut self) -> Box<[u8]> {
+        core::mem::take(&mut self.bytes)
+    }
+
+    /// Ends [`Store::lend`].
+    #[inline]
+    pub(super) fn take_back(&mut self, bytes: Box<[u8]>) {
+        self.bytes = bytes;
+    }
+
     /// Where the next `len` bytes would lie, if there is room: after the newest frame, else from the start again.
     fn place(&self, len: usize) -> Option<usize> {
         if self.is_empty() {

@@ -248,6 +248,7 @@ impl Ingress {
             self.refuse(from, RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
             return;
         };
+        let is_heavy = self.crowd.note(from.principal, body.len());
         while let Some((session, message)) = messages.next() {
             let reply = Reply { session, ..from };
             match message {
@@ -256,8 +257,7 @@ impl Ingress {
                     if !request.retry && (room.is_some() || self.narrow.is_some()) {
                         self.note_room(from.address, room);
                     }
-                    let makes_many = self.crowd.note(reply.principal);
-                    if makes_many && !self.asked.has_room(self.asked.ring().capacity() / LEFT) {
+                    if is_heavy && !self.asked.has_room(self.asked.ring().capacity() / LEFT) {
                         self.refuse(reply, request.request, Refusal::Overloaded, 0);
                         continue;
                     }

@@ -486,7 +486,7 @@ with_counters! {
         settings_in_force: Gauge of CHANGEABLE, "";
         /// Settings that this server is configured with and offers, with times in ns.
         settings_offered: Gauge of CHANGEABLE, "";
-        /// Flow control: how many requests of this server's clients may be in flight; all ones: it is off.
+        /// Flow control: how many small requests of this server's clients may be in flight; all ones: it is off.
         flow_window: Gauge, "";
         /// Flow control: the target lag, which is how much older than at light load entries may be at delivery.
         flow_target_ns: Gauge, "ns";

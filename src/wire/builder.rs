@@ -104,7 +104,7 @@ impl FrameBuilder {
     }
 
     /// Like [`FrameBuilder::push`], for an entry that may name a number from before its first attempt.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push_since(&mut self, entry: &EntryView<'_>, since: Option<Since>) -> Result<(), Full> {
         let n = entry.participants.len();
         assert!(n <= PARTICIPANTS_MAX, "entry of {n} participants");

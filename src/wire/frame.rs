@@ -144,12 +144,8 @@ impl<'a> EntryView<'a> {
     #[must_use]
     #[inline(always)]
     pub fn at(frame: &'a [u8], offset: usize) -> Option<(Self, usize)> {
-        let base = u64::from_le_bytes(*frame.get(16..FRAME_HEAD_LEN)?.first_chunk()?);
-        let offset = offset.max(FRAME_HEAD_LEN);
-        let (head, rest) = frame.get(offset..)?.split_first_chunk::<ENTRY_HEAD_LEN>()?;
-        let (start, end) = (Since::len(head[53]), Since::len(head[53]) + 4 * usize::from(head[52]));
-        let (participants, next) = (Participants::new(rest.get(start..end)?), offset + ENTRY_HEAD_LEN + end);
-        Some((entry(head, base.wrapping_add(delta(head).into()), participants), next))
+        let mut entries = Entries::from(frame, offset.max(FRAME_HEAD_LEN));
+        Some((entries.next()?, frame.len() - entries.rest().len()))
     }
 
     /// Where the entry after the one at `offset` is, as [`EntryView::at`] gives it.
@@ -353,7 +349,7 @@ impl<'a> FrameView<'a> {
     /// Its entries in order.
     #[must_use]
     pub const fn entries(&self) -> Entries<'a> {
-        Entries { frame: self.bytes, offset: FRAME_HEAD_LEN }
+        Entries::of(self.bytes)
     }
     /// Appends it to a body, byte for byte.
     ///
@@ -367,15 +363,39 @@ impl<'a> FrameView<'a> {
 /// Iterator over the entries of a frame.
 #[derive(Clone, Debug)]
 pub struct Entries<'a> {
-    frame: &'a [u8],
-    offset: usize,
+    base: u64,
+    rest: &'a [u8],
 }
 
 impl<'a> Entries<'a> {
     /// The entries of a payload that [`FrameView::parse`] has validated.
     #[must_use]
     pub const fn of(frame: &'a [u8]) -> Self {
-        Self { frame, offset: FRAME_HEAD_LEN }
+        Self::from(frame, FRAME_HEAD_LEN)
+    }
+
+    /// Those from `offset` on.
+    #[inline(always)]
+    pub(crate) const fn from(frame: &'a [u8], offset: usize) -> Self {
+        match (frame.first_chunk::<FRAME_HEAD_LEN>(), frame.split_at_checked(offset)) {
+            (Some(&[.., a, b, c, d, e, f, g, h]), Some((_, rest))) => {
+                Self { base: u64::from_le_bytes([a, b, c, d, e, f, g, h]), rest }
+            }
+            _ => Self { base: 0, rest: &[] },
+        }
+    }
+
+    /// The time stamp of the next entry.
+    #[inline(always)]
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers deliver"))]
+    pub(crate) fn next_ts(&self) -> Option<Timestamp> {
+        Some(Timestamp::new(self.base.wrapping_add(u32::from_le_bytes(*self.rest.first_chunk()?).into())))
+    }
+
+    /// The bytes of the entries that are left.
+    #[inline(always)]
+    pub(crate) const fn rest(&self) -> &'a [u8] {
+        self.rest
     }
 }
 
@@ -383,9 +403,10 @@ impl<'a> Iterator for Entries<'a> {
     type Item = EntryView<'a>;
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
-        let (entry, next) = EntryView::at(self.frame, self.offset)?;
-        self.offset = next;
-        Some(entry)
+        let (head, rest) = self.rest.split_first_chunk::<ENTRY_HEAD_LEN>()?;
+        let (ids, rest) = rest.get(Since::len(head[53])..)?.split_at_checked(4 * usize::from(head[52]))?;
+        self.rest = rest;
+        Some(entry(head, self.base.wrapping_add(delta(head).into()), Participants::new(ids)))
     }
 }
 

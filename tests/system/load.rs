@@ -32,6 +32,14 @@ impl Load {
         Self::spawn(command(ordain(), cluster, more), None)
     }
 
+    /// One of the principal `name`, with its own key.
+    pub(crate) fn start_as(cluster: &Cluster, name: &str, more: &[&str]) -> Self {
+        let servers: Vec<String> = cluster.ids().map(|id| cluster.client_address(id).to_string()).collect();
+        let mut load = ordain();
+        load.args(["load", "--json", "--servers", &servers.join(","), "--key"]).arg(cluster.key_file(name)).args(more);
+        Self::spawn(load, None)
+    }
+
     /// One that asks at even intervals until it is told to end.
     pub(crate) fn endless(cluster: &Cluster, rate: u64, trace: &Path, more: &[&str]) -> Self {
         Self::endless_by(command(ordain(), cluster, more), rate, trace)

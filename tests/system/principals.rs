@@ -9,6 +9,8 @@ use ordain::types::{NodeId, OrderNo, ParticipantSeq, Refusal, Span};
 use ordain::wire::client::ToClient;
 use ordain::wire::records::{Follow, Lookup, Query};
 
+use super::again::until_undisturbed;
+use super::load::{Load, assert_each_ordered_or_shed};
 use super::support::{Cluster, RawClient, Said, ordain, tx_id, wait_for};
 
 const TIMEOUT: Span = Span::secs(60);
@@ -84,6 +86,24 @@ fn greedy_principal_is_refused_and_another_notices_nothing() {
     });
 }
 
+/// The modest principal sends more requests than are ordered of the flood, but they cost a small part of them.
+#[test]
+fn a_flood_of_the_largest_requests_leaves_a_modest_principal_its_rate() {
+    let cluster = Cluster::start(3);
+    let start = |name, args: &str| Load::start_as(&cluster, name, &args.split(' ').collect::<Vec<_>>());
+    until_undisturbed(|| {
+        let flood = start("greedy", "--rate 200000 --duration 600s --warmup 0s --participants 64..64 --history 16");
+        let modest = start("modest", "--rate 10000 --duration 2s --warmup 1s").report();
+        let flood = flood.finish();
+        assert_each_ordered_or_shed(&modest);
+        let [offered, ordered] =
+            ["offered", "ordered"].map(|field| [&modest, &flood].map(|of| of[field].as_u64().unwrap()));
+        assert!(ordered[1] > 100 && ordered[1] < offered[1] / 2, "no flood: {flood}");
+        assert_eq!(flood["contradictions"], 0, "{flood}");
+        (ordered[0] * 10 >= offered[0] * 9, format!("{modest}\n{flood}"))
+    });
+}
+
 #[test]
 fn principals_read_what_the_setting_allows_and_are_refused_the_rest() {
     let cluster = Cluster::start_with(1, &["read.allowed=audit=all, shard=3+10..12"]);
@@ -106,13 +126,10 @@ fn principals_read_what_the_setting_allows_and_are_refused_the_rest() {
         });
         assert_eq!((read, follow(&cluster, name).is_ok()), (expected, expected == all), "{name}");
     }
-    let key = cluster.config().with_file_name("shard.key");
-    let made = ordain().args(["keygen", "--client", "shard", "--config"]).arg(cluster.config()).arg(&key).output();
-    assert!(made.unwrap().status.success());
     let address = cluster.client_address(1).to_string();
     let output = ordain()
         .args(["query", "stream", "--timeout", "60s", "--servers", &address, "--key"])
-        .arg(key)
+        .arg(cluster.key_file("shard"))
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(77), "{output:?}");

@@ -202,6 +202,16 @@ impl Cluster {
         ClusterKey::from_bytes(bytes)
     }
 
+    /// The key file of the principal `name`, which is made if it is not there.
+    pub(crate) fn key_file(&self, name: &str) -> PathBuf {
+        let file = self.config().with_file_name(format!("{name}.key"));
+        if !file.exists() {
+            let made = ordain().args(["keygen", "--client", name, "--config"]).arg(self.config()).arg(&file).output();
+            assert!(made.unwrap().status.success());
+        }
+        file
+    }
+
     pub(crate) fn peer_address(&self, id: u8) -> SocketAddr {
         SocketAddr::from(((self.host)(id), self.base_port + 2 * (u16::from(id) - 1)))
     }

@@ -317,9 +317,10 @@ impl Records {
 
     #[inline(always)]
     fn put_part(&mut self, part: PartRow) {
-        self.parts[self.parts_next] = part;
-        self.parts_next += 1;
-        if self.parts_next == self.parts.len() {
+        let (at, len) = (self.parts_next, self.parts.len());
+        self.parts[at] = part;
+        self.parts_next = at + 1;
+        if at + 1 == len {
             core::hint::cold_path();
             // The record that is being written began in the lap that ends here.
             (self.parts_next, self.laps) = (0, [self.laps[1], self.last.next().next()]);
@@ -408,8 +409,8 @@ impl Records {
 
     #[inline(always)]
     fn drop_oldest(&mut self) {
-        self.parts_len -= usize::from(self.rows[self.row(self.len - 1)].parts);
         self.len -= 1;
+        self.parts_len -= usize::from(self.rows[self.row(self.len)].parts);
     }
 
     const fn retained(&self) -> Retained {

@@ -60,6 +60,8 @@ macro_rules! with_counters {
         answered: Counter, "";
         /// Retries of a request that was still being ordered.
         retries_joined: Counter, "";
+        /// Retries whose large answer was not sent again, because their principal was above its share.
+        repeats_withheld: Counter, "";
         /// Configurations entered.
         epochs: Counter, "";
         /// Suspicions raised here: a server kept the order waiting for longer than D.

@@ -68,7 +68,7 @@ impl Packet {
     }
 
     /// Appends a message, preceded by a session switch if needed. Returns false if it does not fit.
-    #[inline]
+    #[inline(always)]
     fn append(&mut self, session: SessionId, message: &[u8], body_max: usize) -> bool {
         let Some(room) = self.bytes.get_mut(ENVELOPE_LEN + self.len..ENVELOPE_LEN + body_max) else { return false };
         let mut body = BodyWriter::new(room);

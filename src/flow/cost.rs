@@ -1,0 +1,63 @@
+//! What a request costs the servers, in ordinary small requests. The window and the shares count in this unit.
+//!
+//! **Why bytes.** The time for a request grows with the bytes that it brings in and takes out: each participant is
+//! replicated and recorded at every server, and each step of a history is looked up, encoded and sent. Both are known on
+//! arrival, so a request is charged before any work is done for it.
+//! **Limits**: a history counts as deep as it is asked for, even if the participant has fewer transactions.
+use crate::wire::answer::STEP_LEN;
+use crate::wire::frame::entry_len;
+
+/// A request costs one, and one more for each this many bytes.
+const UNIT: usize = 512;
+/// The bytes of a participant without its history: in the request, the frames, the records and the answer.
+const PARTICIPANT: usize = 64;
+
+/// The cost of a request: 1 for 3 participants with history 4, and 57 for the largest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Cost {
+    /// What it costs beyond an ordinary request.
+    extra: u16,
+}
+
+impl Cost {
+    /// The cost of an ordinary small request.
+    pub(crate) const ONE: Self = Self { extra: 0 };
+
+    /// Of a request with this many participants and histories of this depth.
+    #[inline(always)]
+    #[expect(clippy::cast_possible_truncation, reason = "a request has at most 64 participants")]
+    pub(crate) const fn of(participants: usize, depth: u8) -> Self {
+        Self { extra: (participants as u8 as usize * (PARTICIPANT + depth as usize * STEP_LEN) / UNIT) as u16 }
+    }
+
+    /// What `count` entries of another server, of `bytes` in all, cost here beyond as many ordinary requests.
+    #[inline(always)]
+    pub(super) const fn extra_of_entries(count: u32, bytes: usize) -> usize {
+        let each = entry_len(UNIT / PARTICIPANT);
+        bytes.saturating_sub(count as usize * each) / (each - entry_len(0))
+    }
+
+    /// What it costs beyond an ordinary request.
+    #[inline(always)]
+    pub(super) const fn extra(self) -> u32 {
+        self.extra as u32
+    }
+
+    /// In ordinary requests.
+    #[inline(always)]
+    pub(super) const fn get(self) -> u32 {
+        self.extra() + 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cost_grows_with_participants_and_history() {
+        let shapes = [(1, 0), (2, 1), (3, 4), (1, 16), (16, 0), (64, 0), (64, 16)];
+        assert_eq!(shapes.map(|(participants, depth)| Cost::of(participants, depth).get()), [1, 1, 1, 1, 3, 9, 57]);
+        assert_eq!([2, 7, 64].map(|participants| Cost::extra_of_entries(10, 10 * entry_len(participants))), [0, 0, 70]);
+    }
+}
