@@ -23,7 +23,8 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "parse_request",
         budget_in: Some("src/server/ingress.rs"),
-        paths: "wire/client.rs wire/participants.rs wire/since.rs server/ingress.rs server/ingress/packets.rs server/slots.rs",
+        paths: "wire/client.rs wire/participants.rs wire/serial.rs wire/since.rs server/ingress.rs
+                server/ingress/packets.rs server/slots.rs",
     },
     Part {
         name: "admit",

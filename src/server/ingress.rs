@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 
 use self::addresses::{Addresses, Caller};
 use self::backlog::Backlog;
+use self::duplicates::Duplicates;
 use self::held::Held;
 use self::inquiries::Inquiries;
 use self::packets::{Packet, Packets};
@@ -39,13 +40,15 @@ use crate::wire::{BodyWriter, ClientEnvelope, DropReason, OVERHEAD, PAYLOAD_MAX,
 
 mod addresses;
 mod backlog;
+mod duplicates;
 mod held;
 mod inquiries;
 mod packets;
 mod receive;
 
-/// Memory for the proofs of clients' addresses.
-pub const PROOF_BYTES: usize = Addresses::BYTES + Held::BYTES + DATAGRAMS * size_of::<(Reply, Challenge)>();
+/// Memory for the proofs of clients' addresses, and for recognising duplicates.
+pub const PROOF_BYTES: usize =
+    Addresses::BYTES + Duplicates::BYTES + Held::BYTES + DATAGRAMS * size_of::<(Reply, Challenge)>();
 /// Memory for datagrams that wait for room in the ring.
 pub const BACKLOG_BYTES: usize = Backlog::BYTES;
 /// How soon the role looks again for room in the ring, if no answer wakes it.
@@ -163,6 +166,7 @@ pub struct Ingress {
     inquiries: Inquiries,
     addresses: Addresses,
     held: Held,
+    duplicates: Duplicates,
     backlog: Backlog,
     challenges: Vec<(Reply, Challenge)>,
     sheets: Consumer<PageSlot>,
@@ -207,6 +211,7 @@ impl Ingress {
             inquiries: Inquiries::new(inquiries, parts.queries_per_key),
             addresses: Addresses::new(),
             held: Held::new(),
+            duplicates: Duplicates::new(),
             backlog: Backlog::new(body_max(payload_max)),
             challenges: Vec::with_capacity(DATAGRAMS),
             sheets,

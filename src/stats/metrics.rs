@@ -571,6 +571,8 @@ blocks! {
         proofs_refused: Counter, "";
         /// Datagrams that waited for a proof, and were dropped to make room for others.
         held_dropped: Counter, "";
+        /// Datagrams of clients that came a second time, and were dropped.
+        client_duplicates: Counter, "";
         /// Addresses of clients that were forgotten early to make room for others.
         addresses_evicted: Counter, "";
         /// Datagrams that offer no proof of their address: of older clients, of operators' commands, and ends of sessions.

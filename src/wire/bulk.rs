@@ -100,7 +100,19 @@ impl Seal<'_> {
     /// Like [`super::seal_client_proving`].
     #[must_use]
     pub fn for_server(&self, buf: &mut [u8], envelope: &ClientEnvelope, room: u16, body_len: usize) -> usize {
-        let word = u32::from(room) | u32::from(PROVES) << 16;
+        self.with_serial(buf, envelope, room, 0, body_len)
+    }
+
+    /// The same, with a [serial number](super::serial).
+    pub(crate) fn with_serial(
+        &self,
+        buf: &mut [u8],
+        envelope: &ClientEnvelope,
+        room: u16,
+        serial: u8,
+        body_len: usize,
+    ) -> usize {
+        let word = u32::from(room) | u32::from(PROVES) << 16 | u32::from(serial) << 24;
         self.put(buf, (Kind::ClientToServer, KIND_CLIENT_AES), envelope, word, body_len)
     }
 

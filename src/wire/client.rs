@@ -43,7 +43,8 @@
 //!
 //! A client should also say when it first attempted each transaction ([`super::since`]), so that no retry gets a second
 //! place. And it should prove its address ([`super::proof`]), so that replaying its datagrams from another address has
-//! no effect. Each message's **Replay** note says what happens if a server or client does process a replay.
+//! no effect. With serial numbers ([`super::serial`]), a refusal also holds for a copy that the network has made.
+//! Each message's **Replay** note says what happens if a server or client does process a replay.
 //!
 //! # A first datagram
 //! OPEN with nonce 1 of principal `alpha`, in a cluster with the key `00 01 .. 1f`: 74 bytes.

@@ -53,6 +53,7 @@ pub mod path;
 pub mod peer;
 pub mod proof;
 pub mod records;
+pub mod serial;
 pub mod since;
 pub mod snapshot;
 pub mod speaks;

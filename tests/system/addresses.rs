@@ -17,7 +17,7 @@ use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Opened, Participants, open_clie
 
 use super::releases::{FIRST, each_since};
 use super::status::of;
-use super::support::{Cluster, PATIENCE, RawClient, Said, tx_id, wait_for};
+use super::support::{Cluster, PATIENCE, RawClient, Said, ordain, tx_id, wait_for};
 
 const TIMEOUT: Span = Span::secs(60);
 
@@ -41,11 +41,12 @@ fn replay(stranger: &UdpSocket, to: SocketAddr, datagrams: &[Vec<u8>]) -> Vec<Ve
     std::iter::successors(Some(first), |_| receive(stranger)).map(|(datagram, _)| datagram).collect()
 }
 
-/// Runs `client` behind a NAT, which shows the server the one of `outside` that the client's second argument chooses. Returns
-/// what the client sent.
+/// Runs `client` behind a NAT, which shows the server the one of `outside` that the client's second argument chooses. With
+/// `echo`, each datagram arrives again after that many others. Returns what the client sent.
 fn behind_nat(
     server: SocketAddr,
     outside: &[UdpSocket],
+    echo: Option<usize>,
     client: impl FnOnce(SocketAddr, &AtomicUsize) + Send,
 ) -> Vec<Vec<u8>> {
     let (inside, chosen) = (socket(1), AtomicUsize::new(0));
@@ -60,6 +61,9 @@ fn behind_nat(
             if let Some((datagram, from)) = came {
                 outside.send_to(&datagram, server).unwrap();
                 recorded.push(datagram);
+                if let Some(copy) = echo.and_then(|later| recorded.iter().nth_back(later)) {
+                    outside.send_to(copy, server).unwrap();
+                }
                 last = Some(from);
             }
             while let Some(((datagram, _), to)) = receive(outside).zip(last) {
@@ -75,7 +79,7 @@ fn library_proves_each_new_address_and_its_recorded_datagrams_bring_only_challen
     let cluster = Cluster::start(1);
     let (to, identity) = (cluster.client_address(1), Identity::derive(&cluster.key(), "billing").unwrap());
     let outside = [1; 3].map(socket);
-    let recorded = behind_nat(to, &outside, |nat, chosen| {
+    let recorded = behind_nat(to, &outside, None, |nat, chosen| {
         // Relaxed: a number alone, which the NAT loads.
         let choose = |which| chosen.store(which, Ordering::Relaxed);
         let servers = Servers::new(vec![nat], &identity);
@@ -96,6 +100,24 @@ fn library_proves_each_new_address_and_its_recorded_datagrams_bring_only_challen
     let back = replay(&socket(200), to, &recorded);
     assert!(back.iter().all(|datagram| datagram[ENVELOPE_LEN] == Challenge::KIND), "{back:?}");
     assert!(back.concat().len() <= recorded.concat().len());
+}
+
+#[test]
+fn refused_request_gets_no_place_from_a_copy_that_the_network_made() {
+    let slow = ["engine.test.enabled=true", "engine.test.slow=150us", "limits.requests_in_flight=64"];
+    let cluster = Cluster::start_with(1, &slow);
+    let (to, mut report) = (cluster.client_address(1), serde_json::Value::Null);
+    behind_nat(to, &[socket(1)], Some(8), |nat, _| {
+        let mut load = ordain();
+        load.args("load --json --rate 50000 --duration 1s --warmup 0s --timeout 60s --servers".split(' '));
+        let output = load.arg(nat.to_string()).arg("--key").arg(cluster.key_file("billing")).output().unwrap();
+        report = serde_json::from_slice(&output.stdout).unwrap();
+    });
+    assert!(report["refused"]["overloaded"].as_u64() > Some(0) && report["unanswered"] == 0, "{report}");
+    let mut last = RawClient::new(&cluster, "last");
+    last.open(to);
+    let Said::Ordered { order, .. } = last.order(to, 1, 1, &[1], 0) else { panic!("refused") };
+    assert_eq!(report["ordered"], order.get() - 1, "places that nobody was told of: {report}");
 }
 
 /// Sends a request until its answers have told of `all` participants.

@@ -77,6 +77,7 @@ use crate::wire::auth::{NameError, principal_id};
 use crate::wire::bulk::{Extras, pad};
 use crate::wire::client::{ToClient, parse_to_client};
 use crate::wire::proof::Challenge;
+use crate::wire::serial;
 use crate::wire::since::of_session;
 use crate::wire::{
     BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, Opened, PAYLOAD_MIN, Participants, body_max,
@@ -417,7 +418,7 @@ impl Machine {
             return 0;
         }
         self.counters.sent += 1;
-        self.seals.seal(offered, len).for_server(buf, &envelope, room, len)
+        self.seals.seal(offered, len).with_serial(buf, &envelope, room, serial::of_count(self.counters.sent), len)
     }
 
     /// When [`Machine::tick`] next has work; [`LocalTime::NEVER`] if only a datagram or a request can cause any.

@@ -1,4 +1,5 @@
-//! What happens to a client's datagram before its messages are read: its tag is checked, and then its address.
+//! What happens to a client's datagram before its messages are read: its tag is checked, then its address, and
+//! then whether it is a duplicate.
 //!
 //! **Invariant**: a datagram of a client that answers CHALLENGE does nothing until its address is proved.
 //! **Limits**: one CHALLENGE for each datagram at most. **Not here**: what is known of addresses (`addresses`).
@@ -11,7 +12,7 @@ use crate::types::{Refusal, RequestNo};
 use crate::wire::bulk::Extras;
 use crate::wire::path::room_of;
 use crate::wire::proof::{AddressProof, Challenge, proves};
-use crate::wire::{ClientEnvelope, DropReason, Opened, VERSION};
+use crate::wire::{ClientEnvelope, DropReason, Opened, VERSION, serial};
 
 impl Ingress {
     pub(super) fn receive(&mut self, datagram: &[u8], address: SocketAddr) {
@@ -42,6 +43,8 @@ impl Ingress {
         }
         if age == ProofAge::Missing {
             self.counts.held_dropped.add(self.held.hold(caller, datagram, self.now));
+        } else if serial::identity(datagram).is_some_and(|tag| !self.duplicates.is_new(tag, self.now)) {
+            self.counts.client_duplicates.add(1);
         } else {
             self.body_in_turn(&envelope, body, Reply { trust: Trust::Proved, extras: Extras::of(datagram), ..reply });
         }

@@ -1,0 +1,76 @@
+//! Recognises the datagrams of clients that the network has duplicated.
+//!
+//! **Why.** A client that sent a request once and is refused concludes that the request has no place. So the server must
+//! not refuse one copy and admit the other. Retries are no duplicates: their serial numbers differ
+//! ([`crate::wire::serial`]).
+//! **How.** A ring of the last tags. Each draws the next ticket, and a bucket chains its tickets from the newest to the
+//! oldest, so nothing is ever deleted.
+//! **Limits**: the last [`DATAGRAMS`] datagrams, for [`REMEMBERED`]. A later copy counts as a retry.
+use std::hash::{BuildHasher as _, RandomState};
+
+use crate::types::{LocalTime, Span};
+
+const DATAGRAMS: usize = 1 << 14;
+/// Serial numbers repeat, so a tag must not be remembered for ever.
+const REMEMBERED: Span = Span::secs(10);
+
+#[derive(Clone, Copy, Default)]
+struct Seen {
+    tag: u64,
+    until: LocalTime,
+    /// The ticket that entered this bucket before.
+    before: usize,
+}
+
+/// The tags of the last datagrams.
+pub(super) struct Duplicates {
+    ring: Box<[Seen]>,
+    /// The newest ticket of each bucket.
+    buckets: Box<[usize]>,
+    next: usize,
+    /// An odd secret, because a client can choose its tags.
+    factor: u64,
+}
+
+impl Duplicates {
+    pub(super) const BYTES: usize = DATAGRAMS * (size_of::<Seen>() + size_of::<usize>());
+
+    pub(super) fn new() -> Self {
+        let (ring, buckets) = (vec![Seen::default(); DATAGRAMS].into(), vec![0; DATAGRAMS].into());
+        Self { ring, buckets, next: DATAGRAMS + 1, factor: RandomState::new().hash_one(0) | 1 }
+    }
+
+    /// Whether no datagram with this tag is remembered. From now on one is.
+    #[inline]
+    pub(super) fn is_new(&mut self, tag: u64, now: LocalTime) -> bool {
+        let bucket = usize::try_from(tag.wrapping_mul(self.factor) >> (u64::BITS - DATAGRAMS.ilog2())).unwrap_or(0);
+        let mut ticket = self.buckets[bucket];
+        while self.next - ticket <= DATAGRAMS {
+            let seen = &self.ring[ticket % DATAGRAMS];
+            if seen.tag == tag && now < seen.until {
+                return false;
+            }
+            ticket = seen.before;
+        }
+        let before = std::mem::replace(&mut self.buckets[bucket], self.next);
+        self.ring[self.next % DATAGRAMS] = Seen { tag, until: now.plus(REMEMBERED), before };
+        self.next += 1;
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_the_last_datagrams_are_remembered_and_not_for_ever() {
+        let (mut duplicates, now, mut random) = (Duplicates::new(), LocalTime::new(1), fastrand::Rng::with_seed(1));
+        let tags: Vec<u64> = (0..3 * DATAGRAMS).map(|_| random.u64(..)).collect();
+        assert!(tags.iter().all(|tag| duplicates.is_new(*tag, now)));
+        let (forgotten, last) = tags.split_at(2 * DATAGRAMS);
+        assert!(!last.iter().any(|tag| duplicates.is_new(*tag, now)));
+        assert!(duplicates.is_new(forgotten[forgotten.len() - 1], now));
+        assert!(duplicates.is_new(last[DATAGRAMS - 1], now.plus(REMEMBERED)));
+    }
+}
