@@ -1,7 +1,7 @@
 //! Requests the ranges of a snapshot, and keeps the pieces that arrive before their turn.
 //!
-//! **Limits**: the pieces take a [`SHARE`]th of a ledger's memory, so that a copy of any size needs about as many
-//! windows; at least [`SLOTS_MIN`] and at most [`SLOTS_MAX`] datagrams.
+//! **Limits**: the pieces take a [`SHARE`]th of the memory for frames; at least [`SLOTS_MIN`] and at most [`SLOTS_MAX`]
+//! datagrams.
 //! **Not here**: which range is due ([`crate::wire::transfer`]), what the rows mean (`take`).
 use alloc::boxed::Box;
 use alloc::vec;
@@ -12,7 +12,7 @@ use crate::wire::Few;
 use crate::wire::peer::{Snap, SnapRange};
 use crate::wire::transfer::{RoundTrip, Transfer};
 
-const SHARE: usize = 32;
+const SHARE: usize = 16;
 const SLOTS_MIN: usize = 128;
 const SLOTS_MAX: usize = 4_096;
 /// The datagrams in flight on a short path. They fit a default socket buffer.
@@ -41,7 +41,7 @@ impl Pieces {
     }
 
     fn slots(settings: &Settings) -> usize {
-        let slots = (settings.limits.bytes() / SHARE / settings.body_max).clamp(SLOTS_MIN, SLOTS_MAX);
+        let slots = (settings.frames / SHARE / settings.body_max).clamp(SLOTS_MIN, SLOTS_MAX);
         if settings.servers > 1 { slots } else { 0 }
     }
 

@@ -108,7 +108,7 @@ fn a_snapshot_passes_between_builds_in_both_directions() {
 /// are then slowed down for a part of the time.
 #[test]
 fn clients_are_slowed_down_only_while_the_copy_needs_it() {
-    let mut timed = bereaved(5 * MS, |lab| (lab.has_flow, lab.room.1) = (true, 400_000));
+    let mut timed = bereaved(5 * MS, |lab| (lab.has_flow, lab.room.1) = (true, 800_000));
     timed.lab.insure(Span::millis(100));
     let (begun, mut braked) = (timed.now, Vec::new());
     timed.replace(C);
@@ -120,5 +120,5 @@ fn clients_are_slowed_down_only_while_the_copy_needs_it() {
         braked.extend(is_copying.then(|| [A, B].iter().any(|server| timed.lab.cores[*server].flow().brakes())));
     }
     let releases = braked.windows(2).filter(|pair| pair[0] && !pair[1]).count();
-    assert!(!braked[0] && releases > 0, "{releases} releases");
+    assert!(!braked[0] && releases > 0, "{braked:?}");
 }
