@@ -92,6 +92,7 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     assert!(tally.pauses >= tally.schedules / 2 && tally.cuts >= tally.schedules / 2, "{tally:?}");
     assert!(tally.replays >= 10 * tally.schedules && tally.moves >= tally.schedules / 1_000, "{tally:?}");
     assert!(tally.partitions >= tally.schedules / 20 && tally.catch_ups >= tally.schedules / 25, "{tally:?}");
+    assert!(tally.set_asides >= tally.schedules / 20, "{tally:?}");
     assert!(tally.distances >= tally.schedules / 20, "{tally:?}");
 }
 

@@ -211,6 +211,8 @@ struct Outcome {
     /// Always 0: a schedule that loses its majority is a violation.
     majorities_lost: u64,
     catch_ups: u64,
+    /// Times that a server saw a slow one set aside.
+    set_asides: u64,
     pauses: u64,
     overloads: u64,
     /// Times that new limits of the ledger came into force.
@@ -270,6 +272,7 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
         partitions: tally.partitions,
         majorities_lost: tally.majorities_lost,
         catch_ups: tally.catch_ups,
+        set_asides: tally.set_asides,
         pauses: tally.pauses,
         overloads: tally.overloads,
         settings: tally.settings,
@@ -296,7 +299,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
     let Outcome { seed, schedules, entries, retries, losses, duplicated, reordered, replays, moves, .. } = outcome;
     let Outcome { cuts, partitions, pauses, clock_jumps, steps, seconds, crashes, drains, epochs, violations, .. } =
         outcome;
-    let (Recovery { p50, p99, max, .. }, catch_ups) = (&outcome.recovery_ms, outcome.catch_ups);
+    let Outcome { recovery_ms: Recovery { p50, p99, max, .. }, catch_ups, set_asides, .. } = outcome;
     let early = match campaign.mode {
         sim::Mode::Quorum => String::new(),
         sim::Mode::Deadline => {
@@ -320,6 +323,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
          cuts          {cuts:>12}   of links; {partitions} partitions, {pauses} pauses\n\
          crashes       {crashes:>12}   {drains} left in good order, {epochs} epochs, {clock_jumps} clocks set\n\
          catch-ups     {catch_ups:>12}   by a snapshot, of servers that were far behind\n\
+         set aside     {set_asides:>12}   times that a server saw a slow one step aside\n\
          recovery ms   {p50:>12.1}   from the faults' end until all is answered, p50; p99 {p99:.1}, at most {max:.1}\n\
          {early}steps         {steps:>12}   checked one by one\n\
          {verdict}\n",

@@ -22,6 +22,7 @@ pub(super) mod look;
 mod metrics;
 pub mod report;
 pub mod retention;
+pub mod slow;
 mod table;
 pub mod verdict;
 

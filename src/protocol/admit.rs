@@ -200,7 +200,7 @@ impl<W: Copy> Core<W> {
     pub(super) fn put_unasked(&mut self, now: Now, request: &Request<'_>) -> bool {
         let &Request { principal, session, request: number, tx, .. } = request;
         let key = RequestKey { principal, session, request: number };
-        if self.inflight.find(&key).is_some() {
+        if self.steps_aside() || self.inflight.find(&key).is_some() {
             return false;
         }
         let share = self.flow.enter_always(now.local, principal);
@@ -210,7 +210,7 @@ impl<W: Copy> Core<W> {
 
     /// If the request cannot be admitted, returns the reason, whether the refusal is final, and the retry delay.
     pub(super) fn unwilling(&self, request: &Request<'_>) -> Option<(Refusal, bool, Span)> {
-        if !self.is_member() || self.draining || self.is_catching_up() {
+        if !self.is_member() || self.draining || self.is_catching_up() || self.steps_aside() {
             return Some((Refusal::NotMember, false, Span::millis(50)));
         }
         let other = request.instance != Instance::NONE && request.instance != self.instance();
@@ -240,9 +240,10 @@ impl<W: Copy> Core<W> {
     pub(super) fn control_flow(&mut self, now: Now) {
         let silent = self.watch.silent_now();
         let me = self.settings.me.place();
-        let peers = self.peers.iter().enumerate().take(self.settings.servers);
+        let (peers, slowness) = (self.peers.iter().enumerate().take(self.settings.servers), &self.slowness);
         let living = peers.filter(|(place, _)| *place != me && silent & (1 << place) == 0);
-        let lags = living.map(|(place, peer)| (u8::try_from(place).unwrap_or(u8::MAX), peer.news.lag));
+        let lags = living
+            .map(|(place, peer)| (u8::try_from(place).unwrap_or(u8::MAX), slowness.governing(place, peer.news.lag)));
         let bound = self.bound();
         self.flow.turn(now.local, bound, lags);
     }

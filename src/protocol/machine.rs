@@ -94,6 +94,7 @@ pub struct Core<W> {
     pub(super) distances: [super::distance::Distance; SERVERS_MAX],
     pub(super) draining: bool,
     pub(super) leaving: super::epoch::Leaving,
+    pub(super) slowness: Box<super::slow::Slowness>,
     pub(super) chores: Chores,
     pub(super) scratch: Box<[u8]>,
     pub(super) counters: Counters,
@@ -144,6 +145,10 @@ impl<W: Copy> Core<W> {
                 Ok(PeerMessage::Sketch(_)) if !heard => {}
                 Ok(PeerMessage::Frame(frame)) => {
                     repeated |= self.accept(now, from.server, stamps, &frame, out) == Some(Acceptance::Duplicate)
+                }
+                Ok(ping @ (PeerMessage::Ping(_) | PeerMessage::Pong(_))) => {
+                    self.chores.call();
+                    self.ping_message(now, from, stamps, &ping, out);
                 }
                 Ok(other) => {
                     self.chores.call();
@@ -205,7 +210,7 @@ impl<W: Copy> Core<W> {
         }
         let offers_at = self.offers_turn(now, out).min(self.idle_turn(now));
         self.streams.close_frame(now.local);
-        let measure_at = self.measure_turn(now, out);
+        let measure_at = self.measure_turn(now, out).min(self.slow_turn(now, out));
         self.set_rule(now);
         self.quiet_turn(now);
         let change_at = self.change_turn(now, out);
@@ -303,6 +308,7 @@ impl<W: Copy> Core<W> {
             distances: Default::default(),
             draining: false,
             leaving: super::epoch::Leaving::default(),
+            slowness: Box::new(super::slow::Slowness::new(&settings)),
             chores: Chores::default(),
             scratch: vec![0; body_max(PAYLOAD_MAX)].into_boxed_slice(),
             counters: Counters::default(),
@@ -329,7 +335,8 @@ impl<W: Copy> Core<W> {
     #[must_use]
     pub fn sender(&self) -> Sender {
         let speaks = self.settings.speaks.without(if self.quiet.consents() { Speaks::NOTHING } else { Speaks::QUIET });
-        let speaks = speaks.with(self.once_speech());
+        let speaks =
+            speaks.with(self.once_speech()).with(if self.is_aside() { Speaks::ASIDE } else { Speaks::NOTHING });
         Sender { server: self.settings.me, incarnation: self.incarnation, instance: self.instance(), speaks }
     }
 

@@ -39,6 +39,7 @@
 //! | R-REMOVED | A process that learns that another incarnation has its place discards its state. | `join` |
 //! | R-SNAP | A snapshot is of one moment: configuration, clock, streams with their delivery positions, and ledger with sessions. A process without state installs one as a learner, and delivers nothing until it is whole. A server that needs discarded frames (GONE), configurations that nobody keeps, or room, installs one once it is whole, and stays who it is: it keeps its incarnation, the further of the two ledgers, all frames beyond that, and within an epoch its fence and accepted value. | `join`, [`ledger`] |
 //! | R-LEAVE | A server that is asked to stop ends once its stream is closed and a majority with open streams has entered its epoch, has answered it since, and has acknowledged what it delivered. Otherwise it ends only if an operator stops the cluster or every server says that it stops. | [`epoch`] (`leave`) |
+//! | R-ASIDE | A server that a majority finds persistently slow takes no new requests, has its stream closed, and goes on acknowledging and voting. Servers say that it is slow only while a majority of other streams is open. | `slow` |
 //! | R-FRESH | A server accepts a peer's datagram only if it is the addressee; the sender has answered a challenge (CHECK) from this process and has not fallen silent since; and the datagram's mark is new, and later than that answer's. | [`fresh`] |
 //! | R-RESTORED | A process discards its state and reseeds its random generator if its virtual machine was restored, or if a peer has received more from it than it remembers sending. | [`fresh`], `join` |
 //! | R-LIMITS | The limits in force, never a server's own settings, determine what the ledger keeps and refuses. An entry puts new limits in force once every member offers them. | `offers`, [`ledger`] |
@@ -69,6 +70,7 @@
 //! | [`repair`], `copies` | requesting missing frames and promises; resending and relaying frames that peers may lack |
 //! | [`config`], [`epoch`] | what a configuration is, and the step to the next: suspicion, ballots, choice, entering |
 //! | [`bound`], `measure`, `distance` | D from measured delays; the round trip to each peer |
+//! | `slow` | finds slow servers, and sets them aside |
 //! | [`case2`] | counts the entries that the paper's rule would have misordered |
 //! | [`genesis`], `join`, `lost` | how an instance begins, how a restarted process joins it and a lagging one catches up, and when it is lost |
 //! | [`ledger`] | numbers, sessions, records, pages, snapshots |
@@ -111,6 +113,7 @@ pub mod plant;
 mod provisional;
 mod quiet;
 pub mod repair;
+pub(crate) mod slow;
 mod sorted;
 mod speak;
 mod speech;

@@ -28,6 +28,7 @@ impl<W: Copy> Core<W> {
         }
         peer.heard_of = (header.inc, header.sent);
         self.quiet.note_peer(from);
+        self.slowness.note_peer(from);
         let before = peer.heard.replace(now.local).unwrap_or_default();
         if self.watch.suspects_now() & (1 << from.server.place()) != 0 {
             peer.back = now.local;

@@ -14,6 +14,8 @@ pub enum RemovedRule {
     DeliverWithEarlierPromise,
     /// R-DELIVER without the majority (S2).
     DeliverUndecided,
+    /// R-ASIDE, although no majority is left without the slow server (S81).
+    AsideThoughNeeded,
     /// R-STAMP by the clock alone, not above the promise (S14).
     StampBelowPromise,
     /// R-STAMP by the own clock, however far ahead of the others' (S36).

@@ -469,7 +469,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slow: plan.config.settings().engine_test.slow,
         slice: SLICE,
     });
-    let role = Box::new(order.watching(&config.settings().cluster.vm_clock));
+    let role = Box::new(order.with_slow_policy(plan.slow_policy()).watching(&config.settings().cluster.vm_clock));
     let (cores, pages) = run(&plan, bells, Some(Cast { role, socket: peer_socket }), ingresses, blocks.cores, &stop)?;
     blocks.house.publish(&plan.labels(&cores))?;
     blocks.house.watch(drops, Stages::new(&config.state_dir(id), id.id(), config.settings().hist.disk));

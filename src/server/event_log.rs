@@ -15,6 +15,7 @@ use crate::stats::metrics::{CHANGEABLE, State};
 use crate::types::{Epoch, Incarnation, Instance, LocalTime, ServerId, Span};
 use crate::wire::PAYLOAD_MIN;
 use crate::wire::peer::SettingsMismatch;
+use crate::wire::ping::Slow;
 
 /// Maximum number of events of one kind logged in ten seconds.
 const ALIKE_MAX: u32 = 3;
@@ -91,6 +92,9 @@ impl LogLine {
             Event::Closed { server, epoch, waited } => {
                 let text = format!("server {server} is silent: epoch {epoch} goes on without it{}", of_wait(waited));
                 Self::new(Warn, "closed", text).about(server)
+            }
+            Event::SetAside { server, epoch, cause, responses } => {
+                Self::new(Warn, "set_aside", set_aside_words(server, epoch, cause, responses)).about(server)
             }
             Event::Left { server, epoch } => Self::new(Info, "left", left_words(server, epoch)).about(server),
             Event::Opened { server, epoch } => {
@@ -201,6 +205,19 @@ fn entered_words(epoch: Epoch, instance: Instance, step: Option<Step>) -> String
 /// The log message for a server that stopped on request.
 fn left_words(server: ServerId, epoch: Epoch) -> String {
     format!("server {server} has left in good order: epoch {epoch} goes on without it")
+}
+
+/// The log message for a slow server whose stream was closed.
+fn set_aside_words(server: ServerId, epoch: Epoch, cause: Slow, responses: Option<[Span; 2]>) -> String {
+    let times = responses.map_or_else(String::new, |times| {
+        let [its, quickest] = times.map(|time| time.get() / 1_000);
+        format!(" (it responds in {its} us, the quickest peer in {quickest} us)")
+    });
+    format!(
+        "server {server} is set aside: {}{times}. From epoch {epoch} the order does not wait for it, and its clients go to \
+         the others. It still votes, and comes back by itself",
+        cause.words()
+    )
 }
 
 /// The log message for a lost instance.

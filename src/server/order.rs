@@ -189,6 +189,12 @@ struct Out {
 }
 
 impl Order {
+    /// Sets what is done about slow servers.
+    pub(super) fn with_slow_policy(mut self, policy: crate::protocol::slow::Policy) -> Self {
+        self.core.set_slow_policy(policy);
+        self
+    }
+
     /// Creates the role and allocates all its memory.
     #[must_use]
     pub fn new(parts: OrderSetup) -> Self {
@@ -582,7 +588,7 @@ impl Role for Order {
         self.out.delivering = None;
         let delivered = self.out.slice.end();
         if let Some((busy, count)) = delivered {
-            self.core.flow().took(busy, count);
+            self.core.note_work(busy, count);
         }
         let sent = hurried + self.out.send(io, self.socket);
         // After the protocol, so that no reader delays a frame that is ready.

@@ -110,6 +110,16 @@ choice! {
 }
 
 choice! {
+    /// What is kept when a server cannot keep up with the others.
+    Keep {
+        /// Its vote: flow control waits for it.
+        Vote = "vote",
+        /// The speed of the others: it falls behind.
+        Speed = "speed",
+    }
+}
+
+choice! {
     /// Which peers a late frame is resent to.
     Redundancy {
         /// The peers that have not acknowledged it in time.
@@ -319,6 +329,15 @@ settings! {
         quantile: Quantile = "99.99%", Local, Kind::Choice(Quantile::WORDS);
         /// A delay counts as recent for at least this long, and at most twice as long.
         window: Span = "30s", Local, Kind::Duration { min: SECOND, max: 600 * SECOND };
+    }
+    /// What happens when one server is far slower than a majority.
+    slow("slow."): Slow {
+        /// A server is set aside if it mostly responds in more than twice a majority's time plus this. It still votes,
+        /// and its clients move to the others. `none`: all wait for the slowest.
+        margin: Option<Span> = "1ms", Local, Kind::DurationOrNone { min: 100_000, max: SECOND };
+        /// If a server cannot keep up with the load: `vote`: all slow down for it, so a crash of another stays brief.
+        /// `speed`: it falls behind, and after a crash of another the order waits until it has caught up.
+        keep: Keep = "vote", Local, Kind::Choice(Keep::WORDS);
     }
     /// How changes of configuration follow one another.
     epoch("epoch."): Changes {

@@ -100,6 +100,8 @@
 //! | S65 | a learner asks one member for its place and dies; its successor is admitted, and pauses | `join::admit` | `timed` |
 //! | S70 | a retry comes after others have pushed its record out, or its id | R-ONCE | `scenarios`, `planted` |
 //! | S71 | a first attempt comes last, from a server that was paused | R-ONCE | `scenarios` |
+//! | S80 | one server is far away or stutters; it recovers; it relapses | R-ASIDE | `timed`, [`Faults::All`], `tests/system` |
+//! | S81 | a quick server dies or stops while a slow one is set aside | R-ASIDE | `timed`, [`Faults::All`], `tests/system` |
 use std::fmt;
 
 mod check;
@@ -148,6 +150,7 @@ pub enum Faults {
     /// In some, recorded datagrams are sent again, and servers come back at other addresses. Servers are asked to stop
     /// at any moment. In some, frame memory is small, and servers fall far behind: by long pauses, by links that flap
     /// or leak, or by many epochs. In some, servers and clients are far apart.
+    /// In some, servers have slow links or stutter, and are set aside.
     All,
     /// All of the above for longer, under a load that keeps filling the frame memory, so that a returning server needs
     /// discarded frames; as many servers as can be spared are killed at once.
@@ -272,6 +275,8 @@ pub struct Tally {
     pub ended_unrestored: u64,
     /// Times that a server that was far behind caught up by a snapshot.
     pub catch_ups: u64,
+    /// Times that a server saw a slow one set aside.
+    pub set_asides: u64,
     /// Times that a learner discarded its state and began again.
     pub given_up: u64,
     /// Simulated time from the end of the faults until all was answered, and every server a member again.
@@ -319,6 +324,7 @@ impl Tally {
         self.ended_unrestored += other.ended_unrestored;
         self.given_up += other.given_up;
         self.catch_ups += other.catch_ups;
+        self.set_asides += other.set_asides;
         self.recovery_ns += other.recovery_ns;
         self.instances += other.instances;
         self.overloads += other.overloads;

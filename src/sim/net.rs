@@ -20,6 +20,8 @@ struct Link {
     cut_until: u64,
     /// A further loss, and when it ends.
     leak: (u32, u64),
+    /// A further delay, and when it ends.
+    lag: (u64, u64),
     /// When the last datagram arrives: an earlier arrival after it is a reordering.
     newest_arrival: u64,
 }
@@ -66,7 +68,7 @@ impl Network {
         self.late_ppm = 0;
         for link in self.links.iter_mut().flatten() {
             link.loss_ppm = 0;
-            (link.cut_until, link.leak) = Default::default();
+            (link.cut_until, link.leak, link.lag) = Default::default();
             link.delay_ns = link.delay_ns.min(400_000);
             // New datagrams may overtake those still in transit, so that none waits behind a straggler.
             link.newest_arrival = 0;
@@ -86,6 +88,13 @@ impl Network {
     /// A further share of the datagrams from `from` to `to` is lost before `until`.
     pub(super) fn leak(&mut self, from: usize, to: usize, loss_ppm: u32, until: u64) {
         self.links[from][to].leak = (loss_ppm, until);
+    }
+
+    /// All datagrams to and from `place` take longer before `until`.
+    pub(super) fn slow_down(&mut self, place: usize, delay_ns: u64, until: u64) {
+        for other in 0..PLACES {
+            (self.links[place][other].lag, self.links[other][place].lag) = ((delay_ns, until), (delay_ns, until));
+        }
     }
 
     /// When the copies of a datagram sent now arrive.
@@ -112,7 +121,7 @@ impl Network {
                 // A tail that halves with every doubling of the delay.
                 delay <<= 1 + rng.u64(1..256).leading_zeros().min(63).saturating_sub(56);
             }
-            let mut at = now + link.distance_ns + delay;
+            let mut at = now + link.distance_ns + delay + if now < link.lag.1 { link.lag.0 } else { 0 };
             if at < link.newest_arrival {
                 if self.faulty {
                     tally.reordered += 1;

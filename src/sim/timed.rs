@@ -14,6 +14,7 @@ mod holes;
 mod losses;
 mod quiet;
 mod rejoin;
+mod slow;
 mod stops;
 
 const MS: u64 = 1_000_000;
@@ -35,6 +36,8 @@ struct Timed {
     off: Vec<u64>,
     /// How often each server reads its input, all in one round, as on a host with too few cores. Zero: immediately.
     every: Vec<u64>,
+    /// A period, and for how long at its start a server runs. It is stopped for the rest.
+    stutter: Vec<Option<(u64, u64)>>,
     /// Datagrams sent.
     sent: u64,
     /// Each request's send time and server, and each answer's server and latency.
@@ -63,6 +66,7 @@ impl Timed {
             count: 0,
             off: vec![0; servers],
             every: vec![0; servers],
+            stutter: vec![None; servers],
             sent: 0,
             asked: Vec::new(),
             took: Vec::new(),
@@ -96,7 +100,7 @@ impl Timed {
             let arrival = (self.now + delay).next_multiple_of(self.every[letter.to].max(1));
             for letter in std::iter::repeat_n(letter, usize::from(!is_lost) << u8::from(is_twice)) {
                 self.count += 1;
-                self.flying.insert((arrival, self.count), letter);
+                self.flying.insert((self.runs_at(letter.to, arrival), self.count), letter);
             }
         }
         let early = std::mem::take(&mut self.lab.ends).into_iter();
@@ -108,13 +112,21 @@ impl Timed {
         }
     }
 
+    /// The first time from `at` on at which a server runs.
+    fn runs_at(&self, server: usize, at: u64) -> u64 {
+        match self.stutter[server] {
+            Some((period, runs)) if at % period >= runs => at.checked_next_multiple_of(period).unwrap_or(u64::MAX),
+            _ => at,
+        }
+    }
+
     /// Time goes on until `until`.
     fn run(&mut self, until: u64) {
         loop {
             let arrival = self.flying.first_key_value().map(|((at, _), _)| *at);
             let base = 10_000 * MS;
-            let wake = self.lab.again.iter().enumerate().map(|(server, at)| (at.saturating_sub(base), server)).min();
-            let (wake, server) = wake.unwrap();
+            let wake = |(server, at): (usize, &u64)| (self.runs_at(server, at.saturating_sub(base)), server);
+            let (wake, server) = self.lab.again.iter().enumerate().map(wake).min().unwrap();
             let next = arrival.unwrap_or(u64::MAX).min(wake);
             if next > until {
                 break self.at(until);
@@ -122,7 +134,8 @@ impl Timed {
             self.at(next);
             match self.flying.pop_first() {
                 Some(((at, _), letter)) if at <= wake => {
-                    let round = (at, 0)..(at + u64::from(self.every[letter.to] > 0), 0);
+                    let waits = self.every[letter.to] > 0 || self.stutter[letter.to].is_some();
+                    let round = (at, 0)..(at + u64::from(waits), 0);
                     let together = self.flying.extract_if(round, |_, other| other.to == letter.to);
                     let more: Vec<Letter> = together.map(|(_, letter)| letter).collect();
                     self.lab.hand_all(std::iter::once(&letter).chain(&more));

@@ -33,6 +33,7 @@ mod distances;
 mod letters;
 mod lives;
 mod replays;
+mod slow;
 mod storms;
 mod stuck;
 
@@ -114,6 +115,7 @@ enum Happening {
         server: usize,
     },
     Storm(storms::Gust),
+    Slow(slow::Slowdown),
     /// An operator changes settings.
     Change,
     /// Recorded datagrams are sent again.
@@ -189,6 +191,7 @@ pub struct World {
     replays: Option<Replays>,
     /// The generator of a stormy schedule.
     storm: Option<fastrand::Rng>,
+    slowdowns: Option<slow::Slowdowns>,
 }
 
 impl World {
@@ -205,6 +208,7 @@ impl World {
         let grain = Grain::draw(&mut rng);
         let mut desk = SimulatedClients::draw(&mut rng, schedule.faults);
         let storm = storms::draw(schedule, &mut settings, &mut desk);
+        let slowdowns = slow::Slowdowns::draw(schedule, &mut desk);
         let burden = Burden::draw(schedule, &mut settings);
         desk.meets_older = burden.is_upgrade();
         let distances = Distances::draw(asked, burden.is_upgrade(), &mut network, &mut settings, &mut desk);
@@ -258,6 +262,7 @@ impl World {
             holes,
             replays: Replays::draw(schedule),
             storm,
+            slowdowns,
             flapping: None,
             rng,
         };
@@ -292,6 +297,10 @@ impl World {
         }
         if self.storm.is_some() {
             self.put(5_000_000, Happening::Storm(storms::Gust::Begin));
+        }
+        if self.slowdowns.is_some() {
+            self.set_slow_policies();
+            self.put(3_000_000, Happening::Slow(slow::Slowdown::Begin));
         }
         if self.burden.edits_settings() {
             self.put(10_000_000, Happening::Change);
@@ -347,7 +356,7 @@ impl World {
         if self.schedule.restarts > 0 {
             return Ok(self.now >= self.ends_at || (self.desk.open == 0 && self.checks.is_level()));
         }
-        let all_back = !self.schedule.faults.come_back() || self.all_back();
+        let all_back = !self.schedule.faults.come_back() || (self.all_back() && !self.is_any_aside());
         if self.desk.open == 0 && self.checks.is_level() && all_back && self.is_settled() {
             return Ok(true);
         }
@@ -375,6 +384,7 @@ impl World {
         self.healed_at = Some(self.now);
         self.network.heal();
         self.burden.end();
+        self.set_slow_policies();
         self.holes.heal(self.burden.is_upgrade());
         // A fixed D that is too short for the delays is also a fault, so raise it.
         if let Insurance::Fixed(bound) = self.settings.insurance {
@@ -412,6 +422,7 @@ impl World {
             Happening::Fault => self.fault(),
             Happening::Restart { server } => self.restart(server),
             Happening::Storm(gust) => self.blow(gust),
+            Happening::Slow(what) => self.slow_down(what),
             Happening::Replay => self.replay(),
             Happening::Change => self.change_settings(),
         }

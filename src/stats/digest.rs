@@ -107,6 +107,9 @@ pub const FIGURES: &[(&str, &str)] = &[
     ("order", "id_retention_ns"),
     ("order", "retries_checked"),
     ("order", "unready"),
+    ("order", "set_aside"),
+    ("order", "given_up_for"),
+    ("order", "response_ns"),
 ];
 
 /// Packs the figures of a running server.

@@ -420,6 +420,12 @@ with_counters! {
         event_dropped: Counter, "";
         /// The largest datagram that reaches each server; for this server, the configured maximum (`wire.payload`).
         path_bytes: Gauge of SERVERS, "bytes";
+        /// Why each server is set aside as slow: 1: its network; 2: its host; 0: it is not.
+        set_aside: Gauge of SERVERS, "";
+        /// What is given up because a peer cannot keep up: 1: speed; 2: its spare vote; 0: nothing.
+        given_up_for: Gauge of SERVERS, "";
+        /// How long each peer takes to respond, smoothed; 0: unknown. It is measured while entries are ordered.
+        response_ns: Gauge of SERVERS, "ns";
         /// D: the longest wait for a silent server.
         d_ns: Gauge, "ns";
         /// The part of D for two network hops; 0: no delay is known, so D is at its maximum.

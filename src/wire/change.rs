@@ -95,6 +95,8 @@ pub enum Reason {
     Drain = 3,
     /// A member wants a stream again.
     Reopen = 4,
+    /// A slow member steps aside. This is never sent: its PREPARE says [`Self::Drain`].
+    Slow = 5,
 }
 
 impl Reason {
@@ -106,6 +108,7 @@ impl Reason {
             Self::Admit => "admit",
             Self::Drain => "drain",
             Self::Reopen => "reopen",
+            Self::Slow => "slow",
         }
     }
 }

@@ -12,6 +12,7 @@
 //! | [`auth`] | keys, principals, how the tag is made |
 //! | [`peer`], [`header`], [`frame`], [`config`], [`genesis`], [`change`], [`snapshot`] | messages among servers |
 //! | [`fresh`] | replay protection between servers |
+//! | [`ping`] | how soon servers respond, and which are slow |
 //! | [`clock`] | messages of the servers' clocks |
 //! | [`path`] | size probes between servers, and pieces of larger datagrams |
 //! | [`client`], [`answer`], [`records`], [`state`], [`stop`] | messages between clients and servers |
@@ -51,6 +52,7 @@ pub mod header;
 pub mod participants;
 pub mod path;
 pub mod peer;
+pub mod ping;
 pub mod proof;
 pub mod records;
 pub mod serial;

@@ -17,6 +17,7 @@
 //! | 13 | CHALLENGE | [`Challenge`] | 30 | OFFER | [`Offer`] |
 //! | 40, 41, 42 | PROBE, PROBED, PIECE | [`super::path`] | 43 | CHECK | [`super::fresh`] |
 //! | 96 | PAD | [`super::bulk`] | 28 | SNAP_RANGE | [`SnapRange`] |
+//! | 44, 45 | PING, PONG | [`super::ping`] | | | |
 //!
 //! `aux` is zero in all of them. Fields stand in the order drawn, nothing between them. A **stream** is 8 bytes:
 //! place `k` u8, three zeros, `g` u32.
@@ -40,6 +41,7 @@ use super::config::ConfigView;
 use super::frame::{FRAME, FrameView};
 use super::header::Header;
 use super::path::PathMessage;
+use super::ping::{Ping, Pong};
 use crate::types::{Epoch, FrameNo, ServerId, StreamId, Timestamp};
 
 pub use super::change::{Accept, Accepted, Prepare, Reason, Refuse, Report, Value, ValueRequest};
@@ -376,6 +378,10 @@ peer_messages! {
     Sketch(Sketch),
     /// OFFER.
     Offer(Offer),
+    /// PING.
+    Ping(Ping),
+    /// PONG.
+    Pong(Pong),
     /// DELAY_REQ, SYNC or FOLLOW_UP.
     Clock(ClockMessage),
     /// PROBE, PROBED or PIECE.
@@ -415,6 +421,8 @@ impl<'a> PeerMessage<'a> {
             Snap::KIND => Snap::read(payload).map(Self::Snap),
             Sketch::KIND => Sketch::read(payload).map(Self::Sketch),
             Offer::KIND => Offer::read(payload).map(Self::Offer),
+            Ping::KIND => Ping::read(payload).map(Self::Ping),
+            Pong::KIND => Pong::read(payload).map(Self::Pong),
             _ => match PathMessage::read(&raw) {
                 Some(read) => read.map(Self::Path),
                 None => ClockMessage::read(&raw).map(Self::Clock),

@@ -15,6 +15,8 @@
 //!                          256 the messages of [`super::path`]
 //!                          512 entries that name a number from before the first attempt, and ids in snapshots
 //!                          1024 SNAP_RANGE: snapshots by selective repeat
+//!                          2048 PING and PONG ([`super::ping`])
+//!                          8192 the sender is slow, and wants no stream
 //! speaks, to a client:     1 END (message 0x46); 2 and 4: see [`super::bulk`]; 8: see [`super::since`]
 //! grant: how many requests of this client may be under way at this server
 //!        0: the server says nothing about it; 65,535: as many as the client likes
@@ -68,12 +70,17 @@ impl Speaks {
     pub const RANGES: Self = Self(1024);
     /// A datagram may end in PAD.
     pub const PAD: Self = Self(4);
+    /// PING and PONG, and a slow server that steps aside.
+    pub const SLOW: Self = Self(2048);
+    /// The sender has stepped aside (R-ASIDE). That comes and goes, so it is no part of [`Self::ALL`].
+    pub const ASIDE: Self = Self(8192);
     /// All features that this build supports.
     pub const ALL: Self = Self(
         Self::SESSION_END.0
             | Self::FRESH.0
             | Self::SETTINGS.0
             | Self::QUOTA.0
+            | Self::SLOW.0
             | Self::QUIET.0
             | Self::PATHS.0
             | Self::ONCE.0

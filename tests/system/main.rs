@@ -58,6 +58,7 @@ mod replays;
 mod servers;
 mod service;
 mod sigterm;
+mod slow;
 mod sockets;
 mod status;
 mod stopping;

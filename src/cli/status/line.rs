@@ -57,7 +57,8 @@ pub(in crate::cli) fn row(server: &Report) -> [String; 9] {
 /// A server's state, in one word.
 pub(in crate::cli) fn state(server: &Report) -> &'static str {
     if is_live(server) {
-        return server.state.unwrap_or("unknown");
+        let is_aside = server.slow.iter().any(|slow| Some(slow.id) == server.id);
+        return if is_aside { "set aside" } else { server.state.unwrap_or("unknown") };
     }
     Absence::of(server).word()
 }

@@ -14,6 +14,7 @@ use super::flow::Flow;
 use super::keys::Keys;
 use super::metrics::metrics;
 use super::retention::Retention;
+use super::slow::SlowServer;
 use crate::clock::Reason;
 use crate::protocol::machine::InForce;
 use crate::server::stamps::Device;
@@ -137,6 +138,8 @@ pub struct Report {
     pub settings: BTreeMap<String, Setting>,
     /// Whether it may be stopped without holding up the others; null of a dead server.
     pub safe_to_stop: Option<bool>,
+    /// The servers that are set aside or cannot keep up, as this one sees them.
+    pub slow: Vec<SlowServer>,
     /// System calls into the rings, and of them those that could sleep.
     pub syscalls: BTreeMap<&'static str, Option<u64>>,
     /// Latencies by stage.
@@ -196,7 +199,7 @@ pub struct Setting {
 pub struct EpochChange {
     /// The configuration entered.
     pub epoch: u64,
-    /// `suspected`, `admit`, `drain` or `reopen`.
+    /// `suspected`, `admit`, `drain`, `reopen` or `slow`.
     pub reason: String,
     /// The longest time that any entry at this server had waited when the configuration was entered.
     pub blocked_ns: u64,
@@ -395,7 +398,7 @@ pub struct ErrorReport {
 
 /// Nanoseconds as microseconds.
 #[expect(clippy::cast_precision_loss, reason = "times of a process are far below 2^53 ns")]
-fn us(ns: u64) -> f64 {
+pub(super) fn us(ns: u64) -> f64 {
     ns as f64 / 1e3
 }
 
@@ -508,6 +511,7 @@ impl Report {
             settings: view.settings(),
             // A frozen server's stale figures must not justify stopping another.
             safe_to_stop: order("safe_to_stop").filter(|_| running).map(|safe| safe == 1 && view.is_fresh()),
+            slow: read.block("order").filter(|_| running).map(SlowServer::all).unwrap_or_default(),
             syscalls: ["enters", "waits"].into_iter().map(|name| (name, read.sum("io", name))).collect(),
             stages_us: view.stages(),
             recent_us: view.recent(),

@@ -82,6 +82,7 @@ fn head(report: &Report, page: &mut Page) {
         or_dash(report.n_ordered),
         report.safe_to_stop.map_or("-", |safe| if safe { "yes" } else { "no" })
     ));
+    report.slow.iter().for_each(|slow| page.line(format_args!("  slow       {}", slow.words())));
     if let Some(retention) = &report.retention {
         page.line(format_args!("  retention  {}", retention.words()));
     }

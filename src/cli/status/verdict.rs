@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 
 use super::super::Status;
 use super::report::{Peer, Report};
+use super::slow::SlowServer;
 
 /// The message when no server replies. It mentions the key because servers ignore a client with the wrong one.
 pub(super) const UNREACHED: &str = "no server answers; look whether this host reaches their client ports (UDP), and whether the \
@@ -55,7 +56,10 @@ impl Verdict {
                 line: format!("orders; server {id} is the only one: keep it running"),
             };
         }
-        if let Some(careful) = servers.iter().find(|server| !is_older(server) && server.safe_to_stop != Some(true)) {
+        let slow = |server: &Report| SlowServer::among(server.id?, servers);
+        // What a slow server knows of the others is out of date.
+        let is_judge = |server: &Report| !is_older(server) && !slow(server).is_some_and(|slow| slow.set_aside);
+        if let Some(careful) = servers.iter().find(|server| is_judge(server) && server.safe_to_stop != Some(true)) {
             let id = careful.id.unwrap_or(0);
             let line = format!(
                 "orders, but no server may be stopped now: server {id} has not heard enough of the others yet; wait a moment"
@@ -64,7 +68,8 @@ impl Verdict {
         }
         let narrow = narrow_path(servers).unwrap_or_default();
         let upgrade = if older > 0 { "; upgrade those of an older version" } else { "" };
-        Self { status: Status::Done, line: format!("orders; any one server may be stopped{upgrade}{narrow}") }
+        let slow: String = servers.iter().filter_map(slow).map(|slow| format!("; {}", slow.words())).collect();
+        Self { status: Status::Done, line: format!("orders; any one server may be stopped{upgrade}{narrow}{slow}") }
     }
 }
 
@@ -183,6 +188,9 @@ fn trouble(server: &Report, all: &[Report]) -> Option<String> {
             _ => "start it again",
         };
         return Some(format!("server {id} {}: {mend}", absence(server)));
+    }
+    if let Some(slow) = SlowServer::among(id, all).filter(|slow| slow.is_behind()) {
+        return Some(slow.words());
     }
     match server.state {
         Some("learner") => return Some(format!("server {id} catches up: it counts again in a moment")),
@@ -333,6 +341,26 @@ mod tests {
         };
         let (status, line) = said(&[1, 2, 3].map(unready));
         assert!(status == Status::Unreachable && line.starts_with("does not order: no server has saved"), "{line}");
+    }
+
+    #[test]
+    fn a_slow_server_is_named_and_fails_the_check_only_if_its_vote_is_given_up() {
+        use crate::{protocol::slow::GivenUp, wire::ping::Slow};
+        let with = |given_up| {
+            let slow = vec![SlowServer::new(3, true, (Slow::Network, given_up), Some(40_200.0))];
+            said(&[
+                Report { slow, ..up(1, "member") },
+                up(2, "member"),
+                Report { safe_to_stop: Some(false), ..up(3, "member") },
+            ])
+        };
+        let (status, line) = with(None);
+        let start = "orders; any one server may be stopped; server 3 is set aside: its network is slow";
+        assert!(status == Status::Done && line.starts_with(start) && line.contains("40.2 ms"), "{line}");
+        let (status, line) = with(Some(GivenUp::Speed));
+        assert!(status == Status::Done && line.contains("speed is given up"), "{line}");
+        let (status, line) = with(Some(GivenUp::SpareVote));
+        assert!(status == Status::No && line.contains("the spare vote is given up: stop no other"), "{line}");
     }
 
     #[test]

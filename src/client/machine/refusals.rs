@@ -54,6 +54,10 @@ impl Machine {
         sink: &mut impl FnMut(Event<'_>),
     ) {
         let verdict = verdict(refused);
+        if refused.reason == Refusal::NotMember {
+            // Also if the request has moved on: a server that stutters refuses late.
+            self.peers[server.place()].avoid(now);
+        }
         let flight = self.sessions.find(session).and_then(|known| self.sessions.flight(known, refused.request));
         let Some(slot) = flight else {
             self.counters.late += 1;

@@ -66,6 +66,7 @@ impl<W: Copy> Core<W> {
         self.leaving.enter(self.broadcast.last_sent());
         self.measure.enter(&entered);
         self.copies.enter(&entered);
+        self.slowness.enter(Some(&entered));
         if !self.is_taking() {
             self.memory.goes_on();
         }
@@ -84,6 +85,9 @@ impl<W: Copy> Core<W> {
                 let server = row.stream.server;
                 if !row.open && leaving & (1 << server.place()) != 0 {
                     out.event(Event::Left { server, epoch: entered.epoch });
+                } else if !row.open && self.aside() & (1 << server.place()) != 0 {
+                    self.counters.set_asides += 1;
+                    out.event(self.set_aside_event(server, &entered));
                 } else if !row.open {
                     let waited = waits.waited_for(server.place());
                     out.event(Event::Closed { server, epoch: entered.epoch, waited });
@@ -108,8 +112,10 @@ impl<W: Copy> Core<W> {
         let is_admitted = |row: &Row| before.incarnation(row.stream.server) != entered.incarnation(row.stream.server);
         let is_replaced = entered.rows().iter().any(is_admitted);
         let closed = || entered.rows().iter().filter(|row| !row.open && !is_admitted(row));
-        let reason = match closed().any(|row| !self.is_leaving(row.stream.server)) {
+        let staying = || closed().filter(|row| !self.is_leaving(row.stream.server));
+        let reason = match staying().any(|row| self.aside() & (1 << row.stream.server.place()) == 0) {
             true => Reason::Suspected,
+            false if staying().next().is_some() => Reason::Slow,
             false if closed().next().is_some() => Reason::Drain,
             false if is_replaced => Reason::Admit,
             false => Reason::Reopen,

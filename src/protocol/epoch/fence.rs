@@ -42,7 +42,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// If a majority suspects the writer of an open stream, promises the smallest ballot whose owner none of that
-    /// majority suspects. Every member that sees the suspicion does the same.
+    /// majority suspects, and is not slow if there is a choice. Every member that sees the suspicion does the same.
     pub(super) fn consider_fence(&mut self, now: Now) {
         if self.change.fence() != 0 || self.change.next().is_some() {
             return;
@@ -57,7 +57,8 @@ impl<W: Copy> Core<W> {
             if count < self.majority() {
                 continue;
             }
-            if let Some(place) = (0..self.settings.servers).find(|place| whom & (1 << place) == 0) {
+            let unsuspected = (0..self.settings.servers).filter(|place| whom & (1 << place) == 0);
+            if let Some(place) = unsuspected.min_by_key(|place| self.aside() & (1 << place) != 0) {
                 self.fence_under(now, first_ballot(place, self.settings.servers), Reason::Suspected);
                 return;
             }
@@ -69,7 +70,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// Whether the places in this bit mask are a majority.
-    pub(super) fn is_majority(&self, places: u8) -> bool {
+    pub(in super::super) fn is_majority(&self, places: u8) -> bool {
         places.count_ones() as usize >= self.majority()
     }
 

@@ -81,12 +81,17 @@ impl<W: Copy> Core<W> {
     /// Whether this server was asked to leave and has delivered all its own entries. Its stream may then be closed at
     /// its current length, and no peer needs to wait for it. Headers carry this as the `draining` flag.
     pub(in super::super) fn leaves(&self) -> bool {
+        self.draining && self.is_finished()
+    }
+
+    /// Whether this server has delivered all its own entries.
+    pub(in super::super) fn is_finished(&self) -> bool {
         let is_delivered = || self.streams.own().is_none_or(|own| own.head().is_none());
-        self.draining && self.inflight.is_empty() && !self.streams.has_backlog() && is_delivered()
+        self.inflight.is_empty() && !self.streams.has_backlog() && is_delivered()
     }
 
     /// Bit k: place k says that it leaves.
-    pub(super) fn leavers(&self) -> u8 {
+    pub(in super::super) fn leavers(&self) -> u8 {
         let leaves = |place: &usize| {
             if *place == self.settings.me.place() { self.leaves() } else { self.peers[*place].news.leaves }
         };
@@ -96,23 +101,29 @@ impl<W: Copy> Core<W> {
     /// Bit k: place k has entered this configuration with an open stream, is not suspected, and keeps up. A server that
     /// was only admitted does not count yet.
     fn sound_writers(&self, lagging: u8) -> u8 {
-        self.writers() & self.acks.as_ref().map_or(0, |acks| acks.entered()) & !lagging
+        self.sound(self.open_places(), lagging)
     }
 
-    /// The leaving places whose open streams may be closed now, as a bit mask: a majority of sound writers must remain.
-    /// If several leave at once, the lowest places go first.
+    fn sound(&self, places: u8, lagging: u8) -> u8 {
+        places & !self.watch.suspects & self.acks.as_ref().map_or(0, |acks| acks.entered()) & !lagging
+    }
+
+    /// The places that leave or step aside and whose open streams may be closed now, as a bit mask: a majority of sound
+    /// writers must remain. If there are several, the lowest places go first.
     pub(super) fn drains(&self) -> u8 {
-        let (leavers, sound) = (self.leavers() & self.open_places(), self.sound_writers(self.watch.lagging));
+        let leavers = (self.leavers() | self.aside()) & self.open_places();
+        let sound = self.sound_writers(self.watch.lagging);
         let places = (0..self.settings.servers).map(|place| 1 << place).filter(|place| leavers & place != 0);
         places.fold(0, |drains, place| if self.is_majority(sound & !drains & !place) { drains | place } else { drains })
     }
 
-    /// Whether any one server may be stopped: every place is a sound writer, and no change is under way.
+    /// Whether any one server may be stopped: every place is a sound writer, or is set aside and keeps up, and no
+    /// change is under way.
     #[must_use]
     pub fn is_safe_to_stop(&self) -> bool {
         self.bound().is_some()
             && self.is_member()
-            && self.sound_writers(self.watch.lagging) == self.everybody()
+            && self.sound(self.open_places() | self.aside(), self.watch.lagging) == self.everybody()
             && self.change.fence() == 0
             && !self.is_behind()
             && !self.is_catching_up()

@@ -67,10 +67,11 @@ impl<W: Copy> Core<W> {
         }
     }
 
-    /// This server has entered, has no stream, and wants one. One that is stopping wants it for its last requests, or so
-    /// that another can leave first.
+    /// This server has entered, has no stream, and wants one. One that is stopping or slow wants it for its last
+    /// requests, or so that another can leave first.
     pub(in super::super) fn wants_open(&self) -> bool {
-        let is_useful = || !self.draining || !self.inflight.is_empty() || !self.is_majority(self.open_places());
+        let takes_requests = || !self.draining && !self.steps_aside();
+        let is_useful = || takes_requests() || !self.inflight.is_empty() || !self.is_majority(self.open_places());
         self.streams.own_row().is_none() && self.is_member() && !self.is_catching_up() && is_useful()
     }
 
@@ -94,7 +95,7 @@ impl<W: Copy> Core<W> {
     }
 
     /// Bit k: place k has an open stream.
-    pub(super) fn open_places(&self) -> u8 {
+    pub(in super::super) fn open_places(&self) -> u8 {
         self.configuration.as_ref().map_or(0, Configuration::open_places)
     }
 
@@ -115,10 +116,10 @@ impl<W: Copy> Core<W> {
         wishes
     }
 
-    /// How many members would propose before this one.
+    /// How many members would propose before this one. Slow ones come last, because all wait for the proposer.
     fn rank(&self) -> u64 {
-        let (me, writers) = (1 << self.settings.me.place(), self.writers());
-        let lower = (me - 1) & !self.watch.suspects & !self.reopening.left();
+        let (me, writers) = (1 << self.settings.me.place(), self.writers() & !self.aside());
+        let lower = (me - 1) & !self.watch.suspects & !self.reopening.left() & !self.aside();
         let before = if writers & me == 0 { writers | lower } else { writers & lower };
         before.count_ones().into()
     }
@@ -129,7 +130,7 @@ impl<W: Copy> Core<W> {
             return LocalTime::NEVER;
         }
         // Every round asks, and nearly always every place writes and none wants to leave or join.
-        if self.writers() == self.everybody() && self.reopening.left() == 0 && self.leavers() == 0 {
+        if self.writers() == self.everybody() && self.reopening.left() | self.leavers() | self.aside() == 0 {
             return LocalTime::NEVER;
         }
         let asked = |place| self.may_open(place).or(self.admissible(now, place).map(|(_, at)| at));

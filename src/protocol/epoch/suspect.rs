@@ -96,6 +96,11 @@ impl FailureDetector {
         self.silent
     }
 
+    /// Bit k: place k did not keep up at the last check.
+    pub(in super::super) fn lagging_now(&self) -> u8 {
+        self.lagging
+    }
+
     /// How long this server waited for a place before it suspected it, if it did in this configuration.
     pub(super) fn waited_for(&self, place: usize) -> Option<Waited> {
         self.waits.get(place).copied().flatten()
@@ -126,7 +131,8 @@ impl<W: Copy> Core<W> {
         let Some(acks) = &self.acks else { return 0 };
         let recently = self.recently();
         let lags = |peer: &ServerId| {
-            let is_old = |at: LocalTime| now.since(at.plus(self.round_trip(*peer).unwrap_or_default())) > recently;
+            let allowed = self.round_trip(*peer).unwrap_or_default().max(self.grace(peer.place()));
+            let is_old = |at: LocalTime| now.since(at.plus(allowed)) > recently;
             let lacks = |(stream, acked): (&Stream, &FrameNo)| {
                 acked.next() < stream.head_frame()
                     && stream.store.held(acked.next()).is_none_or(|held| is_old(held.accepted))
@@ -217,7 +223,7 @@ impl<W: Copy> Core<W> {
         let without =
             self.others().filter(|server| !configuration.open_places() & !vacant & (1 << server.place()) != 0);
         for server in without {
-            let due = self.silence_of(server.place(), bound);
+            let due = self.silence_of(server.place(), bound).plus(self.grace(server.place()));
             if due <= heard {
                 suspects |= 1 << server.place();
                 silent |= 1 << server.place();

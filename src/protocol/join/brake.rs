@@ -12,7 +12,8 @@ use super::Giving;
 impl<W: Copy> Core<W> {
     /// Runs whenever the snapshot that is being given makes progress.
     pub(super) fn set_brake(&mut self, now: Now) {
-        let Some(giving) = self.join.giving.as_ref().filter(|giving| giving.is_again) else { return };
+        let may_brake = |giving: &&Giving| giving.is_again && self.slows_down_for(giving.to.server);
+        let Some(giving) = self.join.giving.as_ref().filter(may_brake) else { return };
         if self.has_too_many_records(giving) || self.has_too_many_frames(giving) {
             self.flow.brake(now.local);
         } else {

@@ -38,7 +38,7 @@ const STREAMS_MAX: usize = 2 * SERVERS_MAX;
 /// A snapshot that is being sent.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Giving {
-    to: Sender,
+    pub(super) to: Sender,
     pub(super) snapshot: Snapshot,
     configuration: Configuration,
     moment: Moment,

@@ -196,6 +196,7 @@ impl<W: Copy> Core<W> {
         self.watch = Default::default();
         self.behind = Default::default();
         self.reopening = Default::default();
+        self.slowness.enter(None);
         self.ledger.clear();
         self.broadcast = Default::default();
         self.ask = Default::default();

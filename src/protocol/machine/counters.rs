@@ -52,6 +52,8 @@ macro_rules! with_counters {
         probes_sent: Counter, "";
         /// Datagrams sent in pieces, since they were too large for their path; counted for every peer.
         datagrams_cut: Counter, "";
+        /// Times that this server saw a slow server, itself included, set aside.
+        set_asides: Counter, "";
         /// Datagrams of another instance.
         other_instance: Counter, "";
         /// Messages that did not parse, or that this version does not support.

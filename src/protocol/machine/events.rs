@@ -2,6 +2,7 @@
 use super::{Apart, SnapshotReason, Waited};
 use crate::types::{Epoch, Incarnation, Instance, OrderNo, ServerId, Span};
 use crate::wire::change::Reason;
+use crate::wire::ping::Slow;
 #[cfg(doc)]
 use crate::{protocol::ledger::Limits, wire::peer::Terms};
 
@@ -137,6 +138,17 @@ pub enum Event {
         epoch: Epoch,
         /// How long this server had waited for it, if it suspected it too.
         waited: Option<Waited>,
+    },
+    /// A configuration closed the stream of a slow server. It still votes.
+    SetAside {
+        /// Whose.
+        server: ServerId,
+        /// By which configuration.
+        epoch: Epoch,
+        /// Why it is slow.
+        cause: Slow,
+        /// How long its replies take, and those of the quickest peer; `None` if it is this server.
+        responses: Option<[Span; 2]>,
     },
     /// A configuration opened a stream for a server whose stream had been closed.
     Opened {

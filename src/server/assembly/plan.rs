@@ -15,6 +15,7 @@ use crate::keys::accepted::ClientKeys;
 use crate::protocol::bound::{self, Missed};
 use crate::protocol::machine::{Core, Event, Insurance, Redundancy, Settings};
 use crate::protocol::plant::Plant;
+use crate::protocol::slow::Policy;
 use crate::server::config::Config;
 use crate::server::figures::{self, Planned};
 use crate::server::ingress::{self};
@@ -65,6 +66,11 @@ impl<'a> Plan<'a> {
 
     pub(super) fn engine(&self) -> &settings::Engine {
         &self.config.settings().engine
+    }
+
+    pub(super) fn slow_policy(&self) -> Policy {
+        let settings::Slow { margin, keep } = self.config.settings().slow;
+        Policy { margin, keeps_vote: keep == settings::Keep::Vote, ..Policy::default() }
     }
 
     pub(super) fn payload(&self) -> usize {

@@ -7,6 +7,7 @@ use crate::engine::cores::Now as EngineNow;
 use crate::flow::shares::Asker;
 use crate::stats::metrics::{NAME_WORDS, SHARES, State};
 use crate::types::{Instance, LocalTime, ServerId, Span, Timestamp};
+use crate::wire::ping::Slow;
 
 /// How often the shares of the busiest principals are published.
 const SHARES_EVERY: Span = Span::millis(250);
@@ -74,6 +75,9 @@ impl Order {
         for (at, cell) in counts.path_bytes.iter().enumerate() {
             let server = ServerId::from_place(at).unwrap_or_default();
             cell.set(wide(core.carried_to(server)));
+            counts.set_aside[at].set(Slow::code(core.why_set_aside(server)).into());
+            counts.given_up_for[at].set(core.given_up_for(server).map_or(0, |what| what as u64));
+            counts.response_ns[at].set(core.response_of(server).get());
         }
         let awaited = core.awaited().fold(0, |bits, server| bits | (1 << server.place()));
         counts.awaited.set(if core.configuration().is_some() { 0 } else { awaited });

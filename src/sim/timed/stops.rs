@@ -5,7 +5,7 @@ use crate::protocol::plant::RemovedRule;
 use crate::sim::lab::{A, B, C};
 
 impl Timed {
-    fn stop(&mut self, server: usize) {
+    pub(super) fn stop(&mut self, server: usize) {
         self.lab.cores[server].drain();
         self.lab.again[server] = 0;
     }

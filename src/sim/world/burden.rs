@@ -179,7 +179,7 @@ impl World {
         }
         let count = u32::try_from(delivered).unwrap_or(u32::MAX);
         let busy = cost * u64::from(count);
-        self.servers[server].core.flow().took(Span::new(busy), count);
+        self.servers[server].core.note_work(Span::new(busy), count);
         self.now + busy
     }
 
@@ -196,22 +196,27 @@ impl World {
         }
     }
 
-    /// A process is never sent a quota, a number in an entry, or the end of a session that it would not understand.
+    /// A process is never sent a quota, a number in an entry, the end of a session or a PING that it would not understand.
     pub(super) fn understands(&self, server: usize, input: &Input) -> Result<(), Broken> {
         let Input::Letter(Letter { body, .. }) = input else { return Ok(()) };
         if self.servers[server].core.sender().speaks.has(Speaks::SESSION_END) {
             return Ok(());
         }
         for message in messages(body) {
-            if let Ok(PeerMessage::Frame(frame)) = message
-                && (id_share(frame.bytes()) != IdShare::ALL
-                    || frame.bytes().len() != FRAME_HEAD_LEN + frame.entries().map(|entry| entry.len()).sum::<usize>()
-                    || frame.entries().any(|entry| entry.participants.is_empty()))
-            {
+            let is_new = match message {
+                Ok(PeerMessage::Frame(frame)) => {
+                    let plain = FRAME_HEAD_LEN + frame.entries().map(|entry| entry.len()).sum::<usize>();
+                    id_share(frame.bytes()) != IdShare::ALL
+                        || frame.bytes().len() != plain
+                        || frame.entries().any(|entry| entry.participants.is_empty())
+                }
+                other => matches!(other, Ok(PeerMessage::Ping(_) | PeerMessage::Pong(_))),
+            };
+            if is_new {
                 let server = ServerId::from_place(server).unwrap_or_default();
                 return Err(Broken {
                     rule: "speech",
-                    what: format!("server {server} is sent a frame of a newer build"),
+                    what: format!("server {server} is sent a message of a newer build"),
                 });
             }
         }

@@ -101,6 +101,7 @@ impl World {
         self.tally.snapshots += counters.snapshots_taken;
         self.tally.given_up += counters.given_up;
         self.tally.catch_ups += counters.catch_ups;
+        self.tally.set_asides += counters.set_asides;
     }
 
     pub(super) fn restart(&mut self, server: usize) {
@@ -113,6 +114,7 @@ impl World {
             self.burden.configure(&mut settings);
         }
         self.servers[server].core = Core::new(settings);
+        self.set_slow_policies();
         self.servers[server].dead = false;
         self.servers[server].is_restarted = true;
         self.servers[server].inbox.clear();

@@ -1,0 +1,70 @@
+//! The servers that one server knows to be slow, as the field `slow` of `ordain status --json`.
+use serde::Serialize;
+
+use super::report::{Report, us};
+use super::verdict::is_live;
+use crate::protocol::slow::GivenUp;
+use crate::stats::read::ReadBlock;
+use crate::types::SERVERS_MAX;
+use crate::wire::ping::Slow;
+
+/// A server that is set aside, or cannot keep up.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct SlowServer {
+    /// Its id. A server that is set aside also lists itself.
+    pub id: u64,
+    /// Whether it has given up its stream and its clients, so that the order does not wait for it.
+    pub set_aside: bool,
+    /// `network` or `host`.
+    pub cause: &'static str,
+    /// How long it takes to respond; null for the server itself.
+    pub response_us: Option<f64>,
+    /// `speed` or `spare_vote`; null while it keeps up.
+    pub given_up: Option<&'static str>,
+    #[serde(skip)]
+    facts: (Slow, Option<GivenUp>),
+}
+
+impl SlowServer {
+    pub(super) fn all(order: &ReadBlock) -> Vec<Self> {
+        let one = |(at, id)| {
+            let value = |name| order.metric(name)?.value(at).filter(|value| *value > 0);
+            let (aside, given_up) =
+                (value("set_aside").and_then(Slow::of_code), value("given_up_for").and_then(GivenUp::of_code));
+            let cause = aside.or(given_up.map(|_| Slow::Host))?;
+            Some(Self::new(id, aside.is_some(), (cause, given_up), value("response_ns").map(us)))
+        };
+        (0..SERVERS_MAX).zip(1..).filter_map(one).collect()
+    }
+
+    pub(super) fn new(id: u64, set_aside: bool, facts: (Slow, Option<GivenUp>), response_us: Option<f64>) -> Self {
+        Self { id, set_aside, cause: facts.0.name(), response_us, given_up: facts.1.map(GivenUp::name), facts }
+    }
+
+    /// The worst that a live peer says of this server.
+    pub(super) fn among(id: u64, servers: &[Report]) -> Option<&Self> {
+        let peers = servers.iter().filter(|peer| is_live(peer) && peer.id != Some(id));
+        peers.flat_map(|peer| &peer.slow).filter(|slow| slow.id == id).max_by_key(|slow| slow.facts.1)
+    }
+
+    /// Whether a crash of another server would make the order wait for this one.
+    pub(super) fn is_behind(&self) -> bool {
+        self.facts.1 == Some(GivenUp::SpareVote)
+    }
+
+    /// Names the server, the cause, and what follows.
+    pub(super) fn words(&self) -> String {
+        let (id, (cause, given_up)) = (self.id, self.facts);
+        let state = if self.set_aside { "is set aside" } else { "is slow" };
+        let response = self.response_us.map_or_else(String::new, |us| format!(" (it responds in {:.1} ms)", us / 1e3));
+        let follows = match given_up {
+            None => "it keeps up as a voter",
+            Some(GivenUp::Speed) => "it cannot keep up, so speed is given up to keep its vote (see slow.keep)",
+            Some(GivenUp::SpareVote) => {
+                "it cannot keep up, so the spare vote is given up: stop no other server (see slow.keep)"
+            }
+        };
+        format!("server {id} {state}: {}{response}, and {follows}", cause.words())
+    }
+}

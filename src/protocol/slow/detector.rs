@@ -1,0 +1,230 @@
+//! Finds the peers that respond far later than a majority does.
+//!
+//! **How.** A *round* sends one PING to every peer. Its *reference* is the time until a majority, this server included,
+//! has replied: no entry is ordered sooner, whoever is waited for. A peer is *late* if it takes more than twice the
+//! reference plus a margin. So at most a minority is late, and servers that are all far apart or all busy are not.
+//! A peer is *overwhelmed* if its queue of entries is long although this server could easily keep up. A [`Score`] turns
+//! each of the two into a verdict.
+//! **Why PINGs, and at random times.** Acknowledgements reach only servers that have clients, and a client that waits for
+//! a stalled server sends nothing during the stall. A fixed interval could keep in step with a stutter.
+//! **Why silence counts only briefly.** One long pause is for the failure detector. It is not persistent slowness.
+//! **Limits**: one round at a time, for at most [`ROUND_MAX`].
+use super::score::Score;
+use crate::types::{LocalTime, SERVERS_MAX, Span};
+use crate::wire::ping::{Pong, Slow};
+
+/// A round that no majority has answered within this time says nothing.
+const ROUND_MAX: Span = Span::secs(2);
+/// While nobody was late recently, rounds are this many times further apart.
+const CALM_INTERVALS: u64 = 4;
+/// The least margin for busy servers: they wait for a processor now and then, and not all equally often.
+const BUSY_MARGIN: Span = Span::millis(10);
+/// A server is busy if it spends this share of its time on entries, in percent. Its other work takes several times that.
+const BUSY: u8 = 6;
+/// An overwhelmed server takes at least this many times as long for an entry as this one.
+const COST_RATIO: u64 = 4;
+
+/// When a server counts as slow, and what is given up if it cannot keep up.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Policy {
+    /// By how much a peer may exceed twice the reference; `None`: this server finds nobody slow.
+    pub(crate) margin: Option<Span>,
+    /// Whether flow control waits for a server that cannot keep up.
+    pub(crate) keeps_vote: bool,
+    /// The mean time between rounds while a peer is in doubt.
+    pub(crate) interval: Span,
+    /// How many more bad rounds than good ones make a verdict.
+    pub(crate) rounds: u32,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self { margin: Some(Span::millis(1)), keeps_vote: true, interval: Span::millis(25), rounds: 40 }
+    }
+}
+
+/// What the core knows when a round is judged. Masks have bit k for place k.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Circumstances {
+    /// The peers that have shown of late that they hear this server.
+    pub(super) in_touch: u8,
+    /// The peers with a long queue of entries.
+    pub(super) queued: u8,
+    /// The peers that stay far behind, although no entry waits for them.
+    pub(super) far_behind: u8,
+}
+
+/// The measurements of one peer.
+#[derive(Clone, Copy, Debug, Default)]
+struct Measured {
+    late: Score,
+    overwhelmed: Score,
+    /// How long its reply to the current round took.
+    took: Option<Span>,
+    /// Smoothed: how long its replies take, and how much of that the PING lay unread on its host.
+    response: Span,
+    unread: Span,
+    /// As in its last PONG.
+    load: Load,
+}
+
+/// How busy a server is. The fields are those of [`Pong`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Load {
+    pub(super) cost_ns: u32,
+    pub(super) busy: u8,
+}
+
+/// This server's work since the last round began.
+#[derive(Clone, Copy, Debug, Default)]
+struct Work {
+    busy: u64,
+    entries: u64,
+    /// The time and the number of entries of those turns that answered no client.
+    foreign: (u64, u64),
+}
+
+/// The rounds of one server, and its verdicts.
+#[derive(Debug)]
+pub(super) struct Detector {
+    pub(super) policy: Policy,
+    /// Its own generator, so that the core's other random choices do not depend on the rounds.
+    random: fastrand::Rng,
+    /// The number of peers that make a majority with this server.
+    needed: usize,
+    peers: [Measured; SERVERS_MAX],
+    /// When the last round began, and whether it is yet to be judged.
+    began: LocalTime,
+    is_open: bool,
+    next: LocalTime,
+    work: Work,
+    /// What an entry costs this server, with its answer if it has one; 0: unknown.
+    cost: u64,
+    load: Load,
+}
+
+fn smoothed(mean: Span, sample: Span) -> Span {
+    Span::new(if mean.get() == 0 { sample.get() } else { mean.get() - mean.get() / 16 + sample.get() / 16 })
+}
+
+impl Detector {
+    pub(super) fn new(servers: usize, seed: u64) -> Self {
+        Self {
+            policy: Policy::default(),
+            random: fastrand::Rng::with_seed(seed),
+            needed: servers / 2,
+            peers: Default::default(),
+            began: LocalTime::default(),
+            is_open: false,
+            next: LocalTime::default(),
+            work: Work::default(),
+            cost: 0,
+            load: Load::default(),
+        }
+    }
+
+    /// Forgets the process at this place.
+    pub(super) fn forget(&mut self, place: usize) {
+        self.peers[place] = Measured::default();
+    }
+
+    /// Records that `count` entries took `busy`. The cost that peers are told leaves out answers, or a server with many
+    /// clients would look weak.
+    #[inline]
+    pub(super) fn note_work(&mut self, busy: Span, count: u32, has_answered: bool) {
+        self.work.busy += busy.get();
+        self.work.entries += u64::from(count);
+        if !has_answered {
+            self.work.foreign = (self.work.foreign.0 + busy.get(), self.work.foreign.1 + u64::from(count));
+        }
+    }
+
+    pub(super) const fn load(&self) -> Load {
+        self.load
+    }
+
+    /// Begins a round, whose PINGs must carry `now`. Returns when to [`judge`](Self::judge) it.
+    pub(super) fn begin(&mut self, now: LocalTime, in_touch: u8) -> LocalTime {
+        let Work { busy, entries, foreign } = core::mem::take(&mut self.work);
+        self.cost = busy.checked_div(entries).unwrap_or(self.cost);
+        self.load.busy = u8::try_from(busy.saturating_mul(100) / now.since(self.began).get().max(1)).unwrap_or(u8::MAX);
+        if let Some(cost) = foreign.0.checked_div(foreign.1) {
+            self.load.cost_ns = u32::try_from(cost).unwrap_or(u32::MAX);
+        }
+        let mean = self.policy.interval.get() * if self.doubts(in_touch) { 1 } else { CALM_INTERVALS };
+        (self.began, self.is_open) = (now, true);
+        self.next = now.plus(Span::new(mean / 2 + self.random.u64(0..=mean)));
+        self.peers.iter_mut().for_each(|peer| peer.took = None);
+        self.next
+    }
+
+    pub(super) fn take_pong(&mut self, now: LocalTime, place: usize, pong: &Pong) {
+        let (peer, took) = (&mut self.peers[place], now.since(LocalTime::new(pong.sent)));
+        if pong.sent == self.began.get() {
+            peer.took.get_or_insert(took);
+        }
+        peer.response = smoothed(peer.response, took);
+        peer.unread = smoothed(peer.unread, Span::micros(pong.unread_us.into()));
+        peer.load = Load { cost_ns: pong.cost_ns, busy: pong.busy };
+    }
+
+    /// Judges the open round if its outcome is certain. Replies are complete up to `heard`. Returns when to call again, or
+    /// a time up to `heard` if the next round may begin.
+    pub(super) fn judge(&mut self, heard: LocalTime, known: Circumstances) -> LocalTime {
+        let Some(margin) = self.policy.margin.filter(|_| self.is_open && heard >= self.next) else { return self.next };
+        let mut times = self.peers.map(|peer| peer.took.unwrap_or(ROUND_MAX));
+        times.sort_unstable();
+        let reference = times[self.needed - 1];
+        let allowed = self.peers.map(|peer| {
+            let is_busy = self.load.busy.max(peer.load.busy) >= BUSY;
+            let excess = reference.get() + if is_busy { margin.max(BUSY_MARGIN) } else { margin }.get();
+            // A server near the threshold must not come and go.
+            Span::new(reference.get() + if peer.late.is_bad() { excess / 2 } else { excess })
+        });
+        let judged = || (0..SERVERS_MAX).filter(|place| known.in_touch & (1 << place) != 0);
+        let awaited = judged().filter(|place| self.peers[*place].took.is_none()).map(|place| allowed[place]).max();
+        let ends = self.began.plus(awaited.unwrap_or_default().min(ROUND_MAX));
+        if heard < ends {
+            // A reply may settle it sooner.
+            return ends.min(heard.plus(self.policy.interval));
+        }
+        self.is_open = false;
+        let (rounds, cost) = (self.policy.rounds, self.cost);
+        for place in judged().filter(|_| reference < ROUND_MAX) {
+            let peer = &mut self.peers[place];
+            peer.late.add(heard, peer.took.is_none_or(|took| took > allowed[place]), rounds);
+            let is_weak = cost > 0 && u64::from(peer.load.cost_ns) > COST_RATIO * cost;
+            let behind = known.far_behind | if is_weak { known.queued } else { 0 };
+            peer.overwhelmed.add(heard, behind & (1 << place) != 0, rounds);
+        }
+        self.next
+    }
+
+    /// Whether there is evidence against any of the places in this mask.
+    pub(super) fn doubts(&self, places: u8) -> bool {
+        let is_doubted = |peer: &Measured| peer.late.is_raised() || peer.overwhelmed.is_raised();
+        self.peers.iter().enumerate().any(|(place, peer)| places & (1 << place) != 0 && is_doubted(peer))
+    }
+
+    /// Why the order should not wait for this peer, if it should not.
+    pub(super) fn verdict(&self, place: usize) -> Option<Slow> {
+        let peer = &self.peers[place];
+        (peer.late.is_bad() || (peer.overwhelmed.is_bad() && !self.policy.keeps_vote)).then(|| self.cause(place))
+    }
+
+    /// Where this peer's time goes, given that it is slow.
+    pub(super) fn cause(&self, place: usize) -> Slow {
+        let peer = &self.peers[place];
+        let is_host = peer.overwhelmed.is_bad() || 2 * peer.unread.get() > peer.response.get();
+        if is_host { Slow::Host } else { Slow::Network }
+    }
+
+    pub(super) const fn is_overwhelmed(&self, place: usize) -> bool {
+        self.peers[place].overwhelmed.is_bad()
+    }
+
+    /// How long this peer's replies take; zero if unknown.
+    pub(super) const fn response(&self, place: usize) -> Span {
+        self.peers[place].response
+    }
+}

@@ -1,0 +1,83 @@
+//! Turns a series of good and bad samples into a verdict that does not flap.
+//!
+//! **How.** A verdict begins once the bad samples outnumber the good ones by a given number. To end it takes twice as many
+//! good ones, and meanwhile a bad one undoes [`BAD_WEIGHT`] of those. A verdict that returns within [`RELAPSE`] needs twice
+//! as many again.
+//! **Limits**: the number needed doubles at most [`DOUBLINGS_MAX`] times.
+use crate::types::{LocalTime, Span};
+
+const BAD_WEIGHT: u32 = 4;
+const RELAPSE: Span = Span::secs(60);
+const DOUBLINGS_MAX: u32 = 5;
+
+/// The evidence against one server.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Score {
+    value: u32,
+    is_bad: bool,
+    doublings: u32,
+    /// When the last verdict ended.
+    cleared: Option<LocalTime>,
+}
+
+impl Score {
+    pub(super) const fn is_bad(&self) -> bool {
+        self.is_bad
+    }
+
+    /// Whether there is any evidence.
+    pub(super) const fn is_raised(&self) -> bool {
+        self.value > 0
+    }
+
+    /// Adds a sample. A verdict takes `needed` more bad samples than good ones.
+    pub(super) fn add(&mut self, now: LocalTime, is_bad: bool, needed: u32) {
+        if !is_bad {
+            self.value = self.value.saturating_sub(1);
+            if self.is_bad && self.value == 0 {
+                (self.is_bad, self.cleared) = (false, Some(now));
+            }
+        } else if self.is_bad {
+            self.value = (self.value + BAD_WEIGHT).min((2 * needed) << self.doublings);
+        } else if self.value + 1 < needed {
+            self.value += 1;
+        } else {
+            let is_relapse = self.cleared.is_some_and(|cleared| now.since(cleared) < RELAPSE);
+            self.doublings = if is_relapse { (self.doublings + 1).min(DOUBLINGS_MAX) } else { 0 };
+            (self.is_bad, self.value) = (true, (2 * needed) << self.doublings);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many samples of this pattern change the verdict, if a thousand do.
+    fn changes_after(score: &mut Score, second: u64, pattern: &[bool]) -> Option<usize> {
+        let (before, now) = (score.is_bad(), LocalTime::new(Span::secs(second).get()));
+        pattern.iter().cycle().take(1_000).position(|is_bad| {
+            score.add(now, *is_bad, 10);
+            score.is_bad() != before
+        })
+    }
+
+    #[test]
+    fn a_verdict_needs_most_samples_to_begin_and_nearly_all_to_end() {
+        let mut score = Score::default();
+        assert_eq!(changes_after(&mut score, 0, &[true, false]), None);
+        assert_eq!(changes_after(&mut score, 0, &[true]), Some(9));
+        assert_eq!(changes_after(&mut score, 0, &[false, false, false, true]), None);
+        assert_eq!(changes_after(&mut score, 0, &[false]), Some(19));
+    }
+
+    #[test]
+    fn each_relapse_doubles_the_way_back_and_a_calm_minute_resets_it() {
+        let mut score = Score::default();
+        let mut way_back = |second| {
+            changes_after(&mut score, second, &[true]);
+            changes_after(&mut score, second, &[false]).unwrap() + 1
+        };
+        assert_eq!([1, 2, 3, 4, 5, 6, 7, 70].map(&mut way_back), [20, 40, 80, 160, 320, 640, 640, 20]);
+    }
+}

@@ -1,0 +1,243 @@
+//! R-ASIDE: a server is far away or stutters, recovers, relapses, or is needed.
+use super::losses::WAY;
+use super::{MS, Timed, US};
+use crate::protocol::epoch::Stays;
+use crate::protocol::machine::Event;
+use crate::protocol::plant::RemovedRule;
+use crate::protocol::slow::{GivenUp, Policy};
+use crate::sim::lab::{A, B, C, D, E, Lab};
+use crate::types::{Refusal, ServerId, Span};
+use crate::wire::{Speaks, ping::Slow};
+
+const SECOND: u64 = 1_000 * MS;
+const FAR: u64 = 20 * MS;
+
+impl Timed {
+    /// A cluster with these features that has carried a light load.
+    fn warm(servers: usize, fault: Option<RemovedRule>, speaks: Speaks) -> Self {
+        let mut lab = Lab::fresh(servers, fault);
+        (lab.speaks, lab.room) = (speaks, (2_048, 1 << 20));
+        (0..servers).for_each(|server| lab.restart(server));
+        let mut timed = Self::of(lab.form(), WAY);
+        timed.load(&[A, B], MS, SECOND);
+        timed
+    }
+
+    /// Three servers, of which C is far away and set aside.
+    fn with_c_aside(fault: Option<RemovedRule>) -> Self {
+        let mut timed = Self::warm(3, fault, Speaks::ALL);
+        timed.move_to(C, FAR);
+        timed.until_aside(&[A], C);
+        timed.load(&[A], MS, SECOND);
+        timed
+    }
+
+    fn move_to(&mut self, server: usize, delay: u64) {
+        for other in 0..self.delay.len() {
+            (self.delay[server][other], self.delay[other][server]) = (Some(delay), Some(delay));
+        }
+    }
+
+    fn writers(&self, seen_by: usize) -> u8 {
+        self.lab.cores[seen_by].configuration().unwrap().open_places()
+    }
+
+    /// The median latency of requests at these servers during the next second.
+    fn median_at(&mut self, servers: &[usize]) -> u64 {
+        self.took.clear();
+        self.load(servers, MS, SECOND);
+        let mut took: Vec<u64> = self.took.iter().map(|(_, took)| *took).collect();
+        took.sort_unstable();
+        took[took.len() / 2]
+    }
+
+    fn until_writers(&mut self, servers: &[usize], writers: u8) -> u64 {
+        self.time_until(servers, |timed| timed.writers(servers[0]) == writers)
+    }
+
+    fn until_aside(&mut self, servers: &[usize], slow: usize) -> u64 {
+        self.time_until(servers, |timed| timed.lab.cores[servers[0]].why_set_aside(id(slow)).is_some())
+    }
+
+    /// Loads these servers until the condition holds, and returns how long that took.
+    fn time_until(&mut self, servers: &[usize], is_done: impl Fn(&Self) -> bool) -> u64 {
+        let began = self.now;
+        while !is_done(self) {
+            assert!(self.now < began + 30 * SECOND, "{:#b} write", self.writers(servers[0]));
+            self.load(servers, MS, 10 * MS);
+        }
+        self.now - began
+    }
+}
+
+fn id(place: usize) -> ServerId {
+    ServerId::from_place(place).unwrap()
+}
+
+/// It may be any server, and only one other needs to have clients.
+#[test]
+fn s80_a_far_server_costs_the_others_nothing_and_stays_a_voter() {
+    for (far, asked) in [(A, B), (B, C), (C, A)] {
+        let mut timed = Timed::warm(3, None, Speaks::ALL);
+        let usual = timed.median_at(&[asked]);
+        timed.move_to(far, FAR);
+        assert!(timed.until_aside(&[asked], far) < 3 * SECOND);
+        timed.load(&[asked], MS, SECOND);
+        let epoch = timed.lab.epoch(asked);
+        for _ in 0..20 {
+            assert!(timed.median_at(&[asked]) <= usual);
+            assert!(timed.lab.cores.iter().all(|core| core.is_safe_to_stop()));
+        }
+        assert_eq!(timed.lab.epoch(asked), epoch, "it does not flap");
+        assert_eq!(timed.lab.cores[asked].why_set_aside(id(far)), Some(Slow::Network));
+        assert_eq!(timed.lab.cores[asked].given_up_for(id(far)), None);
+        let names_it =
+            |event: &Event| matches!(event, Event::SetAside { server, cause: Slow::Network, .. } if *server == id(far));
+        assert!((0..3).all(|server| timed.lab.events.iter().any(|(by, event)| *by == server && names_it(event))));
+        timed.run(timed.now + 100 * MS);
+        assert_eq!(timed.lab.order(far), timed.lab.order(asked));
+        timed.ask(far);
+        assert_eq!(timed.lab.refusals.last().unwrap().1.why, Refusal::NotMember);
+    }
+}
+
+#[test]
+fn s80_a_server_that_is_stopped_most_of_the_time_costs_the_others_nothing() {
+    for period in [10 * MS, 25 * MS, 100 * MS, 400 * MS, SECOND] {
+        let mut timed = Timed::warm(3, None, Speaks::ALL);
+        let usual = timed.median_at(&[A, B]);
+        timed.stutter[C] = Some((period, period / 5));
+        timed.load(&[A, B], MS, 5 * SECOND);
+        assert!(timed.median_at(&[A, B]) <= 2 * usual, "every {period} ns");
+        timed.load(&[A, B], MS, 5 * SECOND);
+        let epoch = timed.lab.epoch(A);
+        for _ in 0..500 {
+            timed.load(&[A, B], MS, 20 * MS);
+            assert!(timed.lab.cores[A].is_safe_to_stop(), "every {period} ns");
+        }
+        assert_eq!((timed.lab.epoch(A), timed.writers(A)), (epoch, 0b011), "every {period} ns");
+    }
+}
+
+/// Its requests that are under way when it steps aside are answered.
+#[test]
+fn s80_it_returns_without_any_load_and_later_after_each_relapse() {
+    let mut timed = Timed::warm(3, None, Speaks::ALL);
+    let mut before = 0;
+    for _ in 0..3 {
+        timed.move_to(C, FAR);
+        timed.until_aside(&[A, C], C);
+        timed.move_to(C, WAY);
+        let healed = timed.now;
+        while timed.writers(A) != 0b111 && timed.now < healed + 30 * SECOND {
+            timed.run(timed.now + 10 * MS);
+        }
+        let away = timed.now - healed;
+        assert!(away > before * 3 / 2 && away < (3 * SECOND).max(3 * before), "{before} ns, then {away} ns");
+        before = away;
+    }
+    timed.run(timed.now + SECOND);
+    assert_eq!(timed.took.len() + timed.lab.refusals.len(), timed.asked.len());
+}
+
+#[test]
+fn nobody_is_set_aside_for_one_pause_one_bad_link_or_a_distance_that_all_share() {
+    type Fault = fn(&mut Timed);
+    let faults: [Fault; 4] = [
+        |timed| (timed.delay[A][C], timed.delay[C][A]) = (Some(FAR), Some(FAR)),
+        |timed| [A, B, C].into_iter().for_each(|server| timed.move_to(server, 4 * MS)),
+        |timed| timed.every = vec![3 * MS, 4 * MS, 5 * MS],
+        |timed| timed.stutter[C] = Some((8 * SECOND, 3 * SECOND)),
+    ];
+    for (at, fault) in faults.into_iter().enumerate() {
+        let mut timed = Timed::warm(3, None, Speaks::ALL);
+        fault(&mut timed);
+        timed.load(&[A, B], MS, 20 * SECOND);
+        assert_eq!(timed.counters(|counters| counters.set_asides), 0, "fault {at}");
+    }
+}
+
+#[test]
+fn nobody_is_set_aside_beside_an_older_build_or_without_a_margin() {
+    let mut older = Timed::warm(3, None, Speaks::ALL.without(Speaks::SLOW));
+    let mut waiting = Timed::warm(3, None, Speaks::ALL);
+    waiting.lab.cores.iter_mut().for_each(|core| core.set_slow_policy(Policy { margin: None, ..Policy::default() }));
+    for timed in [&mut older, &mut waiting] {
+        timed.move_to(C, 4 * MS);
+        timed.load(&[A], MS, 15 * SECOND);
+        assert!(timed.median_at(&[A]) >= 4 * MS && timed.counters(|counters| counters.set_asides) == 0);
+    }
+}
+
+#[test]
+fn at_most_a_minority_is_set_aside_and_only_as_many_as_can_be_spared() {
+    let mut timed = Timed::warm(5, None, Speaks::ALL);
+    timed.move_to(D, 4 * MS);
+    timed.move_to(E, FAR);
+    timed.until_aside(&[A], D);
+    timed.until_aside(&[A], E);
+    assert_eq!(timed.writers(A), 0b00111);
+    timed.lose(B);
+    timed.load(&[A], MS, 10 * SECOND);
+    assert_eq!(timed.writers(A), 0b01101);
+    assert!(timed.median_at(&[A]) < 9 * MS);
+}
+
+#[test]
+fn s81_after_a_crash_it_votes_at_once_and_takes_clients_again() {
+    let mut timed = Timed::with_c_aside(None);
+    timed.lose(B);
+    timed.took.clear();
+    assert!(timed.until_writers(&[A], 0b101) < 500 * MS);
+    timed.load(&[C], MS, 10 * MS);
+    timed.run(timed.now + 200 * MS);
+    assert!(timed.took.iter().all(|(_, took)| *took < 300 * MS));
+    assert_eq!(timed.took.iter().filter(|(server, _)| *server == C).count(), 10);
+}
+
+/// Whether B may stop within a second.
+fn s81(fault: Option<RemovedRule>) -> bool {
+    let mut timed = Timed::with_c_aside(fault);
+    timed.stop(B);
+    timed.run(timed.now + SECOND);
+    timed.lab.cores[B].stays(timed.lab.at(B)) == Stays::No && timed.writers(A) == 0b101
+}
+
+#[test]
+fn s81_it_returns_at_once_for_a_server_that_stops() {
+    assert!(s81(None));
+    assert!(!s81(Some(RemovedRule::AsideThoughNeeded)));
+}
+
+#[test]
+fn a_server_that_dies_while_set_aside_is_missed_and_its_successor_starts_afresh() {
+    let mut timed = Timed::with_c_aside(None);
+    timed.lose(C);
+    timed.load(&[A], MS, 1_500 * MS);
+    assert!(!timed.lab.cores[A].is_safe_to_stop() && timed.lab.cores[A].why_set_aside(id(C)).is_none());
+    timed.replace(C);
+    assert!(timed.until_writers(&[A], 0b111) < 500 * MS);
+    timed.load(&[A], MS, 3 * SECOND);
+    assert_eq!(timed.writers(A), 0b111);
+}
+
+/// C responds at once, but each entry takes it fifty times as long as the others, and a queue stands before it.
+#[test]
+fn a_server_that_cannot_keep_up_costs_speed_or_its_stream_as_the_setting_says() {
+    for keeps_vote in [true, false] {
+        let mut timed = Timed::warm(3, None, Speaks::ALL);
+        timed.lab.cores.iter_mut().for_each(|core| core.set_slow_policy(Policy { keeps_vote, ..Policy::default() }));
+        for _ in 0..3_000 {
+            timed.load(&[A], MS, MS);
+            for (server, cost) in [(A, US), (B, US), (C, 50 * US)] {
+                timed.lab.cores[server].note_work(Span::new(cost), 1);
+            }
+            let now = timed.lab.at(C).local;
+            timed.lab.cores[C].flow().delivered(now, Span::new(timed.now / 100), 1);
+        }
+        let core = &timed.lab.cores[A];
+        let seen = (core.given_up_for(id(C)), core.why_set_aside(id(C)));
+        assert_eq!(seen, if keeps_vote { (Some(GivenUp::Speed), None) } else { (None, Some(Slow::Host)) });
+        assert_eq!(timed.lab.cores[A].flow().view().slowest == 2, keeps_vote);
+    }
+}
