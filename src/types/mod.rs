@@ -8,6 +8,7 @@ mod participants;
 mod planted;
 mod prefetch;
 mod refusal;
+#[cfg_attr(not(feature = "server"), expect(dead_code, reason = "clients use only its limit"))]
 mod round_trip;
 
 pub use ids::{Incarnation, Instance, Principal, ServerId, SessionId, StreamId, TxId};

@@ -30,7 +30,6 @@ impl RoundTrip {
     }
 
     /// Whether it rests on a full window of samples.
-    #[cfg(feature = "server")]
     pub(crate) const fn is_settled(&self) -> bool {
         self.samples[SAMPLES - 1].is_some()
     }

@@ -8,6 +8,7 @@ extern crate alloc;
 pub mod clock;
 #[path = "../../src/flow/mod.rs"]
 pub mod flow;
+#[expect(dead_code, reason = "the server, which is not here, calls some methods")]
 #[path = "../../src/protocol/mod.rs"]
 pub mod protocol;
 #[path = "../../src/types/mod.rs"]
