@@ -207,7 +207,7 @@ fn left_words(server: ServerId, epoch: Epoch) -> String {
     format!("server {server} has left in good order: epoch {epoch} goes on without it")
 }
 
-/// The log message for a slow server whose stream was closed.
+/// The log message for a slow server that goes without a stream.
 fn set_aside_words(server: ServerId, epoch: Epoch, cause: Slow, responses: Option<[Span; 2]>) -> String {
     let times = responses.map_or_else(String::new, |times| {
         let [its, quickest] = times.map(|time| time.get() / 1_000);

@@ -85,13 +85,10 @@ impl<W: Copy> Core<W> {
                 let server = row.stream.server;
                 if !row.open && leaving & (1 << server.place()) != 0 {
                     out.event(Event::Left { server, epoch: entered.epoch });
-                } else if !row.open && self.aside() & (1 << server.place()) != 0 {
-                    self.counters.set_asides += 1;
-                    out.event(self.set_aside_event(server, &entered));
-                } else if !row.open {
+                } else if !row.open && self.aside() & (1 << server.place()) == 0 {
                     let waited = waits.waited_for(server.place());
                     out.event(Event::Closed { server, epoch: entered.epoch, waited });
-                } else if row.stream.opened == entered.epoch {
+                } else if row.open && row.stream.opened == entered.epoch {
                     out.event(Event::Opened { server, epoch: entered.epoch });
                 }
             }

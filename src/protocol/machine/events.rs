@@ -139,11 +139,11 @@ pub enum Event {
         /// How long this server had waited for it, if it suspected it too.
         waited: Option<Waited>,
     },
-    /// A configuration closed the stream of a slow server. It still votes.
+    /// A slow server goes without a stream. It still votes.
     SetAside {
-        /// Whose.
+        /// Which server.
         server: ServerId,
-        /// By which configuration.
+        /// The current configuration.
         epoch: Epoch,
         /// Why it is slow.
         cause: Slow,

@@ -63,6 +63,8 @@ pub(super) struct Slowness {
     verdicts: [Option<Slow>; SERVERS_MAX],
     /// Bit k: the newest header of place k said that it is set aside.
     aside: u8,
+    /// Bit k: the log has said that place k is set aside.
+    reported: u8,
     /// Why a majority finds this server slow, if one does.
     own: Option<Slow>,
     /// The entries delivered when the last round began, and the answers given by the end of the last turn.
@@ -80,6 +82,7 @@ impl Slowness {
             of: Default::default(),
             verdicts: Default::default(),
             aside: 0,
+            reported: 0,
             own: None,
             delivered: 0,
             answered: 0,
@@ -189,15 +192,18 @@ impl<W: Copy> Core<W> {
         self.slowness.detector.response(server.place())
     }
 
-    /// Reports that a configuration has closed the stream of a slow server.
-    pub(super) fn set_aside_event(&self, server: ServerId, entered: &Configuration) -> Event {
-        let others = self.others().filter(|other| *other != server).map(|other| self.response_of(other));
-        let is_this_server = server == self.settings.me;
-        Event::SetAside {
-            server,
-            epoch: entered.epoch,
-            cause: self.slowness.own.filter(|_| is_this_server).unwrap_or(self.slowness.detector.cause(server.place())),
-            responses: others.min().filter(|_| !is_this_server).map(|quickest| [self.response_of(server), quickest]),
+    /// Reports the servers that are newly set aside. That is not always when an epoch begins: a slow server may have lost
+    /// its stream to a suspicion before.
+    fn report_set_aside(&mut self, out: &mut impl Outbox<W>) {
+        let set_aside = self.set_aside();
+        let new = set_aside & !core::mem::replace(&mut self.slowness.reported, set_aside);
+        for server in (0..SERVERS_MAX).filter(|place| new & (1 << place) != 0).filter_map(ServerId::from_place) {
+            let Some(cause) = self.why_set_aside(server) else { continue };
+            let others = self.others().filter(|other| *other != server).map(|other| self.response_of(other));
+            let quickest = others.min().filter(|_| server != self.settings.me);
+            let responses = quickest.map(|quickest| [self.response_of(server), quickest]);
+            self.counters.set_asides += 1;
+            out.event(Event::SetAside { server, epoch: self.epoch(), cause, responses });
         }
     }
 
@@ -261,6 +267,7 @@ impl<W: Copy> Core<W> {
     #[inline(never)]
     fn judge_and_ping(&mut self, now: Now, out: &mut impl Outbox<W>) {
         self.heed_verdicts(now);
+        self.report_set_aside(out);
         let known = self.circumstances(now);
         let (takes_part, delivered) = (self.minds_slowness(now), self.ledger.delivered());
         let slowness = &mut *self.slowness;

@@ -135,8 +135,8 @@ fn s80_it_returns_without_any_load_and_later_after_each_relapse() {
         let away = timed.now - healed;
         assert!(away > before * 3 / 2 && away < (3 * SECOND).max(3 * before), "{before} ns, then {away} ns");
         before = away;
+        timed.run(timed.now + SECOND);
     }
-    timed.run(timed.now + SECOND);
     assert_eq!(timed.took.len() + timed.lab.refusals.len(), timed.asked.len());
 }
 
@@ -186,12 +186,14 @@ fn at_most_a_minority_is_set_aside_and_only_as_many_as_can_be_spared() {
 #[test]
 fn s81_after_a_crash_it_votes_at_once_and_takes_clients_again() {
     let mut timed = Timed::with_c_aside(None);
+    // C's timeout, two changes of configuration, and the entry's own round trip.
+    let longest = timed.bound(&[C]) + 6 * 2 * FAR;
     timed.lose(B);
     timed.took.clear();
     assert!(timed.until_writers(&[A], 0b101) < 500 * MS);
     timed.load(&[C], MS, 10 * MS);
     timed.run(timed.now + 200 * MS);
-    assert!(timed.took.iter().all(|(_, took)| *took < 300 * MS));
+    assert!(timed.took.iter().all(|(_, took)| *took < longest), "{longest}: {:?}", timed.took);
     assert_eq!(timed.took.iter().filter(|(server, _)| *server == C).count(), 10);
 }
 

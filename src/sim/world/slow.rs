@@ -32,9 +32,9 @@ impl Slowdowns {
         if !schedule.faults.come_back() || schedule.restarts > 0 || schedule.servers == 1 || random.u32(0..8) > 0 {
             return None;
         }
-        desk.asks.iter_mut().for_each(|ask| ask.start_ns = ask.start_ns.max(random.u64(0..100_000_000)));
+        desk.asks.iter_mut().for_each(|ask| ask.start_ns = ask.start_ns.max(random.u64(0..250_000_000)));
         let (margin, keeps_vote) = (Some(Span::micros(100)), random.bool());
-        Some(Self { policy: Policy { margin, keeps_vote, interval: Span::millis(2), rounds: 4 }, random })
+        Some(Self { policy: Policy { margin, keeps_vote, interval: Span::millis(1), rounds: 3 }, random })
     }
 }
 
