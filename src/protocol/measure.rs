@@ -488,6 +488,7 @@ impl<W: Copy> Core<W> {
             took = took.min(self.quiet.waited(now.local));
         } else {
             self.flow.delivered(now.local, took, count);
+            self.slowness.note_delivered(took);
         }
         let count = u64::from(count);
         self.counters.completions += count;

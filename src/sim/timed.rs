@@ -256,6 +256,7 @@ fn s43_two_that_do_not_hear_each_other_cost_no_epoch_and_answers_come_within_d()
 #[test]
 fn s46_one_distant_peer_costs_at_most_seven_datagrams_an_entry() {
     let mut timed = Timed::formed(3, 50 * US);
+    timed.wait_for_the_slowest();
     for near in [A, B] {
         timed.delay[near][C] = Some(2 * MS);
         timed.delay[C][near] = Some(2 * MS);

@@ -424,7 +424,7 @@ with_counters! {
         set_aside: Gauge of SERVERS, "";
         /// What is given up because a peer cannot keep up: 1: speed; 2: its spare vote; 0: nothing.
         given_up_for: Gauge of SERVERS, "";
-        /// How long each peer takes to respond, smoothed; 0: unknown. It is measured while entries are ordered.
+        /// How long each peer takes to respond, smoothed; 0: unknown. It is measured while entries take long.
         response_ns: Gauge of SERVERS, "ns";
         /// D: the longest wait for a silent server.
         d_ns: Gauge, "ns";

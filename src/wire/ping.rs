@@ -10,16 +10,18 @@ fixed_message! {
     /// PING: asks for a PONG at once.
     ///
     /// ```text
-    /// offset  0           8         9
-    ///         | sent, u64 | verdict |      verdict on the receiver: 0 not slow, 1 its network, 2 its host
+    /// offset  0           8         9            10
+    ///         | sent, u64 | verdict | doubts, u8 |      verdict on the receiver: 0 not slow, 1 its network, 2 its host
     /// ```
     ///
     /// Replayed: one more PONG, and an old verdict until the next one comes.
-    Ping = 44, 9 {
+    Ping = 44, 10 {
         /// The sender's local time in ns, which means nothing to the receiver.
         sent: u64,
         /// Why the sender finds the receiver slow, if it does.
         verdict: Option<Slow>,
+        /// Not zero if the sender has evidence against some server, so that the receiver should measure too.
+        doubts: u8,
     }
 }
 

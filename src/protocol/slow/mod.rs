@@ -9,7 +9,7 @@
 //! that is lost or stale can then only cost time: closing and opening streams is safe at any moment.
 //! **Invariants**: a server tells a verdict only while a majority of other streams is open, heard and staying. So at
 //! most a minority is set aside, and it returns at once when it is needed.
-//! **Limits**: PINGs are sent only while entries are delivered or a server is in doubt, so an idle cluster sends none.
+//! **Limits**: PINGs are sent only while entries take longer than the margin or queue up, or a server is in doubt.
 //! **Not here**: the change of configuration (`epoch`).
 use self::detector::{Circumstances, Detector, Load};
 use super::config::Configuration;
@@ -67,8 +67,10 @@ pub(super) struct Slowness {
     reported: u8,
     /// Why a majority finds this server slow, if one does.
     own: Option<Slow>,
-    /// The entries delivered when the last round began, and the answers given by the end of the last turn.
-    delivered: u64,
+    /// Since the last round began: the longest that an entry took, and whether a peer has asked for a round.
+    longest: Span,
+    is_asked: bool,
+    /// The answers given by the end of the last turn.
     answered: u64,
     /// Nothing is to be done before this time. An idle server is not woken for it.
     due: LocalTime,
@@ -84,7 +86,8 @@ impl Slowness {
             aside: 0,
             reported: 0,
             own: None,
-            delivered: 0,
+            longest: Span::default(),
+            is_asked: false,
             answered: 0,
             due: LocalTime::default(),
             is_idle: true,
@@ -112,6 +115,12 @@ impl Slowness {
             (true, true) => lag.saturating_sub(u16::try_from(LAG_ALLOWED.get() / UNIT).unwrap_or(u16::MAX)),
             (true, false) => 0,
         }
+    }
+
+    /// Records how long a delivered entry took.
+    #[inline]
+    pub(super) fn note_delivered(&mut self, took: Span) {
+        self.longest = self.longest.max(took);
     }
 
     /// Takes from the datagram with a peer's newest header whether it is set aside.
@@ -232,7 +241,8 @@ impl<W: Copy> Core<W> {
         }
         let place = from.server.place();
         match *message {
-            PeerMessage::Ping(Ping { sent, verdict }) => {
+            PeerMessage::Ping(Ping { sent, verdict, doubts }) => {
+                self.slowness.is_asked |= doubts != 0;
                 self.slowness.verdicts[place] = verdict;
                 let unread_us = u32::try_from(now.clock.since(stamps.received).get() / 1_000).unwrap_or(u32::MAX);
                 let Load { cost_ns, busy } = self.slowness.detector.load();
@@ -269,17 +279,19 @@ impl<W: Copy> Core<W> {
         self.heed_verdicts(now);
         self.report_set_aside(out);
         let known = self.circumstances(now);
-        let (takes_part, delivered) = (self.minds_slowness(now), self.ledger.delivered());
+        let takes_part = self.minds_slowness(now);
         let slowness = &mut *self.slowness;
         slowness.due = slowness.detector.judge(now.heard, known);
-        let has_reason = slowness.own.is_some() || slowness.delivered != delivered;
-        slowness.is_idle = !(takes_part && (has_reason || slowness.detector.doubts(known.in_touch)));
+        let doubts = slowness.detector.doubts(known.in_touch);
+        let is_held_up = Some(slowness.longest) > slowness.detector.policy.margin || known.queued & known.in_touch != 0;
+        slowness.is_idle = !(takes_part && (doubts || is_held_up || slowness.is_asked || slowness.own.is_some()));
         if slowness.is_idle {
             slowness.due = now.local.plus(slowness.detector.policy.interval);
         } else if slowness.due <= now.heard {
-            (slowness.due, slowness.delivered) = (slowness.detector.begin(now.local, known.in_touch), delivered);
+            slowness.due = slowness.detector.begin(now.local, known.in_touch);
+            (slowness.longest, slowness.is_asked) = Default::default();
             for server in self.others() {
-                let ping = Ping { sent: now.local.get(), verdict: self.verdict_on(server) };
+                let ping = Ping { sent: now.local.get(), verdict: self.verdict_on(server), doubts: doubts.into() };
                 self.send_message(server, &PeerMessage::Ping(ping), out);
             }
         }

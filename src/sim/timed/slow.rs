@@ -32,6 +32,11 @@ impl Timed {
         timed
     }
 
+    /// From now on, a slow server keeps its stream.
+    pub(super) fn wait_for_the_slowest(&mut self) {
+        self.lab.cores.iter_mut().for_each(|core| core.set_slow_policy(Policy { margin: None, ..Policy::default() }));
+    }
+
     fn move_to(&mut self, server: usize, delay: u64) {
         for other in 0..self.delay.len() {
             (self.delay[server][other], self.delay[other][server]) = (Some(delay), Some(delay));
@@ -161,7 +166,7 @@ fn nobody_is_set_aside_for_one_pause_one_bad_link_or_a_distance_that_all_share()
 fn nobody_is_set_aside_beside_an_older_build_or_without_a_margin() {
     let mut older = Timed::warm(3, None, Speaks::ALL.without(Speaks::SLOW));
     let mut waiting = Timed::warm(3, None, Speaks::ALL);
-    waiting.lab.cores.iter_mut().for_each(|core| core.set_slow_policy(Policy { margin: None, ..Policy::default() }));
+    waiting.wait_for_the_slowest();
     for timed in [&mut older, &mut waiting] {
         timed.move_to(C, 4 * MS);
         timed.load(&[A], MS, 15 * SECOND);
