@@ -75,9 +75,10 @@ pub(super) struct Load {
     pub(super) busy: u8,
 }
 
-/// This server's work since the last round began.
+/// This server's recent work.
 #[derive(Clone, Copy, Debug, Default)]
 struct Work {
+    since: LocalTime,
     busy: u64,
     entries: u64,
     /// The time and the number of entries of those turns that answered no client.
@@ -143,14 +144,23 @@ impl Detector {
         self.load
     }
 
-    /// Begins a round, whose PINGs must carry `now`. Returns when to [`judge`](Self::judge) it.
-    pub(super) fn begin(&mut self, now: LocalTime, in_touch: u8) -> LocalTime {
-        let Work { busy, entries, foreign } = core::mem::take(&mut self.work);
+    /// Sums up the work of the last interval or more. Peers ask for it also while this server has no rounds of its own.
+    pub(super) fn update_load(&mut self, now: LocalTime) {
+        let passed = now.since(self.work.since);
+        if passed <= self.policy.interval {
+            return;
+        }
+        let Work { busy, entries, foreign, .. } =
+            core::mem::replace(&mut self.work, Work { since: now, ..Work::default() });
         self.cost = busy.checked_div(entries).unwrap_or(self.cost);
-        self.load.busy = u8::try_from(busy.saturating_mul(100) / now.since(self.began).get().max(1)).unwrap_or(u8::MAX);
+        self.load.busy = u8::try_from(busy.saturating_mul(100) / passed.get()).unwrap_or(u8::MAX);
         if let Some(cost) = foreign.0.checked_div(foreign.1) {
             self.load.cost_ns = u32::try_from(cost).unwrap_or(u32::MAX);
         }
+    }
+
+    /// Begins a round, whose PINGs must carry `now`. Returns when to [`judge`](Self::judge) it.
+    pub(super) fn begin(&mut self, now: LocalTime, in_touch: u8) -> LocalTime {
         let mean = self.policy.interval.get() * if self.doubts(in_touch) { 1 } else { CALM_INTERVALS };
         (self.began, self.is_open) = (now, true);
         self.next = now.plus(Span::new(mean / 2 + self.random.u64(0..=mean)));

@@ -281,6 +281,7 @@ impl<W: Copy> Core<W> {
         let known = self.circumstances(now);
         let takes_part = self.minds_slowness(now);
         let slowness = &mut *self.slowness;
+        slowness.detector.update_load(now.local);
         slowness.due = slowness.detector.judge(now.heard, known);
         let doubts = slowness.detector.doubts(known.in_touch);
         let is_held_up = Some(slowness.longest) > slowness.detector.policy.margin || known.queued & known.in_touch != 0;
