@@ -386,7 +386,7 @@ settings! {
         /// Participants of all kept records together; at this limit, records are discarded early.
         retain_parts: usize = "3000000" / "500000", Agreed, Kind::Count { min: 1_000, max: 1 << 30, unit: "participants" };
         /// Frames kept for servers that lag.
-        frames: usize = "64MiB" / "4MiB", Local, Kind::Bytes { min: MIB, max: 4_096 * MIB };
+        frames: usize = "64MiB" / "3584KiB", Local, Kind::Bytes { min: MIB, max: 4_096 * MIB };
         /// Sessions of all clients together.
         sessions: usize = "16384" / "4096", Agreed, Kind::Count { min: 1, max: 1 << 20, unit: "sessions" };
         /// Sessions of one principal: only a part of the total, so that none can lock the others out.

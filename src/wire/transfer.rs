@@ -349,10 +349,16 @@ impl Transfer {
 
     fn answered(&mut self, now: LocalTime, from: u64) {
         let Some(at) = self.requests.iter().position(|request| request.range.start == from) else { return };
-        if let Some(request) = self.requests.remove(at).filter(|request| !request.is_ambiguous) {
-            self.round_trip.sample(now.since(request.at));
+        let Some(Request { at: sent, is_ambiguous, .. }) = self.requests.remove(at) else { return };
+        if !is_ambiguous {
+            self.round_trip.sample(now.since(sent));
         }
-        self.overtaken = if at < self.overtaken { self.overtaken - 1 } else { at };
+        if at < self.overtaken {
+            self.overtaken -= 1;
+        } else if !is_ambiguous || now.since(sent).get() >= self.round_trip.least() {
+            // A quicker answer is that of the first request, and has overtaken nothing (RFC 8985, 6.2).
+            self.overtaken = at;
+        }
         self.tries = 0;
     }
 

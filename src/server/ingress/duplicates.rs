@@ -10,7 +10,7 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use crate::types::{LocalTime, Span};
 
-const DATAGRAMS: usize = 1 << 14;
+const DATAGRAMS: usize = 1 << 13;
 /// Serial numbers repeat, so a tag must not be remembered for ever.
 const REMEMBERED: Span = Span::secs(10);
 
