@@ -162,6 +162,21 @@ struct Server {
     batch_max: usize,
 }
 
+impl Server {
+    fn draw(settings: Settings, rng: &mut fastrand::Rng, grain: Grain) -> Self {
+        Self {
+            core: Core::new(settings),
+            clock: Clock::draw(rng, grain),
+            inbox: VecDeque::new(),
+            wake_at: 0,
+            paused_until: 0,
+            dead: false,
+            is_restarted: false,
+            batch_max: [1, 2, 8][rng.usize(0..3)],
+        }
+    }
+}
+
 /// A schedule under way.
 #[derive(Debug)]
 pub struct World {
@@ -222,18 +237,7 @@ impl World {
                 speaks: burden.first_speech().and(settings.speaks),
                 ..settings.clone()
             };
-            let clock = Clock::draw(&mut rng, grain);
-            let batch_max = [1, 2, 8][rng.usize(0..3)];
-            Server {
-                core: Core::new(settings),
-                clock,
-                inbox: VecDeque::new(),
-                wake_at: 0,
-                paused_until: 0,
-                dead: false,
-                is_restarted: false,
-                batch_max,
-            }
+            Server::draw(settings, &mut rng, grain)
         });
         let mut world = Self {
             schedule: *schedule,
@@ -646,8 +650,9 @@ impl World {
                 self.tally.cuts += u64::from(other != server);
             }
         }
-        // In a storm the others must get on, or nobody falls behind.
-        let pause = self.rng.u64(500_000..8_000_000) * if self.storm.is_some() { 16 } else { 1 };
+        // The others must get on, or nobody falls behind in a storm, and no slow server can be spared.
+        let is_sparse = self.storm.is_some() || self.slowdowns.is_some();
+        let pause = self.rng.u64(500_000..8_000_000) * if is_sparse { 16 } else { 1 };
         self.put(self.now + self.distances.stretch(pause), Happening::Fault);
     }
 
