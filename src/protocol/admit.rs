@@ -236,14 +236,13 @@ impl<W: Copy> Core<W> {
         out.refuse(waiter, &Refused { key, why, is_final, retry_after, grant });
     }
 
-    /// Passes the lags reported by live members to flow control, at the end of a round.
+    /// Passes the lags of live members that are not set aside to flow control, at the end of a round.
     pub(super) fn control_flow(&mut self, now: Now) {
-        let silent = self.watch.silent_now();
+        let ignored = self.watch.silent_now() | self.aside();
         let me = self.settings.me.place();
-        let (peers, slowness) = (self.peers.iter().enumerate().take(self.settings.servers), &self.slowness);
-        let living = peers.filter(|(place, _)| *place != me && silent & (1 << place) == 0);
-        let lags = living
-            .map(|(place, peer)| (u8::try_from(place).unwrap_or(u8::MAX), slowness.governing(place, peer.news.lag)));
+        let peers = self.peers.iter().enumerate().take(self.settings.servers);
+        let living = peers.filter(|(place, _)| *place != me && ignored & (1 << place) == 0);
+        let lags = living.map(|(place, peer)| (u8::try_from(place).unwrap_or(u8::MAX), peer.news.lag));
         let bound = self.bound();
         self.flow.turn(now.local, bound, lags);
     }

@@ -325,7 +325,7 @@ const fn mend(why: Refusal) -> &'static str {
             "clients ask for more than this server can order; spread them over all servers, or slow them down"
         }
         Refusal::NotMember => {
-            "this server is not a member yet, or far behind; clients turn to the others until it has caught up"
+            "this server is not a member yet, far behind or set aside; clients turn to the others meanwhile"
         }
         Refusal::SessionsFull => {
             "clients open too many sessions; have them keep theirs, or raise the limit they reached: ledger.sessions_per_key for \

@@ -4,7 +4,7 @@
 //! than promises take, or when it has been silent for that long. One server's suspicion has no effect; a majority's
 //! starts a change.
 //! **Invariants**: a suspicion only ever costs time. Time in which this process was stalled, or left its input unread,
-//! does not count against peers.
+//! does not count against peers, unless they stay silent over several stalls.
 //! **Limits**: the check runs at the earliest deadline, and in every round while a server is suspected or lags.
 use super::super::broadcast::REST_BEATS;
 use super::super::machine::{Core, Event, Now, Outbox};
@@ -17,6 +17,10 @@ const BEATS: u64 = 4;
 /// The quorum is lost if no majority was heard within this multiple of D or of the beat, whichever is longer. (A D of a
 /// few hundred microseconds says nothing about how long an idle server may be silent.)
 const QUORUM_BOUNDS: u64 = 20;
+
+/// A peer that was not heard between so many stalls of this process is not given a new timeout. Otherwise a server that
+/// stutters would never suspect a dead one.
+const STALLS_EXCUSED: usize = 3;
 
 /// How long this server had waited for a peer when it began to suspect it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,6 +44,8 @@ pub(in super::super) struct FailureDetector {
     pub(super) lagging: u8,
     /// When the configuration was entered, or this process last resumed after a stall. No timeout starts earlier.
     pub(super) since: LocalTime,
+    /// When it resumed after its last few stalls in this configuration, the oldest first.
+    stalls: [LocalTime; STALLS_EXCUSED],
     /// When the earliest deadline comes.
     check_at: LocalTime,
     /// The earliest deadline for a peer's silence, or for an entry that was waiting at the last check.
@@ -62,7 +68,7 @@ impl FailureDetector {
     pub(in super::super) fn enter(&mut self, now: LocalTime, closed: u8) {
         self.suspects &= closed;
         self.silent &= closed;
-        self.waits = [None; SERVERS_MAX];
+        (self.waits, self.stalls) = Default::default();
         self.restart(now);
     }
 
@@ -187,6 +193,8 @@ impl<W: Copy> Core<W> {
         let slept = self.watch.expected.is_some_and(|at| now.local.since(at).get() * 2 > bound.get());
         if slept {
             self.watch.restart(now.local);
+            self.watch.stalls.rotate_left(1);
+            self.watch.stalls[STALLS_EXCUSED - 1] = now.local;
         }
         if self.watch.suspects | self.watch.lagging == 0 && now.local < self.watch.check_at {
             return self.watch_again_at();
@@ -271,8 +279,9 @@ impl<W: Copy> Core<W> {
 
     /// When the silence of a place has lasted too long.
     fn silence_of(&self, place: usize, bound: Span) -> LocalTime {
-        let heard = self.peers.get(place).and_then(|peer| peer.heard).unwrap_or_default().max(self.watch.since);
-        heard.plus(self.patience(self.silence_bound(bound)))
+        let heard = self.peers.get(place).and_then(|peer| peer.heard).unwrap_or_default();
+        let from = if heard < self.watch.stalls[0] { self.watch.stalls[0] } else { heard.max(self.watch.since) };
+        from.plus(self.patience(self.silence_bound(bound)))
     }
 
     /// When the first entry that waits for the promise of `row` has waited too long. Any entry, not only the smallest: a

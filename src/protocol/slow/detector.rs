@@ -21,6 +21,8 @@ const CALM_INTERVALS: u64 = 4;
 const BUSY_MARGIN: Span = Span::millis(10);
 /// A server is busy if it spends this share of its time on entries, in percent. Its other work takes several times that.
 const BUSY: u8 = 6;
+/// From this share on, its lateness is its own.
+const SATURATED: u8 = 50;
 /// An overwhelmed server takes at least this many times as long for an entry as this one.
 const COST_RATIO: u64 = 4;
 
@@ -29,7 +31,7 @@ const COST_RATIO: u64 = 4;
 pub(crate) struct Policy {
     /// By how much a peer may exceed twice the reference; `None`: this server finds nobody slow.
     pub(crate) margin: Option<Span>,
-    /// Whether flow control waits for a server that cannot keep up.
+    /// Whether the order waits for a server that cannot keep up.
     pub(crate) keeps_vote: bool,
     /// The mean time between rounds while a peer is in doubt.
     pub(crate) interval: Span,
@@ -219,13 +221,16 @@ impl Detector {
     /// Why the order should not wait for this peer, if it should not.
     pub(super) fn verdict(&self, place: usize) -> Option<Slow> {
         let peer = &self.peers[place];
-        (peer.late.is_bad() || (peer.overwhelmed.is_bad() && !self.policy.keeps_vote)).then(|| self.cause(place))
+        // Only entries that wait for a server can keep the load within what it carries.
+        let is_slow = if peer.overwhelmed.is_bad() { !self.policy.keeps_vote } else { peer.late.is_bad() };
+        is_slow.then(|| self.cause(place))
     }
 
     /// Where this peer's time goes, given that it is slow.
     pub(super) fn cause(&self, place: usize) -> Slow {
         let peer = &self.peers[place];
-        let is_host = peer.overwhelmed.is_bad() || 2 * peer.unread.get() > peer.response.get();
+        let is_host =
+            peer.overwhelmed.is_bad() || peer.load.busy >= SATURATED || 2 * peer.unread.get() > peer.response.get();
         if is_host { Slow::Host } else { Slow::Network }
     }
 

@@ -29,13 +29,13 @@ pub(crate) use detector::Policy;
 /// By this much longer than other servers, one that is set aside may be silent or behind, and still count as a voter
 /// that keeps up.
 const GRACE: Span = Span::secs(1);
-/// Flow control ignores this much of the lag of a server that is set aside.
+/// A server that is set aside does not keep up if its lag stays above this.
 const LAG_ALLOWED: Span = Span::millis(500);
 
 /// What is given up for a server that cannot keep up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum GivenUp {
-    /// Flow control waits for it.
+    /// The order waits for it.
     Speed = 1,
     /// It falls behind. If another server dies, the order waits until it has caught up.
     SpareVote = 2,
@@ -108,15 +108,6 @@ impl Slowness {
         self.own = self.own.filter(|_| entered.is_some());
     }
 
-    /// The part of a peer's stated lag that flow control follows.
-    pub(super) fn governing(&self, place: usize, lag: u16) -> u16 {
-        match (self.aside & (1 << place) != 0, self.detector.policy.keeps_vote) {
-            (false, _) => lag,
-            (true, true) => lag.saturating_sub(u16::try_from(LAG_ALLOWED.get() / UNIT).unwrap_or(u16::MAX)),
-            (true, false) => 0,
-        }
-    }
-
     /// Records how long a delivered entry took.
     #[inline]
     pub(super) fn note_delivered(&mut self, took: Span) {
@@ -187,12 +178,14 @@ impl<W: Copy> Core<W> {
     /// What is given up because this peer cannot keep up, if it cannot.
     pub(crate) fn given_up_for(&self, server: ServerId) -> Option<GivenUp> {
         let (detector, place) = (&self.slowness.detector, server.place());
-        if self.watch.silent_now() & (1 << place) != 0 {
+        let has = |places: u8| places & (1 << place) != 0;
+        let is_overwhelmed = detector.is_overwhelmed(place);
+        if has(self.watch.silent_now()) {
             None
-        } else if self.set_aside() & self.watch.lagging_now() & (1 << place) != 0 {
-            Some(GivenUp::SpareVote)
+        } else if has(self.open_places()) {
+            is_overwhelmed.then_some(GivenUp::Speed)
         } else {
-            (detector.is_overwhelmed(place) && detector.policy.keeps_vote).then_some(GivenUp::Speed)
+            (is_overwhelmed || has(self.set_aside() & self.watch.lagging_now())).then_some(GivenUp::SpareVote)
         }
     }
 
@@ -324,7 +317,7 @@ impl<W: Copy> Core<W> {
         Circumstances {
             in_touch: those(&|peer| now.heard.since(self.last_heard_by(peer)) < of_late),
             queued: those(&|peer| lag(peer) >= long),
-            far_behind: those(&|peer| lag(peer) > LAG_ALLOWED.get() * 3 / 4) & self.set_aside(),
+            far_behind: those(&|peer| lag(peer) > LAG_ALLOWED.get()) & self.set_aside(),
         }
     }
 }

@@ -202,6 +202,22 @@ fn s81_after_a_crash_it_votes_at_once_and_takes_clients_again() {
     assert_eq!(timed.took.iter().filter(|(server, _)| *server == C).count(), 10);
 }
 
+/// The order then needs the suspicion of a server whose own stalls are as long as its timeouts.
+#[test]
+fn s81_a_server_that_stutters_still_notices_a_crash() {
+    for (period, is_aside) in [(100 * MS, true), (100 * MS, false), (25 * MS, true), (400 * MS, true)] {
+        let mut timed = Timed::warm(3, None, Speaks::ALL);
+        if !is_aside {
+            timed.wait_for_the_slowest();
+        }
+        timed.stutter[C] = Some((period, period / 5));
+        timed.load(&[A], MS, 6 * SECOND);
+        timed.lose(B);
+        let took = timed.time_until(&[A], |timed| timed.writers(A) & 0b010 == 0);
+        assert!(took < 300 * MS + 5 * period, "every {period} ns: {took} ns");
+    }
+}
+
 /// Whether B may stop within a second.
 fn s81(fault: Option<RemovedRule>) -> bool {
     let mut timed = Timed::with_c_aside(fault);
