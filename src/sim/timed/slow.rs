@@ -260,7 +260,10 @@ fn a_server_that_cannot_keep_up_costs_speed_or_its_stream_as_the_setting_says() 
         }
         let core = &timed.lab.cores[A];
         let seen = (core.given_up_for(id(C)), core.why_set_aside(id(C)));
-        assert_eq!(seen, if keeps_vote { (Some(GivenUp::Speed), None) } else { (None, Some(Slow::Host)) });
+        assert_eq!(
+            seen,
+            if keeps_vote { (Some(GivenUp::Speed), None) } else { (Some(GivenUp::SpareVote), Some(Slow::Host)) }
+        );
         assert_eq!(timed.lab.cores[A].flow().view().slowest == 2, keeps_vote);
     }
 }
