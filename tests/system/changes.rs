@@ -19,9 +19,10 @@ fn all_say(cluster: &Cluster, what: impl Fn(&serde_json::Value) -> bool) -> bool
 fn values(cluster: &Cluster, key: &str) -> Vec<(u64, u64)> {
     let value = |report: &serde_json::Value| {
         let setting = &report["settings"][key];
-        (setting["in_force"].as_u64().unwrap(), setting["offered"].as_u64().unwrap())
+        setting["in_force"].as_u64().zip(setting["offered"].as_u64())
     };
-    wait_for("all servers to answer", || reports(&cluster.config())).iter().map(value).collect()
+    // The first figures of a new process have no settings yet.
+    wait_for("all servers to answer", || reports(&cluster.config())?.iter().map(value).collect())
 }
 
 fn restart_with(cluster: &mut Cluster, id: u8, settings: &[&str]) {
