@@ -51,7 +51,7 @@ pub(crate) const PARTS: &[Part] = &[
         name: "broadcast",
         budget_in: Some("src/protocol/broadcast.rs"),
         paths: "protocol/addresses.rs protocol/broadcast.rs protocol/copies.rs protocol/fresh/ protocol/idle.rs
-                protocol/distance.rs
+                protocol/distance.rs protocol/slow/ wire/ping.rs
                 protocol/machine/ protocol/path.rs protocol/paths.rs protocol/peer.rs protocol/pieces.rs protocol/quiet.rs
                 protocol/speak.rs protocol/speech.rs protocol/streams.rs server/order/freshness.rs server/whereabouts.rs
                 wire/frame/ wire/fresh.rs wire/mod.rs wire/path.rs wire/speaks.rs",
@@ -83,7 +83,7 @@ pub(crate) const PARTS: &[Part] = &[
         budget_in: Some("src/protocol/chores.rs"),
         paths: "lib.rs main.rs cli/ hist/ sim/ tune/
                 protocol/chores.rs protocol/epoch/ protocol/genesis.rs protocol/join/ protocol/lost.rs protocol/offers.rs
-                protocol/plant.rs protocol/slow/ wire/ping.rs
+                protocol/plant.rs
                 server/alarms.rs server/assembly.rs server/assembly/ server/config.rs server/event_log.rs server/fault.rs
                 server/figures.rs server/local.rs server/manager.rs server/map.rs server/memory.rs server/mod.rs
                 server/offers.rs server/patience.rs server/quantity.rs server/readers.rs server/readers/ server/room.rs

@@ -18,7 +18,7 @@
 //! **Rules.** Each server measures its incoming links and publishes a sketch (a set of quantiles) of each every
 //! [`PUBLISH_EVERY`]. Its headers state d, the 99.99 % quantile of its worst link, which peers use until a sketch
 //! arrives. Links that are unknown, or silent for [`SILENT_AFTER`], are ignored. If all are unknown, D is the ceiling.
-//! The ceiling is the configured one, or [`TRIPS`] round trips if that is longer.
+//! The ceiling is the configured one, or `TRIPS` round trips if that is longer.
 //! **Invariants**: floor <= D <= ceiling. **Limits**: [`SERVERS_MAX`] links, all memory taken at construction.
 //! **Not here**: when to suspect; clock error (eps is added once, by whoever uses D).
 
