@@ -518,3 +518,31 @@ fn simulation_tells_how_recovery_times_are_distributed() {
     assert!(told["crashes"].as_u64() > Some(100) && told["violations"] == 0, "{told}");
     assert!(0.0 < of("p50") && of("p50") < of("p90") && of("p90") < of("p99") && of("p99") <= of("max"), "{told}");
 }
+
+#[test]
+fn commands_find_the_configuration_without_a_flag() {
+    let dir = cluster();
+    let with = |named: &str, args: &[&str]| {
+        run_of(Command::new(env!("CARGO_BIN_EXE_ordain")).current_dir(&dir).env("ORDAIN_CONFIG", named).args(args))
+    };
+    assert_eq!(with("d/ordain.toml", &["config", "check"]).out, "d/ordain.toml: ok: 3 servers, auth keyed\n");
+    assert_eq!(with("d/ordain.toml", &["keygen", "--client", "a", "a.key"]).status, 0);
+    assert_eq!(with("gone.toml", &["config", "check", "d/ordain.toml"]).status, 0, "the argument comes first");
+    for command in [
+        "config show",
+        "keygen --client b b.key",
+        "key add",
+        "serve --id 1",
+        "stop --all",
+        "new-instance --id 1",
+        "status",
+        "top",
+        "order --participants 1",
+        "query stream",
+        "load --rate 1 --duration 1s",
+    ] {
+        let run = with("gone.toml", &command.split(' ').collect::<Vec<_>>());
+        assert_eq!(run.status, 2, "{command}");
+        assert!(run.err.contains("ORDAIN_CONFIG=gone.toml: there is no such file"), "{command}: {}", run.err);
+    }
+}

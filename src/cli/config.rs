@@ -43,9 +43,9 @@ enum What {
 
 #[derive(Debug, clap::Args)]
 struct File {
-    /// The configuration
+    /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(value_name = "FILE")]
-    file: PathBuf,
+    file: Option<PathBuf>,
     /// Override a setting; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
@@ -68,6 +68,29 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     match &args.what {
         What::Check(file) => check(file),
         What::Show(Show { file, json }) => show(file, *json),
+    }
+}
+
+/// Where the package keeps the configuration, and the variable that names another.
+const INSTALLED: &str = "/etc/ordain/ordain.toml";
+const VARIABLE: &str = "ORDAIN_CONFIG";
+
+/// The configuration that the user gave, or else that of [`VARIABLE`], or else the [`INSTALLED`] one.
+///
+/// # Errors
+/// If there is none, or the variable names no file. Another file is never taken in its place.
+pub(super) fn locate(given: Option<&Path>) -> Result<PathBuf, Error> {
+    let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
+    match (given, std::env::var_os(VARIABLE).filter(|named| !named.is_empty()).map(PathBuf::from)) {
+        (Some(path), _) => Ok(path.to_owned()),
+        (None, Some(path)) if is_missing(&path) => {
+            Err(Error::usage(format!("{VARIABLE}={}: there is no such file; correct or unset it", path.display())))
+        }
+        (None, Some(path)) => Ok(path),
+        (None, None) if is_missing(INSTALLED.as_ref()) => Err(Error::usage(format!(
+            "no configuration: {INSTALLED} does not exist; name the file (--config FILE), or set {VARIABLE}"
+        ))),
+        (None, None) => Ok(INSTALLED.into()),
     }
 }
 
@@ -107,10 +130,11 @@ impl From<Faults> for Error {
 }
 
 fn check(file: &File) -> Result<ExitCode, Error> {
-    let config = match Config::load(&file.file, &file.set) {
+    let path = locate(file.file.as_deref())?;
+    let config = match Config::load(&path, &file.set) {
         Ok(config) => config,
         Err(faults) => {
-            if let Some(error) = no_text(&file.file) {
+            if let Some(error) = no_text(&path) {
                 return Err(error);
             }
             faults.iter().for_each(|fault| out::note(format_args!("ordain: {fault}")));
@@ -122,7 +146,7 @@ fn check(file: &File) -> Result<ExitCode, Error> {
     let auth = config.rows().find(|row| row.key == "auth").map(|row| row.value).unwrap_or_default();
     let servers = config.servers().len();
     let plural = if servers == 1 { "" } else { "s" };
-    out::line(format_args!("{}: ok: {servers} server{plural}, auth {auth}", file.file.display()))?;
+    out::line(format_args!("{}: ok: {servers} server{plural}, auth {auth}", path.display()))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -137,7 +161,7 @@ pub(super) fn warn_if_open(config: &Config) {
 }
 
 fn show(file: &File, json: bool) -> Result<ExitCode, Error> {
-    let config = load(&file.file, &file.set)?;
+    let config = load(&locate(file.file.as_deref())?, &file.set)?;
     warn_if_open(&config);
     if json {
         out::line(as_json(&config))?

@@ -13,7 +13,11 @@ use std::process::ExitCode;
 
 use super::status::keys::{Keys, held_by, old_users};
 use super::status::{Source, report::Report};
-use super::{Error, config::load, out, principals};
+use super::{
+    Error,
+    config::{load, locate},
+    out, principals,
+};
 use crate::keys::generate;
 use crate::keys::keyring::{KeyId, Keyring, StepError};
 use crate::server::config::Config;
@@ -63,9 +67,9 @@ enum Step {
 
 #[derive(Debug, clap::Args)]
 struct Which {
-    /// The configuration of the cluster
+    /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
-    config: PathBuf,
+    config: Option<PathBuf>,
     /// Override a setting; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
@@ -89,9 +93,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     | Step::Revoke { which, .. }
     | Step::Switch(Checked { which, .. })
     | Step::End(Checked { which, .. })) = &args.step;
-    let config = load(&which.config, &which.set)?;
+    let config = load(&locate(which.config.as_deref())?, &which.set)?;
     if config.settings().cluster.auth == Auth::None {
-        return Err(Error::usage(format!("{}: auth = \"none\": this cluster has no keys", which.config.display())));
+        return Err(Error::usage(format!("{}: auth = \"none\": this cluster has no keys", config.path().display())));
     }
     let (path, before) = (config.key_path(), config.keyring()?);
     let after = match &args.step {
@@ -109,7 +113,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 
 /// Refuses a step that the servers or the clients are not ready for.
 fn check(step: &Step, which: &Which, after: &Keyring) -> Result<(), Error> {
-    let look = || Source::cluster(&which.config, &which.set).map(|source| source.look().servers);
+    let look = || Source::cluster(&locate(which.config.as_deref())?, &which.set).map(|source| source.look().servers);
     let new = KeyId::of(after.current()).to_string();
     match step {
         Step::Switch(Checked { force: false, .. }) => {

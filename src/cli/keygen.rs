@@ -5,7 +5,11 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::{Error, config::load, out, principals};
+use super::{
+    Error,
+    config::{load, locate},
+    out, principals,
+};
 use crate::keys::{self, KeyError};
 use crate::server::settings::Auth;
 use crate::types::NodeId;
@@ -26,12 +30,12 @@ pub struct Args {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Derive the key of this principal instead: 1 to 32 characters out of A-Z a-z 0-9 . _ -
-    #[arg(long, value_name = "NAME", requires = "config")]
+    #[arg(long, value_name = "NAME")]
     client: Option<String>,
     /// Derive the key between that principal and this participant instead, for the participant
     #[arg(long, value_name = "ID", requires = "client")]
     participant: Option<u32>,
-    /// The configuration whose cluster key the principal's is derived from
+    /// The configuration with the cluster key [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE", requires = "client")]
     config: Option<PathBuf>,
 }
@@ -46,14 +50,14 @@ struct NoAuth(PathBuf);
 /// # Errors
 /// If the file exists or cannot be written, or there is no cluster key to derive from.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
-    let (Some(name), Some(config)) = (&args.client, &args.config) else {
+    let Some(name) = &args.client else {
         keys::generate()
             .and_then(|key| keys::create_cluster(&args.file, &key))
             .map_err(|error| created("FILE", &args.file, error))?;
         out::note(format_args!("{}: a new cluster key; copy it to every host, with mode 600", args.file.display()));
         return Ok(ExitCode::SUCCESS);
     };
-    let config = load(config, &[])?;
+    let config = load(&locate(args.config.as_deref())?, &[])?;
     if config.settings().cluster.auth == Auth::None {
         return Err(Error::usage(NoAuth(config.path().to_owned())));
     }

@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use super::config::locate;
 use super::status::report::Report;
 use super::status::{Absence, LOOK_HERE, ask_all, heard_by};
 use super::target::Target;
@@ -28,9 +29,9 @@ pub struct Args {
     /// Stop every server of the cluster, on all hosts, and end the order
     #[arg(long)]
     all: bool,
-    /// The configuration of the cluster
+    /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
-    config: PathBuf,
+    config: Option<PathBuf>,
     /// Override a setting; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
@@ -45,7 +46,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let mend = "say --all to stop every server and end the order; to stop one server, end its process (SIGTERM)";
         return Err(Error::usage(mend));
     }
-    let target = Target { config: Some(args.config.clone()), set: args.set.clone(), servers: Vec::new(), key: None };
+    let config = locate(args.config.as_deref())?;
+    let target = Target { config: Some(config.clone()), set: args.set.clone(), servers: Vec::new(), key: None };
     let cluster = target.cluster()?;
     let seen = ask_all(&cluster);
     if seen.iter().all(|server| matches!(server.not_told, Some("port_closed" | "no_answer"))) {
@@ -86,7 +88,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::note(format_args!(
             "ordain: before you start them again, run for each server N, on its host: ordain new-instance --config {} --id N \
              --yes {instance}",
-            args.config.display()
+            config.display()
         ));
     }
     if !left.is_empty() {

@@ -10,7 +10,11 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use super::{Error, config::load, out};
+use super::{
+    Error,
+    config::{load, locate},
+    out,
+};
 use crate::client::cluster::Cluster;
 use crate::client::trace::parse_hex;
 use crate::engine::names::Names;
@@ -26,11 +30,11 @@ use crate::wire::PAYLOAD_DEFAULT;
 /// The flags that select a cluster.
 #[derive(Debug, clap::Args)]
 pub struct Target {
-    /// The cluster's configuration; speaks as principal `local`, whose key follows from the cluster key
-    #[arg(long, value_name = "FILE", required_unless_present = "servers", conflicts_with = "servers")]
+    /// The configuration; its cluster key gives the key of principal `local` [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    #[arg(long, value_name = "FILE", conflicts_with = "servers")]
     pub config: Option<PathBuf>,
     /// Override a setting of the configuration; may be given several times
-    #[arg(long, value_name = "SECTION.KEY=VALUE", requires = "config")]
+    #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "servers")]
     pub set: Vec<String>,
     /// The servers' client addresses, all of them, in the order of their ids; the port is 7101 if not given
     #[arg(long, value_name = "HOST:PORT,...", num_args = 1.., requires = "key")]
@@ -43,9 +47,9 @@ pub struct Target {
 /// One server of this host: what `serve` and `new-instance` are about.
 #[derive(Debug, clap::Args)]
 pub struct OneServer {
-    /// The configuration of the cluster
+    /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
-    config: PathBuf,
+    config: Option<PathBuf>,
     /// Which server, 1..n; without it, the one whose address is this host's
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=7_u8))]
     id: Option<u8>,
@@ -60,7 +64,7 @@ impl OneServer {
     /// # Errors
     /// What is wrong with it.
     pub fn load(&self) -> Result<Config, Error> {
-        load(&self.config, &self.set)
+        load(&locate(self.config.as_deref())?, &self.set)
     }
 
     /// The id of the selected server.
@@ -86,7 +90,8 @@ impl Target {
     /// # Errors
     /// What is wrong with the configuration, the key, or an address.
     pub fn cluster_and_config(&self) -> Result<(Cluster, Option<Config>), Error> {
-        let config = self.config.as_ref().map(|path| load(path, &self.set)).transpose()?;
+        let has_config = self.config.is_some() || self.servers.is_empty();
+        let config = has_config.then(|| load(&locate(self.config.as_deref())?, &self.set)).transpose()?;
         let identity = match (&self.key, &config) {
             (Some(path), _) => Identity::read(path)?,
             (None, Some(config)) => Identity::derive(&config.cluster_key()?, LOCAL)?,

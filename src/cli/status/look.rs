@@ -7,7 +7,10 @@
 use std::path::{Path, PathBuf};
 
 use super::super::target::Target;
-use super::super::{Error, Status, config::load};
+use super::super::{
+    Error, Status,
+    config::{load, locate},
+};
 use super::report::{Moment, Report};
 use super::verdict::is_live;
 use super::{ask, keys};
@@ -20,11 +23,11 @@ use crate::stats::read::{ReadError, Snapshot};
 /// The flags that select the servers.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Files {
-    /// The configuration of the cluster: all its servers, wherever they run
-    #[arg(long, value_name = "FILE", required_unless_present = "files", conflicts_with = "files")]
+    /// The configuration: all its servers are shown [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    #[arg(long, value_name = "FILE", conflicts_with = "files")]
     config: Option<PathBuf>,
     /// Override a setting of the configuration; may be given several times
-    #[arg(long, value_name = "SECTION.KEY=VALUE", requires = "config")]
+    #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "files")]
     set: Vec<String>,
     /// Stats files: show only these servers, and ask none
     #[arg(value_name = "STATSFILE")]
@@ -45,8 +48,10 @@ impl Files {
     /// # Errors
     /// What is wrong with the configuration.
     pub(in crate::cli) fn source(&self) -> Result<Source, Error> {
-        let Some(path) = &self.config else { return Ok(Source::Files(self.files.clone())) };
-        Source::cluster(path, &self.set)
+        if !self.files.is_empty() {
+            return Ok(Source::Files(self.files.clone()));
+        }
+        Source::cluster(&locate(self.config.as_deref())?, &self.set)
     }
 }
 
