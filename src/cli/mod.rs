@@ -124,6 +124,10 @@ Exit status: 0 done; 1 the answer is no; 2 usage or configuration; 69 no quorum 
 /// Runs the command line of this process; returns its exit status.
 #[must_use]
 pub fn main() -> ExitCode {
+    // Before all else, so that SIGHUP does not end a server that is starting.
+    if std::env::args_os().nth(1).is_some_and(|command| command == "serve") {
+        let _serve_reports_a_failure = crate::server::hangup::catch();
+    }
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return refused(&guided(error), &command(std::env::args().skip(1))),

@@ -15,6 +15,7 @@ use super::target::OneServer;
 use super::{Error, Status, config::warn_if_open};
 use crate::engine::pages;
 use crate::server::assembly::{StartError, start_unless};
+use crate::server::hangup;
 use crate::server::run::{End, follow};
 use crate::server::settings::Profile;
 
@@ -50,8 +51,12 @@ impl From<StartError> for Error {
 /// # Errors
 /// If the handlers cannot be installed.
 pub fn count_signals() -> Result<Arc<AtomicUsize>, Error> {
+    count(&[SIGINT, SIGTERM, SIGHUP])
+}
+
+fn count(signals: &[i32]) -> Result<Arc<AtomicUsize>, Error> {
     let count = Arc::new(AtomicUsize::new(0));
-    for signal in [SIGINT, SIGTERM, SIGHUP] {
+    for signal in signals.iter().copied() {
         if signal == SIGHUP && is_ignored(signal) {
             continue;
         }
@@ -124,6 +129,7 @@ fn end_with(parent: u32) -> Result<(), Error> {
 /// # Errors
 /// What keeps it from starting; [`Status::Unreachable`] if it could not finish what it held.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
+    hangup::catch().map_err(|cause| Error::io("signal handlers", &cause))?;
     let config = args.server.load()?;
     warn_if_open(&config);
     let id = args.server.id(&config)?;
@@ -135,7 +141,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         pages::gather();
     }
     let log = log().map_err(|cause| Error::io("the log's thread", &cause))?;
-    let signals = count_signals()?;
+    let signals = count(&[SIGINT, SIGTERM])?;
     // Relaxed: only a count of signals; pairs with the handler's add.
     let server = match start_unless(&config, id, &|| signals.load(Ordering::Relaxed) > 0) {
         Err(StartError::Stopped) => {

@@ -34,6 +34,7 @@ mod crowd;
 mod event_log;
 pub mod fault;
 pub mod figures;
+pub(crate) mod hangup;
 pub mod ingress;
 mod key_use;
 pub mod local;

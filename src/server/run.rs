@@ -19,6 +19,7 @@ use super::assembly::Assembly;
 use super::counts::Counts;
 use super::event_log::EventLog;
 use super::figures::House;
+use super::hangup::Hangups;
 use super::manager::Manager;
 use super::order::ENDS_ORDER;
 use super::scrape;
@@ -77,12 +78,16 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
     let mut asked_at: Option<LocalTime> = None;
     let mut reported = Report::new();
     let mut alarms = Alarms::new(server.id, server.servers);
+    let mut hangups = Hangups::default();
     if !server.stamped {
         reported.tell_unstamped(&mut server.figures);
     }
     while !server.cores.iter().all(crate::engine::cores::Running::is_ended) {
         std::thread::park_timeout(LOOK_EVERY);
         let now = clock::monotonic();
+        if hangups.came() {
+            info!("asked to reload");
+        }
         log.look(&mut server, now);
         reported.look(&mut server, &manager, now);
         manager.look(&server.counts, now);
