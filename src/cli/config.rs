@@ -153,7 +153,7 @@ fn check(file: &File) -> Result<ExitCode, Error> {
 /// Warns on stderr if authentication is off.
 pub(super) fn warn_if_open(config: &Config) {
     if config.settings().cluster.auth == Auth::None {
-        out::note(format_args!(
+        out::warning(format_args!(
             "ordain: warning: {}: auth = \"none\": whoever reaches a port can order, and forge the order",
             config.path().display()
         ));

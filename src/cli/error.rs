@@ -20,7 +20,7 @@ pub enum Status {
     No = 1,
     /// Wrong usage or configuration: the same again will fail again.
     Usage = 2,
-    /// No quorum, or not reachable in time.
+    /// No quorum, not reachable in time, or another failure that may pass.
     Unreachable = 69,
     /// Permission denied.
     Permission = 77,
@@ -100,6 +100,11 @@ impl Error {
     #[must_use]
     pub const fn status(&self) -> Status {
         self.status
+    }
+
+    /// The error inside, if it is a `T`.
+    pub(super) fn cause<T: std::error::Error + 'static>(&self) -> Option<&T> {
+        self.source.as_ref()?.downcast_ref()
     }
 
     /// True if there is nothing to say.

@@ -1,6 +1,7 @@
 //! `ordain init`: a directory with the configuration of a new cluster and its key.
 //!
-//! **Invariants.** Nothing is overwritten; what is written passes `ordain config check`.
+//! **Invariants.** Nothing is overwritten; what is written passes `ordain config check`. What root writes belongs to the
+//! owner of the directory, and everybody may read the configuration, whatever the umask.
 
 use std::fs;
 use std::net::{IpAddr, Ipv6Addr};
@@ -11,6 +12,7 @@ use super::keygen;
 use super::target::number;
 use super::{Error, out};
 use crate::keys::{self, regular};
+use crate::server::access;
 use crate::server::config::Config;
 use crate::server::template;
 use crate::server::value::{Kind, Wrong};
@@ -80,7 +82,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Some(there) = [&config, &key].into_iter().find(|path| path.symlink_metadata().is_ok()) {
         return Err(Error::usage(InitError::Exists(there.clone())));
     }
-    fs::create_dir_all(&args.dir).map_err(|error| Error::file("DIR", &args.dir, &error))?;
+    access::make_dir(&args.dir).map_err(|error| Error::file("DIR", &args.dir, &error))?;
     keys::generate()
         .and_then(|new| keys::create_cluster(&key, &new))
         .map_err(|error| keygen::created("DIR", &key, error))?;
@@ -89,6 +91,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let _not_there_either_way = fs::remove_file(&key);
         return Err(Error::file("DIR", &config, &error));
     }
+    access::hand_over(&config, 0o644, 0);
+    access::hand_over(&key, 0o600, 0);
     out::line(config.display())?;
     out::line(key.display())?;
     match args.hosts {

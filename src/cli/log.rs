@@ -13,7 +13,10 @@ use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
 use std::thread;
 use std::time::Duration;
 
+use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
+
+use super::journal;
 
 /// Maximum number of queued lines.
 pub const LINES_MAX: usize = 1_024;
@@ -21,7 +24,7 @@ pub const LINES_MAX: usize = 1_024;
 const PATIENCE: Duration = Duration::from_millis(500);
 
 enum Message {
-    Line(Vec<u8>),
+    Line(Level, Vec<u8>),
     /// Reply on this channel once all earlier lines are written.
     Written(Sender<()>),
 }
@@ -31,6 +34,8 @@ enum Message {
 pub struct Lines {
     to: SyncSender<Message>,
     lost: Arc<AtomicU64>,
+    /// The level of what is written through this handle.
+    level: Level,
 }
 
 impl Lines {
@@ -39,11 +44,16 @@ impl Lines {
     /// # Errors
     /// If the thread cannot be started.
     pub fn to(out: impl Write + Send + 'static) -> io::Result<Self> {
+        Self::start(out, false)
+    }
+
+    /// As [`Self::to`]. If `out` is the journal, each line is marked with its priority.
+    pub(super) fn start(out: impl Write + Send + 'static, is_journal: bool) -> io::Result<Self> {
         let (to, from) = mpsc::sync_channel(LINES_MAX);
         let lost = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&lost);
-        thread::Builder::new().name("log".to_owned()).spawn(move || write(&from, &counted, out))?;
-        Ok(Self { to, lost })
+        thread::Builder::new().name("log".to_owned()).spawn(move || write(&from, &counted, out, is_journal))?;
+        Ok(Self { to, lost, level: Level::INFO })
     }
 
     /// Waits until all lines handed over so far are written, for half a second at most.
@@ -62,7 +72,7 @@ impl Lines {
 
 impl Write for Lines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if self.to.try_send(Message::Line(line.to_vec())).is_err() {
+        if self.to.try_send(Message::Line(self.level, line.to_vec())).is_err() {
             self.lose();
         }
         Ok(line.len())
@@ -79,18 +89,26 @@ impl MakeWriter<'_> for Lines {
     fn make_writer(&self) -> Self {
         self.clone()
     }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
+        Self { level: *event.level(), ..self.clone() }
+    }
 }
 
-fn write(from: &Receiver<Message>, lost: &AtomicU64, mut out: impl Write) {
+fn write(from: &Receiver<Message>, lost: &AtomicU64, mut out: impl Write, is_journal: bool) {
+    let mut put = |level, line: Vec<u8>| out.write_all(&if is_journal { journal::marked(level, &line) } else { line });
     for message in from {
         match message {
-            Message::Line(line) => {
+            Message::Line(level, line) => {
                 // Relaxed: only a counter; pairs with the add in `lose`.
                 let mut untold = lost.swap(0, Ordering::Relaxed);
-                if untold > 0 && writeln!(out, "{untold} lines of the log were lost: nobody took them").is_ok() {
+                if untold > 0
+                    && put(Level::WARN, format!("{untold} lines of the log were lost: nobody took them\n").into())
+                        .is_ok()
+                {
                     untold = 0;
                 }
-                if untold > 0 || out.write_all(&line).is_err() {
+                if untold > 0 || put(level, line).is_err() {
                     untold += 1;
                 }
                 // Relaxed: as above.

@@ -19,6 +19,7 @@ pub mod demo;
 pub mod error;
 pub mod hist;
 pub mod init;
+mod journal;
 pub mod key;
 pub mod keygen;
 pub mod load;
@@ -29,6 +30,7 @@ pub mod order;
 pub mod out;
 mod principals;
 pub mod query;
+mod rotated;
 pub mod serve;
 pub mod sim;
 pub mod status;
@@ -119,7 +121,8 @@ const _: () = assert!(crate::stats::LAYOUT_VERSION == 1, "VERSION must name the 
 const AFTER_HELP: &str = "Example:
   ordain init d && ordain config check d/ordain.toml
 
-Exit status: 0 done; 1 the answer is no; 2 usage or configuration; 69 no quorum or not reachable in time; 77 permission.";
+Exit status: 0 done; 1 the answer is no; 2 usage or configuration; 69 no quorum, no answer in time, or \
+another failure that may pass; 77 permission.";
 
 /// Runs the command line of this process; returns its exit status.
 #[must_use]
@@ -137,7 +140,7 @@ pub fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             if !error.is_silent() {
-                out::note(format_args!("ordain: {error}"));
+                out::error(format_args!("ordain: {error}"));
             }
             error.status().into()
         }
@@ -167,7 +170,7 @@ fn refused(error: &clap::Error, command: &str) -> ExitCode {
         }
         _ => {
             let list = if std::env::args().any(|word| word.ends_with(',')) { LIST } else { "" };
-            out::note(format_args!("ordain: {}{list}", one_line(&text, command)));
+            out::error(format_args!("ordain: {}{list}", one_line(&text, command)));
             Status::Usage.into()
         }
     }

@@ -16,8 +16,9 @@ const EXAMPLES: &str = "Examples:
   ordain new-instance --config d/ordain.toml --id 1 --yes 00c0ffee00c0ffee
   ordain new-instance --config d/ordain.toml --id 1 --vacant 3     a first start without server 3
 
-Only when no majority of the servers remembers the order any more, as every server's log then says (`lost`): stop all \
-servers, run this for each with the id of the lost instance, start them. Numbers start again from 1, and clients are told. \
+Only when no majority of the servers remembers the order any more, as every server's log then says (`lost`). First \
+export what a server that was not restarted still holds, because stopping it discards that: `ordain query stream --server N \
+--json > order.jsonl`. Then stop all servers, run this for each with the id of the lost instance, and start them. Numbers start again from 1, and clients are told. \
 --vacant leaves places out whose hosts are gone for good, the same list for every server; you thereby assert that these \
 hosts remember nothing that matters. They may join later.
 
@@ -47,7 +48,7 @@ fn instance(text: &str) -> Result<Instance, String> {
 enum Refused {
     #[error(
         "server {id} belongs to instance {held}; nothing was changed. If no majority of the servers remembers it, say so: \
-         --yes {held}"
+         --yes {held}. Before you stop a server that still holds records, export them: `ordain query stream --json`"
     )]
     Unconfirmed { id: ServerId, held: Instance },
     #[error("server {id} belongs to instance {held}, not to {named}; nothing was changed")]
@@ -114,7 +115,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let id = args.server.id(&config)?;
     let places = Ids::all(&args.vacant);
     let vacant = vacant(&places, &config, id).map_err(Error::usage)?;
-    let memory = Memory::open(&config.state_dir(id), id, &config.keyring()?)?;
+    let memory = Memory::open(&config.state_dir(id), id, &config.keyring()?).map_err(|error| match error {
+        MemoryError::Running { .. } => Error::no(format!(
+            "{error}, after you have exported what it still holds: `ordain query stream --server {id} --json`"
+        )),
+        other => other.into(),
+    })?;
     let held = match memory.read() {
         Ok(remembered) => remembered.instance,
         // The file is damaged, so trust the instance id that the operator gave.

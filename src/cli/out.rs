@@ -10,6 +10,10 @@ use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, Write as _};
 
+use tracing::Level;
+
+use super::journal;
+
 /// Why a write to stdout failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Broken {
@@ -46,6 +50,25 @@ pub fn text(text: impl fmt::Display) -> Result<(), Broken> {
 /// Writes one line to stderr: a warning, progress, what was done. If nobody can read it, it is dropped.
 pub fn note(text: impl fmt::Display) {
     tell(&plain(&text.to_string(), &['\t']));
+}
+
+/// As [`note`], and the journal of systemd gets it as an error.
+pub(super) fn error(text: impl fmt::Display) {
+    note_at(Level::ERROR, &text.to_string());
+}
+
+/// As [`note`], and the journal of systemd gets it as a warning.
+pub(super) fn warning(text: impl fmt::Display) {
+    note_at(Level::WARN, &text.to_string());
+}
+
+fn note_at(level: Level, text: &str) {
+    let line = plain(text, &['\t']);
+    tell(&if journal::is_stderr() {
+        String::from_utf8_lossy(&journal::marked(level, line.as_bytes())).into_owned()
+    } else {
+        line.into_owned()
+    });
 }
 
 /// Writes several lines to stderr, as [`note`] does one.

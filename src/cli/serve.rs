@@ -1,9 +1,5 @@
 //! `ordain serve`: one server in the foreground.
-use std::ffi::OsStr;
-use std::fs::File;
 use std::io;
-use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt as _;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,17 +7,29 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::log::Lines;
+use super::rotated::Stderr;
 use super::target::OneServer;
-use super::{Error, Status, config::warn_if_open};
+use super::{Error, Status, config::warn_if_open, journal, out};
+use crate::engine::clock;
+use crate::engine::net::SocketError;
 use crate::engine::pages;
+use crate::engine::uring::UringError;
+use crate::server::access;
 use crate::server::assembly::{StartError, start_unless};
+use crate::server::fault::{ConfigFault, Faults};
 use crate::server::hangup;
+use crate::server::patience;
 use crate::server::run::{End, follow};
 use crate::server::settings::Profile;
+use crate::stats::file::FileError;
 
 const EXAMPLES: &str = "Examples:
   ordain serve --config d/ordain.toml --id 1
-  ordain serve --config d/ordain.toml --id 1 --set engine.waiting=park";
+  ordain serve --config d/ordain.toml --id 1 --set engine.waiting=park
+
+Exit status: 0 stopped in good order; 1 it runs already, or failed while it ran; 2 usage or configuration; 77 permission; \
+69 a failure that may pass, such as a busy port or too little free memory, or it stopped with requests unanswered. Starting \
+it again helps after 1 and 69, never after 2 and 77.";
 
 /// What `ordain serve` takes.
 #[derive(Debug, clap::Args)]
@@ -37,10 +45,18 @@ pub struct Args {
 impl From<StartError> for Error {
     fn from(error: StartError) -> Self {
         match error {
+            passing if patience::may_pass(&passing) => Self::unreachable(passing),
             StartError::Key(key) => key.into(),
+            StartError::Stats(FileError::Make { path, cause }) if cause.kind() == io::ErrorKind::PermissionDenied => {
+                let cause = access::explain_state(cause, &path, access::parent(&path));
+                Self::permission(format!("{}: {cause}", path.display()))
+            }
             StartError::Stats(file) if file.is_denied() => Self::permission(file),
             StartError::Memory(memory) => memory.into(),
-            other => Self::new(Status::Usage, other),
+            StartError::Socket(SocketError::Forbidden { .. }) | StartError::Ring(UringError::Forbidden) => {
+                Self::permission(error)
+            }
+            other => Self::usage(other),
         }
     }
 }
@@ -83,20 +99,18 @@ fn register(signal: i32, count: Arc<AtomicUsize>) -> io::Result<()> {
     unsafe { signal_hook::low_level::register(signal, add) }.map(|_| ())
 }
 
-/// Whether stderr goes to the journal, which adds the time itself. A service's children inherit the variable even if
-/// their stderr is redirected, so this compares the device and inode that it names.
-fn is_journal(stream: Option<&OsStr>, stderr: &impl AsFd) -> bool {
-    let Some((device, inode)) = stream.and_then(OsStr::to_str).and_then(|text| text.split_once(':')) else {
-        return false;
-    };
-    let file = stderr.as_fd().try_clone_to_owned().map(File::from).and_then(|file| file.metadata());
-    file.is_ok_and(|file| device.parse() == Ok(file.dev()) && inode.parse() == Ok(file.ino()))
-}
-
 /// Sets up logging to stderr, with time stamps unless the journal adds them. Lines that cannot be written are dropped.
 fn log() -> io::Result<Lines> {
-    let under_manager = is_journal(std::env::var_os("JOURNAL_STREAM").as_deref(), &io::stderr());
-    let to = Lines::to(io::stderr())?;
+    let under_manager = journal::is_stderr();
+    let to = Lines::start(Stderr::new(), under_manager)?;
+    if under_manager {
+        // The usual message of a panic has no priority.
+        let usual = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            out::error(panic.to_string().replace('\n', " "));
+            usual(panic);
+        }));
+    }
     let lines = tracing_subscriber::fmt().with_writer(to.clone()).with_target(false).log_internal_errors(false);
     // The default depends on which features other crates enable.
     let lines = lines.with_ansi(false);
@@ -127,10 +141,32 @@ fn end_with(parent: u32) -> Result<(), Error> {
 /// Runs the server until it is asked to end.
 ///
 /// # Errors
-/// What keeps it from starting; [`Status::Unreachable`] if it could not finish what it held.
+/// What keeps it from starting; status 69 if that may pass, or if it could not finish what it held.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     hangup::catch().map_err(|cause| Error::io("signal handlers", &cause))?;
-    let config = args.server.load()?;
+    let (since, signals) = (clock::monotonic(), count(&[SIGINT, SIGTERM])?);
+    // Relaxed: only a count of signals; pairs with the handler's add.
+    let is_stopped = || signals.load(Ordering::Relaxed) > 0;
+    let ended = serve(args, &signals, &is_stopped);
+    if ended.as_ref().is_err_and(|error| error.status() == Status::Unreachable) {
+        patience::before_restart(since, &is_stopped);
+    }
+    ended
+}
+
+/// Gives status 69 to a configuration that a failing disk or a shortage kept from being read.
+fn unread(error: Error) -> Error {
+    let may_pass =
+        |fault: &ConfigFault| matches!(fault, ConfigFault::Read { source, .. } if patience::is_shortage(source));
+    if error.cause::<Faults>().is_some_and(|faults| faults.iter().any(may_pass)) {
+        Error::unreachable(error)
+    } else {
+        error
+    }
+}
+
+fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool) -> Result<ExitCode, Error> {
+    let config = args.server.load().map_err(unread)?;
     warn_if_open(&config);
     let id = args.server.id(&config)?;
     if let Some(parent) = args.end_with {
@@ -140,18 +176,16 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if config.settings().ledger.profile != Profile::Laptop {
         pages::gather();
     }
-    let log = log().map_err(|cause| Error::io("the log's thread", &cause))?;
-    let signals = count(&[SIGINT, SIGTERM])?;
-    // Relaxed: only a count of signals; pairs with the handler's add.
-    let server = match start_unless(&config, id, &|| signals.load(Ordering::Relaxed) > 0) {
+    let log = log().map_err(|cause| StartError::System { what: "the log's thread", cause })?;
+    let server = match start_unless(&config, id, is_stopped) {
         Err(StartError::Stopped) => {
             tracing::info!("asked to stop before it had started");
             log.finish();
             return Ok(ExitCode::SUCCESS);
         }
-        started => started?,
+        started => started.inspect_err(|_| log.finish())?,
     };
-    let end = follow(server, &signals);
+    let end = follow(server, signals);
     log.finish();
     match end {
         End::Drained => Ok(ExitCode::SUCCESS),
@@ -159,21 +193,5 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             "server {id} ended with {left} requests unanswered: too few other servers answered"
         ))),
         End::Died => Err(Error::no(format!("server {id}: a core ended by itself; the log above says why"))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn journal_is_told_by_device_and_inode_not_by_the_variable_alone() {
-        let dir = tempfile::tempdir().unwrap();
-        let (journal, other) =
-            (File::create(dir.path().join("a")).unwrap(), File::create(dir.path().join("b")).unwrap());
-        let named = journal.metadata().map(|file| format!("{}:{}", file.dev(), file.ino())).unwrap();
-        assert!(is_journal(Some(named.as_ref()), &journal));
-        assert!(!is_journal(Some(named.as_ref()), &other));
-        assert!(!is_journal(None, &journal) && !is_journal(Some("8".as_ref()), &journal));
     }
 }

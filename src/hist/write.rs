@@ -4,10 +4,12 @@
 //! the kernel whole, in one call, as soon as its interval is over.
 //! **Why rows are formatted here.** The crate's log writer borrows its file for its whole lifetime. A row is only one
 //! line, and the crate still encodes its histogram.
-//! **Invariants.** After a partial write, the file is truncated to its last complete row.
+//! **Invariants.** After a partial write, the file is truncated to its last complete row. If somebody else truncates it,
+//! as logrotate's `copytruncate` does, the next row comes after a new header.
 
 use std::fs::File;
-use std::io::{self, Seek as _, SeekFrom, Write as _};
+use std::io::{self, Seek as _, Write as _};
+use std::os::fd::AsRawFd as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -24,6 +26,9 @@ const COMPRESSED: u32 = 0x1c84_9314;
 /// Writes a log.
 pub struct Writer {
     file: File,
+    /// Whether it is a regular file, to which each write appends.
+    is_appended: bool,
+    header: String,
     /// Bytes of whole lines in the file.
     whole: u64,
     serializer: V2Serializer,
@@ -51,18 +56,19 @@ impl Writer {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn go_on(mut file: File, whole: u64, base: Timestamp) -> io::Result<Self> {
-        if whole > 0 {
-            file.seek(SeekFrom::Start(whole))?;
+    pub fn go_on(file: File, whole: u64, base: Timestamp) -> io::Result<Self> {
+        let is_appended = append_only(&file);
+        if is_appended {
+            file.set_len(whole)?;
         }
-        let compressor = ZlibEncoder::new(Vec::new(), Compression::default());
-        let mut writer = Self { file, whole, serializer: V2Serializer::new(), compressor, line: String::new() };
         let base = decimal(base.get() / 1_000_000);
-        writer.line = format!(
+        let header = format!(
             "#[Histogram log format version 1.3]\n#[StartTime: {base} (seconds since epoch)]\n\
              #[BaseTime: {base} (seconds since epoch)]\n#[MaxValueDivisor: 1000000.000]\n\
              \"StartTimestamp\",\"Interval_Length\",\"Interval_Max\",\"Interval_Compressed_Histogram\"\n"
         );
+        let (serializer, compressor) = (V2Serializer::new(), ZlibEncoder::new(Vec::new(), Compression::default()));
+        let mut writer = Self { file, is_appended, line: header.clone(), header, whole, serializer, compressor };
         writer.put()?;
         Ok(writer)
     }
@@ -106,16 +112,48 @@ impl Writer {
         self.whole == 0
     }
 
+    /// The file that is written.
+    pub(crate) const fn file(&self) -> &File {
+        &self.file
+    }
+
     fn put(&mut self) -> io::Result<()> {
+        self.append()?;
+        if !self.is_appended {
+            return Ok(());
+        }
+        // Where the line went tells of a truncation without a race, unlike a look at the length before the write.
+        let end = self.file.stream_position()?;
+        if end < self.whole {
+            self.whole = end.saturating_sub(self.line.len() as u64);
+            self.file.set_len(self.whole)?;
+            self.line.insert_str(0, &self.header);
+            return self.append();
+        }
+        self.whole = end;
+        Ok(())
+    }
+
+    fn append(&mut self) -> io::Result<()> {
         if let Err(error) = self.file.write_all(self.line.as_bytes()) {
             // A pipe or a device cannot be truncated. That is harmless, because nobody reads it again.
-            let _only_files_can =
-                self.file.set_len(self.whole).and_then(|()| self.file.seek(SeekFrom::Start(self.whole)));
+            let _only_files_can = self.file.metadata().and_then(|found| self.file.set_len(self.whole.min(found.len())));
             return Err(error);
         }
         self.whole += self.line.len() as u64;
         Ok(())
     }
+}
+
+/// Makes every write to a regular file go to its end, so that a truncation leaves no hole. Returns whether it is so.
+#[expect(unsafe_code, reason = "std cannot change the flags of an open file")]
+pub(crate) fn append_only(file: &File) -> bool {
+    // SAFETY: takes numbers only, and the descriptor is open.
+    let control = |command, flags: i32| unsafe { libc::fcntl(file.as_raw_fd(), command, flags) };
+    let flags = control(libc::F_GETFL, 0);
+    file.metadata().is_ok_and(|found| found.is_file())
+        && flags >= 0
+        && control(libc::F_SETFL, flags | libc::O_APPEND) == 0
 }
 
 /// Thousandths as a decimal.
@@ -128,6 +166,18 @@ mod tests {
     use hdrhistogram::serialization::V2DeflateSerializer;
 
     use super::*;
+
+    #[test]
+    fn a_truncated_log_gets_its_header_again() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut writer = Writer::begin(file.reopen().unwrap(), Timestamp::new(7_000_000_000)).unwrap();
+        writer.event(Span::secs(1), "before").unwrap();
+        file.as_file().set_len(0).unwrap();
+        (2..=3).for_each(|second| writer.event(Span::secs(second), "after").unwrap());
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        assert_eq!(text, format!("{}#[Event: 2.000 after]\n#[Event: 3.000 after]\n", writer.header));
+        assert_eq!(writer.len(), text.len() as u64);
+    }
 
     #[test]
     fn every_row_is_encoded_as_the_crate_does_it() {

@@ -123,6 +123,8 @@ pub struct Assembly {
     /// The state on disk that survives a restart.
     pub memory: Memory,
     kept: SavedInstance,
+    /// What the instance file said at start.
+    before: Remembered,
     /// Whether datagrams carry the kernel's receive time stamps, as probed at start.
     pub stamped: bool,
     /// Socket buffers smaller than asked for.
@@ -176,6 +178,12 @@ impl Assembly {
             self.kept.set(instance);
         }
         Ok(instance != Instance::NONE)
+    }
+
+    /// What the instance file must say.
+    pub(super) fn saved(&self) -> Remembered {
+        let instance = self.kept.get();
+        if instance == Instance::NONE { self.before } else { Remembered { instance, vacant: 0 } }
     }
 
     /// Whether this server has learned cluster time. It admits no request before that.
@@ -483,6 +491,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         stop,
         memory,
         kept,
+        before,
         stamped,
         shortage,
         servers: config.servers().len(),

@@ -94,7 +94,7 @@ impl Config {
             std::io::ErrorKind::InvalidInput | std::io::ErrorKind::IsADirectory => {
                 ConfigFault::NotRegular { path: path.to_owned(), source }
             }
-            _ => ConfigFault::Read { path: path.to_owned(), source },
+            _ => ConfigFault::Read { path: path.to_owned(), source: super::access::explain_public(source, path) },
         };
         let file = regular::open(path).map_err(fail)?;
         let mut text = String::new();

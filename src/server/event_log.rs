@@ -12,7 +12,7 @@ use super::figures::House;
 use super::run::{REPORT_EVERY, ids};
 use crate::protocol::machine::{Apart, Event, SnapshotReason, Step, Waited};
 use crate::stats::metrics::{CHANGEABLE, State};
-use crate::types::{Epoch, Incarnation, Instance, LocalTime, ServerId, Span};
+use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 use crate::wire::PAYLOAD_MIN;
 use crate::wire::peer::SettingsMismatch;
 use crate::wire::ping::Slow;
@@ -127,6 +127,8 @@ pub(super) struct EventLog {
     lost: Instance,
     /// When the server was last seen in the lost state.
     lost_at: LocalTime,
+    /// By place: the last restart that was logged. A restarted server asks again and again until it has its place.
+    restarted: [Incarnation; SERVERS_MAX],
 }
 
 impl EventLog {
@@ -146,6 +148,9 @@ impl EventLog {
 
     /// Logs an event, subject to the rate limit. If it is an error, also records it in the table of distinct errors.
     fn tell(&mut self, event: Event, shared: &[&'static str], figures: &mut House, now: LocalTime) {
+        if self.is_repeat(&event) {
+            return;
+        }
         if let Event::Entered { epoch, step: Some(step), .. } = event {
             figures.changed(epoch, step);
         }
@@ -163,6 +168,12 @@ impl EventLog {
             Loud::Warn => warn!("{text}"),
             Loud::Error => error!("{text}"),
         }
+    }
+
+    /// Whether the event tells of a restart that was told before.
+    fn is_repeat(&mut self, event: &Event) -> bool {
+        matches!(*event, Event::PeerNotNamed { server, incarnation, is_second: false }
+            if std::mem::replace(&mut self.restarted[server.place()], incarnation) == incarnation)
     }
 
     fn admits(&mut self, kind: &'static str, now: LocalTime) -> bool {
@@ -224,7 +235,8 @@ fn set_aside_words(server: ServerId, epoch: Epoch, cause: Slow, responses: Optio
 fn lost_words(instance: Instance) -> String {
     format!(
         "instance {instance} is lost: more servers have lost their memory than it can do without, so nothing is ordered any \
-         more. Numbers start again from 1 only when you say so: stop all servers, run \
+         more. A server that was not restarted still holds records: first export them with `ordain query stream --json`. \
+         Numbers start again from 1 only when you say so: stop all servers, run \
          `ordain new-instance --config FILE --id N --yes {instance}` for each, and start them"
     )
 }
@@ -385,6 +397,16 @@ fn defect_words(server: ServerId) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_restart_is_told_once_and_a_second_process_for_as_long_as_it_runs() {
+        let mut log = EventLog::default();
+        let asks = [(1, false), (1, false), (2, false), (2, true), (2, true)].map(|(number, is_second)| {
+            let (server, incarnation) = (ServerId::default(), Incarnation::new(number));
+            log.is_repeat(&Event::PeerNotNamed { server, incarnation, is_second })
+        });
+        assert_eq!(asks, [false, true, false, false, false]);
+    }
 
     #[test]
     fn repeats_of_one_kind_hide_no_other_kind_and_are_logged_again_later() {

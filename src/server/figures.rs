@@ -208,6 +208,11 @@ impl House {
         self.stats.is_lost()
     }
 
+    /// Makes the file again if it was removed or truncated; returns whether it did.
+    pub(super) fn restore(&mut self) -> Result<bool, FileError> {
+        self.stats.restore()
+    }
+
     /// Takes the handle that records why the process ends. Only the first call returns it.
     pub(super) fn take_last_words(&mut self) -> Option<LastBreath> {
         self.last_words.take()

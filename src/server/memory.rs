@@ -6,17 +6,19 @@
 //! **How it is written**: a temporary file is written, synced and renamed over the old one, then the directory is
 //! synced, so a complete file always exists. It is readable text; its last line is a digest of the other lines.
 //! **Invariants**: a file that is damaged, unreadable, or from another cluster or server is never treated as missing,
-//! and is replaced only on request. **Limits**: [`FILE_BYTES_MAX`]. **Not here**: acting on its contents (`protocol`).
+//! and a starting server does not replace it. **Limits**: [`FILE_BYTES_MAX`].
+//! **Not here**: acting on its contents (`protocol`), noticing that it is gone (`upkeep`).
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::access;
 use crate::engine::clock;
 use crate::keys::keyring::{KeyId, KeySlot, Keyring};
 use crate::keys::regular;
-use crate::stats::file::is_full;
+use crate::stats::file::{is_at, is_full};
 use crate::types::{Instance, ServerId, Span};
 use crate::wire::auth::ClusterKey;
 
@@ -72,7 +74,7 @@ pub enum MemoryError {
         id: ServerId,
     },
     /// A system call failed.
-    #[error("{}: {source}; {}", .path.display(), remedy(.source))]
+    #[error("{}: {source}{}", .path.display(), remedy(.source))]
     System {
         /// The file.
         path: PathBuf,
@@ -96,11 +98,14 @@ const fn auth(has_key: bool) -> &'static str {
 
 fn remedy(source: &io::Error) -> &'static str {
     if is_full(source) {
-        "make room on its disk"
+        "; make room on its disk"
     } else if source.raw_os_error() == Some(libc::ELOOP) {
-        "remove the link"
+        "; remove the link"
+    } else if source.kind() == io::ErrorKind::PermissionDenied && source.get_ref().is_some() {
+        // It names its own fix.
+        ""
     } else {
-        "state_dir must be a directory that this server may write to"
+        "; state_dir must be a directory that this server may write to"
     }
 }
 
@@ -113,20 +118,14 @@ pub struct Remembered {
     pub vacant: u8,
 }
 
-/// Creates the directory and any missing parents, and syncs the parent of each one created. Otherwise a power failure
-/// could lose the directory, and with it the synced file inside.
-///
-/// # Errors
-/// If it cannot be made.
+/// The error of a system call on `path`, which is the state directory `dir` or a file in it.
+fn failed(dir: &Path, path: &Path, source: io::Error) -> MemoryError {
+    MemoryError::System { path: path.to_owned(), source: access::explain_state(source, path, dir) }
+}
+
+/// Creates the state directory if it is missing.
 pub(super) fn make_dir(dir: &Path) -> Result<(), MemoryError> {
-    let fail = |source| MemoryError::System { path: dir.to_owned(), source };
-    let missing: Vec<&Path> = dir.ancestors().take_while(|at| !at.as_os_str().is_empty() && !at.exists()).collect();
-    fs::create_dir_all(dir).map_err(fail)?;
-    for made in missing.iter().rev() {
-        let above = made.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(above).and_then(|above| above.sync_all()).map_err(fail)?;
-    }
-    Ok(())
+    access::make_dir(dir).map_err(|source| failed(dir, dir, source))
 }
 
 /// One server's file, and its lock.
@@ -138,7 +137,7 @@ pub struct Memory {
     /// During a key change the file may name the cluster by its second key.
     second: Option<KeyId>,
     /// Locked as long as it is open.
-    _lock: File,
+    lock: File,
 }
 
 impl Memory {
@@ -147,23 +146,23 @@ impl Memory {
     /// # Errors
     /// If the server is already running, or the directory cannot be used.
     pub fn open(dir: &Path, id: ServerId, keyring: &Keyring) -> Result<Self, MemoryError> {
-        let path = dir.join("lock");
-        let fail = |source| MemoryError::System { path: path.clone(), source };
-        make_dir(dir)?;
-        let lock = open_lock(&path).map_err(fail)?;
-        let until = clock::monotonic().plus(LOCK_PATIENCE);
-        loop {
-            match lock.try_lock() {
-                Ok(()) => break,
-                Err(TryLockError::WouldBlock) if clock::monotonic() < until => {
-                    std::thread::park_timeout(Duration::from_millis(5));
-                }
-                Err(TryLockError::WouldBlock) => return Err(MemoryError::Running { path, id }),
-                Err(TryLockError::Error(source)) => return Err(fail(source)),
-            }
-        }
+        let lock = take_lock(dir, id, LOCK_PATIENCE)?;
         let second = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
-        Ok(Self { dir: dir.to_owned(), id, cluster: KeyId::of(keyring.current()), second, _lock: lock })
+        Ok(Self { dir: dir.to_owned(), id, cluster: KeyId::of(keyring.current()), second, lock })
+    }
+
+    /// Takes a new lock if the file of the old one is gone, also with its directory; returns whether it did.
+    pub(super) fn restore_lock(&mut self) -> Result<bool, MemoryError> {
+        let is_gone = !is_at(&self.lock, &self.dir.join("lock"));
+        if is_gone {
+            self.lock = take_lock(&self.dir, self.id, Span::default())?;
+        }
+        Ok(is_gone)
+    }
+
+    /// The state directory.
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Where the file is.
@@ -189,7 +188,7 @@ impl Memory {
             Err(source) if source.kind() == io::ErrorKind::NotFound => {
                 return Ok((Remembered::default(), self.cluster));
             }
-            Err(source) => return Err(MemoryError::System { path, source }),
+            Err(source) => return Err(failed(&self.dir, &path, source)),
         }
         let damaged = |what: &str| MemoryError::Damaged { path: path.clone(), what: what.to_owned() };
         let text = String::from_utf8(bytes).map_err(|_| damaged("no text"))?;
@@ -236,14 +235,31 @@ impl Memory {
         let (path, new) = (self.path(), self.dir.join("instance.new"));
         // A leftover may be a link to another file. Creating a new file follows no link.
         let _usually_absent = fs::remove_file(&new);
-        let written = File::create_new(&new)
-            .and_then(|mut file| {
-                file.write_all(format!("{said}check {}\n", digest(&said)).as_bytes())?;
-                file.sync_all()
-            })
+        let mut file = File::create_new(&new).map_err(|source| failed(&self.dir, &new, source))?;
+        access::hand_over(&new, 0o644, 0);
+        file.write_all(format!("{said}check {}\n", digest(&said)).as_bytes())
+            .and_then(|()| file.sync_all())
             .and_then(|()| fs::rename(&new, &path))
-            .and_then(|()| File::open(&self.dir)?.sync_all());
-        written.map_err(|source| MemoryError::System { path, source })
+            .and_then(|()| File::open(&self.dir)?.sync_all())
+            .map_err(|source| MemoryError::System { path, source })
+    }
+}
+
+/// Locks the state directory, which is made if it is not there.
+fn take_lock(dir: &Path, id: ServerId, patience: Span) -> Result<File, MemoryError> {
+    let path = dir.join("lock");
+    make_dir(dir)?;
+    let lock = open_lock(&path).map_err(|source| failed(dir, &path, source))?;
+    let until = clock::monotonic().plus(patience);
+    loop {
+        match lock.try_lock() {
+            Ok(()) => return Ok(lock),
+            Err(TryLockError::WouldBlock) if clock::monotonic() < until => {
+                std::thread::park_timeout(Duration::from_millis(5));
+            }
+            Err(TryLockError::WouldBlock) => return Err(MemoryError::Running { path, id }),
+            Err(TryLockError::Error(source)) => return Err(failed(dir, &path, source)),
+        }
     }
 }
 
@@ -253,6 +269,7 @@ fn open_lock(path: &Path) -> io::Result<File> {
     let lock = File::options().create(true).truncate(false).write(true).mode(0o600).custom_flags(flags).open(path)?;
     // A file that exists keeps its mode when it is opened.
     let _only_the_owner_may = lock.set_permissions(fs::Permissions::from_mode(0o600));
+    access::hand_over(path, 0o600, 0o060);
     Ok(lock)
 }
 

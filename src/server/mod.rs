@@ -21,10 +21,12 @@
 //! - `event_log` logs the core's events; `alarms` logs lasting problems; `key_use` lists the users of an old key.
 //! - [`assembly`] starts the roles on their threads; `patience` retries while a port or the network is unavailable.
 //! - [`run`] handles readiness, signals and shutdown; `manager` reports to systemd.
+//! - `upkeep` writes removed files again; `access` keeps root's files usable for the service.
 //! - [`local`] runs a cluster inside one process, for tests and examples.
 //!
 //! **Budget**: 6,300 instructions an entry at three servers and the client, without tags and copying (`bench/budget.rs`).
 
+pub(crate) mod access;
 mod alarms;
 pub mod allowed;
 pub mod assembly;
@@ -43,7 +45,7 @@ pub mod map;
 pub mod memory;
 pub mod offers;
 pub mod order;
-mod patience;
+pub(crate) mod patience;
 pub mod quantity;
 pub mod readers;
 pub mod room;
@@ -58,6 +60,7 @@ pub mod stages;
 pub mod stamps;
 pub mod template;
 pub mod timekeeper;
+mod upkeep;
 pub mod value;
 mod waits;
 pub mod weights;

@@ -21,6 +21,8 @@ const PATIENCE: Span = Span::secs(3);
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Room {
     bytes: u64,
+    /// What would be free if all other processes gave their memory back.
+    most: u64,
     bound: String,
 }
 
@@ -36,6 +38,14 @@ pub struct NoRoom {
     bound: String,
     key: &'static str,
     share: u64,
+    may_pass: bool,
+}
+
+impl NoRoom {
+    /// Whether there would be room if other processes used less.
+    pub(crate) const fn may_pass(&self) -> bool {
+        self.may_pass
+    }
 }
 
 const fn mib(bytes: u64) -> u64 {
@@ -49,32 +59,38 @@ const fn mib(bytes: u64) -> u64 {
 pub fn check(needed: usize, shares: &[(&'static str, usize)]) -> Result<(), NoRoom> {
     let (needed, since) = (needed as u64, clock::monotonic());
     loop {
-        let Some(Room { bytes: free, bound }) = room(Path::new("/")).filter(|room| room.bytes < needed) else {
+        let rooms = rooms(Path::new("/"));
+        // A limit that can never be met is the one to name.
+        let short =
+            rooms.into_iter().filter(|room| room.bytes < needed).min_by_key(|room| (room.most >= needed, room.bytes));
+        let Some(Room { bytes: free, most, bound }) = short else {
             return Ok(());
         };
         if clock::monotonic().since(since) >= PATIENCE || shares.is_empty() {
             let (key, share) = shares.iter().max_by_key(|(_, share)| *share).copied().unwrap_or_default();
-            return Err(NoRoom { needed, free, bound, key, share: share as u64 });
+            return Err(NoRoom { needed, free, bound, key, share: share as u64, may_pass: most >= needed });
         }
         std::thread::park_timeout(Duration::from_millis(50));
     }
 }
 
-/// The free memory under the tightest limit. Files are looked up below `root`.
-fn room(root: &Path) -> Option<Room> {
+/// The free memory under each limit. Files are looked up below `root`.
+fn rooms(root: &Path) -> Vec<Room> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
-    let host = kib(&read("proc/meminfo"), "MemAvailable:");
-    let host = host.map(|bytes| Room { bytes, bound: "MemAvailable of this host".to_owned() });
+    let meminfo = read("proc/meminfo");
+    let (host, most) = (kib(&meminfo, "MemAvailable:"), kib(&meminfo, "MemTotal:").unwrap_or(u64::MAX));
+    let host = host.map(|bytes| Room { bytes, most, bound: "MemAvailable of this host".to_owned() });
     let (limits, status) = (read("proc/self/limits"), read("proc/self/status"));
     let process = [("Max address space", "VmSize:", "ulimit -v"), ("Max data size", "VmData:", "ulimit -d")];
     let process = process.into_iter().filter_map(|(limit, used, name)| {
         let most: u64 =
             limits.lines().find_map(|line| line.strip_prefix(limit))?.split_whitespace().next()?.parse().ok()?;
-        Some(Room { bytes: most.saturating_sub(kib(&status, used)?), bound: name.to_owned() })
+        let bytes = most.saturating_sub(kib(&status, used)?);
+        Some(Room { bytes, most: bytes, bound: name.to_owned() })
     });
     let groups = read("proc/self/cgroup");
     let groups = groups.lines().flat_map(|line| groups_of(&root.join("sys/fs/cgroup"), line));
-    host.into_iter().chain(process).chain(groups).min_by_key(|room| room.bytes)
+    host.into_iter().chain(process).chain(groups).collect()
 }
 
 /// The value of a line such as `MemAvailable:  123 kB`, in bytes.
@@ -110,12 +126,16 @@ fn left(group: &Path, [most, used, prefix]: [&str; 3]) -> Option<Room> {
         value.and_then(|value| value.trim().parse::<u64>().ok()).unwrap_or(0)
     };
     let files = of("active_file ") + of("inactive_file ");
-    Some(Room { bytes: most.saturating_sub(used.saturating_sub(files)), bound: path.display().to_string() })
+    Some(Room { bytes: most.saturating_sub(used.saturating_sub(files)), most, bound: path.display().to_string() })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn room(root: &Path) -> Option<Room> {
+        rooms(root).into_iter().min_by_key(|room| room.bytes)
+    }
 
     fn host(files: &[(&str, &str)]) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
@@ -150,7 +170,7 @@ mod tests {
             ("sys/fs/cgroup/memory/memory.usage_in_bytes", "1000"),
         ]);
         let found = room(dir.path()).unwrap();
-        assert_eq!(found.bytes, 7_000);
+        assert_eq!((found.bytes, found.most), (7_000, 8_000));
         assert!(found.bound.ends_with("memory/memory.limit_in_bytes"), "{found:?}");
     }
 

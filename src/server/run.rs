@@ -23,6 +23,7 @@ use super::hangup::Hangups;
 use super::manager::Manager;
 use super::order::ENDS_ORDER;
 use super::scrape;
+use super::upkeep::Upkeep;
 use crate::engine::clock;
 use crate::engine::cores::CoreReport;
 use crate::engine::place::place;
@@ -61,8 +62,9 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
     for line in server.to_string().lines() {
         info!("{line}");
     }
-    if let Some(path) = server.figures.path() {
-        info!("figures: {}", path.display());
+    match server.figures.path() {
+        Some(path) => info!("figures: {}", path.display()),
+        None => warn!("{UNKEPT}"),
     }
     serve_metrics(&mut server);
     last_words(&mut server.figures);
@@ -74,7 +76,7 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         server.figures.note("socket_buffers", &shortage.to_string());
     }
     let mut manager = Manager::new(&server.counts);
-    let mut log = EventLog::default();
+    let (mut log, mut upkeep) = (EventLog::default(), Upkeep::default());
     let mut asked_at: Option<LocalTime> = None;
     let mut reported = Report::new();
     let mut alarms = Alarms::new(server.id, server.servers);
@@ -90,6 +92,7 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         }
         log.look(&mut server, now);
         reported.look(&mut server, &manager, now);
+        upkeep.look(&mut server, now);
         manager.look(&server.counts, now);
         alarms.look(&server.counts, &mut server.figures, now);
         // Relaxed: the signal count guards no other data; its partner is the handler's add.
@@ -106,6 +109,7 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
             asked_at = Some(now);
         }
     }
+    upkeep.check(&mut server);
     end(server, asked_at)
 }
 
@@ -186,7 +190,6 @@ struct Report {
     ungathered: bool,
     /// Whether it was already logged that a client's path carries less than the configured size.
     narrow: bool,
-    unkept: bool,
     needed: bool,
     /// For each peer's address, the count of datagrams that failed verification, at the last report.
     unverified: [u64; SERVERS_MAX],
@@ -215,7 +218,6 @@ impl Report {
             unstamped: false,
             ungathered: false,
             narrow: false,
-            unkept: false,
             needed: false,
             unverified: [0; SERVERS_MAX],
             strange: 0,
@@ -302,10 +304,6 @@ impl Report {
             warn!("{text}");
             server.figures.note("client_path", &text);
         }
-        if !self.unkept && server.figures.is_lost() {
-            self.unkept = true;
-            warn!("{UNKEPT}");
-        }
         if now.since(self.at) < REPORT_EVERY {
             return;
         }
@@ -382,9 +380,9 @@ const UNSTAMPED: &str = "datagrams come without the kernel's receive stamps: eac
 /// Logged when the kernel or the device refuses to segment a batch.
 const UNGATHERED: &str = "the kernel or the network device refused to cut a batch of datagrams (UDP segmentation offload): such \
                           ones leave that socket one by one, which costs more processor time; it is tried again now and then";
-/// Logged when the stats file was truncated, or the disk has no space for it.
-const UNKEPT: &str = "the stats file was truncated, or its disk is full: figures are kept in memory only, where `ordain \
-                      status` does not find them, until this server is restarted; do not modify the file, and free disk space";
+/// Logged when the disk has no space for the stats file.
+const UNKEPT: &str = "the disk has no room for the stats file: figures are kept in memory only, where `ordain status` does \
+                      not find them, until this server is restarted; free disk space";
 
 /// Datagrams dropped, by reason: those of the roles, and those of the engine and the kernel.
 fn drops(counts: &Counts, engine: &CoreReport) -> BTreeMap<String, u64> {

@@ -11,7 +11,8 @@
 //! **Why from the metrics.** The roles record their stages in cumulative histograms (`stats::metrics`), and each row is
 //! one second's increase. So a row costs the roles nothing: `house` reads and writes, and may block on the disk.
 //! **Rotation.** A log that reaches half of `hist.disk` is renamed to `server-N.1.hlog`, replacing the previous one. A
-//! restarted server appends to the existing log and notes its start there.
+//! restarted server appends to the existing log and notes its start there. A log that somebody else renames, removes or
+//! truncates, as logrotate does, begins again under its name within a second.
 //! **Limits**: the resolution is 1/32 of the value, as in the stats file. **Not here**: the format ([`crate::hist`]).
 
 use std::fs::{self, File, OpenOptions};
@@ -22,10 +23,12 @@ use std::path::{Path, PathBuf};
 use hdrhistogram::Histogram;
 use tracing::{info, warn};
 
+use super::access;
 use super::counts::Counts;
 use crate::engine::clock;
 use crate::hist::write::Writer;
 use crate::stats::cells::{self, BUCKETS, VALUE_MAX, bucket_end};
+use crate::stats::file::{is_at, is_full};
 use crate::types::{LocalTime, Span};
 
 /// How long to wait before retrying after a failed write.
@@ -122,8 +125,9 @@ impl Stages {
             Err(cause) => {
                 self.again_at = now.plus(AGAIN);
                 if !std::mem::replace(&mut self.is_failing, true) {
+                    let fix = if is_full(&cause) { "; make room, or set hist.disk" } else { "" };
                     warn!(
-                        "{}: {cause}: latencies by stage are not logged until it can be written; make room, or set hist.disk",
+                        "{}: {cause}{fix}. Latencies by stage are not logged until it can be written",
                         self.path.display()
                     );
                 }
@@ -134,15 +138,31 @@ impl Stages {
     /// Returns the open log, rotating it first if it is full.
     fn take(&mut self, now: LocalTime) -> io::Result<Open> {
         match self.open.take() {
+            Some(open) if !self.is_current(&open.writer) => {}
             Some(open) if open.writer.len() < self.full => return Ok(open),
             Some(_) => self.put_aside()?,
             None if fs::metadata(&self.path).is_ok_and(|found| found.len() >= self.full) => self.put_aside()?,
             None => {}
         }
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&self.path)?;
+        let file = self.open_file()?;
         let whole = whole_lines(&file)?;
-        file.set_len(whole)?;
         Ok(Open { writer: Writer::go_on(file, whole, clock::realtime())?, base: now })
+    }
+
+    /// Whether the log's name still leads to all that `writer` wrote.
+    fn is_current(&self, writer: &Writer) -> bool {
+        is_at(writer.file(), &self.path) && writer.file().metadata().is_ok_and(|found| found.len() == writer.len())
+    }
+
+    fn open_file(&self) -> io::Result<File> {
+        let (dir, is_new) = (access::parent(&self.path), !self.path.exists());
+        access::make_dir(dir)?;
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&self.path);
+        let file = file.map_err(|cause| access::explain_state(cause, &self.path, dir))?;
+        if is_new {
+            access::hand_over(&self.path, 0o644, 0o020);
+        }
+        Ok(file)
     }
 
     fn put_aside(&self) -> io::Result<()> {

@@ -21,7 +21,7 @@ use core::ops::{Deref, Range};
 use core::ptr::NonNull;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -33,6 +33,8 @@ use super::guard::Watch;
 use super::metrics::{BLOCK_ALIGN, Block, Metric};
 use super::process::Process;
 use super::{HEADER_LEN, LABELS_MAX, PAGE};
+
+mod restore;
 
 /// Why there is no stats file.
 #[derive(Debug, thiserror::Error)]
@@ -92,6 +94,12 @@ impl FileError {
 #[must_use]
 pub fn is_full(cause: &io::Error) -> bool {
     matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Whether `path` still names the open `file`.
+pub(crate) fn is_at(file: &File, path: &Path) -> bool {
+    let both = file.metadata().and_then(|open| Ok((open, fs::metadata(path)?)));
+    both.is_ok_and(|(open, named)| (open.dev(), open.ino()) == (named.dev(), named.ino()))
 }
 
 /// A memory mapping, either of a file or anonymous.
@@ -252,19 +260,9 @@ impl Builder {
         fs::create_dir_all(dir).map_err(|cause| FileError::Directory { path: dir.to_owned(), cause })?;
         let process = Process::this().map_err(FileError::Process)?;
         let ((front, directory), bytes) = (self.front(), self.bytes());
-        let path = dir.join(name);
-        let hidden = dir.join(format!("{name}.new"));
-        let fail = |cause| FileError::Make { path: hidden.clone(), cause };
-        // Remove the leftover of an earlier start that was killed.
-        match fs::remove_file(&hidden) {
-            Err(cause) if cause.kind() != io::ErrorKind::NotFound => return Err(fail(cause)),
-            _ => {}
-        }
-        let mut file =
-            OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&hidden).map_err(fail)?;
-        let made = Draft { hidden: hidden.clone(), path, file: file.try_clone().map_err(fail)?, published: false };
-        file.write_all(&vec![0; bytes]).map_err(fail)?;
-        let (live, region) = (self.live()?, Region::of_file(&file, bytes).map_err(fail)?);
+        let made = Draft::new(dir.join(name), &vec![0; bytes])?;
+        let fail = |cause| FileError::Make { path: made.hidden.clone(), cause };
+        let (live, region) = (self.live()?, Region::of_file(&made.file, bytes).map_err(fail)?);
         let header = Header { file_len: bytes, directory_len: directory.len(), labels_len: 0, process, started_ns };
         let mirror = Mirror { live: Arc::new(live), file: Arc::new(region), front, ranges: Vec::new() };
         Ok(Stats { mirror, draft: Some(Box::new((made, header, directory))) })
@@ -278,6 +276,36 @@ struct Draft {
     path: PathBuf,
     file: File,
     published: bool,
+    /// The header, directory and labels, once they are written.
+    head: Vec<u8>,
+}
+
+impl Draft {
+    /// Creates the file that is to become `path`.
+    fn new(path: PathBuf, contents: &[u8]) -> Result<Self, FileError> {
+        let hidden = path.with_added_extension("new");
+        let fail = |cause| FileError::Make { path: hidden.clone(), cause };
+        // Remove the leftover of an earlier start that was killed.
+        match fs::remove_file(&hidden) {
+            Err(cause) if cause.kind() != io::ErrorKind::NotFound => return Err(fail(cause)),
+            _ => {}
+        }
+        let file =
+            OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&hidden).map_err(fail)?;
+        let mut made = Self { hidden: hidden.clone(), path, file, published: false, head: Vec::new() };
+        made.file.write_all(contents).map_err(fail)?;
+        Ok(made)
+    }
+
+    fn publish(&mut self, head: Vec<u8>) -> Result<(), FileError> {
+        // The read-only mode prevents accidental writes. The server already has the file open.
+        let mode = Permissions::from_mode(0o444);
+        let written = self.file.write_all_at(&head, 0).and_then(|()| self.file.set_permissions(mode));
+        let named = written.and_then(|()| fs::rename(&self.hidden, &self.path));
+        named.map_err(|cause| FileError::Make { path: self.path.clone(), cause })?;
+        (self.published, self.head) = (true, head);
+        Ok(())
+    }
 }
 
 impl Drop for Draft {
@@ -379,14 +407,7 @@ impl Stats {
             labels = b"{}".to_vec();
         }
         header.labels_len = labels.len();
-        let bytes = header.encode(directory, &labels);
-        let mode = Permissions::from_mode(0o444);
-        let written = draft.file.write_all_at(&bytes, 0).and_then(|()| draft.file.set_permissions(mode));
-        // The read-only mode prevents accidental writes. The server already has the file open.
-        let named = written.and_then(|()| fs::rename(&draft.hidden, &draft.path));
-        named.map_err(|cause| FileError::Make { path: draft.path.clone(), cause })?;
-        draft.published = true;
-        Ok(())
+        draft.publish(header.encode(directory, &labels))
     }
 
     /// Where the file is, once it has its name.
@@ -395,7 +416,7 @@ impl Stats {
         self.draft.as_deref().filter(|(draft, ..)| draft.published).map(|(draft, ..)| &*draft.path)
     }
 
-    /// Whether there is no file, or it was truncated, or its disk had no room: figures are in memory only from then on.
+    /// Whether there is no file, or it was truncated, or its disk had no room: figures are then in memory only.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.draft.is_none() || self.mirror.file.is_hit()

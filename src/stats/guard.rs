@@ -62,6 +62,14 @@ impl Watch {
         // Relaxed: set by the handler on the thread that touched the page; others learn of it some time later.
         range.is_some_and(|range| range.hit.load(Ordering::Relaxed))
     }
+
+    /// Notes that the whole range shows a file again.
+    pub(super) fn clear(&self) {
+        if let Some(range) = self.0.and_then(|at| RANGES.get(at)) {
+            // Relaxed: orders nothing else; its partner is `is_hit`.
+            range.hit.store(false, Ordering::Relaxed);
+        }
+    }
 }
 
 impl Drop for Watch {

@@ -58,6 +58,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     for id in 1..=3 {
         cluster.wait_log(id, &format!("instance {before} is lost"));
         cluster.wait_log(id, &format!("ordain new-instance --config FILE --id N --yes {before}"));
+        cluster.wait_log(id, "first export them with `ordain query stream");
         state(&cluster, id, "lost");
         assert_eq!(of(&cluster, id)["instance"], id_of.as_str());
         let refused = client.order(cluster.client_address(id), 4, 4, &[9], 0);
@@ -101,6 +102,31 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     client.instance = before;
     let refused = client.order(cluster.client_address(1), 4, 4, &[9], 0);
     assert_eq!(refused, Said::Refused { why: Refusal::WrongInstance, is_final: true, detail: 0 });
+}
+
+/// The runbook's export: a survivor can be read while the others are down, and after they are back without memory.
+#[test]
+fn the_survivor_of_a_lost_instance_can_be_exported() {
+    let mut cluster = Cluster::start(3);
+    let mut client = RawClient::new(&cluster, "local");
+    client.open(cluster.client_address(3));
+    for number in 1..=3 {
+        assert!(matches!(client.order(cluster.client_address(3), number, number, &[9], 0), Said::Ordered { .. }));
+    }
+    let exported = |cluster: &Cluster, more: &[&str]| {
+        let query = ordain().args(["query", "stream", "--json", "--config"]).arg(cluster.config()).args(more).output();
+        let query = query.unwrap();
+        assert_eq!(String::from_utf8_lossy(&query.stdout).lines().count(), 3, "{query:?}");
+        assert!(query.status.success(), "{query:?}");
+    };
+    (1..=2).for_each(|id| cluster.kill(id));
+    exported(&cluster, &["--server", "3"]);
+    (1..=2).for_each(|id| cluster.spawn(id, &[]));
+    (1..=3).for_each(|id| state(&cluster, id, "lost"));
+    exported(&cluster, &["--server", "3"]);
+    exported(&cluster, &[]);
+    let (_, text) = new_instance(&cluster, 3, &[]);
+    assert!(text.contains("`ordain query stream --server 3 --json`"), "{text}");
 }
 
 /// A host that is gone for good is left out, by the same list everywhere. A server of an old instance logs that, does

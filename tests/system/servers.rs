@@ -326,7 +326,7 @@ fn a_port_in_use_is_named_with_its_mend() {
     let config = cluster.config();
     let output = ordain().args(["serve", "--id", "1", "--config"]).arg(&config).output().unwrap();
     let err = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(2), "{err}");
+    assert_eq!(output.status.code(), Some(69), "{err}");
     let port = cluster.peer_address(1).port().to_string();
     assert!(err.contains(&port) && err.contains("in use"), "{err}");
     assert!(!err.contains("panicked"), "{err}");

@@ -102,6 +102,23 @@ fn service_manager_is_told_the_truth_and_the_watchdog_is_fed_by_turns_alone() {
     assert!(cluster.ended(1).success());
 }
 
+/// The main thread writes all files, so a frozen disk halts it as this test does.
+#[test]
+fn order_and_watchdog_go_on_while_removed_files_cannot_be_written() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let (mut manager, server) = Manager::new();
+    cluster.spawn_by(server, 1, &[]);
+    manager.wait("READY=1");
+    let (thread, dir) = (halt(cluster.pid(1), "ordain"), cluster.config().with_file_name("state-1"));
+    fs::remove_dir_all(&dir).unwrap();
+    manager.count("WATCHDOG=1");
+    let fed = manager.count("WATCHDOG=1");
+    let order = ordain().args(["order", "--participants", "1", "--config"]).arg(cluster.config()).output().unwrap();
+    go_on(thread);
+    assert!(fed > 0 && order.status.success(), "fed {fed} times; {order:?}");
+    wait_for("the instance file", || dir.join("instance").exists().then_some(()));
+}
+
 #[test]
 fn server_that_waits_for_a_port_ends_when_asked_to() {
     let mut cluster = Cluster::prepare(1, &[]);

@@ -1,0 +1,37 @@
+//! Makes a stats file again after it was removed, replaced or truncated.
+//!
+//! **How.** The new file gets what is left of the old one, and is mapped at the same address. So every owner of a block
+//! keeps its pointer. **Limits**: the errors that a truncated file held are gone; all metrics come back from memory.
+use std::io;
+use std::os::fd::AsRawFd as _;
+
+use super::{Draft, FileError, Stats, is_at};
+
+impl Stats {
+    /// Makes the published file again if it is not whole under its name; returns whether it did. May wait for the disk.
+    pub(crate) fn restore(&mut self) -> Result<bool, FileError> {
+        let Some((draft, ..)) = self.draft.as_deref_mut().filter(|(draft, ..)| draft.published) else {
+            return Ok(false);
+        };
+        let region = &self.mirror.file;
+        let len = region.map.len();
+        let is_whole = draft.file.metadata().is_ok_and(|found| found.len() == len as u64) && !region.is_hit();
+        if is_whole && is_at(&draft.file, &draft.path) {
+            return Ok(false);
+        }
+        let left: Vec<u8> = region.words(0, len).iter().flat_map(|word| word.get().to_ne_bytes()).collect();
+        let mut new = Draft::new(draft.path.clone(), &left)?;
+        let (access, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_FIXED);
+        // SAFETY: replaces exactly the region's own mapping, in one step, by a file of the same length. Blocks are atomics
+        // alone, so any contents are valid.
+        let got = unsafe { libc::mmap(region.map.as_mut_ptr().cast(), len, access, kind, new.file.as_raw_fd(), 0) };
+        if got == libc::MAP_FAILED {
+            return Err(FileError::Make { path: draft.path.clone(), cause: io::Error::last_os_error() });
+        }
+        self.mirror.copy();
+        new.publish(draft.head.clone())?;
+        region.watch.iter().for_each(super::Watch::clear);
+        *draft = new;
+        Ok(true)
+    }
+}
