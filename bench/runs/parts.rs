@@ -76,6 +76,7 @@ pub(crate) const PARTS: &[Part] = &[
         name: "measure",
         budget_in: Some("src/protocol/measure.rs"),
         paths: "clock/ stats/ protocol/bound/ protocol/case2.rs protocol/measure.rs protocol/sorted.rs
+                server/order/second.rs server/recorder.rs
                 server/order/shown.rs server/stamps.rs server/timekeeper.rs server/waits.rs wire/clock.rs",
     },
     Part {

@@ -15,8 +15,10 @@ use crate::engine::clock;
 use crate::types::Span;
 
 mod ask;
+mod background;
 pub mod flow;
 pub mod keys;
+pub mod limits;
 pub(super) mod line;
 pub(super) mod look;
 mod metrics;
@@ -48,7 +50,8 @@ the cluster key. Of one whose process is gone, the figures are its last, at most
 
 --check prints one line and ends with 0: it orders, and any one server may be
 stopped; 1: it orders, but something is wrong, which the line names; 69: it does
-not order.
+not order, or too few servers answer to tell; 77: this user may not read the key
+or the files that would tell. A limit that is near is named, and ends with 0.
 
 What --json prints of each server; a name's end is its unit, null is what is
 not known:
@@ -56,7 +59,20 @@ not known:
                  of a change of configuration; draining: it was asked to stop;
                  no_quorum: too few others are in touch; lost: too many servers
                  lost their memory, see `ordain new-instance --help`
-  frozen         its process is there and has done nothing for a second
+  running        null: it did not answer, and its process cannot be seen here
+  frozen         its process is there, its stats file is over a second old, and
+                 it has not answered; paused: it is stopped, as by SIGSTOP
+  unwritten_ms   of a server that was asked: how long ago its disk last took
+                 its figures
+  denied         the file that this user may not read, if nothing else tells
+  second_process id and address of a process that it hears with the id of a
+                 peer that is alive
+  slow           the servers that it finds slow: id; set_aside: the order does
+                 not wait for it; cause: network or host; response_us: how long
+                 it takes to respond; given_up, if it cannot keep up: speed (the
+                 order waits for it) or spare_vote (stop no other server)
+  limits         used and limit of participant_ids and sessions, and of the
+                 principal that has the most (principal_ids, principal_sessions)
   safe_to_stop   all servers are members and none is suspected: one may be
                  stopped, and the others go on
   d_ns           D: how long a silent server is waited for; d_parts: both hops,
@@ -133,7 +149,8 @@ pub struct Args {
     /// Everything that is known of each server
     #[arg(long, conflicts_with = "json")]
     details: bool,
-    /// Print one line; exit status 0: all is well; 1: it orders, but something is wrong; 69: it does not order
+    /// Print one line; exit status 0: all is well; 1: it orders, but something is wrong; 69: it does not order, or
+    /// that is not known; 77: no permission to tell
     #[arg(long, requires = "config", conflicts_with = "details")]
     check: bool,
 }
@@ -159,7 +176,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let mut unread = seen.unread;
     let last = unread.pop();
     unread.iter().for_each(|error| out::note(format_args!("ordain: {error}")));
-    last.map_or(Ok(ExitCode::SUCCESS), Err)
+    let is_denied = seen.is_cluster && Verdict::of(&seen.servers).status == Status::Permission;
+    last.map_or(Ok(if is_denied { Status::Permission.into() } else { ExitCode::SUCCESS }), Err)
 }
 
 /// Asks every server of a cluster for its status.
@@ -194,7 +212,7 @@ fn check(source: &Source, json: bool) -> Result<ExitCode, Error> {
         std::thread::park_timeout(std::time::Duration::from_millis(100));
     };
     if json {
-        let (orders, may_stop) = (verdict.status != Status::Unreachable, verdict.status == Status::Done);
+        let (orders, may_stop) = (verdict.orders(), verdict.status == Status::Done);
         out::line(json!({"exit": verdict.status as u8, "orders": orders, "well": may_stop, "why": verdict.line}))?;
     } else {
         out::line(&verdict.line)?;

@@ -66,7 +66,7 @@ impl<W: Copy> Core<W> {
     /// The share of participant ids that this server writes into its frames. Once a quota is in force, an older build that
     /// asks to join does not end it.
     #[inline]
-    pub(super) fn id_share(&self, now: Now) -> IdShare {
+    pub(crate) fn id_share(&self, now: Now) -> IdShare {
         let share = self.settings.id_share;
         let applies = share != IdShare::ALL && (self.ledger.has_quota() || self.all_speak(Speaks::QUOTA, now));
         if applies { share } else { IdShare::ALL }

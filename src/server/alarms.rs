@@ -11,8 +11,9 @@ use tracing::{error, info, warn};
 use super::counts::Counts;
 use super::figures::House;
 use crate::clock::Reason;
-use crate::stats::metrics::{NAME_WORDS, Order, State};
+use crate::stats::metrics::{Block as _, NAME_WORDS, Order, State};
 use crate::stats::read::Share;
+use crate::stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST};
 use crate::types::{LocalTime, Refusal, SERVERS_MAX, ServerId, Span};
 
 /// A peer is out of touch if this server has not heard it, or it has not heard this server, for this long.
@@ -29,8 +30,8 @@ const BURST_OVER: Span = Span::secs(10);
 const STANDSTILL: Span = Span::millis(500);
 /// How long after a stall refusals of late requests are ignored.
 const STALE: Span = Span::secs(3);
-/// Retention must cover a request and its retry, each with the library's default timeout.
-const RETENTION_LEAST: Span = Span::secs(10);
+/// How long a limit must be near, or the figures overdue, before that is logged. After a pause they are overdue briefly.
+const WARNING_PATIENCE: Span = Span::secs(1);
 /// A short retention is over when it is longer by a tenth, so that a rate near the limit does not fill the log.
 const RETENTION_OVER: Span = Span::secs(11);
 /// How long retries may go unchecked before that is logged. Servers that start together hear each other sooner.
@@ -84,6 +85,8 @@ pub(super) struct Alarms {
     retention: Lasting,
     unchecked: Lasting,
     refusals: Lasting,
+    disk: Lasting,
+    limits: [Lasting; LIMITS.len()],
     /// The last sample: its time, the refusals by reason, and the number of stamped requests.
     counted: (LocalTime, [u64; Refusal::ALL.len()], u64),
     /// When a burst was last seen, and the number of refusals since it began.
@@ -97,7 +100,8 @@ impl Alarms {
     pub(super) fn new(id: ServerId, servers: usize) -> Self {
         let (quorum, clock, retention, unchecked, refusals) = Default::default();
         let (counting, counted, burst, looked, resumed) = Default::default();
-        Self { id, servers, quorum, counting, clock, retention, unchecked, refusals, counted, burst, looked, resumed }
+        let (disk, limits) = Default::default();
+        Self { id, servers, quorum, counting, clock, retention, unchecked, refusals, disk, limits, counted, burst, looked, resumed }
     }
 
     /// Checks the metrics, and logs alarms that began or ended.
@@ -108,7 +112,43 @@ impl Alarms {
         let is_alone = self.look_at_quorum(counts, figures, now);
         self.look_at_clock(counts, figures, now, is_alone);
         self.look_at_retention(counts, figures, now, is_alone == Some(false));
-        self.look_at_refusals(counts, figures, now);
+        if now.since(self.counted.0) >= Span::secs(1) {
+            self.look_at_limits(counts, figures, now);
+            self.look_at_refusals(counts, figures, now);
+        }
+        self.look_at_disk(figures, now);
+    }
+
+    fn look_at_disk(&mut self, figures: &mut House, now: LocalTime) {
+        let stored = LocalTime::new(figures.view().get().stored_local_ns.get());
+        match self.disk.look(Some(now.since(stored) >= DISK_STALL), now, WARNING_PATIENCE) {
+            Say::Nothing => {}
+            Say::Begun => {
+                let text = "the disk of state_dir takes no writes, so the stats file is out of date. The order does not need \
+                            it: keep this server running, and look at the disk";
+                figures.note("disk_stall", text);
+                warn!("{text}");
+            }
+            Say::Over(after) => info!("the disk takes writes again after {} s", seconds(Span::new(after.get() + DISK_STALL.get()))),
+        }
+    }
+
+    fn look_at_limits(&mut self, counts: &Counts, figures: &mut House, now: LocalTime) {
+        let gauge = |name: &str| {
+            let metric = Order::METRICS.iter().find(|metric| metric.name == name)?;
+            counts.order.glimpse(metric, 0).map(|word| word.get())
+        };
+        for (limit, near) in LIMITS.iter().zip(&mut self.limits) {
+            let warning = limit.read(gauge).and_then(|usage| limit.warning(usage));
+            match (near.look(Some(warning.is_some()), now, WARNING_PATIENCE), warning) {
+                (Say::Begun, Some(text)) => {
+                    figures.note(limit.name, &text);
+                    warn!("{text} on all servers, before requests are refused");
+                }
+                (Say::Over(_), _) => info!("{} are well below their limit again", limit.what),
+                _ => {}
+            }
+        }
     }
 
     /// Returns whether too few peers are in touch to order; `None` if this server could not order even with them.
@@ -192,9 +232,6 @@ impl Alarms {
 
     fn look_at_refusals(&mut self, counts: &Counts, figures: &mut House, now: LocalTime) {
         let (at, then, stamped_then) = self.counted;
-        if now.since(at) < Span::secs(1) {
-            return;
-        }
         let (by_core, stamped) =
             counts.order.look(|order| (order.refused.each_ref().map(|of| of.get()), order.stamped.get()));
         let mut refused = by_core;

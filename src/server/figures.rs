@@ -2,7 +2,7 @@
 //!
 //! **Why `house` computes rates.** A reader wants per-second rates from a single read of the file, even if the server
 //! has died, and the roles have no time to compute them.
-//! **Why `house` copies.** It may block on a disk; the roles must not (`stats::file`).
+//! **Why `recorder` copies.** It may block on a disk; the roles and `house` must not (`stats::file`).
 //! **Invariants**: the file gets its name once everything runs; the rates cover every second of a running server.
 //! **Limits**: the file is refreshed only when `house` polls ([`super::run::LOOK_EVERY`]). **Not here**: its layout
 //! (`stats`).
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::counts::Counts;
 use super::key_use;
+use super::recorder::{Files, Recorder};
 use super::stages::Stages;
 use crate::engine::clock;
 use crate::engine::cores::{CoreReport, CoreStats, Running};
@@ -24,6 +25,7 @@ use crate::stats::errors::{CHANGES, ErrorLog, Errors, LastWords};
 use crate::stats::file::{BlockSlot, Builder, FileError, Mirror, Owner, Stats, View};
 use crate::stats::file_name;
 use crate::stats::metrics::{self, Ended, State};
+use crate::stats::read::InMemory;
 use crate::stats::recent::{Recent, put};
 use crate::types::{Epoch, LocalTime, SERVERS_MAX, Span, Timestamp};
 
@@ -39,6 +41,7 @@ pub(super) struct Planned {
     ingresses: Vec<BlockSlot<metrics::Ingress>>,
     cores: Vec<(BlockSlot<metrics::WorkerFigures>, BlockSlot<metrics::Io>)>,
     house: BlockSlot<metrics::House>,
+    scrapes: BlockSlot<metrics::Scrapes>,
     errors: BlockSlot<Errors>,
     changes: BlockSlot<Errors>,
     last_words: BlockSlot<LastWords>,
@@ -63,8 +66,8 @@ impl Planned {
         let ingresses = (1..=ingresses).map(|number| builder.block(&number.to_string())).collect();
         let cores = cores.iter().map(|name| (builder.block(name), builder.block(name))).collect();
         let (house, errors, last_words) = (builder.block(""), builder.block(""), builder.block(""));
-        let changes = builder.block(CHANGES);
-        Self { builder, order, dial, ingresses, cores, house, errors, changes, last_words }
+        let (changes, scrapes) = (builder.block(CHANGES), builder.block(""));
+        Self { builder, order, dial, ingresses, cores, house, scrapes, errors, changes, last_words }
     }
 
     /// Memory it takes, in bytes.
@@ -75,8 +78,8 @@ impl Planned {
     /// Creates the file of server `id` in `dir`. Falls back to memory if the disk is full, so the server can still
     /// join.
     pub(super) fn make(self, dir: &Path, id: u8) -> Result<Blocks, FileError> {
-        let name = file_name(id);
-        let create = || self.builder.create(dir, &name, clock::realtime().get());
+        let (name, started_ns, directory) = (file_name(id), clock::realtime().get(), self.builder.in_owners());
+        let create = || self.builder.create(dir, &name, started_ns);
         let made = create().or_else(|error| {
             // The previous incarnation's file is replaced anyway, and removing it frees as much space as this one
             // needs.
@@ -91,14 +94,23 @@ impl Planned {
         let ingresses = self.ingresses.into_iter().map(|place| stats.owner(place)).collect();
         let cores = self.cores.into_iter();
         let cores = cores.map(|(core, io)| CoreStats { core: stats.owner(core), io: stats.owner(io) }).collect();
+        let scrapes = Some(stats.owner(self.scrapes));
         let last_words = LastBreath { slot: Mutex::new(stats.direct(self.last_words)), mirror: stats.mirror().clone() };
-        let house = House {
-            block,
+        let recorder = Recorder::new(Files {
+            mirror: stats.mirror().clone(),
+            file: stats.file(),
+            house: block.view(),
             errors: ErrorLog::new(stats.direct(self.errors)),
             changes: ErrorLog::new(stats.direct(self.changes)),
+            stages: None,
+        });
+        let house = House {
+            block,
+            recorder,
+            in_memory: InMemory::new(stats.mirror(), directory, started_ns),
+            scrapes,
             last_words: Some(last_words),
             drops: None,
-            stages: None,
             stats,
             since: clock::monotonic(),
             then: Sums::default(),
@@ -119,7 +131,7 @@ pub(super) struct LastBreath {
 impl LastBreath {
     /// Copies the current metrics to the file, and records why the process ends.
     pub(super) fn say(&self, text: &str) {
-        // If two threads panic at once, the first one's reason is kept. A concurrent copy by `house` is harmless,
+        // If two threads panic at once, the first one's reason is kept. A concurrent copy by `recorder` is harmless,
         // because it copies the same values.
         if let Ok(slot) = self.slot.try_lock() {
             self.mirror.copy();
@@ -144,13 +156,12 @@ struct Sums {
 #[derive(Debug)]
 pub struct House {
     block: Owner<metrics::House>,
-    errors: ErrorLog,
-    changes: ErrorLog,
+    recorder: Recorder,
+    in_memory: InMemory,
+    scrapes: Option<Owner<metrics::Scrapes>>,
     last_words: Option<LastBreath>,
     /// The sockets' own counts of what the kernel dropped there.
     drops: Option<Drops>,
-    /// Interval logs, if they are wanted.
-    stages: Option<Stages>,
     stats: Stats,
     since: LocalTime,
     then: Sums,
@@ -164,13 +175,25 @@ impl House {
     /// Gives the file its final name, replacing the previous incarnation's file.
     pub(super) fn publish(&mut self, labels: &Value) -> Result<(), FileError> {
         self.fresh();
+        self.in_memory.label(labels);
         self.stats.publish(labels)
+    }
+
+    /// From now on, no call waits for the disk to take figures.
+    pub(super) fn detach(&mut self) {
+        self.recorder.detach();
+    }
+
+    /// Takes what `/metrics` needs: a reader of the figures, and its own counters. Only the first call returns them.
+    pub(super) fn take_scrapes(&mut self) -> Option<(InMemory, Owner<metrics::Scrapes>)> {
+        self.scrapes.take().map(|counts| (self.in_memory.clone(), counts))
     }
 
     /// Starts polling these sockets for kernel drops, and writing interval logs if they are enabled.
     pub(super) fn watch(&mut self, drops: Drops, stages: Option<Stages>) {
-        (self.drops, self.stages) = (Some(drops), stages);
-        self.happened("server started");
+        self.drops = Some(drops);
+        self.recorder.write(|files| files.stages = stages);
+        self.happened("server started".to_owned());
     }
 
     /// Publishes which keys the server holds.
@@ -178,10 +201,9 @@ impl House {
         key_use::show_keys(keyring, &self.block);
     }
 
-    fn happened(&mut self, text: &str) {
-        if let Some(stages) = &mut self.stages {
-            stages.event(clock::monotonic(), text);
-        }
+    fn happened(&mut self, text: String) {
+        let now = clock::monotonic();
+        self.recorder.write(move |files| files.stages.iter_mut().for_each(|stages| stages.event(now, &text)));
     }
 
     /// Reads the sockets' drop counters, which may be ahead of the counts that came with received datagrams.
@@ -221,14 +243,16 @@ impl House {
     /// Marks the server as alive, and computes rates once a second.
     pub(super) fn look(&mut self, counts: &Counts, engine: &CoreReport, now: LocalTime) {
         key_use::merge(&counts.ingresses, now, &self.block);
+        if now.since(self.since) >= RATES_EVERY {
+            self.recorder.write_unless_busy(row(counts, now));
+            self.look_at_rates(counts, engine, now);
+            self.look_at_times(counts);
+        }
         self.fresh();
+    }
+
+    fn look_at_rates(&mut self, counts: &Counts, engine: &CoreReport, now: LocalTime) {
         let over = now.since(self.since);
-        if over < RATES_EVERY {
-            return;
-        }
-        if let Some(stages) = &mut self.stages {
-            stages.row(counts, now);
-        }
         let (stamped, answered) = counts.order.look(|order| (order.stamped.get(), order.answered.get()));
         let (state, known_until) = counts.order.look(|order| (order.state.get(), order.known_until_ns.get()));
         let ordered = State::takes_part(state).then(|| (counts.ordered(), Timestamp::new(known_until)));
@@ -250,8 +274,6 @@ impl House {
         let busy_ns = per_s(sums.engine.core.busy_ns, then.engine.core.busy_ns);
         self.block.busy_ms_per_s.set(busy_ns / 1_000_000);
         (self.since, self.then) = (now, sums);
-        self.look_at_times(counts);
-        self.stats.mirror().copy();
     }
 
     /// Computes the percentiles of the past second.
@@ -272,34 +294,44 @@ impl House {
         put(&answer.look(waits.map(|of| &of.answer_wait_ns)), &block.recent_answer_wait_ns);
     }
 
-    fn fresh(&self) {
+    fn fresh(&mut self) {
         self.block.written_local_ns.set(clock::monotonic().get());
         self.block.written_ns.set(clock::realtime().get());
-        self.stats.mirror().copy();
+        self.block.disk_writes_dropped.set(self.recorder.dropped());
+        self.recorder.write_unless_busy(Files::copy);
     }
 
     /// Records an error. `key` identifies its kind, without the details that vary.
     pub(super) fn note(&mut self, key: &str, text: &str) {
-        self.errors.note(key, text, clock::realtime().get());
-        self.block.errors_forgotten.set(self.errors.forgotten());
+        let (key, text, now) = (key.to_owned(), text.to_owned(), clock::realtime().get());
+        self.recorder.write(move |files| {
+            files.errors.note(&key, &text, now);
+            files.house.get().errors_forgotten.set(files.errors.forgotten());
+        });
     }
 
     /// Notes a change of configuration.
     pub(super) fn changed(&mut self, epoch: Epoch, step: Step) {
         let words = format!("{} {}", step.reason.name(), step.blocked.get());
-        self.changes.note(&epoch.get().to_string(), &words, clock::realtime().get());
-        self.happened(&format!("epoch {epoch}: {}", step.reason.name()));
+        let now = clock::realtime().get();
+        self.recorder.write(move |files| files.changes.note(&epoch.get().to_string(), &words, now));
+        self.happened(format!("epoch {epoch}: {}", step.reason.name()));
     }
 
     /// Records how the server ended, and logs the latencies of its unfinished second.
     pub(super) fn ended(&mut self, how: Ended, counts: &Counts) {
-        if let Some(stages) = &mut self.stages {
-            // A log states lengths in milliseconds, and a row must have one.
-            stages.row(counts, clock::monotonic().plus(Span::millis(1)));
-        }
+        // A log states lengths in milliseconds, and a row must have one.
+        self.recorder.write(row(counts, clock::monotonic().plus(Span::millis(1))));
         self.block.ended.set(how.number());
         self.fresh();
+        self.recorder.finish();
     }
+}
+
+/// The job that logs the latencies since the last row, in a row that ends at `end`.
+fn row(counts: &Counts, end: LocalTime) -> impl FnOnce(&mut Files) + Send + use<> {
+    let counts = counts.clone();
+    move |files| files.stages.iter_mut().for_each(|stages| stages.row(&counts, end))
 }
 
 /// A count over a time as a rate, rounded.
@@ -392,7 +424,9 @@ mod tests {
     fn a_server_that_ends_logs_its_last_requests() {
         let dir = tempfile::tempdir().unwrap();
         let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 2).unwrap();
-        blocks.house.stages = Stages::new(dir.path(), 2, 1 << 20);
+        let stages = Stages::new(dir.path(), 2, 1 << 20);
+        blocks.house.recorder.write(|files| files.stages = stages);
+        blocks.house.detach();
         blocks.order.order_ns.record_n(50_000, 7);
         blocks.house.ended(Ended::Drained, &views(&blocks.order, &blocks.ingresses));
         let log = crate::hist::series::Log::read(&dir.path().join("server-2.hlog")).unwrap();

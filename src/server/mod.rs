@@ -22,6 +22,7 @@
 //! - [`assembly`] starts the roles on their threads; `patience` retries while a port or the network is unavailable.
 //! - [`run`] handles readiness, signals and shutdown; `manager` reports to systemd.
 //! - `upkeep` writes removed files again; `access` keeps root's files usable for the service.
+//! - `recorder` writes the figures to the disk, so that no other thread waits for it.
 //! - [`local`] runs a cluster inside one process, for tests and examples.
 //!
 //! **Budget**: 6,300 instructions an entry at three servers and the client, without tags and copying (`bench/budget.rs`).
@@ -48,6 +49,7 @@ pub mod order;
 pub(crate) mod patience;
 pub mod quantity;
 pub mod readers;
+mod recorder;
 pub mod room;
 pub mod run;
 pub mod scrape;

@@ -40,6 +40,7 @@ use crate::wire::{DropReason, PAYLOAD_MAX, Speaks, since};
 
 mod freshness;
 mod outbox;
+mod second;
 mod shown;
 
 /// Maximum number of datagrams queued for the next turn. One PULL is answered with up to 64.
@@ -144,6 +145,9 @@ pub struct Order {
     published: LocalTime,
     /// They say that this server is safe to stop.
     is_shown_safe: bool,
+    /// When the use of the ledger's limits was last published.
+    usage_told: LocalTime,
+    claims: [second::Claim; SERVERS_MAX],
     replies: freshness::Replies,
     generation: Option<Generation>,
 }
@@ -265,6 +269,8 @@ impl Order {
             shares_told: LocalTime::default(),
             published: LocalTime::default(),
             is_shown_safe: false,
+            usage_told: LocalTime::default(),
+            claims: Default::default(),
             replies: freshness::Replies::new(),
             generation: None,
         }
@@ -544,6 +550,8 @@ impl Role for Order {
             if dial.is_trusted() && envelope.eps_ns != UNTRUSTED {
                 counts.delay_ns[at].record(received.since(envelope.sent).get());
             }
+        } else {
+            self.note_claim(from, got.from, now.local);
         }
         if self.out.peers[at].is_none() && self.out.waiting.len() > waiting {
             // Tell a server that is not in this configuration so, at its source address. At most once per turn, as for

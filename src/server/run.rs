@@ -67,6 +67,7 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         None => warn!("{UNKEPT}"),
     }
     serve_metrics(&mut server);
+    server.figures.detach();
     last_words(&mut server.figures);
     let refusals: Vec<String> = server.refusals().collect();
     refusals.iter().for_each(|refusal| warn!("{refusal}"));
@@ -153,8 +154,8 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
 /// Serves metrics for Prometheus, if enabled. The server keeps ordering if the port is not available.
 fn serve_metrics(server: &mut Assembly) {
     let Some(address) = server.metrics else { return };
-    let Some(file) = server.figures.path() else { return warn!("metrics are not served: there is no stats file") };
-    match scrape::start(address, file.to_owned()) {
+    let Some((figures, counts)) = server.figures.take_scrapes() else { return };
+    match scrape::start_own(address, figures, counts) {
         Ok(address) => info!("metrics: http://{address}/metrics"),
         Err(cause) => {
             let text = format!(

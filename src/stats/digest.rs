@@ -110,6 +110,19 @@ pub const FIGURES: &[(&str, &str)] = &[
     ("order", "set_aside"),
     ("order", "given_up_for"),
     ("order", "response_ns"),
+    ("house", "stored_local_ns"),
+    ("order", "catching_up"),
+    ("order", "second_id"),
+    ("order", "second_heard_ns"),
+    ("order", "second_address"),
+    ("order", "participant_ids_used"),
+    ("order", "participant_ids_limit"),
+    ("order", "principal_ids_used"),
+    ("order", "principal_ids_limit"),
+    ("order", "sessions_used"),
+    ("order", "sessions_limit"),
+    ("order", "principal_sessions_used"),
+    ("order", "principal_sessions_limit"),
 ];
 
 /// Packs the figures of a running server.

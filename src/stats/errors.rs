@@ -69,8 +69,8 @@ impl Slot {
     fn write(&self, noted: &Noted) {
         let key = &noted.key.as_bytes()[..noted.key.len().min(TEXT_MAX / 2)];
         let text = cut(&noted.text, TEXT_MAX - key.len());
-        // Relaxed: only this writer stores it.
-        let version = self.version.load(Ordering::Relaxed);
+        // Relaxed: only this writer stores it. It is odd in a file that was copied during a write.
+        let version = self.version.load(Ordering::Relaxed) & !1;
         // Relaxed, and the fence after it: no word below is seen before the odd version; partner: the fence in `read`.
         self.version.store(version.wrapping_add(1), Ordering::Relaxed);
         fence(Ordering::Release);

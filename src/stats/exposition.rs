@@ -17,6 +17,7 @@ use super::cells::{Distribution, Kind, bucket, bucket_end};
 use super::directory::MetricEntry;
 use super::metrics::State;
 use super::read::{Read, ReadBlock, Snapshot};
+use super::warnings::SecondProcess;
 
 /// The HTTP content type.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -50,6 +51,10 @@ const LEFT_OUT: &[&str] = &[
     "old_key_idle_ms",
     "written_ns",
     "written_local_ns",
+    "stored_local_ns",
+    "second_id",
+    "second_heard_ns",
+    "second_address",
 ];
 /// New names for metrics named after D, which Prometheus' own tool mistakes for days.
 const SPELT_OUT: &[(&str, &str)] = &[
@@ -79,12 +84,19 @@ struct Page {
     families: Vec<Family>,
 }
 
-/// The page for one scrape.
+/// The page for one scrape of a stats file, as of when that was written.
 #[must_use]
 pub fn page(read: &Snapshot) -> String {
+    page_at(read, read.block("house").and_then(|house| house.value("written_local_ns")).unwrap_or(0))
+}
+
+/// The page for figures that were read at `now_ns` of the server's monotonic clock.
+pub(crate) fn page_at(read: &Snapshot, now_ns: u64) -> String {
     let server = read.labels.get("id").map_or_else(String::new, Value::to_string);
     let mut page = Page { server, families: Vec::new() };
     derived(read, &mut page);
+    in_touch(read, now_ns, &mut page);
+    troubles(read, now_ns, &mut page);
     let state = read.block("order").and_then(|order| order.value("state"));
     let takes_part = state.is_some_and(State::takes_part);
     for block in &read.blocks {
@@ -248,8 +260,9 @@ fn derived(read: &Snapshot, page: &mut Page) {
     let instance = order("instance").map_or_else(String::new, |instance| format!("{instance:016x}"));
     page.gauge(
         "ordain_info",
-        "Always 1; its labels say which program and which instance of the order this is.",
-        &format!(",version=\"{}\",instance=\"{instance}\"", word("version")),
+        "Always 1; its labels say which program and which instance of the order (order_instance) this is.",
+        // Prometheus renames `instance`, which is its own label for a target, to `exported_instance`.
+        &format!(",version=\"{}\",instance=\"{instance}\",order_instance=\"{instance}\"", word("version")),
         1.0,
     );
     page.gauge(
@@ -278,19 +291,30 @@ fn derived(read: &Snapshot, page: &mut Page) {
         let help = "The busiest principals' shares of the flow control window, in requests.";
         page.gauge("ordain_principal_window", help, &label, real(share.part));
     }
-    in_touch(read, page);
+}
+
+/// Adds the series for a disk that takes no writes, and for a second process.
+fn troubles(read: &Snapshot, now_ns: u64, page: &mut Page) {
+    if let Some(stored) = read.block("house").and_then(|house| house.value("stored_local_ns")).filter(|ns| *ns > 0) {
+        let help = "How long ago the disk last took this server's figures.";
+        page.gauge("ordain_stats_file_age_seconds", help, "", real(now_ns.saturating_sub(stored)) / 1e9);
+    }
+    if let Some(second) = read.block("order").and_then(|order| SecondProcess::read(order, now_ns)) {
+        let help = "1 while a second process, at this address, claims the id of a peer that is alive.";
+        let labels = format!(",peer=\"{}\",address=\"{}\"", second.id, second.address);
+        page.gauge("ordain_second_process", help, &labels, 1.0);
+    }
 }
 
 /// Adds the series that say which peers the server is in touch with, and whether they are enough to order.
-fn in_touch(read: &Snapshot, page: &mut Page) {
-    let house = |name: &str| read.block("house").and_then(|house| house.value(name)).unwrap_or(0);
+fn in_touch(read: &Snapshot, now_ns: u64, page: &mut Page) {
     let state = read.block("order").and_then(|order| order.value("state"));
     let servers = read.labels.get("servers").and_then(Value::as_u64).unwrap_or(0);
     let me = read.labels.get("id").and_then(Value::as_u64);
     let age = |name: &str, at: u64| {
         let at = usize::try_from(at - 1).ok()?;
         let since = read.block("order")?.metric(name)?.value(at).filter(|since| *since > 0)?;
-        Some(real(house("written_local_ns").saturating_sub(since)) / 1e9)
+        Some(real(now_ns.saturating_sub(since)) / 1e9)
     };
     let mut touched = BTreeSet::new();
     for peer in (1..=servers).filter(|peer| Some(*peer) != me) {
@@ -349,6 +373,7 @@ mod tests {
         let (ingress, io) = (stats.owner(ingress), stats.owner(io));
         order.state.set(state.number());
         order.ordered.set(7);
+        order.instance.set(0xab);
         order.heard_ns[1].set(1_000_000_000);
         order.hears_ns[1].set(1_500_000_000);
         house.written_local_ns.set(1_600_000_000);
@@ -374,6 +399,7 @@ mod tests {
             "ordain_peer_silence_seconds{server=\"1\",peer=\"2\"} 0.6",
             "ordain_servers_in_touch{server=\"1\"} 2",
             "ordain_orders{server=\"1\"} 1",
+            "ordain_info{server=\"1\",version=\"1.2.3\",instance=\"00000000000000ab\",order_instance=\"00000000000000ab\"} 1",
             "ordain_start_time_seconds{server=\"1\"} 5",
             "ordain_order_seconds_bucket{server=\"1\",le=\"0.000786431\"} 0",
             "ordain_order_seconds_bucket{server=\"1\",le=\"0.001048575\"} 3",

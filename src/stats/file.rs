@@ -218,6 +218,11 @@ impl Builder {
         self.bytes() + self.len.next_multiple_of(PAGE)
     }
 
+    /// The directory of the blocks in their owners' memory.
+    pub(crate) fn in_owners(&self) -> Directory {
+        Directory { blocks: self.blocks.clone(), ..self.directory.clone() }
+    }
+
     /// The length of the front before the blocks, and the encoded directory.
     fn front(&self) -> (usize, Vec<u8>) {
         let with_front = |front: usize| {
@@ -329,6 +334,11 @@ pub struct Mirror {
 }
 
 impl Mirror {
+    /// The owners' memory.
+    pub(super) fn live(&self) -> Arc<Region> {
+        Arc::clone(&self.live)
+    }
+
     /// Copies what has changed since the last time. May wait for the disk.
     pub fn copy(&self) {
         for (Range { start, end }, is_histogram) in &self.ranges {
@@ -408,6 +418,11 @@ impl Stats {
         }
         header.labels_len = labels.len();
         draft.publish(header.encode(directory, &labels))
+    }
+
+    /// Another descriptor of the file, if there is one.
+    pub(crate) fn file(&self) -> Option<File> {
+        self.draft.as_deref().and_then(|(draft, ..)| draft.file.try_clone().ok())
     }
 
     /// Where the file is, once it has its name.

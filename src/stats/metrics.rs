@@ -67,6 +67,7 @@ const NAMES: [&str; SHARES * NAME_WORDS] = [
 /// How many users of old keys a server lists.
 pub const OLD_KEY_USERS: usize = 8;
 const USERS: [&str; OLD_KEY_USERS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
+const ADDRESS: [&str; 3] = ["high", "low", "port"];
 const INGRESSES: [&str; INGRESS_ELEMENTS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
 
 /// Settings that a rolling restart can change. The ledger's limits come first, in the ledger's order.
@@ -488,6 +489,34 @@ with_counters! {
         id_retention_ns: Gauge, "ns";
         /// 1 if a retry that comes too late is refused; 0 while a server of an older version takes part.
         retries_checked: Gauge, "";
+        /// The retention below which a retry after the library's default timeout may come too late.
+        retention_least_ns: Gauge, "ns";
+        /// Records that are retained. At the limit the oldest is dropped, which is normal.
+        records_used: Gauge, "";
+        /// The most records that are retained (`ledger.retain_entries`).
+        records_limit: Gauge, "";
+        /// Distinct participant ids that the servers remember.
+        participant_ids_used: Gauge, "";
+        /// The most participant ids (`ledger.participants`); new ones are refused beyond it.
+        participant_ids_limit: Gauge, "";
+        /// Participant ids of the principal that has introduced the most.
+        principal_ids_used: Gauge, "";
+        /// The most participant ids that this principal may introduce (`ledger.participants_share`).
+        principal_ids_limit: Gauge, "";
+        /// Sessions that cannot give way to a new one, because they were used within `ledger.session_ttl`.
+        sessions_used: Gauge, "";
+        /// The most sessions (`ledger.sessions`); new ones are refused beyond it.
+        sessions_limit: Gauge, "";
+        /// Sessions in use of the principal that has the most.
+        principal_sessions_used: Gauge, "";
+        /// The most sessions of one principal (`ledger.sessions_per_key`).
+        principal_sessions_limit: Gauge, "";
+        /// The id that a second process claimed last while the member with that id was heard; 0: none has.
+        second_id: Gauge, "";
+        /// When that process was last heard (monotonic clock).
+        second_heard_ns: Gauge, "ns";
+        /// Its address: both halves of the IPv6 or IPv4-mapped address, and the port.
+        second_address: Gauge of ADDRESS, "";
         /// Settings in force here, with times in ns; the ledger's limits are the same at every server.
         settings_in_force: Gauge of CHANGEABLE, "";
         /// Settings that this server is configured with and offers, with times in ns.
@@ -591,12 +620,22 @@ blocks! {
         answer_wait_ns: Histogram, "ns";
     }
 
-    /// The `house` thread, which writes the log and refreshes this file.
+    /// The thread that serves `/metrics`.
+    Scrapes("scrapes") {
+        /// Connections to the metrics port that were closed to make room for a new one.
+        scrape_connections_evicted: Counter, "";
+    }
+
+    /// The `house` thread, which writes the log and has this file refreshed.
     House("house") {
         /// When the file was last refreshed (wall clock), which is also the server's last sign of life.
         written_ns: Gauge, "ns";
         /// When the file was last refreshed by the monotonic clock, as the reference for ages of monotonic times.
         written_local_ns: Gauge, "ns";
+        /// When the disk last took the figures (monotonic clock); written by the thread that waits for it.
+        stored_local_ns: Gauge, "ns";
+        /// Errors and events that are missing in the files, because too many waited for the disk.
+        disk_writes_dropped: Counter, "";
         /// How the server ended: [`Ended`]; 0: it runs, or was killed.
         ended: Gauge, "";
         /// Order numbers assigned here in the last full second.
@@ -687,6 +726,7 @@ mod tests {
         check::<Order>();
         check::<Ingress>();
         check::<House>();
+        check::<Scrapes>();
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! - [`digest`] packs metrics for remote queries; [`exposition`] formats them for Prometheus;
 //! - [`recent`] computes percentiles of the last second; [`rare`] bounds the rate of a rare event; [`dial`] reads
 //!   cluster time, for tests;
+//! - [`warnings`] says which figures call for an operator;
 //! - [`process`] identifies the file's writer; `guard` survives a truncation of the file.
 //!
 //! **Why a mapped file.** Counting costs one store to memory, with no lock or system call. The kernel keeps the pages
@@ -71,6 +72,7 @@ pub mod process;
 pub mod rare;
 pub mod read;
 pub mod recent;
+pub mod warnings;
 
 /// What a stats file begins with.
 pub const MAGIC: [u8; 8] = *b"ORDSTATS";

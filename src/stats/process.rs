@@ -1,7 +1,8 @@
 //! Identifies the process that writes a stats file, to distinguish a dead server's file from a running server's.
 //!
 //! **Why not the process id alone.** Ids are reused, but not together with the start time (in ticks since boot) and the
-//! boot id. An id means nothing in another process namespace; there the file's freshness decides.
+//! boot id. An id means nothing in another process namespace.
+//! **Invariants**: a process is dead only by evidence. One that `/proc` hides (`hidepid`) is not known to be.
 //! **Limits**: the host's own `/proc`. **Not here**: the file.
 use std::fs;
 use std::io;
@@ -27,7 +28,7 @@ pub enum Life {
     Running,
     /// It has ended, or the host was rebooted.
     Dead,
-    /// It belongs to another process namespace of this boot.
+    /// It cannot be seen from here: it belongs to another process namespace, or `/proc` hides it.
     Elsewhere,
 }
 
@@ -45,19 +46,50 @@ impl Process {
     /// Whether the process is running.
     #[must_use]
     pub fn life(&self) -> Life {
-        if boot().ok() != Some(self.boot) {
+        if self.is_of_another_boot() {
             return Life::Dead;
         }
         if namespace().ok() != Some(self.namespace) {
             return Life::Elsewhere;
         }
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok();
-        match stat.as_deref().and_then(stat_of) {
+        match self.stat() {
             // A dead process keeps its id until it is reaped.
             Some((state, start)) if start == self.start_ticks && !matches!(state, 'Z' | 'X') => Life::Running,
+            None if is_taken(self.pid) => Life::Elsewhere,
             _ => Life::Dead,
         }
     }
+
+    /// Whether its boot id is not this one's. Another host has another too, and so have some containers.
+    pub(crate) fn is_of_another_boot(&self) -> bool {
+        boot().is_ok_and(|boot| boot != self.boot)
+    }
+
+    /// Whether it is seen to be stopped by a signal or a debugger.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.life() == Life::Running && matches!(self.stat(), Some(('T' | 't', _)))
+    }
+
+    fn stat(&self) -> Option<(char, u64)> {
+        // The `/proc` of another namespace has other processes under the same numbers.
+        fs::read_link("/proc/self").ok().filter(|own| *own.as_os_str() == *std::process::id().to_string())?;
+        stat_of(&fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok()?)
+    }
+}
+
+/// Whether any process has this number, even one that `/proc` hides.
+#[expect(unsafe_code, reason = "one system call")]
+fn is_taken(pid: u64) -> bool {
+    let Some(pid) = i32::try_from(pid).ok().filter(|pid| *pid > 0) else { return false };
+    // SAFETY: takes numbers only, and signal 0 is never sent.
+    let status = unsafe { libc::kill(pid, 0) };
+    status == 0 || io::Error::last_os_error().raw_os_error() != Some(libc::ESRCH)
+}
+
+/// When this host was booted, in nanoseconds since 1970.
+pub(crate) fn booted_ns() -> Option<u64> {
+    let stat = fs::read_to_string("/proc/stat").ok()?;
+    stat.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<u64>().ok()?.checked_mul(1_000_000_000))
 }
 
 /// Parses a process's state and start time. Its name may contain anything, so parsing starts after the last `)`.

@@ -10,12 +10,13 @@
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use super::cells::{Distribution, Kind};
-use super::directory::{BlockEntry, Front, FrontError, MetricEntry};
+use super::directory::{BlockEntry, Directory, Front, FrontError, MetricEntry};
 use super::errors::{CHANGES, Errors, LastWords, Noted, SLOT_WORDS, SLOTS};
-use super::file::{Region, Word};
+use super::file::{Mirror, Region, Word};
 use super::metrics::{Block, NAME_WORDS, SHARES};
 use super::process::Process;
 use super::{FILE_MAX, HEADER_LEN};
@@ -57,11 +58,11 @@ fn mend(what: &FrontError) -> &'static str {
         FrontError::Foreign => {
             "give the file that `ordain serve` keeps in its `state_dir`, such as d/state-1/server-1.stats"
         }
-        FrontError::Version { .. } => "read it with the `ordain` that wrote it, or restart the server with this one",
+        FrontError::Version { .. } => "read it with the `ordain` that wrote it",
         FrontError::Truncated { .. } => {
-            "the missing part cannot be recovered; a server makes a whole file when it starts, so restart it"
+            "the missing part cannot be recovered; its server may be well, so ask it with `ordain status --config FILE`"
         }
-        FrontError::Damaged(_) => "it was altered; a server makes a new file when it starts, so restart it",
+        FrontError::Damaged(_) => "it was altered; its server may be well, so ask it with `ordain status --config FILE`",
     }
 }
 
@@ -223,19 +224,6 @@ impl Snapshot {
     fn of(file: &File, has: u64) -> Result<Self, Unread> {
         let front = read_front(file, has)?;
         let region = Region::to_read(file, front.header.file_len)?;
-        let load = |at: usize| region.block::<Word>(at).map_or(0, Word::get);
-        let blocks = front.directory.blocks.iter().map(|block| {
-            let metrics = front.directory.metrics.get(&block.name).map_or(&[][..], Vec::as_slice);
-            let read = |entry: &MetricEntry| {
-                let words = (0..entry.words()).map(|word| load(block.at + entry.at + word * 8)).collect();
-                Read { entry: entry.clone(), words }
-            };
-            ReadBlock {
-                name: block.name.clone(),
-                instance: block.instance.clone(),
-                metrics: metrics.iter().map(read).collect(),
-            }
-        });
         let at = |name: &str| front.directory.blocks.iter().find(|block| block.name == name).map(|block| block.at);
         let table = |instance: &str| {
             let is_it = |block: &&BlockEntry| block.name == Errors::NAME && block.instance == instance;
@@ -251,7 +239,7 @@ impl Snapshot {
             process: front.header.process,
             started_ns: front.header.started_ns,
             labels: front.labels.clone(),
-            blocks: blocks.filter(|block| !block.metrics.is_empty()).collect(),
+            blocks: blocks(&front.directory, &region),
             errors: errors.into_iter().flatten().flatten().collect(),
             changes: changes.into_iter().flatten().flatten().collect(),
             errors_torn: torn.len() + changes_torn.len(),
@@ -287,6 +275,45 @@ impl Snapshot {
     pub fn distribution(&self, block: &str, metric: &str) -> Option<Distribution> {
         let found = self.of_kind(block).filter_map(|block| block.distribution(metric));
         found.reduce(|sum, other| sum.plus(&other))
+    }
+}
+
+/// The blocks that have metrics.
+fn blocks(directory: &Directory, region: &Region) -> Vec<ReadBlock> {
+    let load = |at: usize| region.block::<Word>(at).map_or(0, Word::get);
+    let blocks = directory.blocks.iter().map(|block| {
+        let metrics = directory.metrics.get(&block.name).map_or(&[][..], Vec::as_slice);
+        let read = |entry: &MetricEntry| {
+            let words = (0..entry.words()).map(|word| load(block.at + entry.at + word * 8)).collect();
+            Read { entry: entry.clone(), words }
+        };
+        let metrics = metrics.iter().map(read).collect();
+        ReadBlock { name: block.name.clone(), instance: block.instance.clone(), metrics }
+    });
+    blocks.filter(|block| !block.metrics.is_empty()).collect()
+}
+
+/// Reads this process's own metrics where their owners write them, so that no disk is involved.
+#[derive(Clone, Debug)]
+pub(crate) struct InMemory {
+    region: Arc<Region>,
+    directory: Arc<Directory>,
+    constant: Snapshot,
+}
+
+impl InMemory {
+    pub(crate) fn new(mirror: &Mirror, directory: Directory, started_ns: u64) -> Self {
+        let constant = Snapshot { started_ns, ..Snapshot::default() };
+        Self { region: mirror.live(), directory: Arc::new(directory), constant }
+    }
+
+    pub(crate) fn label(&mut self, labels: &serde_json::Value) {
+        self.constant.labels = labels.as_object().cloned().unwrap_or_default();
+    }
+
+    /// The metrics now, without the tables of errors.
+    pub(crate) fn read(&self) -> Snapshot {
+        Snapshot { blocks: blocks(&self.directory, &self.region), ..self.constant.clone() }
     }
 }
 

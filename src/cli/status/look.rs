@@ -1,9 +1,11 @@
 //! Collects the status of servers: from their stats files if those are on this host, otherwise by asking them.
 //!
 //! **Why files first.** Reading a file costs the server nothing, gives more than a reply, and shows how a dead server
-//! ended. If the file's process is not running, the server is asked too, because it may run on another host now.
+//! ended. Unless the file shows a live server, the server is asked too: its disk may stand still, `/proc` may hide
+//! it, or it may run on another host now.
 //! **Invariants**: a cluster always yields one report for each server, in the order of their ids.
 //! **Not here**: what reports mean ([`super::report`], [`super::verdict`]).
+use std::io::{self, ErrorKind::NotADirectory, ErrorKind::NotFound};
 use std::path::{Path, PathBuf};
 
 use super::super::target::Target;
@@ -11,14 +13,22 @@ use super::super::{
     Error, Status,
     config::{load, locate},
 };
+use super::background::Background;
 use super::report::{Moment, Report};
-use super::verdict::is_live;
+use super::verdict::{hearer, is_live};
 use super::{ask, keys};
 use crate::client::cluster::Cluster;
 use crate::engine::clock;
 use crate::server::config::Config;
 use crate::stats::file_name;
 use crate::stats::read::{ReadError, Snapshot};
+use crate::types::Span;
+
+/// How long a stats file is waited for, if its server can be asked instead, and if not.
+const FILE_PATIENCE: Span = Span::secs(2);
+const ONLY_FILE_PATIENCE: Span = Span::secs(10);
+/// A server that others hear this long after its end here runs on another host now.
+const MOVED_MS: f64 = 2_000.0;
 
 /// The flags that select the servers.
 #[derive(Debug, clap::Args)]
@@ -39,7 +49,7 @@ pub(in crate::cli) enum Source {
     /// These stats files.
     Files(Vec<PathBuf>),
     /// A whole cluster; without its key no server can be asked.
-    Cluster(Box<Config>, Option<Cluster>),
+    Cluster(Box<Config>, Result<Cluster, Error>),
 }
 
 impl Files {
@@ -70,13 +80,9 @@ impl Source {
     pub(in crate::cli) fn cluster(path: &Path, set: &[String]) -> Result<Self, Error> {
         let config = load(path, set)?;
         let target = Target { config: Some(path.to_owned()), set: set.to_vec(), servers: Vec::new(), key: None };
-        let cluster = match target.cluster() {
-            Ok(cluster) => Some(cluster),
-            Err(error) => {
-                super::super::out::note(format_args!("ordain: {error}; only servers of this host are shown"));
-                None
-            }
-        };
+        let cluster = target.cluster().inspect_err(|error| {
+            super::super::out::note(format_args!("ordain: {error}; only servers of this host are shown"));
+        });
         Ok(Self::Cluster(Box::new(config), cluster))
     }
 
@@ -93,25 +99,25 @@ impl Source {
         match self {
             Self::Files(files) => {
                 let mut seen = ServerReports { servers: Vec::new(), is_cluster: false, unread: Vec::new() };
-                for file in files {
-                    match read(file) {
+                for (file, read) in files.iter().zip(files.chunks(1).flat_map(|one| read_all(one, ONLY_FILE_PATIENCE))) {
+                    match read {
                         Ok(report) => seen.servers.push(report),
                         Err(error) => seen.unread.push(told(file, error)),
                     }
                 }
                 seen
             }
-            Self::Cluster(config, cluster) => look_at(config, cluster.as_ref()),
+            Self::Cluster(config, cluster) => look_at(config, cluster),
         }
     }
 
     /// An error if no server answers and none has run on this host.
     pub(in crate::cli) fn nobody(&self, seen: &ServerReports) -> Option<Error> {
         let Self::Cluster(config, _) = self else { return None };
-        if !seen.unread.is_empty() || seen.servers.iter().any(|server| server.running.is_some()) {
-            return None;
-        }
-        if seen.servers.iter().any(|server| server.not_told == Some("older_version")) {
+        let may_run = |server: &Report| {
+            server.told_by.is_some() || server.denied.is_some() || matches!(server.not_told, Some("older_version" | "no_key"))
+        };
+        if !seen.unread.is_empty() || seen.servers.iter().any(may_run) {
             return None;
         }
         let files: Vec<PathBuf> = files(config).collect();
@@ -144,41 +150,68 @@ fn files(config: &Config) -> impl Iterator<Item = PathBuf> + '_ {
     ids.map(|id| config.state_dir(id).join(file_name(id.id())))
 }
 
+/// Reads stats files at the same time. A disk that hangs costs `patience`, and the thread that waits for it.
+fn read_all(files: &[PathBuf], patience: Span) -> Vec<Result<Report, ReadError>> {
+    let until = clock::monotonic().plus(patience);
+    let readers: Vec<_> = files.iter().cloned().map(|file| Background::start(move || read(&file))).collect();
+    let late = |file: &PathBuf| {
+        let cause = io::Error::new(io::ErrorKind::TimedOut, "its disk does not answer, which the order does not need");
+        Err(ReadError::Io { path: file.clone(), cause })
+    };
+    readers.into_iter().zip(files).map(|(reader, file)| reader.result(until).unwrap_or_else(|| late(file))).collect()
+}
+
 fn read(file: &Path) -> Result<Report, ReadError> {
     let moment = || Moment { wall_ns: clock::realtime().get(), local_ns: clock::monotonic().get() };
     Snapshot::read(file).map(|snapshot| Report::new(file, &snapshot, moment()))
 }
 
-fn look_at(config: &Config, cluster: Option<&Cluster>) -> ServerReports {
-    // A file that exists but cannot be read is reported by name.
-    let files = files(config).map(|file| (file.symlink_metadata().is_ok()).then(|| (read(&file), file)));
-    let mut local: Vec<Option<(Result<Report, ReadError>, PathBuf)>> = files.collect();
-    let is_known = |found: &Option<(Result<Report, ReadError>, PathBuf)>| {
-        found.as_ref().is_some_and(|(read, _)| read.as_ref().is_ok_and(is_live))
+fn look_at(config: &Config, cluster: &Result<Cluster, Error>) -> ServerReports {
+    let files: Vec<PathBuf> = files(config).collect();
+    let local = read_all(&files, FILE_PATIENCE);
+    let unknown: Vec<usize> = (0..local.len()).filter(|at| !local[*at].as_ref().is_ok_and(is_live)).collect();
+    let denied_key = cluster.as_ref().err().filter(|error| error.status() == Status::Permission);
+    let denied = denied_key.map(|_| config.key_path().display().to_string());
+    let no_key = |at: &usize| Report { denied: denied.clone(), ..Report::untold(id(*at), files.len(), "no_key") };
+    let asked = cluster.as_ref().map_or_else(|_| unknown.iter().map(no_key).collect(), |to| ask::all(to, &unknown));
+    let (mut asked, mut unread) = (asked.into_iter(), Vec::new());
+    let mut one = |(found, file): (Result<Report, ReadError>, &PathBuf)| match found {
+        Ok(report) if is_live(&report) => Some(report),
+        found => Some(combine(asked.next()?, found, file, &mut unread)),
     };
-    let unknown: Vec<usize> = (0..local.len()).filter(|at| !is_known(&local[*at])).collect();
-    let asked = match cluster {
-        Some(cluster) => ask::all(cluster, &unknown),
-        None => unknown.iter().map(|at| Report::untold(id(*at), local.len(), "no_key")).collect(),
-    };
-    let mut asked = unknown.into_iter().zip(asked).peekable();
-    let mut seen = ServerReports { servers: Vec::new(), is_cluster: true, unread: Vec::new() };
-    for (at, found) in local.iter_mut().enumerate() {
-        let answer = asked.next_if(|(of, _)| *of == at).map(|(_, answer)| answer);
-        let server = match (answer, found.take()) {
-            // A server that replies is running, so the local file is from an earlier incarnation.
-            (Some(answer), _) if answer.running.is_some() => answer,
-            (answer, Some((Ok(report), _))) => Report { not_told: answer.and_then(|answer| answer.not_told), ..report },
-            (answer, Some((Err(error), file))) => {
-                seen.unread.push(told(&file, error));
-                answer.unwrap_or_else(|| Report::untold(id(at), 0, "no_answer"))
-            }
-            (answer, None) => answer.unwrap_or_else(|| Report::untold(id(at), 0, "no_answer")),
-        };
-        seen.servers.push(server);
+    let mut servers: Vec<Report> = local.into_iter().zip(&files).filter_map(&mut one).collect();
+    for at in 0..servers.len() {
+        let file = &servers[at];
+        let has_ended = file.running == Some(false) && file.written_ago_ms.is_some_and(|ms| ms > MOVED_MS);
+        if let Some(why) = file.not_told.filter(|_| has_ended && hearer(id(at).into(), &servers).is_some()) {
+            servers[at] = if why == "no_key" { no_key(&at) } else { Report::untold(id(at), files.len(), why) };
+        }
     }
-    keys::name_users(&mut seen.servers, config);
-    seen
+    keys::name_users(&mut servers, config);
+    ServerReports { servers, is_cluster: true, unread }
+}
+
+/// The report of a server whose stats file does not show it live, and what came of asking it.
+fn combine(answer: Report, found: Result<Report, ReadError>, file: &Path, unread: &mut Vec<Error>) -> Report {
+    // A server that replies is running, so its file is held up by the disk, or is of an earlier incarnation.
+    if answer.running.is_some() || answer.not_told == Some("older_version") {
+        return answer;
+    }
+    match found {
+        Ok(report) => {
+            let denied = answer.denied.filter(|_| report.running != Some(false) && !report.paused);
+            Report { not_told: answer.not_told, denied, ..report }
+        }
+        Err(ReadError::Io { cause, .. }) if cause.kind() == io::ErrorKind::PermissionDenied => {
+            let denied = (answer.not_told != Some("port_closed")).then(|| file.display().to_string());
+            Report { denied: answer.denied.clone().or(denied), ..answer }
+        }
+        Err(ReadError::Io { cause, .. }) if [NotFound, NotADirectory].contains(&cause.kind()) => answer,
+        Err(error) => {
+            unread.push(told(file, error));
+            answer
+        }
+    }
 }
 
 fn id(place: usize) -> u8 {
@@ -187,6 +220,10 @@ fn id(place: usize) -> u8 {
 
 fn told(file: &Path, error: ReadError) -> Error {
     match error {
+        ReadError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => {
+            Error::permission(format!("{}: permission denied; use sudo, or ask its server with --config FILE", file.display()))
+        }
+        ReadError::Io { ref cause, .. } if cause.kind() == io::ErrorKind::TimedOut => Error::unreachable(error),
         ReadError::Io { cause, .. } => Error::file("STATSFILE", file, &cause),
         error @ ReadError::Replaced { .. } => Error::unreachable(error),
         error @ ReadError::Front { .. } => Error::new(Status::Usage, error),

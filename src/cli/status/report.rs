@@ -12,26 +12,25 @@ use serde_json::{Map, Value, json};
 
 use super::flow::Flow;
 use super::keys::Keys;
+use super::limits::Usage;
 use super::metrics::metrics;
 use super::retention::Retention;
 use super::slow::SlowServer;
-use crate::clock::Reason;
 use crate::protocol::machine::InForce;
-use crate::server::stamps::Device;
 use crate::stats::cells::Distribution;
 use crate::stats::errors::Noted;
 use crate::stats::metrics::{Ended, State};
-use crate::stats::process::Life;
 use crate::stats::rare::Share;
 use crate::stats::read::{ReadBlock, Snapshot};
+use crate::stats::warnings::SecondProcess;
 use crate::types::Instance;
+
+mod view;
+
+use view::View;
 
 /// A peer does not count for a majority if it or this server has not heard the other for this long.
 const HEARD_WITHIN_MS: f64 = 1_000.0;
-/// A server of another process namespace is taken to run if its file is as fresh as this.
-const FRESH_MS: f64 = 1_000.0;
-/// How long a server may take from its start to first writing its figures.
-const START_MS: f64 = 10_000.0;
 
 /// Where requests spend their time on a server; `majority_wait` and `promise_wait` are parts of `order`.
 pub const STAGES: [&str; 5] = ["ring_wait", "order", "majority_wait", "promise_wait", "answer_wait"];
@@ -54,8 +53,10 @@ pub struct Report {
     pub file: Option<String>,
     /// The source: `file`, or `server` if it was asked, which gives fewer fields; null if there is none.
     pub told_by: Option<&'static str>,
-    /// Why the server gave no status: `no_answer`, `port_closed` or `older_version`.
+    /// Why the server gave no status: `no_answer`, `port_closed`, `older_version` or `no_key`.
     pub not_told: Option<&'static str>,
+    /// The file that this user may not read, if nothing else tells how the server is.
+    pub denied: Option<String>,
     /// The server, 1..n.
     pub id: Option<u64>,
     /// How many servers there are.
@@ -68,9 +69,15 @@ pub struct Report {
     pub state: Option<&'static str>,
     /// Whether its process is running; null if unknown.
     pub running: Option<bool>,
-    /// Whether its process has not updated its figures for a second, because it is stopped or its host is overloaded;
-    /// null if it is not running.
+    /// Whether its process has not updated its figures for a second, and has not replied either; null if it is not
+    /// known to run.
     pub frozen: Option<bool>,
+    /// Whether its process is seen to be stopped, as by SIGSTOP.
+    pub paused: bool,
+    /// For how long a server that was asked has not written its stats file.
+    pub unwritten_ms: Option<f64>,
+    /// A second process that it hears with the id of a peer that is alive.
+    pub second_process: Option<SecondProcess>,
     /// Its process, on its own host; null of a server that was asked.
     pub pid: Option<u64>,
     /// How it ended, if it said so: null of a server that runs or was killed.
@@ -109,6 +116,8 @@ pub struct Report {
     pub flow: Option<Flow>,
     /// How many seconds its records and ids cover; null for a server of an older version.
     pub retention: Option<Retention>,
+    /// The limits beyond which requests are refused; empty for a server of an older version.
+    pub limits: BTreeMap<&'static str, Usage>,
     /// Its cluster keys, and who uses an old one.
     pub keys: Option<Keys>,
     /// Each queue's depth, high-water mark and capacity.
@@ -463,23 +472,28 @@ impl Report {
         let (id, servers) = (label("id"), label("servers"));
         let peers = view.peers(id, servers);
         let running = view.is_running();
-        let ended = read.block("house").and_then(|house| house.value("ended"));
+        let (runs, of_order) = (running == Some(true), read.block("order"));
+        let ended = view.house("ended");
         Self {
             schema: 1,
             file: None,
             told_by: None,
             not_told: None,
+            denied: None,
             id,
             servers,
             epoch: instance.and_then(|_| order("epoch")),
             instance: instance.map(|instance| Instance::new(instance).to_string()),
             state: order("state").and_then(|state| state_name(state, &peers, servers)),
-            running: Some(running),
-            frozen: running.then(|| !view.is_fresh()),
+            running,
+            frozen: runs.then(|| !view.is_fresh()),
+            paused: !view.is_asked && read.process.is_paused(),
+            unwritten_ms: view.unwritten_ms(),
+            second_process: of_order.filter(|_| runs).and_then(|order| SecondProcess::read(order, view.as_of())),
             pid: None,
             ended: Ended::ALL.into_iter().find(|known| Some(known.number()) == ended).map(Ended::name),
             started_unix_ms: Some(read.started_ns / 1_000_000),
-            uptime_ms: Some(view.uptime_ms(running)),
+            uptime_ms: Some(view.uptime_ms(runs)),
             written_ago_ms: view.written_ago_ms(),
             version: read.labels.get("version").and_then(Value::as_str).map(str::to_owned),
             engine: view.engine(),
@@ -495,6 +509,7 @@ impl Report {
             refused: view.reasons(&[("order", "refused", ""), ("ingress", "turned_away", "")]),
             flow: read.block("order").and_then(Flow::of),
             retention: read.block("order").and_then(Retention::of),
+            limits: Usage::all(order),
             keys: read.block("house").and_then(Keys::of),
             queues: view.queues(),
             // The larger of the sockets' own count, and the count carried by datagrams since `house` read that.
@@ -510,8 +525,8 @@ impl Report {
             misorders: order("misorders"),
             settings: view.settings(),
             // A frozen server's stale figures must not justify stopping another.
-            safe_to_stop: order("safe_to_stop").filter(|_| running).map(|safe| safe == 1 && view.is_fresh()),
-            slow: read.block("order").filter(|_| running).map(SlowServer::all).unwrap_or_default(),
+            safe_to_stop: order("safe_to_stop").filter(|_| runs).map(|safe| safe == 1 && view.is_fresh()),
+            slow: of_order.filter(|_| runs).map(SlowServer::all).unwrap_or_default(),
             syscalls: ["enters", "waits"].into_iter().map(|name| (name, read.sum("io", name))).collect(),
             stages_us: view.stages(),
             recent_us: view.recent(),
@@ -558,221 +573,3 @@ fn core_loop(core: &ReadBlock) -> Loop {
     }
 }
 
-/// A stats snapshot and the time at which it was read.
-struct View<'a> {
-    read: &'a Snapshot,
-    now: Moment,
-    /// The snapshot is the server's own reply, so the server is running.
-    is_asked: bool,
-}
-
-impl View<'_> {
-    fn house(&self, name: &str) -> Option<u64> {
-        self.read.block("house").and_then(|house| house.value(name))
-    }
-
-    fn is_running(&self) -> bool {
-        if self.is_asked {
-            return true;
-        }
-        match self.read.process.life() {
-            Life::Running => true,
-            Life::Dead => false,
-            Life::Elsewhere => self.is_fresh(),
-        }
-    }
-
-    /// Whether the file was written recently. (All processes of one boot share the monotonic clock.) A server that has
-    /// just started has not written its file yet.
-    fn is_fresh(&self) -> bool {
-        match self.house("written_local_ns") {
-            Some(0) => ms(self.now.wall_ns.saturating_sub(self.read.started_ns)) < START_MS,
-            Some(written) => ms(self.now.local_ns.saturating_sub(written)) < FRESH_MS,
-            None => false,
-        }
-    }
-
-    fn written_ago_ms(&self) -> Option<f64> {
-        let written = self.house("written_ns").filter(|written| *written > 0)?;
-        Some(ms(self.now.wall_ns.saturating_sub(written)))
-    }
-
-    fn uptime_ms(&self, running: bool) -> f64 {
-        let until = if running { self.now.wall_ns } else { self.house("written_ns").unwrap_or(0) };
-        ms(until.saturating_sub(self.read.started_ns))
-    }
-
-    /// The cores' I/O backend at start, with a note if GSO was refused since.
-    fn engine(&self) -> Option<String> {
-        let refused = self.read.sum("io", "batches_refused").is_some_and(|batches| batches > 0);
-        let began = self.of_cores("engine")?;
-        Some(if refused { format!("{began}; gso refused since: datagrams leave singly there") } else { began })
-    }
-
-    /// The cores' values of one label: once if they agree, otherwise as a list.
-    fn of_cores(&self, name: &str) -> Option<String> {
-        let cores = self.read.labels.get("cores")?.as_array()?;
-        let mut said: Vec<&str> = cores.iter().filter_map(|core| core.get(name)?.as_str()).collect();
-        said.dedup();
-        (!said.is_empty()).then(|| said.join("; "))
-    }
-
-    fn peers(&self, id: Option<u64>, servers: Option<u64>) -> Vec<Peer> {
-        let Some(order) = self.read.block("order") else { return Vec::new() };
-        let [heard, hears, delays, apart, losses, paths] =
-            ["heard_ns", "hears_ns", "delay_ns", "clock_pair_ns", "clock_loss_ppm", "path_bytes"]
-                .map(|name| order.metric(name));
-        let carried = |id: u64| paths?.value(usize::try_from(id.checked_sub(1)?).ok()?).filter(|bytes| *bytes > 0);
-        let written = self.house("written_local_ns").unwrap_or(0);
-        let recent = |name: &str, at: usize| {
-            let found = self.read.block("house")?.metric(name)?.value(at);
-            found.filter(|delay| *delay > 0).map(us)
-        };
-        let id_here = id;
-        let peer = |id: u64| {
-            let at = usize::try_from(id - 1).unwrap_or(usize::MAX);
-            let heard = heard.and_then(|heard| heard.value(at)).filter(|heard| *heard > 0);
-            let delay = delays
-                .and_then(|delays| delays.distribution(at))
-                .and_then(|delay| Some(Delay { p50: us(delay.quantile(0.5)?), p9999: us(delay.quantile(0.9999)?) }));
-            // Before the first configuration, servers do not report which peers they hear.
-            let hears = hears.and_then(|hears| hears.value(at)).filter(|hears| *hears > 0);
-            let hears = hears.map(|hears| ms(written.saturating_sub(hears)));
-            let heard = heard.map(|heard| ms(written.saturating_sub(heard)));
-            let eps_ns = apart.and_then(|apart| apart.value(at)).filter(|eps| *eps > 0);
-            let one_way_fault =
-                heard.filter(|heard| *heard < HEARD_WITHIN_MS).and(hears).map(|hears| hears >= HEARD_WITHIN_MS);
-            let loss = losses.and_then(|losses| u32::try_from(losses.value(at)?).ok()).map(|ppm| f64::from(ppm) / 1e6);
-            let recent_delay_us = recent("recent_delay_ns", at)
-                .and_then(|p50| Some(RecentDelay { p50, max: recent("recent_delay_max_ns", at)? }));
-            let path_bytes = carried(id);
-            let path_narrow = path_bytes.zip(id_here.and_then(carried)).map(|(there, configured)| there < configured);
-            Peer { id, delay_us: delay, recent_delay_us, eps_ns, loss, heard, one_way_fault, path_bytes, path_narrow }
-        };
-        (1..=servers.unwrap_or(0)).filter(|other| Some(*other) != id).map(peer).collect()
-    }
-
-    fn streams(&self, servers: Option<u64>) -> Vec<Stream> {
-        let value = |name: &str, at: usize| self.read.block("order")?.metric(name)?.value(at);
-        let servers = usize::try_from(servers.unwrap_or(0)).unwrap_or(0);
-        let stream = |(at, server)| {
-            Some(Stream { server, frames: value("stream_frames", at)?, promise_ns: value("stream_promise_ns", at)? })
-        };
-        (0..servers).zip(1..).filter_map(stream).collect()
-    }
-
-    fn clock(&self) -> Clock {
-        let value = |name: &str| self.read.block("order").and_then(|order| order.value(name));
-        let known = value("clock_cluster_ns").is_some_and(|cluster| cluster > 0);
-        let distrust = value("clock_distrust");
-        let stamps = value("clock_stamps");
-        let device = value("clock_device").and_then(Device::from_number);
-        Clock {
-            state: distrust.map(|why| if why == 0 { "trusted" } else { "not_trusted" }),
-            distrust: distrust.and_then(Reason::from_number).map(Reason::words),
-            reference: value("clock_reference").filter(|server| *server > 0),
-            error_ns: value("clock_error_ns").filter(|error| *error != u64::MAX),
-            offset_ns: value("clock_offset_ns").filter(|_| known).map(u64::cast_signed),
-            drift_ppb: value("clock_drift_ppb").filter(|_| known).map(u64::cast_signed),
-            stamps: if device == Some(Device::Used) { Some("hardware") } else { self.stamps() },
-            sent_stamps: stamps.map(|bits| if bits & 2 == 0 { "written" } else { "kernel" }),
-            hardware_stamps: device.map(Device::words),
-            wall_set: value("clock_wall_set"),
-        }
-    }
-
-    fn stamps(&self) -> Option<&'static str> {
-        let (received, missing) = (self.read.sum("io", "received")?, self.read.sum("io", "stamps_missing")?);
-        match (received, missing) {
-            (0, _) => None,
-            (_, 0) => Some("kernel"),
-            (received, missing) if missing >= received => Some("read"),
-            _ => Some("mixed"),
-        }
-    }
-
-    fn settings(&self) -> BTreeMap<String, Setting> {
-        let values = |name| self.read.block("order").and_then(|order| order.metric(name));
-        let (Some(in_force), Some(offered)) = (values("settings_in_force"), values("settings_offered")) else {
-            return BTreeMap::new();
-        };
-        let known = in_force.values().zip(offered.values()).filter(|((_, in_force), _)| *in_force > 0);
-        known.map(|((key, in_force), (_, offered))| (key.to_owned(), Setting { in_force, offered })).collect()
-    }
-
-    fn rates(&self) -> BTreeMap<String, u64> {
-        let metrics = self.read.block("house").map_or(&[][..], |house| &house.metrics);
-        let rates = metrics.iter().filter(|metric| metric.entry.name.ends_with("_per_s"));
-        rates.filter_map(|metric| Some((metric.entry.name.clone(), metric.value(0)?))).collect()
-    }
-
-    /// Sums the non-zero counts of several metrics by reason.
-    fn reasons(&self, metrics: &[(&str, &str, &str)]) -> BTreeMap<String, u64> {
-        let mut found = BTreeMap::new();
-        for (kind, name, prefix) in metrics {
-            for metric in self.read.of_kind(kind).filter_map(|block| block.metric(name)) {
-                for (reason, count) in metric.values().filter(|(_, count)| *count > 0) {
-                    *found.entry(format!("{prefix}{reason}")).or_insert(0) += count;
-                }
-            }
-        }
-        found
-    }
-
-    fn queues(&self) -> Vec<Queue> {
-        let label = |name: &str| self.read.labels.get(name).and_then(Value::as_u64);
-        let Some(order) = self.read.block("order") else { return Vec::new() };
-        let mut queues = vec![
-            Queue {
-                name: "under_way".to_owned(),
-                depth: order.value("under_way"),
-                high_water: order.value("under_way_high"),
-                capacity: label("requests_in_flight"),
-            },
-            Queue {
-                name: "to_peers".to_owned(),
-                depth: None,
-                high_water: order.value("out_high"),
-                capacity: label("out_max"),
-            },
-            Queue {
-                name: "followers".to_owned(),
-                depth: order.value("followers"),
-                high_water: None,
-                capacity: label("followers_max"),
-            },
-        ];
-        for (at, ingress) in self.read.of_kind("ingress").enumerate() {
-            let asked = |name: &str| order.metric(name).and_then(|metric| metric.value(at));
-            queues.push(Queue {
-                name: format!("ingress{}_to_order", ingress.instance),
-                depth: asked("asked_depth"),
-                high_water: asked("asked_high"),
-                capacity: label("ring_depth"),
-            });
-            queues.push(Queue {
-                name: format!("order_to_ingress{}", ingress.instance),
-                depth: ingress.value("told_depth"),
-                high_water: ingress.value("told_high"),
-                capacity: label("ring_depth"),
-            });
-        }
-        queues
-    }
-
-    fn recent(&self) -> BTreeMap<&'static str, Option<BTreeMap<String, f64>>> {
-        let of = |stage: &'static str| {
-            let metric = self.read.block("house").and_then(|house| house.metric(&format!("recent_{stage}_ns")));
-            (stage, metric.map(|metric| metric.values().map(|(point, ns)| (point.to_owned(), us(ns))).collect()))
-        };
-        STAGES.into_iter().map(of).collect()
-    }
-
-    fn stages(&self) -> BTreeMap<&'static str, Option<Latency>> {
-        let of = |stage: &'static str| {
-            let block = if stage == "answer_wait" { "ingress" } else { "order" };
-            (stage, self.read.distribution(block, &format!("{stage}_ns")).as_ref().and_then(Latency::of))
-        };
-        STAGES.into_iter().map(of).collect()
-    }
-}

@@ -4,6 +4,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::stats::read::ReadBlock;
+use crate::stats::warnings::RETENTION_NEAR;
 
 /// How long a retry has to get its answer.
 #[derive(Debug, Serialize)]
@@ -23,6 +24,13 @@ impl Retention {
         let seconds = |name| order.value(name).filter(|ns| *ns > 0).map(|ns| Duration::from_nanos(ns).as_secs_f64());
         let retries_checked = order.value("retries_checked")? == 1;
         Some(Self { records_s: seconds("retention_ns"), ids_s: seconds("id_retention_ns"), retries_checked })
+    }
+
+    /// The warning, if a retry has little time.
+    pub(super) fn warning(&self) -> Option<String> {
+        let seconds = self.records_s.filter(|s| *s < Duration::from_nanos(RETENTION_NEAR.get()).as_secs_f64())?;
+        let more = if self.records_s == self.ids_s { " and ledger.retain_entries" } else { "" };
+        Some(format!("retention covers only {seconds:.1} s: raise ledger.retain_parts{more}"))
     }
 
     /// Its line in a server's page.

@@ -45,7 +45,12 @@ impl SlowServer {
     /// The worst that a live peer says of this server.
     pub(super) fn among(id: u64, servers: &[Report]) -> Option<&Self> {
         let peers = servers.iter().filter(|peer| is_live(peer) && peer.id != Some(id));
-        peers.flat_map(|peer| &peer.slow).filter(|slow| slow.id == id).max_by_key(|slow| slow.facts.1)
+        peers.flat_map(|peer| &peer.slow).filter(|slow| slow.id == id).max_by_key(|slow| (slow.facts.1, slow.is_host()))
+    }
+
+    /// Whether its host is the cause. That takes evidence, whereas the network is blamed where there is none.
+    pub(super) fn is_host(&self) -> bool {
+        self.facts.0 == Slow::Host
     }
 
     /// Whether a crash of another server would make the order wait for this one.

@@ -3,6 +3,7 @@
 //! **Not here**: what the fields mean ([`super::report`]).
 use std::fmt::Write as _;
 
+use super::limits;
 use super::report::{Latency, Report, STAGES};
 use super::verdict::Absence;
 use crate::server::config::as_written;
@@ -11,7 +12,7 @@ use crate::server::config::as_written;
 pub(super) fn of(report: &Report) -> String {
     let mut page = Page(String::new());
     head(report, &mut page);
-    if report.running.is_none() {
+    if report.told_by.is_none() {
         return page.0;
     }
     rates(report, &mut page);
@@ -57,12 +58,13 @@ fn head(report: &Report, page: &mut Page) {
     let (id, servers) = (or_dash(report.id), or_dash(report.servers));
     let is_frozen = report.frozen == Some(true);
     let life = match (report.running, report.ended) {
-        (Some(true), _) if is_frozen => Absence::Frozen.words(),
+        (Some(true), _) if is_frozen => Absence::of(report).words(),
         (Some(true), _) => "running",
         (Some(false), Some("drained")) => "ended in good order",
         (Some(false), Some("cut")) => "ended with requests unanswered",
         (Some(false), Some(_)) => "ended by a defect",
         (Some(false), None) => "dead: killed, or its host failed",
+        (None, _) if report.told_by.is_some() => Absence::of(report).words(),
         (None, _) => return page.line(format_args!("server {id} of {servers}: {}", Absence::of(report).words())),
     };
     let state = report.state.unwrap_or("unknown");
@@ -86,6 +88,7 @@ fn head(report: &Report, page: &mut Page) {
     if let Some(retention) = &report.retention {
         page.line(format_args!("  retention  {}", retention.words()));
     }
+    limits::lines(report).for_each(|line| page.line(format_args!("  in use     {line}")));
     settings(report, page);
     if let Some(keys) = &report.keys {
         page.line(format_args!("  key        {}", keys.words()));
@@ -240,7 +243,13 @@ fn faults(report: &Report, page: &mut Page) {
             #[expect(clippy::cast_precision_loss, reason = "ages in milliseconds")]
             long(now.saturating_sub(unix_ms) as f64)
         };
-        let when = if report.running == Some(false) { "before the server ended" } else { "ago" };
+        let when = if report.running == Some(false) {
+            "before the server ended"
+        } else if report.running.is_none() {
+            "before its last figures"
+        } else {
+            "ago"
+        };
         let times = match (error.count, ago(error.last_unix_ms)) {
             (1, last) => format!("once, {last}"),
             (count, last) => format!("{count} times, first {} and last {last}", ago(error.first_unix_ms)),

@@ -38,6 +38,12 @@ impl List {
         self.newest
     }
 
+    /// The rows, from the one used last.
+    pub(super) fn newest_first(self, links: &[Link]) -> impl Iterator<Item = u32> {
+        let some = |row: u32| (row != NONE).then_some(row);
+        core::iter::successors(some(self.newest), move |row| some(links[*row as usize].older))
+    }
+
     /// Adds a row as the one used last.
     pub(super) fn push(&mut self, links: &mut [Link], row: u32) {
         links[row as usize] = Link { older: self.newest, newer: NONE };

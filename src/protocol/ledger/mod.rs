@@ -396,6 +396,17 @@ impl Ledger {
         self.sessions.len()
     }
 
+    /// How many sessions could not be evicted at `now`: in all, and of the principal that has the most.
+    pub(crate) fn sessions_in_use(&self, now: Timestamp) -> (usize, usize) {
+        self.sessions.in_use(now.max(self.time()))
+    }
+
+    /// The most participant ids that one principal has introduced, and how many it may have with this share.
+    pub(crate) fn largest_quota(&self, share: IdShare) -> (usize, usize) {
+        let (held, free) = (self.quota.largest(), self.limits().participants.saturating_sub(self.nodes.len()));
+        (held, held + share.room(held, free))
+    }
+
     /// How many sessions were evicted.
     #[must_use]
     pub const fn sessions_evicted(&self) -> u64 {

@@ -56,6 +56,11 @@ impl Quota {
         share.room(self.find(principal).map_or(0, |at| self.rows[at].ids as usize), free)
     }
 
+    /// The largest count.
+    pub(super) fn largest(&self) -> usize {
+        self.rows.iter().map(|row| row.ids as usize).max().unwrap_or(0)
+    }
+
     /// Counts `new` ids for a principal. Returns false, and counts nothing, if they exceed its share.
     #[inline]
     pub(super) fn take(&mut self, principal: Principal, share: IdShare, new: u8, free: usize) -> bool {

@@ -427,8 +427,7 @@ impl Sessions {
         }
         // This loops more than once only after the limit was lowered.
         while let Some(victim) = self.in_the_way(principal) {
-            let unused = now.since(self.rows[victim as usize].last_used).get();
-            if unused < self.ttl.get() + CREATED_AHEAD_MAX.get() {
+            if self.is_in_use(victim, now) {
                 return Err(Refusal::SessionsFull);
             }
             self.evict(victim);
@@ -444,6 +443,20 @@ impl Sessions {
         self.index.insert(self.places.session(id), row);
         self.list(row);
         Ok(row)
+    }
+
+    /// Whether a session was used too recently to be evicted.
+    fn is_in_use(&self, row: u32, now: Timestamp) -> bool {
+        now.since(self.rows[row as usize].last_used).get() < self.ttl.get() + CREATED_AHEAD_MAX.get()
+    }
+
+    /// How many sessions are in use: in all, and of the principal that has the most. Visits only those.
+    pub(super) fn in_use(&self, now: Timestamp) -> (usize, usize) {
+        let used = |list: List, links| list.newest_first(links).take_while(move |row| self.is_in_use(*row, now));
+        used(self.by_use, &self.links).fold((0, 0), |(all, most), row| {
+            let own = self.keys[self.rows[row as usize].key as usize].by_use;
+            (all + 1, if own.newest() == row { most.max(used(own, &self.key_links).count()) } else { most })
+        })
     }
 
     /// The session that must be evicted before this principal can create another, if any.

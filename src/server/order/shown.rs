@@ -6,11 +6,14 @@ use super::{Core, Now, Order, Waiter, wide};
 use crate::engine::cores::Now as EngineNow;
 use crate::flow::shares::Asker;
 use crate::stats::metrics::{NAME_WORDS, SHARES, State};
+use crate::stats::warnings::RETENTION_LEAST;
 use crate::types::{Instance, LocalTime, ServerId, Span, Timestamp};
 use crate::wire::ping::Slow;
 
 /// How often the shares of the busiest principals are published.
 const SHARES_EVERY: Span = Span::millis(250);
+/// How often the use of the ledger's limits is, which takes a pass over the sessions in use.
+const USAGE_EVERY: Span = Span::secs(1);
 /// How often a healthy server publishes the other metrics. Doing it in every turn would delay each request at light load.
 const PUBLISH_EVERY: Span = Span::millis(25);
 /// How old they get at most. The default heartbeat comes sooner, so this causes no wake-up.
@@ -27,6 +30,10 @@ impl Order {
         self.published = now.local;
         self.out.counts.insurance.set(self.core.in_force(now) as u64);
         self.publish_retention(now.clock);
+        if now.local.since(self.usage_told) >= USAGE_EVERY {
+            self.usage_told = now.local;
+            self.publish_usage(now);
+        }
         self.publish(engine);
         LocalTime::NEVER
     }
@@ -90,6 +97,28 @@ impl Order {
         counts.retention_ns.set(records);
         counts.id_retention_ns.set(ids);
         counts.retries_checked.set(u64::from(ledger.checks_retries()));
+    }
+
+    #[inline(never)]
+    fn publish_usage(&self, now: Now) {
+        let (ledger, counts) = (self.core.ledger(), &self.out.counts);
+        let (limits, (sessions, of_one)) = (ledger.limits(), ledger.sessions_in_use(now.clock));
+        let (ids, ids_limit) = ledger.largest_quota(self.core.id_share(now));
+        for (gauge, value) in [
+            (&counts.records_used, ledger.records_len()),
+            (&counts.records_limit, limits.retain_entries),
+            (&counts.participant_ids_used, ledger.participants_len()),
+            (&counts.participant_ids_limit, limits.participants),
+            (&counts.principal_ids_used, ids),
+            (&counts.principal_ids_limit, ids_limit),
+            (&counts.sessions_used, sessions),
+            (&counts.sessions_limit, limits.sessions),
+            (&counts.principal_sessions_used, of_one),
+            (&counts.principal_sessions_limit, limits.sessions_per_key),
+        ] {
+            gauge.set(wide(value));
+        }
+        counts.retention_least_ns.set(RETENTION_LEAST.get());
     }
 
     fn publish_flow(&mut self, now: LocalTime) {

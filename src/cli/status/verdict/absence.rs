@@ -1,0 +1,106 @@
+//! Why a server is not live, and whether that is certain.
+//!
+//! **Not here**: what follows for the cluster ([`super`]).
+use std::collections::BTreeSet;
+
+use super::super::report::Report;
+use super::is_live;
+
+/// Why a server is not [live](is_live).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::cli) enum Absence {
+    Frozen,
+    Stale,
+    Stopped,
+    Defect,
+    Killed,
+    Down,
+    Older,
+    NotAsked,
+    Silent,
+}
+
+impl Absence {
+    /// Classifies a server that is not live.
+    pub(in crate::cli) fn of(server: &Report) -> Self {
+        match (server.running, server.ended, server.not_told) {
+            (Some(true), ..) if server.paused => Self::Frozen,
+            (Some(true), ..) => Self::Stale,
+            (Some(false), Some("drained" | "cut"), _) => Self::Stopped,
+            (Some(false), Some(_), _) => Self::Defect,
+            (Some(false), None, _) => Self::Killed,
+            (None, _, Some("port_closed")) => Self::Down,
+            (None, _, Some("older_version")) => Self::Older,
+            (None, _, Some("no_key")) => Self::NotAsked,
+            (None, _, None) => Self::Stale,
+            (None, ..) => Self::Silent,
+        }
+    }
+
+    /// Whether the server has no process here, or none at its address.
+    pub(super) const fn has_ended(self) -> bool {
+        matches!(self, Self::Stopped | Self::Defect | Self::Killed | Self::Down)
+    }
+
+    /// Whether there is evidence that the server does not work.
+    pub(super) const fn is_certain(self) -> bool {
+        self.has_ended() || matches!(self, Self::Frozen)
+    }
+
+    /// In a word, for a column.
+    pub(in crate::cli) const fn word(self) -> &'static str {
+        match self {
+            Self::Frozen => "frozen",
+            Self::Stale => "stale",
+            Self::Stopped => "stopped",
+            Self::Defect => "defect",
+            Self::Killed => "killed",
+            Self::Down => "down",
+            Self::Older => "older",
+            Self::NotAsked => "not asked",
+            Self::Silent => "silent",
+        }
+    }
+
+    /// In a few words, after the server's name.
+    pub(in crate::cli) const fn words(self) -> &'static str {
+        match self {
+            Self::Frozen => "stands still, because its process is paused",
+            Self::Stale => "has a stats file that is out of date, which may be the fault of its disk alone",
+            Self::Stopped => "was stopped",
+            Self::Defect => "ended by a defect",
+            Self::Killed => "was killed",
+            Self::Down => "is down: nobody listens at its client port",
+            Self::Older => "runs an older version, which does not report its status",
+            Self::NotAsked => "was not asked, for want of the cluster key",
+            Self::Silent => "does not answer, since it is not reached or has another cluster key",
+        }
+    }
+}
+
+/// What to look at on this host when a server does not answer here, and others hear it.
+pub(in crate::cli) const LOOK_HERE: &str = "look whether its address in the configuration here is an old one, then at the network \
+                                            from this host, at the firewall of its client port, and whether the cluster key \
+                                            here is that server's; a server that is overloaded also answers late";
+
+/// The id of a server that hears this one, although this one does not answer here.
+pub(in crate::cli) fn heard_by(server: &Report, all: &[Report]) -> Option<u64> {
+    let id = server.id.filter(|_| !is_live(server) && server.running != Some(false) && !server.paused)?;
+    hearer(id, all)
+}
+
+/// The id of a live server that is in touch with server `id`.
+pub(in crate::cli) fn hearer(id: u64, all: &[Report]) -> Option<u64> {
+    let heard = |by: &&Report| {
+        let it = by.peers.iter().find(|peer| peer.id == id);
+        is_live(by) && it.is_some_and(|it| it.heard.is_some_and(|ms| ms < 1_000.0) && it.one_way_fault == Some(false))
+    };
+    all.iter().find(heard)?.id
+}
+
+/// Names the files that this user may not read, if any would tell about these servers.
+pub(super) fn denial<'a>(servers: impl Iterator<Item = &'a Report>) -> Option<String> {
+    let files: BTreeSet<&str> = servers.filter_map(|server| server.denied.as_deref()).collect();
+    let files = files.into_iter().collect::<Vec<_>>().join(", ");
+    (!files.is_empty()).then(|| format!("permission denied: this user may not read {files}; use sudo, and leave the servers as they are"))
+}

@@ -1,0 +1,106 @@
+//! Why a cluster does not order, or why that is not known, and what to do.
+//!
+//! **Invariants**: `ordain new-instance` is advised only if the servers themselves, or their stats files, show that no
+//! majority holds the order. A closed port is not enough: a firewall that rejects looks the same.
+//! **Not here**: a cluster that orders (`trouble`).
+use super::super::report::Report;
+use super::{Absence, is_copying, is_live, is_member, is_older, of_order};
+
+/// It mentions the key because servers ignore a client with the wrong one.
+const LOOK_AT_WAY: &str = "look whether this host reaches their client ports (UDP), and whether the cluster key here is theirs";
+
+/// Why too little is known of most servers.
+pub(super) fn why_unknown(servers: &[Report]) -> String {
+    if servers.iter().all(|server| Absence::of(server) == Absence::Silent) {
+        return format!("no server answers; {LOOK_AT_WAY}");
+    }
+    if servers.iter().filter(|server| is_older(server)).count() > servers.len() / 2 {
+        return "most servers run an older version, which does not report its status; run `ordain status` on their own hosts"
+            .to_owned();
+    }
+    let has_no_key = servers.iter().any(|server| server.not_told == Some("no_key"));
+    let fix = if has_no_key { "bring the cluster key here" } else { LOOK_AT_WAY };
+    format!("{}; stop no server, but run `ordain status` on their own hosts, or {fix}", absent(servers))
+}
+
+/// Lists the servers that are not live.
+fn absent(servers: &[Report]) -> String {
+    let words = |server: &Report| format!("server {} {}", server.id.unwrap_or(0), Absence::of(server).words());
+    servers.iter().filter(|server| !is_live(server)).map(words).collect::<Vec<_>>().join(", ")
+}
+
+/// Whether its stats file shows that it has ended, and its address that it does not run elsewhere.
+fn is_gone(server: &Report) -> bool {
+    server.running == Some(false) && server.not_told == Some("port_closed")
+}
+
+/// What to do if a server says that its instance is lost. It says the same if the others have begun another.
+fn of_lost(servers: &[Report]) -> Option<String> {
+    let is_lost = |server: &&Report| is_live(server) && server.state == Some("lost");
+    let lost = servers.iter().find(is_lost)?;
+    let (id, instance) = (lost.id.unwrap_or(0), lost.instance.as_deref().unwrap_or("unknown"));
+    Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() > servers.len() / 2 {
+        format!("the memory of instance {instance} is lost; stop all servers, then see `ordain new-instance --help`")
+    } else {
+        format!("server {id} has lost its instance, but most others do not say so: stop no server, and read their logs")
+    })
+}
+
+/// The servers that are not running yet, if another waits for them to form a first instance.
+fn missing_at_the_start(servers: &[Report]) -> Option<String> {
+    let waits = |server: &&Report| is_live(server) && of_order(server, "remembered") == Some(0);
+    let awaited = servers.iter().filter(waits).filter_map(|server| of_order(server, "awaited")).reduce(|a, b| a | b)?;
+    let is_missing = |id: &u64| awaited & (1 << (id - 1)) != 0;
+    let missing = servers.iter().filter(|server| !is_live(server)).filter_map(|server| server.id).filter(is_missing);
+    let names: Vec<String> = missing.map(|id| format!("server {id}")).collect();
+    (!names.is_empty()).then(|| names.join(" and "))
+}
+
+/// What to do if too few servers are live.
+fn too_few_fix(servers: &[Report]) -> &'static str {
+    let ended = servers.iter().filter(|server| !is_live(server) && Absence::of(server).has_ended()).count();
+    if servers.iter().all(is_gone) {
+        "if they have ordered before, the order ended with them: first run `ordain new-instance` for each (its --help says how); \
+         then start them"
+    } else if ended > servers.len() / 2 {
+        "start those that do not run, and stop none that does; if too few remember the order, their logs will say how to begin a \
+         new one"
+    } else {
+        "look at their hosts and at the network, continue those that are paused, and start those that have died"
+    }
+}
+
+/// Why nothing is ordered, and what to do.
+pub(super) fn why_not(servers: &[Report]) -> String {
+    if let Some(lost) = of_lost(servers) {
+        return lost;
+    }
+    if let Some(missing) = missing_at_the_start(servers) {
+        return format!("no cluster has formed yet: it takes all its servers; start {missing}, too");
+    }
+    let (live, needed) = (servers.iter().filter(|server| is_live(server)).count(), servers.len() / 2 + 1);
+    let text = absent(servers);
+    if live < needed {
+        return format!("{text}; {needed} of {} are needed, and {live} runs: {}", servers.len(), too_few_fix(servers));
+    }
+    if servers.iter().filter(|server| is_live(server)).all(|server| server.state == Some("draining")) {
+        return "the servers are being stopped".to_owned();
+    }
+    if let Some(id) = servers.iter().find(|server| is_copying(server)).and_then(|server| server.id) {
+        let others = if text.is_empty() { String::new() } else { format!("{text}; ") };
+        return format!(
+            "{others}server {id} still copies the order: stop no server, and look at the network between them if this lasts"
+        );
+    }
+    if servers.iter().any(is_member) {
+        return "no server has saved its instance and learnt the time yet: read their logs if this lasts".to_owned();
+    }
+    if text.is_empty() {
+        return format!(
+            "{live} servers run, and too few are in touch with each other: look whether UDP gets through between them"
+        );
+    }
+    format!(
+        "{text}; the {live} that run do not order alone: start the others, too; if all run, look whether UDP gets through"
+    )
+}

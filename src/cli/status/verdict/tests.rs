@@ -1,0 +1,241 @@
+//! Verdicts on made-up reports.
+use super::*;
+
+fn up(id: u8, state: &'static str) -> Report {
+    let untold = Report::untold(id, 3, "no_answer");
+    let (heard, one_way_fault) = (Some(3.0), Some(false));
+    let peer = |id| Peer {
+        id,
+        delay_us: None,
+        recent_delay_us: None,
+        eps_ns: None,
+        loss: None,
+        heard,
+        one_way_fault,
+        path_bytes: None,
+        path_narrow: None,
+    };
+    let peers = (1..=3).filter(|other| *other != u64::from(id)).map(peer).collect();
+    Report {
+        running: Some(true),
+        frozen: Some(false),
+        state: Some(state),
+        safe_to_stop: Some(true),
+        not_told: None,
+        peers,
+        ..untold
+    }
+}
+
+/// A stats file of a killed server, and what came of asking it.
+fn ended(id: u8, why: &'static str) -> Report {
+    Report { running: Some(false), frozen: None, not_told: Some(why), ..up(id, "member") }
+}
+
+/// A stats file that is out of date, of a process that is there.
+fn stale(id: u8, why: &'static str) -> Report {
+    Report { frozen: Some(true), safe_to_stop: Some(false), not_told: Some(why), ..up(id, "member") }
+}
+
+fn said(servers: &[Report]) -> (Status, String) {
+    let Verdict { status, line } = Verdict::of(servers);
+    (status, line)
+}
+
+#[test]
+fn a_healthy_cluster_may_lose_any_one() {
+    let all: Vec<Report> = (1..=3).map(|id| up(id, "member")).collect();
+    assert_eq!(said(&all), (Status::Done, "orders; any one server may be stopped".to_owned()));
+    assert_eq!(said(&all[..1]).0, Status::Done);
+}
+
+#[test]
+fn members_that_all_refuse_requests_do_not_order() {
+    let unready = |id| {
+        let mut report = up(id, "member");
+        report.metrics.insert("order".to_owned(), serde_json::json!({ "unready": 1 }));
+        report
+    };
+    let (status, line) = said(&[1, 2, 3].map(unready));
+    assert!(status == Status::Unreachable && line.starts_with("does not order: no server has saved"), "{line}");
+}
+
+#[test]
+fn a_slow_server_is_named_and_fails_the_check_only_if_its_vote_is_given_up() {
+    use crate::{protocol::slow::GivenUp, wire::ping::Slow};
+    let with = |given_up| {
+        let slow = vec![SlowServer::new(3, true, (Slow::Network, given_up), Some(40_200.0))];
+        said(&[
+            Report { slow, ..up(1, "member") },
+            up(2, "member"),
+            Report { safe_to_stop: Some(false), ..up(3, "member") },
+        ])
+    };
+    let (status, line) = with(None);
+    let start = "orders; any one server may be stopped; server 3 is set aside: its network is slow";
+    assert!(status == Status::Done && line.starts_with(start) && line.contains("40.2 ms"), "{line}");
+    let (status, line) = with(Some(GivenUp::Speed));
+    assert!(status == Status::Done && line.contains("speed is given up"), "{line}");
+    let (status, line) = with(Some(GivenUp::SpareVote));
+    assert!(status == Status::No && line.contains("the spare vote is given up: stop no other"), "{line}");
+}
+
+#[test]
+fn who_is_missing_is_named_with_the_mend() {
+    let killed = |id| Report { running: Some(false), frozen: None, ..up(id, "member") };
+    let (status, line) = said(&[up(1, "member"), up(2, "member"), killed(3)]);
+    assert!(status == Status::No && line.contains("server 3 was killed: start it again"), "{line}");
+    let (status, line) = said(&[up(1, "no_quorum"), killed(2), killed(3)]);
+    assert!(
+        status == Status::Unreachable && line.contains("server 2 was killed, server 3 was killed; 2 of 3"),
+        "{line}"
+    );
+}
+
+#[test]
+fn nothing_is_ordered_while_the_majority_needs_a_server_that_copies() {
+    let order = serde_json::json!({ "catching_up": 1 });
+    let behind =
+        || Report { metrics: [("order".to_owned(), order.clone())].into_iter().collect(), ..up(3, "member") };
+    let (status, line) = said(&[up(1, "member"), up(2, "member"), behind()]);
+    assert!(status == Status::No && line.starts_with("orders, but server 3 is far behind"), "{line}");
+    let killed = Report { running: Some(false), frozen: None, ..up(1, "member") };
+    let (status, line) = said(&[killed, up(2, "fenced"), behind()]);
+    assert!(status == Status::Unreachable && line.contains("was killed; server 3 still copies"), "{line}");
+}
+
+#[test]
+fn a_first_start_names_the_servers_that_do_not_run_yet() {
+    let starting = |id, awaited: u64, remembered: u64| {
+        let order = serde_json::json!({ "awaited": awaited, "remembered": remembered });
+        Report { metrics: [("order".to_owned(), order)].into_iter().collect(), ..up(id, "no_quorum") }
+    };
+    let down = |id| Report::untold(id, 3, "port_closed");
+    let (status, line) = said(&[starting(1, 0b110, 0), down(2), down(3)]);
+    assert!(status == Status::Unreachable && line.contains("start server 2 and server 3, too"), "{line}");
+    let (_, line) = said(&[starting(1, 0b100, 0), starting(2, 0b100, 0), down(3)]);
+    assert!(line.contains("start server 3, too"), "{line}");
+    let (_, line) = said(&[starting(1, 0b110, 7), down(2), down(3)]);
+    assert!(line.contains("2 of 3 are needed"), "{line}");
+}
+
+/// A user with the wrong key sees this, because servers do not reply.
+#[test]
+fn nobody_is_called_dead_where_all_are_silent() {
+    let (status, line) = said(&[1, 2, 3].map(|id| Report::untold(id, 3, "no_answer")));
+    assert!(status == Status::Unreachable && line.contains("not known") && line.contains("cluster key"), "{line}");
+    let (_, line) = said(&[1, 2, 3].map(|id| Report::untold(id, 3, "port_closed")));
+    assert!(line.contains("does not order") && !line.contains("cluster key"), "{line}");
+}
+
+#[test]
+fn a_server_that_others_hear_is_not_called_dead() {
+    let silent = Report::untold(3, 3, "no_answer");
+    let (status, line) = said(&[up(1, "member"), up(2, "member"), silent]);
+    assert!(status == Status::No && line.contains("does not answer here, though server 1 hears it"), "{line}");
+    let (moved, firewall) = (line.find("is an old one"), line.find("firewall"));
+    assert!(moved.is_some() && moved < firewall, "{line}");
+}
+
+/// Started without `new-instance`, they would all be `lost`.
+#[test]
+fn a_cluster_that_is_down_as_a_whole_needs_a_new_instance_first() {
+    let (_, line) = said(&[1, 2, 3].map(|id| ended(id, "port_closed")));
+    let (begun, started) = (line.find("`ordain new-instance`"), line.find("then start them"));
+    assert!(begun.is_some() && begun < started, "{line}");
+    let (_, line) =
+        said(&[up(1, "no_quorum"), Report::untold(2, 3, "port_closed"), Report::untold(3, 3, "port_closed")]);
+    assert!(line.contains("start those that do not run") && line.contains("too few remember"), "{line}");
+}
+
+#[test]
+fn older_servers_are_told_from_dead_ones() {
+    let older = |id| Report::untold(id, 3, "older_version");
+    let (status, line) = said(&[up(1, "member"), older(2), older(3)]);
+    assert!(status == Status::Done && line.contains("may be stopped; upgrade"), "{line}");
+    let (status, line) = said(&[Report { safe_to_stop: Some(false), ..up(1, "member") }, older(2), older(3)]);
+    assert!(status == Status::No && line.contains("server 2 runs an older version"), "{line}");
+    let (_, line) = said(&[older(1), older(2), older(3)]);
+    assert!(line.contains("not known"), "{line}");
+}
+
+#[test]
+fn a_lost_order_and_a_broken_network_are_told_apart() {
+    let (_, line) = said(&[up(1, "lost"), up(2, "lost"), up(3, "lost")]);
+    assert!(line.contains("new-instance"), "{line}");
+    let (_, line) = said(&[up(1, "no_quorum"), up(2, "no_quorum"), up(3, "no_quorum")]);
+    assert!(line.contains("UDP"), "{line}");
+}
+
+/// Every mix of servers about which nothing is certain, with at most one that has ended or is lost.
+#[test]
+fn nothing_is_to_be_stopped_or_given_up_for_want_of_evidence() {
+    let kinds: [fn(u8) -> Report; 8] = [
+        |id| up(id, "member"),
+        |id| up(id, "no_quorum"),
+        |id| stale(id, "no_answer"),
+        |id| stale(id, "no_key"),
+        |id| ended(id, "no_answer"),
+        |id| Report::untold(id, 3, "no_key"),
+        |id| Report::untold(id, 3, "no_answer"),
+        |id| Report::untold(id, 3, "port_closed"),
+    ];
+    let sure: [fn(u8) -> Report; 2] = [|id| up(id, "lost"), |id| ended(id, "port_closed")];
+    for (first, second) in kinds.iter().chain(&sure).flat_map(|first| kinds.map(|second| (first, second))) {
+        for third in kinds {
+            let (_, line) = said(&[first(1), second(2), third(3)]);
+            assert!(!["new-instance", "stop all", "restart", "end it"].iter().any(|words| line.contains(words)), "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_majority_that_is_not_seen_may_well_order() {
+    for why in ["no_answer", "no_key"] {
+        for others in [stale as fn(u8, _) -> Report, |id, why| Report::untold(id, 3, why)] {
+            let verdict = Verdict::of(&[up(1, "no_quorum"), others(2, why), others(3, why)]);
+            assert_eq!((verdict.status, verdict.orders()), (Status::Unreachable, None), "{}", verdict.line);
+        }
+    }
+    let paused = |id| Report { paused: true, ..stale(id, "no_answer") };
+    assert_eq!(Verdict::of(&[up(1, "no_quorum"), paused(2), paused(3)]).orders(), Some(false));
+}
+
+#[test]
+fn a_missing_permission_is_named_and_has_its_own_status() {
+    let barred = |id| Report { denied: Some("k.key".to_owned()), ..Report::untold(id, 3, "no_key") };
+    for (first, orders) in [(barred(1), None), (up(1, "member"), Some(true))] {
+        let verdict = Verdict::of(&[first, barred(2), barred(3)]);
+        assert_eq!((verdict.status, verdict.orders()), (Status::Permission, orders));
+        assert_eq!(verdict.line.matches("may not read k.key;").count(), 1, "{}", verdict.line);
+    }
+}
+
+#[test]
+fn a_weak_server_is_named_whatever_it_believes_of_the_network() {
+    let with = |server: Report, ordered, busy| {
+        let rates = [("busy_ms_per_s".to_owned(), busy)].into();
+        Report { n_ordered: Some(ordered), rates, safe_to_stop: Some(false), ..server }
+    };
+    for state in ["member", "fenced", "no_quorum"] {
+        let mut first = with(up(1, "member"), 9_000, 40);
+        first.peers[1].one_way_fault = Some(true);
+        let (status, line) = said(&[first, with(up(2, "member"), 9_000, 40), with(up(3, state), 300, 990)]);
+        assert!(status == Status::No && line.starts_with("orders, but server 3 cannot keep up"), "{line}");
+        assert!(line.contains("8700 numbers behind") && !line.contains("network"), "{line}");
+    }
+    let cut_off = with(up(3, "no_quorum"), 300, 5);
+    let (_, line) = said(&[with(up(1, "member"), 9_000, 40), with(up(2, "member"), 9_000, 40), cut_off]);
+    assert!(line.contains("look at the network"), "{line}");
+}
+
+#[test]
+fn a_short_retention_is_named_and_passes_the_check() {
+    let with = |seconds| {
+        let retention = super::super::retention::Retention { records_s: seconds, ids_s: seconds, retries_checked: true };
+        said(&[Report { retention: Some(retention), ..up(1, "member") }])
+    };
+    let (status, line) = with(Some(15.0));
+    assert!(status == Status::Done && line.contains("; retention covers only 15.0 s: raise"), "{line}");
+    assert!([None, Some(50.0)].into_iter().all(|seconds| !with(seconds).1.contains("retention")));
+}

@@ -1,0 +1,121 @@
+//! What is wrong in a cluster that orders, and what to do.
+//!
+//! **Invariants**: only a server that is known to have ended is to be started, and none is to be stopped.
+//! **Not here**: a cluster that does not order (`outage`).
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::super::report::Report;
+use super::super::slow::SlowServer;
+use super::{Absence, LOOK_HERE, heard_by, is_copying, is_live, is_older};
+use crate::stats::warnings::DISK_STALL;
+
+/// A server that works for this many milliseconds of a second lacks processor time, if it is also behind.
+const BUSY_MS: u64 = 500;
+
+/// Every trouble, the most urgent first.
+pub(super) fn all(servers: &[Report]) -> Vec<String> {
+    let of_servers = servers.iter().filter_map(|server| of_server(server, servers));
+    seconds(servers).into_iter().chain(of_servers).chain(disks(servers)).collect()
+}
+
+/// A server that does not find it safe to stop any one. What a slow server knows of the others is out of date.
+pub(super) fn careful(servers: &[Report]) -> Option<u64> {
+    let is_aside = |id| SlowServer::among(id, servers).is_some_and(|slow| slow.set_aside);
+    let careful = servers.iter().filter(|server| !is_older(server) && server.safe_to_stop != Some(true));
+    careful.filter_map(|server| server.id).find(|id| !is_aside(*id))
+}
+
+/// The ids that two processes claim.
+fn seconds(servers: &[Report]) -> BTreeSet<String> {
+    let seconds = servers.iter().filter(|server| is_live(server)).filter_map(|server| server.second_process);
+    seconds
+        .map(|second| {
+            format!(
+                "two processes claim to be server {}: the one at {} is kept out; give it an id of its own, or a key of its own if \
+                 it is of another cluster, and leave the other running",
+                second.id, second.address
+            )
+        })
+        .collect()
+}
+
+/// The servers whose disks take no writes.
+fn disks(servers: &[Report]) -> Option<String> {
+    let stall_ms = Duration::from_nanos(DISK_STALL.get()).as_secs_f64() * 1e3;
+    let stalled = servers.iter().filter(|server| server.unwritten_ms.is_some_and(|ms| ms >= stall_ms));
+    let ids: Vec<String> = stalled.filter_map(|server| server.id).map(|id| id.to_string()).collect();
+    let (plural, ids) = (if ids.len() > 1 { "s" } else { "" }, ids.join(", "));
+    (!ids.is_empty()).then(|| {
+        format!("the disk takes no writes at server{plural} {ids}: the order does not need it, so restart nothing, and look at the disk")
+    })
+}
+
+fn of_server(server: &Report, all: &[Report]) -> Option<String> {
+    let id = server.id?;
+    if is_older(server) {
+        // A server is safe to stop only while all are members, so the newer ones vouch for it.
+        let is_member = all.iter().filter(|other| is_live(other)).all(|other| other.safe_to_stop == Some(true));
+        return (!is_member).then(|| format!("server {id} runs an older version and may not be a member: stop no other, and read the logs if this lasts"));
+    }
+    if !is_live(server) {
+        return Some(of_absent(id, server, all));
+    }
+    let weak = of_weak(id, server, all);
+    if let Some(slow) = SlowServer::among(id, all).filter(|slow| slow.is_behind() && (slow.is_host() || weak.is_none())) {
+        return Some(slow.words());
+    }
+    match server.state {
+        Some("learner") => return Some(format!("server {id} catches up: it counts again in a moment")),
+        Some("draining") => return Some(format!("server {id} is being stopped")),
+        Some("lost") => return Some(format!("server {id} belongs to another instance: its log says what to do")),
+        _ if is_copying(server) => {
+            return Some(format!("server {id} is far behind, and copies the order: stop no other until it is done"));
+        }
+        _ if weak.is_some() => return weak,
+        Some("no_quorum") => return Some(format!("server {id} is in touch with too few others: {}", network_or_host(id))),
+        _ => {}
+    }
+    // A weak server reads late, so that its peers may take it for deaf.
+    let is_weak = |id| all.iter().any(|other| other.id == Some(id) && of_weak(id, other, all).is_some());
+    let deaf = server.peers.iter().find(|peer| peer.one_way_fault == Some(true) && !is_weak(peer.id))?.id;
+    Some(format!("server {deaf} does not hear server {id}, which hears it: {}", network_or_host(deaf)))
+}
+
+fn network_or_host(id: u64) -> String {
+    format!("look at the network between them, and whether server {id} gets enough processor time")
+}
+
+fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
+    let (absence, heard_by) = (Absence::of(server), heard_by(server, all));
+    if server.not_told == Some("no_key") && !absence.is_certain() {
+        let heard = heard_by.map_or_else(String::new, |by| format!(", though server {by} hears it"));
+        let fix = if server.denied.is_some() { "" } else { ": look at it on its own host, or bring the key here" };
+        return format!("server {id} {}{heard}{fix}", Absence::NotAsked.words());
+    }
+    if let Some(by) = heard_by {
+        return format!("server {id} does not answer here, though server {by} hears it: {LOOK_HERE}");
+    }
+    let fix = match absence {
+        Absence::Frozen => "continue it (SIGCONT)",
+        Absence::Stale => "it does not answer either, so look whether its host is overloaded or its container paused",
+        _ if absence.has_ended() => "start it again",
+        _ => "look at its host and at the network, and start it again if it has died",
+    };
+    format!("server {id} {}: {fix}", absence.words())
+}
+
+/// Describes a server that is the busiest and yet behind, while the others do not count on it.
+fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
+    let busy = |server: &Report| server.rates.get("busy_ms_per_s").copied().unwrap_or(0);
+    let others = || all.iter().filter(|other| is_live(other) && other.id != Some(id));
+    let behind = others().filter_map(|other| other.n_ordered).max()?.checked_sub(server.n_ordered?)?;
+    let is_busiest = busy(server) >= BUSY_MS && others().any(|other| busy(server) >= 2 * busy(other));
+    let is_missed = others().any(|other| other.safe_to_stop == Some(false));
+    (is_busiest && is_missed && behind > 0).then(|| {
+        format!(
+            "server {id} cannot keep up: it lacks processor time, and is {behind} numbers behind, so the spare vote is given up: \
+             stop no other server, and lower the load or fix its host"
+        )
+    })
+}

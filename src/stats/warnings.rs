@@ -1,0 +1,115 @@
+//! What the figures warn of, in the same terms for the log, `ordain status` and Prometheus: a limit that is nearly
+//! reached, a disk that takes no writes, and a second process with a server's id.
+//!
+//! **Not here**: the alerts, which repeat these thresholds (`docs/monitoring/alerts.yml`).
+use std::net::{Ipv6Addr, SocketAddr};
+
+use super::metrics::Order;
+use super::read::ReadBlock;
+use crate::types::{LocalTime, ServerId, Span};
+
+/// Retention must cover a request and its retry, each with the library's default timeout.
+pub(crate) const RETENTION_LEAST: Span = Span::secs(10);
+/// A shorter retention is near that limit.
+pub(crate) const RETENTION_NEAR: Span = Span::secs(20);
+/// A disk that has taken no figures for this long stands still.
+pub(crate) const DISK_STALL: Span = Span::secs(2);
+/// A second process that was not heard for this long has ended.
+const SECOND_GONE: Span = Span::secs(2);
+/// A limit is near from this percentage on.
+const NEAR_PERCENT: u64 = 80;
+
+/// A limit beyond which requests are refused.
+#[derive(Debug)]
+pub(crate) struct Limit {
+    /// Its gauges are this name with `_used` and `_limit`.
+    pub(crate) name: &'static str,
+    pub(crate) what: &'static str,
+    setting: &'static str,
+}
+
+/// All such limits.
+pub(crate) const LIMITS: [Limit; 4] = [
+    Limit { name: "participant_ids", what: "participant ids", setting: "ledger.participants" },
+    Limit {
+        name: "principal_ids",
+        what: "participant ids of one principal",
+        setting: "ledger.participants or ledger.participants_share",
+    },
+    Limit { name: "sessions", what: "sessions", setting: "ledger.sessions" },
+    Limit { name: "principal_sessions", what: "sessions of one principal", setting: "ledger.sessions_per_key" },
+];
+
+impl Limit {
+    /// How much is used, and the limit; `None` if the server does not tell.
+    pub(crate) fn read(&self, gauge: impl Fn(&str) -> Option<u64>) -> Option<(u64, u64)> {
+        let [used, limit] = ["used", "limit"].map(|end| gauge(&format!("{}_{end}", self.name)));
+        used.zip(limit.filter(|limit| *limit > 0))
+    }
+
+    /// The warning, if the limit is near.
+    pub(crate) fn warning(&self, (used, limit): (u64, u64)) -> Option<String> {
+        let is_near = used.saturating_mul(100) >= limit.saturating_mul(NEAR_PERCENT);
+        is_near.then(|| format!("{used} of {limit} {} are in use: raise {}", self.what, self.setting))
+    }
+}
+
+/// A process that claims the id of a member that is alive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct SecondProcess {
+    /// The id that it claims.
+    pub id: u64,
+    /// Where its datagrams come from.
+    pub address: SocketAddr,
+}
+
+impl SecondProcess {
+    pub(crate) fn publish(id: ServerId, address: SocketAddr, now: LocalTime, to: &Order) {
+        let ip = match address {
+            SocketAddr::V4(address) => address.ip().to_ipv6_mapped(),
+            SocketAddr::V6(address) => *address.ip(),
+        };
+        let halves = ip.octets();
+        let words = halves.as_chunks::<8>().0.iter().map(|half| u64::from_be_bytes(*half));
+        to.second_address.iter().zip(words.chain([address.port().into()])).for_each(|(cell, word)| cell.set(word));
+        to.second_id.set(id.id().into());
+        to.second_heard_ns.set(now.get());
+    }
+
+    /// The one that a server hears at `now_ns` of its monotonic clock.
+    pub(crate) fn read(order: &ReadBlock, now_ns: u64) -> Option<Self> {
+        let is_heard = now_ns.saturating_sub(order.value("second_heard_ns")?) < SECOND_GONE.get();
+        let id = order.value("second_id").filter(|id| *id > 0 && is_heard)?;
+        let word = |at| order.metric("second_address")?.value(at);
+        let ip = Ipv6Addr::from((u128::from(word(0)?) << 64) | u128::from(word(1)?));
+        Some(Self { id, address: SocketAddr::new(ip.to_canonical(), word(2)?.try_into().ok()?) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::file::Builder;
+    use super::super::read::InMemory;
+    use super::*;
+
+    #[test]
+    fn a_second_process_is_read_with_its_address_until_it_falls_silent() {
+        let mut builder = Builder::default();
+        let (place, directory) = (builder.block::<Order>(""), builder.in_owners());
+        let mut stats = builder.in_memory().unwrap();
+        let (order, figures) = (stats.owner(place), InMemory::new(stats.mirror(), directory, 0));
+        let read = |now_ns| SecondProcess::read(figures.read().block("order").unwrap(), now_ns);
+        assert_eq!(read(5), None);
+        for address in ["10.1.2.3:7100", "[2001:db8::9]:65535"].map(|text| text.parse().unwrap()) {
+            SecondProcess::publish(ServerId::from_place(2).unwrap(), address, LocalTime::new(9), &order);
+            assert_eq!((read(10), read(9 + SECOND_GONE.get())), (Some(SecondProcess { id: 3, address }), None));
+        }
+    }
+
+    #[test]
+    fn a_limit_is_near_from_four_fifths_on() {
+        assert_eq!(LIMITS[2].warning((79, 100)), None);
+        assert_eq!(LIMITS[2].warning((80, 100)).unwrap(), "80 of 100 sessions are in use: raise ledger.sessions");
+    }
+}
