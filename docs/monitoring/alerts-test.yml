@@ -33,37 +33,39 @@ tests:
       - {series: 'ordain_orders{job="ordain",instance="b",server="2"}', values: "1x6 stale"}
     alert_rule_test:
       - {eval_time: 20s, alertname: OrdainDoesNotOrder}
+      - {eval_time: 2m, alertname: OrdainNotScraped}
       - eval_time: 2m
         alertname: OrdainDoesNotOrder
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
-              summary: No server takes requests.
+              summary: No server that can be scraped takes requests.
               description: Run `ordain status --config FILE --check`. It names who is missing and what to do.
       - eval_time: 2m
         alertname: OrdainServerDown
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, instance: b}
             exp_annotations:
-              summary: The server at b does not answer.
-              description: Start it again. Until it is a member again, the loss of another server may stop the order.
+              summary: The server at b cannot be scraped.
+              description: It may well be running. `ordain status` says whether it is; stop no other server meanwhile.
           - exp_labels: {severity: warning, job: ordain, instance: c}
             exp_annotations:
-              summary: The server at c does not answer.
-              description: Start it again. Until it is a member again, the loss of another server may stop the order.
+              summary: The server at c cannot be scraped.
+              description: It may well be running. `ordain status` says whether it is; stop no other server meanwhile.
 
   - name: no server can be scraped
     interval: 5s
     input_series:
       - {series: 'up{job="ordain",instance="a"}', values: "0x60"}
     alert_rule_test:
+      - {eval_time: 1m, alertname: OrdainDoesNotOrder}
       - eval_time: 1m
-        alertname: OrdainDoesNotOrder
+        alertname: OrdainNotScraped
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
-              summary: No server takes requests.
-              description: Run `ordain status --config FILE --check`. It names who is missing and what to do.
+              summary: No server can be scraped, so it is not known whether the cluster orders.
+              description: Run `ordain status --config FILE --check`. If it orders, look at the metrics ports.
 
   - name: a link works one way, a clock is off, requests are refused, datagrams are dropped, servers come and go
     interval: 5s
@@ -88,7 +90,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "1", peer: "2"}
             exp_annotations:
               summary: Server 2 is heard by server 1 and does not hear it.
-              description: Look at firewalls and routes from server 1 to server 2.
+              description: Look at firewalls and routes to server 2, and whether it lacks processor time.
       - eval_time: 11m
         alertname: OrdainClockNotTrusted
         exp_alerts:
@@ -102,14 +104,14 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               summary: Server 1 says that no server may be stopped now.
-              description: Another one is missing or catches up. `ordain status` says which.
+              description: Another one is missing, slow or catches up. `ordain status` says which.
       - eval_time: 11m
         alertname: OrdainOrderLost
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain, server: "1", state: lost}
             exp_annotations:
               summary: Server 1 says that the memory of its instance is lost.
-              description: The log of that server says how to begin a new instance. An operator must decide.
+              description: Stop nothing yet. `ordain status` says whether that holds for this server alone.
       - eval_time: 11m
         alertname: OrdainRefuses
         exp_alerts:
@@ -131,3 +133,89 @@ tests:
             exp_annotations:
               summary: The configuration changed 120 times in ten minutes.
               description: A server falls silent again and again. `ordain top`, pane `epochs`, says when and why.
+
+  - name: after two minutes limits are near, a disk stalls, an id is claimed twice, instances differ
+    interval: 5s
+    input_series:
+      - {series: 'ordain_participant_ids_used{job="ordain",server="1"}', values: "79x24 85x36"}
+      - {series: 'ordain_participant_ids_limit{job="ordain",server="1"}', values: "100x61"}
+      - {series: 'ordain_principal_ids_used{job="ordain",server="1"}', values: "79x24 85x36"}
+      - {series: 'ordain_principal_ids_limit{job="ordain",server="1"}', values: "100x61"}
+      - {series: 'ordain_sessions_used{job="ordain",server="1"}', values: "79x24 85x36"}
+      - {series: 'ordain_sessions_limit{job="ordain",server="1"}', values: "100x61"}
+      - {series: 'ordain_principal_sessions_used{job="ordain",server="1"}', values: "79x24 85x36"}
+      - {series: 'ordain_principal_sessions_limit{job="ordain",server="1"}', values: "100x61"}
+      - {series: 'ordain_retention_seconds{job="ordain",server="1"}', values: "50x24 15x36"}
+      - {series: 'ordain_retention_least_seconds{job="ordain",server="1"}', values: "10x61"}
+      - {series: 'ordain_retention_seconds{job="ordain",server="2"}', values: "0x61"}
+      - {series: 'ordain_retention_least_seconds{job="ordain",server="2"}', values: "10x61"}
+      - {series: 'ordain_stats_file_age_seconds{job="ordain",server="1"}', values: "0.05x24 5+5x36"}
+      - {series: 'ordain_second_process{job="ordain",server="1",peer="3",address="10.0.0.9:7100"}', values: "_x25 1x36"}
+      - {series: 'ordain_info{job="ordain",server="1",order_instance="00000000000000aa"}', values: "1x61"}
+      - {series: 'ordain_info{job="ordain",server="2",order_instance="0000000000000000"}', values: "1x61"}
+      - {series: 'ordain_info{job="ordain",server="3",order_instance="00000000000000bb"}', values: "_x25 1x36"}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: OrdainParticipantIdsNearLimit}
+      - eval_time: 4m
+        alertname: OrdainParticipantIdsNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              summary: Clients use 85% of the participant ids.
+              description: Raise ledger.participants, before requests are refused.
+      - {eval_time: 2m, alertname: OrdainPrincipalIdsNearLimit}
+      - eval_time: 4m
+        alertname: OrdainPrincipalIdsNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              summary: One principal uses 85% of its participant ids.
+              description: Raise ledger.participants or ledger.participants_share, before requests are refused.
+      - {eval_time: 2m, alertname: OrdainSessionsNearLimit}
+      - eval_time: 4m
+        alertname: OrdainSessionsNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              summary: Clients use 85% of the sessions.
+              description: Raise ledger.sessions, before requests are refused.
+      - {eval_time: 2m, alertname: OrdainPrincipalSessionsNearLimit}
+      - eval_time: 4m
+        alertname: OrdainPrincipalSessionsNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              summary: One principal uses 85% of its sessions.
+              description: Raise ledger.sessions_per_key, before requests are refused.
+      - {eval_time: 2m, alertname: OrdainRetentionShort}
+      - eval_time: 4m
+        alertname: OrdainRetentionShort
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              summary: Records are kept for only 15 s.
+              description: Raise ledger.retain_entries and ledger.retain_parts. Below 10 s, late retries are refused.
+      - {eval_time: 2m, alertname: OrdainDiskStalls}
+      - eval_time: 4m
+        alertname: OrdainDiskStalls
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "1"}
+            exp_annotations:
+              summary: The disk of server 1 takes no writes.
+              description: The order does not need it. Keep the server running, and look at the disk.
+      - {eval_time: 2m, alertname: OrdainSecondProcess}
+      - eval_time: 4m
+        alertname: OrdainSecondProcess
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, peer: "3", address: "10.0.0.9:7100"}
+            exp_annotations:
+              summary: A second process at 10.0.0.9:7100 claims to be server 3.
+              description: It is kept out. Give it an id of its own, or a key of its own if it is of another cluster.
+      - {eval_time: 2m, alertname: OrdainInstancesDiffer}
+      - eval_time: 4m
+        alertname: OrdainInstancesDiffer
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain}
+            exp_annotations:
+              summary: The servers belong to 2 instances of the order.
+              description: Stop nothing yet. One may be of another cluster; `ordain status` and `ordain_info` say which.

@@ -101,7 +101,22 @@ impl Alarms {
         let (quorum, clock, retention, unchecked, refusals) = Default::default();
         let (counting, counted, burst, looked, resumed) = Default::default();
         let (disk, limits) = Default::default();
-        Self { id, servers, quorum, counting, clock, retention, unchecked, refusals, disk, limits, counted, burst, looked, resumed }
+        Self {
+            id,
+            servers,
+            quorum,
+            counting,
+            clock,
+            retention,
+            unchecked,
+            refusals,
+            disk,
+            limits,
+            counted,
+            burst,
+            looked,
+            resumed,
+        }
     }
 
     /// Checks the metrics, and logs alarms that began or ended.
@@ -129,7 +144,9 @@ impl Alarms {
                 figures.note("disk_stall", text);
                 warn!("{text}");
             }
-            Say::Over(after) => info!("the disk takes writes again after {} s", seconds(Span::new(after.get() + DISK_STALL.get()))),
+            Say::Over(after) => {
+                info!("the disk takes writes again after {} s", seconds(Span::new(after.get() + DISK_STALL.get())))
+            }
         }
     }
 

@@ -62,7 +62,9 @@ fn mend(what: &FrontError) -> &'static str {
         FrontError::Truncated { .. } => {
             "the missing part cannot be recovered; its server may be well, so ask it with `ordain status --config FILE`"
         }
-        FrontError::Damaged(_) => "it was altered; its server may be well, so ask it with `ordain status --config FILE`",
+        FrontError::Damaged(_) => {
+            "it was altered; its server may be well, so ask it with `ordain status --config FILE`"
+        }
     }
 }
 

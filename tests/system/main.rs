@@ -33,6 +33,7 @@ mod distance;
 mod emulator;
 mod files;
 mod flood;
+mod health;
 mod healthy;
 mod hiccups;
 mod hist;

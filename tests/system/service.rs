@@ -8,7 +8,7 @@ use super::again::until_undisturbed;
 use super::support::{Cluster, ordain, wait_for};
 
 /// A service manager's socket, and all that came so far.
-struct Manager {
+pub(crate) struct Manager {
     socket: UnixDatagram,
     told: Vec<String>,
     _dir: tempfile::TempDir,
@@ -18,7 +18,7 @@ struct Manager {
 const PERIOD: Duration = Duration::from_millis(800);
 
 impl Manager {
-    fn new() -> (Self, std::process::Command) {
+    pub(crate) fn new() -> (Self, std::process::Command) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
@@ -29,7 +29,7 @@ impl Manager {
     }
 
     /// Reads pending notifications; returns whether any so far begins with `what`.
-    fn hears(&mut self, what: &str) -> bool {
+    pub(crate) fn hears(&mut self, what: &str) -> bool {
         let mut buffer = [0; 4_096];
         while let Ok(len) = self.socket.recv(&mut buffer) {
             let text = String::from_utf8(buffer[..len].to_vec()).unwrap();
@@ -39,13 +39,13 @@ impl Manager {
     }
 
     #[track_caller]
-    fn wait(&mut self, what: &str) {
+    pub(crate) fn wait(&mut self, what: &str) {
         wait_for(what, || self.hears(what).then_some(()));
     }
 
     /// How often `what` comes within a few periods of the watchdog.
     #[expect(clippy::disallowed_methods, reason = "silence can only be seen for some time")]
-    fn count(&mut self, what: &str) -> usize {
+    pub(crate) fn count(&mut self, what: &str) -> usize {
         let (begun, from) = (Instant::now(), self.told.len());
         while begun.elapsed() < 2 * PERIOD {
             self.hears(what);

@@ -34,7 +34,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// The exit status and the line of `status --check`.
-fn check(cluster: &Cluster, from_afar: bool) -> (i32, String) {
+pub(crate) fn check(cluster: &Cluster, from_afar: bool) -> (i32, String) {
     let output = status(cluster, &["--check"], from_afar);
     let line = text(&output.stdout);
     assert_eq!((line.lines().count(), text(&output.stderr)), (1, String::new()), "{line}");
@@ -43,7 +43,7 @@ fn check(cluster: &Cluster, from_afar: bool) -> (i32, String) {
 
 /// Waits until `status --check` ends with `code` and says all of `words`.
 #[track_caller]
-fn wait_check(cluster: &Cluster, from_afar: bool, code: i32, words: &[&str]) {
+pub(crate) fn wait_check(cluster: &Cluster, from_afar: bool, code: i32, words: &[&str]) {
     wait_for(&format!("the check to end with {code} and say {words:?}"), || {
         let (ended, line) = check(cluster, from_afar);
         (ended == code && words.iter().all(|words| line.contains(words))).then_some(())
@@ -237,7 +237,7 @@ fn only_an_operator_is_told_and_no_more_than_was_asked() {
 }
 
 /// A page by HTTP: its status and its body.
-fn get(port: u16, path: &str) -> Option<(u16, String)> {
+pub(crate) fn get(port: u16, path: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n").ok()?;
@@ -278,7 +278,7 @@ fn promtool(words: &[&str], stdin: &str) {
 }
 
 /// A process that ends with the test.
-struct Running(Child);
+pub(crate) struct Running(pub(crate) Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -328,6 +328,8 @@ fn prometheus_takes_the_figures_and_every_query_of_the_dashboard_has_an_answer()
             wait_for(&format!("an answer to {query}"), || value_of(own, &query));
             asked += 1;
         }
+        let instance = super::status::of(&cluster, 1)["instance"].to_string();
+        assert_eq!(value_of(own, &format!("count(ordain_info{{order_instance={instance}}})")), Some(3.0));
         assert!(asked >= 20, "only {asked} queries");
         assert!(value_of(own, "ALERTS{alertstate=\"firing\"}").is_none(), "a healthy cluster wakes nobody");
     });
@@ -350,7 +352,7 @@ fn port_of_metrics(from: u16) -> u16 {
 }
 
 /// The metrics port that a server has logged.
-fn metrics_port(cluster: &Cluster, id: u8) -> u16 {
+pub(crate) fn metrics_port(cluster: &Cluster, id: u8) -> u16 {
     wait_for("its word of where its figures are", || {
         let log = cluster.log(id);
         let (_, rest) = log.split_once("metrics: http://127.0.0.1:")?;

@@ -28,13 +28,17 @@ impl Usage {
 
 /// A server's lines in its page.
 pub(super) fn lines(server: &Report) -> impl Iterator<Item = String> {
-    LIMITS.iter().filter_map(|of| server.limits.get(of.name).map(|it| format!("{} of {} {}", it.used, it.limit, of.what)))
+    LIMITS
+        .iter()
+        .filter_map(|of| server.limits.get(of.name).map(|it| format!("{} of {} {}", it.used, it.limit, of.what)))
 }
 
 /// One warning for each limit that is near at any live server.
 pub(super) fn warnings(servers: &[Report]) -> Vec<String> {
     let live = || servers.iter().filter(|server| is_live(server));
-    let near = |of: &Limit| live().filter_map(|server| server.limits.get(of.name)).find_map(|it| of.warning((it.used, it.limit)));
+    let near = |of: &Limit| {
+        live().filter_map(|server| server.limits.get(of.name)).find_map(|it| of.warning((it.used, it.limit)))
+    };
     let retention = live().find_map(|server| server.retention.as_ref()?.warning());
     LIMITS.iter().filter_map(near).chain(retention).collect()
 }

@@ -99,7 +99,8 @@ impl Source {
         match self {
             Self::Files(files) => {
                 let mut seen = ServerReports { servers: Vec::new(), is_cluster: false, unread: Vec::new() };
-                for (file, read) in files.iter().zip(files.chunks(1).flat_map(|one| read_all(one, ONLY_FILE_PATIENCE))) {
+                for (file, read) in files.iter().zip(files.chunks(1).flat_map(|one| read_all(one, ONLY_FILE_PATIENCE)))
+                {
                     match read {
                         Ok(report) => seen.servers.push(report),
                         Err(error) => seen.unread.push(told(file, error)),
@@ -115,7 +116,9 @@ impl Source {
     pub(in crate::cli) fn nobody(&self, seen: &ServerReports) -> Option<Error> {
         let Self::Cluster(config, _) = self else { return None };
         let may_run = |server: &Report| {
-            server.told_by.is_some() || server.denied.is_some() || matches!(server.not_told, Some("older_version" | "no_key"))
+            server.told_by.is_some()
+                || server.denied.is_some()
+                || matches!(server.not_told, Some("older_version" | "no_key"))
         };
         if !seen.unread.is_empty() || seen.servers.iter().any(may_run) {
             return None;
@@ -220,9 +223,10 @@ fn id(place: usize) -> u8 {
 
 fn told(file: &Path, error: ReadError) -> Error {
     match error {
-        ReadError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => {
-            Error::permission(format!("{}: permission denied; use sudo, or ask its server with --config FILE", file.display()))
-        }
+        ReadError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => Error::permission(format!(
+            "{}: permission denied; use sudo, or ask its server with --config FILE",
+            file.display()
+        )),
         ReadError::Io { ref cause, .. } if cause.kind() == io::ErrorKind::TimedOut => Error::unreachable(error),
         ReadError::Io { cause, .. } => Error::file("STATSFILE", file, &cause),
         error @ ReadError::Replaced { .. } => Error::unreachable(error),

@@ -572,4 +572,3 @@ fn core_loop(core: &ReadBlock) -> Loop {
         turn_us: core.distribution("turn_ns").as_ref().and_then(Latency::of),
     }
 }
-

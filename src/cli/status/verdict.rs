@@ -61,7 +61,9 @@ impl Verdict {
         }
         match absence::denial(servers.iter()) {
             Some(denial) => Self { status: Status::Permission, line: format!("{NOT_KNOWN}: {denial}") },
-            None => Self { status: Status::Unreachable, line: format!("{NOT_KNOWN}: {}", outage::why_unknown(servers)) },
+            None => {
+                Self { status: Status::Unreachable, line: format!("{NOT_KNOWN}: {}", outage::why_unknown(servers)) }
+            }
         }
     }
 

@@ -55,7 +55,10 @@ mod tests {
     fn restarts_are_no_second_process() {
         let at = |ms: u64| LocalTime::new(1 << 40).plus(Span::millis(ms));
         let (mut claim, [one, two]) = (Claim::default(), [1, 2].map(Incarnation::new));
-        assert!(!claim.note(one, at(0), at(10)) && !claim.note(one, at(20), at(700)), "a late datagram of the dead one");
+        assert!(
+            !claim.note(one, at(0), at(10)) && !claim.note(one, at(20), at(700)),
+            "a late datagram of the dead one"
+        );
         assert!(!claim.note(two, at(1_400), at(1_410)), "its successor was admitted, and is restarted in turn");
         assert!(claim.note(two, at(2_000), at(2_010)), "both are heard");
         assert!(!claim.note(two, at(2_000), at(2_600)), "the member has died");

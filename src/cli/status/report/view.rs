@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{Clock, Delay, HEARD_WITHIN_MS, Latency, Moment, Peer, Queue, RecentDelay, STAGES, Setting, Stream, ms, us};
+use super::{
+    Clock, Delay, HEARD_WITHIN_MS, Latency, Moment, Peer, Queue, RecentDelay, STAGES, Setting, Stream, ms, us,
+};
 use crate::clock::Reason;
 use crate::server::stamps::Device;
 use crate::stats::process::{Life, booted_ns};

@@ -102,5 +102,7 @@ pub(in crate::cli) fn hearer(id: u64, all: &[Report]) -> Option<u64> {
 pub(super) fn denial<'a>(servers: impl Iterator<Item = &'a Report>) -> Option<String> {
     let files: BTreeSet<&str> = servers.filter_map(|server| server.denied.as_deref()).collect();
     let files = files.into_iter().collect::<Vec<_>>().join(", ");
-    (!files.is_empty()).then(|| format!("permission denied: this user may not read {files}; use sudo, and leave the servers as they are"))
+    (!files.is_empty()).then(|| {
+        format!("permission denied: this user may not read {files}; use sudo, and leave the servers as they are")
+    })
 }

@@ -7,7 +7,8 @@ use super::super::report::Report;
 use super::{Absence, is_copying, is_live, is_member, is_older, of_order};
 
 /// It mentions the key because servers ignore a client with the wrong one.
-const LOOK_AT_WAY: &str = "look whether this host reaches their client ports (UDP), and whether the cluster key here is theirs";
+const LOOK_AT_WAY: &str =
+    "look whether this host reaches their client ports (UDP), and whether the cluster key here is theirs";
 
 /// Why too little is known of most servers.
 pub(super) fn why_unknown(servers: &[Report]) -> String {

@@ -95,8 +95,7 @@ fn who_is_missing_is_named_with_the_mend() {
 #[test]
 fn nothing_is_ordered_while_the_majority_needs_a_server_that_copies() {
     let order = serde_json::json!({ "catching_up": 1 });
-    let behind =
-        || Report { metrics: [("order".to_owned(), order.clone())].into_iter().collect(), ..up(3, "member") };
+    let behind = || Report { metrics: [("order".to_owned(), order.clone())].into_iter().collect(), ..up(3, "member") };
     let (status, line) = said(&[up(1, "member"), up(2, "member"), behind()]);
     assert!(status == Status::No && line.starts_with("orders, but server 3 is far behind"), "{line}");
     let killed = Report { running: Some(false), frozen: None, ..up(1, "member") };
@@ -184,7 +183,10 @@ fn nothing_is_to_be_stopped_or_given_up_for_want_of_evidence() {
     for (first, second) in kinds.iter().chain(&sure).flat_map(|first| kinds.map(|second| (first, second))) {
         for third in kinds {
             let (_, line) = said(&[first(1), second(2), third(3)]);
-            assert!(!["new-instance", "stop all", "restart", "end it"].iter().any(|words| line.contains(words)), "{line}");
+            assert!(
+                !["new-instance", "stop all", "restart", "end it"].iter().any(|words| line.contains(words)),
+                "{line}"
+            );
         }
     }
 }
@@ -232,7 +234,8 @@ fn a_weak_server_is_named_whatever_it_believes_of_the_network() {
 #[test]
 fn a_short_retention_is_named_and_passes_the_check() {
     let with = |seconds| {
-        let retention = super::super::retention::Retention { records_s: seconds, ids_s: seconds, retries_checked: true };
+        let retention =
+            super::super::retention::Retention { records_s: seconds, ids_s: seconds, retries_checked: true };
         said(&[Report { retention: Some(retention), ..up(1, "member") }])
     };
     let (status, line) = with(Some(15.0));

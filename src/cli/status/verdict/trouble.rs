@@ -62,7 +62,8 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         return Some(of_absent(id, server, all));
     }
     let weak = of_weak(id, server, all);
-    if let Some(slow) = SlowServer::among(id, all).filter(|slow| slow.is_behind() && (slow.is_host() || weak.is_none())) {
+    if let Some(slow) = SlowServer::among(id, all).filter(|slow| slow.is_behind() && (slow.is_host() || weak.is_none()))
+    {
         return Some(slow.words());
     }
     match server.state {
@@ -73,7 +74,9 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
             return Some(format!("server {id} is far behind, and copies the order: stop no other until it is done"));
         }
         _ if weak.is_some() => return weak,
-        Some("no_quorum") => return Some(format!("server {id} is in touch with too few others: {}", network_or_host(id))),
+        Some("no_quorum") => {
+            return Some(format!("server {id} is in touch with too few others: {}", network_or_host(id)));
+        }
         _ => {}
     }
     // A weak server reads late, so that its peers may take it for deaf.
