@@ -19,6 +19,7 @@ pub mod demo;
 pub mod error;
 pub mod hist;
 pub mod init;
+mod instance;
 mod journal;
 pub mod key;
 pub mod keygen;

@@ -7,7 +7,7 @@ use std::io::{self, BufRead as _, IsTerminal as _};
 use std::process::ExitCode;
 
 use super::target::{Ids, OneServer, ids};
-use super::{Error, Status, out};
+use super::{Error, Status, instance, out};
 use crate::server::config::Config;
 use crate::server::memory::{Memory, MemoryError, Remembered};
 use crate::types::{Instance, ServerId};
@@ -34,13 +34,8 @@ pub struct Args {
     #[arg(long, value_name = "M,...", num_args = 1.., value_parser = |text: &str| ids(text, &(1..=7), 7))]
     vacant: Vec<Ids>,
     /// The id of the instance to forget; without it you are asked, on a terminal
-    #[arg(long, value_name = "ID", value_parser = instance)]
+    #[arg(long, value_name = "ID", value_parser = instance::parse)]
     yes: Option<Instance>,
-}
-
-fn instance(text: &str) -> Result<Instance, String> {
-    let number = u64::from_str_radix(text, 16).ok().filter(|number| text.len() == 16 && *number != 0);
-    number.map(Instance::new).ok_or_else(|| "an instance's id has 16 hexadecimal digits, and not all are 0".to_owned())
 }
 
 /// Why nothing was forgotten.
@@ -103,7 +98,7 @@ fn asked(id: ServerId, held: Instance) -> Option<Instance> {
     ));
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line).ok()?;
-    instance(line.trim()).ok()
+    instance::parse(line.trim()).ok()
 }
 
 /// Makes the server forget its instance.

@@ -5,6 +5,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use super::instance::{self, Expected};
 use super::target::{Ids, Target, confirm_wait, ids, number, span, tx_id};
 use super::{Error, Status, out};
 use crate::client::seed;
@@ -29,6 +30,8 @@ remember the id. Exit status: 0 ordered; 1 refused; 69 no answer in time.";
 pub struct Args {
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    expected: Expected,
     /// The transaction's id; a random one if not given
     #[arg(long, value_name = "HEX32", value_parser = tx_id)]
     tx: Option<TxId>,
@@ -81,12 +84,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     // Report refusals at once: the user can decide whether to try again.
     let provisional = if args.provisional { Provisional::PassOn } else { Provisional::Hold };
     let (timeout, confirm_wait) = (args.timeout, confirm_wait(config.as_ref()));
-    let instance = args.retry_token.map_or(Instance::NONE, RetryToken::instance);
+    let instance = args.expected.instance.or(args.retry_token.map(RetryToken::instance)).unwrap_or(Instance::NONE);
     let options =
         Options { in_flight_max: 1, instance, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
     let begun = clock::monotonic();
     let ask = Ask { tx, participants: &ids, depth: args.history, user: 0 };
-    let asked = Client::connect(cluster, options).map_err(Error::from).and_then(|mut client| {
+    let asked = Client::connect(cluster, options).map_err(|error| not_connected(error, args)).and_then(|mut client| {
         let token = args.retry_token.map_or_else(|| client.retry_token(), Ok)?;
         client.try_submit_with(token, &ask).map_err(|error| failed(OrderError::Submit(error), args, tx, token))?;
         Ok((client, token))
@@ -108,6 +111,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         client.poll(Span::secs(1)).map_err(|cause| failed(cause.into()))?;
         while let Some(done) = client.next() {
             let is_last = done.is_last();
+            instance::warn(client.strangers().filter(|_| is_last));
             print(done, &ids, args, failed)?;
             if is_last {
                 return Ok(Status::Done.into());
@@ -126,6 +130,15 @@ fn print(done: Done, ids: &[NodeId], args: &Args, failed: impl Fn(OrderError) ->
         out::text(text(tx, &place, took, early.map(|early| early.proof)))?;
     }
     Ok(())
+}
+
+/// Names the flag that is wrong, if the cluster runs another instance than the user expects.
+fn not_connected(error: OrderError, args: &Args) -> Error {
+    match (error, args.expected.instance, args.retry_token.zip(args.tx)) {
+        (OrderError::InstanceChanged(running), Some(given), _) => instance::differs(given, running),
+        (error @ OrderError::InstanceChanged(_), _, Some((token, tx))) => failed(error, args, tx, token),
+        (error, ..) => error.into(),
+    }
 }
 
 /// Adds what to do next. After an error that leaves the place open, that is the command to ask again with.

@@ -4,6 +4,7 @@
 
 use std::process::ExitCode;
 
+use super::instance::Expected;
 use super::load::Interrupt;
 use super::target::{Target, number, span, tx_id};
 use super::{Error, Status, out};
@@ -89,6 +90,8 @@ struct Limit {
 struct At {
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    expected: Expected,
     /// The server to ask; any that answers if not given
     #[arg(long, value_name = "N", value_parser = server)]
     server: Option<ServerId>,
@@ -137,14 +140,14 @@ impl Limit {
 
 impl At {
     fn reader(&self) -> Result<Reader, Error> {
-        let cluster = self.target.cluster()?;
+        let (cluster, config) = self.target.cluster_and_config()?;
         if let Some(server) = self.server.filter(|server| server.place() >= cluster.servers.len()) {
             return Err(Error::usage(format!(
                 "--server {server}: the cluster has servers 1..{}",
                 cluster.servers.len()
             )));
         }
-        Ok(Reader::new(cluster, self.server, self.timeout)?)
+        self.expected.reader((&cluster, config.as_ref()), self.server, self.timeout)
     }
 }
 

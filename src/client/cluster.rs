@@ -5,6 +5,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use super::census::Census;
 use crate::keys::Identity;
 use crate::types::{Instance, Refusal, ServerId};
 use crate::wire::PAYLOAD_DEFAULT;
@@ -28,21 +29,44 @@ pub type RefusedSession = (Refusal, Option<Instance>);
 
 /// Each server's reply to the request for a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SessionRefusals(Vec<(SocketAddr, Option<RefusedSession>)>);
+pub struct SessionRefusals(Vec<(SocketAddr, Said)>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Said {
+    Nothing,
+    Refusal(Refusal),
+    Lost(Instance),
+    /// An instance that no majority names.
+    Instance(Instance),
+}
+
+impl SessionRefusals {
+    /// Whether servers would serve, but too few of them name one instance.
+    pub(crate) fn lacks_majority(&self) -> bool {
+        self.0.iter().any(|(_, said)| matches!(said, Said::Instance(_)))
+    }
+}
 
 impl fmt::Display for SessionRefusals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.lacks_majority() {
+            write!(f, "no quorum, since no majority names one instance: ")?;
+        }
         for (place, (address, said)) in self.0.iter().enumerate() {
             let comma = if place > 0 { ", " } else { "" };
             write!(f, "{comma}server {} ({address}) says ", place + 1)?;
             match said {
-                None => write!(f, "nothing")?,
-                Some((refusal, None)) => write!(f, "{refusal}")?,
-                Some((_, Some(instance))) => write!(f, "that instance {instance} is lost")?,
+                Said::Nothing => write!(f, "nothing")?,
+                Said::Refusal(refusal) => write!(f, "{refusal}")?,
+                Said::Lost(instance) => write!(f, "that instance {instance} is lost")?,
+                Said::Instance(instance) => write!(f, "that it is of instance {instance}")?,
             }
         }
-        if self.0.iter().any(|(_, said)| said.is_none()) {
+        if self.0.iter().any(|(_, said)| *said == Said::Nothing) {
             write!(f, " (a silent server is down, not reached, or has another key)")?;
+        }
+        if self.lacks_majority() {
+            write!(f, "; if you know the cluster's instance, give it (--instance), and one server is enough")?;
         }
         Ok(())
     }
@@ -58,7 +82,23 @@ impl Cluster {
     /// Pairs each server's address with its refusal, server 1 first.
     #[must_use]
     pub fn said(&self, refusals: &[Option<RefusedSession>]) -> SessionRefusals {
-        SessionRefusals(self.servers.iter().copied().zip(refusals.iter().copied()).collect())
+        let said = refusals.iter().map(|refusal| match *refusal {
+            None => Said::Nothing,
+            Some((refusal, None)) => Said::Refusal(refusal),
+            Some((_, Some(instance))) => Said::Lost(instance),
+        });
+        SessionRefusals(self.servers.iter().copied().zip(said).collect())
+    }
+
+    /// Like [`Cluster::said`], with the servers that did not refuse but named another instance than `own`.
+    pub(crate) fn heard(&self, refusals: &[Option<RefusedSession>], census: &Census, own: Instance) -> SessionRefusals {
+        let mut all = self.said(refusals);
+        for (server, named) in census.strangers(own) {
+            if let Some((_, said @ Said::Nothing)) = all.0.get_mut(server.place()) {
+                *said = Said::Instance(named);
+            }
+        }
+        all
     }
 
     /// The server that listens at this address.

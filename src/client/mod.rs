@@ -3,6 +3,7 @@
 //! * [`machine`]: a client without I/O; everything else here that asks for places drives it.
 //! * [`tx_host`]: the client of a Tx host, for programs that wait, that poll, and that have an event loop.
 //! * [`load`]: an open-loop load generator; [`cluster`]: the servers that it and a Tx host talk to.
+//! * `census`: which instance a client believes, and which servers are strangers.
 //! * [`query`]: reading the order: a transaction's record, a participant's sequence, the stream as it grows.
 //! * [`gate`]: a participant's gate, which releases its transactions in sequence order.
 //! * [`fetch`]: fetches a gate's missing places from the servers.
@@ -14,6 +15,7 @@
 //!
 //! **Not here**: the bytes on the wire (`wire`), the servers' side (`server`).
 
+pub(crate) mod census;
 pub mod cluster;
 pub mod fetch;
 pub mod gate;

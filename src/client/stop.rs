@@ -9,9 +9,11 @@ use std::io;
 use std::net::UdpSocket;
 use std::time::Duration;
 
+use super::census::Census;
 use super::cluster::Cluster;
+use super::query::Reader;
 use crate::engine::clock;
-use crate::types::{Instance, LocalTime, SERVERS_MAX, SessionId, Span};
+use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, SessionId, Span};
 use crate::wire::auth::{NameError, principal_id};
 use crate::wire::client::{ToClient, parse_to_client};
 use crate::wire::stop::Stop;
@@ -44,13 +46,28 @@ struct StopReplies {
     word: Option<u64>,
     ends: bool,
     heard: LocalTime,
+    is_spared: bool,
 }
 
-/// Stops all servers of a cluster, and returns the outcome for each, server 1 first.
+/// Stops all servers of a cluster, and returns the outcome for each, server 1 first. A server of another instance than
+/// the majority's is left alone, and counts as silent.
 ///
 /// # Errors
-/// If no socket can be created, or the principal's name is invalid.
+/// If no socket can be created, or the principal's name is invalid. If servers name an instance, but no majority does;
+/// nothing is stopped then.
 pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
+    let mut census = Census::new(cluster.servers.len());
+    let reader = Reader::new(cluster.clone(), None, PATIENCE);
+    reader.and_then(|reader| reader.ask_all(&mut census, PATIENCE, Census::is_complete)).map_err(io::Error::other)?;
+    let own = census.majority().unwrap_or(Instance::NONE);
+    if own == Instance::NONE && census.strangers(own).next().is_some() {
+        return Err(io::Error::other(cluster.heard(&[None; SERVERS_MAX], &census, own).to_string()));
+    }
+    stop_only(cluster, |server| census.has_heard(server) && census.of(server).is_none_or(|named| named == own))
+}
+
+/// Stops the servers that are known to be the cluster's own. The others are sent nothing, and count as silent.
+pub(crate) fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Result<Vec<Outcome>> {
     let principal = principal_id(&cluster.name).map_err(|error: NameError| io::Error::other(error.to_string()))?;
     let locals = cluster.servers.iter().map(|server| Cluster::local_for(*server));
     let local = locals.clone().find(|local| !local.ip().is_loopback()).or(locals.clone().next());
@@ -58,6 +75,9 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
     socket.set_read_timeout(Some(Duration::from_millis(10)))?;
     let mut told = [StopReplies::default(); SERVERS_MAX];
     let told = &mut told[..cluster.servers.len().min(SERVERS_MAX)];
+    for (place, server) in told.iter_mut().enumerate() {
+        server.is_spared = !ServerId::from_place(place).is_some_and(&is_own);
+    }
     let (begun, mut ask_at, mut buffer) = (clock::monotonic(), LocalTime::default(), vec![0; PAYLOAD_MAX]);
     // Servers echo the session, so a recorded STOP_WORD of another run is not believed.
     let session = SessionId { nonce: super::seed(), ..SessionId::default() };
@@ -65,10 +85,11 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
         let now = clock::monotonic();
         let waited = now.since(begun);
         // Send the first stop only when all servers have sent their tokens, or have had time to.
-        let may_stop = waited >= PATIENCE || told.iter().all(|server| server.word.is_some() || server.ends);
+        let may_stop =
+            waited >= PATIENCE || told.iter().all(|server| server.word.is_some() || server.ends || server.is_spared);
         let is_over = |server: &StopReplies| match (server.ends, server.word) {
             (true, _) => now.since(server.heard) >= ENDED_AFTER,
-            (false, None) => waited >= PATIENCE,
+            (false, None) => waited >= PATIENCE || server.is_spared,
             (false, Some(_)) => false,
         };
         if waited >= END_MAX || told.iter().all(is_over) {
@@ -76,7 +97,7 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
         }
         if now >= ask_at {
             ask_at = now.plus(ASK_EVERY);
-            for (server, address) in told.iter().zip(&cluster.servers) {
+            for (server, address) in told.iter().zip(&cluster.servers).filter(|(server, _)| !server.is_spared) {
                 let word = server.word.filter(|_| may_stop && !server.ends).unwrap_or(0);
                 let mut datagram = [0; PAYLOAD_MIN];
                 let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..PAYLOAD_MIN - (OVERHEAD - ENVELOPE_LEN)]);

@@ -3,6 +3,7 @@
 
 mod crowd;
 mod grants;
+mod instances;
 mod provisional;
 mod rig;
 mod since;
@@ -10,11 +11,10 @@ mod since;
 use std::collections::{BTreeMap, HashMap};
 
 use ordain::client::machine::{Choice, SubmitError};
-use ordain::protocol::{Instance, LocalTime, NodeId, Refusal, RequestNo, SessionId, Span, Timestamp, TxId};
-use ordain::wire::DropReason;
+use ordain::protocol::{LocalTime, NodeId, Refusal, SessionId, Span, TxId};
 use ordain::wire::answer::{AnswerKind, put_answer};
 use ordain::wire::client::put_session;
-use rig::{Ended, INSTANCE, Rig, Seen, place, tx};
+use rig::{Ended, Rig, Seen, place, tx};
 
 #[test]
 fn requests_of_a_turn_share_a_datagram_and_a_lone_one_does_not_wait() {
@@ -216,34 +216,6 @@ fn answer_in_parts_is_put_together_in_any_order_and_twice() {
     assert_eq!(*parts, ids.iter().map(|id| (*id, 9, 16)).collect::<Vec<_>>());
 }
 
-#[test]
-fn another_instance_ends_everything_and_the_old_one_is_not_listened_to() {
-    let mut rig = Rig::open(|config| config.sessions = 3);
-    let users = [rig.submit(), rig.submit()];
-    let seen = rig.seen();
-    let stale = {
-        let (head, places) = (rig.head(&seen[0], 1), Rig::places(&seen[0]));
-        rig.sealed(seen[0].session, |body| {
-            put_answer(body, AnswerKind::Answer, &head, &places, 0).unwrap();
-        })
-    };
-    rig.instance = Instance::new(0xdef);
-    rig.refuse(&seen[1], Refusal::WrongInstance, true, 0);
-    for user in users {
-        assert_eq!(rig.notes.ended[&user], Ended::InstanceChanged(rig.instance));
-    }
-    assert_eq!(rig.notes.instances, [(INSTANCE, rig.instance)]);
-    rig.hear(place(1), &stale);
-    assert_eq!(rig.counters().dropped[DropReason::Instance.index()], 1);
-    assert!(rig.seen().is_empty());
-    assert_eq!(rig.machine.sessions_open(), 3, "sessions are opened anew");
-    let user = rig.submit();
-    let seen = rig.seen().remove(0);
-    assert_eq!(seen.request, RequestNo::new(1));
-    rig.answer(place(1), &seen, 1);
-    assert!(matches!(rig.notes.ended[&user], Ended::Ordered(1, _)));
-}
-
 /// If no server admitted a request, it survives the loss of its session and gets a number in the next one.
 #[test]
 fn session_a_server_does_not_know_is_opened_anew_and_its_requests_move() {
@@ -434,40 +406,6 @@ fn retries_to_silent_servers_are_bounded_until_one_is_heard() {
     rig.answer(place(2), &retried[0], 1);
     rig.pass(Span::default());
     assert_eq!(rig.seen().len(), 512);
-}
-
-/// Replays old datagrams of the servers, which name an instance but none of this client's sessions.
-#[test]
-fn instance_is_believed_only_of_what_concerns_this_client() {
-    let mut old = Rig::open(|config| config.seed = 77);
-    old.instance = Instance::new(0x01d);
-    old.submit();
-    let seen = old.seen().remove(0);
-    let (head, places) = (old.head(&seen, 1), Rig::places(&seen));
-    let replayed = old.sealed(SessionId { created: Timestamp::new(4), nonce: 99 }, |body| {
-        put_answer(body, AnswerKind::Answer, &head, &places, 0).unwrap();
-    });
-    let mut fresh = Rig::new(|_| ());
-    fresh.hear(place(1), &replayed);
-    assert_eq!(fresh.machine.instance(), Instance::NONE);
-    fresh.flush();
-    fresh.serve_opens();
-    assert_eq!(fresh.machine.instance(), INSTANCE);
-    let user = fresh.submit();
-    fresh.hear(place(1), &replayed);
-    assert_eq!((fresh.machine.instance(), fresh.notes.ended.len()), (INSTANCE, 0));
-    assert_eq!(fresh.counters().dropped[DropReason::Instance.index()], 1);
-    let seen = fresh.seen().remove(0);
-    fresh.answer(place(1), &seen, 1);
-    assert!(matches!(fresh.notes.ended[&user], Ended::Ordered(1, _)));
-}
-
-/// A Tx host that expects a certain instance is notified if the cluster has another.
-#[test]
-fn instance_other_than_the_one_expected_is_told() {
-    let rig = Rig::open(|config| config.instance = Instance::new(5));
-    assert_eq!(rig.notes.instances, [(Instance::new(5), INSTANCE)]);
-    assert!(Rig::open(|config| config.instance = INSTANCE).notes.instances.is_empty());
 }
 
 #[test]

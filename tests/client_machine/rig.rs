@@ -89,7 +89,7 @@ impl Rig {
         let key = ClusterKey::from_bytes([7; 32]);
         let principal = ordain::wire::auth::principal_id("local").unwrap();
         let mut config = Config::new(3, "local".to_owned(), key.principal(principal), 1);
-        config.choice = Choice::Server(place(1));
+        (config.choice, config.instance) = (Choice::Server(place(1)), INSTANCE);
         change(&mut config);
         Self {
             machine: Machine::new(config).unwrap(),

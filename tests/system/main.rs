@@ -50,6 +50,7 @@ mod maps;
 mod memory;
 mod moved;
 mod once;
+mod other_cluster;
 mod overload;
 mod paths;
 mod principals;

@@ -294,8 +294,9 @@ impl Generator {
             if open == wanted {
                 return Ok(());
             }
-            if let Some(verdict) = self.machine.open_refused().filter(|_| now > give_up) {
-                let said = self.plan.cluster.said(self.machine.open_refusals());
+            if let Some(verdict) = self.machine.no_session().filter(|_| now > give_up) {
+                let machine = &self.machine;
+                let said = self.plan.cluster.heard(machine.open_refusals(), machine.census(), machine.instance());
                 return Err(LoadError::Refused { verdict, said, open, wanted });
             }
             if now > give_up {

@@ -23,8 +23,7 @@
 //!
 //! **Provisional answers** are reported at once, and confirmed or corrected later: see `provisional`.
 //!
-//! **Instances.** The client switches to another instance only for a datagram about one of its own sessions or OPENs,
-//! so that a replayed old datagram changes nothing.
+//! **Instances.** The client believes the instance that a majority of the servers names: see `instances`.
 //!
 //! **Invariants.** Every submitted request ends exactly once. The clock is read before a send and after an answer
 //! arrives, so that the recorded times enclose the true ones. After construction nothing is allocated, except for
@@ -38,6 +37,7 @@ mod answers;
 mod budget;
 mod flight;
 mod grants;
+mod instances;
 mod opening;
 mod peers;
 mod pipe;
@@ -58,14 +58,15 @@ use self::answers::Answers;
 use self::budget::Budget;
 use self::flight::{Flight, Links, List, Pool, Queue};
 use self::grants::{FRESH, ServerGrant, answer_room};
+use self::instances::RETIRED;
 use self::peers::Peer;
 use self::provisional::{Store, digest};
-use self::refusals::tells_loss;
 use self::retries::REFUSED;
 use self::seals::Seals;
 use self::sessions::Sessions;
 use self::since::Learnt;
 use self::sizes::Sizes;
+use super::census::Census;
 use super::cluster::RefusedSession;
 use super::token::RetryToken;
 use crate::types::{
@@ -96,8 +97,6 @@ const LEVELS: u8 = 8;
 const TOLD: u8 = LEVELS;
 /// Queues of requests that wait for a server.
 const WAITS: usize = LEVELS as usize + 1;
-/// Number of former instances remembered in order to drop their late datagrams.
-const RETIRED: usize = 8;
 /// Maximum number of times that a request moves to a new session because the servers do not know its old one.
 const MOVES_MAX: u8 = 3;
 
@@ -109,6 +108,7 @@ pub struct Machine {
     seals: Seals,
     random: fastrand::Rng,
     instance: Instance,
+    census: Census,
     retired: VecDeque<Instance>,
     sessions: Sessions,
     pool: Pool,
@@ -177,6 +177,7 @@ impl Machine {
             seals: Seals::new(config.key),
             random,
             instance: config.instance,
+            census: Census::new(config.servers),
             retired: VecDeque::with_capacity(RETIRED),
             sessions: Sessions::new(homes),
             pool: Pool::new(requests, config.participants_max),
@@ -286,16 +287,12 @@ impl Machine {
         }
         let Ok(messages) = parse_to_client(body, envelope.session) else { return self.drop(DropReason::Malformed) };
         let other = envelope.instance != Instance::NONE && envelope.instance != self.instance;
-        // A report that an instance is lost does not announce a new instance.
-        if other && !tells_loss(body, envelope.session) {
-            let ours = parse_to_client(body, envelope.session)
-                .is_ok_and(|mut messages| messages.any(|(session, message)| self.concerns(session, &message)));
-            if self.retired.contains(&envelope.instance) || (!ours && self.instance != Instance::NONE) {
-                return self.drop(DropReason::Instance);
-            }
-            if ours {
-                self.change_instance(envelope.instance, sink);
-            }
+        if other && !self.other_instance((now, server), (&envelope, body), sink) {
+            return;
+        }
+        let is_own = envelope.instance == self.instance;
+        if is_own && self.instance != Instance::NONE {
+            self.census.note(server, self.instance);
         }
         let (at, notice) = (server.place(), Notice::of(datagram));
         self.heard(now, at);
@@ -309,7 +306,9 @@ impl Machine {
             match message {
                 ToClient::Opened(opened) => {
                     self.rooms[at].pipe.opened(now, opened.nonce);
-                    self.opened(now, &opened, of_session(session).filter(|_| envelope.instance == self.instance));
+                    if is_own || envelope.instance == Instance::NONE {
+                        self.opened(now, &opened, of_session(session).filter(|_| is_own));
+                    }
                 }
                 ToClient::Answer(view) | ToClient::Corrected(view) => self.answered(now, server, session, &view, sink),
                 ToClient::Refused(refused) if refused.request.get() == 0 => {
@@ -660,27 +659,6 @@ impl Machine {
                 peer.at_least(now, if was_silent { Span::default() } else { now.since(sent) });
             }
         }
-    }
-
-    fn change_instance(&mut self, to: Instance, sink: &mut impl FnMut(Event<'_>)) {
-        let from = std::mem::replace(&mut self.instance, to);
-        if from == Instance::NONE {
-            return;
-        }
-        if self.retired.len() == RETIRED {
-            self.retired.pop_front();
-        }
-        self.retired.push_back(from);
-        self.learnt.forget();
-        while let Some(slot) = self.age.first() {
-            self.finish(slot, End::InstanceChanged(to), OrderNo::default(), sink);
-        }
-        for session in self.sessions.all() {
-            if self.sessions.lost(session) {
-                self.want(session);
-            }
-        }
-        sink(Event::InstanceChanged { from, to });
     }
 
     /// Reports how a request ended, and frees its slot.

@@ -11,7 +11,7 @@
 use super::sessions::State;
 use super::since::Learnt;
 use super::{Machine, next, pause};
-use crate::types::{LocalTime, OrderNo, ServerId, SessionId, Span, WINDOW};
+use crate::types::{Instance, LocalTime, OrderNo, ServerId, SessionId, Span, WINDOW};
 use crate::wire::client::{Open, OpenedSession, put_end, put_session};
 use crate::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, PAYLOAD_MIN, body_max, seal_client};
 
@@ -33,17 +33,22 @@ impl Machine {
     /// Queues an OPEN for the session.
     pub(super) fn want(&mut self, session: u32) {
         let nonce = (u64::from(self.random.u32(1..)) << 32) | u64::from(session);
-        let it = self.sessions.get_mut(session);
-        it.nonce = nonce;
-        let at = it.opens_at;
-        self.opens[at.place()].push_back(session);
+        self.sessions.get_mut(session).nonce = nonce;
+        self.queue_open(session);
     }
 
-    /// The session that was asked for with this nonce.
-    pub(super) fn opening_of(&self, nonce: u64) -> Option<u32> {
+    /// Queues an OPEN for the session's server, or for all while a majority is still to name the instance.
+    fn queue_open(&mut self, session: u32) {
+        let servers = if self.instance == Instance::NONE { self.config.servers } else { 1 };
+        for server in self.turn_from(self.sessions.get(session).opens_at).take(servers) {
+            self.opens[server.place()].push_back(session);
+        }
+    }
+
+    /// The session that was last asked for with this nonce.
+    pub(super) fn session_of(&self, nonce: u64) -> Option<u32> {
         let session = u32::try_from(nonce & u64::from(u32::MAX)).ok()?;
-        let asked = self.sessions.all().contains(&session).then(|| self.sessions.get(session))?;
-        (asked.nonce == nonce && matches!(asked.state, State::Opening(_))).then_some(session)
+        (self.sessions.all().contains(&session) && self.sessions.get(session).nonce == nonce).then_some(session)
     }
 
     /// The timeout of an OPEN.
@@ -72,7 +77,8 @@ impl Machine {
             self.opening.pop_front();
             let it = self.sessions.get_mut(session);
             it.opens_at = next(it.opens_at, self.config.servers);
-            self.opens[it.opens_at.place()].push_back(session);
+            it.state = State::Opening(LocalTime::NEVER);
+            self.queue_open(session);
             late = true;
         }
         self.open_attempts = self.open_attempts.saturating_add(u8::from(late)).min(super::LEVELS);
@@ -86,9 +92,12 @@ impl Machine {
                 if (Open { nonce: it.nonce, name: &self.config.name }).put(body).is_err() {
                     return;
                 }
-                it.state = State::Opening(now);
                 self.rooms[at].pipe.opens(now, it.nonce);
-                self.opening.push_back((session, now));
+                // Of the copies for several servers, the first starts the timeout.
+                if matches!(it.state, State::Wanted | State::Opening(LocalTime::NEVER)) {
+                    it.state = State::Opening(now);
+                    self.opening.push_back((session, now));
+                }
             }
             self.opens[at].pop_front();
         }
@@ -99,7 +108,8 @@ impl Machine {
         if Learnt::is_question(opened.nonce) {
             return self.learnt.replied(now, opened.nonce, last);
         }
-        let Some(session) = self.opening_of(opened.nonce) else {
+        let is_opening = |session: &u32| matches!(self.sessions.get(*session).state, State::Opening(_));
+        let Some(session) = self.session_of(opened.nonce).filter(is_opening) else {
             self.counters.late += 1;
             return;
         };

@@ -9,16 +9,7 @@ use super::grants::ServerGrant;
 use super::sessions::State;
 use super::{End, Event, MOVES_MAX, Machine, TOLD, Verdict, next};
 use crate::types::{Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
-use crate::wire::client::{Refused, ToClient, parse_to_client};
-
-/// Whether this body reports that the instance named in its envelope is lost.
-pub(super) fn tells_loss(body: &[u8], session: SessionId) -> bool {
-    let is_loss = |(_, message): (SessionId, ToClient<'_>)| match message {
-        ToClient::Refused(refused) => refused.tells_loss(),
-        _ => false,
-    };
-    parse_to_client(body, session).is_ok_and(|mut messages| messages.any(is_loss))
-}
+use crate::wire::client::Refused;
 
 /// Servers remember a session at least this long after its use: `ledger.session_ttl` is no shorter, and they add
 /// another second.
@@ -30,14 +21,6 @@ fn verdict(refused: &Refused) -> Verdict {
 }
 
 impl Machine {
-    /// Whether a message is about one of this client's sessions or OPENs.
-    pub(super) fn concerns(&self, session: SessionId, message: &ToClient<'_>) -> bool {
-        if let ToClient::Opened(opened) = message {
-            return self.opening_of(opened.nonce).is_some() || self.learnt.awaits(opened.nonce);
-        }
-        self.sessions.find(session).is_some()
-    }
-
     /// A session was refused; `instance`: the one that the envelope names.
     pub(super) fn refused_session(&mut self, server: ServerId, instance: Instance, refused: &Refused) {
         self.open_refused = Some(verdict(refused));
@@ -63,6 +46,9 @@ impl Machine {
             self.counters.late += 1;
             return;
         };
+        if refused.reason == Refusal::WrongInstance {
+            return self.wrong_instance(now, server);
+        }
         let flight = self.pool.get_mut(slot);
         flight.said = Some(verdict);
         // The client uses a number only after the one a window below has finished, so it cannot have overrun the

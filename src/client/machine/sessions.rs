@@ -17,7 +17,7 @@ pub(super) enum State {
     Spare,
     /// Its OPEN is still to be sent.
     Wanted,
-    /// Its OPEN was sent at this time.
+    /// Its OPEN was sent at this time; [`LocalTime::NEVER`] while a retry is queued.
     Opening(LocalTime),
     Open,
     /// A server has forgotten it; it is reopened once its last request has finished.

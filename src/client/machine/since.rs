@@ -45,6 +45,8 @@ pub(super) struct Learnt {
     /// Requests name their number: a server reads it, or the caller has given one.
     pub(super) is_named: bool,
     question: Option<Question>,
+    /// Of the latest question, also after its first reply.
+    nonce: Option<u64>,
     /// Nobody waits for a number after this time.
     wanted_until: LocalTime,
 }
@@ -81,8 +83,9 @@ impl Learnt {
         nonce & NO_SESSION == NO_SESSION
     }
 
-    pub(super) fn awaits(&self, nonce: u64) -> bool {
-        self.question.is_some_and(|question| question.nonce == nonce)
+    /// Whether the latest question had this nonce.
+    pub(super) fn was_asked(&self, nonce: u64) -> bool {
+        self.nonce == Some(nonce)
     }
 
     /// Takes the reply to a question. A server of an older build tells no number, and while it is a member none is needed.
@@ -139,10 +142,15 @@ impl Machine {
     pub(super) fn want_recent(&mut self, now: LocalTime) -> bool {
         let is_recent = now < self.learnt.fresh_until;
         if !is_recent {
-            self.learnt.wanted_until = now.plus(self.config.timeout);
-            self.ask_number(now);
+            self.ask_servers(now);
         }
         is_recent
+    }
+
+    /// Asks all servers for their last number and their instance, until one replies or requests time out.
+    pub(super) fn ask_servers(&mut self, now: LocalTime) {
+        self.learnt.wanted_until = now.plus(self.config.timeout);
+        self.ask_number(now);
     }
 
     /// Asks all servers for their last number, unless the latest question may still be answered.
@@ -159,6 +167,7 @@ impl Machine {
         };
         let (attempts, unsent) = (attempts.min(LEVELS), Servers::all(config.servers));
         let again = now.plus(pause(config.notice_min, attempts));
+        learnt.nonce = Some(nonce);
         learnt.question =
             (now < learnt.wanted_until).then_some(Question { nonce, began, again, attempts, unsent, refused });
     }

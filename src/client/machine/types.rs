@@ -61,7 +61,7 @@ pub struct Config {
     pub confirm_wait: Span,
     /// Time after which a request ends as [`End::Unanswered`].
     pub timeout: Span,
-    /// The expected instance; [`Instance::NONE`] accepts any.
+    /// The expected instance; with [`Instance::NONE`], the one that a majority of the servers names.
     pub instance: Instance,
     /// Seed for nonces; two clients with the same principal should use different seeds.
     pub seed: u64,

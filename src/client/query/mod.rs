@@ -46,6 +46,8 @@
 //!
 //! **Freshness.** A server returns what it has delivered. That includes everything it has answered itself, and, a
 //! moment later, what other servers have answered. Servers may be ahead of each other, but never contradict each other.
+//! **Instances.** A reader believes the instance that a majority of the servers names, or [the one that it is
+//! given](Reader::with_instance). It reads nothing from a server of another.
 //! **Why no session.** Reading changes nothing, so a query can be repeated as often as needed.
 //! **Invariants**: a page comes from one server; a follower returns every record once and in order, or
 //! fails.
@@ -73,6 +75,7 @@ use crate::wire::{
 };
 
 mod following;
+mod instances;
 pub mod pages;
 mod reading;
 #[cfg(test)]
@@ -104,7 +107,7 @@ const _: () = assert!(ROOMS[2] as usize == PAYLOAD_MIN);
 
 /// Why a query failed; each variant says what to do.
 pub enum QueryError {
-    /// No server answered in time. Check addresses, servers and key; ask again later.
+    /// No server answered in time, or too few to name the instance. Check addresses, servers and key; ask again later.
     Unreachable,
     /// The servers reached are not members of the cluster, so they cannot answer. Ask another, or later.
     NotMember(ServerId),
@@ -138,7 +141,8 @@ impl fmt::Display for QueryError {
             Self::Unreachable => write!(
                 f,
                 "no server answered in time: none runs, none can be reached at its address and client port (7101 by \
-                 default, not the peer port), or the key is another than theirs"
+                 default, not the peer port), or the key is another than theirs; a reader that was given no instance needs \
+                 a majority of the servers"
             ),
             Self::NotMember(server) => write!(
                 f,
@@ -217,7 +221,7 @@ impl Reader {
     pub fn new(cluster: Cluster, server: Option<ServerId>, timeout: Span) -> Result<Self, QueryError> {
         let place = server.map_or(0, ServerId::place);
         let address = *cluster.servers.get(place).ok_or(QueryError::Unreachable)?;
-        let local = if server.is_some() { address } else { outermost(&cluster.servers).unwrap_or(address) };
+        let local = outermost(&cluster.servers).unwrap_or(address);
         let socket = UdpSocket::bind(Cluster::local_for(local))?;
         socket.set_nonblocking(true)?;
         let slots = (net::receive_buffer(&socket, BUFFER)? / cluster.payload_max.max(1)).clamp(SLOTS.0, SLOTS.1);
@@ -239,7 +243,7 @@ impl Reader {
         })
     }
 
-    /// The instance that the numbers read belong to; none before the first answer.
+    /// The instance that the numbers read belong to; none before a majority has named it.
     #[must_use]
     pub const fn instance(&self) -> Instance {
         self.instance
@@ -261,6 +265,7 @@ impl Reader {
     /// # Errors
     /// [`QueryError`]; nothing is appended then. Records past retention are no error here: the page reports them.
     pub fn page(&mut self, lookup: Lookup, limit: u16, records: &mut Vec<Record>) -> Result<Page, QueryError> {
+        self.find_instance()?;
         let had = records.len();
         let (mut last, mut waited) = (QueryError::Unreachable, Span::default());
         while waited < self.timeout {
@@ -420,6 +425,14 @@ impl Reader {
     }
 
     fn send(&self, write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>) -> Result<(), QueryError> {
+        self.send_to(self.address(), write)
+    }
+
+    fn send_to(
+        &self,
+        to: SocketAddr,
+        write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
+    ) -> Result<(), QueryError> {
         let mut datagram = [0; PAYLOAD_MIN];
         let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..PAYLOAD_MIN - (OVERHEAD - ENVELOPE_LEN)]);
         let fits = write(&mut body);
@@ -427,10 +440,10 @@ impl Reader {
         let len = body.len();
         let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session: self.session };
         let len = seal_client_proving(&mut datagram, &envelope, ROOMS[self.room], len, &self.cluster.key);
-        match self.socket.send_to(&datagram[..len], self.address()) {
+        match self.socket.send_to(&datagram[..len], to) {
             Ok(_) => Ok(()),
             // Treat a server whose name did not resolve as silent.
-            Err(_) if self.address().port() == 0 => Ok(()),
+            Err(_) if to.port() == 0 => Ok(()),
             // An earlier datagram hit a closed port; treat the server as silent.
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
             // A full send buffer is like a loss.
@@ -479,11 +492,8 @@ impl Reader {
             return self.send(|body| challenge.proof().put(body)).map(|()| Heard::Challenge);
         }
         let Ok(messages) = parse_to_client(body, envelope.session) else { return Ok(Heard::Nothing) };
-        if envelope.instance != Instance::NONE {
-            if self.instance != Instance::NONE && self.instance != envelope.instance {
-                return Err(QueryError::InstanceChanged(envelope.instance));
-            }
-            self.instance = envelope.instance;
+        if envelope.instance != Instance::NONE && envelope.instance != self.instance {
+            return self.other_instance();
         }
         let mut heard = Heard::Nothing;
         for (_, message) in messages {
@@ -549,6 +559,7 @@ impl Follower<'_> {
     /// [`QueryError`]: [`QueryError::Gone`] if the next record is past retention; the follower cannot continue then.
     pub fn poll(&mut self, records: &mut Vec<Record>) -> Result<(), QueryError> {
         let Self { reader, following, .. } = self;
+        reader.find_instance()?;
         let now = clock::monotonic();
         if let Some(follow) = following.ask(&reader.reading, now) {
             reader.send(|body| follow.put(body))?;

@@ -92,8 +92,8 @@ pub enum OrderError {
     ),
     /// No server could be reached, nothing was sent. Check addresses, servers and key; ask again later.
     Unreachable,
-    /// No server opens a session, as none is a member of a cluster with a majority. Nothing was sent. Ask again later; an
-    /// operator must see to the servers.
+    /// No session is open, as no server is a member of a cluster with a majority, or no majority names one instance.
+    /// Nothing was sent. Ask again later; an operator must see to the servers.
     NoSession(SessionRefusals),
     /// The servers were overloaded the whole time. Nothing was ordered. Wait for the advised time, then ask again; keep
     /// fewer requests in flight.
@@ -154,6 +154,7 @@ impl fmt::Display for OrderError {
                 "no server answered in time: none runs, none can be reached at its address and client port (7101 by \
                  default, not the peer port), or the key is another than theirs"
             ),
+            Self::NoSession(said) if said.lacks_majority() => write!(f, "{said}"),
             Self::NoSession(said) => write!(f, "no server can order: {said}; their logs say what they wait for"),
             Self::Overloaded(wait) => write!(f, "overloaded: ask again in {}", human(*wait)),
             Self::NoQuorum => write!(f, "no quorum: ask again later"),

@@ -235,8 +235,9 @@ pub struct Options {
     /// Keep retrying after a temporary refusal, until the timeout (the default). If false, refusals are reported at
     /// once.
     pub insist: bool,
-    /// The instance that the program knows from an earlier run; any other causes [`OrderError::InstanceChanged`].
-    /// [`Instance::NONE`] (the default) accepts any.
+    /// The instance that the program knows from an earlier run. One server of it is then enough, and a majority of
+    /// another causes [`OrderError::InstanceChanged`]. With [`Instance::NONE`] (the default), the client waits until a
+    /// majority of the servers names an instance.
     pub instance: Instance,
     /// Minimum and maximum time to wait for a server's first answer before asking another, within 100 us and 60 s; 5 ms
     /// and 250 ms if not set. The maximum rises above the usual response time of a distant server, up to 1 s.
@@ -600,10 +601,16 @@ impl Client {
         self.machine.in_flight()
     }
 
-    /// The instance that reported places belong to; [`Instance::NONE`] before a server has replied.
+    /// The instance that reported places belong to; [`Instance::NONE`] before a majority has named it.
     #[must_use]
     pub fn instance(&self) -> Instance {
         self.machine.instance()
+    }
+
+    /// The servers that were last heard to be of another instance, each with that instance. The client passes over
+    /// them. Tell an operator: another cluster has this one's key, and one of its addresses.
+    pub fn strangers(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
+        self.machine.census().strangers(self.instance()).filter(|_| self.instance() != Instance::NONE)
     }
 
     /// Acknowledges that the cluster began a new order, and that earlier places are void. Returns true if `instance` is
@@ -634,10 +641,11 @@ impl Client {
         if let Some((server, version)) = self.told.other_version {
             return OrderError::Version { server, version };
         }
-        match self.machine.open_refused() {
+        let machine = &self.machine;
+        match machine.no_session() {
             None => OrderError::Unreachable,
             Some(Verdict { refusal: Refusal::NotMember | Refusal::NoQuorum, .. }) => {
-                OrderError::NoSession(self.cluster.said(self.machine.open_refusals()))
+                OrderError::NoSession(self.cluster.heard(machine.open_refusals(), machine.census(), machine.instance()))
             }
             Some(verdict) => OrderError::from_verdict(verdict, ServerId::default()),
         }

@@ -103,7 +103,9 @@ impl Outbox<Waiter> for Out {
             is_final: refused.is_final,
             detail: if lost == Instance::NONE { 0 } else { RefusedMessage::LOST },
         };
-        self.tell(waiter, lost, refused.grant, |body| {
+        // A server that opens no session still counts towards the majority that names the instance.
+        let named = if refused.key.request.get() == 0 { self.instance } else { lost };
+        self.tell(waiter, named, refused.grant, |body| {
             let fits = message.put(body);
             debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
         });

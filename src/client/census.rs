@@ -1,0 +1,97 @@
+//! Which instance each server names, and which of them a client may believe.
+//!
+//! **Why a majority.** A *stranger* is a server of another cluster that has this cluster's key (a copied directory) and
+//! one of its addresses (a reused one). Its datagrams are authentic, and only its instance gives it away. So a client
+//! believes an instance when a majority of its servers names it. From then on one server of that instance is enough.
+//! **Not here**: what a client does about a stranger (`machine::instances`, [`super::query`], [`super::stop`]).
+
+use crate::types::{Instance, SERVERS_MAX, ServerId};
+
+/// The instance that each server named last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Census {
+    /// `None`: not heard. [`Instance::NONE`]: it belongs to no instance.
+    named: [Option<Instance>; SERVERS_MAX],
+    servers: usize,
+}
+
+impl Census {
+    pub(crate) const fn new(servers: usize) -> Self {
+        Self { named: [None; SERVERS_MAX], servers }
+    }
+
+    #[inline]
+    pub(crate) const fn note(&mut self, server: ServerId, instance: Instance) {
+        self.named[server.place()] = Some(instance);
+    }
+
+    /// Forgets who named an instance that is over.
+    pub(crate) fn forget(&mut self, over: Instance) {
+        self.named.iter_mut().for_each(|named| *named = named.filter(|named| *named != over));
+    }
+
+    /// The servers that were heard.
+    pub(crate) fn heard(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
+        self.named.iter().enumerate().filter_map(|(place, named)| ServerId::from_place(place).zip(*named))
+    }
+
+    /// The instance that this server named, if it belongs to one.
+    pub(crate) fn of(&self, server: ServerId) -> Option<Instance> {
+        self.named[server.place()].filter(|named| *named != Instance::NONE)
+    }
+
+    /// The instance that a majority of the servers names.
+    pub(crate) fn majority(&self) -> Option<Instance> {
+        let votes = |instance: Instance| self.heard().filter(|(_, named)| *named == instance).count();
+        self.strangers(Instance::NONE).map(|(_, named)| named).find(|named| 2 * votes(*named) > self.servers)
+    }
+
+    /// The servers that name another instance than `own`.
+    pub(crate) fn strangers(&self, own: Instance) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
+        self.heard().filter(move |(_, named)| *named != own && *named != Instance::NONE)
+    }
+
+    pub(crate) const fn has_heard(&self, server: ServerId) -> bool {
+        self.named[server.place()].is_some()
+    }
+
+    /// Whether every server was heard.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.heard().count() == self.servers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn census(servers: usize, named: &[u64]) -> Census {
+        let mut census = Census::new(servers);
+        for (place, instance) in named.iter().enumerate() {
+            census.note(ServerId::from_place(place).unwrap(), Instance::new(*instance));
+        }
+        census
+    }
+
+    #[test]
+    fn majority_is_of_all_servers_not_of_those_heard() {
+        let cases: [(usize, &[u64], Option<u64>); 7] = [
+            (1, &[7], Some(7)),
+            (3, &[7], None),
+            (3, &[7, 8], None),
+            (3, &[8, 7, 7], Some(7)),
+            (3, &[0, 0, 7], None),
+            (5, &[7, 7, 8, 8, 0], None),
+            (5, &[7, 8, 7, 8, 7], Some(7)),
+        ];
+        for (servers, named, wanted) in cases {
+            assert_eq!(census(servers, named).majority(), wanted.map(Instance::new), "{named:?}");
+        }
+    }
+
+    #[test]
+    fn server_without_an_instance_is_no_stranger() {
+        let strangers: Vec<_> = census(3, &[7, 0, 8]).strangers(Instance::new(7)).collect();
+        assert_eq!(strangers, [(ServerId::from_place(2).unwrap(), Instance::new(8))]);
+    }
+}
