@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use hdrhistogram::Histogram;
 
@@ -45,15 +45,13 @@ type Open = BTreeMap<(u64, Option<String>), Histogram<u64>>;
 
 struct Source {
     reader: Reader,
-    path: PathBuf,
     next: Option<Item>,
 }
 
 impl Source {
-    fn open(path: &Path) -> Result<Self, ReadError> {
-        let mut reader = Reader::open(path)?;
+    fn new(mut reader: Reader) -> Result<Self, ReadError> {
         let next = reader.next_item()?;
-        Ok(Self { reader, path: path.to_owned(), next })
+        Ok(Self { reader, next })
     }
 
     fn at(&self) -> Option<Timestamp> {
@@ -72,7 +70,12 @@ impl Source {
 /// # Panics
 /// Never: the sums take any value.
 pub fn merge(paths: &[PathBuf], out: File) -> Result<Merged, MergeError> {
-    let mut sources = paths.iter().map(|path| Source::open(path)).collect::<Result<Vec<_>, _>>()?;
+    merge_from(paths.iter().map(|path| Reader::open(path)).collect::<Result<_, _>>()?, out)
+}
+
+/// Merges what `readers` return into an empty file.
+pub(crate) fn merge_from(readers: Vec<Reader>, out: File) -> Result<Merged, MergeError> {
+    let mut sources = readers.into_iter().map(Source::new).collect::<Result<Vec<_>, _>>()?;
     let base = sources.iter().filter_map(Source::at).min().unwrap_or_default();
     let mut writer = Writer::begin(out, base)?;
     let (mut open, mut merged) = (Open::new(), Merged::default());
@@ -98,7 +101,11 @@ pub fn merge(paths: &[PathBuf], out: File) -> Result<Merged, MergeError> {
     for ((second, tag), histogram) in open {
         writer.row(tag.as_deref(), Span::new(second * ROW.get()), ROW, &histogram)?;
     }
-    merged.cut = sources.into_iter().filter(|source| source.reader.is_cut()).map(|source| source.path).collect();
+    merged.cut = sources
+        .into_iter()
+        .filter(|source| source.reader.is_cut())
+        .map(|source| source.reader.path().to_owned())
+        .collect();
     Ok(merged)
 }
 

@@ -14,16 +14,21 @@
 //! `BaseTime`. `Tag=` is there in logs that hold several histograms for one time. `#[Event: SECONDS TEXT]` is this project's own;
 //! other readers take it for a comment.
 //!
-//! **Map.** [`mod@write`] writes a log, [`read`] reads it row by row, [`series`] keeps the data for summaries and
-//! plots, [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
+//! **Map.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram), [`series`] keeps
+//! the data for summaries and plots, `select` chooses a part by `time` and tag (`tee`: from a pipe),
+//! [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
 //! **Limits.** Latencies up to an hour, to three digits.
 //! **Not here**: what is recorded (`client::stats`, `stats::metrics`).
 
 pub mod compare;
+mod decode;
 pub mod merge;
 pub mod plot;
 pub mod read;
+pub(crate) mod select;
 pub mod series;
+pub(crate) mod tee;
+pub(crate) mod time;
 pub mod write;
 
 use hdrhistogram::Histogram;

@@ -4,17 +4,20 @@
 //! latency axis is logarithmic. **Time** counts from the earliest start among logs that overlap, and from its own start
 //! for any other log, so runs from different hours are overlaid.
 //! **Limits.** Rows narrower than a pixel are combined, and their maximum is drawn.
-//! **Not here**: reading ([`super::series`]).
+//! **Not here**: reading ([`super::series`]), keeping text apart (`marks`).
 
-use std::fmt::Display;
+mod marks;
+
 use std::ops::Range;
 
 use hdrhistogram::Histogram;
 use plotters::coord::Shift;
 use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint, Ranged};
+use plotters::element::DashedPathElement;
 use plotters::prelude::*;
 
 use super::series::{Log, Point};
+use super::time::is_dated;
 use crate::types::{Span, Timestamp};
 
 /// A marker in every plot, which identifies files that may be overwritten.
@@ -26,7 +29,7 @@ const LINE: u32 = 20;
 /// Maximum number of points in a line. More would be narrower than a pixel.
 const POINTS_MAX: usize = 800;
 /// Maximum number of events listed under the plot.
-const EVENTS_MAX: usize = 12;
+const EVENTS_MAX: usize = 40;
 /// A palette that colour-blind people can distinguish (Okabe and Ito).
 const COLOURS: [RGBColor; 7] = [
     RGBColor(0, 114, 178),
@@ -91,10 +94,14 @@ struct Curve<'a> {
 /// # Errors
 /// [`PlotError`], which only a defect of the drawing causes.
 pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
-    let zeros = zeros(logs);
+    svg_of_part(logs, &zeros(logs.iter().map(|(_, log)| log)), false)
+}
+
+/// Draws logs whose times count from `zeros`. If they are a stretch of longer logs, the time axis shows only that.
+pub(crate) fn svg_of_part(logs: &[(String, Log)], zeros: &[Timestamp], is_stretch: bool) -> Result<String, PlotError> {
     let mut curves = Vec::new();
     let mut events: Vec<(f64, String)> = Vec::new();
-    for ((name, log), zero) in logs.iter().zip(&zeros) {
+    for ((name, log), zero) in logs.iter().zip(zeros) {
         for series in log.series.iter().filter(|series| !series.total.is_empty()) {
             let name = series.tag.as_ref().map_or_else(|| name.clone(), |tag| format!("{name}: {tag}"));
             let colour = COLOURS[curves.len() % COLOURS.len()];
@@ -108,15 +115,15 @@ pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
         }
         events.extend(log.events.iter().map(|(at, text)| (seconds(*at, *zero), plain(text))));
     }
-    let end = end(&curves);
-    events.retain(|(at, _)| (0.0..=end).contains(at));
+    let time = time_shown(&curves, &events, is_stretch);
+    events.retain(|(at, _)| (time.start..=time.end).contains(at));
     events.sort_by(|one, two| one.0.total_cmp(&two.0));
     // Several servers report the same change.
     let mut last_seen = std::collections::BTreeMap::new();
     events.retain(|(at, text)| last_seen.insert(text.clone(), *at).is_none_or(|before| at - before >= 1.0));
     let named = events.len().min(EVENTS_MAX);
     let legend = rows(curves.len()) * LINE + 16;
-    let notes = if events.is_empty() { 8 } else { u32::try_from(named + 1).unwrap_or(1) * LINE + 12 };
+    let notes = if events.is_empty() { 8 } else { u32::try_from(named + 1).unwrap_or(1) * LINE + 16 };
     let mut text = String::new();
     {
         let root = SVGBackend::with_string(&mut text, (WIDTH, legend + 2 * PANEL + notes)).into_drawing_area();
@@ -126,7 +133,7 @@ pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
         let (lower, bottom) = rest.split_vertically(PANEL);
         names(&top, &curves)?;
         distribution(&upper, &curves)?;
-        over_time(&lower, &curves, &events)?;
+        over_time(&lower, &curves, &events, time)?;
         happened(&bottom, &events)?;
         root.present()?;
     }
@@ -134,19 +141,18 @@ pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
 }
 
 /// The time origin of each log: the earliest start among the logs that overlap.
-fn zeros(logs: &[(String, Log)]) -> Vec<Timestamp> {
+pub(crate) fn zeros<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<Timestamp> {
     let times = |log: &Log| {
-        let points = || log.series.iter().flat_map(|series| &series.points);
-        let start = points().map(|point| point.at).min().or_else(|| log.events.first().map(|(at, _)| *at));
+        let start = log.points().map(|point| point.at).min().or_else(|| log.events.first().map(|(at, _)| *at));
         // A server's start comes just before its first row.
         let near = |at: &Timestamp| start.is_some_and(|start| start.since(*at) <= Span::secs(2));
         let start = log.events.iter().map(|(at, _)| *at).filter(near).chain(start).min();
-        let end = points().map(|point| Timestamp::new(point.at.get().saturating_add(point.length.get()))).max();
+        let end = log.points().map(Point::end).max();
         (start.unwrap_or_default(), end.or(start).unwrap_or_default())
     };
-    let mut all: Vec<(usize, (Timestamp, Timestamp))> = logs.iter().map(|(_, log)| times(log)).enumerate().collect();
+    let mut all: Vec<(usize, (Timestamp, Timestamp))> = logs.map(times).enumerate().collect();
     all.sort_by_key(|(_, (start, _))| *start);
-    let mut zeros = vec![Timestamp::default(); logs.len()];
+    let mut zeros = vec![Timestamp::default(); all.len()];
     let (mut zero, mut until) = (Timestamp::default(), Timestamp::default());
     for (at, (start, end)) in all {
         if start >= until {
@@ -167,7 +173,7 @@ fn names(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotError> {
     for (at, curve) in (0_i32..).zip(curves) {
         let (x, y) = (70 + at % 2 * 460, 16 + at / 2 * 20);
         area.draw(&PathElement::new(vec![(x, y), (x + 24, y)], curve.colour.stroke_width(3)))?;
-        area.draw(&Text::new(shortened(&curve.name, 58), (x + 32, y - 7), ("sans-serif", 14)))?;
+        area.draw(&Text::new(marks::tail(&curve.name, 430), (x + 32, y - 7), ("sans-serif", 14)))?;
     }
     Ok(())
 }
@@ -206,7 +212,7 @@ fn distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotError> 
 
 /// The title of the time axis. It names the time of day if all curves share their origin.
 fn time_title(curves: &[Curve<'_>]) -> String {
-    match curves.first().filter(|first| first.zero.get() > 0 && curves.iter().all(|curve| curve.zero == first.zero)) {
+    match curves.first().filter(|first| is_dated(first.zero) && curves.iter().all(|curve| curve.zero == first.zero)) {
         Some(first) => {
             let second = first.zero.get() / 1_000_000_000;
             format!("time, seconds since {:02}:{:02}:{:02} UTC", second / 3_600 % 24, second / 60 % 60, second % 60)
@@ -215,10 +221,12 @@ fn time_title(curves: &[Curve<'_>]) -> String {
     }
 }
 
-fn over_time(area: &Area<'_>, curves: &[Curve<'_>], events: &[(f64, String)]) -> Result<(), PlotError> {
-    let ends = curves.iter().filter_map(|curve| curve.points.last().map(|last| (curve, last)));
-    let end =
-        ends.map(|(curve, last)| seconds(last.at, curve.zero) + last.length.get() as f64 / 1e9).fold(1.0, f64::max);
+fn over_time(
+    area: &Area<'_>,
+    curves: &[Curve<'_>],
+    events: &[(f64, String)],
+    time: Range<f64>,
+) -> Result<(), PlotError> {
     let values = curves.iter().flat_map(|curve| curve.points).filter(|point| point.count > 0);
     let range = latencies(values.flat_map(|point| [point.p50(), point.p99()]));
     let mut chart = ChartBuilder::on(area)
@@ -227,18 +235,23 @@ fn over_time(area: &Area<'_>, curves: &[Curve<'_>], events: &[(f64, String)]) ->
         .margin_right(24)
         .x_label_area_size(46)
         .y_label_area_size(74)
-        .build_cartesian_2d(0.0..end, Axis { labels: steps(&range), range: range.clone() })?;
+        .build_cartesian_2d(time, Axis { labels: steps(&range), range: range.clone() })?;
     chart
         .configure_mesh()
         .light_line_style(TRANSPARENT)
         .x_labels(10)
         .x_desc(time_title(curves))
         .y_desc("latency: 99 % (thick), median (thin)")
-        .x_label_formatter(&|at| format!("{at}"))
+        .x_label_formatter(&|at| format!("{}", (at * 1e3).round() / 1e3))
         .y_label_formatter(&|at| latency(*at))
         .label_style(("sans-serif", 14))
         .axis_desc_style(("sans-serif", 14))
         .draw()?;
+    let (left, top) = area.get_base_pixel();
+    let xs: Vec<i32> = events.iter().map(|(at, _)| chart.backend_coord(&(*at, range.end)).0 - left).collect();
+    let ys = chart.plotting_area().get_pixel_range().1;
+    // Before the curves, which many marks would hide.
+    mark(area, &xs, ys.start - top..ys.end - top)?;
     for curve in curves {
         for (width, value) in [(2, Point::p99 as fn(&Point) -> u64), (1, Point::p50)] {
             // Where nothing was recorded there is a gap, not a line.
@@ -251,33 +264,38 @@ fn over_time(area: &Area<'_>, curves: &[Curve<'_>], events: &[(f64, String)]) ->
             }
         }
     }
-    for (number, (at, _)) in (1..=EVENTS_MAX).zip(events) {
-        chart.draw_series(DashedLineSeries::new(
-            [(*at, range.start), (*at, range.end)],
-            4,
-            4,
-            RGBColor(110, 110, 110).stroke_width(1),
-        ))?;
-        let (x, _) = chart.backend_coord(&(*at, range.end));
-        let (left, top) = area.get_base_pixel();
-        area.draw(&Text::new(
-            number.to_string(),
-            (x - left - 4, chart.backend_coord(&(*at, range.end)).1 - top - 14),
-            ("sans-serif", 13),
-        ))?;
+    Ok(())
+}
+
+/// Draws a line at each of `xs`, and above the lines their numbers.
+fn mark(area: &Area<'_>, xs: &[i32], ys: Range<i32>) -> Result<(), PlotError> {
+    let grey = RGBColor(110, 110, 110).stroke_width(1);
+    let mut apart = xs.to_vec();
+    apart.dedup_by(|x, before| *x - *before < 3);
+    for x in apart {
+        area.draw(&DashedPathElement::new(vec![(x, ys.start), (x, ys.end)], 4, 4, grey))?;
+    }
+    for label in marks::labels(xs, WIDTH.cast_signed()) {
+        let (first, last) = (xs[label.marks.start], xs[label.marks.end - 1]);
+        let bracket = vec![(first, ys.start), (first, ys.start - 4), (last, ys.start - 4), (last, ys.start)];
+        area.draw(&PathElement::new(bracket, grey))?;
+        area.draw(&Text::new(label.text, (label.place.start, ys.start - 17), ("sans-serif", 13)))?;
     }
     Ok(())
 }
 
 /// Draws the numbered list of events.
 fn happened(area: &Area<'_>, events: &[(f64, String)]) -> Result<(), PlotError> {
-    for (number, (at, text)) in (1_i32..).zip(events).take(EVENTS_MAX) {
-        let text = shortened(&format!("{number}: {at:.1} s, {text}"), 130);
-        area.draw(&Text::new(text, (74, (number - 1) * 20), ("sans-serif", 14)))?;
-    }
-    if events.len() > EVENTS_MAX {
-        let text = format!("and {} more", events.len() - EVENTS_MAX);
-        area.draw(&Text::new(text, (74, i32::try_from(EVENTS_MAX).unwrap_or(0) * 20), ("sans-serif", 14)))?;
+    let places = if events.windows(2).any(|pair| pair[1].0 - pair[0].0 < 0.1) { 3 } else { 1 };
+    let listed = (1..=EVENTS_MAX).zip(events).map(|(number, (at, text))| format!("{number}: {at:.places$} s, {text}"));
+    let more = events.get(EVENTS_MAX).map(|(at, _)| {
+        format!(
+            "and {} more from {at:.places$} s on: choose a shorter time with --from and --to",
+            events.len() - EVENTS_MAX
+        )
+    });
+    for (line, text) in (0_i32..).zip(listed.chain(more)) {
+        area.draw(&Text::new(marks::head(&text, 920), (74, 12 + line * 20), ("sans-serif", 14)))?;
     }
     Ok(())
 }
@@ -305,13 +323,17 @@ fn drawn(curve: &Curve<'_>, value: fn(&Point) -> u64) -> Vec<(f64, Option<u64>)>
 }
 
 fn seconds(at: Timestamp, zero: Timestamp) -> f64 {
-    (float(at.get()) - float(zero.get())) / 1e9
+    (float(at.since(zero).get()) - float(zero.since(at).get())) / 1e9
 }
 
-/// When the last row of all ends.
-fn end(curves: &[Curve<'_>]) -> f64 {
-    let ends = curves.iter().filter_map(|curve| curve.points.last().map(|last| (curve, last)));
-    ends.map(|(curve, last)| seconds(last.at, curve.zero) + float(last.length.get()) / 1e9).fold(1.0, f64::max)
+/// The range of the time axis: from 0 to the end of the last row, or all that there is of a stretch.
+fn time_shown(curves: &[Curve<'_>], events: &[(f64, String)], is_stretch: bool) -> Range<f64> {
+    let rows = curves.iter().flat_map(|curve| {
+        curve.points.iter().flat_map(|point| [point.at, point.end()]).map(|at| seconds(at, curve.zero))
+    });
+    let times = rows.chain(events.iter().map(|(at, _)| *at).filter(|at| is_stretch && *at >= 0.0));
+    let start = times.clone().reduce(f64::min).filter(|_| is_stretch).unwrap_or(0.0);
+    start..times.fold(start + 1.0, f64::max)
 }
 
 /// The range of the latency axis, in decimal logarithms of nanoseconds: the data plus a small margin.
@@ -377,12 +399,6 @@ pub(crate) fn plain(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-fn shortened(text: &impl Display, most: usize) -> String {
-    let text = text.to_string();
-    let count = text.chars().count();
-    if count <= most { text } else { format!("…{}", text.chars().skip(count + 1 - most).collect::<String>()) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -416,8 +432,8 @@ mod tests {
 
     #[test]
     fn time_begins_with_the_earliest_of_logs_that_overlap() {
-        let logs = [105, 100, 300].map(|start| (String::new(), log_from(start)));
-        assert_eq!(zeros(&logs), [100, 100, 300].map(|start| Timestamp::new(start * 1_000_000_000)));
+        let logs = [105, 100, 300].map(log_from);
+        assert_eq!(zeros(logs.iter()), [100, 100, 300].map(|start| Timestamp::new(start * 1_000_000_000)));
     }
 
     #[test]

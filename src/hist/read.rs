@@ -3,22 +3,27 @@
 //! **Accepted input.** Everything that the format's Java and Python readers accept: logs without `BaseTime` or
 //! `StartTime`, with either one after the first rows, with tags, or without a header. Also blank lines, a byte order
 //! mark, any line ending, and spreadsheet exports: quoted fields, semicolons or tabs as separators, and decimal commas.
+//! Also what logrotate leaves: gzip, a header again after some rows, and zero bytes before a line.
+//! **Limits.** A line has at most 64 MiB. At most 256 MiB of zero bytes are skipped.
 //! **A truncated last row** is left by a writer that was killed or whose disk was full. The complete rows before it are
 //! returned, and [`Reader::is_cut`] reports the loss.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use flate2::bufread::MultiGzDecoder;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::Deserializer;
 
+use super::decode::{self, SHORT};
 use crate::types::{Span, Timestamp};
 
 /// Maximum line length. Even a five-digit histogram with a value in every bucket is shorter.
 const LINE_MAX: usize = 64 << 20;
+/// Maximum number of zero bytes: twice the longest log of a server with the default `hist.disk`.
+const ZEROS_MAX: u64 = 256 << 20;
+const BUFFER_BYTES: usize = 128 << 10;
 /// Without a base, times that are this much before the start time are relative to it, as in the other readers.
 const YEAR_S: f64 = 365.0 * 86_400.0;
 
@@ -73,9 +78,43 @@ pub enum ReadError {
 const HEAD: &str = "StartTimestamp";
 
 const NO_ROW: &str = "neither a comment nor a row: is this an HdrHistogram log? `ordain load --hist` writes one";
-const DAMAGED: &str = "the histogram is damaged, or of another version than 2: copy the log again, or delete this line";
+const NO_END: &str = "no line end in 64 MiB: is this an HdrHistogram log? `ordain load --hist` writes one";
+const ZEROS: &str = "zero bytes without a line end: is this an HdrHistogram log? If it is, `tr -d '\\0'` removes them";
+const GZIP: &str = "the gzip data is damaged or cut short: copy the file again, or save what `zcat` can read of it";
+/// How the files of other compressors begin.
+const COMPRESSED: [(&[u8], &str); 3] = [
+    (b"\xfd7zXZ", "compressed with xz, and only gzip is read: unpack it with `unxz`"),
+    (b"\x28\xb5\x2f\xfd", "compressed with zstd, and only gzip is read: unpack it with `unzstd`"),
+    (b"BZh", "compressed with bzip2, and only gzip is read: unpack it with `bunzip2`"),
+];
 const ERROR_CELL: &str = "a spreadsheet has put an error in place of a number: copy the log again, or delete this line";
 const WIDE: &str = "text in UTF-16, as some programs on Windows save it: save it as UTF-8";
+
+/// The rows and events that a reader returns; all by default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Filter {
+    pub(super) from: Option<Timestamp>,
+    pub(super) to: Option<Timestamp>,
+    pub(super) tags: Vec<Option<String>>,
+}
+
+impl Filter {
+    pub(super) fn has_tag(&self, tag: Option<&str>) -> bool {
+        self.tags.is_empty() || self.tags.iter().any(|chosen| chosen.as_deref() == tag)
+    }
+
+    pub(super) fn has_row(&self, at: Timestamp, length: Span) -> bool {
+        let middle = Timestamp::new(at.get().saturating_add(length.get() / 2));
+        self.from.is_none_or(|from| from <= middle) && self.to.is_none_or(|to| middle < to)
+    }
+
+    fn has(&self, item: &Item) -> bool {
+        match item {
+            Item::Row(row) => self.has_tag(row.tag.as_deref()) && self.has_row(row.at, row.length),
+            Item::Event(at, _) => self.has_row(*at, Span::default()),
+        }
+    }
+}
 
 /// Reads a log.
 pub struct Reader {
@@ -86,6 +125,12 @@ pub struct Reader {
     deserializer: Deserializer,
     start_s: Option<f64>,
     base_s: Option<f64>,
+    /// The base, where no header names it: the first row decides.
+    implied_base_s: Option<f64>,
+    filter: Filter,
+    /// Zero bytes skipped.
+    zeros: u64,
+    is_gzip: bool,
     is_cut: bool,
     /// The line before ended with a carriage return: a line feed after it belongs to the same end.
     after_return: bool,
@@ -103,12 +148,21 @@ impl Reader {
     /// # Errors
     /// [`ReadError::File`].
     pub fn open(path: &Path) -> Result<Self, ReadError> {
-        let fail = |source| ReadError::File { path: path.to_owned(), source };
-        let file = File::open(path).map_err(fail)?;
-        if file.metadata().map_err(fail)?.is_dir() {
-            return Err(fail(io::ErrorKind::IsADirectory.into()));
+        let file = File::open(path).map_err(|source| ReadError::File { path: path.to_owned(), source })?;
+        Self::unpacking(path, file)
+    }
+
+    /// Reads from any input, which may be compressed with gzip.
+    pub(super) fn unpacking(path: &Path, input: impl Read + 'static) -> Result<Self, ReadError> {
+        let mut input = BufReader::with_capacity(BUFFER_BYTES, input);
+        let first = input.fill_buf().map_err(|source| ReadError::File { path: path.to_owned(), source })?;
+        if !first.starts_with(&[0x1f, 0x8b]) {
+            return Ok(Self::new(path, input));
         }
-        Ok(Self::new(path, BufReader::with_capacity(128 * 1024, file)))
+        Ok(Self {
+            is_gzip: true,
+            ..Self::new(path, BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(input)))
+        })
     }
 
     /// Reads from any input. `path` is its name in error messages.
@@ -122,9 +176,29 @@ impl Reader {
             deserializer: Deserializer::new(),
             start_s: None,
             base_s: None,
+            implied_base_s: None,
+            filter: Filter::default(),
+            zeros: 0,
+            is_gzip: false,
             is_cut: false,
             after_return: false,
         }
+    }
+
+    /// Returns only what passes `filter`; rows before the first header count from `base`.
+    pub(super) fn only(self, filter: Filter, base: Option<Timestamp>) -> Self {
+        let implied_base_s = base.map(|base| std::time::Duration::from_nanos(base.get()).as_secs_f64());
+        Self { implied_base_s, filter, ..self }
+    }
+
+    /// Zero bytes skipped so far.
+    pub(super) const fn zeros(&self) -> u64 {
+        self.zeros
+    }
+
+    /// The log's name in messages.
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Whether the last row was cut short, and so is missing.
@@ -140,14 +214,14 @@ impl Reader {
     pub fn next_item(&mut self) -> Result<Option<Item>, ReadError> {
         while self.next_line()? {
             match self.parse() {
-                Ok(None) => {}
-                Ok(found) => return Ok(found),
+                Ok(Some(item)) if self.filter.has(&item) => return Ok(Some(item)),
+                Ok(_) => {}
                 Err(what) => {
                     let line = self.number;
                     // A bad first line means a different kind of file, not a truncated row, unless it looks like a row.
                     let like_a_row = self.line.iter().take(4).all(|byte| b"Tag=0123456789.,;\"".contains(byte));
-                    let is_last = !self.next_line()?;
-                    if is_last && (like_a_row && (line > 1 || what == DAMAGED)) {
+                    let may_be_cut = what == SHORT || (what == NO_ROW && line > 1);
+                    if like_a_row && may_be_cut && !self.next_line()? {
                         self.is_cut = true;
                         return Ok(None);
                     }
@@ -168,8 +242,22 @@ impl Reader {
                     Ok([]) => break,
                     Ok(bytes) => bytes,
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                    Err(error)
+                        if self.is_gzip && error.kind() != io::ErrorKind::Other && error.raw_os_error().is_none() =>
+                    {
+                        return Err(self.wrong(GZIP));
+                    }
                     Err(source) => return Err(ReadError::File { path: self.path.clone(), source }),
                 };
+                if self.line.is_empty() && bytes[0] == 0 {
+                    let zeros = leading_zeros(bytes);
+                    self.input.consume(zeros);
+                    self.zeros += zeros as u64;
+                    if self.zeros > ZEROS_MAX {
+                        return Err(self.wrong(ZEROS));
+                    }
+                    continue;
+                }
                 if std::mem::take(&mut self.after_return) && bytes[0] == b'\n' {
                     self.input.consume(1);
                     continue;
@@ -181,8 +269,11 @@ impl Reader {
                 let taken = end.map_or(bytes.len(), |end| end + 1);
                 self.input.consume(taken);
                 if self.line.len() > LINE_MAX {
-                    return Err(ReadError::Line { path: self.path.clone(), line: self.number + 1, what: NO_ROW });
+                    return Err(self.wrong(NO_END));
                 }
+            }
+            if !ended && self.number == 0 && self.line.is_empty() && self.zeros > 0 {
+                return Err(self.wrong(ZEROS));
             }
             self.number += 1;
             if self.line.iter().any(|byte| !byte.is_ascii_whitespace()) {
@@ -194,22 +285,33 @@ impl Reader {
         }
     }
 
+    /// An error in the line that is being read.
+    fn wrong(&self, what: &'static str) -> ReadError {
+        ReadError::Line { path: self.path.clone(), line: self.number + 1, what }
+    }
+
     fn parse(&mut self) -> Result<Option<Item>, &'static str> {
         if self.line.starts_with(&[0xff, 0xfe]) || self.line.starts_with(&[0xfe, 0xff]) {
             return Err(WIDE);
         }
+        if let Some((_, what)) = COMPRESSED.iter().find(|(first, _)| self.line.starts_with(first)) {
+            return Err(what);
+        }
         let text = std::str::from_utf8(&self.line).map_err(|_| NO_ROW)?;
-        let text = text.trim_start_matches('\u{feff}').trim();
+        let text = text.trim_start_matches('\u{feff}').trim_end_matches('\0').trim();
         let separator = separator(text);
         if let Some(comment) = text.trim_start_matches('"').strip_prefix('#') {
-            if let Some(seconds) = said(comment, "[StartTime:") {
-                self.start_s = Some(seconds);
+            if comment.starts_with("[Histogram log format") {
+                // Another log follows, which may name no base.
+                self.base_s = None;
+            } else if let Some(seconds) = said(comment, "[StartTime:") {
+                (self.start_s, self.implied_base_s) = (Some(seconds), None);
             } else if let Some(seconds) = said(comment, "[BaseTime:") {
                 self.base_s = Some(seconds);
             } else if let Some(seconds) = said(comment, "[Event:") {
                 let words =
                     comment.trim_start_matches("[Event:").trim_start().split_once(' ').map_or("", |(_, text)| text);
-                let at = timestamp(seconds + self.base_s.or(self.start_s).unwrap_or(0.0));
+                let at = timestamp(seconds + self.base_s.or(self.implied_base_s).or(self.start_s).unwrap_or(0.0));
                 return Ok(Some(Item::Event(at, words.trim_end_matches(']').to_owned())));
             } else if separator.is_some() && comment.starts_with(|first: char| first.is_ascii_uppercase()) {
                 // `#REF!,1.000,..` is a row with a spreadsheet error, not a comment.
@@ -232,18 +334,24 @@ impl Reader {
         };
         let (Some(start), Some(length), Some(_max)) = (number(), number(), number()) else { return Err(NO_ROW) };
         let encoded = fields.next().ok_or(NO_ROW)?;
-        let bytes = STANDARD.decode(encoded).map_err(|_| DAMAGED)?;
-        let histogram = self.deserializer.deserialize(&mut bytes.as_slice()).map_err(|_| DAMAGED)?;
+        let histogram = decode::histogram(&encoded, &mut self.deserializer)?;
         let start_s = *self.start_s.get_or_insert(start);
-        let base_s = *self.base_s.get_or_insert(if start < start_s - YEAR_S { start_s } else { 0.0 });
-        let at = timestamp(start + base_s);
+        let implied = *self.implied_base_s.get_or_insert(if start < start_s - YEAR_S { start_s } else { 0.0 });
+        let at = timestamp(start + self.base_s.unwrap_or(implied));
         Ok(Some(Item::Row(Row { tag, start: span(start), at, length: span(length), histogram })))
     }
 }
 
+/// How many zero bytes `bytes` begins with.
+fn leading_zeros(bytes: &[u8]) -> usize {
+    const BLOCK: [u8; 1024] = [0; 1024];
+    let blocks = bytes.chunks_exact(BLOCK.len()).take_while(|block| **block == BLOCK).count() * BLOCK.len();
+    blocks + bytes[blocks..].iter().take_while(|byte| **byte == 0).count()
+}
+
 /// A row's field separator, taken from the character before its histogram; `None` if there is none.
 fn separator(text: &str) -> Option<char> {
-    let before = text[..text.find("HIST")?].trim_end_matches([' ', '"']);
+    let before = text[..text.find("HIST")?].trim_end_matches([' ', '"', 'D']);
     before.chars().next_back().filter(|last| [',', ';', '\t'].contains(last))
 }
 

@@ -26,6 +26,11 @@ pub struct Point {
 }
 
 impl Point {
+    /// Its end by the wall clock.
+    pub(super) const fn end(&self) -> Timestamp {
+        Timestamp::new(self.at.get().saturating_add(self.length.get()))
+    }
+
     /// The median.
     #[must_use]
     pub const fn p50(&self) -> u64 {
@@ -92,7 +97,11 @@ impl Log {
     /// # Errors
     /// [`ReadError`].
     pub fn read(path: &Path) -> Result<Self, ReadError> {
-        let (mut reader, mut log) = (Reader::open(path)?, Self::default());
+        Self::of(&mut Reader::open(path)?)
+    }
+
+    pub(super) fn of(reader: &mut Reader) -> Result<Self, ReadError> {
+        let mut log = Self::default();
         while let Some(item) = reader.next_item()? {
             match item {
                 Item::Row(row) => log.add(&row),
@@ -100,7 +109,14 @@ impl Log {
             }
         }
         log.is_cut = reader.is_cut();
+        // Rotated logs may have been joined in any order.
+        log.series.iter_mut().for_each(|series| series.points.sort_by_key(|point| point.at));
         Ok(log)
+    }
+
+    /// The rows of all tags.
+    pub(super) fn points(&self) -> impl Iterator<Item = &Point> {
+        self.series.iter().flat_map(|series| &series.points)
     }
 
     /// Adds a row.

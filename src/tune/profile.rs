@@ -3,6 +3,7 @@
 //! Three profiles are built in. A custom profile is given by its path.
 //! **Invariants**: a setting that a profile omits is not touched; an unknown key is an error.
 use std::collections::BTreeSet;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -14,6 +15,8 @@ const KNOWN: [(&str, &str); 3] = [
     ("laptop", include_str!("../../tuning/laptop.toml")),
 ];
 
+/// The length from which a file is no profile.
+const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The highest processor number that is accepted.
 const CPU_MAX: usize = 8_191;
 
@@ -91,8 +94,12 @@ impl Profile {
             return Err(ProfileError::Unknown(name.to_owned()));
         }
         let path = Path::new(name);
-        let text =
-            std::fs::read_to_string(path).map_err(|cause| ProfileError::File { path: path.to_owned(), cause })?;
+        let fail = |cause| ProfileError::File { path: path.to_owned(), cause };
+        let mut file = std::fs::File::open(path).map_err(fail)?.take(FILE_BYTES_MAX);
+        let text = std::io::read_to_string(&mut file).map_err(fail)?;
+        if file.limit() == 0 {
+            return Err(fail(std::io::Error::other("1 MiB or longer, so not a profile")));
+        }
         Self::parse(name, &text)
     }
 

@@ -9,7 +9,6 @@ use serde::Serialize;
 
 use super::{Error, Status, out};
 use crate::hist::compare::{self, Measure, RUNS_MIN, Verdict};
-use crate::hist::series::Log;
 
 const EXAMPLES: &str = "Examples:
   ordain hist diff a.hlog b.hlog
@@ -20,8 +19,8 @@ Two single logs show a difference, but not whether it is more than noise: that t
 at most once in 200 times. Exit status 1: the later runs are slower.";
 
 /// Written by hand, because the generated usage would allow more than two logs without a flag.
-const USAGE: &str = "ordain hist diff [--json] <BEFORE> <AFTER>
-       ordain hist diff [--json] --before <FILE>... --after <FILE>...";
+const USAGE: &str = "ordain hist diff [OPTIONS] <BEFORE> <AFTER>
+       ordain hist diff [OPTIONS] --before <FILE>... --after <FILE>...";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, override_usage = USAGE)]
@@ -38,6 +37,8 @@ pub(super) struct Args {
     /// Print one JSON object
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    part: super::Part,
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
@@ -55,8 +56,8 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Some(at) = (1..whole.len()).find(|at| whole[*at].is_file() && whole[..*at].contains(&whole[*at])) {
         return Err(Error::usage(format!("{}: given twice; each run counts once", whole[at].display())));
     }
-    let read = |paths: &[PathBuf]| paths.iter().map(|path| super::read(path)).collect::<Result<Vec<Log>, Error>>();
-    let measures = compare::measures(&read(before)?, &read(after)?);
+    let logs = super::chosen(args.part.choose(before.iter().chain(after), super::own_zeros)?.0)?;
+    let measures = compare::measures(&logs[..before.len()], &logs[before.len()..]);
     if measures.is_empty() {
         return Err(Error::usage("nothing to compare: no kind of latency is in all of these logs at least 40 times"));
     }

@@ -8,10 +8,15 @@ use serde::Serialize;
 use super::{Error, Status, out};
 use crate::client::stats::{Latency, micros, seconds};
 use crate::hist::series::{Log, Point, Series};
+use crate::types::Timestamp;
 
 const EXAMPLES: &str = "Examples:
   ordain hist show run.hlog
-  ordain hist show --rows run.hlog";
+  ordain hist show --rows run.hlog
+  ordain hist show --from 10s --to 20s run.hlog
+  ordain hist show --tag order --from 14:03 --to 14:05 d/state-1/server-1.hlog
+
+Seconds given to --from and --to count from the beginning of each log, as --rows shows them.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -25,13 +30,15 @@ pub(super) struct Args {
     /// Print one JSON object
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    part: super::Part,
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let mut summaries = Vec::new();
-    for path in &args.files {
-        let log = super::read(path)?;
-        summaries.extend(Summary::of(&path.display().to_string(), &log, args.rows));
+    let (sources, zeros) = args.part.choose(&args.files, super::own_zeros)?;
+    for ((path, log), zero) in args.files.iter().zip(super::chosen(sources)?).zip(zeros) {
+        summaries.extend(Summary::of(&path.display().to_string(), &log, args.rows.then_some(zero)));
     }
     if args.json {
         out::line(
@@ -65,18 +72,22 @@ struct Summary {
 
 #[derive(Serialize)]
 struct Row {
+    /// As in the file: since the header before it.
     start_s: f64,
+    /// Since the beginning of the log, as `--from` counts.
+    offset_s: f64,
     seconds: f64,
     count: u64,
     latency_us: Latency,
 }
 
 impl Summary {
-    fn of(file: &str, log: &Log, with_rows: bool) -> Vec<Self> {
-        log.series.iter().map(|series| Self::of_one(file, series, with_rows)).collect()
+    /// Has rows only with `rows_from`, the time that they count from.
+    fn of(file: &str, log: &Log, rows_from: Option<Timestamp>) -> Vec<Self> {
+        log.series.iter().map(|series| Self::of_one(file, series, rows_from)).collect()
     }
 
-    fn of_one(file: &str, series: &Series, with_rows: bool) -> Self {
+    fn of_one(file: &str, series: &Series, rows_from: Option<Timestamp>) -> Self {
         Self {
             file: file.to_owned(),
             tag: series.tag.clone(),
@@ -85,16 +96,17 @@ impl Summary {
             count: series.total.len(),
             mean_us: (series.total.mean() / 10.0).round() / 100.0,
             latency_us: Latency::of(&series.total),
-            rows: series.points.iter().filter(|_| with_rows).map(Row::of).collect(),
+            rows: series.points.iter().filter_map(|point| Some(Row::of(point, rows_from?))).collect(),
         }
     }
 }
 
 impl Row {
-    fn of(point: &Point) -> Self {
+    fn of(point: &Point, zero: Timestamp) -> Self {
         let [p50, p90, p99, p999, p9999, max] = point.values.map(micros);
         Self {
             start_s: seconds(point.start),
+            offset_s: seconds(point.at.since(zero)),
             seconds: seconds(point.length),
             count: point.count,
             latency_us: Latency { p50, p90, p99, p999, p9999, max },
@@ -118,7 +130,7 @@ fn table(summaries: &[Summary]) -> String {
         let name = summary.tag.as_ref().map_or(summary.file.clone(), |tag| format!("{} {tag}", summary.file));
         text += &line(summary.count, summary.seconds, &summary.latency_us, &name);
         for row in &summary.rows {
-            text += &line(row.count, row.seconds, &row.latency_us, &format!("  from {:.3} s", row.start_s));
+            text += &line(row.count, row.seconds, &row.latency_us, &format!("  from {:.3} s", row.offset_s));
         }
     }
     text
@@ -127,7 +139,7 @@ fn table(summaries: &[Summary]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Span, Timestamp};
+    use crate::types::Span;
 
     #[test]
     fn rows_of_a_log_add_up() {
@@ -138,7 +150,7 @@ mod tests {
             series.add(Span::secs(second), Timestamp::default(), Span::secs(1), &recorded);
         }
         let log = Log { series: vec![series], ..Log::default() };
-        let summaries = Summary::of("x", &log, true);
+        let summaries = Summary::of("x", &log, Some(Timestamp::default()));
         assert_eq!(summaries.len(), 1);
         assert_eq!((summaries[0].count, summaries[0].intervals), (100, 2));
         let latency = summaries[0].latency_us;

@@ -1,0 +1,160 @@
+//! Chooses a part of some logs: a stretch of time, and tags.
+//!
+//! **Why logs are read twice.** Which rows a time means depends on where the logs begin and end, and a row's histogram
+//! is not kept. A pipe is copied to a temporary file during the first reading.
+//! **Why by the middle of a row.** A histogram cannot be divided, and rows begin a little off the second.
+//! **Not here**: how times are written ([`super::time`]).
+
+use std::fs::File;
+use std::io::Seek as _;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use super::read::{Filter, ReadError, Reader};
+use super::series::{Log, Point};
+use super::tee::{self, Tee};
+use super::time::{Time, is_dated, utc};
+use crate::types::Timestamp;
+
+/// How rows without a tag are asked for.
+const UNTAGGED: &str = "-";
+/// Maximum number of tags that an error lists for a log.
+const TAGS_LISTED: usize = 20;
+
+/// A log that was read once, and can be read again.
+pub(crate) struct Source {
+    pub(crate) path: PathBuf,
+    file: File,
+    /// All of it.
+    pub(crate) log: Log,
+    /// Zero bytes that were skipped.
+    pub(crate) zeros: u64,
+    /// Where the rows before the first header count from, if others have a header: they end where those begin.
+    pub(crate) assumed_base: Option<Timestamp>,
+    filter: Filter,
+}
+
+impl Source {
+    /// Reads a log.
+    pub(crate) fn read(path: &Path) -> Result<Self, ReadError> {
+        let fail = |source| ReadError::File { path: path.to_owned(), source };
+        let mut file = File::open(path).map_err(fail)?;
+        let input = file.try_clone().map_err(fail)?;
+        let mut reader = if file.metadata().map_err(fail)?.is_file() {
+            Reader::unpacking(path, input)?
+        } else {
+            file = tee::copy().map_err(fail)?;
+            Reader::unpacking(path, Tee { input, copy: file.try_clone().map_err(fail)? })?
+        };
+        let log = Log::of(&mut reader)?;
+        let undated = log.points().filter(|point| !is_dated(point.at)).map(Point::end).max();
+        let dated = log.points().map(|point| point.at).filter(|at| is_dated(*at)).min();
+        let assumed_base = dated.zip(undated).map(|(dated, undated)| Timestamp::new(dated.since(undated).get()));
+        let (path, zeros) = (path.to_owned(), reader.zeros());
+        let mut source = Self { path, file, log, zeros, assumed_base, filter: Filter::default() };
+        if assumed_base.is_some() {
+            source.log = Log::of(&mut source.reader()?)?;
+        }
+        Ok(source)
+    }
+
+    /// Reads the chosen part from its beginning.
+    pub(crate) fn reader(&self) -> Result<Reader, ReadError> {
+        let again = self.file.try_clone().and_then(|mut file| file.rewind().map(|()| file));
+        let again = again.map_err(|source| ReadError::File { path: self.path.clone(), source })?;
+        Ok(Reader::unpacking(&self.path, again)?.only(self.filter.clone(), self.assumed_base))
+    }
+
+    /// The chosen part.
+    pub(crate) fn into_chosen(self) -> Result<Log, ReadError> {
+        if self.filter == Filter::default() { Ok(self.log) } else { Log::of(&mut self.reader()?) }
+    }
+
+    /// Whether any row was chosen.
+    pub(crate) fn has_chosen(&self) -> bool {
+        let chosen = self.log.series.iter().filter(|series| self.filter.has_tag(series.tag.as_deref()));
+        chosen.flat_map(|series| &series.points).any(|point| self.filter.has_row(point.at, point.length))
+    }
+
+    /// The time that its first rows count from; the first row's own, if rows have the wall clock.
+    pub(crate) fn beginning(&self) -> Timestamp {
+        let base = |point: &Point| match Timestamp::new(point.start.get()) {
+            start if is_dated(start) => point.at,
+            start => Timestamp::new(point.at.since(start).get()),
+        };
+        self.log.points().map(base).min().unwrap_or_default()
+    }
+
+    /// From the beginning of its first row to the end of its last.
+    fn extent(&self) -> Option<Range<Timestamp>> {
+        Some(self.log.points().map(|point| point.at).min()?..self.log.points().map(Point::end).max()?)
+    }
+
+    fn tags(&self) -> impl Iterator<Item = &str> {
+        self.log.series.iter().map(|series| series.tag.as_deref().unwrap_or(UNTAGGED))
+    }
+
+    /// What it holds, for somebody who asked for something else.
+    pub(crate) fn contents(&self, zero: Timestamp) -> String {
+        let path = self.path.display();
+        let Some(Range { start, end }) = self.extent() else { return format!("{path} has no row") };
+        let seconds = |at: Timestamp| std::time::Duration::from_nanos(at.since(zero).get()).as_secs_f64();
+        let clock =
+            if is_dated(start) { format!("{} to {} UTC", utc(start), utc(end)) } else { "no time of day".into() };
+        let mut tags: Vec<&str> = self.tags().take(TAGS_LISTED).collect();
+        tags.extend((self.log.series.len() > TAGS_LISTED).then_some("and more"));
+        let tags = if tags == [UNTAGGED] { "no tags".to_owned() } else { format!("the tags {}", tags.join(", ")) };
+        let (start, end) = (seconds(start), seconds(end));
+        super::plot::plain(&format!("{path} has rows from {start:.3}s to {end:.3}s ({clock}), and {tags}"))
+    }
+}
+
+/// What was asked for.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Selection {
+    pub(crate) from: Option<Time>,
+    pub(crate) to: Option<Time>,
+    /// None means all.
+    pub(crate) tags: Vec<String>,
+}
+
+impl Selection {
+    /// Whether it is everything.
+    const fn is_all(&self) -> bool {
+        self.from.is_none() && self.to.is_none() && self.tags.is_empty()
+    }
+
+    /// Chooses the rows of each log, whose times count from its entry in `zeros`. The error says why no row is left,
+    /// and what there is.
+    pub(crate) fn apply(&self, sources: &mut [Source], zeros: &[Timestamp]) -> Result<(), String> {
+        self.choose(sources, zeros).map_err(|why| {
+            let contents: Vec<String> = sources.iter().zip(zeros).map(|(log, zero)| log.contents(*zero)).collect();
+            format!("{why}: {}", contents.join("; "))
+        })
+    }
+
+    fn choose(&self, sources: &mut [Source], zeros: &[Timestamp]) -> Result<(), String> {
+        if let Some(tag) = self.tags.iter().find(|tag| !sources.iter().flat_map(Source::tags).any(|has| has == *tag)) {
+            return Err(format!("--tag {tag}: no row has this tag"));
+        }
+        let dated = sources.iter().filter_map(Source::extent).filter(|extent| is_dated(extent.start));
+        let all = dated.reduce(|one, two| one.start.min(two.start)..one.end.max(two.end));
+        let tags = self.tags.iter().map(|tag| Some(tag.clone()).filter(|tag| tag != UNTAGGED));
+        for (source, zero) in sources.iter_mut().zip(zeros) {
+            let at = |flag: &str, time: Option<Time>, after| {
+                time.map(|time| time.at(*zero, all.as_ref(), after).map_err(|why| format!("{flag} {why}"))).transpose()
+            };
+            let from = at("--from", self.from, None)?;
+            let to = at("--to", self.to, from)?;
+            if from.zip(to).is_some_and(|(from, to)| from >= to) {
+                return Err("--from is not before --to".to_owned());
+            }
+            source.filter = Filter { from, to, tags: tags.clone().collect() };
+        }
+        if self.is_all() || sources.iter().any(Source::has_chosen) {
+            return Ok(());
+        }
+        let of_tags = if self.tags.is_empty() { "" } else { " of these tags" };
+        Err(format!("no row{of_tags} has its middle in the time that --from and --to choose"))
+    }
+}

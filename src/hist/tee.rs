@@ -1,0 +1,35 @@
+//! Keeps a copy of what is read from a pipe, for commands that read their input twice.
+//!
+//! **Why while reading.** A copy made beforehand would fill the disk with endless input that the first line shows to
+//! be wrong.
+
+use std::fs::File;
+use std::io::{self, Read, Write as _};
+
+/// Reads `input`, and appends every byte to `copy`.
+pub(crate) struct Tee {
+    pub(crate) input: File,
+    pub(crate) copy: File,
+}
+
+impl Read for Tee {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let read = self.input.read(into)?;
+        self.copy.write_all(&into[..read]).map_err(not_copied)?;
+        Ok(read)
+    }
+}
+
+/// An empty file for the copy, which vanishes when it is closed.
+pub(crate) fn copy() -> io::Result<File> {
+    tempfile::tempfile().map_err(not_copied)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn not_copied(cause: io::Error) -> io::Error {
+    let dir = std::env::temp_dir();
+    io::Error::other(format!(
+        "a pipe is copied to {}, which failed: {cause}; give a file, or set TMPDIR",
+        dir.display()
+    ))
+}
