@@ -479,6 +479,105 @@ fn command_says_first_that_a_trace_seems_to_be_missing() {
     assert!(text.starts_with("a trace seems to be missing: ") && !text.contains("run.trace:"), "{text}");
 }
 
+/// 200 requests, all answered, of two clients that take turns. With `shared_participant` their histories name each
+/// other's transactions; without, only the holes tell of the other client. Returns the first client's lines.
+fn one_of_two_clients(shared_participant: bool) -> Vec<Line> {
+    let mut sequences: BTreeMap<u64, Vec<Earlier>> = BTreeMap::new();
+    let line = |number: u64| {
+        let (client, order) = (number % 2, OrderNo::new(number));
+        let id = if shared_participant { 0 } else { client };
+        let sequence = sequences.entry(id).or_default();
+        let history: Vec<Earlier> = sequence.iter().rev().take(3).copied().collect();
+        sequence.push(Earlier { order, tx: tx(number) });
+        let (seq, depth) = (ParticipantSeq::new(sequence.len() as u64), u8::try_from(history.len()).unwrap());
+        Line {
+            session: SessionId { created: Timestamp::new(1), nonce: client },
+            req: RequestNo::new(number.div_ceil(2)),
+            tx: tx(number),
+            sent_ns: number * 10,
+            done_ns: number * 10 + 5,
+            outcome: Outcome::Ordered,
+            order,
+            ts: Timestamp::new(number),
+            parts: vec![Part { id: NodeId::new(u32::try_from(id).unwrap()), seq, depth }],
+            history,
+            h: 3,
+            ..Line::default()
+        }
+    };
+    (1..=200).map(line).filter(|line| line.session.nonce == 1).collect()
+}
+
+/// The exit status and the text of `ordain verify` with a flag.
+fn said(lines: &[Line], flag: Option<&str>) -> (i32, String) {
+    let output = command(lines, &["run.trace"].into_iter().chain(flag).collect::<Vec<_>>());
+    (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+}
+
+#[test]
+fn requests_of_another_client_are_contradictions_only_if_there_was_none() {
+    for lines in [false, true].map(one_of_two_clients) {
+        let (status, text) = said(&lines, None);
+        assert!(status == 1 && !text.contains("contradict"), "{text}");
+        assert!(text.contains("not checked   that no number was skipped: the 99 missing"), "{text}");
+        assert!(text.contains("\nchecked  ") && text.contains("\norder not verified in full"), "{text}");
+        let json: serde_json::Value = serde_json::from_str(&said(&lines, Some("--json")).1).unwrap();
+        assert_eq!((&json["contradiction_counts"], &json["verified"]), (&serde_json::json!({}), &false.into()));
+        assert_eq!(json["unchecked"]["number_hole"], 99);
+        let (status, text) = said(&lines, Some("--shared"));
+        assert!(status == 0 && text.contains("not checked") && text.contains("verified for these requests"), "{text}");
+        let (status, text) = said(&lines, Some("--strict"));
+        assert!(status == 1 && text.contains("number_hole: 2..2 missing") && text.contains("contradicted"), "{text}");
+    }
+}
+
+#[test]
+fn contradictions_are_found_among_the_requests_of_another_client() {
+    type Change = fn(&mut Vec<Line>);
+    let changes: [(&str, Change); 8] = [
+        ("number_twice: ", |lines| lines[50].order = lines[51].order),
+        ("timestamp: ", |lines| lines[50].order = OrderNo::new(1_000)),
+        ("history_wrong: ", |lines| lines[50].order = OrderNo::new(102)),
+        ("history_wrong: ", |lines| lines[50].history[0].tx = tx(9_999)),
+        ("an earlier place of it has the later number", |lines| lines[99].history[2].order = OrderNo::new(2)),
+        ("sequence_hole: ", |lines| lines[99].parts[0].seq = ParticipantSeq::new(200)),
+        ("history_length: ", |lines| lines[50].parts[0].depth = 1),
+        ("lines missing            1", |lines| drop(lines.remove(50))),
+    ];
+    for (words, change) in changes {
+        let mut lines = one_of_two_clients(true);
+        change(&mut lines);
+        for flag in [None, Some("--shared")] {
+            let (status, text) = said(&lines, flag);
+            assert!(status == 1 && text.contains(words), "{words}: {text}");
+        }
+    }
+}
+
+/// The request numbers of the session show that the hole is the trace's own.
+#[test]
+fn removed_line_is_not_taken_for_another_client() {
+    let alone = |(number, line)| Line { order: OrderNo::new(number), history: Vec::new(), h: 0, ..line };
+    let mut lines: Vec<Line> = (1..).zip(one_of_two_clients(false)).map(alone).collect();
+    lines.iter_mut().for_each(|line| line.parts[0].depth = 0);
+    assert_eq!(said(&lines, None).0, 0);
+    lines.remove(50);
+    for flag in [None, Some("--shared")] {
+        let (status, text) = said(&lines, flag);
+        assert!(status == 1 && text.contains("number_hole: 51..51 missing"), "{text}");
+    }
+}
+
+/// On a cluster that was used before, an earlier client's transaction may have left retention.
+#[test]
+fn history_that_ends_before_another_clients_transaction_is_not_checked() {
+    let mut lines = one_of_two_clients(false).split_off(99);
+    lines[0].parts[0].depth = 0;
+    let (status, text) = said(&lines, None);
+    assert!(status == 1 && text.contains("short histories (1)") && !text.contains("contradict"), "{text}");
+    assert!(said(&lines, Some("--strict")).1.contains("history_length: "));
+}
+
 /// The numbering restarted between two traces. The report says so in one line, instead of the resulting contradictions.
 #[test]
 fn command_says_in_one_line_that_there_are_two_orders() {

@@ -10,15 +10,19 @@ use serde::Serialize;
 use super::target::number;
 use super::{Error, Status, out};
 use crate::client::trace;
-use crate::client::verify::{Kind, Options, Report, SHOWN_MAX, Trace, check};
+use crate::client::verify::{Kind, Options, Others, Report, SHOWN_MAX, Trace, check_among};
 use crate::types::{Instance, OrderNo};
 
 const EXAMPLES: &str = "Examples:
   ordain verify run.trace
-  ordain verify --from 1 first.trace second.trace
+  ordain verify --strict --from 1 first.trace second.trace
+  ordain verify --shared mine.trace
 
-All traces of one time belong together: a number that only another trace has is missing here. Numbers before the \
-smallest one seen are taken for earlier runs, unless --from says where the traces begin. Exit status 1: contradictions, or nothing that was ordered.";
+Give the traces of all clients of one time together. A number that is in none of them may be another client's or may have \
+been skipped; the traces cannot tell, so the order is not verified in full. Say which it is with --shared or --strict. \
+Numbers before the smallest one seen are taken for earlier runs, unless --from says where the traces begin.
+
+Exit status 1: contradictions, something that could not be checked (but see --shared), or nothing that was ordered.";
 
 /// What `ordain verify` takes.
 #[derive(Debug, clap::Args)]
@@ -30,6 +34,12 @@ pub struct Args {
     /// The order number the traces begin at
     #[arg(long, value_name = "ORDER", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     from: Option<u64>,
+    /// No other client used the cluster meanwhile: every missing number is a contradiction
+    #[arg(long, conflicts_with = "shared")]
+    strict: bool,
+    /// Other clients used the cluster too: exit status 0 if these traces are whole and all that can be checked holds
+    #[arg(long)]
+    shared: bool,
     /// The traces were taken on different hosts: compare times only within each
     #[arg(long)]
     clock_per_trace: bool,
@@ -57,17 +67,22 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     let options =
         Options { from: args.from.map(OrderNo::new), clock_per_trace: args.clock_per_trace, retained: args.retained };
-    let report = check(&traces, options)?;
+    let others = match (args.strict, args.shared) {
+        (true, _) => Others::None,
+        (_, true) => Others::Expected,
+        _ => Others::Unknown,
+    };
+    let report = check_among(&traces, options, others)?;
     report
         .cut
         .iter()
         .for_each(|trace| out::note(format_args!("ordain: {trace}: the last line is cut short, and left out")));
     if args.json {
-        out::line(json(&report))?;
+        out::line(json(&report, others))?;
     } else {
-        out::text(text(&report))?;
+        out::text(text_among(&report, others))?;
     }
-    Ok(if is_proved(&report) { Status::Done } else { Status::No }.into())
+    Ok(if is_proved(&report, others) { Status::Done } else { Status::No }.into())
 }
 
 /// An unreadable trace is a usage or permission error.
@@ -80,9 +95,10 @@ impl From<trace::ReadError> for Error {
     }
 }
 
-/// Whether the traces have no contradiction and at least one ordered request.
-fn is_proved(report: &Report) -> bool {
-    report.verified() && report.ordered > 0
+/// Whether the traces have no contradiction and at least one ordered request, and only expected holes.
+fn is_proved(report: &Report, others: Others) -> bool {
+    let is_expected = others == Others::Expected && report.lines_missing == 0;
+    report.verified() && report.ordered > 0 && (report.unchecked.is_empty() || is_expected)
 }
 
 #[derive(Serialize)]
@@ -93,24 +109,27 @@ struct Json<'a> {
     report: &'a Report,
 }
 
-fn json(report: &Report) -> String {
-    let json = Json { schema: 1, verified: is_proved(report), report };
+fn json(report: &Report, others: Others) -> String {
+    let json = Json { schema: 1, verified: is_proved(report, others), report };
     serde_json::to_string(&json).expect("a report has string keys only")
 }
 
 /// The report for people: what was there, then each contradiction with its lines, then the verdict.
 #[must_use]
 pub fn text(report: &Report) -> String {
+    text_among(report, Others::Unknown)
+}
+
+fn text_among(report: &Report, others: Others) -> String {
     if report.contradiction_counts.contains_key(&Kind::Instance) {
         return several_orders(report);
     }
     let refused: u64 = report.refused.values().sum();
     let mut text = String::new();
-    if report.seems_incomplete {
+    if report.seems_incomplete && others != Others::Expected {
         text += &format!(
-            "a trace seems to be missing: {} of the numbers {}..{} are in none of these, and transactions that nobody asked for \
-             here precede others. Give the traces of all who used the cluster at that time, together; a load that was killed \
-             leaves none of its last requests\n",
+            "a trace seems to be missing: {} of the numbers {}..{} are in none of these. Give the traces of all who used the \
+             cluster at that time, together; a load that was killed leaves none of its last requests\n",
             report.holes, report.order_first, report.order_last
         );
     }
@@ -138,8 +157,8 @@ pub fn text(report: &Report) -> String {
              far as they are known\n"
         );
     }
-    // Hide contradictions that the missing trace explains.
-    let is_told = |kind: Kind| !(report.seems_incomplete && FOLLOWS.contains(&kind));
+    text += &limits(report, others);
+    let is_told = |kind: Kind| !follows(report, others, kind);
     for contradiction in report.contradictions.iter().filter(|contradiction| is_told(contradiction.kind)) {
         text += &format!("{}: {}\n", word(contradiction.kind), contradiction.what);
         for line in &contradiction.lines {
@@ -151,7 +170,41 @@ pub fn text(report: &Report) -> String {
     {
         text += &format!("{}: {} more\n", word(*kind), count - SHOWN_MAX);
     }
-    text + &verdict(report)
+    text + &verdict(report, others)
+}
+
+/// What the traces lack, and what could and could not be checked without it.
+fn limits(report: &Report, others: Others) -> String {
+    let mut text = String::new();
+    if report.lines_missing > 0 {
+        text += &format!(
+            "lines missing {:>12}: their sessions' request numbers have gaps, so the traces are not whole\n",
+            report.lines_missing
+        );
+    }
+    for (kind, count) in &report.unchecked {
+        let what = match kind {
+            Kind::NumberHole => {
+                format!("that no number was skipped: the {} missing may be other clients'", report.holes)
+            }
+            Kind::SequenceHole => {
+                format!("that sequences are dense: other clients' transactions fit in the gaps ({count})")
+            }
+            Kind::HistoryLength => {
+                format!("whether the short histories ({count}) end where the servers' retention does (see --retained)")
+            }
+            _ => format!("who asked for the transactions in histories that no line here has ({count} entries)"),
+        };
+        text += &format!("not checked   {what}\n");
+    }
+    if !report.unchecked.is_empty() {
+        text += "checked       one number a transaction, one transaction a number, rising sequences and time stamps, \
+                 real-time order, histories against these lines and each other\n";
+        if others == Others::Unknown {
+            text += "if other clients used the cluster, --shared accepts their requests; if none did, --strict shows each hole\n";
+        }
+    }
+    text
 }
 
 /// The report for traces of several instances. Their numbers are unrelated, so other contradictions would only hide the
@@ -181,12 +234,21 @@ fn several_orders(report: &Report) -> String {
     text + "\n"
 }
 
-/// The kinds of contradiction that a missing trace causes.
-const FOLLOWS: [Kind; 3] = [Kind::NumberHole, Kind::SequenceHole, Kind::HistoryUnknown];
+/// Whether a missing trace explains the contradictions of this kind, which are then not shown. Where findings were
+/// set aside as unchecked, none that is left has that cause.
+fn follows(report: &Report, others: Others, kind: Kind) -> bool {
+    let is_hole = [Kind::NumberHole, Kind::SequenceHole, Kind::HistoryUnknown].contains(&kind);
+    is_hole && report.seems_incomplete && report.unchecked.is_empty() && others != Others::None
+}
 
-fn verdict(report: &Report) -> String {
-    let others = report.contradiction_counts.iter().filter(|(kind, _)| !FOLLOWS.contains(kind));
-    if report.seems_incomplete && others.count() == 0 {
+fn verdict(report: &Report, others: Others) -> String {
+    if report.verified() && !report.unchecked.is_empty() {
+        return match is_proved(report, others) {
+            true => "order verified for these requests; those of other clients are not checked\n".to_owned(),
+            false => "order not verified in full: all that could be checked holds\n".to_owned(),
+        };
+    }
+    if report.seems_incomplete && report.contradiction_counts.keys().all(|kind| follows(report, others, *kind)) {
         return "order not verified: what there is of it does not contradict itself\n".to_owned();
     }
     match report.contradictions_total() {

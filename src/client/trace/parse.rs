@@ -246,7 +246,11 @@ impl<'a> Reader<'a> {
         self.number += u64::from(read > 0);
         if self.text.len() as u64 >= LINE_MAX {
             let is_array = self.text.starts_with(b"[");
-            let reason = Reason::Text(if is_array { ONE_LINE } else { "longer than any line of a trace" });
+            let reason = Reason::Text(if is_array {
+                ONE_LINE
+            } else {
+                "no line end in 4 MiB, which is longer than any line of a trace"
+            });
             return Err(ReadError::Line { path: self.path.clone(), line: self.number, reason });
         }
         Ok(read > 0)

@@ -15,7 +15,8 @@ use std::thread;
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 
 use super::pieces::Source;
-use crate::client::trace::{Line, Outcome, ReadError, Reason};
+use crate::client::trace::{Line, Outcome, ReadError, Reader, Reason};
+use crate::hist::tee::{self, Tee};
 use crate::types::{NodeId, ParticipantSeq, SessionId, TxId};
 
 /// A trace and its name.
@@ -26,26 +27,24 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Opens a file. A pipe is first copied to a temporary file.
+    /// Opens a file. A pipe is first copied to a temporary file, as long as it holds trace lines.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// If it cannot be read, or does not begin as a trace.
     pub fn open(path: &Path) -> Result<Self, ReadError> {
-        let open = || {
-            let mut file = File::open(path)?;
-            let found = file.metadata()?;
-            if found.is_dir() {
-                return Err(io::ErrorKind::IsADirectory.into());
-            }
-            if !found.is_file() {
-                let mut copy = tempfile::tempfile()?;
-                io::copy(&mut file, &mut copy)?;
-                file = copy;
-            }
-            let len = file.metadata()?.len();
-            Ok(Source::File(file, len))
-        };
-        let source = open().map_err(|source| ReadError::File { path: path.to_owned(), source })?;
+        let fail = |source| ReadError::File { path: path.to_owned(), source };
+        let mut file = File::open(path).map_err(fail)?;
+        if file.metadata().map_err(fail)?.is_file() {
+            // The search for pieces would go through all of a file without line ends.
+            Reader::new(path, &file).advance()?;
+        } else {
+            let input = std::mem::replace(&mut file, tee::copy().map_err(fail)?);
+            let copy = file.try_clone().map_err(fail)?;
+            let mut reader = Reader::new(path, Tee { input, copy }).without_histories();
+            while reader.advance()? {}
+        }
+        let len = file.metadata().map_err(fail)?.len();
+        let source = Source::File(file, len);
         Ok(Self { name: path.display().to_string(), source })
     }
 

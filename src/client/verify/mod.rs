@@ -6,6 +6,10 @@
 //! there are more of them than unanswered requests; the same holds in a participant's sequence. A history may name an
 //! unanswered transaction, but no unknown one. Numbers before the first one seen belong to earlier runs: they are
 //! counted, not checked, unless [`Options::from`] says that the traces begin at a given number.
+//! **Other clients.** Their requests leave the same holes as a number that was skipped, and often nothing in a trace
+//! tells the two apart. [`check`] takes the traces for all there is. `check_among` can instead count such findings as
+//! [`Report::unchecked`]. What no further request could explain stays a contradiction, and so do holes that the traces'
+//! own missing lines account for: a session numbers its requests without gaps.
 //! **Provisional answers.** An answer that never became certain (`insurance.mode = deadline`) proves nothing: its line
 //! counts as unanswered.
 //! **Why equal timestamps pass.** Two servers may stamp the same nanosecond; the order is by (timestamp, server), so as
@@ -46,6 +50,18 @@ pub struct Options {
     /// The minimum number of records that the servers retain. A history may end early if its next entry is further than
     /// this behind the last number. `None`: no history may end early.
     pub retained: Option<u64>,
+}
+
+/// What the caller knows of clients whose traces are not given.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Others {
+    /// There were none: every hole is a contradiction.
+    #[default]
+    None,
+    /// There may have been some: a hole is no contradiction, and prevents a proof.
+    Unknown,
+    /// There were some: holes are expected.
+    Expected,
 }
 
 /// The kind of a contradiction: which guarantee was broken.
@@ -120,9 +136,14 @@ pub struct Report {
     pub participants: u64,
     /// History entries compared with the order.
     pub history_entries: u64,
-    /// A trace of the same period seems to be missing: numbers are missing, and histories name transactions that are in
-    /// no line.
+    /// A trace of the same period seems to be missing: numbers are missing that may be another client's, or histories
+    /// name transactions at them that are in no line.
     pub seems_incomplete: bool,
+    /// Requests that the traces' own sessions made, as their later request numbers show, and that are in no line.
+    /// Counted only if numbers are missing that unanswered requests do not explain.
+    pub lines_missing: u64,
+    /// Findings that the requests of other clients would explain, by the kind that they have if there were none.
+    pub unchecked: BTreeMap<Kind, u64>,
     /// The first [`INSTANCES_MAX`] pairs of instance and trace. Numbers of different instances cannot be compared.
     #[serde(skip)]
     pub instances: Vec<(Instance, String)>,
@@ -155,6 +176,11 @@ impl Report {
 /// # Errors
 /// If a trace cannot be read, or has a line that is no trace line.
 pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
+    check_among(traces, options, Others::None)
+}
+
+/// Checks traces of a cluster that may have had other clients.
+pub(crate) fn check_among(traces: &[Trace], options: Options, others: Others) -> Result<Report, ReadError> {
     let mut report = Report::default();
     let (mut first, mut rounded) = (None, vec![(0_usize, true); traces.len()]);
     let mut instances: Vec<(Instance, u16)> = Vec::new();
@@ -175,7 +201,7 @@ pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
             *seen += 1;
             *all = *all && numbers::looks_rounded(line.ts.get());
         }
-        numbers::line(&mut Judge { lines, report: &mut report }, at, line, &mut first);
+        numbers::line(&mut Judge { lines, report: &mut report, others }, at, line, &mut first);
     })?;
     // Fewer lines may look rounded by chance, and are too few to break the limit on equal time stamps.
     let rounded = traces.iter().zip(rounded).filter(|(_, (seen, all))| *all && *seen > crate::types::SERVERS_MAX);
@@ -184,7 +210,7 @@ pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
     report.instances = instances.into_iter().map(named).collect();
     report.cut = std::mem::take(&mut lines.cut);
     lines.share_times(options.clock_per_trace);
-    let judge = &mut Judge { lines: &lines, report: &mut report };
+    let judge = &mut Judge { lines: &lines, report: &mut report, others };
     let index = Index::build(judge, options);
     numbers::requests(judge);
     numbers::dense(judge, &index);
@@ -192,7 +218,8 @@ pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
     numbers::real_time(judge, &index, options);
     sequences::check(judge, &index)?;
     let counts = &report.contradiction_counts;
-    report.seems_incomplete = counts.contains_key(&Kind::NumberHole) && counts.contains_key(&Kind::HistoryUnknown);
+    report.seems_incomplete = report.unchecked.contains_key(&Kind::NumberHole)
+        || (counts.contains_key(&Kind::NumberHole) && counts.contains_key(&Kind::HistoryUnknown));
     Ok(report)
 }
 
@@ -200,9 +227,19 @@ pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
 struct Judge<'a> {
     lines: &'a Lines<'a>,
     report: &'a mut Report,
+    others: Others,
 }
 
 impl Judge<'_> {
+    /// Notes what is a contradiction only if there were no other clients.
+    fn against_if_alone(&mut self, kind: Kind, lines: &[LineIndex], what: impl FnOnce() -> String) {
+        if self.others == Others::None {
+            self.against(kind, lines, what);
+        } else {
+            *self.report.unchecked.entry(kind).or_default() += 1;
+        }
+    }
+
     /// Notes a contradiction; its text is made only if it will be shown.
     fn against(&mut self, kind: Kind, lines: &[LineIndex], what: impl FnOnce() -> String) {
         let count = self.report.contradiction_counts.entry(kind).or_default();

@@ -3,7 +3,7 @@
 //! **Why one pass each.** Lines are sorted by number once; real time needs only the latest send among smaller numbers.
 //! **Not here**: what each participant sees of it ([`super::sequences`]).
 
-use super::{End, Index, Judge, Kind, LineIndex, Options};
+use super::{End, Index, Judge, Kind, LineIndex, Lines, Options, Others};
 use crate::client::trace::{Line, Outcome};
 use crate::types::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Timestamp};
 
@@ -108,19 +108,37 @@ pub(super) fn dense(judge: &mut Judge<'_>, index: &Index) {
     if holes <= index.may_be_placed {
         return;
     }
+    judge.report.lines_missing = lines_missing(lines);
+    if holes <= index.may_be_placed.saturating_add(judge.report.lines_missing) {
+        // The holes are the traces' own, so nothing points to another client.
+        judge.others = Others::None;
+    }
     let say = |from: u64, to: u64| {
         let unanswered = index.may_be_placed;
         format!("{from}..{to} missing; {holes} in all, and only {unanswered} unanswered requests could have them")
     };
     if number(first) > index.from {
-        judge.against(Kind::NumberHole, &[first], || say(index.from, number(first) - 1));
+        judge.against_if_alone(Kind::NumberHole, &[first], || say(index.from, number(first) - 1));
     }
     for pair in index.order.windows(2) {
         let (one, two) = (number(pair[0]), number(pair[1]));
         if two - one > 1 {
-            judge.against(Kind::NumberHole, pair, || say(one + 1, two - 1));
+            judge.against_if_alone(Kind::NumberHole, pair, || say(one + 1, two - 1));
         }
     }
+}
+
+/// How many request numbers are missing in the sessions, from 1 to the largest of each.
+fn lines_missing(lines: &Lines<'_>) -> u64 {
+    let mut sessions = vec![(0, 0); lines.sessions.len()];
+    for entry in lines.entries.iter().filter(|entry| entry.req > 0) {
+        let (largest, count) = &mut sessions[entry.session as usize];
+        (*largest, *count) = (entry.req.max(*largest), *count + 1);
+    }
+    for again in lines.requests_twice.iter().map(|(_, again)| lines.entry(*again)).filter(|entry| entry.req > 0) {
+        sessions[again.session as usize].1 -= 1;
+    }
+    sessions.into_iter().map(|(largest, count)| largest - count).fold(0, u64::saturating_add)
 }
 
 /// Checks that time stamps never fall, and that no more are equal than there can be servers.

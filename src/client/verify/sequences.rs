@@ -158,25 +158,45 @@ fn dense(judge: &mut Judge<'_>, index: &Index, id: NodeId, own: ParticipantRows<
             let missing = two - one - 1;
             let holes = holes_before(pair[1]) - holes_before(pair[0]);
             missing_total = missing_total.saturating_add(missing);
-            if missing > holes || missing_total > budget {
-                judge.against(Kind::SequenceHole, &both, || {
-                    format!(
-                        "participant {id}: {missing} missing between {one} and {two}; {holes} numbers are missing there, and \
-                         {budget} unanswered requests may have named it"
-                    )
-                });
+            let what = || {
+                format!(
+                    "participant {id}: {missing} missing between {one} and {two}; {holes} numbers are missing there, and \
+                     {budget} unanswered requests may have named it"
+                )
+            };
+            if missing > holes {
+                judge.against(Kind::SequenceHole, &both, what);
+            } else if missing_total > budget {
+                judge.against_if_alone(Kind::SequenceHole, &both, what);
             }
         }
     }
 }
 
-/// Whether the transaction with this number in the participant's sequence may have left retention, so that a history
-/// ends before it.
-fn left_retention(lines: &Lines<'_>, index: &Index, own: ParticipantRows<'_>, seq: u64) -> bool {
+/// The order number of the transaction with this number in the participant's sequence, if a line has it.
+fn number_of(lines: &Lines<'_>, index: &Index, own: ParticipantRows<'_>, seq: u64) -> Option<u64> {
     let row = own.rows.partition_point(|row| own.seq(*row) < seq);
     let known = own.rows.get(row).filter(|row| own.seq(**row) == seq);
-    let number = |row: &Row| lines.entry(index.order[row.position as usize]).order;
-    index.retained_from > 0 && known.is_none_or(|row| number(row) < index.retained_from)
+    known.map(|row| lines.entry(index.order[row.position as usize]).order)
+}
+
+/// Checks that a history is as long as was asked for, or ends where retention does.
+fn length(judge: &mut Judge<'_>, index: &Index, own: ParticipantRows<'_>, at: LineIndex, part: Part, h: u8) {
+    let (depth, wanted) = (u64::from(part.depth), u64::from(h).min(part.seq.get().saturating_sub(1)));
+    if depth == wanted {
+        return;
+    }
+    let next = number_of(judge.lines, index, own, part.seq.get().saturating_sub(depth + 1));
+    let what = || {
+        format!("participant {} at {}: {depth} entries of history, not min({h}, {} - 1)", part.id, part.seq, part.seq)
+    };
+    match next {
+        _ if depth > wanted => judge.against(Kind::HistoryLength, &[at], what),
+        Some(next) if next >= index.retained_from => judge.against(Kind::HistoryLength, &[at], what),
+        // Another client's transaction may be of any age.
+        None if index.retained_from == 0 => judge.against_if_alone(Kind::HistoryLength, &[at], what),
+        _ => {}
+    }
 }
 
 fn histories(
@@ -191,17 +211,7 @@ fn histories(
     let position = index.position(lines, line.order.get());
     for (part, history) in line.parts() {
         let own = participants.own(part.id);
-        let wanted = u64::from(line.h).min(part.seq.get().saturating_sub(1));
-        let ends_early = u64::from(part.depth) < wanted;
-        let next = part.seq.get().saturating_sub(u64::from(part.depth) + 1);
-        if u64::from(part.depth) != wanted && !(ends_early && left_retention(lines, index, own, next)) {
-            judge.against(Kind::HistoryLength, &[at], || {
-                format!(
-                    "participant {} at {}: {} entries of history, not min({}, {} - 1)",
-                    part.id, part.seq, part.depth, line.h, part.seq
-                )
-            });
-        }
+        length(judge, index, own, at, part, line.h);
         let Some(position) = position else { continue };
         // Where it is if the participant has no holes.
         let guess = usize::try_from(part.seq.get().saturating_sub(own.smallest)).unwrap_or(usize::MAX);
@@ -217,7 +227,8 @@ fn histories(
             if let Some(known) = known {
                 says_the_order(judge, at, (part, seq), *earlier, index.order[known.position as usize]);
             } else {
-                Unplaced { at, part, seq, earlier: *earlier, above }.check(judge, index, heard);
+                let before = row.checked_sub(1).map(|below| index.order[own.rows[below].position as usize]);
+                Unplaced { at, part, seq, earlier: *earlier, above, before }.check(judge, index, heard);
             }
             above = earlier.order.get();
         }
@@ -250,6 +261,8 @@ struct Unplaced {
     earlier: Earlier,
     /// The number it must be below.
     above: u64,
+    /// The participant's latest line before this place.
+    before: Option<LineIndex>,
 }
 
 impl Unplaced {
@@ -272,11 +285,16 @@ impl Unplaced {
             });
         } else if let Some(line) = known.filter(|known| known.unanswered.is_none()).map(|known| known.any) {
             judge.against(Kind::HistoryUnknown, &[self.at, line], || format!("{}, which was refused", says()));
-        } else if known.is_none() && order >= index.from {
-            judge.against(Kind::HistoryUnknown, &[self.at], || {
-                format!("{}, which no line of these traces asked for", says())
+        } else if let Some(before) = self.before.filter(|before| lines.entry(*before).order > order) {
+            judge.against(Kind::HistoryWrong, &[self.at, before], || {
+                format!("{}, but an earlier place of it has the later number {}", says(), lines.entry(before).order)
             });
         } else {
+            if known.is_none() && order >= index.from {
+                judge.against_if_alone(Kind::HistoryUnknown, &[self.at], || {
+                    format!("{}, which no line of these traces asked for", says())
+                });
+            }
             self.agrees(judge, known.and_then(|known| known.unanswered), heard, &says());
         }
     }
