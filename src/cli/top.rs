@@ -14,6 +14,9 @@ use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::time::Duration;
 
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
+use ratatui::crossterm::{execute, terminal};
+use ratatui::layout::Rect;
+use ratatui::{TerminalOptions, Viewport};
 
 use super::serve::count_signals;
 use super::status::look::ServerReports;
@@ -25,6 +28,7 @@ use crate::engine::place::give_way;
 use crate::engine::poll::{has_gone, readable};
 use crate::types::Span;
 
+mod narrow;
 mod panes;
 mod screen;
 
@@ -39,10 +43,15 @@ Keys: up and down, or 1 to 7, choose a server; left and right, or Tab, choose wh
 is shown of it; q ends. Where there is no terminal, a page follows the other.
 What the figures mean: `ordain status --help`.";
 
+/// Maximum number of columns, and of lines, that are drawn.
+const SIZE_MAX: u16 = 1_000;
 /// Minimum time between updates.
 const EVERY_MIN: Span = Span::millis(50);
 /// Longest delay before a key is handled or a page is drawn.
 const KEY_PATIENCE: Span = Span::millis(50);
+
+/// The library would draw nothing on a terminal that reports no size.
+const SIZED_BY_US: TerminalOptions = TerminalOptions { viewport: Viewport::Fixed(Rect::ZERO) };
 
 /// What `ordain top` takes.
 #[derive(Debug, clap::Args)]
@@ -86,14 +95,17 @@ fn look(source: Source, every: Span, pages: u64) -> Result<Receiver<Result<Serve
         // Yield the processor to servers on this host.
         give_way();
         let mut due = clock::monotonic();
-        for _ in 0..pages {
+        for page in 0..pages {
             while clock::monotonic() < due {
                 std::thread::park_timeout(Duration::from_nanos(due.since(clock::monotonic()).get()));
             }
             // Missed updates are skipped.
             due = due.plus(every).max(clock::monotonic());
-            let seen = source.look();
-            let found = source.nobody(&seen).map_or(Ok(seen), Err);
+            let mut seen = source.look();
+            // Later on, a file may be missing only while its server restarts.
+            let is_wrong_file = page == 0 && seen.servers.is_empty();
+            let wrong = source.nobody(&seen).or_else(|| seen.unread.pop_if(|_| is_wrong_file));
+            let found = wrong.map_or(Ok(seen), Err);
             let is_over = found.is_err();
             if to.send(found).is_err() || is_over {
                 return;
@@ -116,16 +128,21 @@ fn live(looks: &Receiver<Result<ServerReports, Error>>, name: String) -> Result<
     end_without_terminal(&signals)?;
     let failed = |cause: io::Error| Error::io("the terminal", &cause);
     // If the terminal is gone, its destructor cannot restore it and panics when it tries to report that.
-    let mut terminal = ManuallyDrop::new(ratatui::try_init().map_err(failed)?);
+    let mut terminal = ManuallyDrop::new(ratatui::try_init_with_options(SIZED_BY_US).map_err(failed)?);
+    let mut drawn_in = Rect::ZERO;
     // Redraw only after a change, to leave processor time to this host's servers.
     let mut is_new = true;
     let ended = (|| {
+        execute!(io::stdout(), terminal::EnterAlternateScreen).map_err(failed)?;
         loop {
-            if std::mem::take(&mut is_new) {
-                match terminal.draw(|frame| screen.draw(frame)) {
+            let area = area();
+            let is_resized = std::mem::replace(&mut drawn_in, area) != area;
+            if std::mem::take(&mut is_new) || is_resized {
+                let sized = if is_resized { terminal.resize(area) } else { Ok(()) };
+                match sized.and_then(|()| terminal.draw(|frame| screen.draw(frame)).map(drop)) {
                     Err(_) if has_gone(stdin.as_fd()) => return Ok(()),
                     drawn => drawn.map_err(failed)?,
-                };
+                }
             }
             // Relaxed: only a count of signals; pairs with the handler's add.
             if signals.load(Ordering::Relaxed) > 0 {
@@ -158,6 +175,16 @@ fn live(looks: &Receiver<Result<ServerReports, Error>>, name: String) -> Result<
     let restored = ratatui::try_restore().map_err(failed);
     drop(ManuallyDrop::into_inner(terminal));
     ended.and(restored)
+}
+
+/// The terminal's size. A serial console reports none: then it is `COLUMNS` by `LINES`, or 80 by 24.
+fn area() -> Rect {
+    let (columns, rows) = terminal::window_size().map_or((0, 0), |size| (size.columns, size.rows));
+    let known = |size: u16, variable: &str, usual: u16| {
+        let set = || std::env::var(variable).ok()?.parse().ok().filter(|size| *size > 0);
+        Some(size).filter(|size| *size > 0).or_else(set).unwrap_or(usual).min(SIZE_MAX)
+    };
+    Rect::new(0, 0, known(columns, "COLUMNS", 80), known(rows, "LINES", 24))
 }
 
 /// Passes a key to the screen; returns false to quit.

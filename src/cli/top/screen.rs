@@ -1,6 +1,7 @@
 //! The layout of `ordain top`: the cluster's health, a line for each server, and a pane about the selected one.
 //!
-//! **Limits**: made for 80 columns and 24 lines; a larger terminal shows more of a pane, a smaller one less.
+//! **Limits**: made for 80 columns and 24 lines. A smaller terminal shows the verdict first, then the servers, then
+//! the pane.
 //! **Not here**: the panes' contents ([`super::panes`]), reading keys ([`super`]).
 use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;
@@ -13,10 +14,20 @@ use super::super::Status;
 use super::super::status::line::{HEADINGS, WIDTHS, row};
 use super::super::status::look::ServerReports;
 use super::super::status::verdict::{Verdict, is_live};
+use super::narrow::{narrowed, wrapped};
 use super::panes::PANES;
 
 const HEADING: Style = Style::new().add_modifier(Modifier::BOLD);
 const CHOSEN: Style = Style::new().add_modifier(Modifier::REVERSED);
+
+/// The width that everything fits in.
+const WIDE: u16 = 80;
+/// Below this width, the verdict begins with one word that cannot be mistaken when the rest is cut off.
+const SENTENCE_MIN: u16 = 16;
+/// Maximum number of lines of the verdict.
+const VERDICT_LINES: u16 = 4;
+/// The columns that a narrow table keeps longest, the most needed first.
+const NEEDED: [&str; 5] = ["server", "state", "orders/s", "p99 us", "ordered"];
 
 /// The status being shown, and the selected server and pane.
 pub(super) struct Screen {
@@ -57,85 +68,110 @@ impl Screen {
 
     /// Draws it all.
     pub(super) fn draw(&self, frame: &mut Frame<'_>) {
-        let servers = u16::try_from(self.seen.servers.len()).unwrap_or(0);
-        let verdict = self.verdict(frame.area().width);
-        let lines = u16::try_from(verdict.len()).unwrap_or(1);
-        let [first, table, line] = [lines, servers + 1, 1].map(Constraint::Length);
-        let areas = Layout::vertical([first, table, line, line, Constraint::Fill(1), line]);
+        let Rect { width, height, .. } = frame.area();
+        let verdict = self.verdict(width, height);
+        let count = |lines: usize| u16::try_from(lines).unwrap_or(u16::MAX);
+        let mut left = height;
+        let mut take = |wanted: u16, least: u16| {
+            let given = if left < least { 0 } else { wanted.min(left) };
+            left -= given;
+            Constraint::Length(given)
+        };
+        // In the order of need. The tabs are of no use without a line of the pane.
+        let (first, table) = (take(count(verdict.len()), 1), take(count(self.seen.servers.len() + 1), 1));
+        let (tabs, keys, space) = (take(1, 2), take(1, 3), take(1, 10));
+        let areas = Layout::vertical([first, table, space, tabs, Constraint::Fill(1), keys]);
         let [first, table, _, tabs, pane, keys] = areas.areas(frame.area());
         frame.render_widget(Paragraph::new(verdict), first);
         self.table(frame, table);
         self.tabs(frame, tabs);
-        if let (Some(server), Some((_, lines))) = (self.seen.servers.get(self.server), PANES.get(self.pane)) {
-            let lines: Vec<Line<'_>> = lines(server).into_iter().map(Line::from).collect();
+        let chosen = self.seen.servers.get(self.server).zip(PANES.get(self.pane));
+        if let Some((server, (_, lines))) = chosen.filter(|_| tabs.height > 0 && width >= SENTENCE_MIN) {
+            let lines: Vec<Line<'_>> = narrowed(&lines(server), width.into()).into_iter().map(Line::from).collect();
             frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: false }), pane);
         }
-        let help = "1-7 up down: server   left right: pane   q: end";
+        let helps = ["1-7 up down: server   left right: pane   q: end", "arrows: server, pane   q: end", "q: end"];
+        let help = helps.into_iter().find(|help| help.len() <= width.into()).unwrap_or_default();
         frame.render_widget(Paragraph::new(help).style(Style::new().add_modifier(Modifier::DIM)), keys);
     }
 
     /// The cluster's health, wrapped to the width; if only files were named, the number of servers.
-    fn verdict(&self, width: u16) -> Vec<Line<'static>> {
-        let name = Span::styled(format!("{}: ", self.name), HEADING);
-        if !self.seen.is_cluster {
-            return vec![Line::from(vec![name, Span::raw(format!("{} servers", self.seen.servers.len()))])];
+    fn verdict(&self, width: u16, height: u16) -> Vec<Line<'static>> {
+        // The name must not push the verdict out of sight.
+        let name =
+            Some(format!("{}: ", self.name)).filter(|name| width >= WIDE && name.len() <= usize::from(width / 2));
+        let name = name.unwrap_or_default();
+        let (mut text, mut style) = (format!("{name}{} servers", self.seen.servers.len()), Style::new());
+        if self.seen.is_cluster {
+            let Verdict { status, line } = Verdict::of(&self.seen.servers);
+            let (color, word, sign) = match status {
+                Status::Done => (Color::Green, "ok", "+"),
+                Status::No => (Color::Yellow, "warn", "!"),
+                _ => (Color::Red, "FAIL", "X"),
+            };
+            style = style.fg(color);
+            text = match width {
+                SENTENCE_MIN.. => format!("{name}{line}"),
+                6.. => format!("{word}: {line}"),
+                _ => (if word.len() <= width.into() { word } else { sign }).to_owned(),
+            };
         }
-        let Verdict { status, line } = Verdict::of(&self.seen.servers);
-        let color = match status {
-            Status::Done => Color::Green,
-            Status::No => Color::Yellow,
-            _ => Color::Red,
+        let rows = wrapped(&text, width.into(), height.min(VERDICT_LINES).into());
+        let line = |(at, row): (usize, String)| match row.strip_prefix(name.as_str()).filter(|_| at == 0) {
+            Some(rest) => Line::from(vec![Span::styled(name.clone(), HEADING), Span::styled(rest.to_owned(), style)]),
+            None => Line::styled(row, style),
         };
-        let mut rows: Vec<String> = Vec::new();
-        let mut left = usize::from(width).saturating_sub(name.content.chars().count());
-        for word in line.split(' ') {
-            match rows.last_mut() {
-                Some(row) if row.chars().count() + 1 + word.chars().count() <= left => {
-                    row.push(' ');
-                    row.push_str(word);
-                }
-                _ => {
-                    left = if rows.is_empty() { left } else { usize::from(width) };
-                    rows.push(word.to_owned());
-                }
-            }
-        }
-        let mut rows = rows.into_iter().take(4).map(|row| Span::styled(row, Style::new().fg(color)));
-        let first = Line::from(std::iter::once(name).chain(rows.next()).collect::<Vec<_>>());
-        std::iter::once(first).chain(rows.map(Line::from)).collect()
+        rows.into_iter().enumerate().map(line).collect()
     }
 
     fn table(&self, frame: &mut Frame<'_>, area: Rect) {
+        let words: Vec<_> = self.seen.servers.iter().map(row).collect();
+        let columns = columns(&words, area.width);
         let cells = |cells: &[&str]| {
-            let aligned = cells.iter().enumerate().map(|(at, cell)| {
-                let line = Line::from((*cell).to_owned());
-                if at < 2 { line } else { line.right_aligned() }
-            });
-            Row::new(aligned.collect::<Vec<_>>())
+            Row::new(columns.iter().map(|(at, _)| {
+                let line = Line::from(cells[*at].to_owned());
+                if *at < 2 { line } else { line.right_aligned() }
+            }))
         };
-        let rows = self.seen.servers.iter().enumerate().map(|(at, server)| {
-            let words = row(server);
+        let rows = self.seen.servers.iter().zip(&words).enumerate().map(|(at, (server, words))| {
             let color = if is_live(server) { Style::new() } else { Style::new().fg(Color::Red) };
-            cells(&words.each_ref().map(String::as_str)).style(if at == self.server {
-                color.patch(CHOSEN)
-            } else {
-                color
-            })
+            let style = if at == self.server { color.patch(CHOSEN) } else { color };
+            cells(&words.each_ref().map(String::as_str)).style(style)
         });
-        // Drop columns from the right if they do not fit, rather than truncate all.
-        let mut room = usize::from(area.width) + 1;
-        let widths = WIDTHS.iter().map_while(|width| {
-            room = room.checked_sub(width + 1)?;
-            Some(Constraint::Length(u16::try_from(*width).unwrap_or(0)))
-        });
-        frame.render_widget(Table::new(rows, widths).header(cells(&HEADINGS).style(HEADING)), area);
+        // The servers are more needed than the headings, and the chosen one stays in sight.
+        let has_headings = usize::from(area.height) > words.len();
+        let rows = rows.skip((self.server + 1).saturating_sub(area.height.into()));
+        let table = Table::new(rows, columns.iter().map(|(_, width)| Constraint::Length(*width)));
+        frame.render_widget(if has_headings { table.header(cells(&HEADINGS).style(HEADING)) } else { table }, area);
     }
 
     fn tabs(&self, frame: &mut Frame<'_>, area: Rect) {
-        let mut words = vec![Span::styled(format!("server {}  ", self.server + 1), HEADING)];
-        for (at, (name, _)) in PANES.iter().enumerate() {
-            words.push(Span::styled(format!(" {name} "), if at == self.pane { CHOSEN } else { Style::new() }));
-        }
-        frame.render_widget(Paragraph::new(Line::from(words)), area);
+        let server = Span::styled(format!("server {}  ", self.server + 1), HEADING);
+        let tab = |(at, (name, _)): (usize, &(&str, _))| {
+            Span::styled(format!(" {name} "), if at == self.pane { CHOSEN } else { Style::new() })
+        };
+        let tabs: Vec<Span<'_>> = PANES.iter().enumerate().map(tab).collect();
+        // Scroll until the chosen tab is in sight.
+        let room = usize::from(area.width).saturating_sub(server.width());
+        let fits = |first: &usize| tabs[*first..=self.pane].iter().map(Span::width).sum::<usize>() <= room;
+        let first = (0..self.pane).find(fits).unwrap_or(self.pane);
+        let line: Line<'_> = std::iter::once(server).chain(tabs.into_iter().skip(first)).collect();
+        frame.render_widget(Paragraph::new(line), area);
     }
+}
+
+/// The columns of the table that fit in `width`, each with its own width. Columns are left out rather than cut.
+fn columns(rows: &[[String; HEADINGS.len()]], width: u16) -> Vec<(usize, u16)> {
+    let mut all: Vec<usize> = (0..HEADINGS.len()).collect();
+    all.sort_by_key(|at| NEEDED.iter().position(|name| *name == HEADINGS[*at]).unwrap_or(NEEDED.len()));
+    let mut room = width + 1;
+    let fitting = all.into_iter().map_while(|at| {
+        let least = if width >= WIDE { WIDTHS[at] } else { HEADINGS[at].len() };
+        let wide = u16::try_from(rows.iter().map(|row| row[at].len()).fold(least, usize::max)).ok()?;
+        room = room.checked_sub(wide + 1)?;
+        Some((at, wide))
+    });
+    let mut columns: Vec<_> = fitting.collect();
+    columns.sort_unstable();
+    columns
 }
