@@ -89,7 +89,8 @@ pub(crate) const PARTS: &[Part] = &[
                 server/figures.rs server/local.rs server/manager.rs server/map.rs server/memory.rs server/mod.rs
                 server/offers.rs server/patience.rs server/quantity.rs server/readers.rs server/readers/ server/room.rs
                 server/run.rs server/scrape.rs server/servers.rs server/settings.rs server/shortage.rs server/slice.rs
-                server/hangup.rs server/access.rs server/stages.rs server/template.rs server/upkeep.rs server/value.rs
+                server/hangup.rs server/reload.rs server/reload/
+                server/access.rs server/stages.rs server/template.rs server/upkeep.rs server/value.rs
                 wire/change.rs wire/config.rs wire/error.rs wire/forward.rs wire/genesis.rs wire/records.rs
                 wire/snapshot.rs wire/state.rs wire/stop.rs wire/transfer.rs",
     },

@@ -1,40 +1,39 @@
-//! `ordain key`: changes the cluster key step by step, and revokes principals.
+//! `ordain key`: changes the cluster key step by step, revokes principals, and reloads servers.
 //!
-//! Each step rewrites the key file of this host. The operator copies the file and restarts the servers, so no key ever
+//! Each step rewrites the key file of this host. The operator copies the file and reloads the servers, so no key ever
 //! travels under a key that may be stolen.
-//! **Invariants**: the file is replaced whole or not at all. Without `--force`, a step is refused if it would split the
-//! servers or lock out a client that was just heard.
+//! **Invariants**: without `--force`, a step is refused if it would split the servers, lock out a client that may still
+//! be at work, or revoke a name that nobody is known to have.
 //! **Not here**: the file's format, and what a step does to it ([`crate::keys::keyring`]).
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::status::keys::{Keys, held_by, old_users};
-use super::status::{Source, report::Report};
-use super::{
-    Error,
-    config::{load, locate},
-    out, principals,
-};
+use super::config::{load, locate};
+use super::status::Source;
+use super::target::span;
+use super::{Error, out, principals};
 use crate::keys::generate;
 use crate::keys::keyring::{KeyId, Keyring, StepError};
 use crate::server::config::Config;
-use crate::server::settings::Auth;
+use crate::server::settings::{Auth, nearest};
+use crate::types::Span;
+use crate::wire::auth::MONITOR;
 
-/// A change does not end while a client has used an old key within this time.
-const QUIET_MS: u64 = 60_000;
-const ROLL_OUT: &str = "Copy the file to every host that has it, and restart the servers one at a time, each once `ordain \
-                        status --check` succeeds";
+mod file;
+mod ready;
+mod reload;
+
+const ROLL_OUT: &str = "Copy the file to every host that has it, and reload each server: `systemctl reload 'ordain@*'`, or \
+                        `ordain key reload`";
 const HELP: &str = "Examples:
   ordain key add --config d/ordain.toml
+  ordain key reload --config d/ordain.toml
   ordain key switch --config d/ordain.toml
   ordain key end --config d/ordain.toml
   ordain key revoke billing-7 --config d/ordain.toml
 
-Each command rewrites the key file of this host. After each, copy the file to the other hosts and restart the servers one at \
-a time. Give clients and participants new keys between `switch` and `end`.";
+Each step rewrites the key file of this host, and keeps the previous one as FILE.previous. After each, copy the file to the \
+other hosts and reload the servers. Give clients and participants new keys between `switch` and `end`.";
 
 /// What `ordain key` takes.
 #[derive(Debug, clap::Args)]
@@ -51,17 +50,47 @@ enum Step {
     Add(Which),
     /// Step 2: use the new key, and still accept the old one
     #[command(after_help = HELP)]
-    Switch(Checked),
+    Switch {
+        #[command(flatten)]
+        which: Which,
+        /// Do not check that every server accepts the new key
+        #[arg(long)]
+        force: bool,
+    },
     /// Step 3: remove the old key, and with it all keys derived from it
     #[command(after_help = HELP)]
-    End(Checked),
-    /// Refuse a principal's present key; `ordain keygen` then makes it a new one
+    End {
+        #[command(flatten)]
+        which: Which,
+        /// For how long every server must have seen no old key; choose more than any client stays idle
+        #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = span)]
+        quiet_for: Span,
+        /// Do not check that the servers and clients use the new key
+        #[arg(long)]
+        force: bool,
+    },
+    /// Refuse a principal's or monitor's present key; `ordain keygen` then makes it a new one
     #[command(after_help = HELP)]
     Revoke {
-        /// The principal
+        /// The principal or monitor
         name: String,
         #[command(flatten)]
         which: Which,
+        /// Revoke the name although no key of it is known
+        #[arg(long)]
+        force: bool,
+    },
+    /// Put this host's key file in force at its servers, without a restart
+    #[command(after_help = HELP)]
+    Reload {
+        #[command(flatten)]
+        which: Which,
+        /// Reload only the server with this process id
+        #[arg(long, value_name = "PID")]
+        pid: Option<u32>,
+        /// Also if that takes a revocation back, or cuts a server off from its peers
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -75,120 +104,96 @@ struct Which {
     set: Vec<String>,
 }
 
-#[derive(Debug, clap::Args)]
-struct Checked {
-    #[command(flatten)]
-    which: Which,
-    /// Do not check that the servers and clients are ready for this step
-    #[arg(long)]
-    force: bool,
-}
-
 /// Takes one step.
 ///
 /// # Errors
-/// If the step is out of turn, the cluster is not ready for it, or the key file cannot be replaced.
+/// If the step is out of turn, the cluster is not ready for it, the key file cannot be replaced, or a server refuses it.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let (Step::Add(which)
+    | Step::Switch { which, .. }
+    | Step::End { which, .. }
     | Step::Revoke { which, .. }
-    | Step::Switch(Checked { which, .. })
-    | Step::End(Checked { which, .. })) = &args.step;
+    | Step::Reload { which, .. }) = &args.step;
     let config = load(&locate(which.config.as_deref())?, &which.set)?;
-    if config.settings().cluster.auth == Auth::None {
+    if config.settings().cluster.auth == Auth::None && !matches!(args.step, Step::Reload { .. }) {
         return Err(Error::usage(format!("{}: auth = \"none\": this cluster has no keys", config.path().display())));
     }
     let (path, before) = (config.key_path(), config.keyring()?);
-    let after = match &args.step {
-        Step::Add(_) => before.clone().add_key(generate()?),
-        Step::Switch(_) => before.clone().switch(),
-        Step::End(_) => before.clone().end(),
-        Step::Revoke { name, .. } => before.clone().revoke(name),
+    let source = || Source::cluster(config.path(), &which.set);
+    let in_turn =
+        |after: Result<Keyring, StepError>| after.map_err(|error| Error::usage(format!("{}: {error}", path.display())));
+    let (after, done, then) = match &args.step {
+        Step::Add(_) => {
+            (in_turn(before.clone().add_key(generate()?))?, "added a new key".to_owned(), "run `ordain key switch`")
+        }
+        Step::Switch { force, .. } => {
+            let after = in_turn(before.clone().switch())?;
+            if !force {
+                ready::to_switch(&source()?, KeyId::of(after.current()))?;
+            }
+            let then = "give participants and clients new keys with `ordain keygen`, and run `ordain key end`";
+            (after, "switched to the new key".to_owned(), then)
+        }
+        Step::End { force, quiet_for, .. } => {
+            let after = in_turn(before.clone().end())?;
+            if !force {
+                ready::to_end(&source()?, KeyId::of(after.current()), *quiet_for)?;
+            }
+            (after, "removed the old key".to_owned(), "remove the old keys from the participants")
+        }
+        Step::Revoke { name, force, .. } => {
+            in_turn(before.clone().revoke(name))?;
+            let name = if *force { name.clone() } else { known(name, &config, &before, source)? };
+            let then = "give it a new key with `ordain keygen`, if it needs one";
+            (in_turn(before.clone().revoke(&name))?, format!("revoked the key of {name}"), then)
+        }
+        Step::Reload { pid, force, .. } => {
+            let servers = match pid {
+                Some(pid) => vec![(format!("process {pid}"), *pid)],
+                None => reload::of_this_host(&source()?.look().servers)?,
+            };
+            return reload::all(&servers, &before, *force).map(|()| ExitCode::SUCCESS);
+        }
     };
-    let after = after.map_err(|error: StepError| Error::usage(format!("{}: {error}", path.display())))?;
-    check(&args.step, which, &after)?;
-    replace(&path, &before, &after).map_err(|cause| Error::io(path.display(), &cause))?;
-    explain(&args.step, &config);
+    let previous = file::replace(&path, &before, &after).map_err(|cause| Error::io(path.display(), &cause))?;
+    let (path, previous) = (path.display(), previous.display());
+    out::note(format_args!("{path}: {done}; the file as it was is {previous}. {ROLL_OUT}. Then {then}"));
     Ok(ExitCode::SUCCESS)
 }
 
-/// Refuses a step that the servers or the clients are not ready for.
-fn check(step: &Step, which: &Which, after: &Keyring) -> Result<(), Error> {
-    let look = || Source::cluster(&locate(which.config.as_deref())?, &which.set).map(|source| source.look().servers);
-    let new = KeyId::of(after.current()).to_string();
-    match step {
-        Step::Switch(Checked { force: false, .. }) => {
-            all_servers(&look()?, "accept", |keys| keys.current == new || keys.next.as_ref() == Some(&new))
+/// The principal or monitor that `name` means. It must be in the list that `ordain keygen` keeps, have been revoked
+/// before, or be among the busiest at a server: a misspelt name would leave the stolen key valid.
+fn known(
+    name: &str,
+    config: &Config,
+    ring: &Keyring,
+    source: impl Fn() -> Result<Source, Error>,
+) -> Result<String, Error> {
+    let listed = principals::read(config);
+    let mut names: Vec<String> = listed.split_whitespace().chain(ring.revoked()).map(str::to_owned).collect();
+    if !names.iter().any(|known| known == name) {
+        let flows = source()?.look().servers.into_iter().filter_map(|server| server.flow);
+        names.extend(flows.flat_map(|flow| flow.shares).map(|share| share.principal));
+    }
+    let monitor = format!("{MONITOR}{name}");
+    match [name, &monitor].map(|name| names.iter().any(|known| known == name)) {
+        [true, is_both] => {
+            if is_both {
+                out::note(format_args!(
+                    "ordain: warning: the monitor of this name keeps its key; its full name is {monitor}"
+                ));
+            }
+            Ok(name.to_owned())
         }
-        Step::End(Checked { force: false, .. }) => {
-            let servers = look()?;
-            all_servers(&servers, "use", |keys| keys.current == new)?;
-            let Some(users) = old_users(&servers, QUIET_MS) else { return Ok(()) };
-            Err(Error::no(format!(
-                "old keys were used by {users}; give them new keys and wait {} s, or lock them out with --force",
-                QUIET_MS / 1_000
+        [false, true] => Ok(monitor),
+        [false, false] => {
+            let bare = names.iter().map(|known| known.strip_prefix(MONITOR).unwrap_or(known));
+            let near = nearest(name, bare).map(|near| format!(" (did you mean {near}?)")).unwrap_or_default();
+            Err(Error::usage(format!(
+                "nothing was revoked: {} does not list {name}, and no server names it{near}; check the spelling, or use \
+                 --force if its key was made on another host",
+                principals::path(config).display()
             )))
         }
-        _ => Ok(()),
-    }
-}
-
-fn all_servers(servers: &[Report], verb: &str, is_ready: impl Fn(&Keys) -> bool) -> Result<(), Error> {
-    (1..).zip(servers).try_for_each(|(id, server)| match held_by(server) {
-        Some(keys) if is_ready(keys) => Ok(()),
-        Some(_) => Err(Error::no(format!(
-            "server {id} does not {verb} the new key yet; copy this host's key file there, and restart that server"
-        ))),
-        None => Err(Error::unreachable(format!(
-            "server {id} does not say which keys it has; start or upgrade it, or go on without it with --force"
-        ))),
-    })
-}
-
-/// Replaces the key file and keeps its owner. The temporary file also keeps a second command out, so that no revocation is
-/// lost.
-fn replace(path: &Path, before: &Keyring, after: &Keyring) -> io::Result<()> {
-    let path = fs::canonicalize(path)?;
-    let (owner, new) = (fs::metadata(&path)?, path.with_added_extension("new"));
-    let mut file = match File::options().write(true).create_new(true).mode(0o600).open(&new) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            return Err(io::Error::other(format!("{} exists; remove it unless `ordain key` runs", new.display())));
-        }
-        opened => opened?,
-    };
-    let mut write = || {
-        if Keyring::read(&path).map_err(io::Error::other)? != *before {
-            return Err(io::Error::other("another command has changed it meanwhile; run this one again"));
-        }
-        fchown(&file, Some(owner.uid()), None)?;
-        file.write_all(after.expose().as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&new, &path)
-    };
-    write().inspect_err(|_| drop(fs::remove_file(&new)))?;
-    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
-}
-
-/// Says what was done, and what the operator does next.
-fn explain(step: &Step, config: &Config) {
-    let (done, then) = match step {
-        Step::Add(_) => ("added a new key", "run `ordain key switch`"),
-        Step::Switch(_) => (
-            "switched to the new key",
-            "give participants and clients new keys with `ordain keygen`, and run `ordain key end`",
-        ),
-        Step::End(_) => ("removed the old key", "remove the old keys from the participants"),
-        Step::Revoke { .. } => {
-            ("revoked the principal's key", "give it a new key with `ordain keygen`, if it needs one")
-        }
-    };
-    out::note(format_args!("{}: {done}. {ROLL_OUT}. Then {then}", config.key_path().display()));
-    if let Step::Revoke { name, .. } = step
-        && !principals::read(config).split_whitespace().any(|known| known == name)
-    {
-        let list = principals::path(config);
-        out::note(format_args!("ordain: warning: {} does not list {name}; check the spelling", list.display()));
-    }
-    if config.servers().len() == 1 {
-        out::note("ordain: warning: this cluster has one server, so its restart ends the order");
     }
 }

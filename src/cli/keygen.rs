@@ -1,4 +1,4 @@
-//! `ordain keygen`: makes a cluster key, or derives the key of a principal, or of a principal and a participant.
+//! `ordain keygen`: makes a cluster key, or derives the key of a principal, of a monitor, or of a principal and a participant.
 //!
 //! **Invariants.** No key is ever printed; a key file is created with mode 600 and never overwritten.
 
@@ -13,14 +13,17 @@ use super::{
 use crate::keys::{self, KeyError};
 use crate::server::settings::Auth;
 use crate::types::NodeId;
+use crate::wire::auth::{MONITOR, NAME_MAX, check_name};
 
 const EXAMPLES: &str = "Examples:
   ordain keygen cluster.key
   ordain keygen --client tx-host-1 --config d/ordain.toml tx-host-1.key
   ordain keygen --client tx-host-1 --participant 12 --config d/ordain.toml 12.key
+  ordain keygen --monitor nagios --config d/ordain.toml nagios.key
 
 The first makes a new cluster key, which the others need. The second's result is for the Tx host, which can then speak for \
-itself and for nobody else; the third's for participant 12, which checks with it what that Tx host forwards.";
+itself and for nobody else; the third's for participant 12, which checks with it what that Tx host forwards. The fourth's is \
+for `ordain status --key` and `ordain top --key`, and can do nothing else.";
 
 /// What `ordain keygen` takes.
 #[derive(Debug, clap::Args)]
@@ -30,13 +33,16 @@ pub struct Args {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Derive the key of this principal instead: 1 to 32 characters out of A-Z a-z 0-9 . _ -
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", group = "derived")]
     client: Option<String>,
+    /// Derive a key that can only read status instead, for the monitor of this name: 1 to 24 such characters
+    #[arg(long, value_name = "NAME", group = "derived", conflicts_with = "participant", value_parser = monitor)]
+    monitor: Option<String>,
     /// Derive the key between that principal and this participant instead, for the participant
     #[arg(long, value_name = "ID", requires = "client")]
     participant: Option<u32>,
     /// The configuration with the cluster key [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
-    #[arg(long, value_name = "FILE", requires = "client")]
+    #[arg(long, value_name = "FILE", requires = "derived")]
     config: Option<PathBuf>,
 }
 
@@ -50,7 +56,7 @@ struct NoAuth(PathBuf);
 /// # Errors
 /// If the file exists or cannot be written, or there is no cluster key to derive from.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
-    let Some(name) = &args.client else {
+    let Some(name) = args.client.as_ref().or(args.monitor.as_ref()) else {
         keys::generate()
             .and_then(|key| keys::create_cluster(&args.file, &key))
             .map_err(|error| created("FILE", &args.file, error))?;
@@ -62,22 +68,31 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::usage(NoAuth(config.path().to_owned())));
     }
     let identity = config.keyring()?.identity(name)?;
-    if let Some(participant) = args.participant {
-        let forwarding = identity.forwarding(NodeId::new(participant));
-        forwarding.create(&args.file).map_err(|error| created("FILE", &args.file, error))?;
-        out::note(format_args!(
-            "{}: the key between principal {name} and participant {participant}; for that participant's host only",
-            args.file.display()
-        ));
-        return Ok(ExitCode::SUCCESS);
-    }
-    identity.create(&args.file).map_err(|error| created("FILE", &args.file, error))?;
+    let (created_now, what) = match args.participant {
+        Some(participant) => (
+            identity.forwarding(NodeId::new(participant)).create(&args.file),
+            format!("the key between principal {name} and participant {participant}; for that participant's host only"),
+        ),
+        None if name.starts_with(MONITOR) => (
+            identity.create(&args.file),
+            format!("the key of {name}; it can only read status, with `ordain status --key`"),
+        ),
+        None => (identity.create(&args.file), format!("the key of principal {name}; for its host only")),
+    };
+    created_now.map_err(|error| created("FILE", &args.file, error))?;
     if let Err(cause) = principals::record(&config, name) {
         let list = principals::path(&config);
         out::note(format_args!("ordain: warning: {}: {cause}; add {name} there, for `ordain status`", list.display()));
     }
-    out::note(format_args!("{}: the key of principal {name}; for its host only", args.file.display()));
+    out::note(format_args!("{}: {what}", args.file.display()));
     Ok(ExitCode::SUCCESS)
+}
+
+/// The full name of a monitor.
+fn monitor(name: &str) -> Result<String, String> {
+    let full = format!("{MONITOR}{}", name.strip_prefix(MONITOR).unwrap_or(name));
+    let allowed = |_| format!("allowed: 1 to {} characters out of A-Z a-z 0-9 . _ -", NAME_MAX - MONITOR.len());
+    check_name(full.as_bytes()).map(|()| full).map_err(allowed)
 }
 
 /// Why a key file named by `flag` was not created.

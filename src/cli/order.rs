@@ -192,6 +192,7 @@ impl From<OrderError> for Error {
             OrderError::NoSession(_) | OrderError::NotMember => Status::Unreachable,
             OrderError::Submit(SubmitError::Full | SubmitError::NoSession) => Status::Unreachable,
             OrderError::Submit(_) | OrderError::Open(_) | OrderError::Version { .. } => Status::Usage,
+            OrderError::Malformed(Some(crate::wire::client::Fault::Monitor)) => Status::Permission,
             OrderError::Io(source) => return Self::io("socket", source),
             _ => Status::No,
         };

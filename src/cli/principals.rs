@@ -1,14 +1,15 @@
 //! The names of the principals that were given keys: `cluster.principals`, beside the cluster key, with one name a line.
 //!
 //! **Why.** Datagrams carry a digest of the name. With this file `ordain status` turns digests back into names, and the
-//! operator knows who needs a new key. The file grants nothing, and no server reads it.
+//! operator knows who needs a new key; `ordain key revoke` checks the spelling with it.
+//! The file grants nothing, and no server reads it.
 //! **Limits**: only the first [`BYTES_MAX`] bytes are read.
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
-use crate::keys::regular;
+use crate::keys::{decode, regular};
 use crate::server::config::Config;
 
 /// Room for 30,000 of the longest names.
@@ -21,7 +22,13 @@ pub(super) fn path(config: &Config) -> PathBuf {
 
 /// The text of the file, which is empty if the file cannot be read.
 pub(super) fn read(config: &Config) -> String {
-    regular::open(&path(config)).and_then(|file| io::read_to_string(file.take(BYTES_MAX))).unwrap_or_default()
+    decode(&bytes(config)).unwrap_or_default()
+}
+
+fn bytes(config: &Config) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let _then_it_is_empty = regular::open(&path(config)).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
+    bytes
 }
 
 /// Adds `name` unless the file has it.
@@ -29,6 +36,9 @@ pub(super) fn record(config: &Config, name: &str) -> io::Result<()> {
     let text = read(config);
     if text.split_whitespace().any(|known| known == name) {
         return Ok(());
+    }
+    if bytes(config).contains(&0) {
+        return Err(io::Error::other("its encoding is not UTF-8"));
     }
     let gap = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;

@@ -177,7 +177,7 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         pages::gather();
     }
     let log = log().map_err(|cause| StartError::System { what: "the log's thread", cause })?;
-    let server = match start_unless(&config, id, is_stopped) {
+    let mut server = match start_unless(&config, id, is_stopped) {
         Err(StartError::Stopped) => {
             tracing::info!("asked to stop before it had started");
             log.finish();
@@ -185,6 +185,7 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         }
         started => started.inspect_err(|_| log.finish())?,
     };
+    server.reload.listen(Arc::new(move |rings| super::status::keys::of_peers(&config, id, rings)));
     let end = follow(server, signals);
     log.finish();
     match end {

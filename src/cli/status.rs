@@ -103,7 +103,8 @@ not known:
                  retries_checked: a retry that comes later is refused
   keys           public ids of its cluster keys: current, and next or old during
                  a change; old_users: the principals that it heard last with an
-                 old key; see `ordain key --help`
+                 old key; digest: the same where keys and revocations are;
+                 age_ms: since they were loaded; see `ordain key --help`
   clock          state, and why it is not trusted (distrust); reference: the
                  server that cluster time is taken from; error_ns: how far this
                  server's can be from it; offset_ns: how far this host's wall
@@ -151,7 +152,7 @@ pub struct Args {
     details: bool,
     /// Print one line; exit status 0: all is well; 1: it orders, but something is wrong; 69: it does not order, or
     /// that is not known; 77: no permission to tell
-    #[arg(long, requires = "config", conflicts_with = "details")]
+    #[arg(long, conflicts_with_all = ["details", "files"])]
     check: bool,
 }
 

@@ -79,6 +79,9 @@ pub struct ClientKeys {
     second: Option<(KeySlot, KeyCache)>,
     /// The AES keys of the principals that use long datagrams. Only a valid AES tag evicts another principal.
     aes: Box<[Option<HeldAes>]>,
+    /// Counts reloads. Answers to what came before the last one find their keys through `previous`.
+    generation: u8,
+    previous: Option<Box<Self>>,
 }
 
 type HeldAes = ((Principal, KeySlot), AesKey);
@@ -96,7 +99,34 @@ impl ClientKeys {
     #[must_use]
     pub fn new(ring: &Keyring) -> Self {
         let second = ring.second.as_ref().map(|(slot, entry)| (*slot, entry.principal_keys()));
-        Self { current: ring.current.principal_keys(), second, aes: vec![None; AES_SLOTS].into() }
+        let aes = vec![None; AES_SLOTS].into();
+        Self { current: ring.current.principal_keys(), second, aes, generation: 0, previous: None }
+    }
+
+    /// Puts the keys from `new` in force, and leaves there what is no longer needed. Neither allocates nor frees.
+    pub(crate) fn replace(&mut self, new: &mut Option<Box<Self>>) {
+        let Some(mut other) = new.take() else { return };
+        std::mem::swap(self, &mut other);
+        self.generation = other.generation.wrapping_add(1);
+        *new = other.previous.take();
+        self.previous = Some(other);
+    }
+
+    pub(crate) const fn generation(&self) -> u8 {
+        self.generation
+    }
+
+    /// The slot that now holds the key which `slot` held in `generation`. `None` if that key is no longer valid: its
+    /// holder must get nothing more, since answers are not encrypted.
+    #[inline]
+    pub(crate) fn slot_now(&self, principal: Principal, slot: KeySlot, generation: u8) -> Option<KeySlot> {
+        if generation == self.generation { Some(slot) } else { self.moved(principal, slot, generation) }
+    }
+
+    #[cold]
+    fn moved(&self, principal: Principal, slot: KeySlot, generation: u8) -> Option<KeySlot> {
+        let key = self.previous.as_ref().filter(|keys| keys.generation == generation)?.key(principal, slot);
+        [KeySlot::Current, KeySlot::Next, KeySlot::Old].into_iter().find(|now| self.key(principal, *now) == key)
     }
 
     /// Opens a client's datagram, and says which cluster key the client's key derives from.
@@ -224,6 +254,22 @@ mod tests {
         let served = |by: &Keyring| steps.each_ref().map(|ring| serves(ring, &by.identity("a").unwrap()));
         assert_eq!(served(&steps[0]), [Some(Current), Some(Current), Some(Old), None]);
         assert_eq!(served(&steps[3]), [None, Some(Next), Some(Current), Some(Current)]);
+    }
+
+    #[test]
+    fn an_answer_that_a_reload_overtakes_keeps_its_key_unless_that_is_invalid() {
+        use KeySlot::{Current, Next, Old};
+        let [_, added, switched, ended] = steps();
+        let (a, b) = (added.identity("a").unwrap().principal(), added.identity("b").unwrap().principal());
+        let mut keys = ClientKeys::new(&added);
+        let mut reload = |ring: &Keyring, asked: [(Principal, KeySlot); 2]| {
+            let generation = keys.generation();
+            keys.replace(&mut Some(Box::new(ClientKeys::new(ring))));
+            asked.map(|(principal, slot)| keys.slot_now(principal, slot, generation))
+        };
+        assert_eq!(reload(&switched, [(a, Current), (a, Next)]), [Some(Old), Some(Current)]);
+        assert_eq!(reload(&ended, [(a, Old), (a, Current)]), [None, Some(Current)]);
+        assert_eq!(reload(&ended.clone().revoke("a").unwrap(), [(a, Current), (b, Current)]), [None, Some(Current)]);
     }
 
     #[test]

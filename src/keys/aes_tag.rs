@@ -141,6 +141,11 @@ impl TagChoice {
         Self { key, plain: u8::MAX, plain_until: Default::default(), peers }
     }
 
+    /// Seals with `key` from now on, if it seals with this tag at all.
+    pub(crate) fn replace_key(&mut self, key: AesKey) {
+        self.key = self.key.is_some().then_some(key);
+    }
+
     /// What this server adds to the features that it speaks.
     #[must_use]
     pub const fn offer(&self) -> Speaks {

@@ -102,6 +102,12 @@ impl Entry {
         KeyCache::with_revoked(&self.key, self.revoked.values().copied())
     }
 
+    /// Each revoked principal, and how often it was revoked.
+    #[cfg(feature = "server")]
+    pub(super) fn revoked(&self) -> impl Iterator<Item = (&str, u32)> {
+        self.revoked.iter().map(|(name, (_, times))| (name.as_str(), *times))
+    }
+
     fn times_revoked(&self, name: &str) -> u32 {
         self.revoked.get(name).map_or(0, |(_, times)| *times)
     }
@@ -159,7 +165,7 @@ impl Keyring {
         Self::parse(path, &read_private(path, KeyError::Missing)?)
     }
 
-    fn parse(path: &Path, text: &str) -> Result<Self, KeyError> {
+    pub(crate) fn parse(path: &Path, text: &str) -> Result<Self, KeyError> {
         let mut lines = lines(text);
         let mut ring = Self::new(ClusterKey::from_bytes(parse_hex(path, lines.next().map_or("", |(_, hex)| hex))?));
         for (line, text) in lines {
@@ -266,6 +272,26 @@ impl Keyring {
             second.revoke(name, 1)?;
         }
         Ok(self)
+    }
+
+    #[cfg(feature = "server")]
+    fn entries(&self) -> impl Iterator<Item = &Entry> {
+        [&self.current].into_iter().chain(self.second.as_ref().map(|(_, entry)| entry))
+    }
+
+    /// The principals that are revoked under either key.
+    #[cfg(feature = "server")]
+    pub(crate) fn revoked(&self) -> impl Iterator<Item = &str> {
+        self.entries().flat_map(Entry::revoked).map(|(name, _)| name)
+    }
+
+    /// A principal with a revoked key that `later` would accept again.
+    #[cfg(feature = "server")]
+    pub(crate) fn taken_back_by(&self, later: &Self) -> Option<&str> {
+        self.entries().find_map(|entry| {
+            let same = later.entries().find(|same| same.key == entry.key)?;
+            entry.revoked().find(|(name, times)| same.times_revoked(name) < *times).map(|(name, _)| name)
+        })
     }
 
     fn expect_second(&self, expected: Option<KeySlot>) -> Result<(), StepError> {

@@ -25,11 +25,16 @@ use crate::wire::auth::{self, ClusterKey, ForwardKey, KEY_LEN, NameError, Princi
 pub mod accepted;
 #[cfg(feature = "aes-tag")]
 pub mod aes_tag;
+#[cfg(feature = "server")]
+pub(crate) mod digest;
 pub mod keyring;
 pub mod regular;
 
 /// Maximum size of a key file.
 pub const FILE_BYTES_MAX: u64 = 32_768;
+
+/// A new cluster key would cut a host off from a cluster that runs.
+const ONLY_NEW: &str = "Only a new cluster or a principal may get a new key from `ordain keygen`";
 
 /// What can be wrong with a key file or a principal's name.
 pub enum KeyError {
@@ -110,7 +115,8 @@ impl fmt::Display for KeyError {
         match self {
             Self::Missing(path) => write!(
                 f,
-                "{}: no such key file; make one with `ordain keygen {}` and copy it to every host",
+                "{}: no such key file; copy it from another host of the cluster. For a new cluster, make one with \
+                 `ordain keygen {}` and copy it to every host",
                 path.display(),
                 path.display()
             ),
@@ -129,19 +135,20 @@ impl fmt::Display for KeyError {
             ),
             Self::Length { path, got } => write!(
                 f,
-                "{}: {got} characters where a key has 64 hexadecimal digits (32 bytes); copy the file again, or \
-                 make a new key with `ordain keygen`",
+                "{}: {got} characters where a key has 64 hexadecimal digits (32 bytes); copy the file again. \
+                 {ONLY_NEW}",
                 path.display()
             ),
             Self::Digit { path, at } => write!(
                 f,
                 "{}: character {at} is not a hexadecimal digit; a key has 64 of them (32 bytes); copy the file \
-                 again, or make a new key with `ordain keygen`",
+                 again. {ONLY_NEW}",
                 path.display()
             ),
             Self::NotText(path) => write!(
                 f,
-                "{}: not a key file (more than {FILE_BYTES_MAX} bytes, or no text); make one with `ordain keygen`",
+                "{}: not a key file (more than {FILE_BYTES_MAX} bytes, or no text in the encoding UTF-8 or UTF-16); \
+                 copy the file again. {ONLY_NEW}",
                 path.display()
             ),
             Self::OfParticipant(path) => write!(
@@ -463,7 +470,21 @@ fn read_private(path: &Path, missing: impl Fn(PathBuf) -> KeyError) -> Result<St
     if u64::try_from(read).unwrap_or(u64::MAX) > FILE_BYTES_MAX {
         return Err(KeyError::NotText(path.to_owned()));
     }
-    String::from_utf8(bytes).map_err(|_| KeyError::NotText(path.to_owned()))
+    decode(&bytes).ok_or_else(|| KeyError::NotText(path.to_owned()))
+}
+
+/// Decodes text as editors and shells save it: UTF-8 or UTF-16, with or without a byte order mark.
+pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
+    let wide = |unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
+        (units, []) => char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>().ok(),
+        _ => None,
+    };
+    let text = match bytes {
+        [0xff, 0xfe, ..] | [1..0x80, 0, ..] => wide(u16::from_le_bytes)?,
+        [0xfe, 0xff, ..] | [0, 1..0x80, ..] => wide(u16::from_be_bytes)?,
+        _ => str::from_utf8(bytes).ok()?.to_owned(),
+    };
+    (!text.contains('\0')).then(|| text.replace('\u{feff}', ""))
 }
 
 /// The copy of a private file that systemd hands to a service which may not read the file itself (`LoadCredential=`).
@@ -545,6 +566,7 @@ mod tests {
         for same in [
             text.replace('\n', "\r\n"),
             text.replace('\n', "\r"),
+            format!("\u{feff}{text}"),
             text.replace("billing-7", "\"billing-7\""),
             text.replace("billing-7", "'billing-7' # of host 7"),
         ] {
@@ -553,6 +575,36 @@ mod tests {
         }
         let error = read(&text.replace("billing-7", "billing 7")).unwrap_err().to_string();
         assert!(error.contains("a.key: ") && error.contains("position 7"), "{error}");
+    }
+
+    #[test]
+    fn every_kind_of_key_file_is_read_in_every_usual_encoding() {
+        let dir = tempfile::tempdir().unwrap();
+        let [cluster, principal, forwarding] = ["c", "p", "f"].map(|name| dir.path().join(name));
+        let ring = keyring::Keyring::new(generate().unwrap()).revoke("a").unwrap();
+        create_private(&cluster, &ring.expose()).unwrap();
+        let identity = ring.identity("a").unwrap();
+        identity.create(&principal).unwrap();
+        identity.forwarding(NodeId::new(7)).create(&forwarding).unwrap();
+        let texts = [&cluster, &principal, &forwarding].map(|path| (path, fs::read_to_string(path).unwrap()));
+        let save = |mark: &str, encode: fn(&str) -> Vec<u8>| {
+            for (path, text) in &texts {
+                fs::write(path, encode(&format!("{mark}{}", text.replace('\n', "\r\n")))).unwrap();
+            }
+        };
+        let encodings: [fn(&str) -> Vec<u8>; 3] = [
+            |text| text.into(),
+            |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        ];
+        for (mark, encode) in ["", "\u{feff}"].into_iter().flat_map(|mark| encodings.map(|encode| (mark, encode))) {
+            save(mark, encode);
+            assert_eq!(keyring::Keyring::read(&cluster).unwrap(), ring);
+            assert_eq!(Identity::read(&principal).unwrap().key(), identity.key());
+            assert_eq!(*Forwarding::read(&forwarding).unwrap().key(), identity.key().forward(NodeId::new(7)));
+        }
+        save("\u{feff}", |text| text.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect());
+        assert!(read_cluster(&cluster).unwrap_err().to_string().contains("encoding"));
     }
 
     #[test]

@@ -18,6 +18,7 @@ use super::offers;
 use super::order::{self, IngressLink, Order};
 use super::patience::until_there;
 use super::readers::{self, ReaderLink};
+use super::reload::Reload;
 use super::room::{self, NoRoom};
 use super::shortage::Shortage;
 use super::slice::SLICE;
@@ -141,6 +142,7 @@ pub struct Assembly {
     pub shared: Vec<&'static str>,
     /// Tracks the addresses of the other servers.
     pub lookout: PeerResolver,
+    pub(crate) reload: Reload,
     table: Table,
 }
 
@@ -394,7 +396,7 @@ fn blocks(plan: &Plan<'_>, keyring: &Keyring) -> Result<figures::Blocks, StartEr
     make_dir(&dir)?;
     let blocks = plan.figures().make(&dir, plan.id.id())?;
     offers::tell(&plan.config.shared(), &blocks.order);
-    blocks.house.show_keys(keyring);
+    super::key_use::show_keys(keyring, blocks.house.block());
     Ok(blocks)
 }
 
@@ -447,6 +449,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
 
     let (about, bells) = (about(&plan, &counts, &blocks.house), bells(&plan, &stop)?);
     let order_core = plan.map.cores().position(|place| at(place, Part::Order).is_some()).unwrap_or(0);
+    let mut reload = Reload::new(config, &keyring);
     let (mut gates, mut ingresses, mut clients) = (Vec::new(), Vec::new(), clients.into_iter());
     for (place, bell) in plan.map.cores().zip(&bells) {
         for (index, _) in (0_u16..).zip(&place.roles).filter(|(_, role)| **role == Part::Ingress) {
@@ -454,8 +457,8 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
             let (gate, near) = rings(&plan, place, &bells[order_core], bell);
             gates.push(gate);
             let (keys, ends) = (ClientKeys::new(&keyring), (done.clone(), stop.clone()));
-            let role = Box::new(near.ingress(&plan, SocketId::new(index), keys, counts, about.clone(), ends));
-            ingresses.push(Cast { role, socket });
+            let role = near.ingress(&plan, SocketId::new(index), keys, counts, about.clone(), ends);
+            ingresses.push(Cast { role: Box::new(role.reloading(reload.link_ingress(bell))), socket });
         }
     }
     let order_at = plan.map.cores().nth(order_core).and_then(|place| at(place, Part::Order)).unwrap_or(0);
@@ -477,6 +480,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slow: plan.config.settings().engine_test.slow,
         slice: SLICE,
     });
+    let order = order.reloading(reload.link_order(&bells[order_core]));
     let role = Box::new(order.with_slow_policy(plan.slow_policy()).watching(&config.settings().cluster.vm_clock));
     let (cores, pages) = run(&plan, bells, Some(Cast { role, socket: peer_socket }), ingresses, blocks.cores, &stop)?;
     blocks.house.publish(&plan.labels(&cores))?;
@@ -500,6 +504,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         metrics: plan.metrics()?,
         shared: config.shared().names(),
         lookout,
+        reload,
         table: Table { rows, bytes, pages },
     })
 }

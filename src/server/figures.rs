@@ -13,13 +13,11 @@ use std::sync::Mutex;
 use serde_json::{Value, json};
 
 use super::counts::Counts;
-use super::key_use;
 use super::recorder::{Files, Recorder};
 use super::stages::Stages;
 use crate::engine::clock;
 use crate::engine::cores::{CoreReport, CoreStats, Running};
 use crate::engine::net::Drops;
-use crate::keys::keyring::Keyring;
 use crate::protocol::machine::Step;
 use crate::stats::errors::{CHANGES, ErrorLog, Errors, LastWords};
 use crate::stats::file::{BlockSlot, Builder, FileError, Mirror, Owner, Stats, View};
@@ -196,9 +194,9 @@ impl House {
         self.happened("server started".to_owned());
     }
 
-    /// Publishes which keys the server holds.
-    pub(super) fn show_keys(&self, keyring: &Keyring) {
-        key_use::show_keys(keyring, &self.block);
+    /// The metrics of `house`, for those about keys.
+    pub(super) fn block(&self) -> &metrics::House {
+        &self.block
     }
 
     fn happened(&mut self, text: String) {
@@ -242,7 +240,6 @@ impl House {
 
     /// Marks the server as alive, and computes rates once a second.
     pub(super) fn look(&mut self, counts: &Counts, engine: &CoreReport, now: LocalTime) {
-        key_use::merge(&counts.ingresses, now, &self.block);
         if now.since(self.since) >= RATES_EVERY {
             self.recorder.write_unless_busy(row(counts, now));
             self.look_at_rates(counts, engine, now);

@@ -21,16 +21,17 @@ use self::inquiries::Inquiries;
 use self::packets::{Packet, Packets};
 use super::crowd::{Crowd, LEFT};
 use super::key_use;
+use super::reload::NewKeys;
 use super::slots::{Done, Inquiry, MESSAGE_MAX, Outgoing, PageSlot, Reading, Reply, RequestSlot, Trust, Want};
 use crate::engine::backend::{Io, Received, SocketId};
 use crate::engine::cores::{Now, Role, Turn};
 use crate::engine::link::Outlet;
-use crate::engine::ring::Consumer;
+use crate::engine::ring::{Consumer, ring};
 use crate::engine::stop::Stop;
 use crate::keys::{LOCAL, accepted::ClientKeys, keyring::KeySlot};
 use crate::stats::{digest::Digest, file::Owner, metrics};
 use crate::types::{Instance, LocalTime, Refusal, RequestNo, ServerId, Span};
-use crate::wire::auth::principal_id;
+use crate::wire::auth::{is_monitor, principal_id};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::{Fault, REQUEST_HEAD_LEN, Refused, ToServer, parse_to_server};
 use crate::wire::proof::Challenge;
@@ -160,6 +161,7 @@ impl About {
 pub struct Ingress {
     socket: SocketId,
     keys: ClientKeys,
+    new_keys: NewKeys<Box<ClientKeys>>,
     asked: Outlet<RequestSlot>,
     crowd: Crowd,
     told: Consumer<Outgoing>,
@@ -206,6 +208,7 @@ impl Ingress {
         Self {
             socket,
             keys,
+            new_keys: ring(1).1,
             asked,
             told,
             inquiries: Inquiries::new(inquiries, parts.queries_per_key),
@@ -232,6 +235,11 @@ impl Ingress {
         }
     }
 
+    /// Makes the role take reloaded keys from this ring.
+    pub(super) fn reloading(self, new_keys: NewKeys<Box<ClientKeys>>) -> Self {
+        Self { new_keys, ..self }
+    }
+
     fn refuse(&mut self, reply: Reply, request: RequestNo, reason: Refusal, detail: u8) {
         self.counts.turned_away[usize::from(reason.code()) - 1].add(1);
         if self.refusals.len() == self.refusals.capacity() {
@@ -253,6 +261,9 @@ impl Ingress {
             self.refuse(from, RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
             return;
         };
+        if is_monitor(from.principal) {
+            return messages.for_each(|(session, message)| self.monitor(Reply { session, ..from }, &message));
+        }
         let is_heavy = self.crowd.note(from.principal, body.len());
         while let Some((session, message)) = messages.next() {
             let reply = Reply { session, ..from };
@@ -304,6 +315,19 @@ impl Ingress {
         }
     }
 
+    /// A monitor may ask for the status, and for a session, which takes no memory and lets its requests be refused by name.
+    #[cold]
+    fn monitor(&mut self, reply: Reply, message: &ToServer<'_>) {
+        let request = match message {
+            ToServer::Look(look) => return self.look(reply, *look),
+            ToServer::Open(open) => return self.open(reply, open.nonce, open.name),
+            ToServer::Close | ToServer::End => return,
+            ToServer::Request(request) => request.request,
+            _ => RequestNo::default(),
+        };
+        self.refuse(reply, request, Refusal::Malformed, Fault::Monitor.code());
+    }
+
     /// Records the size limit that a client states in a first attempt. In a retry, the limit may be only a precaution.
     fn note_room(&mut self, address: SocketAddr, room: Option<u16>) {
         match (room, self.narrow) {
@@ -316,9 +340,9 @@ impl Ingress {
         }
     }
 
-    /// LOOK: only a holder of the cluster key may query the server's state.
+    /// LOOK: only a holder of the cluster key or a monitor may query the server's state.
     fn look(&mut self, reply: Reply, look: Look) {
-        if principal_id(LOCAL) != Ok(reply.principal) {
+        if principal_id(LOCAL) != Ok(reply.principal) && !is_monitor(reply.principal) {
             self.counts.client_dropped[DropReason::Principal.index()].add(1);
         } else if self.looks.len() == LOOKS_MAX || look.room < STATE_HEAD_LEN {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
@@ -457,7 +481,8 @@ impl Role for Ingress {
     }
 
     fn may_have_work(&self) -> bool {
-        !(self.told.is_empty() && self.sheets.is_empty() && self.backlog.is_empty()) || self.stop.is_requested()
+        !(self.told.is_empty() && self.sheets.is_empty() && self.backlog.is_empty() && self.new_keys.is_empty())
+            || self.stop.is_requested()
     }
 
     fn turn(&mut self, now: Now, _: bool, io: &mut dyn Io) -> Turn {
@@ -467,6 +492,7 @@ impl Role for Ingress {
             return Turn::IDLE;
         }
         self.now = now.local;
+        self.new_keys.pop_batch(1, |new| self.keys.replace(new));
         let read = self.read_backlog();
         self.asked.flush();
         self.inquiries.flush();

@@ -165,6 +165,16 @@ impl Memory {
         &self.dir
     }
 
+    /// Names the cluster by these keys from now on, also in the file, which holds `saved`. An error changes nothing.
+    pub(super) fn follow_keys(&mut self, keyring: &Keyring, saved: &Remembered) -> Result<(), MemoryError> {
+        let before = std::mem::replace(&mut self.cluster, KeyId::of(keyring.current()));
+        if before != self.cluster {
+            self.write(saved).inspect_err(|_| self.cluster = before)?;
+        }
+        self.second = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
+        Ok(())
+    }
+
     /// Where the file is.
     #[must_use]
     pub fn path(&self) -> PathBuf {

@@ -50,6 +50,7 @@ pub(crate) mod patience;
 pub mod quantity;
 pub mod readers;
 mod recorder;
+pub(crate) mod reload;
 pub mod room;
 pub mod run;
 pub mod scrape;

@@ -9,6 +9,7 @@
 use std::net::SocketAddr;
 
 use super::readers::{ReadRules, ReaderLink, Readers, Source};
+use super::reload::NewKeys;
 use super::run::DRAIN_MAX;
 use super::slice::{LONGEST_ANSWER, Slice};
 use super::slots::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Trust, Want};
@@ -20,7 +21,7 @@ use crate::engine::backend::{Io, Received, SocketId};
 use crate::engine::cores::{Now as EngineNow, Role, Turn};
 use crate::engine::generation::Generation;
 use crate::engine::link::Outlet;
-use crate::engine::ring::{Consumer, Producer};
+use crate::engine::ring::{Consumer, Producer, ring};
 use crate::engine::stop::Stop;
 use crate::keys::accepted::PeerKeys;
 use crate::keys::aes_tag::{self, TagChoice};
@@ -132,6 +133,7 @@ pub struct Order {
     done: Done,
     stop: Stop,
     keys: PeerKeys,
+    new_keys: NewKeys<PeerKeys>,
     payload_max: usize,
     /// When the most recently read datagram arrived at this host.
     received: LocalTime,
@@ -199,6 +201,11 @@ impl Order {
         self
     }
 
+    /// Makes the role take reloaded keys from this ring.
+    pub(super) fn reloading(self, new_keys: NewKeys<PeerKeys>) -> Self {
+        Self { new_keys, ..self }
+    }
+
     /// Creates the role and allocates all its memory.
     #[must_use]
     pub fn new(parts: OrderSetup) -> Self {
@@ -261,6 +268,7 @@ impl Order {
             done,
             stop,
             keys,
+            new_keys: ring(1).1,
             payload_max,
             received: LocalTime::default(),
             clock,
@@ -274,6 +282,16 @@ impl Order {
             replies: freshness::Replies::new(),
             generation: None,
         }
+    }
+
+    fn take_keys(&mut self) {
+        self.new_keys.pop_batch(1, |new| {
+            let Some(keys) = new.take() else { return };
+            self.out.key = keys.current();
+            self.out.tags.replace_key(keys.current_aes());
+            self.clock.replace_key(keys.current());
+            self.keys = keys;
+        });
     }
 
     /// Switches to a peer's new address, if one has moved.
@@ -569,6 +587,7 @@ impl Role for Order {
 
     fn turn(&mut self, now: EngineNow, more_input: bool, io: &mut dyn Io) -> Turn {
         let began = now;
+        self.take_keys();
         self.clock.look(began);
         let moved = self.whereabouts.looked_up(now.local);
         self.place(moved);

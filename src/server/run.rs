@@ -19,7 +19,6 @@ use super::assembly::Assembly;
 use super::counts::Counts;
 use super::event_log::EventLog;
 use super::figures::House;
-use super::hangup::Hangups;
 use super::manager::Manager;
 use super::order::ENDS_ORDER;
 use super::scrape;
@@ -81,16 +80,14 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
     let mut asked_at: Option<LocalTime> = None;
     let mut reported = Report::new();
     let mut alarms = Alarms::new(server.id, server.servers);
-    let mut hangups = Hangups::default();
     if !server.stamped {
         reported.tell_unstamped(&mut server.figures);
     }
     while !server.cores.iter().all(crate::engine::cores::Running::is_ended) {
         std::thread::park_timeout(LOOK_EVERY);
         let now = clock::monotonic();
-        if hangups.came() {
-            info!("asked to reload");
-        }
+        let saved = server.saved();
+        server.reload.look(&server.counts, (&mut server.memory, saved), &mut server.figures, now);
         log.look(&mut server, now);
         reported.look(&mut server, &manager, now);
         upkeep.look(&mut server, now);
@@ -425,7 +422,7 @@ fn needed_words(id: ServerId) -> String {
 fn unverified_words(id: usize, address: SocketAddr, wrong: &str) -> String {
     format!(
         "server {id} ({address}) is not listened to: its datagrams do not verify, so the cluster key there is not the same as \
-         here, or `auth` is. The wrong one is {wrong}: put the same key file on both hosts, and restart the server \
+         here, or `auth` is. The wrong one is {wrong}: put the same key file on both hosts, and reload the server \
          whose key was changed"
     )
 }

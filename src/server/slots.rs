@@ -44,6 +44,8 @@ pub struct Reply {
     pub principal: Principal,
     /// The cluster key that the client's key derives from.
     pub key: KeySlot,
+    /// How often the keys had been reloaded when `key` was found.
+    pub generation: u8,
     /// The session.
     pub session: SessionId,
     /// The longest datagram that reaches the client, as stated or inferred; 0 means no limit.
@@ -60,6 +62,7 @@ impl Default for Reply {
             address: NOWHERE,
             principal: Principal::default(),
             key: KeySlot::Current,
+            generation: 0,
             session: SessionId::default(),
             room: 0,
             trust: Trust::Unproved,

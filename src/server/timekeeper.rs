@@ -156,6 +156,11 @@ pub struct Timekeeper {
 }
 
 impl Timekeeper {
+    /// Seals with `key` from now on.
+    pub(super) const fn replace_key(&mut self, key: PeerKey) {
+        self.key = key;
+    }
+
     /// A clock that knows nothing yet.
     #[must_use]
     pub fn new(parts: TimekeeperSetup, peers: [Option<SocketAddr>; SERVERS_MAX], key: PeerKey) -> Self {

@@ -123,6 +123,11 @@ pub const FIGURES: &[(&str, &str)] = &[
     ("order", "sessions_limit"),
     ("order", "principal_sessions_used"),
     ("order", "principal_sessions_limit"),
+    ("house", "key_age_ms"),
+    ("house", "key_file_refused"),
+    ("house", "key_digest"),
+    ("house", "key_second_revocations"),
+    ("house", "key_second_digest"),
 ];
 
 /// Packs the figures of a running server.

@@ -66,6 +66,8 @@ const NAMES: [&str; SHARES * NAME_WORDS] = [
 ];
 /// How many users of old keys a server lists.
 pub const OLD_KEY_USERS: usize = 8;
+/// The terms of a digest of revocations.
+const TERMS: [&str; 8] = ["1", "2", "3", "4", "5", "6", "7", "8"];
 const USERS: [&str; OLD_KEY_USERS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
 const ADDRESS: [&str; 3] = ["high", "low", "port"];
 const INGRESSES: [&str; INGRESS_ELEMENTS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
@@ -592,6 +594,8 @@ blocks! {
         narrow_client_bytes: Gauge, "bytes";
         /// Datagrams from clients whose key derives from the old cluster key.
         old_key_datagrams: Counter, "";
+        /// Datagrams that were not sent, because a reload had made the client's key invalid.
+        invalid_key_withheld: Counter, "";
         /// The ids of the principals that sent such a datagram last; 0: none.
         old_key_user: Gauge of USERS, "";
         /// When each of them did (monotonic clock).
@@ -666,6 +670,16 @@ blocks! {
         key_old: Gauge, "";
         /// Revocations of principals under the current key.
         key_revocations: Gauge, "";
+        /// A keyed digest of those revocations, which reveals no name.
+        key_digest: Gauge of TERMS, "";
+        /// Revocations under the next or old key.
+        key_second_revocations: Gauge, "";
+        /// Their digest.
+        key_second_digest: Gauge of TERMS, "";
+        /// How long these keys have been in force here: since the start, or the last reload that changed them.
+        key_age_ms: Gauge, "ms";
+        /// 1 if a reload has refused the key file, and it has not been put right since.
+        key_file_refused: Gauge, "";
         /// The ids of the principals that any ingress heard last with an old key; 0: none.
         old_key_user: Gauge of USERS, "";
         /// The time since each of them was heard with it.

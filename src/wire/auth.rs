@@ -8,6 +8,7 @@
 //!             `- keyed_hash(its key, participant id, 4 bytes LE) -> ForwardKey  that Tx host to one participant
 //! a principal that was revoked n times has keyed_hash(root, principal id, 8 bytes LE, then n, 4 bytes LE) instead
 //! principal id = first 8 bytes, LE, of derive_key("ordain 2026 principal names", name)
+//! a monitor's name is "monitor:NAME"; the upper 4 bytes of its id are ff, and its key is as above with n from 0
 //! tag          = SipHash-2-4, 128-bit output, key = first 16 bytes of the key, over envelope and body
 //! ```
 //!
@@ -45,7 +46,8 @@
 //! byte is under the tag, so that nothing sent to a client verifies as sent by one. Debug output of a key has no secret.
 //!
 //! **Limits.** The tag does not prevent replays; sequence numbers and windows make them harmless. Nothing is encrypted.
-//! Two names with the same 64-bit id would be one principal: finding one for a given name takes 2^64 work.
+//! Two names with the same 64-bit id would be one principal: finding one for a given name takes 2^64 work. One name in 2^32
+//! has a monitor's id by chance, and cannot order.
 //! **Not here**: key files (`keys`).
 
 use alloc::collections::BTreeMap;
@@ -67,6 +69,11 @@ pub const KEY_CACHE_SLOTS: usize = 256;
 const PEER_CONTEXT: &str = "ordain 2026 peer datagrams";
 const PRINCIPAL_CONTEXT: &str = "ordain 2026 principal keys";
 const NAME_CONTEXT: &str = "ordain 2026 principal names";
+
+/// The names of monitors begin with this. No other name may have a colon.
+pub(crate) const MONITOR: &str = "monitor:";
+/// The bits that are set in the id of every monitor, so that a server knows one without a list.
+const MONITOR_BITS: u64 = 0xffff_ffff_0000_0000;
 
 const _: () = assert!(KEY_CACHE_SLOTS.is_power_of_two() && KEY_LEN == blake3::KEY_LEN);
 
@@ -162,6 +169,10 @@ impl Root {
     }
 
     fn derive(&self, principal: Principal) -> PrincipalKey {
+        // A release that knows no monitors would let one order. It never derives this key, and so drops its datagrams.
+        if is_monitor(principal) {
+            return self.derive_revoked(principal, 0);
+        }
         PrincipalKey(*blake3::keyed_hash(&self.0, &principal.get().to_le_bytes()).as_bytes())
     }
 }
@@ -205,7 +216,8 @@ pub fn check_name(name: &[u8]) -> Result<(), NameError> {
         return Err(NameError::Length { got: name.len() });
     }
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-    match name.iter().enumerate().find(|(_, byte)| !allowed(**byte)) {
+    let prefix = if name.starts_with(MONITOR.as_bytes()) && name.len() > MONITOR.len() { MONITOR.len() } else { 0 };
+    match name.iter().enumerate().skip(prefix).find(|(_, byte)| !allowed(**byte)) {
         Some((at, byte)) => Err(NameError::Character { at, byte: *byte }),
         None => Ok(()),
     }
@@ -219,7 +231,14 @@ pub fn principal_id(name: &str) -> Result<Principal, NameError> {
     check_name(name.as_bytes())?;
     let digest = blake3::derive_key(NAME_CONTEXT, name.as_bytes());
     let [a, b, c, d, e, f, g, h, ..] = digest;
-    Ok(Principal::new(u64::from_le_bytes([a, b, c, d, e, f, g, h])))
+    let mark = if name.starts_with(MONITOR) { MONITOR_BITS } else { 0 };
+    Ok(Principal::new(u64::from_le_bytes([a, b, c, d, e, f, g, h]) | mark))
+}
+
+/// Whether this principal may only read the servers' status.
+#[inline]
+pub(crate) const fn is_monitor(principal: Principal) -> bool {
+    principal.get() >= MONITOR_BITS
 }
 
 /// A key that tags can be made with.

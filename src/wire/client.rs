@@ -320,11 +320,13 @@ pub enum Fault {
     BadFlags = 7,
     /// The datagram's messages cannot be split or parsed; concerns no single request (REFUSED with request 0).
     Unreadable = 8,
+    /// The principal is a monitor. It also gets this for a query and for STOP, with request 0.
+    Monitor = 10,
 }
 
 impl Fault {
     /// All of them, by code.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::NoParticipants,
         Self::TooManyParticipants,
         Self::DuplicateParticipant,
@@ -333,6 +335,7 @@ impl Fault {
         Self::BadLength,
         Self::BadFlags,
         Self::Unreadable,
+        Self::Monitor,
     ];
     /// The code on the wire.
     #[must_use]
@@ -356,6 +359,7 @@ impl Fault {
             Self::BadLength => "length does not match the participants",
             Self::BadFlags => "a flag or reserved byte that this version does not have",
             Self::Unreadable => "the messages of the datagram cannot be read",
+            Self::Monitor => "a monitor's key can only read status; use a key from `ordain keygen --client`",
         }
     }
 }

@@ -6,12 +6,13 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use super::load::Load;
+use super::status::wait_status;
 use super::support::{Cluster, ordain, wait_for};
 
 /// Hides the stats files from a command, so that it asks the servers as it does from another host.
-const REMOTE: &str = "--set state_dir=elsewhere-{id}";
+pub(crate) const REMOTE: &str = "--set state_dir=elsewhere-{id}";
 
-fn command(cluster: &Cluster, words: &str) -> Command {
+pub(crate) fn command(cluster: &Cluster, words: &str) -> Command {
     let mut command = ordain();
     command.current_dir(cluster.config().parent().unwrap()).args(words.split(' ')).stdin(Stdio::null());
     command
@@ -20,7 +21,7 @@ fn command(cluster: &Cluster, words: &str) -> Command {
 /// Runs a command with the cluster's configuration until it ends with `status` and prints `text`. A command that asks the
 /// servers can miss one on a stalled machine.
 #[track_caller]
-fn expect(cluster: &Cluster, words: &str, status: i32, text: &str) {
+pub(crate) fn expect(cluster: &Cluster, words: &str, status: i32, text: &str) {
     wait_for(&format!("`{words}` to end with {status} and say `{text}`"), || {
         let output = command(cluster, words).args(["--config", "ordain.toml"]).output().unwrap();
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -38,35 +39,35 @@ fn restart(cluster: &mut Cluster, ids: &[u8]) {
     }
 }
 
-fn client(cluster: &Cluster, key: &str, words: &str) -> Command {
-    let servers = [1, 2, 3].map(|id| cluster.client_address(id).to_string()).join(",");
+pub(crate) fn client(cluster: &Cluster, key: &str, words: &str) -> Command {
+    let servers = cluster.ids().map(|id| cluster.client_address(id).to_string()).collect::<Vec<_>>().join(",");
     command(cluster, &format!("{words} --servers {servers} --key {key}"))
 }
 
-fn orders(cluster: &Cluster, key: &str) -> bool {
+pub(crate) fn orders(cluster: &Cluster, key: &str) -> bool {
     client(cluster, key, "order --participants 99999 --timeout 500ms").output().unwrap().status.success()
 }
 
-fn assert_served(cluster: &Cluster, key: &str) {
+pub(crate) fn assert_served(cluster: &Cluster, key: &str) {
     wait_for("a place", || orders(cluster, key).then_some(()));
 }
 
 /// The client gets no place, and the reason is its key.
-fn assert_refused(cluster: &Cluster, key: &str) {
+pub(crate) fn assert_refused(cluster: &Cluster, key: &str) {
     wait_for("a server to drop the client's datagrams", || {
         assert!(!orders(cluster, key), "{key} still orders");
         has_dropped(cluster, "client_tag").then_some(())
     });
 }
 
-fn has_dropped(cluster: &Cluster, reason: &str) -> bool {
+pub(crate) fn has_dropped(cluster: &Cluster, reason: &str) -> bool {
     let output = command(cluster, "status --json --config ordain.toml").output().unwrap();
     let mut reports = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
     reports.any(|report| !report.unwrap()["dropped"][reason].is_null())
 }
 
 /// A client with this key that orders until it is finished or dropped.
-fn load(cluster: &Cluster, key: &str) -> Load {
+pub(crate) fn load(cluster: &Cluster, key: &str) -> Load {
     let trace = cluster.config().with_file_name(format!("{key}.trace"));
     Load::endless_by(client(cluster, key, "load --json --timeout 30s"), 200, &trace)
 }
@@ -117,7 +118,7 @@ fn a_revoked_principal_is_refused_and_gets_a_new_key_under_its_name() {
     expect(&cluster, "keygen --client shop other", 0, "");
     assert_served(&cluster, "stolen");
     expect(&cluster, "key revoke local", 2, "cannot be revoked");
-    expect(&cluster, "key revoke biling", 0, "check the spelling");
+    expect(&cluster, "key revoke biling", 2, "check the spelling");
     expect(&cluster, "key revoke billing", 0, "revoked");
     restart(&mut cluster, &[1, 2]);
     expect(&cluster, "status", 0, "revocations 0");
@@ -131,12 +132,23 @@ fn a_revoked_principal_is_refused_and_gets_a_new_key_under_its_name() {
 #[test]
 fn a_step_needs_force_while_a_server_is_down_and_none_once_all_are_ready() {
     let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop"]);
-    expect(&cluster, "key add", 0, "its restart ends the order");
+    expect(&cluster, "key add", 0, "added a new key");
     expect(&cluster, "key switch", 69, "server 1 does not say which keys it has");
     expect(&cluster, "key switch --force", 0, "switched");
     cluster.spawn(1, &[]);
     expect(&cluster, "status", 0, "old keys were used by nobody");
-    expect(&cluster, "key end", 0, "removed the old key");
+    expect(&cluster, "key end", 1, "cannot tell who used an old key before");
+    cluster.stop(1);
+    wait_status(&cluster, 1, |server| server["frozen"] == true);
+    expect(&cluster, "key end --quiet-for 1ms", 69, "server 1 does not say");
+    cluster.signal(1, "-CONT");
+    wait_status(&cluster, 1, |server| server["keys"]["age_ms"].as_u64() > Some(1_000));
+    expect(&cluster, "key revoke a --force", 0, "");
+    expect(&cluster, "key reload", 0, "keys reloaded");
+    wait_status(&cluster, 1, |server| {
+        server["keys"]["age_ms"].as_f64().unwrap() + 1e3 < server["uptime_ms"].as_f64().unwrap()
+    });
+    expect(&cluster, "key end --quiet-for 1s", 0, "removed the old key");
 }
 
 #[test]

@@ -59,6 +59,7 @@ mod queries;
 mod quiet;
 mod quota;
 mod releases;
+mod reload;
 mod replays;
 mod screens;
 mod servers;

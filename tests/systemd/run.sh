@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the package on three hosts with a real systemd; has them order, lose a server, upgrade, reboot, and be rid of it.
+# Installs the package on three hosts with a real systemd; has them order, lose a server, change keys, upgrade, reboot, and be rid of it.
 # The hosts are containers in network namespaces of their own. Needs root, and Debian's systemd-container and mmdebstrap.
 #   run.sh PROGRAM      the ordain to package, such as target/debug/ordain
 # Where it cannot run it says why, and fails if ORDAIN_TEST_REQUIRED is set. ORDAIN_TEST_RATE: requests a second.
@@ -224,6 +224,42 @@ has_rebooted() { is_up 1 && is_member 1; }
 until_true 60 "host 1 is back after a reboot, and its server a member" has_rebooted
 say "rebooted host 1: its server is a member again"
 end_load "killed, hung, rebooted"
+
+# ---- the cluster key is changed under load, without a restart ----
+before="$(pid 1) $(pid 2) $(pid 3)"
+key() { on 1 ordain key "$@" 2>"$work/key" || fail "ordain key $*: $(cat "$work/key")"; }
+roll_out() {
+  for host in 2 3; do cp -p "$etc/cluster.key" "$work/$host/root/etc/ordain/"; done
+  for host in 1 2 3; do on $host systemctl reload 'ordain@*' || fail "host $host does not reload"; done
+  on 2 ordain status --check >"$work/check" || fail "$(cat "$work/check")"
+}
+is_loaded() { [ -s "$work/trace" ]; }
+rm "$work/trace"
+begin_load 6
+until_true 60 "the load runs" is_loaded
+key add && roll_out
+key switch && roll_out
+kill -0 $load || fail "the load ended before the key was switched"
+end_load "added a key and switched to it"
+rm "$work/trace"
+begin_load 10
+until_true 60 "the load runs" is_loaded
+until_true 60 "the change may end" on 1 ordain key end --quiet-for 2s
+roll_out
+# The copy that systemd handed over at the start holds the old key, and must not come back.
+on 1 systemctl kill -s HUP --kill-who=main ordain@1
+until_true 60 "SIGHUP alone points to systemctl" log_has 1 1 'systemctl reload'
+for bad in half-written "$(printf 'ab%.0s' {1..32})"; do
+  echo "$bad" >"$work/2/root/etc/ordain/cluster.key"
+  on 2 systemctl reload ordain@2 2>/dev/null && fail "the reload of the key file '$bad' succeeded"
+done
+until_true 60 "the log says why the reload failed" log_has 2 2 "another cluster's"
+kill -0 $load || fail "the load ended before the key change"
+roll_out
+end_load "removed the old key"
+[ "$before" = "$(pid 1) $(pid 2) $(pid 3)" ] || fail "the key change restarted a server"
+on 1 ordain status --check --set key=cluster.key.previous | grep -q 'yet to reach the key file here$' ||
+  fail "the servers still have the old key"
 
 # ---- upgraded under load ----
 begin_load 6

@@ -39,6 +39,12 @@ pub(in crate::cli) struct Files {
     /// Override a setting of the configuration; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "files")]
     set: Vec<String>,
+    /// Without a configuration: the servers' client addresses, all of them, in the order of their ids
+    #[arg(long, value_name = "HOST:PORT,...", num_args = 1.., requires = "key", conflicts_with_all = ["config", "set", "files"])]
+    servers: Vec<String>,
+    /// Ask with a monitor's key, made by `ordain keygen --monitor`, instead of the cluster key
+    #[arg(long, value_name = "FILE", conflicts_with = "files")]
+    key: Option<PathBuf>,
     /// Stats files: show only these servers, and ask none
     #[arg(value_name = "STATSFILE")]
     files: Vec<PathBuf>,
@@ -50,6 +56,8 @@ pub(in crate::cli) enum Source {
     Files(Vec<PathBuf>),
     /// A whole cluster; without its key no server can be asked.
     Cluster(Box<Config>, Result<Cluster, Error>),
+    /// A whole cluster, of which only the addresses are known.
+    Addresses(Cluster),
 }
 
 impl Files {
@@ -61,7 +69,14 @@ impl Files {
         if !self.files.is_empty() {
             return Ok(Source::Files(self.files.clone()));
         }
-        Source::cluster(&locate(self.config.as_deref())?, &self.set)
+        let Some(key) = &self.key else { return Source::cluster(&locate(self.config.as_deref())?, &self.set) };
+        let (config, set, servers) = (self.config.clone(), self.set.clone(), self.servers.clone());
+        let (cluster, config) = Target { config, set, servers, key: Some(key.clone()) }.cluster_and_config()?;
+        keys::may_read_status(key, &cluster.name)?;
+        Ok(match config {
+            Some(config) => Source::Cluster(Box::new(config), Ok(cluster)),
+            None => Source::Addresses(cluster),
+        })
     }
 }
 
@@ -90,6 +105,7 @@ impl Source {
     pub(in crate::cli) fn name(&self) -> String {
         match self {
             Self::Files(_) => "stats files".to_owned(),
+            Self::Addresses(cluster) => cluster.name.clone(),
             Self::Cluster(config, _) => config.path().display().to_string(),
         }
     }
@@ -109,11 +125,17 @@ impl Source {
                 seen
             }
             Self::Cluster(config, cluster) => look_at(config, cluster),
+            Self::Addresses(cluster) => {
+                ServerReports { servers: super::ask_all(cluster), is_cluster: true, unread: Vec::new() }
+            }
         }
     }
 
     /// An error if no server answers and none has run on this host.
     pub(in crate::cli) fn nobody(&self, seen: &ServerReports) -> Option<Error> {
+        if matches!(self, Self::Addresses(_)) && seen.servers.iter().all(|server| server.running.is_none()) {
+            return Some(Error::unreachable(super::verdict::Verdict::of(&seen.servers).line));
+        }
         let Self::Cluster(config, _) = self else { return None };
         let may_run = |server: &Report| {
             server.told_by.is_some()

@@ -37,6 +37,10 @@ impl Verdict {
     /// Judges the reports of all servers of a cluster, given in the order of their ids.
     #[must_use]
     pub fn of(servers: &[Report]) -> Self {
+        super::keys::amend(Self::apart_from_keys(servers), servers)
+    }
+
+    fn apart_from_keys(servers: &[Report]) -> Self {
         let orders = servers.iter().any(|server| is_member(server) && of_order(server, "unready") != Some(1));
         // A member notices only after a while that too few are left.
         let is_out = |server: &&Report| server.running == Some(false) || is_copying(server);

@@ -159,7 +159,8 @@ impl fmt::Display for QueryError {
             }
             Self::Refused(server, Refusal::Malformed) => write!(
                 f,
-                "server {server} does not let this principal read that; an operator can allow it in `read.allowed`"
+                "server {server} does not let this principal read that; an operator can allow it in `read.allowed`, \
+                 unless the key is a monitor's, which can only read status"
             ),
             Self::Refused(server, refusal) => write!(f, "server {server} refuses the query as {refusal}"),
             Self::Name(error) => write!(f, "{error}"),

@@ -19,6 +19,7 @@ pub(super) struct Packet {
     pub(super) address: SocketAddr,
     pub(super) envelope: ClientEnvelope,
     key: KeySlot,
+    generation: u8,
     /// The highest trust level among the messages in this datagram.
     pub(super) trust: Trust,
     /// What the client can read, and what this server can.
@@ -47,7 +48,7 @@ impl Packet {
         (self.address, self.key, self.trust) = (reply.address, reply.key, reply.trust);
         self.envelope = ClientEnvelope { instance, principal: reply.principal, session: reply.session };
         (self.session, self.extras) = (reply.session, reply.extras);
-        (self.grant, self.len) = (0, 0);
+        (self.generation, self.grant, self.len) = (reply.generation, 0, 0);
     }
 
     /// Lowers the size limit to what the client's path carries. Every message fits the smallest possible limit.
@@ -87,10 +88,14 @@ impl Packet {
         if self.len == 0 {
             return;
         }
-        let key = keys.key(self.envelope.principal, self.key);
+        let Some(slot) = keys.slot_now(self.envelope.principal, self.key, self.generation) else {
+            self.len = 0;
+            return counts.invalid_key_withheld.add(1);
+        };
+        let key = keys.key(self.envelope.principal, slot);
         let notice = Notice { grant: self.grant, ends_sessions: true };
         let wants_aes = self.extras.wants_aes(self.len) && self.offer.wants_aes(self.len);
-        let aes = if wants_aes { keys.aes_key(self.envelope.principal, self.key) } else { None };
+        let aes = if wants_aes { keys.aes_key(self.envelope.principal, slot) } else { None };
         counts.client_aes_tags.add(u64::from(aes.is_some()));
         let seal = Seal { key: &key, aes: aes.map(|aes| aes as &dyn AesMac), offer: self.offer };
         let len = seal.for_client(&mut self.bytes, &self.envelope, notice, self.len);
@@ -121,6 +126,7 @@ impl Packets {
             },
             session: SessionId::default(),
             key: KeySlot::Current,
+            generation: 0,
             trust: Trust::Unproved,
             grant: 0,
             extras: Extras::default(),

@@ -23,7 +23,17 @@ impl Ingress {
         let (Opened::Body(envelope, _) | Opened::OtherVersion(envelope, _)) = opened;
         let ClientEnvelope { principal, session, .. } = envelope;
         let (caller, room) = (Caller { address, principal }, room_of(datagram).unwrap_or(0));
-        let reply = Reply { address, principal, key, session, room, trust: Trust::Unproved, extras: Extras::default() };
+        let generation = self.keys.generation();
+        let reply = Reply {
+            address,
+            principal,
+            key,
+            generation,
+            session,
+            room,
+            trust: Trust::Unproved,
+            extras: Extras::default(),
+        };
         let Opened::Body(_, body) = opened else {
             self.counts.client_dropped[DropReason::Version.index()].add(1);
             self.addresses.came(caller, datagram.len(), self.now);

@@ -1,0 +1,46 @@
+//! Replaces a cluster's key file, and keeps the previous one beside it.
+//!
+//! **Invariants**: each file is replaced whole or not at all. Both get the owner, group and mode that the key file had,
+//! whatever the umask. The temporary file keeps a second command out, so that no revocation is lost.
+use std::fs::{self, File, Metadata};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+
+use crate::keys::keyring::Keyring;
+
+/// Returns where the previous file is.
+pub(super) fn replace(path: &Path, before: &Keyring, after: &Keyring) -> io::Result<PathBuf> {
+    let path = if path.is_symlink() { fs::canonicalize(path)? } else { path.to_owned() };
+    let (like, new, previous) =
+        (fs::metadata(&path)?, path.with_added_extension("new"), path.with_added_extension("previous"));
+    let file = match File::options().write(true).create_new(true).mode(0o600).open(&new) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            return Err(io::Error::other(format!("{} exists; remove it unless `ordain key` runs", new.display())));
+        }
+        opened => opened?,
+    };
+    let dir = crate::server::access::parent(&path);
+    let write = || {
+        if Keyring::read(&path).map_err(io::Error::other)? != *before {
+            return Err(io::Error::other("another command has changed it meanwhile; run this one again"));
+        }
+        fill(&file, after.expose().as_bytes(), &like)?;
+        let copy = tempfile::Builder::new().prefix(".ordain-").tempfile_in(dir)?;
+        fill(copy.as_file(), &fs::read(&path)?, &like)?;
+        let unkept = |cause: io::Error| io::Error::new(cause.kind(), format!("{}: {cause}", previous.display()));
+        copy.persist(&previous).map_err(|failed| unkept(failed.error))?;
+        fs::rename(&new, &path)
+    };
+    write().inspect_err(|_| drop(fs::remove_file(&new)))?;
+    File::open(dir)?.sync_all()?;
+    Ok(previous)
+}
+
+fn fill(mut file: &File, bytes: &[u8], like: &Metadata) -> io::Result<()> {
+    // The group has no access to a key, so it may differ where this user cannot choose it.
+    fchown(file, Some(like.uid()), Some(like.gid())).or_else(|_| fchown(file, Some(like.uid()), None))?;
+    file.set_permissions(like.permissions())?;
+    file.write_all(bytes)?;
+    file.sync_all()
+}

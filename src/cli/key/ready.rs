@@ -1,0 +1,67 @@
+//! Checks that the servers and clients are ready for a step of `ordain key`.
+//!
+//! **Invariants**: only what a running server has seen counts. One that is silent, or was restarted or reloaded a moment
+//! ago, does not show that nobody uses the old key.
+use std::time::Duration;
+
+use crate::cli::status::keys::{Keys, held_by, old_users};
+use crate::cli::status::{Source, report::Report};
+use crate::cli::{Error, Status};
+use crate::engine::clock;
+use crate::keys::keyring::KeyId;
+use crate::types::Span;
+
+/// How long a server may take to act on a SIGHUP that was sent just before this command.
+const RELOAD_PATIENCE: Span = Span::millis(1_500);
+
+/// Every server must accept the key that they are about to use.
+pub(super) fn to_switch(source: &Source, new: KeyId) -> Result<(), Error> {
+    all_servers(source, "accept", |keys| keys.ring.accepts(new)).map(drop)
+}
+
+/// Every server must use the new key, and must have heard no old one for the time `quiet`.
+pub(super) fn to_end(source: &Source, new: KeyId, quiet: Span) -> Result<(), Error> {
+    let servers = all_servers(source, "use", |keys| keys.ring.current.id == new)?;
+    let quiet_ms = quiet.get() / 1_000_000;
+    if let Some(users) = old_users(&servers, quiet_ms) {
+        return Err(Error::no(format!(
+            "old keys were used by {users}; give them new keys and wait {} s, or lock them out with --force",
+            quiet_ms.div_ceil(1_000)
+        )));
+    }
+    let watched = (1..).zip(&servers).map(|(id, server)| (Keys::watched_ms(server), id));
+    match watched.min() {
+        Some((None, id)) => Err(Error::unreachable(format!(
+            "server {id} does not say for how long it has watched for old keys; run this on its host, or go on with --force"
+        ))),
+        Some((Some(ms), id)) if ms < quiet_ms => Err(Error::no(format!(
+            "server {id} was started or reloaded {} s ago, and cannot tell who used an old key before; try again in {} s, \
+             or go on with --force",
+            ms / 1_000,
+            (quiet_ms - ms).div_ceil(1_000)
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn all_servers(source: &Source, verb: &str, is_ready: impl Fn(&Keys) -> bool) -> Result<Vec<Report>, Error> {
+    let until = clock::monotonic().plus(RELOAD_PATIENCE);
+    loop {
+        let servers = source.look().servers;
+        let checked = (1..).zip(&servers).try_for_each(|(id, server)| match held_by(server) {
+            Some(keys) if is_ready(keys) => Ok(()),
+            Some(_) => Err(Error::no(format!(
+                "server {id} does not {verb} the new key yet; copy this host's key file there, and reload that server"
+            ))),
+            None => Err(Error::unreachable(format!(
+                "server {id} does not say which keys it has; start or upgrade it, or go on without it with --force"
+            ))),
+        });
+        match checked {
+            Err(error) if error.status() == Status::No && clock::monotonic() < until => {
+                std::thread::park_timeout(Duration::from_millis(50));
+            }
+            checked => return checked.map(|()| servers),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Judges whether the servers and this host's key file have the same keys and revocations.
+//!
+//! **Why a rollout is healthy.** Servers that are one step apart work together, and scripts check the cluster between
+//! two servers. Only a rollout that has stalled for [`ROLLOUT_MAX_MS`] counts as a fault.
+//! **Limits**: a server of an older version tells no digest, and is not compared.
+//! **Not here**: how two digests are compared ([`crate::keys::digest`]).
+use super::super::report::Report;
+use super::super::verdict::Verdict;
+use super::{Keys, held_by};
+use crate::cli::Status;
+use crate::keys::digest::RingDigest;
+
+/// How long a server may go without the keys or revocations that another has.
+const ROLLOUT_MAX_MS: u64 = 3_600_000;
+
+/// Adds what is to say about keys to a verdict.
+pub(in crate::cli::status) fn amend(verdict: Verdict, servers: &[Report]) -> Verdict {
+    let held: Vec<(u64, &Keys)> = servers.iter().filter_map(|server| server.id.zip(held_by(server))).collect();
+    let Verdict { status, line } = verdict;
+    match (compare(&held), status) {
+        (Ok(None), _) => Verdict { status, line },
+        (Err(fault), Status::Done) => Verdict { status: Status::No, line: format!("orders, but {fault}") },
+        (Ok(Some(words)) | Err(words), _) => Verdict { status, line: format!("{line}; {words}") },
+    }
+}
+
+/// Describes the rollout that is under way, or the fault.
+fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
+    let compared = || held.iter().filter(|(_, keys)| keys.digest.is_some());
+    let mut all: Vec<(String, RingDigest)> = compared().map(|(id, keys)| (format!("server {id}"), keys.ring)).collect();
+    let file = compared().find_map(|(_, keys)| keys.file);
+    all.extend(file.map(|ring| ("the key file here".to_owned(), ring)));
+    let mut pairs = all.iter().enumerate().flat_map(|(at, a)| all[at + 1..].iter().map(move |b| (a, b)));
+    if let Some(((a, of_a), (b, of_b))) = pairs.find(|((_, a), (_, b))| !a.leads_to(b) && !b.leads_to(a)) {
+        let (what, fix) = if of_a.keys_lead_to(of_b) || of_b.keys_lead_to(of_a) {
+            ("revocations", "put the `revoked` lines of both into one key file, copy that to every host, and reload")
+        } else {
+            ("keys", "copy the right key file to every host, and reload after each step of a key change")
+        };
+        return Err(format!("the {what} of {a} and of {b} have diverged: {fix}"));
+    }
+    if let Some((id, _)) = held.iter().find(|(_, keys)| keys.file_refused == Some(true)) {
+        return Err(format!("server {id} has refused its key file: its log says why; put the file right, and reload"));
+    }
+    let is_behind = |ring: &RingDigest, of: &RingDigest| ring != of && ring.leads_to(of);
+    for (ahead, keys) in compared().filter(|(_, keys)| keys.age_ms >= Some(ROLLOUT_MAX_MS)) {
+        if let Some((id, _)) = compared().find(|(_, other)| is_behind(&other.ring, &keys.ring)) {
+            return Err(format!(
+                "server {id} lacks keys or revocations that server {ahead} has had for over an hour: copy that key \
+                 file to its host, and reload it"
+            ));
+        }
+    }
+    let behind = all.iter().filter(|(_, ring)| all.iter().any(|(_, of)| is_behind(ring, of)));
+    let behind: Vec<&str> = behind.map(|(name, _)| name.as_str()).collect();
+    Ok((!behind.is_empty()).then(|| format!("a key rollout is under way, and has yet to reach {}", behind.join(", "))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keys::keyring::Keyring;
+    use crate::wire::auth::ClusterKey;
+
+    fn keys(revoked: &[&str], age_ms: Option<u64>) -> Keys {
+        let ring = Keyring::new(ClusterKey::from_bytes([1; 32]));
+        let ring = revoked.iter().fold(ring, |ring, name| ring.revoke(name).unwrap());
+        Keys::new(RingDigest::of(&ring), age_ms)
+    }
+
+    #[test]
+    fn a_rollout_is_a_fault_only_once_it_has_stalled() {
+        let behind = keys(&[], Some(10 * ROLLOUT_MAX_MS));
+        let with = |age_ms| compare(&[(1, &keys(&["a"], Some(age_ms))), (2, &behind)]);
+        assert_eq!(
+            with(ROLLOUT_MAX_MS - 1).unwrap().unwrap(),
+            "a key rollout is under way, and has yet to reach server 2"
+        );
+        assert!(with(ROLLOUT_MAX_MS).unwrap_err().starts_with("server 2 lacks keys or revocations that server 1"));
+    }
+
+    #[test]
+    fn a_server_without_a_digest_has_not_diverged() {
+        assert_eq!(compare(&[(1, &keys(&["a"], Some(0))), (2, &keys(&["b"], None))]), Ok(None));
+        assert!(compare(&[(1, &keys(&["a"], Some(0))), (2, &keys(&["b", "c"], Some(0)))]).is_err());
+    }
+}

@@ -1,0 +1,102 @@
+//! The local socket through which `ordain key reload` hands keys to a server, and learns what became of them.
+//!
+//! **Why not a signal.** Under systemd only root may read the key file, and a signal brings no answer.
+//! **Why an abstract socket.** It has no file that a cleaner could remove. Its name holds the server's process id.
+//! **Format.** The command sends the key file's text and a last line, `#check` or `#force`. The server answers `+` (done),
+//! `-` (refused) or `!` (not permitted), and a line of text.
+//! **Invariants**: a server listens only to root and to its own user. The command sends keys only to the process that
+//! it was asked to.
+use std::io::{self, Read as _, Write as _};
+use std::net::Shutdown;
+use std::os::fd::AsRawFd as _;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::path::Path;
+use std::time::Duration;
+
+use crate::keys::FILE_BYTES_MAX;
+use crate::keys::keyring::Keyring;
+
+/// How long either side waits for the other.
+const PATIENCE: Duration = Duration::from_secs(20);
+/// The most connections of other users that are turned away in one look.
+const STRANGERS_MAX: usize = 64;
+const CHECK: &str = "#check";
+const FORCE: &str = "#force";
+
+fn address(pid: u32) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(format!("ordain/reload/{pid}"))
+}
+
+/// The process and user at the other end.
+#[expect(unsafe_code, reason = "one system call")]
+fn peer(stream: &UnixStream) -> io::Result<libc::ucred> {
+    let mut peer = libc::ucred { pid: 0, uid: u32::MAX, gid: u32::MAX };
+    let mut len = libc::socklen_t::try_from(size_of_val(&peer)).unwrap_or(0);
+    let (fd, to) = (stream.as_raw_fd(), (&raw mut peer).cast());
+    // SAFETY: the call writes at most `len` bytes to `peer`, which outlives it.
+    let failed = unsafe { libc::getsockopt(fd, libc::SOL_SOCKET, libc::SO_PEERCRED, to, &raw mut len) } != 0;
+    if failed { Err(io::Error::last_os_error()) } else { Ok(peer) }
+}
+
+/// A server's end.
+pub(super) struct Listener {
+    socket: UnixListener,
+    user: libc::uid_t,
+}
+
+impl Listener {
+    pub(super) fn bind() -> io::Result<Self> {
+        let socket = UnixListener::bind_addr(&address(std::process::id())?)?;
+        socket.set_nonblocking(true)?;
+        Ok(Self { socket, user: peer(&UnixStream::pair()?.0)?.uid })
+    }
+
+    /// The next command that may reload this server. Never waits.
+    pub(super) fn accept(&self) -> Option<UnixStream> {
+        self.socket.incoming().map_while(Result::ok).take(STRANGERS_MAX).find(|stream| {
+            let may = peer(stream).is_ok_and(|peer| peer.uid == 0 || peer.uid == self.user);
+            if !may {
+                drop((&*stream).write_all(b"!only root and the server's own user may reload it"));
+            }
+            may
+        })
+    }
+}
+
+/// Reads the keys that a command sends, and whether it forces them. `path` names them in errors.
+pub(super) fn handed(stream: &UnixStream, path: &Path) -> io::Result<(Keyring, bool)> {
+    stream.set_read_timeout(Some(PATIENCE))?;
+    let text = io::read_to_string(stream.take(2 * FILE_BYTES_MAX))?;
+    if !text.ends_with(CHECK) && !text.ends_with(FORCE) {
+        return Err(io::Error::other("`ordain key reload` ended half-way; run it again"));
+    }
+    Ok((Keyring::parse(path, &text).map_err(io::Error::other)?, text.ends_with(FORCE)))
+}
+
+/// Never waits: one line fits the socket's buffer.
+pub(super) fn answer(mut stream: &UnixStream, result: Result<&str, &str>) {
+    let line = result.map_or_else(|text| format!("-{text}"), |text| format!("+{text}"));
+    let _the_command_has_ended = stream.write_all(line.as_bytes()).and_then(|()| stream.shutdown(Shutdown::Both));
+}
+
+/// Hands `ring` to the server with this process id. Returns what it says: that the keys are in force, or why not.
+pub(crate) fn hand_over(pid: u32, ring: &Keyring, force: bool) -> io::Result<Result<String, String>> {
+    let mut stream = UnixStream::connect_addr(&address(pid)?)?;
+    if u32::try_from(peer(&stream)?.pid) != Ok(pid) {
+        return Err(io::Error::other("another process has taken its socket; send the server SIGHUP, or restart it"));
+    }
+    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    let request = ring.expose() + if force { FORCE } else { CHECK };
+    let sent = stream.write_all(request.as_bytes()).and_then(|()| stream.shutdown(Shutdown::Write));
+    // A server that answers without reading the request resets the connection, after its answer.
+    let mut said = String::new();
+    let read = (&stream).take(FILE_BYTES_MAX).read_to_string(&mut said);
+    match said.split_at_checked(1) {
+        Some(("+", text)) => Ok(Ok(text.to_owned())),
+        Some(("-", text)) => Ok(Err(text.to_owned())),
+        Some(("!", text)) => Err(io::Error::new(io::ErrorKind::PermissionDenied, text)),
+        _ => sent.and(read).and(Err(io::Error::other("it ended without an answer"))),
+    }
+}
