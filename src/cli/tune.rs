@@ -12,7 +12,7 @@ use super::{Error, Status, out};
 use crate::tune::host::{Host, Knob};
 use crate::tune::profile::{Profile, ProfileError};
 use crate::tune::record::{Record, RecordError, Undone};
-use crate::tune::stages::{Finding, STAGES, Verdict, look};
+use crate::tune::stages::{DROP_IN, Finding, IRQBALANCE, STAGES, Verdict, look};
 
 const EXAMPLES: &str = "Examples:
   ordain tune check
@@ -113,11 +113,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         What::Check(args) => check(&host, args),
         What::Apply(args) => {
             needs_root("apply")?;
-            apply(&host, args)
+            reloading(&host, || apply(&host, args))
         }
         What::Revert(stages) => {
             needs_root("revert")?;
-            revert(&host, stages)
+            reloading(&host, || revert(&host, stages))
         }
     }
 }
@@ -219,28 +219,7 @@ fn apply(host: &Host, args: &Apply) -> Result<ExitCode, Error> {
         None => record.stages.iter().filter(|stage| args.stages.has(stage)).cloned().collect(),
     };
     record.stages.extend(wanted.iter().cloned());
-    let (mut set, mut refused, mut by_hand) = (0, 0, 0);
-    for finding in look(host, &profile)?.iter().filter(|finding| wanted.contains(finding.stage)) {
-        match &finding.verdict {
-            Verdict::Short(knob, value) => match record.change(host, finding.stage, knob, value)? {
-                Ok(()) => {
-                    set += 1;
-                    out::line(format_args!(
-                        "{}: {} was {}, is {}",
-                        finding.stage, finding.subject, finding.is, finding.want
-                    ))?;
-                }
-                Err(cause) => {
-                    refused += 1;
-                    out::note(format_args!("ordain: {}: {}: refused: {cause}", finding.stage, finding.subject));
-                }
-            },
-            Verdict::ByHand => by_hand += 1,
-            Verdict::Good | Verdict::Impossible(_) => {}
-        }
-    }
-    record.save(host)?;
-    reload(&record);
+    let Tally { set, refused, by_hand } = set_stages(host, &profile, &wanted, &mut record)?;
     out::line(format_args!(
         "profile {}: {set} set, {refused} refused, {by_hand} left for you (`ordain tune check`)",
         profile.name
@@ -256,6 +235,55 @@ fn apply(host: &Host, args: &Apply) -> Result<ExitCode, Error> {
         );
     }
     Ok(if refused == 0 { Status::Done } else { Status::No }.into())
+}
+
+/// What became of the findings of one `apply`.
+#[derive(Default)]
+struct Tally {
+    set: usize,
+    refused: usize,
+    by_hand: usize,
+}
+
+fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record: &mut Record) -> Result<Tally, Error> {
+    if wanted.contains("interrupts") {
+        // Their numbers change with a boot, so each is tried again.
+        record.managed.clear();
+        record.save(host)?;
+    }
+    let mut tally = Tally::default();
+    for stage in STAGES.into_iter().filter(|stage| wanted.contains(*stage)) {
+        // Look anew for each stage: a device whose rings were changed may have other interrupts.
+        for Finding { subject, is, want, verdict, .. } in
+            look(host, profile)?.iter().filter(|found| found.stage == stage)
+        {
+            match verdict {
+                Verdict::Short(knob, value) => match record.change(host, stage, knob, value)? {
+                    Ok(()) => {
+                        tally.set += 1;
+                        out::line(format_args!("{stage}: {subject} was {is}, is {want}"))?;
+                    }
+                    Err(cause) if is_managed(subject, &cause) => {
+                        record.managed.insert(subject.clone());
+                        out::line(format_args!("{stage}: {subject} stays {is}: the kernel manages this interrupt"))?;
+                    }
+                    Err(cause) => {
+                        tally.refused += 1;
+                        out::note(format_args!("ordain: {stage}: {subject}: refused: {cause}"));
+                    }
+                },
+                Verdict::ByHand => tally.by_hand += 1,
+                Verdict::Good | Verdict::Impossible(_) => {}
+            }
+        }
+    }
+    record.save(host)?;
+    Ok(tally)
+}
+
+/// Whether this is how the kernel refuses to move an interrupt that it manages; older ones say EIO.
+fn is_managed(path: &str, cause: &std::io::Error) -> bool {
+    path.ends_with("/smp_affinity_list") && matches!(cause.raw_os_error(), Some(libc::EIO | libc::EPERM))
 }
 
 fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
@@ -294,21 +322,31 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
         },
     )?;
     lines.iter().try_for_each(out::line)?;
-    reload(&all);
     if all.changes.iter().any(|change| change.stage == "boot" && stages.has("boot")) {
         out::note("Run update-grub, so that the next boot goes without the parameters.");
     }
     Ok(if refused == 0 { Status::Done } else { Status::No }.into())
 }
 
-/// Has systemd read its files again, if one of them was changed.
-fn reload(record: &Record) {
-    let is_unit = |knob: &Knob| matches!(knob, Knob::File(path) if path.contains("/systemd/"));
-    if !record.changes.iter().any(|change| is_unit(&change.knob)) || !sd_notify::booted().unwrap_or(false) {
-        return;
+/// Does `work`, then has systemd and irqbalance take up the drop-ins that it changed.
+fn reloading(host: &Host, work: impl FnOnce() -> Result<ExitCode, Error>) -> Result<ExitCode, Error> {
+    let drop_ins = || [DROP_IN, IRQBALANCE].map(|path| host.get(&Knob::File(path.to_owned())).ok().flatten());
+    let (before, done, after) = (drop_ins(), work(), drop_ins());
+    if before != after && sd_notify::booted().unwrap_or(false) {
+        systemctl("daemon-reload");
+        // At a boot, waiting for another unit could block this one.
+        if before[1] != after[1] && systemctl("try-restart --no-block irqbalance.service") {
+            out::note("irqbalance is restarted, if it runs.");
+        }
     }
-    let reloaded = std::process::Command::new("systemctl").arg("daemon-reload").status();
-    if !reloaded.is_ok_and(|status| status.success()) {
-        out::note("ordain: systemd did not read its files again: run systemctl daemon-reload");
+    done
+}
+
+fn systemctl(arguments: &str) -> bool {
+    let status = std::process::Command::new("systemctl").args(arguments.split(' ')).status();
+    let is_done = status.is_ok_and(|status| status.success());
+    if !is_done {
+        out::note(format_args!("ordain: systemd has not taken up the change: run systemctl {arguments}"));
     }
+    is_done
 }

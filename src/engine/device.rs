@@ -2,7 +2,7 @@
 //! Finds out whether the network device of an address time-stamps datagrams, and reads its PTP hardware clock.
 //!
 //! **Why nothing is enabled here.** A device's receive stamping is one setting for the whole host, and a time daemon
-//! may depend on it. So it is left to the operator (`hwstamp_ctl -i DEVICE -t 1 -r 1`), and stamps are used if they
+//! may depend on it. So it is left to the operator (`hwstamp_ctl -i DEVICE -r 1`), and stamps are used if they
 //! arrive.
 //! **Invariants**: the clock is opened read-only. **Not here**: whether its stamps are trusted (`server`).
 //! Sources: Documentation/networking/timestamping.rst, clock_getres(2) on dynamic clocks, Documentation/driver-api/ptp.rst.
@@ -115,7 +115,7 @@ fn device(address: IpAddr) -> Option<[libc::c_char; libc::IFNAMSIZ]> {
             let mut name = [0; libc::IFNAMSIZ];
             // SAFETY: the name is a string that ends with a zero.
             let text = unsafe { std::ffi::CStr::from_ptr(entry.ifa_name) };
-            name.iter_mut().zip(text.to_bytes()).for_each(|(to, from)| *to = from.cast_signed());
+            name.iter_mut().zip(text.to_bytes()).for_each(|(to, from)| *to = libc::c_char::from_ne_bytes([*from]));
             found = Some(name);
         }
         at = entry.ifa_next;

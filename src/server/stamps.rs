@@ -51,7 +51,7 @@ impl Device {
             Self::None => "not offered",
             Self::Off => "off (clock.hardware)",
             Self::Closed => "offered, but its clock (/dev/ptpN) may not be read",
-            Self::Silent => "offered, but not switched on (hwstamp_ctl -i DEVICE -t 1 -r 1)",
+            Self::Silent => "offered, but not switched on (hwstamp_ctl -i DEVICE -r 1)",
             Self::Refused => "refused: they contradict the kernel's",
             Self::Used => "used",
         }

@@ -28,7 +28,7 @@ fn request<const N: usize>(device: &str, code: libc::c_ulong, words: &mut [u32; 
     if device.len() >= libc::IFNAMSIZ {
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    request.ifr_name.iter_mut().zip(device.bytes()).for_each(|(to, from)| *to = from.cast_signed());
+    request.ifr_name.iter_mut().zip(device.bytes()).for_each(|(to, from)| *to = libc::c_char::from_ne_bytes([from]));
     request.ifr_ifru.ifru_data = words.as_mut_ptr().cast();
     // SAFETY: the request names a device and points to words of the size that the command reads and fills.
     let status = unsafe { libc::ioctl(socket.as_raw_fd(), code, &raw mut request) };
@@ -91,8 +91,9 @@ pub fn can_stamp(device: &str) -> bool {
     let mut words = [0; 11];
     words[0] = 0x41;
     let receives = libc::SOF_TIMESTAMPING_RX_HARDWARE | libc::SOF_TIMESTAMPING_RAW_HARDWARE;
-    // The filter "all" is bit 1.
-    request(device, SIOCETHTOOL, &mut words).is_ok() && words[1] & receives == receives && words[7] & 2 != 0
+    let is_known = request(device, SIOCETHTOOL, &mut words).is_ok();
+    // A device without a clock has the number -1 for it. The filter "all" is bit 1.
+    is_known && words[1] & receives == receives && words[2] != u32::MAX && words[7] & 2 != 0
 }
 
 /// The device's time stamping modes, for sending and for receiving.

@@ -55,6 +55,16 @@ impl Host {
         Some(chosen.unwrap_or(&text).trim().to_owned())
     }
 
+    /// A file's whole text; empty if it cannot be read.
+    pub(super) fn text(&self, path: &str) -> String {
+        fs::read_to_string(self.path(path)).unwrap_or_default()
+    }
+
+    /// Whether a file's mode lets nobody write it.
+    pub(super) fn is_read_only(&self, path: &str) -> bool {
+        fs::metadata(self.path(path)).is_ok_and(|file| file.permissions().readonly())
+    }
+
     /// Whether there is such a file or directory.
     #[must_use]
     pub fn has(&self, path: &str) -> bool {
@@ -76,13 +86,16 @@ impl Host {
         self.read("/sys/devices/system/cpu/online").and_then(|list| parse_list(&list)).unwrap_or_default()
     }
 
-    /// Network devices that are hardware, or a hypervisor's, and in use.
+    /// Network devices that are hardware, or a hypervisor's, and in use. That includes one whose link is still coming up, as
+    /// after a change of its rings.
     #[must_use]
     pub fn devices(&self) -> Vec<String> {
         let mut devices = self.list("/sys/class/net");
         devices.retain(|name| {
             let about = |what: &str| format!("/sys/class/net/{name}/{what}");
-            self.has(&about("device")) && self.read(&about("operstate")).is_some_and(|state| state == "up")
+            let flags = self.read(&about("flags")).and_then(|flags| i32::from_str_radix(flags.get(2..)?, 16).ok());
+            let has_link = self.read(&about("operstate")).is_some_and(|state| state == "up");
+            self.has(&about("device")) && (has_link || flags.is_some_and(|flags| flags & libc::IFF_UP != 0))
         });
         devices
     }
@@ -122,7 +135,7 @@ impl Host {
                 let path = self.path(path);
                 fs::remove_file(&path)?;
                 // Remove a directory that exists only for these files together with the last of them.
-                let own = |dir: &&Path| dir.ends_with("ordain@.service.d") || dir.ends_with("ordain-tune");
+                let own = |dir: &&Path| dir.to_string_lossy().ends_with(".service.d") || dir.ends_with("ordain-tune");
                 if let Some(dir) = path.parent().filter(own) {
                     let _it_may_hold_others = fs::remove_dir(dir);
                 }

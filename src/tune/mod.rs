@@ -1,6 +1,7 @@
 //! Tunes the host: compares it with a profile, applies the changes, and reverts them.
 //!
 //! - [`profile`]: the readable files of `tuning/`;
+//! - `processors`: which of them a profile keeps for the server;
 //! - [`stages`]: the independent checks, each of which reports shortfalls with their effects and remedies;
 //! - [`host`]: reads and writes kernel and system files; [`device`]: settings of network devices;
 //! - [`record`]: what was changed, and what was there before.
@@ -11,6 +12,7 @@
 
 pub mod device;
 pub mod host;
+mod processors;
 pub mod profile;
 pub mod record;
 pub mod stages;

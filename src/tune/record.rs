@@ -37,6 +37,9 @@ pub struct Record {
     pub stages: BTreeSet<String>,
     /// In the order they were made.
     pub changes: Vec<Change>,
+    /// The files of the interrupts that the kernel refused to move when they were last tried.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) managed: BTreeSet<String>,
 }
 
 /// Why the file cannot be used.
@@ -67,7 +70,13 @@ impl Record {
     /// No changes yet.
     #[must_use]
     pub fn new(profile: &str) -> Self {
-        Self { version: VERSION, profile: profile.to_owned(), stages: BTreeSet::new(), changes: Vec::new() }
+        Self {
+            version: VERSION,
+            profile: profile.to_owned(),
+            stages: BTreeSet::new(),
+            changes: Vec::new(),
+            managed: BTreeSet::new(),
+        }
     }
 
     /// Reads the file; `None`: there is none, so nothing was changed.
@@ -90,7 +99,7 @@ impl Record {
     /// If the system refuses.
     pub fn save(&self, host: &Host) -> Result<(), RecordError> {
         let file = Knob::File(PATH.to_owned());
-        if self.changes.is_empty() {
+        if self.changes.is_empty() && self.managed.is_empty() {
             return if host.get(&file)?.is_some() { Ok(host.set(&file, None)?) } else { Ok(()) };
         }
         let text = serde_json::to_string_pretty(self).map_err(|error| RecordError::Damaged(error.to_string()))?;
@@ -136,6 +145,7 @@ impl Record {
         mut tell: impl FnMut(&Change, &Undone),
     ) -> Result<(), RecordError> {
         self.stages.retain(|stage| !wanted(stage));
+        self.managed.retain(|_| !wanted("interrupts"));
         for at in (0..self.changes.len()).rev() {
             let change = self.changes[at].clone();
             if !wanted(&change.stage) {

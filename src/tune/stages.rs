@@ -8,7 +8,14 @@ use std::collections::BTreeSet;
 
 use super::device;
 use super::host::{Host, Knob};
-use super::profile::{Profile, ProfileError, parse_list, show_list};
+use super::processors::Processors;
+use super::profile::{Profile, ProfileError, show_list};
+
+mod interrupts;
+mod service;
+
+pub(crate) use interrupts::IRQBALANCE;
+pub(crate) use service::DROP_IN;
 
 /// The stages, in the order they are applied.
 pub const STAGES: [&str; 13] = [
@@ -66,7 +73,7 @@ struct Look<'a> {
     host: &'a Host,
     profile: &'a Profile,
     cpus: BTreeSet<usize>,
-    reserved: BTreeSet<usize>,
+    processors: Processors,
     found: Vec<Finding>,
 }
 
@@ -75,9 +82,8 @@ struct Look<'a> {
 /// # Errors
 /// If the profile names processors that are not there.
 pub fn look(host: &Host, profile: &Profile) -> Result<Vec<Finding>, ProfileError> {
-    let cpus = host.cpus();
-    let reserved = profile.reserved(&cpus)?;
-    let mut look = Look { host, profile, cpus, reserved, found: Vec::new() };
+    let processors = Processors::choose(host, profile)?;
+    let mut look = Look { host, profile, cpus: host.cpus(), processors, found: Vec::new() };
     look.buffers();
     look.pages();
     look.clock();
@@ -105,30 +111,27 @@ impl Look<'_> {
         let Some(is) = self.host.read(path) else { return false };
         let verdict =
             if is_good(&is) { Verdict::Good } else { Verdict::Short(Knob::Kernel(path.to_owned()), want.to_owned()) };
-        self.found.push(Finding {
-            stage,
-            subject: path.to_owned(),
-            is,
-            want: want.to_owned(),
-            verdict,
-            effect: effect.to_owned(),
-            mend: format!("echo {want} > {path}"),
-            reboot: false,
-        });
+        self.add(stage, path, [is, want.to_owned()], verdict, effect, format!("echo {want} > {path}"));
         true
     }
 
+    /// Adds a finding that needs no reboot.
+    fn add(
+        &mut self,
+        stage: &'static str,
+        subject: &str,
+        [is, want]: [String; 2],
+        verdict: Verdict,
+        effect: &str,
+        mend: String,
+    ) {
+        let (subject, effect) = (subject.to_owned(), effect.to_owned());
+        self.found.push(Finding { stage, subject, is, want, verdict, effect, mend, reboot: false });
+    }
+
     fn impossible(&mut self, stage: &'static str, subject: &str, why: &str) {
-        self.found.push(Finding {
-            stage,
-            subject: subject.to_owned(),
-            is: "not there".to_owned(),
-            want: "there".to_owned(),
-            verdict: Verdict::Impossible(why.to_owned()),
-            effect: String::new(),
-            mend: String::new(),
-            reboot: false,
-        });
+        let values = ["not there", "there"].map(str::to_owned);
+        self.add(stage, subject, values, Verdict::Impossible(why.to_owned()), "", String::new());
     }
 
     fn buffers(&mut self) {
@@ -260,6 +263,14 @@ impl Look<'_> {
 
     fn devices(&mut self) {
         let names = self.host.devices();
+        let Profile { largest_rings, coalesce_us, hardware_stamps, .. } = *self.profile;
+        for (stage, wanted) in
+            [("rings", largest_rings), ("coalescing", coalesce_us.is_some()), ("stamps", hardware_stamps)]
+        {
+            if wanted && names.is_empty() {
+                self.impossible(stage, "network devices", "none is up; apply the profile again once one is");
+            }
+        }
         for name in &names {
             if self.profile.largest_rings {
                 let read = device::rings(name).map(|rings| (rings.now, rings.most));
@@ -275,9 +286,9 @@ impl Look<'_> {
             }
             if self.profile.hardware_stamps {
                 if device::can_stamp(name) {
-                    let read = device::stamps(name).map(|now| (now, [1, 1]));
+                    let read = device::stamps(name).map(|now| (now, stamping(now)));
                     let effect = "documented: clocks are read with the delay of an interrupt, which widens the bound on their error";
-                    let mend = |_| format!("hwstamp_ctl -i {name} -t 1 -r 1");
+                    let mend = |_| format!("hwstamp_ctl -i {name} -r 1");
                     self.device("stamps", name, Knob::Stamps(name.clone()), read, effect, mend);
                 } else {
                     self.impossible(
@@ -305,71 +316,16 @@ impl Look<'_> {
         };
         let show = |[a, b]: [u32; 2]| format!("{a} {b}");
         let verdict = if is == want { Verdict::Good } else { Verdict::Short(knob, show(want)) };
-        let (subject, effect, mend) = (name.to_owned(), effect.to_owned(), mend(want));
-        self.found.push(Finding {
-            stage,
-            subject,
-            is: show(is),
-            want: show(want),
-            verdict,
-            effect,
-            mend,
-            reboot: false,
-        });
+        self.add(stage, name, [show(is), show(want)], verdict, effect, mend(want));
     }
 
-    fn interrupts(&mut self) {
-        if !self.profile.interrupts_away || self.reserved.is_empty() {
-            return;
-        }
-        let others: BTreeSet<usize> = self.cpus.difference(&self.reserved).copied().collect();
-        let (want, reserved) = (show_list(&others), self.reserved.clone());
-        let is_away = |is: &str| parse_list(is).is_some_and(|list| list.is_disjoint(&reserved));
-        let effect = "documented: the device's interrupts stop the server in the middle of a turn";
-        for irq in self.host.list("/proc/irq") {
-            // An interrupt without a handler has only files here, and no subdirectory.
-            let dir = format!("/proc/irq/{irq}");
-            let has_handler = self.host.list(&dir).iter().any(|name| self.host.has(&format!("{dir}/{name}/.")));
-            if has_handler {
-                self.kernel("interrupts", &format!("{dir}/smp_affinity_list"), &want, is_away, effect);
-            }
-        }
-    }
-
-    /// Checks the settings of the servers' systemd unit.
-    fn service(&mut self) {
-        let mut options = Vec::new();
-        if self.profile.fifo {
-            options.push("--set engine.fifo=true".to_owned());
-        }
-        let cpus: Vec<usize> = self.reserved.iter().copied().collect();
-        match cpus[..] {
-            [] => {}
-            [only] => options.push(format!("--set engine.map=order+ingress@{only}")),
-            [order, ref ingresses @ ..] => {
-                let ingresses: String = ingresses.iter().map(|cpu| format!("|ingress@{cpu}")).collect();
-                options.push(format!("--set engine.map=order@{order}{ingresses}"));
-            }
-        }
-        let mut lines = Vec::new();
-        lines.extend(self.profile.memlock.iter().map(|limit| format!("LimitMEMLOCK={limit}")));
-        if !options.is_empty() {
-            lines.push(format!("Environment=\"ORDAIN_OPTIONS={}\"", options.join(" ")));
-        }
-        if self.profile.hardware_stamps && self.host.devices().iter().any(|name| device::can_stamp(name)) {
-            // The clock of these stamps is a separate device.
-            lines.extend(["PrivateDevices=no", "DeviceAllow=char-ptp r"].map(str::to_owned));
-        }
-        if lines.is_empty() {
-            return;
-        }
-        let path = "/etc/systemd/system/ordain@.service.d/50-tune.conf";
-        let effect = "documented: servers run with the system's limits, on any processor, and with the priority of everybody else";
+    /// Adds a finding for a drop-in that gives `unit` these lines.
+    fn drop_in(&mut self, stage: &'static str, path: &str, lines: &[String], effect: &str, unit: &str) {
         let text = format!(
             "# Written by `ordain tune apply`; `ordain tune revert` removes it.\n[Service]\n{}\n",
             lines.join("\n")
         );
-        self.file("service", path, &text, &lines.join("; "), effect, "systemctl edit ordain@.service", false);
+        self.file(stage, path, &text, &lines.join("; "), effect, &format!("systemctl edit {unit}"), false);
     }
 
     #[expect(clippy::too_many_arguments, reason = "the fields of a finding, two of them alike")]
@@ -409,14 +365,14 @@ impl Look<'_> {
     fn boot(&mut self) {
         let mut wanted: Vec<(String, &str)> = Vec::new();
         if self.profile.isolate {
-            if self.reserved.is_empty() {
+            if self.processors.reserved.is_empty() {
                 let why = format!(
                     "it has {} processors; from four on, two can be kept for the server alone",
                     self.cpus.len()
                 );
                 self.impossible("boot", "isolated processors", &why);
             } else {
-                let list = show_list(&self.reserved);
+                let list = show_list(&self.processors.reserved);
                 let effect =
                     "documented: other threads and the kernel's own work are scheduled on the server's processors";
                 wanted.push((format!("isolcpus=managed_irq,domain,{list}"), effect));
@@ -475,6 +431,12 @@ impl Look<'_> {
             );
         }
     }
+}
+
+/// The modes in which a device stamps all that it receives. The mode for sending stays: some devices have none, and a
+/// time daemon may depend on it.
+const fn stamping([sent, _]: [u32; 2]) -> [u32; 2] {
+    [sent, 1]
 }
 
 /// The first two numbers of a kernel's release.
@@ -583,6 +545,11 @@ mod tests {
             .unwrap();
         assert_eq!(all(dir.path()), before);
         assert_eq!(Record::load(&host).unwrap(), None);
+    }
+
+    #[test]
+    fn a_device_is_asked_to_stamp_only_what_it_receives() {
+        assert_eq!([[0, 0], [0, 1], [1, 12], [2, 0]].map(stamping), [[0, 1], [0, 1], [1, 1], [2, 1]]);
     }
 
     #[test]

@@ -280,6 +280,21 @@ end_load "upgraded one host after the other"
 unit=/etc/systemd/system/ordain@.service.d/50-tune.conf
 on 2 ordain tune apply dedicated >"$work/apply" 2>&1 || true
 on 2 test -e $unit || fail "tune apply wrote no drop-in: $(cat "$work/apply")"
+# The operator's own drop-in adds to it. A file stands in for the device that only some hypervisors offer.
+on 2 sh -c 'printf "[Service]\nEnvironment=\"ORDAIN_OPTIONS=--set engine.fifo_priority=7\"\n" \
+    >/etc/systemd/system/ordain@.service.d/override.conf
+  echo VCLK >/dev/vmclock0 && chgrp ordain /dev/vmclock0 && chmod 640 /dev/vmclock0
+  systemctl daemon-reload && systemctl restart ordain@2'
+on 2 ps -ww -o args= -p "$(pid 2)" | grep -q 'engine.fifo=true.*engine.fifo_priority=7' ||
+  fail "the server lacks the options of the tuning or of the operator"
+[ "$(on 2 nsenter -t "$(pid 2)" -m setpriv --reuid ordain --regid ordain --clear-groups cat /dev/vmclock0)" = VCLK ] ||
+  fail "the server cannot read /dev/vmclock0"
+on 2 systemctl show -P DeviceAllow ordain@2 | grep '/dev/vmclock0 r' >/dev/null || fail "/dev/vmclock0 is not allowed"
+[ "$(on 2 systemctl show -P MemorySwapMax ordain@2)" = 0 ] || fail "the server may be swapped"
+log_has 2 2 'memory is locked' || fail "the server has not locked its memory"
+for relation in Wants After; do
+  on 2 systemctl show -P $relation ordain-tune | grep -q network-online || fail "tuning does not wait for the network"
+done
 on 2 ordain tune revert >"$work/revert" 2>&1 || fail "$(cat "$work/revert")"
 on 2 test ! -e $unit || fail "tune revert left its drop-in"
 

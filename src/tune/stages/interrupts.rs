@@ -1,0 +1,87 @@
+//! The stage `interrupts`: keeps device interrupts off the server's processors, and irqbalance from moving them back.
+//!
+//! **Managed interrupts.** The kernel itself places some interrupts, such as those of NVMe queues, and refuses to move
+//! them. Newer kernels make their files read-only. Older ones tell only by refusing a write, which the record keeps.
+//! Sources: Documentation/core-api/irq/irq-affinity.rst and managed_irq.rst, kernel/irq/proc.c, irqbalance(1).
+use std::collections::BTreeSet;
+
+use super::{Look, Verdict};
+use crate::tune::profile::{parse_list, show_list};
+use crate::tune::record::Record;
+
+const STAGE: &str = "interrupts";
+/// The drop-in for irqbalance, which reads it only when it starts.
+pub(crate) const IRQBALANCE: &str = "/etc/systemd/system/irqbalance.service.d/50-ordain-tune.conf";
+const BANNED: &str = "IRQBALANCE_BANNED_CPULIST";
+
+impl Look<'_> {
+    pub(super) fn interrupts(&mut self) {
+        let reserved = self.processors.reserved.clone();
+        if !self.profile.interrupts_away || reserved.is_empty() {
+            return;
+        }
+        self.irqbalance(&reserved);
+        let others: BTreeSet<usize> = self.cpus.difference(&reserved).copied().collect();
+        let is_away = |cpus: Option<BTreeSet<usize>>| cpus.is_some_and(|cpus| cpus.is_disjoint(&reserved));
+        let effect = "documented: a device that comes up later interrupts the server";
+        self.kernel(STAGE, "/proc/irq/default_smp_affinity", &show_mask(&others), |is| is_away(parse_mask(is)), effect);
+        let refused = Record::load(self.host).ok().flatten().map(|record| record.managed).unwrap_or_default();
+        for irq in self.host.list("/proc/irq") {
+            // An interrupt without a handler has only files here, and no subdirectory.
+            let dir = format!("/proc/irq/{irq}");
+            let mut names = self.host.list(&dir).into_iter();
+            let Some(handler) = names.find(|name| self.host.has(&format!("{dir}/{name}/."))) else { continue };
+            let path = format!("{dir}/smp_affinity_list");
+            let effect = "documented: the device's interrupts stop the server in the middle of a turn";
+            let is_good = |is: &str| is_away(parse_list(is));
+            let is_managed = refused.contains(&path) || self.host.is_read_only(&path);
+            if is_managed && !self.host.read(&path).is_some_and(|is| is_good(&is)) {
+                let why = format!("the kernel manages the interrupt of {handler}, and lets nobody move it");
+                self.impossible(STAGE, &path, &why);
+            } else {
+                self.kernel(STAGE, &path, &show_list(&others), is_good, effect);
+            }
+        }
+    }
+
+    fn irqbalance(&mut self, reserved: &BTreeSet<usize>) {
+        let signs = ["/usr/sbin/irqbalance", "/usr/lib/systemd/system/irqbalance.service", "/run/irqbalance"];
+        if !signs.iter().any(|path| self.host.has(path)) {
+            return;
+        }
+        let effect = "documented: irqbalance moves interrupts back to the server's processors every 10 s";
+        // Its own file goes before a drop-in, and the mask before the list.
+        for path in ["/etc/default/irqbalance", "/etc/sysconfig/irqbalance"] {
+            let text = self.host.text(path);
+            let value = |name: &str| {
+                let last = text.lines().rev().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
+                last.map(|value| value.trim_matches(['"', '\'']))
+            };
+            let mask = value("IRQBALANCE_BANNED_CPUS").filter(|mask| !mask.is_empty());
+            let Some(banned) = mask.map(parse_mask).or(value(BANNED).map(parse_list)) else { continue };
+            let banned = banned.unwrap_or_default();
+            let want = show_list(&(&banned | reserved));
+            let verdict = if banned.is_superset(reserved) { Verdict::Good } else { Verdict::ByHand };
+            let fix = format!("ban them there by {BANNED}={want} alone, then: systemctl restart irqbalance");
+            let values = [format!("bans '{}'", show_list(&banned)), format!("bans '{want}'")];
+            return self.add(STAGE, path, values, verdict, effect, fix);
+        }
+        // A list replaces its default, which is to avoid these.
+        let avoided = ["isolated", "nohz_full"].map(|name| self.host.text(&format!("/sys/devices/system/cpu/{name}")));
+        let banned = avoided.iter().filter_map(|list| parse_list(list)).flatten().chain(reserved.iter().copied());
+        let line = format!("Environment={BANNED}={}", show_list(&banned.collect()));
+        self.drop_in(STAGE, IRQBALANCE, &[line], effect, "irqbalance.service");
+    }
+}
+
+/// Parses a mask of processors: hexadecimal words of 32 bits with commas between them, the highest first.
+fn parse_mask(text: &str) -> Option<BTreeSet<usize>> {
+    let digits: Vec<u32> = text.chars().rev().filter(|c| *c != ',').map(|c| c.to_digit(16)).collect::<Option<_>>()?;
+    Some((0..4 * digits.len()).filter(|cpu| digits[cpu / 4] >> (cpu % 4) & 1 == 1).collect())
+}
+
+fn show_mask(cpus: &BTreeSet<usize>) -> String {
+    let word = |at: usize| cpus.range(32 * at..32 * (at + 1)).fold(0_u32, |word, cpu| word | 1 << (cpu % 32));
+    let words = (0..=cpus.last().map_or(0, |cpu| cpu / 32)).rev().map(|at| format!("{:08x}", word(at)));
+    words.collect::<Vec<_>>().join(",")
+}

@@ -1,0 +1,69 @@
+//! The stage `service`: a drop-in for the servers' systemd unit.
+//!
+//! **Why a variable of its own.** The last drop-in that sets a variable wins. `ORDAIN_OPTIONS` is the operator's, and
+//! comes after `ORDAIN_TUNING` on the command line, so it can override one setting without erasing the others.
+use std::collections::BTreeMap;
+
+use super::{Look, Verdict};
+use crate::tune::device;
+
+const STAGE: &str = "service";
+/// The drop-in for the servers.
+pub(crate) const DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/50-tune.conf";
+
+impl Look<'_> {
+    pub(super) fn service(&mut self) {
+        let mut options = Vec::new();
+        if self.profile.fifo {
+            options.push("--set engine.fifo=true".to_owned());
+        }
+        match self.processors.workers[..] {
+            [] => {}
+            [only] => options.push(format!("--set engine.map=order+ingress@{only}")),
+            [order, ref ingresses @ ..] => {
+                let ingresses: String = ingresses.iter().map(|cpu| format!("|ingress@{cpu}")).collect();
+                options.push(format!("--set engine.map=order@{order}{ingresses}"));
+            }
+        }
+        if self.processors.shares_cores {
+            let why = "the profile names a thread of every core, so other work runs on their siblings: name fewer";
+            self.impossible(STAGE, "whole cores", why);
+        }
+        let mut lines = Vec::new();
+        lines.extend(self.profile.memlock.iter().map(|limit| format!("LimitMEMLOCK={limit}")));
+        if !options.is_empty() {
+            lines.push(format!("Environment=\"ORDAIN_TUNING={}\"", options.join(" ")));
+            self.command_line();
+        }
+        if self.profile.hardware_stamps && self.host.devices().iter().any(|name| device::can_stamp(name)) {
+            // The clock of these stamps is a separate device.
+            lines.extend(["PrivateDevices=no", "DeviceAllow=char-ptp r"].map(str::to_owned));
+        }
+        if !lines.is_empty() {
+            let effect = "documented: servers run with the system's limits, on any processor, and with the priority of everybody else";
+            self.drop_in(STAGE, DROP_IN, &lines, effect, "ordain@.service");
+        }
+    }
+
+    /// Checks that an operator's own copy of the unit, or a drop-in that replaces its command, passes the options on.
+    fn command_line(&mut self) {
+        let dir = "/etc/systemd/system";
+        let mut drop_ins = BTreeMap::new();
+        for unit in self.host.list(dir).iter().filter(|name| name.starts_with("ordain@") && name.ends_with(".d")) {
+            let names = self.host.list(&format!("{dir}/{unit}")).into_iter().filter(|name| name.ends_with(".conf"));
+            drop_ins.extend(names.map(|name| (name.clone(), format!("{dir}/{unit}/{name}"))));
+        }
+        let files = [format!("{dir}/ordain@.service")].into_iter().chain(drop_ins.into_values());
+        let mut commands = files.filter_map(|path| {
+            let text = self.host.text(&path).replace("\\\n", " ");
+            let command = text.lines().rfind(|line| line.trim_start().starts_with("ExecStart="))?;
+            Some((command.contains("$ORDAIN_TUNING"), path))
+        });
+        if let Some((false, path)) = commands.next_back() {
+            let values = ["ExecStart= without $ORDAIN_TUNING", "with it"].map(str::to_owned);
+            let effect = "documented: servers get neither their processors nor their priority";
+            let fix = "add $ORDAIN_TUNING after `--id %i`, then: systemctl daemon-reload".to_owned();
+            self.add(STAGE, &path, values, Verdict::ByHand, effect, fix);
+        }
+    }
+}
