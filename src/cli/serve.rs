@@ -186,6 +186,7 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         started => started.inspect_err(|_| log.finish())?,
     };
     server.reload.listen(Arc::new(move |rings| super::status::keys::of_peers(&config, id, rings)));
+    pages::lock();
     let end = follow(server, signals);
     log.finish();
     match end {

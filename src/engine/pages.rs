@@ -1,5 +1,5 @@
 #![expect(unsafe_code, reason = "calls about memory that is already ours")]
-//! Backs large tables with huge pages, and faults them in before the first request.
+//! Backs large tables with huge pages, faults them in before the first request, and keeps them out of swap.
 //!
 //! **Why.** The ledger's tables are read at random places, and with pages of 4 KiB nearly each read misses the
 //! processor's translation cache as well as its data caches; under a hypervisor such a miss walks two page tables. Pages
@@ -12,7 +12,6 @@
 //! for milliseconds while it copies. If the kernel refuses, only speed suffers.
 //! **Limits**: only [`gather`] costs memory, and it needs the GNU C library. `/sys/kernel/mm/transparent_hugepage/enabled`
 //! set to `never` leaves small pages.
-//! **Not here**: locking memory (with `tuning` applied, the service is not swapped).
 
 use std::fmt;
 use std::io::BufRead as _;
@@ -77,6 +76,30 @@ pub fn advise() -> Advised {
         advise(&range, libc::MADV_COLLAPSE);
     }
     Advised { present, large: large_bytes() }
+}
+
+/// Locks this process's pages in memory, so that none is swapped out or dropped. A page is locked when it is first used,
+/// so this takes no more memory. A refusal is logged, as a warning if the host has swap.
+///
+/// This affects the whole process. Call it once its threads run.
+pub(crate) fn lock() {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: `limit` is a valid place for the answer.
+    let _zero_if_unknown = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) };
+    // Under a limit, locking later mappings too could make an allocation fail.
+    let later = if limit.rlim_cur == libc::RLIM_INFINITY { libc::MCL_FUTURE } else { 0 };
+    // SAFETY: takes flags only, and changes no byte.
+    if unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_ONFAULT | later) } == 0 {
+        return tracing::info!("memory is locked");
+    }
+    let cause = std::io::Error::last_os_error();
+    let fix = "allow it with `ulimit -l unlimited`, or LimitMEMLOCK=infinity in a unit";
+    // The first line has the headings.
+    if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() <= 1) {
+        tracing::info!("memory is not locked ({cause}), but this host has no swap; {fix}");
+    } else {
+        tracing::warn!("memory is not locked ({cause}), so this server may be swapped out and stall; {fix}");
+    }
 }
 
 /// The large private anonymous mappings listed by proc(5). Those with a name are skipped, except the heap.

@@ -109,6 +109,23 @@ pub fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
+/// Whether `cpu` is kept free for threads that are pinned to it: the kernel isolates it, or it is none of those that this
+/// thread was given and a thread may go there all the same. [`cpus`] does not count such a processor as spare.
+pub(crate) fn is_set_apart(cpu: usize) -> bool {
+    let id = CoreId { id: cpu };
+    let is_given = core_affinity::get_core_ids().is_none_or(|given| given.contains(&id));
+    let isolated = std::fs::read_to_string("/sys/devices/system/cpu/isolated").unwrap_or_default();
+    let is_isolated = isolated.trim().split(',').any(|run| {
+        let (first, last) = run.split_once('-').unwrap_or((run, run));
+        matches!((first.parse(), last.parse()), (Ok(first), Ok(last)) if (first..=last).contains(&cpu))
+    });
+    let may_go_there = || {
+        let trial = std::thread::Builder::new().spawn(move || core_affinity::set_for_current(id));
+        trial.is_ok_and(|trial| trial.join().unwrap_or(false))
+    };
+    (is_isolated || !is_given) && may_go_there()
+}
+
 fn set_fifo(priority: u8) -> io::Result<()> {
     let param = libc::sched_param { sched_priority: i32::from(priority) };
     // SAFETY: thread 0 is the caller; the parameters are valid.

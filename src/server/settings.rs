@@ -356,8 +356,8 @@ settings! {
         /// Past this bound on its error, or two round trips if that is more, a clock is not trusted: time stamps follow
         /// the others', D is doubled.
         trust_limit: Span = "1ms", Local, Kind::Duration { min: 1_000, max: 100_000_000 };
-        /// Receive time stamps from the network device: `auto` uses them if they are enabled (`hwstamp_ctl -i DEVICE -t
-        /// 1 -r 1`) and agree with the kernel's; or `off`.
+        /// Receive time stamps from the network device: `auto` uses them if they are enabled (`hwstamp_ctl -i DEVICE -r
+        /// 1`) and agree with the kernel's; or `off`.
         hardware: Hardware = "auto", Local, Kind::Choice(Hardware::WORDS);
     }
     /// Injected faults of this host's clocks, for tests. Refused unless `enabled` is true.
@@ -408,7 +408,8 @@ settings! {
     }
     /// How a server uses its processors and sockets.
     engine("engine."): Engine {
-        /// How an idle core waits: `spin`, `hybrid` (spin, then sleep), `park` (sleep), or `auto` (by processor count).
+        /// How an idle core waits: `spin`, `hybrid` (spin, then sleep), `park` (sleep), or `auto` (`hybrid` on an
+        /// isolated processor or with processors to spare, else `park`).
         waiting: Waiting = "auto", Local, Kind::Choice(Waiting::WORDS);
         /// `|` separates cores, `+` joins the roles of one core, `@` names its processor: `order+ingress`, `order@2 |
         /// ingress@3 | ingress@4`. Several `ingress` share the client port, and each serves some of the clients.

@@ -26,6 +26,7 @@
 //! Source: io_uring(7), io_uring_setup(2), io_uring_enter(2).
 
 mod alarm;
+mod forbidden;
 mod memory;
 mod message;
 mod outbox;

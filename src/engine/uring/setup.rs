@@ -192,10 +192,7 @@ pub enum UringError {
         limit: u64,
     },
     /// Forbidden.
-    #[error(
-        "io_uring is forbidden here: see `sysctl kernel.io_uring_disabled` (0 allows it); in a container its seccomp \
-         profile must allow io_uring_setup, io_uring_enter and io_uring_register"
-    )]
+    #[error("io_uring is forbidden here, and Ordain needs it: {}", super::forbidden::why())]
     Forbidden,
     /// The kernel is too old.
     #[error("this kernel's io_uring lacks multishot receive: Linux 6.0 or later is needed, this is {0}")]

@@ -7,7 +7,7 @@ use crate::engine::cores::{CoreConfig, Running, Waiting};
 use crate::engine::device::{DeviceClock, clock_of};
 use crate::engine::names::Names;
 use crate::engine::net::{Coalesce, Socket, SocketOptions};
-use crate::engine::place::cpus;
+use crate::engine::place::{cpus, is_set_apart};
 use crate::engine::stamped::Stamped;
 use crate::engine::uring::UringConfig;
 use crate::flow;
@@ -87,11 +87,14 @@ impl<'a> Plan<'a> {
         }
     }
 
-    pub(super) fn waiting(&self) -> Waiting {
+    /// How the worker on `cpu` waits.
+    fn waiting(&self, cpu: Option<usize>) -> Waiting {
+        let is_alone = self.local_servers() * self.map.cores().filter(|core| core.cpu == cpu).count() == 1;
         match self.engine().waiting {
             settings::Waiting::Spin => Waiting::Spin,
             settings::Waiting::Hybrid => Waiting::Hybrid { spin: HYBRID },
             settings::Waiting::Park => Waiting::Park,
+            settings::Waiting::Auto if is_alone && cpu.is_some_and(is_set_apart) => Waiting::Hybrid { spin: HYBRID },
             settings::Waiting::Auto => Waiting::Auto.resolve(self.local_servers() * self.map.cores().count()),
         }
     }
@@ -117,7 +120,7 @@ impl<'a> Plan<'a> {
     pub(super) fn core(&self, name: &str, cpu: Option<usize>) -> CoreConfig {
         let priority = u8::try_from(self.engine().fifo_priority).unwrap_or(1);
         let fifo = self.engine().fifo.then_some(priority);
-        CoreConfig { cpu, fifo, waiting: self.waiting(), ..CoreConfig::new(format!("{name}-{}", self.id)) }
+        CoreConfig { cpu, fifo, waiting: self.waiting(cpu), ..CoreConfig::new(format!("{name}-{}", self.id)) }
     }
 
     pub(super) fn depth(&self) -> usize {
