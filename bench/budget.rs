@@ -1,4 +1,4 @@
-//! `cargo run --release -p ordain-bench --bin budget`: fails if an entry costs more instructions than the code states.
+//! `cargo run --release -p ordain-bench --example budget`: fails if an entry costs more instructions than the code states.
 //!
 //! **Why a program of its own.** It replaces the system's clocks by a counter. So beats, timers and batches are the same in
 //! every run, however busy the machine is.

@@ -2,8 +2,10 @@
 # Builds the Debian package in target/package and prints its name. Needs cargo and dpkg-deb.
 #   --binary FILE    takes a program that is built already
 #   --version TEXT   gives the package another version than the program's
+# DEBFULLNAME and DEBEMAIL name its maintainer, as for Debian's own tools.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+umask 022
 
 binary='' version=''
 while [ $# -gt 0 ]; do
@@ -19,6 +21,7 @@ if [ -z "$binary" ]; then
   binary=${CARGO_TARGET_DIR:-target}/release/ordain
 fi
 : "${version:=$("$binary" --version | cut -d ' ' -f 2)}"
+maintainer="${DEBFULLNAME:-The Ordain developers} <${DEBEMAIL:-ordain@example.org}>"
 
 out=target/package
 mkdir -p "$out"
@@ -28,7 +31,7 @@ chmod 755 "$root"
 put() { install -D -m "${3:-644}" "$1" "$root/$2"; }
 
 put "$binary" usr/bin/ordain 755
-strip --strip-debug "$root/usr/bin/ordain"
+strip --remove-section=.comment "$root/usr/bin/ordain"
 put systemd/ordain@.service usr/lib/systemd/system/ordain@.service
 put systemd/ordain-tune.service usr/lib/systemd/system/ordain-tune.service
 mkdir "$root/usr/lib/systemd/system/multi-user.target.wants"
@@ -40,9 +43,17 @@ put systemd/needrestart.conf etc/needrestart/conf.d/ordain.conf
 for profile in tuning/*.toml; do put "$profile" "usr/share/ordain/$profile"; done
 for page in docs/*.md; do put "$page" "usr/share/doc/ordain/$(basename "$page")"; done
 cat >"$root/usr/share/doc/ordain/copyright" <<END
-Copyright: the Ordain developers
+Copyright 2026 the Ordain developers
 License: Apache-2.0, whose text is in /usr/share/common-licenses/Apache-2.0
 END
+gzip -9n >"$root/usr/share/doc/ordain/changelog.gz" <<END
+ordain ($version) unstable; urgency=medium
+
+  * Version $version. The commits of the repository list its changes.
+
+ -- $maintainer  $(date -uR -d "@${SOURCE_DATE_EPOCH:-$(date +%s)}")
+END
+put systemd/ordain.lintian usr/share/lintian/overrides/ordain
 "$binary" manual "$root/usr/share" >/dev/null
 gzip -9n "$root"/usr/share/man/man1/*.1
 mkdir -p "$root/usr/share/zsh/vendor-completions"
@@ -62,7 +73,7 @@ cat >"$root/DEBIAN/control" <<END
 Package: ordain
 Version: $version
 Architecture: $(dpkg --print-architecture)
-Maintainer: The Ordain developers <ordain@localhost>
+Maintainer: $maintainer
 Section: database
 Priority: optional
 Installed-Size: $(du -sk "$root" | cut -f 1)
@@ -74,6 +85,7 @@ Description: crash-proof transaction-ordering appliance
  the servers is up.
 END
 echo /etc/needrestart/conf.d/ordain.conf >"$root/DEBIAN/conffiles"
+(cd "$root" && find usr -type f -exec md5sum {} +) >"$root/DEBIAN/md5sums"
 for script in postinst prerm postrm; do install -m 755 "systemd/$script" "$root/DEBIAN/$script"; done
 
 package=$out/ordain_${version}_$(dpkg --print-architecture).deb

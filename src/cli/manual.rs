@@ -10,6 +10,8 @@ use clap_complete::Shell;
 
 use super::{Error, out};
 
+mod page;
+
 const EXAMPLES: &str = "Examples:
   ordain manual /usr/local/share
   ordain manual ~/.local/share";
@@ -42,7 +44,14 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     };
     let pages = args.dir.join("man/man1");
     fs::create_dir_all(&pages).map_err(fail(&pages))?;
-    clap_mangen::generate_to(all.clone(), &pages).map_err(fail(&pages))?;
+    let mut built = all.clone().disable_help_subcommand(true);
+    built.build();
+    let mut commands = vec![&built];
+    while let Some(command) = commands.pop() {
+        let path = pages.join(format!("{}.1", page::name(command)));
+        fs::write(&path, page::render(command)).map_err(fail(&path))?;
+        commands.extend(command.get_subcommands());
+    }
     out::line(pages.display())?;
     for (shell, name) in SHELLS {
         let path = args.dir.join(name);

@@ -38,6 +38,7 @@ mod healthy;
 mod hiccups;
 mod hist;
 mod hostile;
+mod hosts;
 mod idle;
 mod instances;
 mod journal;
@@ -75,6 +76,7 @@ mod support;
 mod survival;
 mod tags;
 mod transfer;
+mod tuning;
 mod tx_host;
 #[path = "../shared/untested.rs"]
 mod untested;
