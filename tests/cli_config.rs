@@ -536,6 +536,7 @@ fn commands_find_the_configuration_without_a_flag() {
         "stop --all",
         "new-instance --id 1",
         "status",
+        "status --check",
         "top",
         "order --participants 1",
         "query stream",

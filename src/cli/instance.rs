@@ -41,8 +41,8 @@ pub(super) fn differs(given: Instance, running: Instance) -> Error {
 /// What a stranger is, and the fix.
 pub(super) fn stranger(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
     format!(
-        "the address of server {server} answers for instance {named}, which is not this cluster's. If another cluster has \
-         this key and address, correct the address, and give that cluster a key of its own"
+        "the address of server {server} answers for instance {named}, which no majority of this cluster names; leave \
+         that server running, correct the address, and give the other cluster a key of its own"
     )
 }
 
@@ -55,7 +55,12 @@ pub(super) fn warn(strangers: impl Iterator<Item = (ServerId, Instance)>) {
 pub(super) fn remembered(config: &Config) -> Option<Instance> {
     let files = config.servers().iter().map(|server| config.state_dir(server.id).join(file_name(server.id.id())));
     let named = files.filter_map(|file| Snapshot::read(&file).ok()?.block("order")?.value("instance"));
-    let mut named = named.map(Instance::new).filter(|named| *named != Instance::NONE);
+    agreed(named.map(Instance::new))
+}
+
+/// The one instance that all of these name.
+pub(super) fn agreed(named: impl Iterator<Item = Instance>) -> Option<Instance> {
+    let mut named = named.filter(|named| *named != Instance::NONE);
     let first = named.next()?;
     named.all(|other| other == first).then_some(first)
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{Error, Status, out};
 use crate::client::cluster::Cluster;
 use crate::engine::clock;
-use crate::types::Span;
+use crate::types::{Instance, Span};
 
 mod ask;
 mod background;
@@ -25,6 +25,7 @@ mod metrics;
 pub mod report;
 pub mod retention;
 pub mod slow;
+mod strangers;
 mod table;
 pub mod verdict;
 
@@ -65,6 +66,8 @@ not known:
   unwritten_ms   of a server that was asked: how long ago its disk last took
                  its figures
   denied         the file that this user may not read, if nothing else tells
+  stranger       the instance of a server that answers at this one's address,
+                 if it is not the cluster's; nothing else is then shown of it
   second_process id and address of a process that it hears with the id of a
                  peer that is alive
   slow           the servers that it finds slow: id; set_aside: the order does
@@ -183,7 +186,14 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 
 /// Asks every server of a cluster for its status.
 pub(super) fn ask_all(cluster: &Cluster) -> Vec<Report> {
-    ask::all(cluster, &(0..cluster.servers.len()).collect::<Vec<_>>())
+    ask_own(cluster, None).0
+}
+
+/// The same, and the cluster's own instance: the majority's, or else the one that is `known`.
+pub(super) fn ask_own(cluster: &Cluster, known: Option<Instance>) -> (Vec<Report>, Option<Instance>) {
+    let mut servers = ask::all(cluster, &(0..cluster.servers.len()).collect::<Vec<_>>());
+    let own = strangers::mark(&mut servers, known);
+    (servers, own)
 }
 
 /// Formats the status as text: a cluster overview, and a page for each server with `details` or if files were named.

@@ -3,15 +3,18 @@
 //! **Not here**: stopping one server, which is the service manager's (SIGTERM); how servers are told
 //! ([`crate::client::stop`]).
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::config::locate;
+use super::instance::{self, Expected};
 use super::status::report::Report;
-use super::status::{Absence, LOOK_HERE, ask_all, heard_by};
+use super::status::{Absence, LOOK_HERE, ask_own, heard_by};
 use super::target::Target;
 use super::{Error, Status, out};
-use crate::client::stop::{Outcome, stop_all};
+use crate::client::stop::{Outcome, stop_only};
+use crate::types::Instance;
 
 const HELP: &str = "Example:
   ordain stop --all --config d/ordain.toml
@@ -20,7 +23,9 @@ The servers keep the order in memory, so it ends with them: when they are starte
 `ordain new-instance` for each, and numbers begin again from 1. To restart a cluster and keep the order, restart one server \
 at a time, each when `ordain status` says of all that they are safe to stop.
 
-Exit status: 0 all have stopped; 69 one did not answer, or had not ended after 40 s.";
+A server of another instance that answers at one of the addresses is left running.
+
+Exit status: 0 all have stopped; 1 --instance is not the cluster's; 69 one did not answer, or had not ended after 40 s.";
 
 /// What `ordain stop` takes.
 #[derive(Debug, clap::Args)]
@@ -35,6 +40,8 @@ pub struct Args {
     /// Override a setting; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
+    #[command(flatten)]
+    expected: Expected,
 }
 
 /// Stops all servers.
@@ -46,25 +53,15 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let mend = "say --all to stop every server and end the order; to stop one server, end its process (SIGTERM)";
         return Err(Error::usage(mend));
     }
-    let config = locate(args.config.as_deref())?;
-    let target = Target { config: Some(config.clone()), set: args.set.clone(), servers: Vec::new(), key: None };
-    let cluster = target.cluster()?;
-    let seen = ask_all(&cluster);
-    if seen.iter().all(|server| matches!(server.not_told, Some("port_closed" | "no_answer"))) {
-        let words = |(id, (server, address))| format!("server {id} ({address}) {}", Absence::of(server).words());
-        let servers: Vec<String> = (1..).zip(seen.iter().zip(&cluster.servers)).map(words).collect();
-        return Err(Error::unreachable(format!("nothing was stopped: {}", servers.join("; "))));
+    let path = locate(args.config.as_deref())?;
+    let target = Target { config: Some(path.clone()), set: args.set.clone(), servers: Vec::new(), key: None };
+    let (cluster, config) = target.cluster_and_config()?;
+    let (seen, own) = ask_own(&cluster, args.expected.instance.or_else(|| instance::remembered(config.as_ref()?)));
+    if let Some((given, running)) = args.expected.instance.zip(own).filter(|(given, own)| given != own) {
+        return Err(instance::differs(given, running));
     }
-    // Stopping only some would end the order and leave the others running.
-    for (id, server) in (1..).zip(&seen) {
-        let why = match (Absence::of(server), heard_by(server, &seen)) {
-            (Absence::Older, _) => "runs an older version: stop each server on its own host (SIGTERM)".to_owned(),
-            (_, Some(by)) => format!(
-                "says nothing, though server {by} heard it a moment ago. If it has just ended, try again. Else {LOOK_HERE}"
-            ),
-            (_, None) => continue,
-        };
-        return Err(Error::unreachable(format!("nothing was stopped: server {id} {why}")));
+    if let Some(why) = obstacle(&seen, own, &cluster.servers) {
+        return Err(Error::unreachable(format!("nothing was stopped: {why}")));
     }
     // Before a first instance, and once one is lost, there is no order to end.
     if seen.iter().any(|server| server.instance.is_some() && server.state != Some("lost")) {
@@ -73,22 +70,22 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
              begin again from 1 after `ordain new-instance`",
         );
     }
-    let outcomes = stop_all(&cluster).map_err(|cause| Error::io("socket", &cause))?;
+    let outcomes = stop_only(&cluster, |server| is_own(&seen[server.place()], own));
+    let outcomes = outcomes.map_err(|cause| Error::io("socket", &cause))?;
     let mut left = Vec::new();
-    for (id, (outcome, address)) in (1..).zip(outcomes.iter().zip(&cluster.servers)) {
+    for (id, (outcome, (server, address))) in (1..).zip(outcomes.iter().zip(seen.iter().zip(&cluster.servers))) {
         match outcome {
             Outcome::Stopped => out::line(format_args!("server {id} has stopped"))?,
             Outcome::StillThere => left.push(format!("server {id} ({address}) still finishes what it holds")),
-            Outcome::Silent => {
-                left.push(format!("server {id} ({address}) says nothing: it is down, not reached, or has another key"))
-            }
+            Outcome::Silent if is_own(server, own) => left.push(format!("server {id} ({address}) answers no more")),
+            Outcome::Silent => left.push(passed_over(id, server, address)),
         }
     }
-    if let Some(instance) = ended(&seen) {
+    if let Some(instance) = own {
         out::note(format_args!(
             "ordain: before you start them again, run for each server N, on its host: ordain new-instance --config {} --id N \
              --yes {instance}",
-            config.display()
+            path.display()
         ));
     }
     if !left.is_empty() {
@@ -97,9 +94,43 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(Status::Done.into())
 }
 
-/// The instance that all servers belonged to; none if there was none, or if they differ.
-fn ended(seen: &[Report]) -> Option<&str> {
-    let mut instances = seen.iter().filter_map(|server| server.instance.as_deref());
-    let first = instances.next()?;
-    instances.all(|other| other == first).then_some(first)
+/// Whether a server has answered, and is of this instance or of none.
+fn is_own(server: &Report, own: Option<Instance>) -> bool {
+    let is_of_none = server.running == Some(true) && server.instance.is_none();
+    is_of_none || own.is_some_and(|own| server.instance == Some(own.to_string()))
+}
+
+/// Why a server is not told to stop.
+fn passed_over(id: u8, server: &Report, address: &SocketAddr) -> String {
+    match server.stranger.as_ref().or(server.instance.as_ref()) {
+        Some(other) => format!("server {id} ({address}) is of instance {other}, and was left running"),
+        None if server.running == Some(true) => format!("server {id} ({address}) is of no instance"),
+        None => format!("server {id} ({address}) {}", Absence::of(server).words()),
+    }
+}
+
+/// Why no server may be stopped. Stopping only some would end the order and leave the others running.
+fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) -> Option<String> {
+    let all = || {
+        let servers = (1..).zip(seen.iter().zip(addresses));
+        servers.map(|(id, (server, address))| passed_over(id, server, address)).collect::<Vec<_>>().join("; ")
+    };
+    for (id, server) in (1..).zip(seen) {
+        match (Absence::of(server), heard_by(server, seen)) {
+            (Absence::Older, _) => {
+                return Some(format!("server {id} runs an older version: stop each server on its own host (SIGTERM)"));
+            }
+            (absence, Some(by)) => {
+                let said = if absence == Absence::Stranger { absence.words() } else { "says nothing" };
+                return Some(format!(
+                    "server {id} {said}, though server {by} heard it a moment ago. If it has just ended, try again. Else {LOOK_HERE}"
+                ));
+            }
+            (_, None) => {}
+        }
+    }
+    if own.is_none() && seen.iter().any(|server| server.stranger.is_some() || server.instance.is_some()) {
+        return Some(format!("no majority names one instance; say which is the cluster's with --instance: {}", all()));
+    }
+    (!seen.iter().any(|server| is_own(server, own))).then(all)
 }

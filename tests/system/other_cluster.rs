@@ -110,9 +110,13 @@ fn commands_name_the_stranger_and_leave_it_alone() {
         assert_eq!((&line["instance"], &line["order"]), (&own.to_string().into(), &number.into()));
     }
     assert_said(&two.run_remote("query stream --server 3"), 69, &stranger);
+    assert_said(&two.run("status --check"), 1, &stranger);
+    let last = two.run("status --json").stdout.split(|byte| *byte == b'\n').nth(2).map(serde_json::from_slice::<Value>);
+    let last = last.unwrap().unwrap();
+    assert_eq!((&last["stranger"], &last["instance"]), (&other.to_string().into(), &Value::Null));
     let wrong = Instance::new(7);
-    for command in ["order --participants 1", "query stream"] {
-        assert_said(&two.run_remote(&format!("{command} --instance {wrong}")), 1, &format!("runs instance {own}"));
+    for command in ["order --participants 1", "query stream", "stop --all"] {
+        assert_said(&two.run(&format!("{command} --instance {wrong}")), 1, &format!("runs instance {own}"));
     }
 
     two.own.kill(2);
@@ -120,6 +124,13 @@ fn commands_name_the_stranger_and_leave_it_alone() {
     assert_said(&two.run_remote("query stream --timeout 1s"), 69, "--instance");
     assert_said(&two.run_remote(&format!("query stream --json --instance {own}")), 0, "\"order\":8,");
     assert_said(&two.run("query stream --json"), 0, "\"order\":8,");
+    assert_said(&two.run("status --check"), 69, &stranger);
+    // As on a host that has never run a server.
+    assert_said(&two.run("stop --all --set state_dir=elsewhere"), 69, "nothing was stopped: no majority");
+    let stopped = two.run("stop --all");
+    assert_said(&stopped, 69, "server 1 has stopped");
+    assert_said(&stopped, 69, &format!("is of instance {other}, and was left running"));
+    assert_said(&two.run("stop --all"), 69, "nothing was stopped");
     two.assert_other_is_untouched();
 }
 

@@ -12,11 +12,12 @@ use super::super::target::Target;
 use super::super::{
     Error, Status,
     config::{load, locate},
+    instance,
 };
 use super::background::Background;
 use super::report::{Moment, Report};
 use super::verdict::{hearer, is_live};
-use super::{ask, keys};
+use super::{ask, keys, strangers};
 use crate::client::cluster::Cluster;
 use crate::engine::clock;
 use crate::server::config::Config;
@@ -140,7 +141,7 @@ impl Source {
         let may_run = |server: &Report| {
             server.told_by.is_some()
                 || server.denied.is_some()
-                || matches!(server.not_told, Some("older_version" | "no_key"))
+                || matches!(server.not_told, Some("older_version" | "no_key" | "stranger"))
         };
         if !seen.unread.is_empty() || seen.servers.iter().any(may_run) {
             return None;
@@ -194,6 +195,8 @@ fn read(file: &Path) -> Result<Report, ReadError> {
 fn look_at(config: &Config, cluster: &Result<Cluster, Error>) -> ServerReports {
     let files: Vec<PathBuf> = files(config).collect();
     let local = read_all(&files, FILE_PATIENCE);
+    let remembered =
+        instance::agreed(local.iter().flatten().filter_map(|report| instance::parse(report.instance.as_ref()?).ok()));
     let unknown: Vec<usize> = (0..local.len()).filter(|at| !local[*at].as_ref().is_ok_and(is_live)).collect();
     let denied_key = cluster.as_ref().err().filter(|error| error.status() == Status::Permission);
     let denied = denied_key.map(|_| config.key_path().display().to_string());
@@ -205,6 +208,7 @@ fn look_at(config: &Config, cluster: &Result<Cluster, Error>) -> ServerReports {
         found => Some(combine(asked.next()?, found, file, &mut unread)),
     };
     let mut servers: Vec<Report> = local.into_iter().zip(&files).filter_map(&mut one).collect();
+    strangers::mark(&mut servers, remembered);
     for at in 0..servers.len() {
         let file = &servers[at];
         let has_ended = file.running == Some(false) && file.written_ago_ms.is_some_and(|ms| ms > MOVED_MS);

@@ -53,8 +53,10 @@ pub struct Report {
     pub file: Option<String>,
     /// The source: `file`, or `server` if it was asked, which gives fewer fields; null if there is none.
     pub told_by: Option<&'static str>,
-    /// Why the server gave no status: `no_answer`, `port_closed`, `older_version` or `no_key`.
+    /// Why the server gave no status: `no_answer`, `port_closed`, `older_version`, `no_key` or `stranger`.
     pub not_told: Option<&'static str>,
+    /// The instance of the server that answers at this one's address, if it is not the cluster's.
+    pub stranger: Option<String>,
     /// The file that this user may not read, if nothing else tells how the server is.
     pub denied: Option<String>,
     /// The server, 1..n.
@@ -479,6 +481,7 @@ impl Report {
             file: None,
             told_by: None,
             not_told: None,
+            stranger: None,
             denied: None,
             id,
             servers,

@@ -45,7 +45,9 @@ impl Verdict {
         // A member notices only after a while that too few are left.
         let is_out = |server: &&Report| server.running == Some(false) || is_copying(server);
         if !orders || servers.iter().filter(is_out).count() > servers.len() / 2 {
-            return Self::of_outage(servers);
+            let mut verdict = Self::of_outage(servers);
+            verdict.line.extend(servers.iter().filter_map(absence::stranger).map(|words| format!("; {words}")));
+            return verdict;
         }
         let mut verdict = Self::of_ordering(servers);
         // These do not change the status: a limit is raised by restarting one server after the other.
@@ -106,7 +108,7 @@ pub(in crate::cli) fn is_live(server: &Report) -> bool {
     server.running == Some(true) && server.frozen == Some(false)
 }
 
-fn is_member(server: &Report) -> bool {
+pub(super) fn is_member(server: &Report) -> bool {
     is_live(server) && matches!(server.state, Some("member" | "fenced"))
 }
 

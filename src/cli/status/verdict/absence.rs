@@ -18,6 +18,7 @@ pub(in crate::cli) enum Absence {
     Older,
     NotAsked,
     Silent,
+    Stranger,
 }
 
 impl Absence {
@@ -32,6 +33,7 @@ impl Absence {
             (None, _, Some("port_closed")) => Self::Down,
             (None, _, Some("older_version")) => Self::Older,
             (None, _, Some("no_key")) => Self::NotAsked,
+            (None, _, Some("stranger")) => Self::Stranger,
             (None, _, None) => Self::Stale,
             (None, ..) => Self::Silent,
         }
@@ -59,6 +61,7 @@ impl Absence {
             Self::Older => "older",
             Self::NotAsked => "not asked",
             Self::Silent => "silent",
+            Self::Stranger => "stranger",
         }
     }
 
@@ -73,9 +76,15 @@ impl Absence {
             Self::Down => "is down: nobody listens at its client port",
             Self::Older => "runs an older version, which does not report its status",
             Self::NotAsked => "was not asked, for want of the cluster key",
+            Self::Stranger => "answers for another instance",
             Self::Silent => "does not answer, since it is not reached or has another cluster key",
         }
     }
+}
+
+/// Describes the server of another instance that answers at this one's address, if there is one.
+pub(in crate::cli) fn stranger(server: &Report) -> Option<String> {
+    Some(crate::cli::instance::stranger(server.id?, server.stranger.as_ref()?))
 }
 
 /// What to look at on this host when a server does not answer here, and others hear it.

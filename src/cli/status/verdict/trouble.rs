@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::super::report::Report;
 use super::super::slow::SlowServer;
+use super::absence::stranger;
 use super::{Absence, LOOK_HERE, heard_by, is_copying, is_live, is_older};
 use crate::stats::warnings::DISK_STALL;
 
@@ -59,7 +60,7 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         return (!is_member).then(|| format!("server {id} runs an older version and may not be a member: stop no other, and read the logs if this lasts"));
     }
     if !is_live(server) {
-        return Some(of_absent(id, server, all));
+        return stranger(server).or_else(|| Some(of_absent(id, server, all)));
     }
     let weak = of_weak(id, server, all);
     if let Some(slow) = SlowServer::among(id, all).filter(|slow| slow.is_behind() && (slow.is_host() || weak.is_none()))
