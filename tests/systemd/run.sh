@@ -138,11 +138,11 @@ on 1 systemd-analyze security --no-pager --offline=true --threshold=20 /usr/lib/
 # ---- what goes wrong is said in the log, with its mend ----
 told() {
   on "$1" systemctl start "ordain@$2" 2>/dev/null && fail "ordain@$2 started although: $3"
-  until_true 60 "the log of ordain@$2 has '$3'" log_has "$1" "$2" "$3"
+  until_true 60 "the log of ordain@$2 has the error '$3'" log_has "$1" "$2" "$3" err
   on "$1" systemctl reset-failed "ordain@$2"
 }
 # With -q, grep would end at the first match, and journalctl could fail the pipe with SIGPIPE.
-log_has() { on "$1" journalctl -u "ordain@$2" -o cat | grep -e "$3" >/dev/null; }
+log_has() { on "$1" journalctl -u "ordain@$2" -p "${4:-debug}" -o cat | grep -e "$3" >/dev/null; }
 told 1 1 'ordain init'
 begun=$(now)
 on 1 ordain init /etc/ordain --hosts 10.79.0.1,10.79.0.2,10.79.0.3 >/dev/null 2>&1
@@ -153,6 +153,15 @@ chmod 644 "$etc/cluster.key"
 told 1 1 'chmod 600'
 chmod 600 "$etc/cluster.key"
 told 1 7 'servers 1 to 3'
+
+# ---- a busy port is tried again ----
+on 1 systemd-run -q --unit=squatter ordain serve --id 1 --set state_dir=/run/squatter
+until_true 60 "the port is taken" on 1 test -e /run/squatter/server-1.stats
+on 1 systemctl start --no-block ordain@1
+until_true 60 "the log has the error of the busy port" log_has 1 1 'the port is in use' err
+on 1 systemctl stop squatter
+until_true 60 "server 1 starts once its port is free" on 1 test -e /var/lib/ordain/state-1/server-1.stats
+on 1 systemctl stop ordain@1
 
 # ---- the first host waits for the others, past its start timeout ----
 for host in 1 2 3; do
@@ -176,6 +185,13 @@ is_member() {
     on "$1" systemctl show -P StatusText "ordain@$1" | grep -q '^orders: member'
 }
 for host in 1 2 3; do until_true 60 "server $host is a member" is_member $host; done
+
+# ---- a cleaner removes the state directory ----
+on 2 mv /var/lib/ordain/state-2 /var/lib/ordain/gone
+on 2 rm -r /var/lib/ordain/gone
+until_true 60 "the log warns of the removed files" log_has 2 2 'damaged, and written again' warning
+on 2 test -s /var/lib/ordain/state-2/instance || fail "the instance file is not back"
+log_has 2 2 'ready: instance' warning && fail "a line of information has the priority of a warning"
 
 # Loads the cluster for SECONDS; `end_load` waits for that, and sees that nothing was lost and that service is back.
 begin_load() {
@@ -268,13 +284,29 @@ for host in 1 2 3; do install $host "$new" >"$work/upgrade-$host" 2>&1 || fail "
 [ "$before" = "$(pid 1) $(pid 2) $(pid 3)" ] || fail "the upgrade restarted a server"
 grep -q "systemctl restart ordain@1.service" "$work/upgrade-1" || fail "the upgrade does not say how to go on"
 for host in 1 2 3; do
+  until_true 60 "a server may be stopped" on $host ordain status --check
   begun=$(now)
-  on $host systemctl restart ordain@$host
+  on $host sh -c "ordain config check >/dev/null && systemctl restart ordain@$host"
   say "restarted server $host: a member again after $(since "$begun") ms"
 done
 for host in 1 2 3; do until_true 60 "server $host is a member" is_member $host; done
 
 end_load "upgraded one host after the other"
+
+# ---- two of three lose their memory: the steps of docs/crashes.md ----
+for host in 2 3; do on $host systemctl kill -s STOP --kill-who=main ordain@$host; done
+for host in 2 3; do on $host systemctl kill -s KILL --kill-who=main ordain@$host; done
+until_true 60 "the survivor's log asks for an export" log_has 1 1 'is lost.*export' err
+on 1 ordain query stream --server 1 --json >"$work/export" || fail "the survivor cannot be read"
+[ -s "$work/export" ] || fail "the export is empty"
+lost=$(on 1 sed -n 's/^instance //p' /var/lib/ordain/state-1/instance)
+for host in 1 2 3; do on $host systemctl stop ordain@$host; done
+for host in 1 2 3; do
+  on $host sh -c "umask 077; ordain new-instance --id $host --yes $lost && systemctl start --no-block ordain@$host" \
+    >/dev/null || fail "new-instance on host $host"
+done
+for host in 1 2 3; do until_true 60 "server $host is a member of a new instance" is_member $host; done
+say "lost: $(wc -l <"$work/export") records exported from the survivor, and a new instance begun"
 
 # ---- tuning, and the way back ----
 unit=/etc/systemd/system/ordain@.service.d/50-tune.conf
