@@ -41,7 +41,10 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     let lost = servers.iter().find(is_lost)?;
     let (id, instance) = (lost.id.unwrap_or(0), lost.instance.as_deref().unwrap_or("unknown"));
     Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() > servers.len() / 2 {
-        format!("the memory of instance {instance} is lost; stop all servers, then see `ordain new-instance --help`")
+        format!(
+            "the memory of instance {instance} is lost; before you stop a server, export what it holds: see `ordain \
+             new-instance --help`"
+        )
     } else {
         format!("server {id} has lost its instance, but most others do not say so: stop no server, and read their logs")
     })
