@@ -15,6 +15,7 @@
 //! | apply transactions in order | [`Forward`], [`Participant`] |
 //! | read the order | [`Reader`] |
 //! | test against real servers | [`LocalCluster`] |
+//! | test a cluster that has real participants | ids from [`NodeId::FIRST_TEST`] on |
 //!
 //! The feature `server` is on by default. It adds the server, `LocalCluster`, the simulator, the commands, and the
 //! writing of key files. Tx hosts and participants can leave it out with `default-features = false`.

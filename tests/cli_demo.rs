@@ -140,6 +140,26 @@ fn crash_once(mode: &str) -> Value {
     report
 }
 
+/// A newcomer reads this before any documentation.
+#[test]
+fn text_explains_its_counts_gaps_and_units() {
+    let flags = ["demo", "--crash", "--duration", "1s", "--rate", "200"];
+    let output = Command::new(env!("CARGO_BIN_EXE_ordain")).args(flags).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && text.ends_with("order verified\n"), "{output:?}");
+    let numbers = |label: &str| -> Vec<u64> {
+        let [line] = text.lines().filter(|line| line.starts_with(label)).collect::<Vec<_>>()[..] else {
+            panic!("not one line '{label}': {text}")
+        };
+        line.split(' ').filter_map(|word| word.parse().ok()).collect()
+    };
+    let (ordered, checked) = (numbers("requests")[1], numbers("checked"));
+    assert!(checked[1] == ordered && checked[0] == ordered + checked[2] && text.contains("of the warm-up"), "{text}");
+    assert!(text.contains("anywhere in the run") && text.contains("right after the kill"), "{text}");
+    let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    assert!(words.all(|word| !["us", "D"].contains(&word) && !word.starts_with("server_")), "{text}");
+}
+
 /// Runs a command that must fail as a usage error, with one line that contains `part`.
 #[track_caller]
 fn refused(args: &[&str], part: &str) {

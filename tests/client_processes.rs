@@ -705,7 +705,9 @@ fn search_reports_its_best_step() {
         });
         let Some(best) = report["best_rate"].as_f64() else { return (false, report) };
         let steps = report["steps"].as_array().unwrap();
-        assert!(steps.iter().any(|step| step["passed"] == true && step["rate"].as_f64() == Some(best)), "{report}");
+        let step = steps.iter().rfind(|step| step["passed"] == true && step["rate"].as_f64() == Some(best)).unwrap();
+        assert!(step["confirmation"] == true && step["seconds"] == report["seconds"], "{report}");
+        assert!(step["seconds"].as_f64().unwrap() > 0.25 && steps[0]["confirmation"] == false, "{report}");
         (report["ordered_per_s"].as_f64().unwrap() > best * 0.8, report)
     });
 }

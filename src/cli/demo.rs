@@ -23,7 +23,7 @@ use crate::client::load::{Arrival, Files, Generator, Phase, Plan, Skew};
 use crate::client::machine::Choice;
 use crate::client::output::{Kind, Output};
 use crate::client::stats::Report;
-use crate::client::verify::{Options, Trace, check};
+use crate::client::verify::{Options, Report as Judged, Trace, check};
 use crate::client::{seed, trace};
 use crate::engine::clock;
 use crate::engine::net::Coalesce;
@@ -39,6 +39,8 @@ const EXAMPLES: &str = "Examples:
 
 /// How long servers may take to form an instance, and to end.
 const PATIENCE: Span = Span::secs(15);
+/// Load before the measured time.
+const WARMUP: Span = Span::secs(1);
 /// Sessions of the load.
 const SESSIONS: usize = 256;
 
@@ -101,10 +103,13 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let output = args.trace.as_deref().map(|path| Output::plan("--trace", path, Kind::Trace)).transpose()?;
     let mut servers = Servers::start(args.servers, &args.set, &stop)?;
     out::note(format_args!(
-        "{} server{} on the loopback, instance formed; {} requests a second for {}",
-        args.servers,
-        if args.servers == 1 { "" } else { "s" },
+        "{} on this machine; instance formed: a new order, which begins at number 1",
+        if args.servers == 1 { "1 server runs".to_owned() } else { format!("{} servers run", args.servers) },
+    ));
+    out::note(format_args!(
+        "a load generator offers {} requests a second: {} of warm-up, then {} measured",
         args.rate,
+        seconds(WARMUP),
         seconds(args.duration)
     ));
     let trace_path = args.trace.clone().unwrap_or_else(|| servers.dir.0.join("trace"));
@@ -123,9 +128,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     } else {
         out::text(show::table(&report))?;
         if let Some(cost) = &cost {
-            out::line(cost.text())?;
+            out::text(cost.text())?;
         }
-        if ended_well {
+        if verified {
+            out::text(proof(&judged, &report))?;
+        } else if ended_well {
+            out::line("the check of all answers, those of the warm-up included, found:")?;
             out::text(verify::text(&judged))?;
         } else {
             out::line("order not verified: a server did not end well")?;
@@ -139,9 +147,26 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     let crashed = !args.crash || cost.is_some_and(|cost| cost.is_over());
     if !crashed && !interrupted {
-        out::note("ordain: the server killed did not become a member again in time");
+        out::note("ordain: the killed server did not catch up in time");
     }
     Ok(if verified && crashed && !interrupted { Status::Done } else { Status::No }.into())
+}
+
+/// What the check of a verified run has found.
+fn proof(judged: &Judged, report: &Report) -> String {
+    let Judged { ordered, order_first, order_last, participants, history_entries, .. } = judged;
+    let (measured, warmup) = (report.ordered, ordered.saturating_sub(report.ordered));
+    let missing = match judged.holes {
+        0 => "none missing".to_owned(),
+        holes => format!("{holes} to requests that got no answer"),
+    };
+    format!(
+        "checked       {ordered:>10} answers: the {measured} ordered above, and {warmup} of the warm-up\n\
+         order numbers {order_first:>10} to {order_last}: each given once, {missing}\n\
+         participants  {participants:>10} (such as shards): each sees its transactions in that order\n\
+         histories     {history_entries:>10} mentions of earlier transactions in answers: all agree with it\n\
+         order verified\n"
+    )
 }
 
 fn seconds(span: Span) -> String {
@@ -175,7 +200,7 @@ fn load(
         run,
     };
     let files = Files::default().trace(Some(output));
-    let phase = Phase { rate: args.rate, warmup: Span::secs(1), duration: args.duration };
+    let phase = Phase { rate: args.rate, warmup: WARMUP, duration: args.duration };
     let begun = OnceLock::new();
     let load = || -> Result<Report, Error> {
         let mut generator = Generator::connect(plan, files, PATIENCE, &|| stop.is_set())?;

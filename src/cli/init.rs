@@ -16,6 +16,7 @@ use crate::server::access;
 use crate::server::config::Config;
 use crate::server::template;
 use crate::server::value::{Kind, Wrong};
+use crate::types::NodeId;
 
 const EXAMPLES: &str = "Examples:
   ordain init d                                   three servers on this host, ports 7100 to 7105
@@ -67,6 +68,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let mut set = Vec::new();
     if args.hosts.is_none() {
         set.push(("ledger.profile", "laptop"));
+    } else {
+        set.push(("load.test_ids", "true"));
     }
     if hosts.iter().any(|host| host.parse::<Ipv6Addr>().is_ok()) {
         // IPv6 headers are 20 bytes longer.
@@ -104,6 +107,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             "Copy both files to every host, the key with mode 600, and run there: ordain serve --config {}",
             config.display()
         )),
+    }
+    if args.hosts.is_some() {
+        let (config, id) = (config.display(), NodeId::FIRST_TEST);
+        out::note(format_args!(
+            "Then try it with an id reserved for tests: ordain order --config {config} --participants {id}"
+        ));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,12 +1,17 @@
 //! `ordain load`: offer a cluster requests at a rate, and report what became of them.
 //!
-//! **Not here**: the generator ([`crate::client::load`]), the figures ([`crate::client::stats`]).
+//! **Not here**: the generator ([`crate::client::load`]), the figures ([`crate::client::stats`]), judging them
+//! (`load/targets.rs`), what a load takes from the cluster's users (`load/harm.rs`).
 
+mod charts;
 pub mod cpu;
+mod harm;
 mod report;
 mod search;
 pub mod show;
+mod targets;
 
+use std::cell::Cell;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,16 +20,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use self::cpu::Processes;
-use self::search::Search;
-use self::show::{Bar, Step};
+use self::search::Tried;
+use self::show::{Bar, Step, Verdict};
+use self::targets::{Share, Targets};
 use super::serve::count_signals;
 use super::target::{Target, confirm_wait, number, rate, span};
 use super::{Error, Status, out};
-use crate::client::load::{Arrival, Files, Generator, LoadError, Phase, Plan, Skew};
+use crate::client::load::{Arrival, Files, Generator, LoadError, Phase, Plan, Progress, Skew};
 use crate::client::machine::Choice;
 use crate::client::output::{Kind, Output, OutputError};
 use crate::client::seed;
-use crate::client::stats::{Report, human, micros, seconds};
+use crate::client::stats::{Report, seconds};
 use crate::engine::clock;
 use crate::engine::net::Coalesce;
 use crate::server::config::Config;
@@ -33,12 +39,16 @@ use crate::stats::read::Snapshot;
 use crate::types::{PARTICIPANTS_MAX, Refusal, ServerId, Span, Timestamp};
 
 const EXAMPLES: &str = "Examples:
-  ordain load --config d/ordain.toml --rate 20000 --duration 10s
-  ordain load --config d/ordain.toml --rate 10000 --hist run.hlog --trace run.trace --report run.html
-  ordain load --config d/ordain.toml --rate max --duration 30s --target-p99 5ms --json
+  ordain load --config d/ordain.toml --test-ids --rate 20000 --duration 10s
+  ordain load --config d/ordain.toml --test-ids --rate 10000 --hist run.hlog --trace run.trace --report run.html
+  ordain load --config d/ordain.toml --test-ids --rate 10000 --target-p99 5ms --target-ordered 99.9%
+  ordain load --config d/ordain.toml --test-ids --rate max --duration 30s --json
+
+The transactions of a load are real. They take order numbers, and push older records out of retention. Each participant id \
+stays in the servers' table (ledger.participants), and each of --clients holds a session while the load runs.
 
 Latency counts from when each request was due, so that a stall shows, until its place was told, provisionally or not. \
-Exit status 1: a number was given twice, all was refused, the target was missed, or the run was interrupted; 69: nothing was answered.";
+Exit status 1: a number was given twice, all was refused, a target was missed, or the run was interrupted; 69: nothing was answered.";
 
 /// What `ordain load` takes.
 #[derive(Debug, clap::Args)]
@@ -46,7 +56,7 @@ Exit status 1: a number was given twice, all was refused, the target was missed,
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// Requests a second, or `max`: search for the highest rate whose p99 stays under the target
+    /// Requests a second, or `max`: search for the highest rate that keeps the targets, and confirm it
     #[arg(long, value_name = "R|max")]
     rate: Rate,
     /// The measured time; with `max`, of the whole search
@@ -64,6 +74,9 @@ pub struct Args {
     /// How many participants there are
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = |text: &str| number(text, 1..=1_u32 << 24))]
     participant_space: u32,
+    /// Name participants reserved for tests, from 4200000001 on, not from 1; load.test_ids in the configuration does so too
+    #[arg(long)]
+    test_ids: bool,
     /// How participants are drawn: all alike, or the k-th with weight 1 / k^S
     #[arg(long, value_name = "uniform|zipf:S", default_value = "uniform", value_parser = skew)]
     skew: Skew,
@@ -97,6 +110,9 @@ pub struct Args {
     /// The p99 latency that must not be exceeded [with `max`: 10ms]
     #[arg(long, value_name = "TIME", value_parser = span)]
     target_p99: Option<Span>,
+    /// The share of the offered requests that must be ordered, such as 99.9% [with --target-p99: 99% and none unanswered; with `max`: 100%]
+    #[arg(long, value_name = "PERCENT")]
+    target_ordered: Option<Share>,
     /// Repeats starts and participants of an earlier run; sessions and transactions are new in every run
     #[arg(long, value_name = "S", value_parser = |text: &str| number(text, 0..=u64::MAX))]
     seed: Option<u64>,
@@ -188,26 +204,34 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let (files, page) = files(args)?;
     let stop = Interrupt::catch()?;
     let processes = Processes::find(&plan.cluster.servers);
+    let test_ids = args.test_ids || config.as_ref().is_some_and(|config| config.settings().load.test_ids);
+    let (targets, ids) = (Targets::of(args), harm::Ids::of(test_ids, args.participant_space));
     let timeout = args.timeout.max(Span::secs(1));
     let mut generator = match Generator::connect(plan, files, timeout, &|| stop.is_set()) {
         Ok(generator) => generator,
         Err(error) => {
             if args.json {
                 // Scripts expect one JSON object even if the run fails.
-                out::text(show::outcome(&Outcome::default(), stop.is_set(), true))?;
+                let nothing = Outcome::default();
+                out::text(show::json(&nothing, &Verdict::of(&nothing, targets, ids, stop.is_set())))?;
             }
             return Err(error.into());
         }
     };
+    if test_ids {
+        generator.use_test_ids();
+    }
+    harm::notes(args, ids, config.as_ref()).iter().for_each(|note| out::note(format_args!("ordain: {note}")));
     let result = match args.rate {
         Rate::PerSecond(rate) => {
             let phase = Phase { rate, warmup: args.warmup, duration: args.duration };
-            Outcome { report: one(&mut generator, phase, &processes, &stop)?, steps: Vec::new(), best: None }
+            Outcome { report: one(&mut generator, phase, &processes, &stop)?, ..Outcome::default() }
         }
-        Rate::Max => search(&mut generator, args, &processes, &stop)?,
+        Rate::Max => search(&mut generator, args.duration, targets, &processes, &stop)?,
     };
     let interrupted = stop.is_set();
-    out::text(show::outcome(&result, interrupted, args.json))?;
+    let verdict = Verdict::of(&result, targets, ids, interrupted);
+    out::text(if args.json { show::json(&result, &verdict) } else { show::text(&result, &verdict) })?;
     if let Some(config) = &config {
         changes(config).into_iter().for_each(|(at, text)| generator.files_mut().event(at, &text));
     }
@@ -215,28 +239,28 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if interrupted {
         warnings.push("interrupted: the results are of a part of the run".to_owned());
     }
-    let missed = target_missed(args, &result);
-    warnings.extend(missed.clone());
+    warnings.extend(verdict.targets_missed.iter().cloned());
     let lost = generator.files().lost();
     warnings.extend(lost.iter().map(|error| format!("{error}: it ends there; the figures are of the whole run")));
     warnings.iter().for_each(|warning| out::note(format_args!("ordain: {warning}")));
-    if let (Some(page), Some(log)) = (page, generator.files().kept()) {
-        let html = report::Page { outcome: &result, log, config: config.as_ref(), warnings: &warnings };
+    if let (Some(page), Some(log), Some(timeline)) = (page, generator.files().kept(), generator.files().timeline()) {
+        let (outcome, config) = (&result, config.as_ref());
+        let html = report::Page { outcome, verdict: &verdict, log, timeline, config, warnings: &warnings };
         let html = html.html().map_err(Error::no)?;
         page.whole(|mut file| file.write_all(html.as_bytes()).map_err(|error| page.failed(error)))?;
     }
-    let failed = missed.is_some() || !lost.is_empty();
+    let failed = !verdict.targets_missed.is_empty() || !lost.is_empty();
     Ok(status(&result, failed, interrupted).into())
 }
 
 /// The result of a run or a search.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// The run, or the best step of a search (the last one, if none passed).
+    /// The run, or the step that confirmed the best rate of a search (the last step, if none did).
     pub report: Report,
     /// The steps of a search.
     pub steps: Vec<Step>,
-    /// The rate of the best step; `None` if none passed, or nothing was searched.
+    /// The highest confirmed rate; `None` if there is none, or nothing was searched.
     pub best: Option<f64>,
 }
 
@@ -350,12 +374,24 @@ pub fn one(
     processes: &Processes,
     stop: &Interrupt,
 ) -> Result<Report, LoadError> {
+    until(generator, phase, processes, stop, &|_| false)
+}
+
+/// As [`one`], but ends as soon as the phase `is_lost`.
+fn until(
+    generator: &mut Generator,
+    phase: Phase,
+    processes: &Processes,
+    stop: &Interrupt,
+    is_lost: &dyn Fn(&Progress) -> bool,
+) -> Result<Report, LoadError> {
     let bar = Bar::new();
-    let mut before = None;
-    let mut report = generator.run(phase, &|| stop.is_set(), &mut |progress| {
+    let (mut before, lost) = (None, Cell::new(false));
+    let mut report = generator.run(phase, &|| stop.is_set() || lost.get(), &mut |progress| {
         if before.is_none() && progress.elapsed >= phase.warmup {
             before = Some(processes.seconds());
         }
+        lost.set(lost.get() || is_lost(progress));
         bar.show(progress);
     })?;
     bar.clear();
@@ -363,81 +399,38 @@ pub fn one(
     Ok(report)
 }
 
+/// Runs the steps that the search asks for, for `time` in all.
 fn search(
     generator: &mut Generator,
-    args: &Args,
+    time: Span,
+    targets: Targets,
     processes: &Processes,
     stop: &Interrupt,
 ) -> Result<Outcome, LoadError> {
-    let target = target(args);
-    let start = clock::monotonic();
-    let mut search = Search::new(args.duration);
-    let mut outcome = Outcome { report: Report::default(), steps: Vec::new(), best: None };
-    loop {
-        let left = Span::new(args.duration.get().saturating_sub(clock::monotonic().since(start).get()));
-        let Some(phase) = search.step(left).filter(|_| !stop.is_set()) else { return Ok(outcome) };
-        let report = one(generator, phase, processes, stop)?;
-        let missed =
-            if stop.is_set() { Some("interrupted".to_owned()) } else { missed(&report, phase.duration, target) };
-        // A step with any refusals fails.
-        let missed = missed.or_else(|| show::refused_counts(&report));
+    let end = clock::monotonic().plus(time);
+    let (mut tried, mut outcome) = (Vec::new(), Outcome::default());
+    while let Some((phase, confirms)) = search::next(&tried, time, end.since(clock::monotonic())) {
+        // A step that cannot pass any more leaves its time to the next, and spares the cluster.
+        let planned = phase.rate * seconds(phase.duration);
+        let report = until(generator, phase, processes, stop, &|progress| targets.is_lost(progress.failed, planned))?;
+        let missed = if stop.is_set() { Some("interrupted".to_owned()) } else { targets.step(&report, phase.duration) };
         let passed = missed.is_none();
-        search.took(passed);
-        outcome.steps.push(Step::of(phase.rate, &report, missed));
-        if passed {
-            outcome.best = Some(phase.rate);
-        }
-        if passed || outcome.best.is_none() {
+        tried.push(Tried { rate: phase.rate, confirms, passed });
+        outcome.steps.push(Step::of(phase.rate, confirms, &report, missed));
+        outcome.best = search::confirmed(&tried);
+        if (passed && confirms) || outcome.best.is_none() {
             outcome.report = report;
         }
-    }
-}
-
-fn target(args: &Args) -> Span {
-    args.target_p99.unwrap_or(Span::millis(10))
-}
-
-/// Why a run missed the target, if it did. To pass, it must meet the latency target, order nearly all requests, and
-/// finish close to its planned end.
-fn missed(report: &Report, duration: Span, target: Span) -> Option<String> {
-    if report.ordered == 0 || report.ordered < report.offered - report.offered / 100 {
-        if let Some(refused) = show::refused_counts(report) {
-            return Some(refused);
-        }
-        if report.unanswered == 0 {
-            return Some(format!("{} of {} requests ordered", report.ordered, report.offered));
+        if stop.is_set() {
+            break;
         }
     }
-    if report.unanswered > 0 {
-        return Some(format!("{} of {} requests unanswered", report.unanswered, report.offered));
-    }
-    if report.latency_us.p99 > micros(target.get()) {
-        let (target, measured) = (human(target), report.latency_us.p99 / 1_000.0);
-        return Some(format!("the 99 % point is {measured:.3} ms, the target {target}"));
-    }
-    let (took, planned) = (report.seconds, seconds(duration));
-    (took > 1.05 * planned).then(|| format!("answers took {took:.3} s, the run was {planned} s"))
-}
-
-/// Why the target of a run at one rate, or of a whole search, was missed.
-fn target_missed(args: &Args, outcome: &Outcome) -> Option<String> {
-    match args.rate {
-        Rate::Max if outcome.best.is_some() => None,
-        Rate::Max => {
-            let last = outcome.steps.last();
-            let why = last.map(|step| format!("; {}/s last: {}", step.rate, step.missed.as_deref().unwrap_or("held")));
-            Some(format!("no rate kept the target of {}{}", human(target(args)), why.unwrap_or_default()))
-        }
-        Rate::PerSecond(_) => {
-            let why = missed(&outcome.report, args.duration, args.target_p99?)?;
-            Some(format!("--target-p99 was missed: {why}"))
-        }
-    }
+    Ok(outcome)
 }
 
 fn status(outcome: &Outcome, missed: bool, interrupted: bool) -> Status {
     let report = &outcome.report;
-    if report.offered > 0 && report.ordered == 0 && report.refused.is_empty() {
+    if report.is_unanswered() {
         return Status::Unreachable;
     }
     let nothing = report.ordered == 0 && report.offered > 0;

@@ -16,9 +16,9 @@ use crate::engine::clock;
 use crate::types::{Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
 
 const EXAMPLES: &str = "Examples:
-  ordain order --config d/ordain.toml --participants 1,2,3
-  ordain order --config d/ordain.toml --participants 7 --history 16 --json
-  ordain order --config d/ordain.toml --participants 7 --tx 000102030405060708090a0b0c0d0e0f
+  ordain order --config d/ordain.toml --participants 4200000001,4200000002
+  ordain order --config d/ordain.toml --participants 4200000001 --history 16 --json
+  ordain order --config d/ordain.toml --participants 4200000001 --tx 000102030405060708090a0b0c0d0e0f
 
 If the request was sent and no answer comes in time, it prints the command to ask again with. That command gets the first place, or a refusal once \
 the servers can no longer tell; never a second place. The same --tx without its --retry-token is safe only while the servers \
@@ -38,7 +38,7 @@ pub struct Args {
     /// How far the order had come before the first attempt at --tx: as printed then, or an instance and any earlier number
     #[arg(long, value_name = "INSTANCE-NUMBER", requires = "tx")]
     retry_token: Option<RetryToken>,
-    /// The participants: ids from 0 to 4294967295, up to 64 of them, such as 1,2,3 or 1-3
+    /// The participants: ids from 0 to 4294967295, up to 64 of them, such as 1,2,3 or 1-3; for a test, ids from 4200000001 on
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
     participants: Vec<Ids>,
     /// How many earlier transactions to list for each participant

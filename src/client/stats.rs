@@ -48,6 +48,7 @@ pub struct Recorder {
     sent: u64,
     ordered: u64,
     unanswered: u64,
+    never_sent: u64,
     refused: [u64; Refusal::ALL.len()],
     /// Unanswered requests, by the last refusal that they got.
     said: [u64; Refusal::ALL.len()],
@@ -79,6 +80,7 @@ impl Recorder {
             sent: 0,
             ordered: 0,
             unanswered: 0,
+            never_sent: 0,
             refused: [0; Refusal::ALL.len()],
             said: [0; Refusal::ALL.len()],
             held_back: 0,
@@ -106,7 +108,13 @@ impl Recorder {
     /// A request timed out before it could be submitted.
     pub fn never_asked(&mut self, now: LocalTime) {
         self.unanswered += 1;
+        self.never_sent();
         self.gap.ended(now);
+    }
+
+    /// A request that counts as unanswered was never sent.
+    pub(crate) fn never_sent(&mut self) {
+        self.never_sent += 1;
     }
 
     /// A request was dropped because the servers accepted no more when it was due.
@@ -185,6 +193,11 @@ impl Recorder {
         self.ordered
     }
 
+    /// Requests that have ended without a place so far.
+    pub(crate) fn failed_so_far(&self) -> u64 {
+        self.unanswered + self.held_back + self.refused.iter().sum::<u64>()
+    }
+
     /// Requests due so far.
     #[must_use]
     pub const fn offered_so_far(&self) -> u64 {
@@ -211,6 +224,7 @@ impl Recorder {
             ordered: self.ordered,
             refused: refused.collect(),
             unanswered: self.unanswered,
+            never_sent: self.never_sent,
             said: said.filter(|(_, count)| *count > 0).collect(),
             provisional: self.provisional,
             confirmed: self.confirmed,
@@ -253,8 +267,10 @@ pub struct Report {
     pub ordered: u64,
     /// Offered requests that got a final refusal, by reason; [`HELD_BACK`] counts as a reason.
     pub refused: BTreeMap<&'static str, u64>,
-    /// Offered requests that got no answer in time.
+    /// Offered requests that got no answer in time, those in `never_sent` included.
     pub unanswered: u64,
+    /// Unanswered requests that timed out in the generator: it was late, or waited for earlier answers.
+    pub never_sent: u64,
     /// Unanswered requests that had got a temporary refusal, by the last reason.
     #[serde(skip)]
     pub said: BTreeMap<&'static str, u64>,
@@ -330,6 +346,35 @@ impl Report {
     pub const fn has_latency(&self) -> bool {
         self.ordered + self.provisional > 0
     }
+
+    /// Whether requests were offered, and no server ordered one or refused one for good.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        self.ordered == 0 && self.unanswered > 0 && self.refused.keys().all(|reason| *reason == HELD_BACK)
+    }
+
+    /// The six percentiles of the latency, the service time and the send lag; `None` for what was not measured.
+    pub(crate) fn percentiles(&self) -> [Option<[f64; 6]>; 3] {
+        let (latency, service, lag) = (&self.latency_us, &self.service_us, &self.send_lag_us);
+        [
+            self.has_latency().then_some([
+                latency.p50,
+                latency.p90,
+                latency.p99,
+                latency.p999,
+                latency.p9999,
+                latency.max,
+            ]),
+            self.has_latency().then_some([
+                service.p50,
+                service.p90,
+                service.p99,
+                service.p999,
+                service.p9999,
+                service.max,
+            ]),
+            (self.sent > 0).then_some([lag.p50, lag.p90, lag.p99, lag.p999, lag.p9999, lag.max]),
+        ]
+    }
 }
 
 impl Latency {
@@ -347,15 +392,17 @@ impl Latency {
 #[expect(missing_docs, reason = "each field is the quantile its name says")]
 pub struct Service {
     pub p50: f64,
+    pub p90: f64,
     pub p99: f64,
     pub p999: f64,
+    pub p9999: f64,
     pub max: f64,
 }
 
 impl Service {
     fn of(histogram: &Histogram<u64>) -> Self {
-        let Latency { p50, p99, p999, max, .. } = Latency::of(histogram);
-        Self { p50, p99, p999, max }
+        let Latency { p50, p90, p99, p999, p9999, max } = Latency::of(histogram);
+        Self { p50, p90, p99, p999, p9999, max }
     }
 }
 
@@ -364,14 +411,17 @@ impl Service {
 #[expect(missing_docs, reason = "each field is the quantile its name says")]
 pub struct Lag {
     pub p50: f64,
+    pub p90: f64,
     pub p99: f64,
+    pub p999: f64,
+    pub p9999: f64,
     pub max: f64,
 }
 
 impl Lag {
     fn of(histogram: &Histogram<u64>) -> Self {
-        let Latency { p50, p99, max, .. } = Latency::of(histogram);
-        Self { p50, p99, max }
+        let Latency { p50, p90, p99, p999, p9999, max } = Latency::of(histogram);
+        Self { p50, p90, p99, p999, p9999, max }
     }
 }
 
@@ -485,7 +535,7 @@ fn rounded(value: f64) -> f64 {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "for reports: 53 bits of nanoseconds are a hundred days")]
-fn float(value: u64) -> f64 {
+pub(crate) fn float(value: u64) -> f64 {
     value as f64
 }
 

@@ -462,6 +462,12 @@ settings! {
         /// Queries of one principal, of the 256 that may wait in each client thread.
         queries_per_key: usize = "64", Local, Kind::Count { min: 1, max: INQUIRIES as u64, unit: "queries" };
     }
+    /// `ordain load` with this file. Servers ignore it.
+    load("load."): Load {
+        /// Whether a load names the participant ids that are reserved for tests, from 4200000001 on. With `false` it uses up
+        /// sequence numbers of participants 1 to 1000, and a real participant with such an id then waits for them.
+        test_ids: bool = "false", Local, Kind::Flag;
+    }
     /// Limits beyond which requests are refused.
     limits("limits."): Limits {
         /// Maximum number of requests being ordered; more are refused as `overloaded`.

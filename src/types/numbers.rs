@@ -68,9 +68,23 @@ number!(
     RequestNo(u64), "{}"
 );
 number!(
-    /// A participant's id, chosen by the users.
+    /// A participant's id, chosen by the users. Those from [`NodeId::FIRST_TEST`] on are reserved for tests.
     NodeId(u32), "{}"
 );
+
+impl NodeId {
+    /// The ids from this one, 4,200,000,001, up to `u32::MAX` are reserved for tests, such as `ordain load --test-ids`.
+    ///
+    /// Give none to a real participant: it would wait for the transactions of the test, which nobody forwards. The
+    /// servers treat these ids like any other.
+    pub const FIRST_TEST: Self = Self(4_200_000_001);
+
+    /// Whether the id is reserved for tests. A reader of the whole order can skip their transactions by it.
+    #[must_use]
+    pub const fn is_test(self) -> bool {
+        self.0 >= Self::FIRST_TEST.0
+    }
+}
 
 macro_rules! instants {
     ($($name:ident),+) => {

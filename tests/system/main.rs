@@ -46,6 +46,7 @@ mod keys;
 mod lagging;
 mod links;
 mod load;
+mod load_command;
 mod logs;
 mod losses;
 mod maps;

@@ -178,7 +178,7 @@ begun_start=$(now)
 on 2 systemctl start --no-block ordain@2
 on 3 systemctl start ordain@3
 client() { ip netns exec "$tag-client" "$program" "$@"; }
-client order --config "$etc/ordain.toml" --participants 1,2 >/dev/null || fail "no transaction was ordered"
+client order --config "$etc/ordain.toml" --participants 4200000001,4200000002 >/dev/null || fail "no transaction was ordered"
 say "installed in $installed ms on three hosts; ordered $(since "$begun_start") ms after the second server's start"
 is_member() {
   [ "$(on "$1" systemctl show -P ActiveState "ordain@$1")" = active ] &&
@@ -336,6 +336,6 @@ for left in /etc/ordain /var/lib/ordain /var/lib/ordain-tune /usr/bin/ordain /us
   on 3 test ! -e $left || fail "purging leaves $left"
 done
 on 3 getent passwd ordain >/dev/null && fail "purging leaves the user ordain"
-client order --config "$etc/ordain.toml" --participants 1,2 >/dev/null || fail "the others do not go on without host 3"
+client order --config "$etc/ordain.toml" --participants 4200000001,4200000002 >/dev/null || fail "the others do not go on without host 3"
 say "removed from host 3; the others go on"
 say "passed"

@@ -71,7 +71,7 @@ impl Crash {
         let bound_ns = bound_ns.unwrap_or(config.settings().bound.ceil.get());
         let killed = clock::monotonic();
         servers.kill(VICTIM)?;
-        out::note(format_args!("server {VICTIM} killed"));
+        out::note(format_args!("server {VICTIM} killed with SIGKILL: it loses all its memory"));
         let mut crash = Self { killed, bound_ns, back: None };
         let down = Span::secs(1).min(Span::new(phase.duration.get() / 8));
         if !wait_for(|| clock::monotonic() >= killed.plus(down), ended) {
@@ -79,12 +79,12 @@ impl Crash {
         }
         let restarted = clock::monotonic();
         let pid = servers.restart(VICTIM)?;
-        out::note(format_args!("server {VICTIM} started again"));
+        out::note(format_args!("server {VICTIM} started again: it copies the state of the others"));
         let give_up = restarted.plus(PATIENCE);
         while crash.back.is_none() && clock::monotonic() < give_up {
             if is_back(&config, pid) {
                 crash.back = Some(clock::monotonic().since(restarted));
-                out::note(format_args!("server {VICTIM} is a member again"));
+                out::note(format_args!("server {VICTIM} is a member again: it has caught up, and takes requests"));
             } else {
                 std::thread::park_timeout(LOOK);
             }
@@ -112,14 +112,20 @@ impl Cost {
         self.back_ms.is_some()
     }
 
-    /// The cost as a line of text.
+    /// The cost as lines of text.
     pub(super) fn text(&self) -> String {
         let Self { killed, stall_ms, stall_killed_ms, d_ms, back_ms } = self;
-        let back = back_ms
-            .map_or_else(|| "not back in time".to_owned(), |ms| format!("a member again {ms:.0} ms after its restart"));
+        let back = back_ms.map_or_else(
+            || format!("{:>10} server {killed} did not catch up before the demo ended", "never:"),
+            |ms| format!("{ms:>10.3} ms from its restart until server {killed} took requests again"),
+        );
         format!(
-            "crash         server {killed} killed: nobody answered for {stall_ms:.3} ms (D was {d_ms:.3} ms), its own \
-             clients for {stall_killed_ms:.3} ms; {back}"
+            "crash of server {killed}: the gaps right after the kill, counted from when requests were sent\n  \
+             gap         {stall_ms:>10.3} ms among the requests for the other servers\n  \
+             gap         {stall_killed_ms:>10.3} ms among those for server {killed}, which were retried at another\n  \
+             timeout     {d_ms:>10.3} ms: how long servers wait for a silent one, by recent delays\n  \
+             recovery    {back}\n  \
+             the processor time of server {killed} is not known across its restart\n"
         )
     }
 }

@@ -1,7 +1,7 @@
 //! `ordain load --report`: one page that says it all, for a colleague: figures, pictures, settings, machine.
 //!
 //! **Why one file.** It is sent by mail and opened years later: nothing in it is fetched from elsewhere, and it has no script.
-//! **Not here**: the figures ([`crate::client::stats`]), the pictures ([`crate::hist::plot`]).
+//! **Not here**: the figures ([`crate::client::stats`]), the pictures ([`crate::hist::plot`], [`charts`]).
 
 use std::fmt::Write as _;
 use std::fs;
@@ -9,12 +9,17 @@ use std::fs;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
-use super::Outcome;
+use super::show::{self, NEVER_SENT, Verdict};
+use super::{Outcome, charts};
+use crate::client::load::timeline::Timeline;
 use crate::client::output::REPORT_MARK;
-use crate::client::stats::Report;
+use crate::client::stats::{Report, micros, seconds};
 use crate::hist::plot::{self, PlotError};
 use crate::hist::series::Log;
 use crate::server::config::{Config, Origin};
+
+/// Failovers that the page lists.
+const LISTED_MAX: usize = 10;
 
 const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:1000px;margin:2em auto;padding:0 1em;color:#222;background:#fff}\
 h1{font-size:1.5em}h2{font-size:1.15em;margin-top:2em}table{border-collapse:collapse}td,th{padding:.2em .9em .2em 0;text-align:left;\
@@ -24,7 +29,9 @@ svg{width:100%;height:auto}code{font-size:.92em;overflow-wrap:anywhere}.bad{colo
 /// What the page is made of.
 pub(super) struct Page<'a> {
     pub(super) outcome: &'a Outcome,
+    pub(super) verdict: &'a Verdict,
     pub(super) log: &'a Log,
+    pub(super) timeline: &'a Timeline,
     pub(super) config: Option<&'a Config>,
     /// Warnings to show with the figures.
     pub(super) warnings: &'a [String],
@@ -52,10 +59,15 @@ impl Page<'_> {
             put(&mut page, format_args!("<p class=\"bad\">{}</p>\n", escaped(warning)));
         }
         page += &latencies(report);
-        page += &counts(report);
+        page += &counts(report, self.verdict);
         if !self.outcome.steps.is_empty() {
             page += &self.steps();
         }
+        page += "<h2>Rate, refusals and failovers over time</h2>\n";
+        page += &charts::svg(self.timeline, report.longest_gap_ms.by_server.len())?;
+        page += "<p>An ordered request counts when its answer came, any other when it was due. In a failover the generator \
+                 turns from a server that is silent, slow or stopping to the others, until it hears that server again.</p>\n";
+        page += &self.failovers();
         if self.log.series.iter().any(|series| !series.total.is_empty()) {
             page += "<h2>Latency from when each request was due</h2>\n";
             page += &plot::svg(&[("latency".to_owned(), self.log.clone())])?;
@@ -66,23 +78,55 @@ impl Page<'_> {
     }
 
     fn steps(&self) -> String {
-        let mut text =
-            "<h2>Search for the highest rate</h2>\n<table><tr><th class=\"n\">offered/s<th class=\"n\">ordered/s\
-                        <th class=\"n\">99 %, ms<th>verdict</tr>\n"
-                .to_owned();
+        let (best, confirmed) = show::best(self.outcome);
+        let mut text = format!(
+            "<h2>Search for the highest rate</h2>\n<p>Best: {best}{confirmed}. The pictures show all steps.</p>\n<table><tr><th>kind<th class=\"n\">seconds\
+             <th class=\"n\">offered/s<th class=\"n\">ordered/s<th class=\"n\">99&nbsp;%,&nbsp;ms<th>verdict</tr>\n"
+        );
         for step in &self.outcome.steps {
             put(
                 &mut text,
                 format_args!(
-                    "<tr><td class=\"n\">{:.0}<td class=\"n\">{:.0}<td class=\"n\">{:.3}<td>{}</tr>\n",
+                    "<tr><td>{}<td class=\"n\">{:.2}<td class=\"n\">{:.0}<td class=\"n\">{:.0}<td class=\"n\">{}<td>{}</tr>\n",
+                    step.kind(),
+                    step.seconds,
                     step.rate,
                     step.ordered_per_s,
-                    step.p99_us / 1_000.0,
-                    escaped(step.missed.as_deref().unwrap_or("held"))
+                    millis((step.p99_us > 0.0).then_some(step.p99_us)),
+                    escaped(&step.verdict())
                 ),
             );
         }
         text + "</table>\n"
+    }
+
+    /// The longest failovers, and the changes of configuration that servers on this host know, in the order of time.
+    fn failovers(&self) -> String {
+        let mut longest: Vec<_> = self.timeline.failovers().collect();
+        longest.sort_by_key(|failover| std::cmp::Reverse(failover.length));
+        let more = longest.len().saturating_sub(LISTED_MAX);
+        let listed = longest.iter().take(LISTED_MAX).map(|failover| {
+            let (server, ms) = (failover.server, millis(Some(micros(failover.length.get()))));
+            (
+                failover.start,
+                format!(
+                    "failover from server {server}, for {ms} ms{}",
+                    if failover.lasts { ", until the end" } else { "" }
+                ),
+            )
+        });
+        let changes = self
+            .timeline
+            .events
+            .iter()
+            .map(|(at, text)| (*at, format!("the servers change their configuration; {text}")));
+        let mut rows: Vec<_> = listed.chain(changes).collect();
+        rows.sort();
+        let mut rows: Vec<_> = rows.into_iter().map(|(at, text)| (format!("{:.3} s", seconds(at)), text)).collect();
+        for (count, what) in [(more, "shorter failovers"), (self.timeline.dropped, "still shorter ones, not drawn")] {
+            rows.extend((count > 0).then(|| ("and".to_owned(), format!("{count} {what}"))));
+        }
+        if rows.is_empty() { String::new() } else { table("Failovers", &rows) }
     }
 
     /// The table of servers and of settings that differ from the defaults.
@@ -95,55 +139,54 @@ impl Page<'_> {
     }
 }
 
-/// Index of the lag row, the only one that also covers unanswered requests.
-const LAG: usize = 2;
+/// Microseconds as milliseconds; a dash where nothing was measured.
+fn millis(us: Option<f64>) -> String {
+    us.map_or_else(|| "-".to_owned(), |us| format!("{:.3}", us / 1_000.0))
+}
 
 fn latencies(report: &Report) -> String {
-    let (latency, service, lag) = (&report.latency_us, &report.service_us, &report.send_lag_us);
-    let rows: [(&str, [Option<f64>; 6]); 3] = [
-        (
-            "latency: from when a request was due to its answer",
-            [latency.p50, latency.p90, latency.p99, latency.p999, latency.p9999, latency.max].map(Some),
-        ),
-        (
-            "service: from when it was sent",
-            [Some(service.p50), None, Some(service.p99), Some(service.p999), None, Some(service.max)],
-        ),
-        ("lag: how late the generator sent it", [Some(lag.p50), None, Some(lag.p99), None, None, Some(lag.max)]),
+    let names = [
+        "latency: from when a request was due to its answer",
+        "service: from when it was sent",
+        "send lag: how late the generator sent it",
     ];
-    let is_told = |row: usize| if row == LAG { report.sent > 0 } else { report.has_latency() };
     let mut text = "<table><tr><th>milliseconds".to_owned();
     for point in ["50 %", "90 %", "99 %", "99.9 %", "99.99 %", "greatest"] {
         put(&mut text, format_args!("<th class=\"n\">{point}"));
     }
     text += "</tr>\n";
-    for (row, (name, values)) in rows.into_iter().enumerate() {
+    for (name, row) in names.into_iter().zip(report.percentiles()) {
         put(&mut text, format_args!("<tr><td>{name}"));
-        for value in values {
-            let value = match value {
-                Some(us) if is_told(row) => format!("{:.3}", us / 1_000.0),
-                Some(_) => "-".to_owned(),
-                None => String::new(),
-            };
-            put(&mut text, format_args!("<td class=\"n\">{value}"));
+        for at in 0..6 {
+            put(&mut text, format_args!("<td class=\"n\">{}", millis(row.map(|row| row[at]))));
         }
         text += "</tr>\n";
     }
     text + "</table>\n"
 }
 
-fn counts(report: &Report) -> String {
+fn counts(report: &Report, verdict: &Verdict) -> String {
     let mut rows = vec![
         ("requests offered".to_owned(), report.offered.to_string()),
         ("ordered".to_owned(), report.ordered.to_string()),
-        ("unanswered".to_owned(), report.unanswered.to_string()),
+        ("refused".to_owned(), report.refused.values().sum::<u64>().to_string()),
     ];
-    rows.extend(report.refused.iter().map(|(reason, count)| (format!("refused: {reason}"), count.to_string())));
+    rows.extend(
+        report
+            .refused
+            .iter()
+            .map(|(reason, count)| ("of these".to_owned(), format!("{count} {}", show::reason_text(reason)))),
+    );
+    rows.push(("unanswered".to_owned(), report.unanswered.to_string()));
+    if report.never_sent > 0 {
+        rows.push(("of these".to_owned(), format!("{} never sent: {NEVER_SENT}", report.never_sent)));
+    }
+    rows.push(("targets".to_owned(), verdict.text().unwrap_or_default()));
+    rows.push(("participant ids".to_owned(), verdict.participant_ids.to_string()));
     rows.push(("measured time".to_owned(), format!("{:.3} s", report.seconds)));
     let gap = format!("{:.3} ms", report.longest_gap_ms.overall);
     rows.push(("longest time without an answer".to_owned(), gap));
-    let used = report.cpu_seconds.iter().map(|(name, used)| format!("{} {used:.2} s", name.replace('_', " ")));
-    rows.push(("processor time".to_owned(), used.collect::<Vec<_>>().join(", ")));
+    rows.push(("processor time".to_owned(), show::processor_time(report)));
     rows.push(("engine".to_owned(), report.engine.clone()));
     if report.duplicates + report.contradictions > 0 {
         let broken = format!("{} duplicates, {} contradictions", report.duplicates, report.contradictions);
@@ -199,12 +242,17 @@ fn put(text: &mut String, arguments: std::fmt::Arguments<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::load::harm::Ids;
+    use crate::cli::load::targets::Targets;
+    use crate::types::LocalTime;
 
     #[test]
     fn page_is_whole_and_names_are_text() {
         let log = Log { events: Vec::new(), ..Log::default() };
         let warnings = ["<script>alert(1)</script>".to_owned()];
-        let page = Page { outcome: &Outcome::default(), log: &log, config: None, warnings: &warnings };
+        let (outcome, timeline) = (&Outcome::default(), &Timeline::new(LocalTime::default()));
+        let verdict = &Verdict::of(outcome, Targets::default(), Ids::of(true, 1), false);
+        let page = Page { outcome, verdict, log: &log, timeline, config: None, warnings: &warnings };
         let html = page.html().unwrap();
         assert!(html.starts_with("<!doctype html>") && html.ends_with("</html>\n") && html.contains(REPORT_MARK));
         assert!(html.contains("<h1>No request was ordered</h1>") && html.contains("<td class=\"n\">-"), "{html}");

@@ -1,133 +1,187 @@
-//! `--rate max`: searches, within a given time, for the highest rate whose p99 latency stays under a target.
+//! `--rate max`: chooses the steps of a search for the highest rate that keeps the targets, within a given time.
 //!
-//! **Why double, then halve.** Nothing is known of the cluster, so the rate is doubled until a step fails, then the gap
-//! between the best and the least that failed is halved, geometrically, as long as steps fit into the time.
-//! **Why twice.** A step of a second or two is easily spoilt by something else on the host. So a rate counts as failed
-//! only when it failed twice in a row, and is tried once more after two steps below it have passed.
-//! **Invariants.** The best step is one that was run and passed, never an estimate.
+//! **Short steps estimate.** The rate grows fourfold until a step fails; then the gap between the highest rate that
+//! passed and the lowest that failed is halved, geometrically. Anything else on the host can spoil a short step, so a
+//! rate that failed is tried again once two steps below it have passed.
+//! **Long steps decide.** A short step can also be lucky. So most of the time goes to steps eight times as long, which
+//! begin just under the estimate, back off while they fail, and then close in from below.
+//! **Invariants.** The result has passed a long step, and no long step has failed at or below it. [`next`] depends on
+//! its arguments alone.
+//! **Not here**: running a step ([`super`]), judging it ([`super::targets`]).
+
+use std::time::Duration;
 
 use crate::client::load::Phase;
 use crate::types::Span;
 
 /// First rate tried.
 const FIRST: f64 = 10_000.0;
-/// Rates within this factor count as equal.
-const CLOSE: f64 = 1.03;
-/// Steps the time is divided into.
-const STEPS: u64 = 12;
-/// Shortest step.
-const STEP_MIN: Span = Span::millis(300);
+/// The factor between rates until one has passed and one has failed.
+const STRIDE: f64 = 4.0;
+/// Rates within this factor count as equal: for short steps, and for long ones.
+const CLOSE_SHORT: f64 = 1.1;
+const CLOSE_LONG: f64 = 1.03;
+/// The lengths of a short and of a long step, and of all short steps together, as shares of the whole time.
+const SHORT: f64 = 1.0 / 40.0;
+const LONG: f64 = 1.0 / 5.0;
+const ESTIMATE: f64 = 0.4;
+/// The shortest step, in seconds.
+const SHORT_MIN: f64 = 0.1;
+/// A step has at least about this many requests, since fewer have no 99th percentile.
+const REQUESTS_MIN: f64 = 125.0;
 
-/// The state of a search.
-#[derive(Debug)]
-pub(super) struct Search {
-    best: Option<f64>,
-    failed: Option<f64>,
-    next: f64,
-    step: Span,
-    /// The next step repeats one that failed once.
-    again: bool,
-    /// The next step tries the rate that failed once more.
-    retest: bool,
-    /// The retest failed too.
-    confirmed: bool,
-    /// Steps passed since the last that failed twice.
-    passes: u8,
+/// A step that was run.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tried {
+    pub(super) rate: f64,
+    /// It was a long step.
+    pub(super) confirms: bool,
+    pub(super) passed: bool,
 }
 
-impl Search {
-    /// A search that takes `time` in total.
-    pub(super) fn new(time: Span) -> Self {
-        Self {
-            best: None,
-            failed: None,
-            next: FIRST,
-            step: Span::new(time.get() / STEPS).max(STEP_MIN),
-            again: false,
-            retest: false,
-            confirmed: false,
-            passes: 0,
-        }
-    }
+/// The result so far.
+pub(super) fn confirmed(tried: &[Tried]) -> Option<f64> {
+    bounds(tried, true).0
+}
 
-    /// The next step, if there is one to be made in what is left of the time.
-    pub(super) fn step(&self, left: Span) -> Option<Phase> {
-        let settled = self.is_close() && !self.retest && !self.again;
-        if settled || left < self.step || self.next < 1.0 {
-            return None;
-        }
-        let warmup = Span::new(self.step.get() / 5);
-        Some(Phase { rate: self.next, warmup, duration: Span::new(self.step.get() - warmup.get()) })
+/// The step after those `tried`, and whether it is a long one; `None` if the search is over. It fits into what is `left`
+/// of the `whole` time.
+pub(super) fn next(tried: &[Tried], whole: Span, left: Span) -> Option<(Phase, bool)> {
+    let [whole, left] = [whole, left].map(|span| Duration::from_nanos(span.get()).as_secs_f64());
+    let short = (whole * SHORT).max(SHORT_MIN);
+    let long = (whole * LONG).max(2.0 * short);
+    let has_time = left - short >= whole * (1.0 - ESTIMATE) && !tried.iter().any(|step| step.confirms);
+    let passed = bounds(tried, false).0;
+    if let Some(rate) = estimate(tried).filter(|_| has_time || passed.is_none()) {
+        let length = short.max(REQUESTS_MIN / rate);
+        return (length <= left).then(|| (phase(rate, length, 0.2), false));
     }
+    let rate = confirmation(tried, passed?, left < 1.5 * long)?;
+    // The last step may be shorter than the others.
+    let length = long.max(REQUESTS_MIN / rate).min(left);
+    (length >= (long / 2.0).max(REQUESTS_MIN / rate)).then(|| (phase(rate, length, 0.1), true))
+}
 
-    /// Whether the best rate and the lowest failed rate count as equal.
-    fn is_close(&self) -> bool {
-        matches!((self.best, self.failed), (Some(best), Some(failed)) if failed / best < CLOSE)
-    }
+fn phase(rate: f64, length: f64, warmup: f64) -> Phase {
+    // Whole milliseconds, since messages name them.
+    let span = |seconds| Span::millis(u64::try_from(Duration::from_secs_f64(seconds).as_millis()).unwrap_or(0));
+    Phase { rate, warmup: span(length * warmup), duration: span(length * (1.0 - warmup)) }
+}
 
-    /// Notes how the step went.
-    pub(super) fn took(&mut self, passed: bool) {
-        if !passed && !self.again && !self.retest {
-            self.again = true;
-            return;
-        }
-        if passed {
-            self.best = Some(self.next);
-            self.passes = self.passes.saturating_add(1);
-            if self.retest {
-                self.failed = None;
+/// Among the long or the short steps: the highest rate that passed, and the lowest above it that failed.
+fn bounds(tried: &[Tried], confirms: bool) -> (Option<f64>, Option<f64>) {
+    let rates = |passed| {
+        tried.iter().filter(move |step| (step.confirms, step.passed) == (confirms, passed)).map(|step| step.rate)
+    };
+    let passed = rates(true).reduce(f64::max);
+    (passed, rates(false).filter(|rate| Some(*rate) > passed).reduce(f64::min))
+}
+
+/// The rate of the next short step; `None` if the estimate is good enough.
+fn estimate(tried: &[Tried]) -> Option<f64> {
+    match bounds(tried, false) {
+        (None, None) => Some(FIRST),
+        (None, Some(failed)) => Some(failed / STRIDE),
+        (Some(passed), None) => Some(passed * STRIDE),
+        (Some(passed), Some(failed)) => {
+            let is_it = |step: &&Tried| step.rate.total_cmp(&failed).is_eq();
+            let since = tried.iter().rev().take_while(|step| !is_it(step)).count();
+            let is_close = failed / passed < CLOSE_SHORT;
+            if tried.iter().filter(is_it).count() == 1 && (since >= 2 || is_close) {
+                return Some(failed);
             }
-        } else {
-            self.failed = Some(self.next);
-            (self.confirmed, self.passes) = (self.retest, 0);
+            (!is_close).then(|| (passed * failed).sqrt())
         }
-        self.again = false;
-        self.retest = self.failed.is_some() && !self.confirmed && (self.passes >= 2 || self.is_close());
-        self.next = match (self.best, self.failed) {
-            (Some(_), Some(failed)) if self.retest => failed,
-            (Some(best), Some(failed)) => (best * failed).sqrt(),
-            (Some(best), None) => best * 2.0,
-            (None, Some(failed)) => failed / 4.0,
-            (None, None) => self.next,
-        };
+    }
+}
+
+/// The rate of the next long step; `None` if the result is exact enough. After the `last` there is no time for another.
+fn confirmation(tried: &[Tried], estimate: f64, last: bool) -> Option<f64> {
+    let steps = tried.iter().filter(|step| step.confirms).count();
+    match bounds(tried, true) {
+        (None, None) => Some(estimate * if last { 0.8 } else { 0.95 }),
+        // A cautious result is better than none.
+        (None, Some(failed)) => Some(failed * if last || steps > 2 { 0.7 } else { 0.85 }),
+        // If the second passes too, the estimate was spoilt.
+        (Some(passed), None) => Some(passed * if steps > 1 { 1.3 } else { 1.15 }),
+        (Some(passed), Some(failed)) => (failed / passed >= CLOSE_LONG).then(|| (passed * failed).sqrt()),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::stats::seconds;
+
+    /// Searches a cluster whose steps pass as `passes(rate, seconds)` says, and checks the invariants.
+    fn search(whole: Span, mut passes: impl FnMut(f64, f64) -> bool) -> Option<f64> {
+        let (mut tried, mut left) = (Vec::new(), whole);
+        while let Some((Phase { rate, warmup, duration }, confirms)) = next(&tried, whole, left) {
+            left = Span::new(left.get().checked_sub(warmup.get() + duration.get()).expect("the step fits"));
+            assert!(!confirms || seconds(duration) >= 0.08 * seconds(whole), "{duration} of {whole}");
+            assert!(rate * seconds(duration) >= 99.0, "{rate} for {duration}");
+            tried.push(Tried { rate, confirms, passed: passes(rate, seconds(duration)) });
+        }
+        let best = confirmed(&tried)?;
+        assert!(tried.iter().all(|step| !step.confirms || step.passed == (step.rate <= best)), "{tried:?}");
+        Some(best)
+    }
 
     #[test]
     fn search_closes_in_on_the_limit_from_either_side() {
-        for limit in [900.0, 9_000.0, 137_000.0] {
-            let mut search = Search::new(Span::secs(30));
-            let mut left = Span::secs(60);
-            while let Some(step) = search.step(left) {
-                search.took(step.rate <= limit);
-                left = Span::new(left.get().saturating_sub(Span::secs(3).get()));
+        for limit in [900.0, 9_000.0, 137_000.0, 1_500_000.0] {
+            for whole in [10, 30] {
+                let best = search(Span::secs(whole), |rate, _| rate <= limit).unwrap();
+                assert!(best <= limit && best > limit / 1.1, "{best} of {limit}");
             }
-            let best = search.best.unwrap();
-            assert!(best <= limit && best > limit / 1.1, "{best} of {limit}");
         }
     }
 
     #[test]
     fn one_spoilt_step_decides_nothing_and_two_are_made_good() {
         // Which steps fail whatever their rate: one on the way up; two at the start.
-        for spoilt in [&[2][..], &[0, 1], &[4]] {
-            let mut search = Search::new(Span::secs(30));
-            for number in 0..24 {
-                let Some(step) = search.step(Span::secs(30)) else { break };
-                search.took(step.rate <= 137_000.0 && !spoilt.contains(&number));
-            }
-            let best = search.best.unwrap();
+        for spoilt in [&[1][..], &[2], &[0, 1], &[4]] {
+            let mut numbers = 0..;
+            let passes = |rate, _| !spoilt.contains(&numbers.next().unwrap()) && rate <= 137_000.0;
+            let best = search(Span::secs(30), passes).unwrap();
             assert!(best <= 137_000.0 && best > 137_000.0 / 1.1, "{best} with {spoilt:?}");
         }
     }
 
     #[test]
+    fn rate_that_holds_only_briefly_is_not_the_result() {
+        let best = search(Span::secs(10), |rate, seconds| rate <= if seconds < 1.0 { 150_000.0 } else { 100_000.0 });
+        assert!(best.is_some_and(|best| (70_000.0..=100_000.0).contains(&best)), "{best:?}");
+        assert_eq!(search(Span::secs(10), |_, seconds| seconds < 1.0), None);
+        assert_eq!(search(Span::secs(10), |_, _| false), None);
+    }
+
+    /// The capacity varies by up to 30 % every quarter of a second, and one such time in twenty has a stall. A step
+    /// passes if its mean capacity suffices and at most a quarter of it has stalls.
+    #[test]
+    fn results_on_a_noisy_host_lie_close_together() {
+        for limit in [20_000.0, 300_000.0, 1_500_000.0] {
+            let run = |seed| {
+                let mut random = fastrand::Rng::with_seed(seed);
+                search(Span::secs(10), |rate, seconds| {
+                    let quarters = (0..).take_while(|quarter| f64::from(*quarter) < seconds * 4.0);
+                    let drawn =
+                        quarters.map(|_| (limit * (0.7 + 0.6 * random.f64()), f64::from(random.u8(0..20) == 0)));
+                    let (count, capacity, stalls) =
+                        drawn.fold((0.0, 0.0, 0.0), |sum, one| (sum.0 + 1.0, sum.1 + one.0, sum.2 + one.1));
+                    rate <= capacity / count && stalls <= count / 4.0
+                })
+            };
+            let mut found: Vec<f64> = (0..1_000).map(|seed| run(seed).unwrap_or(0.0) / limit).collect();
+            found.sort_by(f64::total_cmp);
+            let [least, low, high, most] = [10, 50, 950, 999].map(|rank| found[rank]);
+            assert!(least > 0.6 && high / low < 1.35 && most < 1.2, "{limit}: {least} {low} {high} {most}");
+        }
+    }
+
+    #[test]
     fn no_step_is_begun_that_does_not_fit() {
-        assert!(Search::new(Span::secs(12)).step(Span::millis(999)).is_none());
-        assert!(Search::new(Span::secs(12)).step(Span::secs(1)).is_some());
+        assert!(next(&[], Span::secs(40), Span::millis(999)).is_none());
+        assert!(next(&[], Span::secs(40), Span::secs(1)).is_some());
     }
 }

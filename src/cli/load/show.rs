@@ -8,6 +8,8 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 
 use super::Outcome;
+use super::harm::Ids;
+use super::targets::Targets;
 use crate::client::load::Progress;
 use crate::client::stats::{HELD_BACK, Report, micros};
 use crate::types::Refusal;
@@ -52,12 +54,12 @@ impl Bar {
 /// At most 68 characters, so that bar and text fit a terminal of 80.
 fn message(progress: &Progress) -> String {
     let mut text = format!(
-        "{:.1} s, {:.0}/s, {} ordered, {} in flight, p99 {:.0} us",
+        "{:.1} s, {:.0}/s, {} ordered, {} in flight, p99 {:.2} ms",
         crate::client::stats::seconds(progress.elapsed),
         progress.rate,
         progress.ordered,
         progress.in_flight,
-        micros(progress.latency_p99.get())
+        micros(progress.latency_p99.get()) / 1_000.0
     );
     text.truncate(MESSAGE_CHARS_MAX);
     text
@@ -75,17 +77,53 @@ pub struct Step {
     pub ordered_per_s: f64,
     /// 99th percentile of the latency.
     pub p99_us: f64,
-    /// Whether it kept the target, and nothing was refused.
+    /// Whether it kept the targets.
     pub passed: bool,
     /// Why it did not pass.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missed: Option<String>,
+    /// The measured time.
+    pub seconds: f64,
+    /// Whether it is one of the long steps, which alone decide the result.
+    pub confirmation: bool,
 }
 
 impl Step {
-    pub(super) fn of(rate: f64, report: &Report, missed: Option<String>) -> Self {
-        let (ordered_per_s, p99_us) = (report.ordered_per_s, report.latency_us.p99);
-        Self { rate: rate.round(), ordered_per_s, p99_us, passed: missed.is_none(), missed }
+    pub(super) fn of(rate: f64, confirmation: bool, report: &Report, missed: Option<String>) -> Self {
+        let (ordered_per_s, p99_us, seconds) = (report.ordered_per_s, report.latency_us.p99, report.seconds);
+        Self { rate: rate.round(), ordered_per_s, p99_us, passed: missed.is_none(), missed, seconds, confirmation }
+    }
+
+    pub(super) const fn kind(&self) -> &'static str {
+        if self.confirmation { "confirmation" } else { "step" }
+    }
+
+    pub(super) fn verdict(&self) -> String {
+        self.missed.as_ref().map_or_else(|| "held".to_owned(), |why| format!("missed: {why}"))
+    }
+}
+
+/// What is said of a run besides its figures.
+#[derive(Debug, Serialize)]
+pub(super) struct Verdict {
+    pub(super) participant_ids: Ids,
+    pub(super) targets: Targets,
+    /// Null if there are no targets.
+    pub(super) targets_met: Option<bool>,
+    pub(super) targets_missed: Vec<String>,
+    pub(super) interrupted: bool,
+}
+
+impl Verdict {
+    pub(super) fn of(outcome: &Outcome, targets: Targets, participant_ids: Ids, interrupted: bool) -> Self {
+        let targets_missed = targets.missed(outcome);
+        let targets_met = targets.text().map(|_| targets_missed.is_empty());
+        Self { participant_ids, targets, targets_met, targets_missed, interrupted }
+    }
+
+    /// The targets and whether they were met; `None` if there are none.
+    pub(super) fn text(&self) -> Option<String> {
+        Some(format!("{}: {}", if self.targets_met? { "met" } else { "missed" }, self.targets.text()?))
     }
 }
 
@@ -97,82 +135,104 @@ struct Json<'a> {
     best_rate: Option<f64>,
     #[serde(skip_serializing_if = "<[Step]>::is_empty")]
     steps: &'a [Step],
-    interrupted: bool,
+    #[serde(flatten)]
+    verdict: &'a Verdict,
 }
 
-/// The outcome, as JSON or as a table.
-pub(super) fn outcome(outcome: &Outcome, interrupted: bool, json: bool) -> String {
-    if json {
-        let best_rate = outcome.best.map(f64::round);
-        let json = Json { report: &outcome.report, best_rate, steps: &outcome.steps, interrupted };
-        let text = serde_json::to_string(&json).expect("a report has string keys only");
-        return text + "\n";
-    }
+/// The outcome for programs.
+pub(super) fn json(outcome: &Outcome, verdict: &Verdict) -> String {
+    let json =
+        Json { report: &outcome.report, best_rate: outcome.best.map(f64::round), steps: &outcome.steps, verdict };
+    serde_json::to_string(&json).expect("a report has string keys only") + "\n"
+}
+
+/// The outcome for people.
+pub(super) fn text(outcome: &Outcome, verdict: &Verdict) -> String {
     let mut text = String::new();
     for step in &outcome.steps {
-        let verdict = step.missed.as_ref().map_or_else(|| "held".to_owned(), |why| format!("missed: {why}"));
-        line(
-            &mut text,
-            format_args!(
-                "step          {:>10.0}/s offered {:>10.0}/s ordered   p99 {:>10} us   {verdict}",
-                step.rate,
-                step.ordered_per_s,
-                cell(step.p99_us, step.p99_us > 0.0)
-            ),
-        );
+        let (kind, p99) = (step.kind(), cell((step.p99_us > 0.0).then_some(step.p99_us)));
+        let Step { rate, ordered_per_s, seconds, .. } = step;
+        let figures =
+            format!("{rate:>10.0}/s offered {ordered_per_s:>10.0}/s ordered in {seconds:>5.2} s   p99 {p99:>9} us");
+        line(&mut text, format_args!("{kind:<13} {figures}   {}", step.verdict()));
     }
     if !outcome.steps.is_empty() {
-        match outcome.best {
-            Some(best) => line(&mut text, format_args!("best step     {best:>10.0}/s")),
-            None => line(&mut text, format_args!("best step           none: no rate kept the target; the last step:")),
-        }
+        line(&mut text, format_args!("best step     {:>12}{}", best(outcome).0, best(outcome).1));
     }
-    text + &table(&outcome.report)
+    text += &table(&outcome.report);
+    if let Some(targets) = verdict.text() {
+        line(&mut text, format_args!("targets       {targets}"));
+    }
+    text
+}
+
+/// The result of a search, and the rest of the sentence: what confirmed it.
+pub(super) fn best(outcome: &Outcome) -> (String, String) {
+    let Some(best) = outcome.best else {
+        return ("none".to_owned(), ": no rate was confirmed; the figures are of the last step".to_owned());
+    };
+    let failed = outcome.steps.iter().filter(|step| step.confirmation && !step.passed).map(|step| step.rate);
+    let above = failed.filter(|rate| *rate > best).reduce(f64::min);
+    let above = above.map_or_else(|| "the time allowed no more".to_owned(), |rate| format!("{rate:.0}/s was not"));
+    (
+        format!("{best:.0}/s"),
+        format!(", confirmed for {:.1} s ({above}); the figures are of that step", outcome.report.seconds),
+    )
+}
+
+/// Why a request may time out before it is sent.
+pub(super) const NEVER_SENT: &str = "the generator was late, or waited for earlier answers";
+
+/// What to add wherever requests are called unanswered.
+pub(super) fn never_sent(report: &Report) -> String {
+    if report.never_sent > 0 { format!(" ({} of them never sent)", report.never_sent) } else { String::new() }
 }
 
 /// How the requests ended.
 fn counted(report: &Report) -> String {
     let mut text = String::new();
     let refused: u64 = report.refused.values().sum();
-    line(
-        &mut text,
-        format_args!(
-            "requests      {:>10} offered, {} ordered, {refused} refused, {} unanswered in {:.3} s",
-            report.offered, report.ordered, report.unanswered, report.seconds
-        ),
-    );
+    let Report { offered, ordered, unanswered, seconds, .. } = report;
+    let ends = format!("{ordered} ordered, {refused} refused, {unanswered} unanswered{}", never_sent(report));
+    line(&mut text, format_args!("requests      {offered:>10} offered, {ends} in {seconds:.3} s"));
     for (reason, count) in &report.refused {
-        line(&mut text, format_args!("  refused     {count:>10} {reason}"));
-    }
-    let held_back = report.refused.get(HELD_BACK).copied().unwrap_or(0);
-    let never_sent = report.offered.saturating_sub(report.sent + held_back).min(report.unanswered);
-    if never_sent > 0 {
-        line(&mut text, format_args!("  unanswered  {never_sent:>10} never sent: the generator came to them too late"));
+        line(&mut text, format_args!("  refused     {count:>10} {}", reason_text(reason)));
     }
     text
+}
+
+/// The name of a refusal, explained if no server gave it.
+pub(super) fn reason_text(reason: &str) -> String {
+    if reason == HELD_BACK {
+        format!("{reason}: never sent, since the servers took no more")
+    } else {
+        reason.to_owned()
+    }
 }
 
 /// Microseconds; a dash where nothing was measured.
-fn cell(us: f64, is_measured: bool) -> String {
-    if is_measured { format!("{us:.1}") } else { "-".to_owned() }
+fn cell(us: Option<f64>) -> String {
+    us.map_or_else(|| "-".to_owned(), |us| format!("{us:.1}"))
 }
 
-/// The percentiles of latency, service time and lag, a line each.
+/// The percentiles of latency, service time and lag, a line each, and what they mean.
 fn points(report: &Report) -> String {
-    let (latency, service, lag) = (&report.latency_us, &report.service_us, &report.send_lag_us);
-    let (told, sent) = (|us| cell(us, report.has_latency()), |us| cell(us, report.sent > 0));
-    let none = String::new;
-    let rows = [
-        ("us", ["p50", "p90", "p99", "p99.9", "p99.99", "max"].map(str::to_owned)),
-        ("latency", [latency.p50, latency.p90, latency.p99, latency.p999, latency.p9999, latency.max].map(told)),
-        ("service", [told(service.p50), none(), told(service.p99), told(service.p999), none(), told(service.max)]),
-        ("send lag", [sent(lag.p50), none(), sent(lag.p99), none(), none(), sent(lag.max)]),
-    ];
+    let head = ("microseconds", ["p50", "p90", "p99", "p99.9", "p99.99", "max"].map(str::to_owned));
+    let cells = report.percentiles().map(|row| std::array::from_fn(|at| cell(row.map(|row| row[at]))));
     let mut text = String::new();
-    for (name, [p50, p90, p99, p999, p9999, max]) in rows {
+    for (name, [p50, p90, p99, p999, p9999, max]) in
+        [head].into_iter().chain(["latency", "service", "send lag"].into_iter().zip(cells))
+    {
         line(&mut text, format_args!("{name:<13} {p50:>10} {p90:>10} {p99:>10} {p999:>10} {p9999:>10} {max:>10}"));
     }
-    text
+    text + "              latency: from when a request was due until its answer, in two parts:\n              \
+            send lag until the load generator sent it, service from then on\n"
+}
+
+/// Processor time by process.
+pub(super) fn processor_time(report: &Report) -> String {
+    let used = report.cpu_seconds.iter().map(|(name, used)| format!("{} {used:.2} s", name.replace('_', " ")));
+    used.collect::<Vec<_>>().join(", ")
 }
 
 /// A report for people: counts, then latencies in microseconds.
@@ -182,17 +242,18 @@ pub fn table(report: &Report) -> String {
     line(&mut text, format_args!("throughput    {:>10.0} ordered/s", report.ordered_per_s));
     text += &points(report);
     let gaps = &report.longest_gap_ms;
-    let by_server: Vec<String> = gaps.by_server.iter().map(|(id, gap)| format!("{id}: {gap:.3}")).collect();
-    line(&mut text, format_args!("longest gap   {:>10.3} ms (by server {})", gaps.overall, by_server.join(", ")));
+    line(&mut text, format_args!("longest gap   {:>10.3} ms without any answer, anywhere in the run", gaps.overall));
+    for (id, gap) in gaps.by_server.iter().filter(|_| gaps.by_server.len() > 1) {
+        line(&mut text, format_args!("              {gap:>10.3} ms among the requests for server {id}"));
+    }
     if !report.cpu_seconds.is_empty() {
-        let used: Vec<String> = report.cpu_seconds.iter().map(|(name, used)| format!("{name} {used:.2}")).collect();
-        line(&mut text, format_args!("processor           {} s", used.join(", ")));
+        line(&mut text, format_args!("processor     time used: {}", processor_time(report)));
     }
     if report.provisional > 0 {
         line(
             &mut text,
             format_args!(
-                "provisional   {:>10} told before they were certain: {} confirmed, {} corrected",
+                "provisional   {:>10} answers came before they were certain: {} confirmed, {} corrected",
                 report.provisional, report.confirmed, report.corrected
             ),
         );
@@ -212,12 +273,18 @@ pub fn table(report: &Report) -> String {
 /// Warnings to show with the figures.
 #[must_use]
 pub fn warnings(report: &Report) -> Vec<String> {
-    let mut warnings: Vec<String> = refusals(report).into_iter().chain(silence(report)).collect();
+    // Requests are held back from silent servers too, and a lower rate would not help.
+    let refusals = refusals(report).filter(|_| !report.is_unanswered());
+    let mut warnings: Vec<String> = refusals.into_iter().chain(silence(report)).collect();
+    if report.never_sent > 0 {
+        let Report { never_sent, unanswered, .. } = report;
+        warnings.push(format!("{never_sent} of the {unanswered} unanswered requests were never sent: {NEVER_SENT}"));
+    }
     let (lag, latency) = (report.send_lag_us.p99, report.latency_us.p99);
     if report.ordered > 0 && lag > 200.0 && lag > latency / 2.0 {
         warnings.push(format!(
-            "the generator itself was late (p99 {lag:.0} us of {latency:.0} us latency): the figures are of the load as \
-             offered, not of the cluster alone; lower the rate or give it a processor of its own"
+            "the generator itself was late: send lag makes up {lag:.0} of the {latency:.0} microseconds of p99 latency. \
+             `service` shows the cluster alone; lower --rate, or give the generator a processor of its own"
         ));
     }
     if report.duplicates + report.contradictions > 0 {
@@ -263,7 +330,8 @@ fn silence(report: &Report) -> Option<String> {
     } else {
         format!("the servers said {}", said.join("; "))
     };
-    Some(format!("nothing was ordered, and {} requests had no answer in time; {said}", report.unanswered))
+    let (unanswered, never_sent) = (report.unanswered, never_sent(report));
+    Some(format!("nothing was ordered, and {unanswered} requests had no answer in time{never_sent}; {said}"))
 }
 
 /// Advice to the user for a refusal.
@@ -306,6 +374,7 @@ mod tests {
             planned: Span::secs(86_400),
             offered: u64::MAX,
             ordered: u64::MAX,
+            failed: 0,
             in_flight: 65_536,
             latency_p99: Span::secs(3_600),
             rate: 100e6,
@@ -322,6 +391,8 @@ mod tests {
         assert_eq!(latency.split_whitespace().collect::<Vec<_>>(), ["latency", "-", "-", "-", "-", "-", "-"]);
         let why = warnings(&report).join("\n");
         assert!(why.ends_with("the servers said 120 times no_quorum (start the servers that are down)"), "{why}");
+        let held = Report { refused: [(HELD_BACK, 9)].into(), ..report.clone() };
+        assert!(held.is_unanswered() && warnings(&held) == [why]);
         let some = Report { ordered: 1, ..report };
         assert_eq!(warnings(&some), Vec::<String>::new());
     }

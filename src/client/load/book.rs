@@ -4,8 +4,9 @@
 
 use hdrhistogram::Histogram;
 
+use super::timeline::Count;
 use super::{Files, Phase};
-use crate::client::machine::{Completion, End, Event};
+use crate::client::machine::{Completion, End, Event, Machine};
 use crate::client::stats::{Recorder, Report, Times};
 use crate::client::trace::{Line, Outcome};
 use crate::hist::histogram;
@@ -27,6 +28,8 @@ pub struct Progress {
     pub offered: u64,
     /// How many of those were ordered.
     pub ordered: u64,
+    /// How many of those were refused or unanswered.
+    pub failed: u64,
     /// Requests in flight.
     pub in_flight: usize,
     /// 99th percentile of the latency so far.
@@ -84,6 +87,7 @@ impl PhaseRecorder {
 
     /// Counts a request that became due.
     pub(super) fn due(&mut self, start: LocalTime) {
+        self.files.count(Count::Offered, start);
         if start >= self.measured.0 {
             self.recorder.due(start);
         }
@@ -98,6 +102,7 @@ impl PhaseRecorder {
 
     /// Counts a request that timed out before it could be submitted.
     pub(super) fn never_asked(&mut self, start: LocalTime, now: LocalTime) {
+        self.files.count(Count::NeverSent, start);
         if start >= self.measured.0 {
             self.recorder.never_asked(now);
         }
@@ -105,8 +110,18 @@ impl PhaseRecorder {
 
     /// Counts a request that was dropped because the servers accepted no more when it was due.
     pub(super) fn held_back(&mut self, start: LocalTime, now: LocalTime) {
+        self.files.count(Count::Refused, start);
         if start >= self.measured.0 {
             self.recorder.held_back(now);
+        }
+    }
+
+    /// Notes which of the servers the client avoids.
+    pub(super) fn servers(&mut self, machine: &Machine, servers: usize, now: LocalTime) {
+        if let Some(timeline) = self.files.timeline_mut() {
+            for server in (0..servers).filter_map(ServerId::from_place) {
+                timeline.server(server, machine.peer(server).silent, now);
+            }
         }
     }
 
@@ -140,6 +155,12 @@ impl PhaseRecorder {
         if let End::Ordered(view) = done.end {
             self.recorder.number(view.head().order);
         }
+        match done.end.outcome() {
+            Outcome::Ordered => self.files.count(Count::Ordered, now),
+            Outcome::Refused(_) => self.files.count(Count::Refused, due),
+            Outcome::Unanswered if done.sent == LocalTime::NEVER => self.files.count(Count::NeverSent, due),
+            Outcome::Unanswered => self.files.count(Count::Unanswered, due),
+        }
         if done.user & MEASURED != 0 {
             self.record(now, due, done);
         }
@@ -165,6 +186,9 @@ impl PhaseRecorder {
             Outcome::Refused(refusal) => self.recorder.refused(done.server, refusal, now),
             Outcome::Unanswered => {
                 self.recorder.unanswered(done.server, now);
+                if done.sent == LocalTime::NEVER {
+                    self.recorder.never_sent();
+                }
                 done.said.into_iter().for_each(|refusal| self.recorder.said(refusal));
             }
         }
@@ -195,6 +219,7 @@ impl PhaseRecorder {
             planned: Span::new(self.phase.warmup.get() + self.phase.duration.get()),
             offered: self.recorder.offered_so_far(),
             ordered: self.recorder.ordered_so_far(),
+            failed: self.recorder.failed_so_far(),
             in_flight,
             latency_p99: self.recorder.latency_p99(),
             rate: self.phase.rate,
@@ -206,6 +231,9 @@ impl PhaseRecorder {
     pub(super) fn close(mut self, now: LocalTime, end: LocalTime, servers: usize) -> (Files, Report) {
         if now > self.row_start && !self.row.is_empty() {
             self.write_row(now.since(self.row_start));
+        }
+        if let Some(timeline) = self.files.timeline_mut() {
+            timeline.offered_until(end);
         }
         let measured = end.max(self.last_answer).since(self.measured.0);
         let report = self.recorder.report(now, measured, servers);

@@ -5,8 +5,8 @@
 //!
 //! **Why open.** A closed loop waits for the servers and so hides their stalls. Here latency counts from the intended
 //! start ([`super::stats`]). A request that cannot be sent on time is sent late; one that cannot be sent within the
-//! timeout is `unanswered`. A request that is due while the servers accept no more is dropped and counted as refused
-//! ([`HELD_BACK`]), as a program under backpressure would do.
+//! timeout is `unanswered` and `never_sent`. A request that is due while the servers accept no more is dropped and
+//! counted as refused ([`HELD_BACK`]), as a program under backpressure would do.
 //! **Provisional answers** (`insurance.mode = deadline`) end a user's wait, so latency is measured up to them. A
 //! request is finished and traced only when its place is certain.
 //! **Why parked.** The generator shares processors with what it measures; it sleeps until the next start, an answer or a
@@ -17,6 +17,7 @@
 mod book;
 mod files;
 mod schedule;
+pub(crate) mod timeline;
 
 use std::io;
 
@@ -253,6 +254,11 @@ impl Generator {
         Ok(generator)
     }
 
+    /// Names participants that are reserved for tests from now on, instead of those from 1.
+    pub(crate) const fn use_test_ids(&mut self) {
+        self.participants.use_test_ids();
+    }
+
     /// The output files and their errors.
     #[must_use]
     pub const fn files(&self) -> &Files {
@@ -346,6 +352,7 @@ impl Generator {
             }
             self.send(now);
             book.rows(now);
+            book.servers(&self.machine, self.plan.cluster.servers.len(), now);
             if now >= next_progress {
                 watch(&book.progress(now, self.machine.in_flight()));
                 next_progress = now.plus(PROGRESS);

@@ -73,6 +73,8 @@ pub struct Participants {
     least: usize,
     most: usize,
     space: u32,
+    /// The smallest id.
+    first: u32,
     /// Walker's tables for a skewed draw: for each id, the probability of keeping it, and the alias to use otherwise.
     alias: Option<Box<[(f32, u32)]>>,
 }
@@ -87,7 +89,12 @@ impl Participants {
         let enough = usize::try_from(space).is_ok_and(|space| space >= most);
         assert!(least >= 1 && least <= most && enough, "{least}..{most} of {space}");
         let alias = if let Skew::Zipf(exponent) = skew { Some(walker(space, exponent)) } else { None };
-        Self { random: fastrand::Rng::with_seed(seed), least, most, space, alias }
+        Self { random: fastrand::Rng::with_seed(seed), least, most, space, first: 1, alias }
+    }
+
+    /// Draws ids that are reserved for tests from now on.
+    pub(super) const fn use_test_ids(&mut self) {
+        self.first = NodeId::FIRST_TEST.get();
     }
 
     /// Replaces `ids` by a fresh draw.
@@ -97,9 +104,9 @@ impl Participants {
         // A heavy skew draws the same ids again and again. When the tries run out, take neighbouring ids.
         let mut tries = 16 * count;
         while ids.len() < count {
-            let mut id = NodeId::new(self.one());
+            let mut id = NodeId::new(self.first + self.one());
             while ids.contains(&id) && tries == 0 {
-                id = NodeId::new(id.get() % self.space + 1);
+                id = NodeId::new(self.first + (id.get() - self.first + 1) % self.space);
             }
             tries = tries.saturating_sub(1);
             if !ids.contains(&id) {
@@ -112,8 +119,8 @@ impl Participants {
         let at = self.random.u32(0..self.space);
         let stands_for = self.alias.as_ref().and_then(|table| table.get(usize::try_from(at).ok()?)).copied();
         match stands_for {
-            Some((itself, other)) if self.random.f32() >= itself => other + 1,
-            _ => at + 1,
+            Some((itself, other)) if self.random.f32() >= itself => other,
+            _ => at,
         }
     }
 }
@@ -185,6 +192,24 @@ mod tests {
                 assert!(sorted.len() == ids.len() && ids.iter().all(|id| (1..=64).contains(&id.get())));
             }
             assert!(counts[0] == 0 && counts[1..].iter().all(|count| *count > 0), "{skew:?}");
+        }
+    }
+
+    #[test]
+    fn test_ids_are_the_same_draw_in_the_reserved_range() {
+        for (space, skew) in [(64, Skew::Zipf(8.0)), (1 << 24, Skew::Uniform)] {
+            let mut low = Participants::new(1, 1, 64, space, skew);
+            let mut reserved = low.clone();
+            reserved.use_test_ids();
+            let (mut ids, mut test_ids) = (Vec::new(), Vec::new());
+            for _ in 0..100 {
+                low.draw(&mut ids);
+                reserved.draw(&mut test_ids);
+                assert!(test_ids.iter().all(|id| id.is_test()) && !ids.iter().any(|id| id.is_test()));
+                assert!(
+                    ids.iter().map(|id| id.get() - 1 + NodeId::FIRST_TEST.get()).eq(test_ids.iter().map(|id| id.get()))
+                );
+            }
         }
     }
 

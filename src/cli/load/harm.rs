@@ -1,0 +1,84 @@
+//! What a load takes from the real users of a cluster, said before it begins.
+//!
+//! **Why.** Its transactions are real, but nobody forwards them. A participant whose sequence they joined waits for them.
+//! **Not here**: drawing the ids ([`crate::client::load`]).
+
+use std::fmt;
+
+use serde::Serialize;
+
+use super::{Args, Rate};
+use crate::client::stats::{float, human, seconds};
+use crate::client::tx_host::Options;
+use crate::server::config::Config;
+use crate::types::NodeId;
+
+/// The participant ids that a load draws from.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Ids {
+    first: u32,
+    last: u32,
+}
+
+impl Ids {
+    pub(super) const fn of(test_ids: bool, space: u32) -> Self {
+        let first = if test_ids { NodeId::FIRST_TEST.get() } else { 1 };
+        Self { first, last: first + (space - 1) }
+    }
+}
+
+impl fmt::Display for Ids {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} to {}", self.first, self.last)
+    }
+}
+
+/// One line for each harm that this load may do. The servers' limits are known only from a configuration.
+pub(super) fn notes(args: &Args, ids: Ids, config: Option<&Config>) -> Vec<String> {
+    let mut notes = Vec::new();
+    if !NodeId::new(ids.first).is_test() {
+        notes.push(format!(
+            "this load uses up sequence numbers of participants {ids}; give --test-ids to keep it away from real participants"
+        ));
+    }
+    let Rate::PerSecond(rate) = args.rate else {
+        notes.push(
+            "--rate max overloads the cluster: other clients wait longer, and records are retained only briefly"
+                .to_owned(),
+        );
+        notes.extend(config.and_then(|config| table(args, f64::INFINITY, config)));
+        return notes;
+    };
+    let Some(config) = config else { return notes };
+    let requests = rate * (seconds(args.warmup) + seconds(args.duration));
+    notes.extend(table(args, requests, config));
+    let ledger = &config.settings().ledger;
+    let records = float(ledger.retain_entries as u64).min(float(ledger.retain_parts as u64) / parts(args));
+    let timeout = Options::default().timeout;
+    if requests > records && records / rate < seconds(timeout) {
+        notes.push(format!(
+            "at this rate the servers retain a record for {:.1} s, and clients retry for {}: a late retry is refused \
+             (ledger.retain_entries, ledger.retain_parts)",
+            records / rate,
+            human(timeout)
+        ));
+    }
+    notes
+}
+
+/// Participants of the average transaction.
+fn parts(args: &Args) -> f64 {
+    float((args.participants.0 + args.participants.1) as u64) / 2.0
+}
+
+/// A warning if so many requests may fill more than a tenth of the table of participants.
+fn table(args: &Args, requests: f64, config: &Config) -> Option<String> {
+    let (ids, room) =
+        (f64::from(args.participant_space).min(requests * parts(args)), config.settings().ledger.participants);
+    (10.0 * ids > float(room as u64)).then(|| {
+        format!(
+            "up to {ids:.0} of the {room} participant ids that the servers have room for (ledger.participants) stay taken \
+             after this load; a smaller --participant-space takes fewer"
+        )
+    })
+}

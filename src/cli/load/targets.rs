@@ -1,0 +1,192 @@
+//! The thresholds that decide a load's exit status, and whether a step of a search has passed.
+//!
+//! **Why a latency target implies a share.** Latency is of the answered requests, so it would improve with every refusal.
+//! **Not here**: which rates are tried ([`super::search`]).
+
+use std::str::FromStr;
+
+use serde::{Serialize, Serializer};
+
+use super::{Args, Outcome, Rate, show};
+use crate::client::stats::{Report, float, human, micros, seconds};
+use crate::types::Span;
+
+/// A share of the offered requests, in percent.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Share(f64);
+
+impl FromStr for Share {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let number = text.strip_suffix('%').unwrap_or(text).trim().parse::<f64>().ok();
+        match number.filter(|percent| (0.0..=100.0).contains(percent)) {
+            // Taken as percent, 0.99 would let nearly any run pass.
+            Some(share) if share > 0.0 && share <= 1.0 && !text.ends_with('%') => {
+                Err(format!("write {}% if that is meant, or {text}%", (share * 1e9).round() / 1e7))
+            }
+            Some(percent) => Ok(Self(percent)),
+            None => Err("allowed: 0% to 100%, such as 99.9%".to_owned()),
+        }
+    }
+}
+
+impl Share {
+    /// Whether `failed` of `offered` requests are too many.
+    fn is_missed(self, failed: u64, offered: f64) -> bool {
+        // Exactly the share is enough, although 99.9 has no exact binary form.
+        float(failed) > offered * (100.0 - self.0) / 100.0 + 1e-6
+    }
+}
+
+/// What a run must achieve.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(super) struct Targets {
+    #[serde(rename = "p99_us", serialize_with = "in_micros")]
+    p99: Option<Span>,
+    #[serde(rename = "ordered_percent")]
+    ordered: Option<Share>,
+    /// The measured time of a run at one rate; `None` for a search.
+    #[serde(skip)]
+    duration: Option<Span>,
+}
+
+fn in_micros<S: Serializer>(span: &Option<Span>, serializer: S) -> Result<S::Ok, S::Error> {
+    span.map(|span| micros(span.get())).serialize(serializer)
+}
+
+impl Targets {
+    pub(super) fn of(args: &Args) -> Self {
+        let (p99, ordered) = (args.target_p99, args.target_ordered);
+        match args.rate {
+            Rate::PerSecond(_) => Self { p99, ordered, duration: Some(args.duration) },
+            Rate::Max => {
+                Self { p99: p99.or(Some(Span::millis(10))), ordered: ordered.or(Some(Share(100.0))), duration: None }
+            }
+        }
+    }
+
+    /// The targets in words; `None` if there are none.
+    pub(super) fn text(&self) -> Option<String> {
+        let p99 = self.p99.map(|p99| format!("p99 within {}", human(p99)));
+        let ordered = self.ordered.map(|Share(percent)| format!("{percent} % ordered"));
+        p99.into_iter().chain(ordered).reduce(|p99, ordered| format!("{p99}, {ordered}"))
+    }
+
+    /// Whether a step of `planned` requests can no longer pass, now that so many have `failed`.
+    pub(super) fn is_lost(&self, failed: u64, planned: f64) -> bool {
+        self.ordered.is_some_and(|share| share.is_missed(failed, planned))
+    }
+
+    /// Why a step of a search missed the targets, if it did.
+    pub(super) fn step(&self, report: &Report, duration: Span) -> Option<String> {
+        // A short step must not fail for the distance to the servers.
+        self.share(report).or_else(|| self.latency(report, duration, report.service_us.p50 / 1e6))
+    }
+
+    /// Each target that a run or a whole search missed, with what was measured.
+    pub(super) fn missed(&self, outcome: &Outcome) -> Vec<String> {
+        let Some(duration) = self.duration else { return self.unconfirmed(outcome).into_iter().collect() };
+        let report = &outcome.report;
+        let implied = || {
+            let is_missed = report.ordered == 0 || report.unanswered > 0 || is_missed(Share(99.0), report);
+            (self.p99.is_some() && self.ordered.is_none() && is_missed).then(|| shortfall(report))
+        };
+        let p99 = implied().or_else(|| self.latency(report, duration, 0.0));
+        let p99 = p99.map(|why| format!("--target-p99 was missed: {why}"));
+        let share = self.share(report).zip(self.ordered);
+        p99.into_iter()
+            .chain(share.map(|(why, Share(percent))| format!("--target-ordered {percent}% was missed: {why}")))
+            .collect()
+    }
+
+    /// Why a search has no result, if it has none.
+    fn unconfirmed(&self, outcome: &Outcome) -> Option<String> {
+        let targets = self.text().filter(|_| outcome.best.is_none())?;
+        let last = outcome
+            .steps
+            .last()
+            .map(|step| format!("; {}/s last: {}", step.rate, step.missed.as_deref().unwrap_or("held")));
+        let long = if outcome.steps.iter().any(|step| step.passed) {
+            " for long enough; give a longer --duration"
+        } else {
+            ""
+        };
+        Some(format!("no rate kept the targets ({targets}){long}{}", last.unwrap_or_default()))
+    }
+
+    fn share(&self, report: &Report) -> Option<String> {
+        (is_missed(self.ordered?, report) || report.ordered == 0).then(|| shortfall(report))
+    }
+
+    /// The latency must be within the target, and the answers must keep up: the last comes close to the planned end.
+    fn latency(&self, report: &Report, duration: Span, slack_s: f64) -> Option<String> {
+        let target = self.p99?;
+        if !report.has_latency() {
+            return Some(shortfall(report));
+        }
+        if report.latency_us.p99 > micros(target.get()) {
+            let (target, measured) = (human(target), report.latency_us.p99 / 1_000.0);
+            return Some(format!("the 99 % point is {measured:.3} ms, the target {target}"));
+        }
+        let (took, planned) = (report.seconds, seconds(duration));
+        (took > 1.05 * planned + slack_s).then(|| format!("answers took {took:.3} s, the run was {planned} s"))
+    }
+}
+
+fn is_missed(share: Share, report: &Report) -> bool {
+    share.is_missed(report.offered.saturating_sub(report.ordered), float(report.offered))
+}
+
+/// What became of the requests that were not ordered.
+fn shortfall(report: &Report) -> String {
+    let Report { offered, ordered, unanswered, .. } = report;
+    let unanswered =
+        (*unanswered > 0).then(|| format!("{unanswered} of {offered} requests unanswered{}", show::never_sent(report)));
+    let all = show::refused_counts(report).into_iter().chain(unanswered);
+    all.reduce(|refused, unanswered| format!("{refused}; {unanswered}"))
+        .unwrap_or_else(|| format!("{ordered} of {offered} requests ordered"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::stats::Latency;
+
+    /// How a run of 1,000 requests with a p99 of 2 ms misses the targets.
+    fn missed(p99_ms: Option<u64>, ordered: Option<&str>, refused: u64, unanswered: u64) -> Vec<String> {
+        let report = Report {
+            offered: 1_000,
+            ordered: 1_000 - refused - unanswered,
+            refused: [("overloaded", refused)].into(),
+            unanswered,
+            never_sent: unanswered / 2,
+            latency_us: Latency { p99: 2_000.0, ..Latency::default() },
+            ..Report::default()
+        };
+        let (p99, ordered) = (p99_ms.map(Span::millis), ordered.map(|text| text.parse().unwrap()));
+        Targets { p99, ordered, duration: Some(Span::secs(1)) }.missed(&Outcome { report, ..Outcome::default() })
+    }
+
+    #[test]
+    fn each_target_is_judged_by_itself_and_exactly() {
+        assert!(missed(None, None, 500, 400).is_empty());
+        assert!(missed(None, Some("99.9%"), 1, 0).is_empty() && missed(Some(2), Some("90"), 50, 50).is_empty());
+        let share = "--target-ordered 99.9% was missed: 2 of 1000 requests unanswered (1 of them never sent)";
+        assert_eq!(missed(Some(2), Some("99.9%"), 0, 2), [share]);
+        let p99 = "--target-p99 was missed: the 99 % point is 2.000 ms, the target 1 ms";
+        assert_eq!(missed(Some(1), Some("99.9%"), 0, 2), [p99, share]);
+    }
+
+    #[test]
+    fn latency_target_alone_is_not_met_by_refusing() {
+        let misses =
+            [(10, 0), (11, 0), (0, 1)].map(|(refused, unanswered)| missed(Some(2), None, refused, unanswered).len());
+        assert_eq!(misses, [0, 1, 1]);
+    }
+
+    #[test]
+    fn share_that_may_be_a_fraction_is_refused() {
+        assert_eq!(Share::from_str("0.999").unwrap_err(), "write 99.9% if that is meant, or 0.999%");
+        assert!(["101%", "-1", "nan", "", "%"].iter().all(|text| Share::from_str(text).is_err()));
+    }
+}
