@@ -65,9 +65,11 @@ impl Source {
         Ok(Reader::unpacking(&self.path, again)?.only(self.filter.clone(), self.assumed_base))
     }
 
-    /// The chosen part.
+    /// The chosen part, in the order of time: rotated logs may have been joined in any order.
     pub(crate) fn into_chosen(self) -> Result<Log, ReadError> {
-        if self.filter == Filter::default() { Ok(self.log) } else { Log::of(&mut self.reader()?) }
+        let mut log = if self.filter == Filter::default() { self.log } else { Log::of(&mut self.reader()?)? };
+        log.series.iter_mut().for_each(|series| series.points.sort_by_key(|point| point.at));
+        Ok(log)
     }
 
     /// Whether any row was chosen.

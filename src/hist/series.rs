@@ -109,8 +109,6 @@ impl Log {
             }
         }
         log.is_cut = reader.is_cut();
-        // Rotated logs may have been joined in any order.
-        log.series.iter_mut().for_each(|series| series.points.sort_by_key(|point| point.at));
         Ok(log)
     }
 
