@@ -54,6 +54,7 @@ pub(crate) const PARTS: &[Part] = &[
                 protocol/distance.rs protocol/slow/ wire/ping.rs
                 protocol/machine/ protocol/path.rs protocol/paths.rs protocol/peer.rs protocol/pieces.rs protocol/quiet.rs
                 protocol/speak.rs protocol/speech.rs protocol/streams.rs server/order/freshness.rs server/whereabouts.rs
+                server/listening.rs server/order/sources.rs
                 wire/frame/ wire/fresh.rs wire/mod.rs wire/path.rs wire/speaks.rs",
     },
     Part {

@@ -8,8 +8,10 @@ use std::process::ExitCode;
 use serde_json::{Value as Json, json};
 
 use super::{Error, Status, out};
+use crate::engine::names::listed;
 use crate::server::config::Config;
 use crate::server::fault::Faults;
+use crate::server::servers::{NAMES_PATIENCE, mixed_families, names};
 use crate::server::settings::{Auth, find};
 use crate::server::value::{Kind, literal, quoted};
 use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, WINDOW};
@@ -142,12 +144,35 @@ fn check(file: &File) -> Result<ExitCode, Error> {
         }
     };
     let _key_is_good = config.cluster_key()?;
+    check_hosts(&config)?;
     warn_if_open(&config);
     let auth = config.rows().find(|row| row.key == "auth").map(|row| row.value).unwrap_or_default();
     let servers = config.servers().len();
     let plural = if servers == 1 { "" } else { "s" };
     out::line(format_args!("{}: ok: {servers} server{plural}, auth {auth}", path.display()))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Looks the hosts up, as a server here would. A name without an address is no fault: it may have one elsewhere, or later.
+fn check_hosts(config: &Config) -> Result<(), Error> {
+    let (path, mut names) = (config.path().display(), names(config.servers(), |server| server.peer_port));
+    for (server, found) in config.servers().iter().zip(names.all(NAMES_PATIENCE)) {
+        let (id, host, known) = (server.id, &server.host, names.known(server.id.place()));
+        match found {
+            Err(cause) if host.contains('%') => {
+                return Err(Error::usage(format!("{path}: server {id}: {host}: {cause}")));
+            }
+            Err(cause) => out::note(format_args!(
+                "ordain: warning: {path}: server {id}: its name {host} has no address here ({cause})"
+            )),
+            Ok(_) if known.iter().filter(|address| !address.ip().is_loopback()).count() > 1 => out::note(format_args!(
+                "ordain: {path}: server {id}: its name {host} leads to {}; it listens at each, and others may pick any",
+                listed(known)
+            )),
+            Ok(_) => {}
+        }
+    }
+    mixed_families(&names).map_or(Ok(()), |text| Err(Error::usage(format!("{path}: {text}"))))
 }
 
 /// Warns on stderr if authentication is off.

@@ -4,19 +4,21 @@
 //! owner of the directory, and everybody may read the configuration, whatever the umask.
 
 use std::fs;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::keygen;
 use super::target::number;
 use super::{Error, out};
+use crate::engine::names::Names;
 use crate::keys::{self, regular};
 use crate::server::access;
 use crate::server::config::Config;
+use crate::server::servers::{NAMES_PATIENCE, mixed_families};
 use crate::server::template;
 use crate::server::value::{Kind, Wrong};
-use crate::types::NodeId;
+use crate::types::{NodeId, SERVERS_MAX};
 
 const EXAMPLES: &str = "Examples:
   ordain init d                                   three servers on this host, ports 7100 to 7105
@@ -71,7 +73,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     } else {
         set.push(("load.test_ids", "true"));
     }
-    if hosts.iter().any(|host| host.parse::<Ipv6Addr>().is_ok()) {
+    if is_ipv6(&hosts)? {
         // IPv6 headers are 20 bytes longer.
         set.push(("wire.payload", "1452"));
     }
@@ -115,6 +117,17 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         ));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Whether the servers will use IPv6, as far as this host can look their names up.
+fn is_ipv6(hosts: &[String]) -> Result<bool, Error> {
+    let hosts: Vec<&str> = hosts.iter().map(|host| host.trim_matches(['[', ']'])).take(SERVERS_MAX).collect();
+    let mut names = Names::new(hosts.iter().map(|host| ((*host).to_owned(), 0)));
+    let _each_may_fail = names.all(NAMES_PATIENCE);
+    if let Some(text) = mixed_families(&names) {
+        return Err(Error::usage(format!("--hosts: {text}")));
+    }
+    Ok(names.common_family() == Some(true) || hosts.iter().any(|host| host.contains(':')))
 }
 
 /// Splits the list of hosts. Keeps an empty item so that it is refused: a shell variable may have been empty.

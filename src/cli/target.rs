@@ -23,7 +23,7 @@ use crate::server::config::Config;
 use crate::server::quantity::{self, Flaw, Measure};
 use crate::server::servers::{NAMES_PATIENCE, addresses};
 use crate::server::template;
-use crate::server::value::{Kind, Value};
+use crate::server::value::{Kind, Value, Wrong};
 use crate::types::{SERVERS_MAX, ServerId, Span, TxId};
 use crate::wire::PAYLOAD_DEFAULT;
 
@@ -132,8 +132,9 @@ fn host_and_port(text: &str) -> Result<(String, u16), Error> {
         Some((host, port)) => (host, port.parse().ok().filter(|port| *port > 0)),
         None => (text, Some(template::BASE_PORT + 1)),
     };
-    match (port, Kind::Host.parse(host)) {
-        (Some(port), Some(Value::Word(host))) => Ok((host, port)),
+    match (port, Kind::Host.read(host)) {
+        (Some(port), Ok(Value::Word(host))) => Ok((host, port)),
+        (Some(_), Err(why @ Wrong::Form(_))) => Err(Error::usage(format!("--servers: '{text}': {why}write HOST:PORT"))),
         _ => Err(Error::usage(format!("--servers: '{text}' is no HOST:PORT, such as 10.0.0.1:7101 or db-1:7101"))),
     }
 }

@@ -6,6 +6,8 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::census::Census;
+use super::machine::Machine;
+use crate::engine::{clock, route};
 use crate::keys::Identity;
 use crate::types::{Instance, Refusal, ServerId};
 use crate::wire::PAYLOAD_DEFAULT;
@@ -105,6 +107,15 @@ impl Cluster {
     #[must_use]
     pub fn server_at(&self, address: SocketAddr) -> Option<ServerId> {
         self.servers.iter().position(|server| *server == address).and_then(ServerId::from_place)
+    }
+
+    /// Tells a client's machine how long its datagrams to each server may be, as far as the kernel knows.
+    pub(crate) fn measure_paths(&self, machine: &mut Machine) {
+        for (place, address) in self.servers.iter().enumerate() {
+            if let Some((server, bytes)) = ServerId::from_place(place).zip(route::carries(*address)) {
+                machine.path_carries(server, bytes, clock::monotonic());
+            }
+        }
     }
 
     /// The local address to bind for talking to `server`: of the same family, and loopback if the server's is.

@@ -13,37 +13,61 @@
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// A backend's counters of work and errors since its start.
 pub use crate::stats::metrics::IoFigures as Counters;
 use crate::types::{LocalTime, Timestamp};
 
 /// Identifies a worker's socket by its index in the list that the backend was created with.
+///
+/// If the socket is bound to all addresses, the id of a [`Received`] also stands for the address that was asked, and
+/// what is sent with that id leaves from there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SocketId(u16);
+pub struct SocketId {
+    place: u16,
+    /// The backend's number for the local address; 0 is the socket's own.
+    pub(super) local: u8,
+}
 
 impl SocketId {
     /// The socket at `place` of the backend's list.
     #[must_use]
     pub const fn new(place: u16) -> Self {
-        Self(place)
+        Self { place, local: 0 }
     }
     /// The place in the backend's list.
     #[must_use]
     pub const fn place(self) -> usize {
-        self.0 as usize
+        self.place as usize
     }
     /// The place as a number.
     #[must_use]
     pub const fn get(self) -> u16 {
-        self.0
+        self.place
     }
 }
 
 impl fmt::Display for SocketId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "socket {}", self.0)
+        write!(f, "socket {}", self.get())
+    }
+}
+
+/// The id of one of a worker's first 256 sockets in two bytes, for messages that are copied for every entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShortSocketId(u8, u8);
+
+impl From<SocketId> for ShortSocketId {
+    fn from(id: SocketId) -> Self {
+        Self(u8::try_from(id.place).unwrap_or(u8::MAX), id.local)
+    }
+}
+
+impl From<ShortSocketId> for SocketId {
+    fn from(ShortSocketId(place, local): ShortSocketId) -> Self {
+        Self { place: place.into(), local }
     }
 }
 
@@ -117,6 +141,20 @@ pub trait Io {
 
     /// Sends the queued datagrams now instead of at the end of the turn, at the price of a system call.
     fn hurry(&mut self) {}
+
+    /// The address from which datagrams sent with this id leave; `None` if the kernel picks it.
+    fn source(&self, _socket: SocketId) -> Option<IpAddr> {
+        None
+    }
+
+    /// Says whether a socket's datagrams that are too long for their path are fragmented, or lost.
+    fn allow_fragments(&mut self, _socket: SocketId, _is_allowed: bool) {}
+
+    /// Takes the next client to which a datagram had to be fragmented, with the longest payload that reaches it whole.
+    /// Bit k of `sockets` is set if the caller owns the socket at place k.
+    fn narrow_path(&mut self, _sockets: u64) -> Option<(SocketAddr, usize)> {
+        None
+    }
 
     /// The longest payload that can be sent or received.
     fn payload_max(&self) -> usize;

@@ -7,6 +7,7 @@
 //!   atomics.
 //! - [`backend`] is a worker's I/O interface; [`uring`] implements it; [`poll`] waits for descriptors without io_uring.
 //! - [`net`] creates UDP sockets; [`stamped`] is a socket with send time stamps; [`names`] resolves host names.
+//! - `route` sets a datagram's source address, and whether it may be fragmented.
 //! - [`clock`] is the only reader of the system's clocks; [`device`] reads a network device's clock.
 //! - [`pages`] backs tables and the heap with huge pages; [`generation`] detects that the virtual machine was restored.
 //!
@@ -42,6 +43,7 @@ pub mod place;
 pub mod poll;
 #[cfg(feature = "server")]
 pub mod ring;
+pub(crate) mod route;
 #[cfg(feature = "server")]
 pub mod stamped;
 #[cfg(feature = "server")]

@@ -5,14 +5,16 @@
 //! buffer that the kernel silently capped must be noticed before datagrams are lost.
 //!
 //! **Invariants.** Sockets are nonblocking and close-on-exec. IPv6 sockets take IPv6 only, so that both families can have
-//! the same port. `IP_MTU_DISCOVER` is left as the system has it.
+//! the same port. A socket bound to all addresses reports at which one each datagram arrived.
 //! **Limits**: buffers of at most 2 GiB. **Not here**: receiving and sending (`uring`).
 
 use std::error::Error;
 use std::fmt;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+
+use super::route::{self, Discovery, Fragments};
 
 /// The options for a new socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -161,6 +163,8 @@ pub struct Socket {
     stamps: bool,
     gathers: bool,
     merges: bool,
+    discovery: Discovery,
+    fragments: Fragments,
 }
 
 impl Socket {
@@ -169,11 +173,31 @@ impl Socket {
     /// # Errors
     /// [`SocketError`]: what failed, why and what helps.
     pub fn bind(address: SocketAddr, options: SocketOptions) -> Result<Self, SocketError> {
+        Self::bind_with(address, options, Fragments::Allowed, true)
+    }
+
+    /// Like [`Socket::bind`], with a rule for fragments. Unless `is_here`, the host need not have the address yet.
+    pub(crate) fn bind_with(
+        address: SocketAddr,
+        options: SocketOptions,
+        fragments: Fragments,
+        is_here: bool,
+    ) -> Result<Self, SocketError> {
         let other = |step| move |cause| SocketError::Other { step, address, cause };
         let family = if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
         let fd = open(family).map_err(|cause| refusal("make a socket for", address, cause))?;
         if address.is_ipv6() {
             set(&fd, libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, 1).map_err(other("set up"))?;
+        }
+        if address.ip().is_unspecified() {
+            let (level, option) = match address {
+                SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_PKTINFO),
+                SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO),
+            };
+            set(&fd, level, option, 1).map_err(other("set up"))?;
+        }
+        if !is_here {
+            set(&fd, libc::IPPROTO_IP, libc::IP_FREEBIND, 1).map_err(other("set up"))?;
         }
         if options.shared_port {
             set(&fd, libc::SOL_SOCKET, libc::SO_REUSEPORT, 1).map_err(other("share the port of"))?;
@@ -194,7 +218,33 @@ impl Socket {
         bind(&fd, address).map_err(|cause| refusal("bind", address, cause))?;
         let socket = UdpSocket::from(fd);
         let local = socket.local_addr().map_err(other("read the address of"))?;
-        Ok(Self { socket, local, receive, send, stamps, gathers, merges })
+        let discovery = Discovery::of(&socket, local);
+        discovery.set(&socket, fragments).map_err(other("forbid fragments on"))?;
+        Ok(Self { socket, local, receive, send, stamps, gathers, merges, discovery, fragments })
+    }
+
+    #[cfg(feature = "server")]
+    pub(super) const fn fragments(&self) -> Fragments {
+        self.fragments
+    }
+
+    #[cfg(feature = "server")]
+    pub(super) fn set_fragments(&mut self, fragments: Fragments) {
+        if self.fragments != fragments && self.discovery.set(&self.socket, fragments).is_ok() {
+            self.fragments = fragments;
+        }
+    }
+
+    /// Sends datagrams that the kernel has refused as too long, and lets it fragment them.
+    pub(crate) fn send_in_fragments<'a>(
+        &self,
+        source: Option<IpAddr>,
+        to: SocketAddr,
+        datagrams: impl IntoIterator<Item = &'a [u8]>,
+    ) -> io::Result<()> {
+        self.discovery.set(&self.socket, Fragments::Allowed)?;
+        let sent = datagrams.into_iter().try_for_each(|datagram| route::send(&self.socket, source, to, datagram));
+        self.discovery.set(&self.socket, self.fragments).and(sent)
     }
 
     /// The address, with the port the system chose if it was asked to.
@@ -323,18 +373,18 @@ fn length_of<T>() -> libc::socklen_t {
     libc::socklen_t::try_from(size_of::<T>()).unwrap_or(0)
 }
 
-fn set(fd: &impl AsRawFd, level: libc::c_int, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
+pub(super) fn set(fd: &impl AsRawFd, level: libc::c_int, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
     let length = length_of::<libc::c_int>();
     // SAFETY: the value is an int and its length is given.
     let status = unsafe { libc::setsockopt(fd.as_raw_fd(), level, option, (&raw const value).cast(), length) };
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-fn ask(fd: &impl AsRawFd, option: libc::c_int) -> io::Result<libc::c_int> {
+pub(super) fn ask(fd: &impl AsRawFd, level: libc::c_int, option: libc::c_int) -> io::Result<libc::c_int> {
     let (mut value, mut length): (libc::c_int, _) = (0, length_of::<libc::c_int>());
     let place = (&raw mut value).cast();
     // SAFETY: the place is an int and its length is given.
-    let status = unsafe { libc::getsockopt(fd.as_raw_fd(), libc::SOL_SOCKET, option, place, &raw mut length) };
+    let status = unsafe { libc::getsockopt(fd.as_raw_fd(), level, option, place, &raw mut length) };
     if status == 0 { Ok(value) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -344,13 +394,24 @@ fn buffer(fd: &impl AsRawFd, asked: Option<usize>, [force, plain]: [libc::c_int;
         let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX / 2).min(libc::c_int::MAX / 2);
         set(fd, libc::SOL_SOCKET, force, bytes).or_else(|_| set(fd, libc::SOL_SOCKET, plain, bytes))?;
     }
-    let got = usize::try_from(ask(fd, plain)?).unwrap_or(0) / 2;
+    let got = usize::try_from(ask(fd, libc::SOL_SOCKET, plain)?).unwrap_or(0) / 2;
     Ok(Granted { asked, got })
 }
 
 /// Asks for a receive buffer of `bytes` for a client's socket. Returns how many it got.
 pub(crate) fn receive_buffer(socket: &impl AsRawFd, bytes: usize) -> io::Result<usize> {
     Ok(buffer(socket, Some(bytes), [libc::SO_RCVBUFFORCE, libc::SO_RCVBUF])?.got)
+}
+
+/// A socket at a port that the system chooses. Bound to all IPv6 addresses, it also sends to IPv4.
+#[cfg(feature = "server")]
+pub(super) fn sender(host: IpAddr) -> io::Result<UdpSocket> {
+    let fd = open(if host.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 })?;
+    if host.is_ipv6() {
+        set(&fd, libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, 0)?;
+    }
+    bind(&fd, SocketAddr::new(host, 0))?;
+    Ok(fd.into())
 }
 
 fn bind(fd: &OwnedFd, address: SocketAddr) -> io::Result<()> {

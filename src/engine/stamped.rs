@@ -12,7 +12,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd as _;
 
-use super::clock;
+use super::{clock, net, route};
 use crate::types::Timestamp;
 
 /// Longest datagram.
@@ -41,9 +41,7 @@ impl Stamped {
     /// # Errors
     /// What the system said.
     pub fn bind(host: IpAddr) -> io::Result<Self> {
-        let socket = UdpSocket::bind((host, 0))?;
-        socket.set_nonblocking(true)?;
-        let mut made = Self { socket, sent: 0, stamps: false };
+        let mut made = Self { socket: net::sender(host)?, sent: 0, stamps: false };
         made.stamps = made.ask().is_ok();
         Ok(made)
     }
@@ -76,7 +74,12 @@ impl Stamped {
 
     /// Sends a datagram. Returns its sequence number, or `None` if sending failed.
     pub fn send(&mut self, to: SocketAddr, data: &[u8]) -> Option<u32> {
-        if self.socket.send_to(data, to).is_ok() {
+        self.send_from(None, to, data)
+    }
+
+    /// The same from `source`, an address of this host.
+    pub(crate) fn send_from(&mut self, source: Option<IpAddr>, to: SocketAddr, data: &[u8]) -> Option<u32> {
+        if route::send(&self.socket, source, to, data).is_ok() {
             let place = self.sent;
             self.sent = self.sent.wrapping_add(1);
             return Some(place);

@@ -6,16 +6,17 @@
 //! **Limits**: those of a [`Map`](super::map::Map).
 //! **Not here**: signals, readiness, the log (`run`).
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use super::config::Config;
 use super::counts::Counts;
 use super::figures::{self, House};
 use super::ingress::{self, About, Ingress};
+use super::listening;
 use super::map::Part;
 use super::memory::{Memory, MemoryError, Remembered, make_dir};
 use super::offers;
-use super::order::{self, IngressLink, Order};
+use super::order::{self, IngressLink, Order, PeerSocket};
 use super::patience::until_there;
 use super::readers::{self, ReaderLink};
 use super::reload::Reload;
@@ -138,6 +139,8 @@ pub struct Assembly {
     pub house: Placed,
     /// The address at which Prometheus reads the metrics; `None` if disabled.
     pub metrics: Option<SocketAddr>,
+    /// All such addresses, if the server has several.
+    pub(super) all_metrics: Vec<SocketAddr>,
     /// The names of the shared settings, in the order by which events index them.
     pub shared: Vec<&'static str>,
     /// Tracks the addresses of the other servers.
@@ -262,35 +265,52 @@ fn at(place: &super::map::CorePlan, part: Part) -> Option<usize> {
     place.roles.iter().position(|role| *role == part)
 }
 
-/// A role with its socket, before it is assigned to a worker.
+/// A role with its sockets, one for each address, before it is assigned to a worker.
 struct Cast {
     role: Box<dyn Role>,
-    socket: Socket,
+    sockets: Vec<Socket>,
 }
 
-/// Binds the peer socket, and one socket on the client port for each ingress.
-fn sockets(plan: &Plan<'_>, own: IpAddr) -> Result<(Socket, Vec<Socket>), StartError> {
-    let server = plan.config.server(plan.id);
-    let peers = plan.socket(SocketAddr::new(own, server.peer_port), false)?;
-    let address = SocketAddr::new(own, server.client_port);
-    let shared = plan.map.ingresses() > 1;
-    let first = plan.socket(address, shared)?;
-    let mut sockets = vec![first];
-    while sockets.len() < plan.map.ingresses() {
-        sockets.push(plan.socket(address, shared)?);
+/// Binds the sockets of `order`, and those of each ingress, at every address of the server. It needs only the first.
+fn sockets(plan: &mut Plan<'_>, peers: &[Option<SocketAddr>]) -> Result<(Vec<Socket>, Vec<Vec<Socket>>), StartError> {
+    let mut roles: Vec<Vec<Socket>> = (0..=plan.map.ingresses()).map(|_| Vec::new()).collect();
+    for own in until_there(plan.is_stopped, || listening::addresses(plan.config.server(plan.id), peers))? {
+        let parts = (0..roles.len()).map(|at| if at == 0 { Part::Order } else { Part::Ingress });
+        match parts.map(|part| plan.socket(own, part)).collect::<Result<Vec<_>, _>>() {
+            Ok(sockets) => {
+                roles.iter_mut().zip(sockets).for_each(|(role, socket)| role.push(socket));
+                plan.own.push(own);
+            }
+            Err(StartError::Socket(error)) if !plan.own.is_empty() => {
+                tracing::warn!("server {} listens only at its other addresses: {error}", plan.id);
+            }
+            Err(error) => return Err(error),
+        }
     }
-    Ok((peers, sockets))
+    Ok((roles.remove(0), roles))
+}
+
+/// The id of the first socket of a worker's role. The role's other sockets follow it.
+fn first_socket(plan: &Plan<'_>, role: usize) -> u16 {
+    u16::try_from(role * plan.own.len()).unwrap_or(0)
+}
+
+/// The sockets of `order`, whose place among its worker's roles is `role`.
+fn peer_sockets(plan: &Plan<'_>, role: usize) -> Vec<PeerSocket> {
+    let all = (first_socket(plan, role)..).map(SocketId::new).zip(&plan.own);
+    all.map(|(id, own)| PeerSocket { id, address: own.address.ip(), is_here: own.is_here }).collect()
 }
 
 /// The table row of each role in the map: its worker, rings and socket.
-fn rows(plan: &Plan<'_>, peer: &Socket, clients: &[Socket], stamped: bool) -> Vec<Row> {
+fn rows(plan: &Plan<'_>, peer: &[Socket], clients: &[Vec<Socket>], stamped: bool) -> Vec<Row> {
     let depth = plan.depth();
-    let about = |socket: &Socket| {
+    let about = |sockets: &[Socket]| {
+        let (socket, all) = (&sockets[0], sockets.iter().map(|socket| socket.local().to_string()));
         let (receive, send) = (socket.receive_buffer().got >> 10, socket.send_buffer().got >> 10);
         let dated = if stamped && socket.stamps() { "dated by the kernel" } else { "dated when read" };
-        format!("udp {}, buffers {receive} + {send} KiB, {dated}", socket.local())
+        format!("udp {}, buffers {receive} + {send} KiB, {dated}", all.collect::<Vec<_>>().join(" and "))
     };
-    let mut clients = clients.iter();
+    let mut clients = clients.iter().map(Vec::as_slice);
     let mut rows = Vec::new();
     for (core, place) in plan.map.cores().enumerate() {
         for role in &place.roles {
@@ -320,11 +340,12 @@ fn run(
         for part in &place.roles {
             cast.extend(if *part == Part::Order { order.take() } else { ingresses.next() });
         }
-        let (roles, sockets): (Vec<_>, Vec<_>) = cast.into_iter().map(|Cast { role, socket }| (role, socket)).unzip();
-        let uring = Uring::new(plan.uring(), sockets, bell)?.with_alarm();
+        let (roles, sockets): (Vec<_>, Vec<_>) = cast.into_iter().map(|Cast { role, sockets }| (role, sockets)).unzip();
+        let uring = Uring::new(plan.uring(), sockets.into_iter().flatten().collect(), bell)?.with_alarm();
         let mut core = Worker::new(plan.core(&name, place.cpu), uring).counting(counting);
-        for (at, role) in (0..).zip(roles) {
-            core = core.with(role, &[SocketId::new(at)]);
+        for (at, role) in roles.into_iter().enumerate() {
+            let sockets: Vec<_> = (first_socket(plan, at)..first_socket(plan, at + 1)).map(SocketId::new).collect();
+            core = core.with(role, &sockets);
         }
         cores.push(core);
     }
@@ -382,9 +403,27 @@ fn rings(plan: &Plan<'_>, place: &super::map::CorePlan, order: &Bell, own: &Bell
     (gate, Near { asked: asked_in, told, inquiries: inquiries_in, sheets })
 }
 
+/// Creates every ingress of the map with `make`, each with its sockets, its metrics and its link to `order`.
+fn ingresses(
+    plan: &Plan<'_>,
+    bells: &[Bell],
+    order_core: usize,
+    parts: impl Iterator<Item = (Vec<Socket>, Owner<metrics::Ingress>)>,
+    mut make: impl FnMut(Near, SocketId, Owner<metrics::Ingress>, &Bell) -> Ingress,
+) -> (Vec<IngressLink>, Vec<Cast>) {
+    let places = plan.map.cores().zip(bells).flat_map(|(place, bell)| {
+        (0..place.roles.len()).filter(|at| place.roles[*at] == Part::Ingress).map(move |at| (place, bell, at))
+    });
+    let cast = places.zip(parts).map(|((place, bell, at), (sockets, counts))| {
+        let (gate, near) = rings(plan, place, &bells[order_core], bell);
+        (gate, Cast { role: Box::new(make(near, SocketId::new(first_socket(plan, at)), counts, bell)), sockets })
+    });
+    cast.unzip()
+}
+
 /// Returns the buffer space that the kernel did not grant the sockets, and a reader of their drop counters.
-fn watched(clients: &[Socket], peer: &Socket) -> Result<(Option<Shortage>, Drops), StartError> {
-    let sockets: Vec<&Socket> = clients.iter().chain([peer]).collect();
+fn watched(clients: &[Vec<Socket>], peer: &[Socket]) -> Result<(Option<Shortage>, Drops), StartError> {
+    let sockets: Vec<&Socket> = clients.iter().flatten().chain(peer).collect();
     let drops = Drops::of(sockets.iter().copied());
     let drops = drops.map_err(|cause| StartError::System { what: "descriptors to watch the sockets", cause })?;
     Ok((Shortage::of(&sockets), drops))
@@ -433,38 +472,32 @@ pub fn start(config: &Config, id: ServerId) -> Result<Assembly, StartError> {
 /// # Errors
 /// As [`start`], and [`StartError::Stopped`].
 pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool) -> Result<Assembly, StartError> {
-    let plan = Plan::new(config, id, is_stopped);
+    let mut plan = Plan::new(config, id, is_stopped);
     let (keyring, peers) = (config.keyring()?, plan.peers());
-    let (peer_socket, clients) = sockets(&plan, until_there(is_stopped, || plan.own_address(&peers))?)?;
+    let (for_peers, clients) = sockets(&mut plan, &peers)?;
     let (whereabouts, lookout) = plan.whereabouts(peers);
-    let (shortage, drops) = watched(&clients, &peer_socket)?;
+    let (shortage, drops) = watched(&clients, &for_peers)?;
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
     let mut blocks = blocks(&plan, &keyring)?;
     let (memory, before, kept) = recall(config, id, &keyring)?;
     let protocol = plan.settings(seed()?, seed()?, &before)?;
     room::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
     let stamped = probe::stamps_come() != Some(false);
-    let (rows, bytes) = (rows(&plan, &peer_socket, &clients, stamped), plan.bytes(&protocol));
-    let (counts, mut countings) = (figures::views(&blocks.order, &blocks.ingresses), blocks.ingresses.into_iter());
+    let (rows, bytes) = (rows(&plan, &for_peers, &clients, stamped), plan.bytes(&protocol));
+    let counts = figures::views(&blocks.order, &blocks.ingresses);
 
     let (about, bells) = (about(&plan, &counts, &blocks.house), bells(&plan, &stop)?);
     let order_core = plan.map.cores().position(|place| at(place, Part::Order).is_some()).unwrap_or(0);
     let mut reload = Reload::new(config, &keyring);
-    let (mut gates, mut ingresses, mut clients) = (Vec::new(), Vec::new(), clients.into_iter());
-    for (place, bell) in plan.map.cores().zip(&bells) {
-        for (index, _) in (0_u16..).zip(&place.roles).filter(|(_, role)| **role == Part::Ingress) {
-            let (Some(socket), Some(counts)) = (clients.next(), countings.next()) else { break };
-            let (gate, near) = rings(&plan, place, &bells[order_core], bell);
-            gates.push(gate);
-            let (keys, ends) = (ClientKeys::new(&keyring), (done.clone(), stop.clone()));
-            let role = near.ingress(&plan, SocketId::new(index), keys, counts, about.clone(), ends);
-            ingresses.push(Cast { role: Box::new(role.reloading(reload.link_ingress(bell))), socket });
-        }
-    }
+    let ingress = |near: Near, socket, counts, bell: &Bell| {
+        let (keys, ends) = (ClientKeys::new(&keyring), (done.clone(), stop.clone()));
+        near.ingress(&plan, socket, keys, counts, about.clone(), ends).reloading(reload.link_ingress(bell))
+    };
+    let (gates, ingresses) = ingresses(&plan, &bells, order_core, clients.into_iter().zip(blocks.ingresses), ingress);
     let order_at = plan.map.cores().nth(order_core).and_then(|place| at(place, Part::Order)).unwrap_or(0);
     let order = Order::new(order::OrderSetup {
         settings: protocol,
-        socket: SocketId::new(u16::try_from(order_at).unwrap_or(0)),
+        socket: SocketId::new(first_socket(&plan, order_at)),
         peers,
         whereabouts,
         keys: PeerKeys::new(&keyring),
@@ -473,7 +506,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         read: (&config.settings().read).into(),
         events: events_in,
         counts: blocks.order,
-        clock: plan.clock(peer_socket.local(), blocks.dial)?,
+        clock: plan.clock(blocks.dial)?,
         kept: kept.clone(),
         done: done.clone(),
         stop: stop.clone(),
@@ -481,8 +514,9 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slice: SLICE,
     });
     let order = order.reloading(reload.link_order(&bells[order_core]));
-    let role = Box::new(order.with_slow_policy(plan.slow_policy()).watching(&config.settings().cluster.vm_clock));
-    let (cores, pages) = run(&plan, bells, Some(Cast { role, socket: peer_socket }), ingresses, blocks.cores, &stop)?;
+    let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan, order_at));
+    let role = Box::new(order.watching(&config.settings().cluster.vm_clock));
+    let (cores, pages) = run(&plan, bells, Some(Cast { role, sockets: for_peers }), ingresses, blocks.cores, &stop)?;
     blocks.house.publish(&plan.labels(&cores))?;
     blocks.house.watch(drops, Stages::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
     Ok(Assembly {
@@ -501,7 +535,8 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         servers: config.servers().len(),
         house_cpu: plan.map.house_cpu(),
         house: Placed::default(),
-        metrics: plan.metrics()?,
+        metrics: plan.metrics().first().copied(),
+        all_metrics: plan.metrics(),
         shared: config.shared().names(),
         lookout,
         reload,

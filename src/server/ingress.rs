@@ -18,6 +18,7 @@ use self::backlog::Backlog;
 use self::duplicates::Duplicates;
 use self::held::Held;
 use self::inquiries::Inquiries;
+use self::narrow::NarrowPaths;
 use self::packets::{Packet, Packets};
 use super::crowd::{Crowd, LEFT};
 use super::key_use;
@@ -44,12 +45,16 @@ mod backlog;
 mod duplicates;
 mod held;
 mod inquiries;
+mod narrow;
 mod packets;
 mod receive;
 
-/// Memory for the proofs of clients' addresses, and for recognising duplicates.
-pub const PROOF_BYTES: usize =
-    Addresses::BYTES + Duplicates::BYTES + Held::BYTES + DATAGRAMS * size_of::<(Reply, Challenge)>();
+/// Memory for the proofs of clients' addresses, for narrow paths, and for recognising duplicates.
+pub const PROOF_BYTES: usize = Addresses::BYTES
+    + NarrowPaths::BYTES
+    + Duplicates::BYTES
+    + Held::BYTES
+    + DATAGRAMS * size_of::<(Reply, Challenge)>();
 /// Memory for datagrams that wait for room in the ring.
 pub const BACKLOG_BYTES: usize = Backlog::BYTES;
 /// How soon the role looks again for room in the ring, if no answer wakes it.
@@ -96,7 +101,7 @@ const fn requests_max(body_len: usize) -> usize {
 /// Everything needed to create the role.
 #[derive(Debug)]
 pub struct IngressSetup {
-    /// Its client socket.
+    /// Its first client socket. Each answer leaves through the socket at which its request came in.
     pub socket: SocketId,
     /// The keys of principals.
     pub keys: ClientKeys,
@@ -159,7 +164,8 @@ impl About {
 
 /// The role.
 pub struct Ingress {
-    socket: SocketId,
+    /// Bit k is set if a datagram has come in at the socket at place k.
+    sockets: u64,
     keys: ClientKeys,
     new_keys: NewKeys<Box<ClientKeys>>,
     asked: Outlet<RequestSlot>,
@@ -167,6 +173,7 @@ pub struct Ingress {
     told: Consumer<Outgoing>,
     inquiries: Inquiries,
     addresses: Addresses,
+    narrow_paths: NarrowPaths,
     held: Held,
     duplicates: Duplicates,
     backlog: Backlog,
@@ -196,9 +203,7 @@ impl Ingress {
     /// Creates the role and allocates all its memory.
     #[must_use]
     pub fn new(parts: IngressSetup) -> Self {
-        let IngressSetup {
-            socket, keys, payload_max, asked, told, inquiries, sheets, counts, about, done, stop, ..
-        } = parts;
+        let IngressSetup { keys, payload_max, asked, told, inquiries, sheets, counts, about, done, stop, .. } = parts;
         let packets = Packets::new(payload_max);
         let refusals = Vec::with_capacity(refusals_max(payload_max));
         let now = LocalTime::default();
@@ -206,13 +211,14 @@ impl Ingress {
         let (looks, told_of) =
             (Vec::with_capacity(LOOKS_MAX), [0; 2].map(|_: u8| vec![0; PAYLOAD_MAX].into_boxed_slice()));
         Self {
-            socket,
+            sockets: 0,
             keys,
             new_keys: ring(1).1,
             asked,
             told,
             inquiries: Inquiries::new(inquiries, parts.queries_per_key),
             addresses: Addresses::new(),
+            narrow_paths: NarrowPaths::new(),
             held: Held::new(),
             duplicates: Duplicates::new(),
             backlog: Backlog::new(body_max(payload_max)),
@@ -279,7 +285,7 @@ impl Ingress {
                     }
                     let pushed = self.asked.push_with(|slot| {
                         slot.reply = reply;
-                        if request.retry && room.is_none() {
+                        if request.retry && room.is_none_or(|room| room > CAREFUL) {
                             // The first answer may have been lost because its datagram was too long.
                             slot.reply.room = CAREFUL;
                         }
@@ -405,8 +411,8 @@ impl Ingress {
     /// Sends each CHALLENGE in its own datagram. The send limit does not apply, because a CHALLENGE is hardly longer
     /// than the shortest datagram.
     fn send_challenges(&mut self, io: &mut dyn Io) -> usize {
-        let Self { packets, challenges, keys, counts, socket, .. } = self;
-        let mut send = |packet: &mut Packet| packet.send(io, *socket, keys, counts);
+        let Self { packets, challenges, keys, counts, .. } = self;
+        let mut send = |packet: &mut Packet| packet.send(io, keys, counts);
         let count = challenges.len();
         for (reply, challenge) in challenges.drain(..) {
             let mut bytes = [0; HEAD_LEN + Challenge::LEN];
@@ -423,9 +429,7 @@ impl Ingress {
             let word = if self.stop.is_with_all() { 0 } else { self.stop_word().max(1) };
             (reply, StopWord { word })
         });
-        let Self {
-            packets, told, sheets, refusals, keys, counts, socket, now, about, looks, told_of, addresses, ..
-        } = self;
+        let Self { packets, told, sheets, refusals, keys, counts, now, about, looks, told_of, addresses, .. } = self;
         counts.addresses_evicted.set(addresses.evicted());
         let mut send = |packet: &mut Packet| {
             let caller = Caller { address: packet.address, principal: packet.envelope.principal };
@@ -433,7 +437,7 @@ impl Ingress {
                 counts.unproved_withheld.add(1);
                 packet.len = 0;
             }
-            packet.send(io, *socket, keys, counts);
+            packet.send(io, keys, counts);
         };
         let mut count = refusals.len() + looks.len();
         let [message, figures] = told_of;
@@ -477,7 +481,8 @@ impl Role for Ingress {
 
     fn datagram(&mut self, now: Now, got: Received<'_>) {
         (self.now, self.has_received) = (now.local, true);
-        self.receive(got.data, got.from);
+        self.sockets |= 1_u64.wrapping_shl(got.socket.get().into());
+        self.receive(got.data, got.from, got.socket);
     }
 
     fn may_have_work(&self) -> bool {
@@ -493,6 +498,9 @@ impl Role for Ingress {
         }
         self.now = now.local;
         self.new_keys.pop_batch(1, |new| self.keys.replace(new));
+        while let Some((client, bytes)) = io.narrow_path(self.sockets) {
+            self.narrow_paths.note(client.ip(), bytes, now.local);
+        }
         let read = self.read_backlog();
         self.asked.flush();
         self.inquiries.flush();

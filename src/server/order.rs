@@ -43,6 +43,10 @@ mod freshness;
 mod outbox;
 mod second;
 mod shown;
+mod sources;
+
+pub(super) use sources::PeerSocket;
+use sources::Sources;
 
 /// Maximum number of datagrams queued for the next turn. One PULL is answered with up to 64.
 pub const OUT_MAX: usize = 256;
@@ -128,7 +132,6 @@ pub struct Order {
     out: Out,
     gates: Vec<Consumer<RequestSlot>>,
     readers: Readers,
-    socket: SocketId,
     kept: SavedInstance,
     done: Done,
     stop: Stop,
@@ -162,6 +165,7 @@ struct Out {
     key: PeerKey,
     tags: TagChoice,
     peers: [Option<SocketAddr>; SERVERS_MAX],
+    sources: Sources,
     told: Vec<Outlet<Outgoing>>,
     events: Producer<Option<Event>>,
     counts: Owner<metrics::Order>,
@@ -183,8 +187,8 @@ struct Out {
     second: bool,
     /// Bit k is set if the path to place k carries only smaller datagrams than configured.
     narrow: u8,
-    /// The index and destination of a queued datagram that goes to an address of no known server.
-    astray: Option<(usize, SocketAddr)>,
+    /// The index, socket and destination of a queued datagram that goes to an address of no known server.
+    astray: Option<(usize, SocketId, SocketAddr)>,
     /// Extra busy-wait time per ordered entry.
     slow: Span,
     /// The turn's cluster time. It is set while the core delivers, when answers are for entries just ordered.
@@ -206,27 +210,17 @@ impl Order {
         Self { new_keys, ..self }
     }
 
+    /// Names all the role's sockets. It then answers each peer from the address at which that peer asks.
+    pub(super) fn with_sockets(mut self, sockets: Vec<PeerSocket>) -> Self {
+        self.out.sources.set_sockets(sockets, &self.out.peers);
+        self
+    }
+
     /// Creates the role and allocates all its memory.
     #[must_use]
     pub fn new(parts: OrderSetup) -> Self {
-        let OrderSetup {
-            settings,
-            socket,
-            peers,
-            keys,
-            payload_max,
-            gates,
-            read,
-            events,
-            counts,
-            clock,
-            kept,
-            done,
-            stop,
-            slow,
-            slice,
-            whereabouts,
-        } = parts;
+        let OrderSetup { settings, socket, peers, keys, payload_max, gates, read, events, counts, clock, .. } = parts;
+        let OrderSetup { kept, done, stop, slow, slice, whereabouts, .. } = parts;
         let clock = Timekeeper::new(clock, peers, keys.current());
         let (asked, told, desks) = gates.into_iter().map(|gate| (gate.asked, gate.told, gate.desk)).collect();
         let (me, servers) = (settings.me, settings.servers);
@@ -238,6 +232,7 @@ impl Order {
             key: keys.current(),
             tags: TagChoice::new(aes_tag::is_accelerated().then(|| keys.current_aes()), me, servers),
             peers,
+            sources: Sources::new(socket),
             told,
             events,
             counts,
@@ -263,7 +258,6 @@ impl Order {
             out,
             gates: asked,
             readers,
-            socket,
             kept,
             done,
             stop,
@@ -295,9 +289,10 @@ impl Order {
     }
 
     /// Switches to a peer's new address, if one has moved.
-    fn place(&mut self, moved: Option<At>) {
+    fn place(&mut self, moved: Option<At>, now: LocalTime) {
         let Some((at, address)) = moved else { return };
         self.out.peers[at] = Some(address);
+        self.out.sources.aim(at, address.ip(), now);
         self.clock.place(at, address);
     }
 
@@ -341,7 +336,7 @@ impl Order {
             return 0;
         }
         self.out.narrow = self.core.narrow_paths();
-        let sent = self.out.send(io, self.socket);
+        let sent = self.out.send(io);
         io.hurry();
         sent
     }
@@ -536,7 +531,7 @@ impl Role for Order {
         let (postmark, since) =
             (Postmark::of(got.data, &envelope), LocalTime::new(now.local.get().saturating_sub(age.get())));
         let arrival = Arrival { from, postmark, source: got.from, came: since, body };
-        if !self.is_fresh(now.local, &arrival) {
+        if !self.is_fresh(now.local, &arrival, got.socket) {
             return;
         }
         if Timekeeper::is_its(body) {
@@ -546,6 +541,7 @@ impl Role for Order {
         self.received = arrival.came;
         self.out.tags.note(now.local, from.server, speaks);
         let at = envelope.from.place();
+        self.out.sources.asked(at, got.socket, got.from, speaks, now.local);
         let dial = self.clock.dial();
         let received = dial.ago(now.oscillator, age);
         let stamps = Stamps { sent: envelope.sent, received };
@@ -555,10 +551,10 @@ impl Role for Order {
         let lives = self.core.datagram(now, from, stamps, body, &mut self.out);
         // Before the first configuration, `lives` is true for every datagram and proves nothing.
         let is_news = lives && self.core.configuration().is_some();
-        if self.is_at_source(now.local, &arrival) {
+        if self.is_at_source(now.local, &arrival, got.socket) {
             let moved =
                 self.whereabouts.came(got.from, (envelope.from, envelope.inc, envelope.sent), is_news, now.local);
-            self.place(moved);
+            self.place(moved, now.local);
         }
         if lives {
             self.clock.heard(engine, envelope.from, envelope.inc, envelope.sent, envelope.eps_ns);
@@ -574,10 +570,10 @@ impl Role for Order {
         if self.out.peers[at].is_none() && self.out.waiting.len() > waiting {
             // Tell a server that is not in this configuration so, at its source address. At most once per turn, as for
             // a second process.
-            self.out.astray.get_or_insert((waiting, got.from));
+            self.out.astray.get_or_insert((waiting, got.socket, got.from));
         }
         if core::mem::take(&mut self.out.second) {
-            self.out.tell_second(self.core.sender(), envelope.from, got.from);
+            self.out.tell_second(self.core.sender(), envelope.from, got.socket, got.from);
         }
     }
 
@@ -590,7 +586,8 @@ impl Role for Order {
         self.take_keys();
         self.clock.look(began);
         let moved = self.whereabouts.looked_up(now.local);
-        self.place(moved);
+        self.place(moved, now.local);
+        self.out.sources.apply(io, &mut self.clock);
         let now =
             Now { clock: self.clock.dial().at(now.oscillator), local: now.local, heard: self.heard(now, more_input) };
         if self.stop.is_requested() {
@@ -617,7 +614,7 @@ impl Role for Order {
         if let Some((busy, count)) = delivered {
             self.core.note_work(busy, count);
         }
-        let sent = hurried + self.out.send(io, self.socket);
+        let sent = hurried + self.out.send(io);
         // After the protocol, so that no reader delays a frame that is ready.
         let core = &self.core;
         let source = Source { ledger: core.ledger(), instance: core.instance(), is_member: core.is_member() };

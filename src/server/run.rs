@@ -150,17 +150,27 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
 
 /// Serves metrics for Prometheus, if enabled. The server keeps ordering if the port is not available.
 fn serve_metrics(server: &mut Assembly) {
-    let Some(address) = server.metrics else { return };
-    let Some((figures, counts)) = server.figures.take_scrapes() else { return };
-    match scrape::start_own(address, figures, counts) {
-        Ok(address) => info!("metrics: http://{address}/metrics"),
-        Err(cause) => {
-            let text = format!(
-                "metrics are not served: {address}: {cause}; give another metrics.port, and restart this server"
-            );
-            warn!("{text}");
-            server.figures.note("metrics_port", &text);
+    let mut listeners = Vec::new();
+    for address in &server.all_metrics {
+        match std::net::TcpListener::bind(address) {
+            Ok(listener) => {
+                info!("metrics: http://{address}/metrics");
+                listeners.push(listener);
+            }
+            Err(cause) => {
+                let text = format!(
+                    "metrics are not served: {address}: {cause}; give another metrics.port, and restart this server"
+                );
+                warn!("{text}");
+                server.figures.note("metrics_port", &text);
+            }
         }
+    }
+    if !listeners.is_empty()
+        && let Some((figures, counts)) = server.figures.take_scrapes()
+        && let Err(cause) = scrape::start_own(listeners, figures, counts)
+    {
+        warn!("metrics are not served: {cause}; restart this server");
     }
 }
 

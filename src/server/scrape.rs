@@ -14,6 +14,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
@@ -51,30 +52,30 @@ type Page = Arc<dyn Fn() -> Result<String, ReadError> + Send + Sync>;
 /// # Errors
 /// If the port cannot be bound or the thread cannot be started.
 pub fn start(address: SocketAddr, file: PathBuf) -> io::Result<SocketAddr> {
-    spawn(address, Arc::new(move || Snapshot::read(&file).map(|read| exposition::page(&read))), Owner::in_memory())
+    let listener = TcpListener::bind(address)?;
+    let (local, page) = (listener.local_addr()?, move || Snapshot::read(&file).map(|read| exposition::page(&read)));
+    spawn(vec![listener], Arc::new(page), Owner::in_memory()).map(|()| local)
 }
 
-/// Like [`start`], for the figures of this process.
-pub(super) fn start_own(address: SocketAddr, figures: InMemory, counts: Owner<Scrapes>) -> io::Result<SocketAddr> {
+/// Like [`start`], for the figures of this process, at each of the server's addresses.
+pub(super) fn start_own(listeners: Vec<TcpListener>, figures: InMemory, counts: Owner<Scrapes>) -> io::Result<()> {
     let page = move || {
         // Before the figures, so that a pause of this thread does not make the peers look silent.
         let now = clock::monotonic();
         Ok(exposition::page_at(&figures.read(), now.get()))
     };
-    spawn(address, Arc::new(page), counts)
+    spawn(listeners, Arc::new(page), counts)
 }
 
-fn spawn(address: SocketAddr, page: Page, counts: Owner<Scrapes>) -> io::Result<SocketAddr> {
-    let listener = TcpListener::bind(address)?;
-    listener.set_nonblocking(true)?;
-    let local = listener.local_addr()?;
+fn spawn(listeners: Vec<TcpListener>, page: Page, counts: Owner<Scrapes>) -> io::Result<()> {
+    listeners.iter().try_for_each(|listener| listener.set_nonblocking(true))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
     thread::Builder::new().name("metrics".to_owned()).spawn(move || {
-        if let Err(cause) = runtime.block_on(serve(listener, page, counts)) {
-            tracing::warn!("metrics are no longer served at {local}: {cause}; restart this server to serve them again");
+        if let Err(cause) = runtime.block_on(serve(listeners, page, counts)) {
+            tracing::warn!("metrics are no longer served: {cause}; restart this server to serve them again");
         }
     })?;
-    Ok(local)
+    Ok(())
 }
 
 /// An open connection.
@@ -121,11 +122,16 @@ fn evict(open: &mut Vec<Connection>) {
     }
 }
 
-async fn serve(listener: TcpListener, page: Page, counts: Owner<Scrapes>) -> io::Result<()> {
-    let listener = tokio::net::TcpListener::from_std(listener)?;
+async fn serve(listeners: Vec<TcpListener>, page: Page, counts: Owner<Scrapes>) -> io::Result<()> {
+    let mut listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std).collect::<io::Result<Vec<_>>>()?;
     let mut open: Vec<Connection> = Vec::with_capacity(CONNECTIONS_MAX);
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
+        // They take turns at being asked first.
+        listeners.rotate_left(1);
+        let accept = std::future::poll_fn(|context| {
+            listeners.iter().map(|listener| listener.poll_accept(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
+        });
+        let Ok((stream, _)) = accept.await else {
             // Errors such as too many open files are temporary.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;

@@ -1,16 +1,18 @@
 //! The servers of a cluster: their addresses, and which of them runs on this host.
 //!
-//! **Invariants** of a checked list: 1, 3, 5 or 7 servers, ids 1..n in the order of their places, no address twice.
+//! **Invariants** of a checked list: 1, 3, 5 or 7 servers, ids 1..n in the order of their places, no address twice,
+//! addresses of one family.
 //! **Not here**: sockets (`engine`).
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use super::fault::{ConfigFault, Faults, ValueSource};
+use super::listening::is_here;
 use super::settings::nearest;
 use super::value::{Kind, Value, Wrong, literal};
-use crate::engine::names::{Names, resolve};
+use crate::engine::names::{Names, listed, resolve};
 use crate::types::{SERVERS_MAX, ServerId, Span};
 
 /// Where one server listens.
@@ -50,7 +52,30 @@ pub const NAMES_PATIENCE: Span = Span::secs(3);
 /// Resolves all servers' addresses at one of their ports, by place. One failed lookup does not affect the others.
 #[must_use]
 pub fn addresses(servers: &[Server], port: impl Fn(&Server) -> u16) -> Vec<io::Result<SocketAddr>> {
-    Names::new(servers.iter().map(|server| (server.host.clone(), port(server)))).all(NAMES_PATIENCE)
+    names(servers, port).all(NAMES_PATIENCE)
+}
+
+/// The servers' hosts, each with one of its ports.
+pub(crate) fn names(servers: &[Server], port: impl Fn(&Server) -> u16) -> Names {
+    Names::new(servers.iter().map(|server| (server.host.clone(), port(server))))
+}
+
+const ONE_FAMILY: &str = "servers reach each other in one family only: give every host an IPv4 address, or every host an \
+                          IPv6 address";
+
+/// The cause and the fix, if names that were looked up have no family of addresses in common.
+pub(crate) fn mixed_families(names: &Names) -> Option<String> {
+    let only = |is_ipv6: bool| {
+        let has_only = |known: &[SocketAddr]| !known.is_empty() && known.iter().all(|at| at.is_ipv6() == is_ipv6);
+        let at = (0..SERVERS_MAX).find(|at| has_only(names.known(*at)))?;
+        Some(format!("server {} ({}) has only {}", at + 1, names.host(at), listed(names.known(at))))
+    };
+    Some(format!("IPv4 and IPv6 are mixed: {}, and {}; {ONE_FAMILY}", only(false)?, only(true)?))
+}
+
+/// Whether a host is written as an IPv6 address; `None` for a name.
+fn is_ipv6(host: &str) -> Option<bool> {
+    host.split('%').next()?.parse::<IpAddr>().ok().map(|address| address.to_canonical().is_ipv6())
 }
 
 /// Which server runs here: the one of `id`, or the only one whose address can be bound here.
@@ -60,10 +85,10 @@ pub(super) fn whoami(path: &Path, servers: &[Server], id: Option<u8>) -> Result<
         let missing = || ConfigFault::NoSuchId { path: path.to_owned(), id, servers: servers.len() };
         return Ok(found.map(|server| server.id).ok_or_else(missing)?);
     }
-    let (mut here, mut unresolved) = (Vec::new(), None);
-    for (server, address) in servers.iter().zip(addresses(servers, |_| 0)) {
+    let (mut here, mut unresolved, mut names) = (Vec::new(), None, names(servers, |_| 0));
+    for (server, address) in servers.iter().zip(names.all(NAMES_PATIENCE)) {
         match address {
-            Ok(address) if UdpSocket::bind(address).is_ok() => here.push(server.id),
+            Ok(_) if names.known(server.id.place()).iter().copied().any(is_here) => here.push(server.id),
             Ok(_) => {}
             Err(source) => {
                 let (id, host) = (server.id.id(), server.host.clone());
@@ -162,6 +187,14 @@ impl ServerRows {
                 let problem = if twice { "there twice" } else { "more than there are servers" };
                 faults.push(ConfigFault::ServerId { place: entry.place, id, problem, servers: count });
                 continue;
+            }
+            let is_mixed =
+                |other: &&Server| is_ipv6(&other.host).zip(is_ipv6(&server.host)).is_some_and(|(a, b)| a != b);
+            if let Some(other) = servers.iter().find(|other| is_ipv6(&other.host).is_some()).filter(is_mixed) {
+                let why = Wrong::Form(format!("IPv4 and IPv6 are mixed: server {} is at {}", other.id, other.host));
+                let (place, key, value) = (entry.place.clone(), "server.host".to_owned(), literal(&server.host));
+                let (allowed, mend) = ("an address of the same family, or a name".to_owned(), ONE_FAMILY.to_owned());
+                faults.push(ConfigFault::Value { place, key, value, why, allowed, mend });
             }
             let taken = |port: u16| {
                 let of = |other: &Server| other.peer_port == port || other.client_port == port;

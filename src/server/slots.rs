@@ -6,6 +6,7 @@
 //! have their own ring, with few and large slots, so that readers do not crowd out answers.
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
+use crate::engine::backend::ShortSocketId;
 use crate::engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
 use crate::keys::keyring::KeySlot;
 use crate::types::{Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
@@ -54,7 +55,11 @@ pub struct Reply {
     pub trust: Trust,
     /// What the client can read.
     pub extras: Extras,
+    /// The socket, and with it the address of this host, at which the client asked.
+    pub socket: ShortSocketId,
 }
+
+const _: () = assert!(size_of::<Reply>() <= 64, "it is copied for every entry");
 
 impl Default for Reply {
     fn default() -> Self {
@@ -67,6 +72,7 @@ impl Default for Reply {
             room: 0,
             trust: Trust::Unproved,
             extras: Extras::default(),
+            socket: ShortSocketId::default(),
         }
     }
 }

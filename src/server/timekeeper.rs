@@ -8,7 +8,7 @@
 //! **Invariants**: clock requests and replies are sent at once, through a separate socket ([`Stamped`]).
 //! **Not here**: which server to follow and which readings to trust (`clock`).
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{Ordering, fence};
 
 use super::stamps::{ReceiveStamps, Stamps};
@@ -138,6 +138,8 @@ pub struct Timekeeper {
     socket: Option<Stamped>,
     shown: Option<Owner<metrics::Dial>>,
     peers: [Option<SocketAddr>; SERVERS_MAX],
+    /// The address of this host from which each peer is sent to.
+    sources: [Option<IpAddr>; SERVERS_MAX],
     key: PeerKey,
     me: ServerId,
     /// The error bound that each peer last stated, and when that peer was heard.
@@ -172,6 +174,7 @@ impl Timekeeper {
             socket,
             shown,
             peers,
+            sources: [None; SERVERS_MAX],
             key,
             me: settings.me,
             stated: [(UNTRUSTED, LocalTime::default()); SERVERS_MAX],
@@ -195,6 +198,10 @@ impl Timekeeper {
     #[must_use]
     pub fn is_known(&self) -> bool {
         self.known
+    }
+
+    pub(super) fn send_from(&mut self, sources: [Option<IpAddr>; SERVERS_MAX]) {
+        self.sources = sources;
     }
 
     /// Updates a peer's address.
@@ -285,7 +292,10 @@ impl Timekeeper {
         let len = body.len();
         let len = self.dial.seal(marker, &mut datagram, mine, Some(to), len, &self.key);
         let socket = self.socket.as_mut()?;
-        let place = socket.send(address, &datagram[..len])?;
+        let source = self.sources[to.place()];
+        // The host may have lost the source address.
+        let place = socket.send_from(source, address, &datagram[..len]);
+        let place = place.or_else(|| source.and_then(|_| socket.send(address, &datagram[..len])))?;
         // Skip the unused stamps of earlier follow-ups, which are queued before this one.
         let mut left = None;
         while let Some((of, stamp)) = socket.left() {

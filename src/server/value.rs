@@ -9,6 +9,7 @@
 //! **Limits.** Numbers are `u64`.
 //! **Not here**: which settings there are (`settings`).
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::allowed::Allowed;
@@ -278,13 +279,22 @@ fn largest_unit(number: u64, units: &[(&str, u64)]) -> String {
 /// hosts cannot reach.
 fn host(text: &str) -> Result<&str, Wrong> {
     let text = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    if let Ok(address) = text.parse::<std::net::IpAddr>() {
+    let named = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    let (bare, zone) = text.split_once('%').map_or((text, None), |(bare, zone)| (bare, Some(zone)));
+    if let Ok(address) = bare.parse::<IpAddr>() {
+        let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
+        let is_interface = |zone: &str| (1..16).contains(&zone.len()) && zone.chars().all(named);
+        if is_link_local && !zone.is_some_and(is_interface) {
+            return Err(Wrong::Form(format!("a link-local address needs its interface as a zone, like {bare}%eth0")));
+        }
+        if !is_link_local && zone.is_some() {
+            return Err(Wrong::Form(format!("only a link-local IPv6 address has a zone: write {bare}")));
+        }
         return if address.is_unspecified() || address.is_multicast() { Err(Wrong::NotAllowed) } else { Ok(text) };
     }
     if text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
         return Err(Wrong::Form("a host is written without its port".to_owned()));
     }
-    let named = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let numeric = text.chars().all(|c| c.is_ascii_digit() || c == '.');
     let is_name = !text.is_empty() && text.len() <= 253 && text.chars().all(named) && !numeric;
     if is_name { Ok(text) } else { Err(Wrong::NotAllowed) }
@@ -449,12 +459,26 @@ mod tests {
 
     #[test]
     fn hosts_are_what_others_can_dial() {
-        for host in ["127.0.0.1", "::1", "db-1.example.org", "tx_host"] {
+        for host in ["127.0.0.1", "::1", "fe80::1%eth0", "[fe80::1%2]", "db-1.example.org", "tx_host"] {
             assert!(Kind::Host.parse(host).is_some(), "{host}");
         }
         assert_eq!(Kind::Host.parse("[::1]"), Some(Value::Word("::1".to_owned())));
         assert!(Kind::Host.read("10.0.0.1:7100").unwrap_err().to_string().contains("without its port"));
-        for host in ["", "0.0.0.0", "::", "224.0.0.1", "10.0.0", "10.0.0.256", "a b", "a:7100", "a/b"] {
+        for host in [
+            "",
+            "0.0.0.0",
+            "::",
+            "224.0.0.1",
+            "10.0.0",
+            "10.0.0.256",
+            "a b",
+            "a:7100",
+            "a/b",
+            "fe80::1",
+            "fe80::1%",
+            "fd00::1%eth0",
+            "a%b",
+        ] {
             assert!(Kind::Host.parse(host).is_none(), "{host}");
         }
     }

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::counts::Counts;
 use super::figures::House;
-use crate::engine::names::Names;
+use crate::engine::names::{Names, listed};
 use crate::engine::ring::{Consumer, Producer, ring};
 use crate::protocol::addresses::{Addresses, SILENT};
 use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
@@ -77,6 +77,8 @@ pub struct PeerResolver {
     look_up_at: LocalTime,
     /// Bit k is set if it was already logged that the name of place k does not resolve.
     nameless: u8,
+    /// The new address of a server, until it has been compared with those of its name.
+    moved_to: [Option<SocketAddr>; SERVERS_MAX],
 }
 
 /// Creates both parts. `names` lists all servers by place. `peers` has the peers' addresses, or [`NOWHERE`] if unknown.
@@ -84,7 +86,8 @@ pub struct PeerResolver {
 pub fn whereabouts(names: Names, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, PeerResolver) {
     let ((found_in, found), (moved_in, moved)) = (ring(NEWS), ring(NEWS));
     let known = Addresses::new(peers);
-    let lookout = PeerResolver { names, peers, found: found_in, moved, look_up_at: LocalTime::default(), nameless: 0 };
+    let (look_up_at, nameless, moved_to) = Default::default();
+    let lookout = PeerResolver { names, peers, found: found_in, moved, look_up_at, nameless, moved_to };
     (Whereabouts { known, found, moved: moved_in }, lookout)
 }
 
@@ -102,6 +105,8 @@ impl PeerResolver {
             let Some((at, address)) = slot.take() else { return };
             if peers[at].replace(address) != Some(address) {
                 info!("server {} is at {address} now", at + 1);
+                self.moved_to[at] = Some(address);
+                names.look_up(at);
             }
         });
         while let Some((at, address)) = names.next(Duration::ZERO) {
@@ -109,7 +114,11 @@ impl PeerResolver {
             match address {
                 Ok(address) => {
                     self.nameless &= !bit;
-                    if peers[at].replace(address) != Some(address) {
+                    if let Some(heard) = self.moved_to[at].take() {
+                        tell_if_unnamed(names, at, heard);
+                        continue;
+                    }
+                    if !peers[at].replace(address).is_some_and(|before| names.known(at).contains(&before)) {
                         info!("server {}: its name {} leads to {address} now", at + 1, names.host(at));
                     }
                     // If the ring is full, a later lookup repeats the result.
@@ -140,6 +149,20 @@ impl PeerResolver {
                 names.look_up(at);
             }
         }
+    }
+}
+
+/// Says so if a server sends from an address that its name does not have here. Only servers can follow it there.
+fn tell_if_unnamed(names: &Names, at: usize, heard: SocketAddr) {
+    if !names.known(at).contains(&heard) {
+        info!(
+            "server {}: its host {} leads to {} here, but it sends from {}; if clients do not reach it, give the name the \
+             same addresses on all hosts",
+            at + 1,
+            names.host(at),
+            listed(names.known(at)),
+            heard.ip()
+        );
     }
 }
 

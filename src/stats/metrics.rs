@@ -317,7 +317,7 @@ blocks! {
         send_failed_no_memory: Counter, "";
         /// Sends that failed because a local filter forbade them (EPERM, EACCES).
         send_failed_forbidden: Counter, "";
-        /// Sends that failed because they were too long for the path (EMSGSIZE).
+        /// Datagrams that the kernel found too long for their path (EMSGSIZE). That is how narrow paths are found.
         send_failed_too_long: Counter, "";
         /// Sends that found no route, host or network (EHOSTUNREACH, ENETUNREACH, ENETDOWN, EADDRNOTAVAIL).
         send_failed_unreachable: Counter, "";

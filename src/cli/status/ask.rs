@@ -2,6 +2,8 @@
 //!
 //! **Why a thread and a socket for each.** All are asked at once, and the kernel tells a connected socket that nobody listens
 //! at the other end, so a server that is down is known at once and not after [`PATIENCE`].
+//! **Sizes.** An answer is no longer than its question, so the question is as long as the path is known to carry. If it
+//! gets no answer, shorter ones follow. If figures may have been cut off, one of full length follows, in fragments.
 //! **Limits**: [`PATIENCE`] in all. **Not here**: what the answers mean ([`super::report`]).
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
@@ -11,7 +13,7 @@ use serde_json::{Map, json};
 
 use super::report::{Moment, Report};
 use crate::client::cluster::Cluster;
-use crate::engine::clock;
+use crate::engine::{clock, route};
 use crate::stats::digest::unpack;
 use crate::stats::read::Snapshot;
 use crate::types::{Instance, Refusal, SessionId, Span};
@@ -20,13 +22,18 @@ use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::{ToClient, parse_to_client};
 use crate::wire::state::{Look, StateView};
 use crate::wire::{
-    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_DEFAULT, PAYLOAD_MAX, body_max, open_server, seal_client,
+    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_DEFAULT, PAYLOAD_MAX, PAYLOAD_MIN, body_max, open_server,
+    seal_client,
 };
 
 /// How long an answer is waited for.
 pub(super) const PATIENCE: Span = Span::millis(1_000);
 /// Interval between retries.
 const AGAIN: Duration = Duration::from_millis(200);
+/// Limits on the size of the question, attempt by attempt. Every IPv6 path carries 1232 bytes.
+const SIZES: [usize; 5] = [PAYLOAD_DEFAULT, 1_232, PAYLOAD_DEFAULT, 1_232, PAYLOAD_MIN];
+/// An answer that leaves less of its room than this may lack rows.
+const ROW_MAX: usize = 128;
 
 /// The status of each of these servers; `places` count from 0.
 pub(super) fn all(cluster: &Cluster, places: &[usize]) -> Vec<Report> {
@@ -55,37 +62,57 @@ fn exchange(cluster: &Cluster, server: SocketAddr) -> Result<Report, &'static st
     let socket = UdpSocket::bind(Cluster::local_for(server)).map_err(silent)?;
     socket.connect(server).map_err(silent)?;
     let nonce = u32::try_from(clock::monotonic().get() & u64::from(u32::MAX)).unwrap_or(0);
-    let question = question(cluster, nonce).ok_or("no_answer")?;
-    let until = clock::monotonic().plus(PATIENCE);
+    let (full, until) = (cluster.payload_max.min(PAYLOAD_DEFAULT), clock::monotonic().plus(PATIENCE));
+    let ask = |size: usize| {
+        let left = Duration::from_nanos(until.since(clock::monotonic()).get());
+        attempt(cluster, &socket, (nonce, size), AGAIN.min(left))
+    };
+    for most in SIZES {
+        let size = route::carries(server).unwrap_or(full).clamp(PAYLOAD_MIN, full).min(most);
+        match ask(size)? {
+            Some((report, len)) if size < full && len + ROW_MAX > size => {
+                return Ok(ask(full).ok().flatten().map_or(report, |(whole, _)| whole));
+            }
+            Some((report, _)) => return Ok(report),
+            None => {}
+        }
+    }
+    Err("no_answer")
+}
+
+/// Sends one question of `size` bytes. Returns the report and the length of its datagram, if it comes within `wait`.
+fn attempt(
+    cluster: &Cluster,
+    socket: &UdpSocket,
+    (nonce, size): (u32, usize),
+    wait: Duration,
+) -> Result<Option<(Report, usize)>, &'static str> {
+    let (question, begun) = (question(cluster, nonce, size).ok_or("no_answer")?, clock::monotonic());
+    if socket.send(&question).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+        return Err("port_closed");
+    }
     let mut buffer = [0; PAYLOAD_MAX];
     loop {
-        let left = Duration::from_nanos(until.since(clock::monotonic()).get());
-        if left.is_zero() {
-            return Err("no_answer");
+        let left = wait.saturating_sub(Duration::from_nanos(clock::monotonic().since(begun).get()));
+        if left.is_zero() || socket.set_read_timeout(Some(left)).is_err() {
+            return Ok(None);
         }
-        match socket.send(&question) {
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err("port_closed"),
-            _ => {}
-        }
-        socket.set_read_timeout(Some(AGAIN.min(left))).map_err(silent)?;
-        // Receive until the read times out, then ask again: the request may have been lost.
-        loop {
-            match socket.recv(&mut buffer) {
-                Ok(len) => match answer(cluster, nonce, &buffer[..len]) {
-                    Some(told) => return told,
-                    None if clock::monotonic() >= until => return Err("no_answer"),
-                    None => {}
-                },
-                Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err("port_closed"),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(_) => break,
+        match socket.recv(&mut buffer) {
+            Ok(len) => {
+                if let Some(told) = answer(cluster, nonce, &buffer[..len]) {
+                    return told.map(|report| Some((report, len)));
+                }
             }
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err("port_closed"),
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            // The time is up, or ICMP says that the question was too long.
+            Err(_) => return Ok(None),
         }
     }
 }
 
-fn question(cluster: &Cluster, nonce: u32) -> Option<Vec<u8>> {
-    let mut datagram = vec![0; cluster.payload_max.min(PAYLOAD_DEFAULT)];
+fn question(cluster: &Cluster, nonce: u32, size: usize) -> Option<Vec<u8>> {
+    let mut datagram = vec![0; size];
     let body_max = body_max(datagram.len());
     let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max]);
     Look { nonce, room: body_max - HEAD_LEN }.put(&mut body).ok()?;

@@ -33,6 +33,7 @@ use super::stats::{Datagrams, Report, Silent, human, micros};
 use crate::engine::backend::{Backend, Io as _, Received, SocketId};
 use crate::engine::clock;
 use crate::engine::net::{Coalesce, Socket, SocketError, SocketOptions};
+use crate::engine::route::Fragments;
 use crate::engine::uring::{Uring, UringConfig, UringError};
 use crate::engine::wake::Bell;
 use crate::types::{LocalTime, NodeId, Refusal, ServerId, Span, TxId};
@@ -237,11 +238,13 @@ impl Generator {
             coalesce: plan.offload,
             shared_port: false,
         };
-        let sockets = servers.iter().map(|server| Socket::bind(Cluster::local_for(*server), options));
+        let bind = |local| Socket::bind_with(local, options, Fragments::LastResort, true);
+        let sockets = servers.iter().copied().map(Cluster::local_for).map(bind);
         let sockets: Vec<Socket> = sockets.collect::<Result<_, _>>()?;
         // Keep to one buffer's worth, as the library does with its one socket.
         config.receive_buffer = sockets.iter().map(|socket| socket.receive_buffer().got).min().unwrap_or(SOCKET_BYTES);
-        let machine = Machine::new(config)?;
+        let mut machine = Machine::new(config)?;
+        plan.cluster.measure_paths(&mut machine);
         let uring = UringConfig { receive_buffers: 1024, send_buffers: 256, payload_max: *payload_max };
         let mut backend = Uring::new(uring, sockets, Bell::new()?)?;
         backend.start()?;
@@ -513,6 +516,9 @@ impl Generator {
     /// Queues all there is to send.
     fn send(&mut self, now: LocalTime) {
         let Self { machine, backend: Ring(backend), plan, .. } = self;
+        if std::iter::from_fn(|| backend.narrow_path(u64::MAX)).count() > 0 {
+            plan.cluster.measure_paths(machine);
+        }
         while let Some(server) = machine.output() {
             let address = plan.cluster.servers[server.place()];
             let socket = SocketId::new(u16::from(server.byte()));

@@ -393,7 +393,9 @@ impl Machine {
         let sizes = &mut self.sizes[server.place()];
         sizes.there.look(now);
         sizes.back.look(now);
-        let (payload, room) = (sizes.there.limit(full, is_again), sizes.back.limit(full, is_again));
+        // OPENs that stay unanswered may have shared too long a datagram, and so may their answers.
+        let steps = if opens { self.open_attempts.div_ceil(2).max(is_again.into()) } else { is_again.into() };
+        let (payload, room) = (sizes.there.below(full, steps), sizes.back.below(full, steps));
         let room = if room < full { u16::try_from(room).unwrap_or(0) } else { 0 };
         let session = match self.out[server.place()].first() {
             Some(slot) if !opens => self.sessions.get(self.pool.get(slot).session).id,

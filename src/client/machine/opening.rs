@@ -135,7 +135,8 @@ impl Machine {
     /// Writes a datagram that ends used sessions with no request in flight, so that the servers free them at once.
     /// Returns its length. Send it to the server from [`Machine::ends_at`], and repeat while that returns a server.
     pub fn fill_ends(&mut self, buf: &mut [u8]) -> usize {
-        let payload = self.config.payload_max.min(buf.len());
+        // Nobody repeats it, so it has the size that every path carries.
+        let payload = PAYLOAD_MIN.min(buf.len());
         if payload < PAYLOAD_MIN {
             return 0;
         }

@@ -8,6 +8,7 @@
 //! growing intervals, and dropped again after [`MISSES_AGAIN`] misses.
 //! **A slow server is no evidence.** Smaller datagrams would slow it further. A server answers in order, so an attempt
 //! counts as missed only if a later one was answered, or if no first attempt was answered for [`DOUBT`].
+//! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
 //! **Not here**: how the server learns the size ([`crate::wire::path`]).
 use super::Machine;
 use super::peers::Peer;
@@ -37,12 +38,20 @@ pub(super) struct SizeLimit {
     /// When the largest size is tried again, and the length of that wait.
     again: LocalTime,
     pause: Span,
+    /// The size that the kernel has reported, and when that expires.
+    ceiling: Option<(usize, LocalTime)>,
 }
 
 impl SizeLimit {
     /// The current size limit, at most `full`; one step smaller for retries.
     pub(super) fn limit(&self, full: usize, is_again: bool) -> usize {
-        let down = self.level + usize::from(is_again);
+        self.below(full, is_again.into())
+    }
+
+    /// The size that is so many steps below the current limit.
+    pub(super) fn below(&self, full: usize, steps: u8) -> usize {
+        let full = self.ceiling.map_or(full, |(ceiling, _)| full.min(ceiling));
+        let down = self.level + usize::from(steps);
         down.checked_sub(1).map_or(full, |at| full.min(STEPS[at.min(STEPS.len() - 1)]))
     }
 
@@ -76,6 +85,7 @@ impl SizeLimit {
 
     /// Gives the largest size another chance when it is time.
     pub(super) fn look(&mut self, now: LocalTime) {
+        self.ceiling.take_if(|(_, until)| now >= *until);
         if self.level > 0 && now >= self.again {
             (self.level, self.misses) = (0, 0);
         }
@@ -99,6 +109,13 @@ impl Sizes {
 }
 
 impl Machine {
+    /// Records the longest datagram that the kernel sends to a server without fragments.
+    pub(crate) fn path_carries(&mut self, server: ServerId, bytes: usize, now: LocalTime) {
+        let ceiling = (bytes < self.config.payload_max).then(|| (bytes.max(PAYLOAD_MIN), now.plus(PAUSE_MAX)));
+        let Sizes { there, back, .. } = &mut self.sizes[server.place()];
+        (there.ceiling, back.ceiling) = (ceiling, ceiling);
+    }
+
     /// Whether to send the next datagram to this server without coalescing. A path that loses long datagrams also loses
     /// coalesced ones.
     #[must_use]

@@ -174,6 +174,7 @@ use super::machine::{self, End, Event, Machine, PeerView, Verdict};
 pub use super::machine::{Ask, Choice, Early, Handle, Proof, SubmitError};
 use super::token::RetryToken;
 use crate::engine::net::{Coalesce, Socket, SocketOptions};
+use crate::engine::route::{self, Fragments};
 use crate::engine::{clock, poll};
 use crate::types::{Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, TxId, WINDOW};
 use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
@@ -383,10 +384,12 @@ impl Client {
         let room = (options.in_flight_max * ANSWER_ROOM).clamp(256 << 10, 4 << 20);
         let (receive_bytes, send_bytes) = (Some(room), Some(room / 2));
         let socket = SocketOptions { receive_bytes, send_bytes, coalesce: Coalesce::Off, ..SocketOptions::default() };
-        let socket = Socket::bind(local, socket)?;
+        let socket = Socket::bind_with(local, socket, Fragments::LastResort, true)?;
+        let mut machine = Machine::new(machine::Config { receive_buffer: socket.receive_buffer().got, ..config })?;
+        cluster.measure_paths(&mut machine);
         let passes_on = options.provisional == Provisional::PassOn;
         Ok(Self {
-            machine: Machine::new(machine::Config { receive_buffer: socket.receive_buffer().got, ..config })?,
+            machine,
             cluster,
             socket,
             in_flight_max: options.in_flight_max,
@@ -703,6 +706,11 @@ impl Client {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     *unsent = Some((server, len, now.plus(SEND_AGAIN)));
                     return;
+                }
+                Err(error) if route::is_too_long(&error) => {
+                    cluster.measure_paths(machine);
+                    let sent = socket.send_in_fragments(None, cluster.servers[server.place()], [&out[..len]]);
+                    counters.send_failed += u64::from(sent.is_err());
                 }
                 Err(_) => counters.send_failed += 1,
             }

@@ -24,7 +24,8 @@ impl Client {
     /// Gives the client its servers' host names and client ports, server 1 first. The client then resolves the name of
     /// a silent server again, and so finds a host that has come back with another address.
     pub fn follow_names(&mut self, names: impl IntoIterator<Item = (String, u16)>) {
-        self.lookout = Some(NameResolver { names: Names::new(names), again: LocalTime::default() });
+        let names = Names::new(names).like(self.cluster.servers.first().copied());
+        self.lookout = Some(NameResolver { names, again: LocalTime::default() });
     }
 
     /// Applies finished lookups and starts new ones for silent servers. Does not block.

@@ -2,7 +2,7 @@
 //! Parses what the kernel writes into a receive buffer.
 //!
 //! ```text
-//! 0   16              44                 156
+//! 0   16              44                 196
 //! +---+---------------+------------------+---------
 //! |out| sender's addr | control messages | payload
 //! +---+---------------+------------------+---------
@@ -10,12 +10,13 @@
 //! `out` is `io_uring_recvmsg_out`; the address is a `sockaddr_in` or `sockaddr_in6`, padded to the longer; the control
 //! messages are the receive stamps (`SCM_TIMESTAMPING`, three `timespec`: the kernel's, none, the device's), the socket's
 //! drop counter (`SO_RXQ_OVFL`, a `u32`, only once something was dropped) and, where several datagrams came as one, the
-//! length of each but the last (`UDP_GRO`, an `int`).
+//! length of each but the last (`UDP_GRO`, an `int`). A socket bound to all addresses also gets the address that was
+//! asked (`IP_PKTINFO`, `IPV6_PKTINFO`).
 //!
 //! **Why** it parses bytes by hand: that needs neither alignment nor trust, and a truncated control message is ignored.
 //! **Limits**: the lengths above. **Not here**: buffers (`memory`). Source: recvmsg(2), cmsg(3), socket(7).
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use io_uring::types::RecvMsgOut;
 
@@ -28,10 +29,11 @@ const CONTROL_HEADER: usize = 16;
 const STAMP: usize = 48;
 const DROPS_PADDED: usize = 8;
 const SEGMENT_PADDED: usize = 8;
-const CONTROL: usize = 3 * CONTROL_HEADER + STAMP + DROPS_PADDED + SEGMENT_PADDED;
+const LOCAL_PADDED: usize = 24;
+const CONTROL: usize = 4 * CONTROL_HEADER + STAMP + DROPS_PADDED + SEGMENT_PADDED + LOCAL_PADDED;
 
 const _: () = assert!(CONTROL_HEADER == size_of::<libc::cmsghdr>() && STAMP == 3 * size_of::<libc::timespec>());
-const _: () = assert!(HEADER + Address::SIZE_MAX + CONTROL == 156);
+const _: () = assert!(HEADER + Address::SIZE_MAX + CONTROL == 196);
 
 /// The lengths of address and control data asked of the kernel. Boxed: the kernel reads it whenever a receive is armed.
 #[derive(Debug)]
@@ -44,6 +46,8 @@ unsafe impl Send for Shape {}
 #[derive(Debug)]
 pub(super) struct Message<'a> {
     pub(super) from: SocketAddr,
+    /// The address to answer from, if the socket is bound to all.
+    pub(super) local: Option<IpAddr>,
     pub(super) stamp: Option<Timestamp>,
     /// The device's time stamp, by its own clock.
     pub(super) device_stamp: Option<Timestamp>,
@@ -77,13 +81,13 @@ impl Shape {
     pub(super) fn parse<'a>(&self, buffer: &'a [u8], payload_max: usize) -> Option<Message<'a>> {
         let out = RecvMsgOut::parse(buffer, &self.0).ok()?;
         let from = address(out.name_data())?;
-        let Control { stamp, device_stamp, drops, segment } = control(out.control_data());
+        let Control { stamp, device_stamp, drops, segment, local } = control(out.control_data());
         let start = HEADER + Address::SIZE_MAX + self.0.msg_controllen;
         let data = buffer.get(start..)?;
         // Buffer sizes are rounded up, so a slightly oversized payload may fit. It is still rejected.
         let segment = segment.unwrap_or(data.len()).min(data.len());
         let truncated = out.is_payload_truncated() || segment > payload_max;
-        Some(Message { from, stamp, device_stamp, drops, truncated, data, segment })
+        Some(Message { from, local, stamp, device_stamp, drops, truncated, data, segment })
     }
 }
 
@@ -120,6 +124,7 @@ struct Control {
     device_stamp: Option<Timestamp>,
     drops: Option<u32>,
     segment: Option<usize>,
+    local: Option<IpAddr>,
 }
 
 fn control(mut bytes: &[u8]) -> Control {
@@ -133,6 +138,10 @@ fn control(mut bytes: &[u8]) -> Control {
         } else if level == libc::SOL_UDP && kind == libc::UDP_GRO {
             let segment = array(body, 0).map(i32::from_ne_bytes);
             found.segment = segment.and_then(|length| usize::try_from(length).ok()).filter(|length| *length > 0);
+        } else if level == libc::IPPROTO_IP && kind == libc::IP_PKTINFO {
+            found.local = array::<4>(body, 4).map(IpAddr::from);
+        } else if level == libc::IPPROTO_IPV6 && kind == libc::IPV6_PKTINFO {
+            found.local = array::<16>(body, 0).map(IpAddr::from).filter(|local| !local.is_multicast());
         }
         let Some(rest) = bytes.get(len.next_multiple_of(8)..) else { break };
         bytes = rest;
@@ -178,7 +187,7 @@ mod tests {
             stamp: Some(Timestamp::new(2_000_000_007)),
             device_stamp: Some(Timestamp::new(5)),
             drops: Some(9),
-            segment: None,
+            ..Control::default()
         };
         assert_eq!(control(&[stamp.clone(), drops.clone()].concat()), expected());
         assert_eq!(control(&[drops, stamp].concat()), expected());
@@ -213,8 +222,16 @@ mod tests {
         let from = "127.0.0.1:1".parse().expect("an address");
         let lengths = |len: usize, segment: usize| -> Vec<usize> {
             let data = &[7; 10][..len];
-            let message =
-                Message { from, stamp: None, device_stamp: None, drops: None, truncated: false, data, segment };
+            let message = Message {
+                from,
+                local: None,
+                stamp: None,
+                device_stamp: None,
+                drops: None,
+                truncated: false,
+                data,
+                segment,
+            };
             message.datagrams().map(<[u8]>::len).collect()
         };
         assert_eq!(lengths(10, 4), [4, 4, 2]);

@@ -27,19 +27,22 @@
 
 mod alarm;
 mod forbidden;
+mod locals;
 mod memory;
 mod message;
 mod outbox;
 pub mod probe;
+mod refused;
 mod setup;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 
 use self::alarm::Alarm;
+use self::locals::Locals;
 use self::memory::BufferRing;
 use self::message::Shape;
 use self::outbox::Outbox;
@@ -49,18 +52,41 @@ pub use self::setup::{
 use super::backend::{Backend, Counters, Io, Received, SendRefused, SocketId};
 use super::clock;
 use super::net::Socket;
+use super::route::Fragments;
 use super::wake::Bell;
 use crate::types::{LocalTime, Span};
 
-const KIND_SHIFT: u32 = 32;
-/// A send's user data holds, from the low bits up: socket, number of datagrams, kind, datagram length.
-const COUNT_SHIFT: u32 = 16;
-const SEGMENT_SHIFT: u32 = 40;
+/// An entry's user data has its kind in the highest byte.
+const KIND_SHIFT: u32 = 56;
 const RECEIVE: u64 = 1;
 const SEND: u64 = 2;
 const BELL: u64 = 3;
 const ALARM: u64 = 4;
 const ALARM_MOVED: u64 = 5;
+
+/// What a send's user data holds.
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    socket: u8,
+    /// The number of datagrams, and their length (the last may be shorter).
+    count: u8,
+    segment: u16,
+    /// Their place in the outbox.
+    batch: u16,
+}
+
+impl Sent {
+    fn user_data(self) -> u64 {
+        let ([a, b], [c, d]) = (self.segment.to_le_bytes(), self.batch.to_le_bytes());
+        (SEND << KIND_SHIFT) | u64::from_le_bytes([self.socket, self.count, a, b, c, d, 0, 0])
+    }
+
+    fn of(user_data: u64) -> Option<Self> {
+        let [socket, count, a, b, c, d, ..] = user_data.to_le_bytes();
+        let (segment, batch) = (u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d]));
+        (user_data >> KIND_SHIFT == SEND).then_some(Self { socket, count, segment, batch })
+    }
+}
 
 /// Backoff for re-arming a receive that failed. Re-arming at once would cost a system call every turn.
 #[derive(Clone, Copy, Debug, Default)]
@@ -139,6 +165,7 @@ struct Port {
     /// Buffers were put back and not published yet.
     unpublished: bool,
     gathering: Gathering,
+    locals: Locals,
     /// The kernel's drop counter as last seen; it wraps.
     drops_seen: u32,
 }
@@ -149,6 +176,10 @@ pub struct Uring {
     ring: IoUring,
     ports: Vec<Port>,
     sends: Outbox,
+    /// Socket and destination of datagrams that were too long, each with the size that its path carries.
+    narrow: Vec<(u8, SocketAddr, usize)>,
+    /// The sockets that allow fragments for a while, as a bit mask of places, and until when.
+    lenient: (u64, LocalTime),
     shape: Shape,
     bell: Bell,
     bell_armed: bool,
@@ -178,6 +209,7 @@ impl Uring {
             let buffers = BufferRing::new(&ring, group, count, shape.buffer_len(payload))?;
             let gathering = Gathering::new(socket.gathers());
             ports.push(Port {
+                locals: Locals::new(socket.local().ip().is_unspecified()),
                 socket,
                 buffers,
                 armed: false,
@@ -192,6 +224,8 @@ impl Uring {
             ring,
             ports,
             sends,
+            narrow: Vec::with_capacity(refused::NARROW_MAX),
+            lenient: Default::default(),
             shape,
             bell,
             bell_armed: false,
@@ -250,12 +284,9 @@ impl Uring {
 
     /// Puts what was queued into the submission ring, which has room for all of it.
     fn queue_sends(&mut self) {
-        while let Some((entry, socket, count, segment)) = self.sends.entry() {
-            let data = (u64::from(segment) << SEGMENT_SHIFT)
-                | (SEND << KIND_SHIFT)
-                | (u64::from(count) << COUNT_SHIFT)
-                | u64::from(socket.get());
-            if !self.push(&entry.flags(squeue::Flags::SKIP_SUCCESS).user_data(data)) {
+        while let Some((entry, sent)) = self.sends.entry(|id| self.ports[id.place()].locals.address(id.local)) {
+            let count = sent.count;
+            if !self.push(&entry.flags(squeue::Flags::SKIP_SUCCESS).user_data(sent.user_data())) {
                 break;
             }
             self.sends.entry_queued();
@@ -283,6 +314,8 @@ impl Uring {
     fn enter(&mut self, sleep: Option<Option<Duration>>) {
         self.queue_sends();
         self.counters.enters += 1;
+        let submits = !self.ring.submission().is_empty();
+        let old = submits.then(|| self.ring.completion().len());
         let flags = if self.features.no_iowait { EnterFlags::NO_IOWAIT } else { EnterFlags::empty() };
         let result = match sleep {
             None => self.submit(),
@@ -301,6 +334,9 @@ impl Uring {
                 "io_uring_enter refused a ring that it accepted at start: {error}"
             );
         }
+        if let Some(old) = old {
+            self.look_at_refusals(old);
+        }
         if self.ring.submission().is_empty() && !self.sends.waits() {
             // The kernel took every queued send, and with `MSG_DONTWAIT` none is still pending.
             self.sends.release_all();
@@ -318,32 +354,6 @@ impl Uring {
     fn deferred(&mut self) -> bool {
         let queue = self.ring.submission();
         queue.taskrun() || queue.cq_overflow()
-    }
-
-    /// Counts a failed send of `count` datagrams of length `segment` (the last may be shorter). If the kernel or the
-    /// device could not split the batch, such datagrams are not batched for a while.
-    fn send_failed(&mut self, place: usize, count: u64, segment: u64, errno: i32) {
-        let uncut = [libc::EINVAL, libc::EIO, libc::EOPNOTSUPP, libc::EMSGSIZE];
-        if count > 1 && uncut.contains(&errno) {
-            self.counters.batches_refused += 1;
-            if let Some(port) = self.ports.get_mut(place) {
-                let segment = usize::try_from(segment).unwrap_or(0);
-                port.gathering.refused(segment, clock::monotonic());
-            }
-        }
-        let counters = &mut self.counters;
-        counters.send_failed += count;
-        match errno {
-            libc::ECONNREFUSED => counters.send_failed_refused += count,
-            libc::EAGAIN => counters.send_failed_full += count,
-            libc::ENOBUFS | libc::ENOMEM => counters.send_failed_no_memory += count,
-            libc::EPERM | libc::EACCES => counters.send_failed_forbidden += count,
-            libc::EMSGSIZE => counters.send_failed_too_long += count,
-            libc::EHOSTUNREACH | libc::ENETUNREACH | libc::ENETDOWN | libc::EADDRNOTAVAIL => {
-                counters.send_failed_unreachable += count;
-            }
-            _ => {}
-        }
     }
 
     /// Handles the completion of a receive. Returns the number of datagrams passed on.
@@ -367,7 +377,7 @@ impl Uring {
         };
         port.retry = Retry::default();
         let Some(buffer) = cqueue::buffer_select(done.flags()) else { return 0 };
-        let socket = SocketId::new(u16::try_from(place).expect("`check` bounds the number of sockets"));
+        let mut socket = SocketId::new(u16::try_from(place).expect("`check` bounds the number of sockets"));
         let handed = match self.shape.parse(port.buffers.filled(buffer, length), self.sends.payload_max()) {
             None => {
                 self.counters.malformed += 1;
@@ -377,6 +387,9 @@ impl Uring {
                 if let Some(drops) = message.drops {
                     self.counters.kernel_drops += u64::from(drops.wrapping_sub(port.drops_seen));
                     port.drops_seen = drops;
+                }
+                if let Some(local) = message.local {
+                    socket.local = port.locals.number(local);
                 }
                 self.counters.truncated += u64::from(message.truncated);
                 let (mut handed, from, stamp) = (0, message.from, message.stamp);
@@ -441,6 +454,21 @@ impl Io for Uring {
         }
     }
 
+    fn source(&self, socket: SocketId) -> Option<IpAddr> {
+        let port = self.ports.get(socket.place())?;
+        Some(port.socket.local().ip()).filter(|own| !own.is_unspecified()).or(port.locals.address(socket.local))
+    }
+
+    fn allow_fragments(&mut self, socket: SocketId, is_allowed: bool) {
+        if let Some(port) = self.ports.get_mut(socket.place()) {
+            port.socket.set_fragments(if is_allowed { Fragments::Allowed } else { Fragments::Never });
+        }
+    }
+
+    fn narrow_path(&mut self, sockets: u64) -> Option<(SocketAddr, usize)> {
+        self.next_narrow(sockets)
+    }
+
     fn payload_max(&self) -> usize {
         self.sends.payload_max()
     }
@@ -496,10 +524,9 @@ impl Backend for Uring {
         while handed < max {
             let Some(done) = self.ring.completion().next() else { break };
             let place = usize::from(u16::try_from(done.user_data() & u64::from(u16::MAX)).unwrap_or(u16::MAX));
-            let count = (done.user_data() >> COUNT_SHIFT) & u64::from(u16::MAX);
-            match (done.user_data() >> KIND_SHIFT) & u64::from(u8::MAX) {
+            match done.user_data() >> KIND_SHIFT {
                 RECEIVE => handed += self.received(place, &done, take),
-                SEND => self.send_failed(place, count, done.user_data() >> SEGMENT_SHIFT, -done.result()),
+                SEND => Sent::of(done.user_data()).into_iter().for_each(|sent| self.send_failed(sent, -done.result())),
                 ALARM => self.alarm.iter_mut().for_each(Alarm::note_ended),
                 ALARM_MOVED => self.alarm.iter_mut().for_each(Alarm::note_unmoved),
                 _ => {

@@ -16,10 +16,12 @@ use std::ptr;
 
 use io_uring::{opcode, squeue, types};
 
+use super::Sent;
 use super::memory::{PAGE, Pages};
 use super::setup::UringError;
 use crate::engine::backend::SocketId;
 use crate::engine::net::Address;
+use crate::engine::route::Controls;
 
 /// Maximum number of datagrams in one batch. Every kernel with GSO accepts this many.
 pub(super) const SEGMENTS_MAX: u16 = 64;
@@ -33,17 +35,6 @@ const PROBES: usize = 8;
 const NO_BATCH: u16 = u16::MAX;
 const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
 
-/// The control message that names the segments' size.
-#[repr(C)]
-struct Control {
-    header: libc::cmsghdr,
-    segment: u16,
-    padding: [u8; 6],
-}
-
-const CONTROL_LEN: usize = size_of::<libc::cmsghdr>() + size_of::<u16>();
-const _: () = assert!(size_of::<Control>() == 24 && CONTROL_LEN == 18);
-
 /// A datagram: its payload's place, and the slot that follows it in its batch.
 #[derive(Clone, Copy)]
 struct Slot {
@@ -55,6 +46,8 @@ struct Slot {
 /// Datagrams for one destination, and what the kernel reads when it takes them.
 struct Batch {
     socket: SocketId,
+    /// Set when the batch is submitted, if the kernel is not to pick it.
+    source: Option<IpAddr>,
     to: SocketAddr,
     first: u16,
     last: u16,
@@ -65,15 +58,15 @@ struct Batch {
     ended: bool,
     address: Address,
     header: libc::msghdr,
-    control: Control,
+    controls: Controls,
 }
 
 impl Batch {
     fn empty() -> Self {
         let nobody = SocketAddr::from(([0, 0, 0, 0], 0));
-        let header = libc::cmsghdr { cmsg_len: CONTROL_LEN, cmsg_level: libc::SOL_UDP, cmsg_type: libc::UDP_SEGMENT };
         Self {
             socket: SocketId::new(0),
+            source: None,
             to: nobody,
             first: 0,
             last: 0,
@@ -91,7 +84,7 @@ impl Batch {
                 msg_controllen: 0,
                 msg_flags: 0,
             },
-            control: Control { header, segment: 0, padding: [0; 6] },
+            controls: Controls::NONE,
         }
     }
 
@@ -99,6 +92,11 @@ impl Batch {
         (self.socket, self.to, self.address) = (socket, to, Address::from(to));
         (self.first, self.last, self.count) = (slot, slot, 1);
         (self.segment, self.bytes, self.ended) = (len, len, false);
+    }
+
+    /// Whether it needs no control message.
+    fn is_plain(&self) -> bool {
+        self.count == 1 && self.source.is_none()
     }
 
     fn takes(&self, socket: SocketId, to: SocketAddr, len: usize) -> bool {
@@ -225,19 +223,20 @@ impl Outbox {
         self.submitted < self.begun
     }
 
-    /// The next batch's submission entry (without flags and user data), its socket, and the number and length of its
-    /// datagrams. Returns the same batch until `entry_queued` is called.
-    pub(super) fn entry(&mut self) -> Option<(squeue::Entry, SocketId, u16, u16)> {
+    /// The next batch's submission entry (without flags and user data), and what it sends. `source` gives the address
+    /// that a socket's id stands for. Returns the same batch until `entry_queued` is called.
+    #[inline]
+    pub(super) fn entry(&mut self, source: impl Fn(SocketId) -> Option<IpAddr>) -> Option<(squeue::Entry, Sent)> {
         if !self.waits() {
             return None;
         }
         let batch = &mut self.batches[self.submitted];
         let file = types::Fixed(u32::from(batch.socket.get()));
         let segment = u16::try_from(batch.segment).expect("payloads are at most PAYLOAD_MAX");
-        let entry = if batch.count == 1 {
-            let len = u32::try_from(batch.bytes).expect("payloads are at most PAYLOAD_MAX");
+        batch.source = if batch.socket.local == 0 { None } else { source(batch.socket) };
+        let entry = if batch.is_plain() {
             let data = self.data.at(self.slots[usize::from(batch.first)].start);
-            opcode::Send::new(file, data, len)
+            opcode::Send::new(file, data, segment.into())
                 .flags(FLAGS)
                 .dest_addr(batch.address.as_ptr())
                 .dest_addr_len(batch.address.len())
@@ -245,22 +244,41 @@ impl Outbox {
         } else {
             let vectors = &mut self.vectors[self.vectors_used..];
             let used = gather(batch, &self.slots, &self.data, vectors);
-            batch.control.segment = segment;
-            batch.header.msg_name = batch.address.as_ptr().cast_mut().cast();
-            batch.header.msg_namelen = batch.address.len();
-            (batch.header.msg_iov, batch.header.msg_iovlen) = (vectors.as_mut_ptr(), used);
-            batch.header.msg_control = (&raw mut batch.control).cast();
-            batch.header.msg_controllen = size_of::<Control>();
+            batch.controls = Controls::NONE;
+            if batch.count > 1 {
+                batch.controls.push(libc::SOL_UDP, libc::UDP_SEGMENT, &segment.to_ne_bytes());
+            }
+            if let Some(source) = batch.source {
+                batch.controls.push_source(source);
+            }
+            batch.header = batch.controls.header(&batch.address, &mut vectors[..used]);
             opcode::SendMsg::new(file, &raw const batch.header).flags(FLAGS.unsigned_abs()).build()
         };
-        Some((entry, batch.socket, batch.count, segment))
+        let sent = Sent {
+            socket: u8::try_from(batch.socket.get()).expect("`check` bounds the number of sockets"),
+            count: u8::try_from(batch.count).expect("a batch has at most SEGMENTS_MAX datagrams"),
+            batch: u16::try_from(self.submitted).expect("no more batches than slots, counted in 16 bits"),
+            segment,
+        };
+        Some((entry, sent))
     }
 
     /// Records that the entry last returned is in the submission ring.
     pub(super) fn entry_queued(&mut self) {
         let batch = &self.batches[self.submitted];
-        self.vectors_used += if batch.count == 1 { 0 } else { batch.header.msg_iovlen };
+        self.vectors_used += if batch.is_plain() { 0 } else { batch.header.msg_iovlen };
         self.submitted += 1;
+    }
+
+    /// The source, destination and datagrams of a batch that was submitted and not yet released.
+    pub(super) fn batch(&self, number: u16) -> Option<(Option<IpAddr>, SocketAddr, impl Iterator<Item = &[u8]>)> {
+        let batch = self.batches[..self.submitted].get(usize::from(number))?;
+        let slot = |place: u16| self.slots[usize::from(place)];
+        let slots = std::iter::successors(Some(slot(batch.first)), move |before| Some(slot(before.next)));
+        // SAFETY: a used slot lies in `data` and was written by `add`. Nobody writes to it while `self` is borrowed.
+        let payload =
+            |slot: Slot| unsafe { std::slice::from_raw_parts(self.data.at(slot.start).cast_const(), slot.len) };
+        Some((batch.source, batch.to, slots.take(batch.count.into()).map(payload)))
     }
 
     /// Frees all buffers, once the kernel is done with them.
@@ -309,7 +327,7 @@ impl std::fmt::Debug for Outbox {
 
 #[cfg(test)]
 mod tests {
-    use super::{BYTES_MAX, Outbox, recent_place};
+    use super::{BYTES_MAX, Outbox, Sent, recent_place};
     use crate::engine::backend::SocketId;
     use std::net::SocketAddr;
 
@@ -318,13 +336,13 @@ mod tests {
     }
 
     /// Queues (destination, length) pairs. Returns (destination, number of datagrams, vectors) for each batch.
-    fn batches(count: u16, queued: &[(u16, usize)]) -> Vec<(u16, u16, usize)> {
+    fn batches(count: u16, queued: &[(u16, usize)]) -> Vec<(u16, u8, usize)> {
         let mut outbox = Outbox::new(count, 8_972).expect("memory");
         for (port, len) in queued {
             assert_eq!(outbox.add(SocketId::new(0), to(*port), usize::MAX, &mut |_| *len), Some(*len));
         }
         let mut found = Vec::new();
-        while let Some((_, _, count, _)) = outbox.entry() {
+        while let Some((_, Sent { count, .. })) = outbox.entry(|_| None) {
             let batch = &outbox.batches[outbox.submitted];
             found.push((batch.to.port(), count, batch.header.msg_iovlen));
             outbox.entry_queued();
@@ -367,14 +385,14 @@ mod tests {
         let mut outbox = Outbox::new(8, 100).expect("memory");
         let add = |outbox: &mut Outbox| outbox.add(SocketId::new(0), to(1), usize::MAX, &mut |_| 10).expect("room");
         add(&mut outbox);
-        assert!(outbox.entry().is_some());
+        assert!(outbox.entry(|_| None).is_some());
         outbox.entry_queued();
         add(&mut outbox);
-        assert_eq!(outbox.entry().map(|(_, _, count, _)| count), Some(1));
+        assert_eq!(outbox.entry(|_| None).map(|(_, sent)| sent.count), Some(1));
         outbox.release_all();
         add(&mut outbox);
         add(&mut outbox);
-        assert_eq!(outbox.entry().map(|(_, _, count, _)| count), Some(2));
+        assert_eq!(outbox.entry(|_| None).map(|(_, sent)| sent.count), Some(2));
     }
 
     #[test]
@@ -384,7 +402,7 @@ mod tests {
             outbox.add(SocketId::new(0), to(1), gathered, &mut |_| 10).expect("room");
         }
         let mut counts = Vec::new();
-        while let Some((_, _, count, segment)) = outbox.entry() {
+        while let Some((_, Sent { count, segment, .. })) = outbox.entry(|_| None) {
             assert_eq!(segment, 10);
             counts.push(count);
             outbox.entry_queued();

@@ -5,9 +5,9 @@ use crate::clock::hook::Hook;
 use crate::engine::clock;
 use crate::engine::cores::{CoreConfig, Running, Waiting};
 use crate::engine::device::{DeviceClock, clock_of};
-use crate::engine::names::Names;
 use crate::engine::net::{Coalesce, Socket, SocketOptions};
 use crate::engine::place::{cpus, is_set_apart};
+use crate::engine::route::Fragments;
 use crate::engine::stamped::Stamped;
 use crate::engine::uring::UringConfig;
 use crate::flow;
@@ -19,13 +19,14 @@ use crate::protocol::slow::Policy;
 use crate::server::config::Config;
 use crate::server::figures::{self, Planned};
 use crate::server::ingress::{self};
+use crate::server::listening::{self, OwnAddress, with_port};
 use crate::server::map::{Map, Part};
 use crate::server::memory::Remembered;
 use crate::server::offers;
 use crate::server::order::{self, Waiter};
 use crate::server::patience::until_there;
 use crate::server::readers::{self};
-use crate::server::servers::addresses;
+use crate::server::servers::{NAMES_PATIENCE, mixed_families, names};
 use crate::server::settings;
 use crate::server::slots::{Inquiry, Outgoing, PageSlot, Reply, RequestSlot};
 use crate::server::stamps::{Device, Stamps};
@@ -52,13 +53,15 @@ pub(super) struct Plan<'a> {
     pub(super) config: &'a Config,
     pub(super) id: ServerId,
     pub(super) map: Map,
+    /// The addresses at which it listens, once its sockets are bound.
+    pub(super) own: Vec<OwnAddress>,
     /// Whether to give up waiting.
     pub(super) is_stopped: &'a dyn Fn() -> bool,
 }
 
 impl<'a> Plan<'a> {
     pub(super) fn new(config: &'a Config, id: ServerId, is_stopped: &'a dyn Fn() -> bool) -> Self {
-        let mut plan = Self { config, id, map: Map::auto(1, 1), is_stopped };
+        let mut plan = Self { config, id, map: Map::auto(1, 1), own: Vec::new(), is_stopped };
         let chosen = config.settings().engine.map.clone();
         plan.map = chosen.unwrap_or_else(|| Map::auto(cpus(), plan.local_servers()));
         plan
@@ -106,15 +109,20 @@ impl<'a> Plan<'a> {
     }
 
     /// Binds a port; waits for one that is in use.
-    pub(super) fn socket(&self, address: SocketAddr, shared_port: bool) -> Result<Socket, StartError> {
-        let bytes = Some(self.engine().socket_buffer);
+    pub(super) fn socket(&self, own: OwnAddress, part: Part) -> Result<Socket, StartError> {
+        let server = self.config.server(self.id);
+        let (port, shared_port, fragments) = match part {
+            Part::Order => (server.peer_port, false, Fragments::Never),
+            _ => (server.client_port, self.map.ingresses() > 1, Fragments::LastResort),
+        };
+        let (address, bytes) = (with_port(own.address, port), Some(self.engine().socket_buffer));
         let coalesce = match self.engine().offload {
             settings::Offload::Both => Coalesce::Both,
             settings::Offload::Send => Coalesce::Send,
             settings::Offload::Off => Coalesce::Off,
         };
         let options = SocketOptions { receive_bytes: bytes, send_bytes: bytes, shared_port, coalesce };
-        until_there(self.is_stopped, || Ok(Socket::bind(address, options)?))
+        until_there(self.is_stopped, || Ok(Socket::bind_with(address, options, fragments, own.is_here)?))
     }
 
     pub(super) fn core(&self, name: &str, cpu: Option<usize>) -> CoreConfig {
@@ -194,11 +202,7 @@ impl<'a> Plan<'a> {
     }
 
     /// The setup of the timekeeper. Clock faults for tests are timed from the server's start.
-    pub(super) fn clock(
-        &self,
-        address: SocketAddr,
-        dial: Owner<metrics::Dial>,
-    ) -> Result<timekeeper::TimekeeperSetup, StartError> {
+    pub(super) fn clock(&self, dial: Owner<metrics::Dial>) -> Result<timekeeper::TimekeeperSetup, StartError> {
         let (held, faults) = (&self.config.settings().clock, &self.config.settings().clock_test);
         let (now, servers) = (clock::oscillator(), self.config.servers().len());
         let hook = Hook {
@@ -218,7 +222,15 @@ impl<'a> Plan<'a> {
             limit: held.trust_limit,
             plant: crate::clock::plant::Plant::NONE,
         };
-        let socket = (servers > 1).then(|| Stamped::bind(address.ip())).transpose();
+        let address = self.own[0].address;
+        // With a choice of addresses, or a zone, each datagram names its source.
+        let host = match address {
+            SocketAddr::V6(v6) if v6.scope_id() != 0 => Ipv6Addr::UNSPECIFIED.into(),
+            _ if self.own.len() == 1 => address.ip(),
+            _ if self.own.iter().any(|own| own.address.is_ipv6()) => Ipv6Addr::UNSPECIFIED.into(),
+            _ => Ipv4Addr::UNSPECIFIED.into(),
+        };
+        let socket = (servers > 1).then(|| Stamped::bind(host)).transpose();
         let socket = socket.map_err(|cause| StartError::System { what: "a socket for the clock", cause })?;
         let device = match (held.hardware, clock_of(address.ip())) {
             (settings::Hardware::Off, _) => Err(Device::Off),
@@ -234,7 +246,10 @@ impl<'a> Plan<'a> {
     pub(super) fn peers(&self) -> [Option<SocketAddr>; SERVERS_MAX] {
         let mut peers = [None; SERVERS_MAX];
         let servers = self.config.servers();
-        for (server, address) in servers.iter().zip(addresses(servers, |server| server.peer_port)) {
+        let mut names = names(servers, |server| server.peer_port);
+        let found = names.all(NAMES_PATIENCE);
+        mixed_families(&names).inspect(|text| tracing::warn!("{text}"));
+        for (server, address) in servers.iter().zip(found) {
             if server.id != self.id
                 && let Some(peer) = peers.get_mut(server.id.place())
             {
@@ -246,45 +261,20 @@ impl<'a> Plan<'a> {
 
     /// Sets up tracking of later changes to the peers' addresses.
     pub(super) fn whereabouts(&self, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, PeerResolver) {
-        let hosts = self.config.servers().iter().map(|server| (server.host.clone(), server.peer_port));
-        whereabouts(Names::new(hosts), peers)
+        let known = peers.into_iter().flatten().find(|peer| *peer != NOWHERE);
+        whereabouts(names(self.config.servers(), |server| server.peer_port).like(known), peers)
     }
 
-    /// The address this server listens on. If its name resolves to the loopback while peers are on other hosts, the
-    /// name does not show where they reach it, so it listens on all addresses of this host.
-    pub(super) fn own_address(&self, peers: &[Option<SocketAddr>]) -> Result<IpAddr, StartError> {
-        let server = self.config.server(self.id);
-        let found = server.peer_address();
-        let found =
-            found.map_err(|cause| StartError::Address { id: server.id, host: server.host.clone(), cause })?.ip();
-        let elsewhere = |peer: &SocketAddr| *peer != NOWHERE && !peer.ip().is_loopback();
-        if !found.is_loopback() || !peers.iter().flatten().any(elsewhere) {
-            return Ok(found);
-        }
-        tracing::warn!(
-            "server {}: its host {} leads to {found} here, which the other servers cannot reach (Debian writes so into \
-             /etc/hosts): it listens on all addresses of this host instead",
-            self.id,
-            server.host
-        );
-        Ok(if found.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() })
-    }
-
-    /// The address at which metrics are served. Servers on the same host use consecutive ports.
-    pub(super) fn metrics(&self) -> Result<Option<SocketAddr>, StartError> {
+    /// The addresses at which metrics are served. Servers on the same host use consecutive ports.
+    pub(super) fn metrics(&self) -> Vec<SocketAddr> {
         let (held, server) = (&self.config.settings().metrics, self.config.server(self.id));
         let before =
             self.config.servers().iter().take(self.id.place()).filter(|other| other.host == server.host).count();
-        let Some(port) = u16::try_from(held.port + before).ok().filter(|_| held.port > 0) else { return Ok(None) };
-        let host = match held.listen {
-            settings::Listen::Loopback => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            settings::Listen::Host => {
-                let address = server.client_address();
-                let fail = |cause| StartError::Address { id: server.id, host: server.host.clone(), cause };
-                address.map_err(fail)?.ip()
-            }
-        };
-        Ok(Some(SocketAddr::new(host, port)))
+        let Some(port) = u16::try_from(held.port + before).ok().filter(|_| held.port > 0) else { return Vec::new() };
+        match held.listen {
+            settings::Listen::Loopback => vec![SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)],
+            settings::Listen::Host => listening::for_tcp(&self.own, port),
+        }
     }
 
     /// Names each worker after the roles it runs.
@@ -331,7 +321,7 @@ impl<'a> Plan<'a> {
             + ingress::OPEN_MAX * self.payload()
             + ingress::refusals_max(self.payload()) * size_of::<(Reply, Refused)>()
             + ClientKeys::BYTES;
-        let sockets = |place: &crate::server::map::CorePlan| place.roles.len();
+        let sockets = |place: &crate::server::map::CorePlan| place.roles.len() * self.own.len();
         let cores: usize = self.map.cores().map(|place| self.uring().bytes(sockets(place))).sum();
         let order = Core::<Waiter>::memory(protocol) + order::out_bytes(self.payload());
         let figures = self.figures().memory();

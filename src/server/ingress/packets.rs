@@ -17,6 +17,8 @@ use crate::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, PAYLOAD_MIN,
 /// A datagram under construction.
 pub(super) struct Packet {
     pub(super) address: SocketAddr,
+    /// Where the first message's request came in. A client uses one address of a server at a time.
+    socket: SocketId,
     pub(super) envelope: ClientEnvelope,
     key: KeySlot,
     generation: u8,
@@ -47,7 +49,7 @@ impl Packet {
         (self.body_max, self.is_narrow) = (longest, false);
         (self.address, self.key, self.trust) = (reply.address, reply.key, reply.trust);
         self.envelope = ClientEnvelope { instance, principal: reply.principal, session: reply.session };
-        (self.session, self.extras) = (reply.session, reply.extras);
+        (self.session, self.extras, self.socket) = (reply.session, reply.extras, reply.socket.into());
         (self.generation, self.grant, self.len) = (reply.generation, 0, 0);
     }
 
@@ -84,7 +86,7 @@ impl Packet {
         true
     }
 
-    pub(super) fn send(&mut self, io: &mut dyn Io, socket: SocketId, keys: &mut ClientKeys, counts: &metrics::Ingress) {
+    pub(super) fn send(&mut self, io: &mut dyn Io, keys: &mut ClientKeys, counts: &metrics::Ingress) {
         if self.len == 0 {
             return;
         }
@@ -104,9 +106,9 @@ impl Packet {
             len
         };
         let sent = if self.is_narrow {
-            io.send_alone(socket, self.address, &mut fill)
+            io.send_alone(self.socket, self.address, &mut fill)
         } else {
-            io.send(socket, self.address, &mut fill)
+            io.send(self.socket, self.address, &mut fill)
         };
         if sent.is_err() {
             counts.client_out_full.add(1);
@@ -119,6 +121,7 @@ impl Packets {
     pub(super) fn new(payload_max: usize) -> Self {
         let packet = || Packet {
             address: Reply::default().address,
+            socket: SocketId::default(),
             envelope: ClientEnvelope {
                 instance: Instance::NONE,
                 principal: Principal::default(),

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use super::Ingress;
 use super::addresses::{Caller, ProofAge};
+use crate::engine::backend::SocketId;
 use crate::server::slots::{Reply, Trust};
 use crate::types::{Refusal, RequestNo};
 use crate::wire::bulk::Extras;
@@ -15,32 +16,24 @@ use crate::wire::proof::{AddressProof, Challenge, proves};
 use crate::wire::{ClientEnvelope, DropReason, Opened, VERSION, serial};
 
 impl Ingress {
-    pub(super) fn receive(&mut self, datagram: &[u8], address: SocketAddr) {
+    pub(super) fn receive(&mut self, datagram: &[u8], address: SocketAddr, came_at: SocketId) {
         let (opened, key) = match self.keys.open(datagram) {
             Ok(opened) => opened,
             Err(reason) => return self.counts.client_dropped[reason.index()].add(1),
         };
         let (Opened::Body(envelope, _) | Opened::OtherVersion(envelope, _)) = opened;
         let ClientEnvelope { principal, session, .. } = envelope;
-        let (caller, room) = (Caller { address, principal }, room_of(datagram).unwrap_or(0));
-        let generation = self.keys.generation();
-        let reply = Reply {
-            address,
-            principal,
-            key,
-            generation,
-            session,
-            room,
-            trust: Trust::Unproved,
-            extras: Extras::default(),
-        };
+        let (caller, generation) = (Caller { address, principal }, self.keys.generation());
+        let room = self.narrow_paths.room(address.ip(), room_of(datagram), self.now).unwrap_or(0);
+        let socket = came_at.into();
+        let reply = Reply { address, principal, key, generation, session, room, socket, ..Reply::default() };
         let Opened::Body(_, body) = opened else {
             self.counts.client_dropped[DropReason::Version.index()].add(1);
             self.addresses.came(caller, datagram.len(), self.now);
             return self.refuse(reply, RequestNo::default(), Refusal::Version, VERSION);
         };
         if let Some(proof) = AddressProof::of(body) {
-            return self.take_proof(caller, proof);
+            return self.take_proof(caller, proof, came_at);
         }
         if !proves(datagram) {
             self.counts.unproved_datagrams.add(1);
@@ -73,13 +66,13 @@ impl Ingress {
     }
 
     /// A bad cookie gets no new CHALLENGE: behind a NAT that changes the port each time, the exchange would never end.
-    fn take_proof(&mut self, caller: Caller, proof: AddressProof) {
+    fn take_proof(&mut self, caller: Caller, proof: AddressProof, socket: SocketId) {
         if !self.addresses.prove(caller, proof.cookie, self.now) {
             return self.counts.proofs_refused.add(1);
         }
         // The caller is proved now, so none of its datagrams is held again meanwhile.
         let mut held = std::mem::take(&mut self.held);
-        held.release(caller, self.now, |datagram| self.receive(datagram, caller.address));
+        held.release(caller, self.now, |datagram| self.receive(datagram, caller.address, socket));
         self.held = held;
     }
 }

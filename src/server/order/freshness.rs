@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use super::Order;
-use crate::engine::backend::Io;
+use crate::engine::backend::{Io, SocketId};
 use crate::engine::clock;
 use crate::engine::generation::Generation;
 use crate::protocol::fresh::{Arrival, Marker, REPLY_MAX, Reply, Verdict};
@@ -24,8 +24,8 @@ use crate::wire::{ENVELOPE_LEN, OVERHEAD};
 /// Most questions and answers that wait for the end of a turn.
 const REPLIES_MAX: usize = 64;
 
-/// Sealed replies that wait, each with its address and length.
-pub(super) struct Replies(Vec<(SocketAddr, [u8; OVERHEAD + REPLY_MAX], usize)>);
+/// Sealed replies that wait, each with its socket, address and length.
+pub(super) struct Replies(Vec<((SocketId, SocketAddr), [u8; OVERHEAD + REPLY_MAX], usize)>);
 
 impl Replies {
     pub(super) fn new() -> Self {
@@ -37,7 +37,7 @@ impl Replies {
     fn push(
         &mut self,
         most: usize,
-        to: SocketAddr,
+        to: (SocketId, SocketAddr),
         reply: &Reply,
         (dial, marker, key): (&Dial, &mut Marker, &PeerKey),
     ) -> bool {
@@ -69,9 +69,9 @@ impl Order {
 
     /// Whether a datagram may reach the core or the clock (R-FRESH).
     #[inline]
-    pub(super) fn is_fresh(&mut self, now: LocalTime, got: &Arrival<'_, SocketAddr>) -> bool {
+    pub(super) fn is_fresh(&mut self, now: LocalTime, got: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
         let (verdict, reply) = self.out.freshness.judge(now, self.core.sender(), got);
-        reply.inspect(|reply| self.reply(got.source, reply));
+        reply.inspect(|reply| self.reply(socket, got.source, reply));
         match verdict {
             Verdict::Fresh | Verdict::Checked => {}
             Verdict::Stale => self.out.counts.peer_stale.add(1),
@@ -83,19 +83,19 @@ impl Order {
 
     /// Whether the sender of a fresh datagram has proved that it is reachable at the source address.
     #[inline]
-    pub(super) fn is_at_source(&mut self, now: LocalTime, got: &Arrival<'_, SocketAddr>) -> bool {
+    pub(super) fn is_at_source(&mut self, now: LocalTime, got: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
         if self.out.peers[got.from.server.place()] == Some(got.source) {
             return true;
         }
         let (receives, question) = self.out.freshness.receives_at(now, self.core.sender(), got);
-        question.inspect(|question| self.reply(got.source, question));
+        question.inspect(|question| self.reply(socket, got.source, question));
         receives
     }
 
-    fn reply(&mut self, to: SocketAddr, reply: &Reply) {
+    fn reply(&mut self, socket: SocketId, to: SocketAddr, reply: &Reply) {
         let out = &mut self.out;
         let most = if out.peers[reply.to.place()] == Some(to) { REPLIES_MAX } else { REPLIES_MAX / 2 };
-        let has_room = self.replies.push(most, to, reply, (&out.dial, out.freshness.marker(), &out.key));
+        let has_room = self.replies.push(most, (socket, to), reply, (&out.dial, out.freshness.marker(), &out.key));
         out.counts.checks_dropped.add(u64::from(!has_room));
     }
 
@@ -104,14 +104,15 @@ impl Order {
         if let Some(generation) = self.generation.as_mut().and_then(Generation::changed) {
             self.restored(None, generation);
         }
-        let Self { out, replies, core, socket, .. } = self;
+        let Self { out, replies, core, .. } = self;
         out.freshness.renew(now, core.sender(), |marker, reply| {
             if let Some(to) = out.peers[reply.to.place()].filter(|to| *to != NOWHERE) {
+                let to = (out.sources.of(reply.to.place()), to);
                 let has_room = replies.push(REPLIES_MAX, to, reply, (&out.dial, marker, &out.key));
                 out.counts.checks_dropped.add(u64::from(!has_room));
             }
         });
-        for (to, datagram, len) in &replies.0 {
+        for ((socket, to), datagram, len) in &replies.0 {
             let sent = io.send_alone(*socket, *to, &mut |buffer| {
                 buffer[..*len].copy_from_slice(&datagram[..*len]);
                 *len

@@ -168,11 +168,11 @@ impl Out {
     /// second would hear nothing and suspect the network. At most once per turn, because a recorded datagram can be
     /// replayed from any address.
     #[inline(never)]
-    pub(super) fn tell_second(&mut self, me: Sender, server: ServerId, from: SocketAddr) {
+    pub(super) fn tell_second(&mut self, me: Sender, server: ServerId, socket: SocketId, from: SocketAddr) {
         if self.astray.is_some() || self.peers.get(server.place()).copied().flatten() == Some(from) {
             return;
         }
-        self.astray = Some((self.waiting.len(), from));
+        self.astray = Some((self.waiting.len(), socket, from));
         let mut bytes = [0; HEAD_LEN + SettingsMismatch::LEN];
         let mut body = BodyWriter::new(&mut bytes);
         let fits = SettingsMismatch { mine: 0, yours: 0, index: SettingsMismatch::SECOND }.put(&mut body);
@@ -181,12 +181,12 @@ impl Out {
     }
 
     /// Sends the queued datagrams, each to one peer or to all.
-    pub(super) fn send(&mut self, io: &mut dyn Io, socket: SocketId) -> usize {
+    pub(super) fn send(&mut self, io: &mut dyn Io) -> usize {
         let count = self.waiting.len();
         self.counts.out_high.raise(wide(count));
         for (at, (to, start, end)) in self.waiting.iter().enumerate() {
             let datagram = &self.bytes[*start..*end];
-            let astray = self.astray.filter(|(which, _)| *which == at).map(|(_, astray)| astray);
+            let astray = self.astray.filter(|(which, ..)| *which == at).map(|(_, socket, to)| (socket, to));
             let wanted: u8 = match to {
                 To::Others => self.others,
                 To::One(server) => 1 << server.place(),
@@ -195,8 +195,8 @@ impl Out {
             while left != 0 {
                 let place = ((left.trailing_zeros() + self.heard) % u8::BITS) as usize;
                 left &= left - 1;
-                let address = astray.or(self.peers.get(place).copied().flatten());
-                let Some(address) = address.filter(|address| *address != NOWHERE) else { continue };
+                let address = astray.or_else(|| (*self.peers.get(place)?).map(|peer| (self.sources.of(place), peer)));
+                let Some((socket, address)) = address.filter(|(_, address)| *address != NOWHERE) else { continue };
                 let mut fill = |buffer: &mut [u8]| {
                     buffer[..datagram.len()].copy_from_slice(datagram);
                     datagram.len()

@@ -1,0 +1,138 @@
+#![expect(unsafe_code, reason = "a message header with control messages, for what std does not offer")]
+//! How a datagram leaves this host: from which address, and whether IP may cut it into fragments.
+//!
+//! **Why a source address.** On a socket bound to all addresses, the kernel picks the source by the route. Clients and
+//! firewalls drop an answer that does not come from the address that was asked.
+//! **Why no fragments.** They hide a narrow path from probes (RFC 8899, 4.5), and many networks drop them.
+//! **Invariants**: nothing blocks or allocates. **Not here**: choosing a size (`protocol::path`, `client::machine`).
+//! Source: ip(7), ipv6(7), cmsg(3).
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::os::fd::AsRawFd as _;
+
+use super::net::{Address, ask, set};
+
+/// Whether a socket's datagrams may be fragmented.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fragments {
+    /// As the system has it: the kernel fragments what is too long, and tells nobody.
+    Allowed,
+    /// The kernel refuses what is too long for its device or for what ICMP has reported. The sender learns the size
+    /// that way, and sends that one datagram again in fragments.
+    LastResort,
+    /// What is too long is lost. ICMP is ignored, so that probes also find a path that has become wider.
+    #[cfg(feature = "server")]
+    Never,
+}
+
+/// The socket option for fragments, and the system's default for it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Discovery {
+    level: libc::c_int,
+    option: libc::c_int,
+    default: libc::c_int,
+}
+
+// Both families have the same values.
+const _: () = assert!(libc::IP_PMTUDISC_DO == libc::IPV6_PMTUDISC_DO);
+const _: () = assert!(libc::IP_PMTUDISC_PROBE == libc::IPV6_PMTUDISC_PROBE);
+
+impl Discovery {
+    /// Reads the option of a new socket.
+    pub(super) fn of(socket: &UdpSocket, local: SocketAddr) -> Self {
+        let (level, option) = match local {
+            SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER),
+            SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER),
+        };
+        Self { level, option, default: ask(socket, level, option).unwrap_or(libc::IP_PMTUDISC_WANT) }
+    }
+
+    pub(super) fn set(self, socket: &UdpSocket, fragments: Fragments) -> io::Result<()> {
+        let value = match fragments {
+            // With `ip_no_pmtu_disc` the kernel ignores ICMP, so there would be no last resort. Routers fragment then.
+            Fragments::LastResort if self.default != libc::IP_PMTUDISC_DONT => libc::IP_PMTUDISC_DO,
+            Fragments::Allowed | Fragments::LastResort => self.default,
+            #[cfg(feature = "server")]
+            Fragments::Never => libc::IP_PMTUDISC_PROBE,
+        };
+        set(socket, self.level, self.option, value)
+    }
+}
+
+/// Whether a send failed because the datagram is too long for its path.
+pub(crate) fn is_too_long(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(libc::EMSGSIZE)
+}
+
+/// The longest payload that reaches `to` whole, as far as the kernel knows from its device and from ICMP. Sends nothing.
+pub(crate) fn carries(to: SocketAddr) -> Option<usize> {
+    let (any, level, option, headers) = match to {
+        SocketAddr::V4(_) => (IpAddr::from(Ipv4Addr::UNSPECIFIED), libc::IPPROTO_IP, libc::IP_MTU, 28),
+        SocketAddr::V6(_) => (IpAddr::from(Ipv6Addr::UNSPECIFIED), libc::IPPROTO_IPV6, libc::IPV6_MTU, 48),
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(to).ok()?;
+    usize::try_from(ask(&socket, level, option).ok()?).ok()?.checked_sub(headers)
+}
+
+/// The control messages of one send: the size of a batch's datagrams, and the source address.
+#[derive(Clone, Copy)]
+#[repr(C, align(8))]
+pub(super) struct Controls {
+    bytes: [u8; 64],
+    len: usize,
+}
+
+impl Controls {
+    pub(super) const NONE: Self = Self { bytes: [0; 64], len: 0 };
+
+    pub(super) fn push(&mut self, level: libc::c_int, kind: libc::c_int, body: &[u8]) {
+        const HEAD: usize = size_of::<libc::cmsghdr>();
+        let message = &mut self.bytes[self.len..][..HEAD + body.len()];
+        message[..8].copy_from_slice(&((HEAD + body.len()) as u64).to_ne_bytes());
+        message[8..12].copy_from_slice(&level.to_ne_bytes());
+        message[12..HEAD].copy_from_slice(&kind.to_ne_bytes());
+        message[HEAD..].copy_from_slice(body);
+        self.len += message.len().next_multiple_of(8);
+    }
+
+    /// Adds an `in_pktinfo` or `in6_pktinfo`. It names no interface, so the route still chooses that.
+    pub(super) fn push_source(&mut self, source: IpAddr) {
+        let mut info = [0; size_of::<libc::in6_pktinfo>()];
+        match source {
+            IpAddr::V4(ip) => {
+                info[4..8].copy_from_slice(&ip.octets());
+                self.push(libc::IPPROTO_IP, libc::IP_PKTINFO, &info[..size_of::<libc::in_pktinfo>()]);
+            }
+            IpAddr::V6(ip) => {
+                info[..16].copy_from_slice(&ip.octets());
+                self.push(libc::IPPROTO_IPV6, libc::IPV6_PKTINFO, &info);
+            }
+        }
+    }
+
+    /// A header that points to these messages, to `to` and to `vectors`.
+    pub(super) fn header(&mut self, to: &Address, vectors: &mut [libc::iovec]) -> libc::msghdr {
+        libc::msghdr {
+            msg_name: to.as_ptr().cast_mut().cast(),
+            msg_namelen: to.len(),
+            msg_iov: vectors.as_mut_ptr(),
+            msg_iovlen: vectors.len(),
+            msg_control: self.bytes.as_mut_ptr().cast(),
+            msg_controllen: self.len,
+            msg_flags: 0,
+        }
+    }
+}
+
+/// Sends one datagram from `source`, or from the address that the kernel picks.
+pub(super) fn send(socket: &UdpSocket, source: Option<IpAddr>, to: SocketAddr, data: &[u8]) -> io::Result<()> {
+    let (mut controls, to) = (Controls::NONE, Address::from(to));
+    source.into_iter().for_each(|source| controls.push_source(source));
+    let mut vectors = [libc::iovec { iov_base: data.as_ptr().cast_mut().cast(), iov_len: data.len() }];
+    let header = controls.header(&to, &mut vectors);
+    // SAFETY: the header points to buffers of the lengths given, which outlive the call and are only read.
+    let sent = unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const header, libc::MSG_DONTWAIT) };
+    if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}

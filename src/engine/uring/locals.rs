@@ -1,0 +1,63 @@
+//! Numbers the addresses at which a wildcard socket was asked, so that a [`SocketId`] can say where to answer from.
+//!
+//! **Limits**: [`LOCALS_MAX`] addresses. A further one takes the number of the oldest, and an answer that is still
+//! under way for that one leaves from the wrong address; its client retries.
+//!
+//! [`SocketId`]: crate::engine::backend::SocketId
+use std::net::IpAddr;
+
+const LOCALS_MAX: u8 = u8::MAX;
+
+/// The addresses of one socket. Number 0 means none: the kernel picks the source.
+#[derive(Debug)]
+pub(super) struct Locals {
+    known: Vec<Option<IpAddr>>,
+    oldest: u8,
+}
+
+impl Locals {
+    pub(super) fn new(is_wildcard: bool) -> Self {
+        Self { known: Vec::with_capacity(if is_wildcard { LOCALS_MAX.into() } else { 0 }), oldest: 0 }
+    }
+
+    pub(super) fn number(&mut self, address: IpAddr) -> u8 {
+        let at = self.known.iter().position(|known| *known == Some(address)).unwrap_or_else(|| {
+            if self.known.len() < LOCALS_MAX.into() {
+                self.known.push(Some(address));
+                return self.known.len() - 1;
+            }
+            let at = usize::from(self.oldest);
+            (self.known[at], self.oldest) = (Some(address), (self.oldest + 1) % LOCALS_MAX);
+            at
+        });
+        u8::try_from(at + 1).unwrap_or(0)
+    }
+
+    #[inline]
+    pub(super) fn address(&self, number: u8) -> Option<IpAddr> {
+        *self.known.get(usize::from(number.checked_sub(1)?))?
+    }
+
+    /// Stops sending from an address that the host may have lost. It gets a new number when it is asked again.
+    pub(super) fn forget(&mut self, address: IpAddr) {
+        self.known.iter_mut().filter(|known| **known == Some(address)).for_each(|known| *known = None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_address_keeps_its_number_until_there_are_too_many() {
+        let (mut locals, address) = (Locals::new(true), |n: u32| IpAddr::from(n.to_be_bytes()));
+        assert_eq!([1, 2, 1].map(|n| locals.number(address(n))), [1, 2, 1]);
+        locals.forget(address(2));
+        assert_eq!([0, 1, 2].map(|number| locals.address(number)), [None, Some(address(1)), None]);
+        for n in 0..1_000 {
+            let number = locals.number(address(n));
+            assert_eq!(locals.address(number), Some(address(n)));
+        }
+        assert_eq!(locals.known.len(), LOCALS_MAX.into());
+    }
+}
