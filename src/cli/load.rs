@@ -23,6 +23,7 @@ use self::cpu::Processes;
 use self::search::Tried;
 use self::show::{Bar, Step, Verdict};
 use self::targets::{Share, Targets};
+use super::instance::{self, Expected};
 use super::serve::count_signals;
 use super::target::{Target, confirm_wait, number, rate, span};
 use super::{Error, Status, out};
@@ -56,6 +57,8 @@ Exit status 1: a number was given twice, all was refused, a target was missed, o
 pub struct Args {
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    expected: Expected,
     /// Requests a second, or `max`: search for the highest rate that keeps the targets, and confirm it
     #[arg(long, value_name = "R|max")]
     rate: Rate,
@@ -206,8 +209,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let processes = Processes::find(&plan.cluster.servers);
     let test_ids = args.test_ids || config.as_ref().is_some_and(|config| config.settings().load.test_ids);
     let (targets, ids) = (Targets::of(args), harm::Ids::of(test_ids, args.participant_space));
-    let timeout = args.timeout.max(Span::secs(1));
-    let mut generator = match Generator::connect(plan, files, timeout, &|| stop.is_set()) {
+    let mut generator = match connect(args, plan, files, &stop) {
         Ok(generator) => generator,
         Err(error) => {
             if args.json {
@@ -215,7 +217,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
                 let nothing = Outcome::default();
                 out::text(show::json(&nothing, &Verdict::of(&nothing, targets, ids, stop.is_set())))?;
             }
-            return Err(error.into());
+            return Err(error);
         }
     };
     if test_ids {
@@ -236,6 +238,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         changes(config).into_iter().for_each(|(at, text)| generator.files_mut().event(at, &text));
     }
     let mut warnings = show::warnings(&result.report);
+    warnings.extend(generator.machine().strangers().map(|(server, named)| instance::stranger(server, named)));
     if interrupted {
         warnings.push("interrupted: the results are of a part of the run".to_owned());
     }
@@ -251,6 +254,16 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     let failed = !verdict.targets_missed.is_empty() || !lost.is_empty();
     Ok(status(&result, failed, interrupted).into())
+}
+
+/// Opens the sessions. No load goes to another instance than the one given.
+fn connect(args: &Args, plan: Plan, files: Files, stop: &Interrupt) -> Result<Generator, Error> {
+    let (given, timeout) = (args.expected.instance, args.timeout.max(Span::secs(1)));
+    let generator = Generator::connect_to(given.unwrap_or_default(), plan, files, timeout, &|| stop.is_set())?;
+    match (given, generator.machine().instance()) {
+        (Some(given), running) if given != running => Err(instance::differs(given, running)),
+        _ => Ok(generator),
+    }
 }
 
 /// The result of a run or a search.

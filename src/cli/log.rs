@@ -16,7 +16,7 @@ use std::time::Duration;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-use super::journal;
+use super::journald;
 
 /// Maximum number of queued lines.
 pub const LINES_MAX: usize = 1_024;
@@ -96,7 +96,7 @@ impl MakeWriter<'_> for Lines {
 }
 
 fn write(from: &Receiver<Message>, lost: &AtomicU64, mut out: impl Write, is_journal: bool) {
-    let mut put = |level, line: Vec<u8>| out.write_all(&if is_journal { journal::marked(level, &line) } else { line });
+    let mut put = |level, line: Vec<u8>| out.write_all(&if is_journal { journald::marked(level, &line) } else { line });
     for message in from {
         match message {
             Message::Line(level, line) => {

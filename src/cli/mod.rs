@@ -20,7 +20,7 @@ pub mod error;
 pub mod hist;
 pub mod init;
 mod instance;
-mod journal;
+mod journald;
 pub mod key;
 pub mod keygen;
 pub mod load;

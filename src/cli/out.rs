@@ -12,7 +12,7 @@ use std::io::{self, Write as _};
 
 use tracing::Level;
 
-use super::journal;
+use super::journald;
 
 /// Why a write to stdout failed.
 #[derive(Debug, thiserror::Error)]
@@ -64,8 +64,8 @@ pub(super) fn warning(text: impl fmt::Display) {
 
 fn note_at(level: Level, text: &str) {
     let line = plain(text, &['\t']);
-    tell(&if journal::is_stderr() {
-        String::from_utf8_lossy(&journal::marked(level, line.as_bytes())).into_owned()
+    tell(&if journald::is_stderr() {
+        String::from_utf8_lossy(&journald::marked(level, line.as_bytes())).into_owned()
     } else {
         line.into_owned()
     });

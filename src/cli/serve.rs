@@ -9,7 +9,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use super::log::Lines;
 use super::rotated::Stderr;
 use super::target::OneServer;
-use super::{Error, Status, config::warn_if_open, journal, out};
+use super::{Error, Status, config::warn_if_open, journald, out};
 use crate::engine::clock;
 use crate::engine::net::SocketError;
 use crate::engine::pages;
@@ -101,7 +101,7 @@ fn register(signal: i32, count: Arc<AtomicUsize>) -> io::Result<()> {
 
 /// Sets up logging to stderr, with time stamps unless the journal adds them. Lines that cannot be written are dropped.
 fn log() -> io::Result<Lines> {
-    let under_manager = journal::is_stderr();
+    let under_manager = journald::is_stderr();
     let to = Lines::start(Stderr::new(), under_manager)?;
     if under_manager {
         // The usual message of a panic has no priority.

@@ -41,7 +41,7 @@ mod hostile;
 mod hosts;
 mod idle;
 mod instances;
-mod journal;
+mod journald;
 mod keys;
 mod lagging;
 mod links;

@@ -110,12 +110,13 @@ fn commands_name_the_stranger_and_leave_it_alone() {
         assert_eq!((&line["instance"], &line["order"]), (&own.to_string().into(), &number.into()));
     }
     assert_said(&two.run_remote("query stream --server 3"), 69, &stranger);
+    assert_said(&two.run_remote("load --server 3 --rate 50 --duration 1s --warmup 0s"), 0, &stranger);
     assert_said(&two.run("status --check"), 1, &stranger);
     let last = two.run("status --json").stdout.split(|byte| *byte == b'\n').nth(2).map(serde_json::from_slice::<Value>);
     let last = last.unwrap().unwrap();
     assert_eq!((&last["stranger"], &last["instance"]), (&other.to_string().into(), &Value::Null));
     let wrong = Instance::new(7);
-    for command in ["order --participants 1", "query stream", "stop --all"] {
+    for command in ["order --participants 1", "query stream", "stop --all", "load --rate 1 --duration 1s"] {
         assert_said(&two.run(&format!("{command} --instance {wrong}")), 1, &format!("runs instance {own}"));
     }
 

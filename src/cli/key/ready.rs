@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::cli::status::keys::{Keys, held_by, old_users};
 use crate::cli::status::{Source, report::Report};
-use crate::cli::{Error, Status};
+use crate::cli::{Error, Status, instance};
 use crate::engine::clock;
 use crate::keys::keyring::KeyId;
 use crate::types::Span;
@@ -53,6 +53,7 @@ fn all_servers(source: &Source, verb: &str, is_ready: impl Fn(&Keys) -> bool) ->
             Some(_) => Err(Error::no(format!(
                 "server {id} does not {verb} the new key yet; copy this host's key file there, and reload that server"
             ))),
+            None if let Some(other) = &server.stranger => Err(Error::unreachable(instance::stranger(id, other))),
             None => Err(Error::unreachable(format!(
                 "server {id} does not say which keys it has; start or upgrade it, or go on without it with --force"
             ))),

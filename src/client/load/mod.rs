@@ -36,7 +36,7 @@ use crate::engine::net::{Coalesce, Socket, SocketError, SocketOptions};
 use crate::engine::route::Fragments;
 use crate::engine::uring::{Uring, UringConfig, UringError};
 use crate::engine::wake::Bell;
-use crate::types::{LocalTime, NodeId, Refusal, ServerId, Span, TxId};
+use crate::types::{Instance, LocalTime, NodeId, Refusal, ServerId, Span, TxId};
 use crate::wire::auth::NameError;
 
 /// Most requests in flight at once.
@@ -222,8 +222,20 @@ impl Generator {
     /// # Errors
     /// [`LoadError`], which says what failed and how to fix it.
     pub fn connect(plan: Plan, files: Files, patience: Span, stop: &dyn Fn() -> bool) -> Result<Self, LoadError> {
+        Self::connect_to(Instance::NONE, plan, files, patience, stop)
+    }
+
+    /// The same, for a caller that knows the instance.
+    pub(crate) fn connect_to(
+        instance: Instance,
+        plan: Plan,
+        files: Files,
+        patience: Span,
+        stop: &dyn Fn() -> bool,
+    ) -> Result<Self, LoadError> {
         let Cluster { servers, name, key, payload_max } = &plan.cluster;
         let mut config = Config::new(servers.len(), name.clone(), *key, plan.run);
+        config.instance = instance;
         config.choice = plan.choice;
         config.sessions = plan.sessions;
         config.in_flight_max = IN_FLIGHT_MAX;
@@ -255,6 +267,11 @@ impl Generator {
             Self { plan, machine, backend: Ring(backend), participants, ids, transactions: 0, phases: 0, files };
         generator.open_sessions(patience, stop)?;
         Ok(generator)
+    }
+
+    /// The client that sends the requests.
+    pub(crate) const fn machine(&self) -> &Machine {
+        &self.machine
     }
 
     /// Names participants that are reserved for tests from now on, instead of those from 1.

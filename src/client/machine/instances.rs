@@ -22,6 +22,11 @@ impl Machine {
         &self.census
     }
 
+    /// The servers that were last heard to be of another instance than the one that the machine believes.
+    pub(crate) fn strangers(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
+        self.census.strangers(self.instance).filter(|_| self.instance != Instance::NONE)
+    }
+
     /// Why the servers that answer open no session.
     pub(crate) fn no_session(&self) -> Option<Verdict> {
         let no_quorum = Verdict { refusal: Refusal::NoQuorum, retry_after: Span::default(), detail: 0 };

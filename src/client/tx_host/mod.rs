@@ -613,7 +613,7 @@ impl Client {
     /// The servers that were last heard to be of another instance, each with that instance. The client passes over
     /// them. Tell an operator: another cluster has this one's key, and one of its addresses.
     pub fn strangers(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
-        self.machine.census().strangers(self.instance()).filter(|_| self.instance() != Instance::NONE)
+        self.machine.strangers()
     }
 
     /// Acknowledges that the cluster began a new order, and that earlier places are void. Returns true if `instance` is
