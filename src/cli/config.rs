@@ -48,9 +48,18 @@ struct File {
     /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
+    /// The same, as other commands take it
+    #[arg(long, value_name = "FILE", conflicts_with = "file")]
+    config: Option<PathBuf>,
     /// Override a setting; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
+}
+
+impl File {
+    fn path(&self) -> Result<PathBuf, Error> {
+        locate(self.file.as_deref().or(self.config.as_deref()))
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -90,7 +99,7 @@ pub(super) fn locate(given: Option<&Path>) -> Result<PathBuf, Error> {
         }
         (None, Some(path)) => Ok(path),
         (None, None) if is_missing(INSTALLED.as_ref()) => Err(Error::usage(format!(
-            "no configuration: {INSTALLED} does not exist; name the file (--config FILE), or set {VARIABLE}"
+            "no configuration: {INSTALLED} does not exist; name the file with --config <FILE>, or set {VARIABLE}"
         ))),
         (None, None) => Ok(INSTALLED.into()),
     }
@@ -132,7 +141,7 @@ impl From<Faults> for Error {
 }
 
 fn check(file: &File) -> Result<ExitCode, Error> {
-    let path = locate(file.file.as_deref())?;
+    let path = file.path()?;
     let config = match Config::load(&path, &file.set) {
         Ok(config) => config,
         Err(faults) => {
@@ -186,7 +195,7 @@ pub(super) fn warn_if_open(config: &Config) {
 }
 
 fn show(file: &File, json: bool) -> Result<ExitCode, Error> {
-    let config = load(&locate(file.file.as_deref())?, &file.set)?;
+    let config = load(&file.path()?, &file.set)?;
     warn_if_open(&config);
     if json {
         out::line(as_json(&config))?
