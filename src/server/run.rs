@@ -152,7 +152,7 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
 fn serve_metrics(server: &mut Assembly) {
     let mut listeners = Vec::new();
     for address in &server.all_metrics {
-        match std::net::TcpListener::bind(address) {
+        match scrape::listen(*address) {
             Ok(listener) => {
                 info!("metrics: http://{address}/metrics");
                 listeners.push(listener);

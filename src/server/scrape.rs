@@ -11,6 +11,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,6 +38,8 @@ use crate::types::LocalTime;
 
 /// Maximum number of concurrent connections; a further one takes the place of an idle one.
 pub const CONNECTIONS_MAX: usize = 64;
+/// Connections that wait to be accepted. Beyond that, a burst costs a scrape a second for a retransmit.
+const BACKLOG: i32 = 4_096;
 /// How long a connection may last. Prometheus makes a new one then.
 pub const CONNECTION_MAX: Duration = Duration::from_secs(600);
 /// Timeout for reading a request's headers.
@@ -52,9 +55,18 @@ type Page = Arc<dyn Fn() -> Result<String, ReadError> + Send + Sync>;
 /// # Errors
 /// If the port cannot be bound or the thread cannot be started.
 pub fn start(address: SocketAddr, file: PathBuf) -> io::Result<SocketAddr> {
-    let listener = TcpListener::bind(address)?;
+    let listener = listen(address)?;
     let (local, page) = (listener.local_addr()?, move || Snapshot::read(&file).map(|read| exposition::page(&read)));
     spawn(vec![listener], Arc::new(page), Owner::in_memory()).map(|()| local)
+}
+
+/// Binds a port for metrics.
+#[expect(unsafe_code, reason = "the standard library has a fixed backlog")]
+pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(address)?;
+    // SAFETY: takes numbers only. On a socket that listens, it only sets the backlog.
+    let _it_listens_all_the_same = unsafe { libc::listen(listener.as_raw_fd(), BACKLOG) };
+    Ok(listener)
 }
 
 /// Like [`start`], for the figures of this process, at each of the server's addresses.

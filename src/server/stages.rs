@@ -9,7 +9,7 @@
 //! | `answer` | it is ordered | its answer is packed for the client |
 //!
 //! **Why from the metrics.** The roles record their stages in cumulative histograms (`stats::metrics`), and each row is
-//! one second's increase. So a row costs the roles nothing: `house` reads and writes, and may block on the disk.
+//! one second's increase. So a row costs the roles nothing: `recorder` writes it, and may block on the disk.
 //! **Rotation.** A log that reaches half of `hist.disk` is renamed to `server-N.1.hlog`, replacing the previous one. A
 //! restarted server appends to the existing log and notes its start there. A log that somebody else renames, removes or
 //! truncates, as logrotate does, begins again under its name within a second.

@@ -141,10 +141,15 @@ impl Source {
         let may_run = |server: &Report| {
             server.told_by.is_some()
                 || server.denied.is_some()
-                || matches!(server.not_told, Some("older_version" | "no_key" | "stranger"))
+                || matches!(server.not_told, Some("older_version" | "stranger"))
         };
         if !seen.unread.is_empty() || seen.servers.iter().any(may_run) {
             return None;
+        }
+        if seen.servers.iter().any(|server| server.not_told == Some("no_key")) {
+            return Some(Error::no(
+                "no server has a stats file on this host, and none can be asked: see the line above",
+            ));
         }
         let files: Vec<PathBuf> = files(config).collect();
         let range = files.first().zip(files.last()).map(|(first, last)| {

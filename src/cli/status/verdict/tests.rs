@@ -226,6 +226,14 @@ fn a_weak_server_is_named_whatever_it_believes_of_the_network() {
         assert!(status == Status::No && line.starts_with("orders, but server 3 cannot keep up"), "{line}");
         assert!(line.contains("8700 numbers behind") && !line.contains("network"), "{line}");
     }
+    // It waits for a processor, so it is not even busy.
+    let mut starved = with(up(3, "no_quorum"), 300, 5);
+    starved.peers[0].one_way_fault = Some(true);
+    let mut loaded = with(up(1, "member"), 8_990, 900);
+    let mut first = with(up(2, "member"), 9_000, 40);
+    [&mut loaded, &mut first].into_iter().for_each(|server| _ = server.rates.insert("ordered_per_s".to_owned(), 1_000));
+    let (_, line) = said(&[loaded, first, starved]);
+    assert!(line.starts_with("orders, but server 3 cannot keep up: it gets") && !line.contains("network"), "{line}");
     let cut_off = with(up(3, "no_quorum"), 300, 5);
     let (_, line) = said(&[with(up(1, "member"), 9_000, 40), with(up(2, "member"), 9_000, 40), cut_off]);
     assert!(line.contains("look at the network"), "{line}");

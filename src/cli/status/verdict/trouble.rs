@@ -109,17 +109,32 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
     format!("server {id} {}: {fix}", absence.words())
 }
 
-/// Describes a server that is the busiest and yet behind, while the others do not count on it.
+/// Describes a server that is behind although its datagrams arrive, while the others do not count on it.
 fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
-    let busy = |server: &Report| server.rates.get("busy_ms_per_s").copied().unwrap_or(0);
+    let rate = |server: &Report, name: &str| server.rates.get(name).copied().unwrap_or(0);
     let others = || all.iter().filter(|other| is_live(other) && other.id != Some(id));
-    let behind = others().filter_map(|other| other.n_ordered).max()?.checked_sub(server.n_ordered?)?;
-    let is_busiest = busy(server) >= BUSY_MS && others().any(|other| busy(server) >= 2 * busy(other));
-    let is_missed = others().any(|other| other.safe_to_stop == Some(false));
-    (is_busiest && is_missed && behind > 0).then(|| {
+    let first = others().max_by_key(|other| other.n_ordered)?;
+    // Reports are of slightly different times, which is no lag.
+    let behind = first.n_ordered?.checked_sub(server.n_ordered?).filter(|by| *by > rate(first, "ordered_per_s") / 2)?;
+    let busy = rate(server, "busy_ms_per_s");
+    let cause = if busy >= BUSY_MS && others().any(|other| busy >= 2 * rate(other, "busy_ms_per_s")) {
+        "it lacks processor time"
+    } else if others().any(|other| is_echo_late(server, other) || is_echo_late(other, server)) {
+        "it gets its datagrams, but over a second late"
+    } else {
+        return None;
+    };
+    others().any(|other| other.safe_to_stop == Some(false)).then(|| {
         format!(
-            "server {id} cannot keep up: it lacks processor time, and is {behind} numbers behind, so the spare vote is given up: \
-             stop no other server, and lower the load or fix its host"
+            "server {id} cannot keep up: {cause}, and is {behind} numbers behind, so the spare vote is given up: stop no other \
+             server, and lower the load or fix its host"
         )
     })
+}
+
+/// Whether `one` believes that `other` does not hear it, although `other` does.
+fn is_echo_late(one: &Report, other: &Report) -> bool {
+    let fault = |by: &Report, of: &Report| by.peers.iter().find(|peer| Some(peer.id) == of.id)?.one_way_fault;
+    // It is known only of a peer that is heard.
+    fault(one, other) == Some(true) && fault(other, one).is_some()
 }
