@@ -144,14 +144,7 @@ pub struct Order {
     whereabouts: Whereabouts,
     /// After a stop request: since when the order does not need this server, and whether that is because all stop.
     free_since: Option<(LocalTime, bool)>,
-    /// When the shares of the busiest principals were last published.
-    shares_told: LocalTime,
-    /// When the other metrics were.
-    published: LocalTime,
-    /// They say that this server is safe to stop.
-    is_shown_safe: bool,
-    /// When the use of the ledger's limits was last published.
-    usage_told: LocalTime,
+    shown: shown::Shown,
     claims: [second::Claim; SERVERS_MAX],
     replies: freshness::Replies,
     generation: Option<Generation>,
@@ -268,10 +261,7 @@ impl Order {
             clock,
             whereabouts,
             free_since: None,
-            shares_told: LocalTime::default(),
-            published: LocalTime::default(),
-            is_shown_safe: false,
-            usage_told: LocalTime::default(),
+            shown: shown::Shown::default(),
             claims: Default::default(),
             replies: freshness::Replies::new(),
             generation: None,

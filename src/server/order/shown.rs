@@ -19,19 +19,32 @@ const PUBLISH_EVERY: Span = Span::millis(25);
 /// How old they get at most. The default heartbeat comes sooner, so this causes no wake-up.
 const STALE_MAX: Span = Span::millis(50);
 
+/// What was last published, and when.
+#[derive(Debug, Default)]
+pub(super) struct Shown {
+    /// The shares of the busiest principals.
+    shares: LocalTime,
+    /// The use of the ledger's limits.
+    usage: LocalTime,
+    /// The other metrics.
+    metrics: LocalTime,
+    /// They say that this server is safe to stop.
+    is_safe: bool,
+}
+
 impl Order {
     /// Publishes the metrics, unless they are recent and the server's standing is the same. Returns when to call again.
     #[inline]
     pub(super) fn publish_when_due(&mut self, engine: EngineNow, now: Now) -> LocalTime {
-        let is_steady = self.is_shown_safe && self.core.is_safe_to_stop() && !self.stop.is_requested();
-        if is_steady && now.local.since(self.published) < PUBLISH_EVERY {
-            return self.published.plus(STALE_MAX);
+        let is_steady = self.shown.is_safe && self.core.is_safe_to_stop() && !self.stop.is_requested();
+        if is_steady && now.local.since(self.shown.metrics) < PUBLISH_EVERY {
+            return self.shown.metrics.plus(STALE_MAX);
         }
-        self.published = now.local;
+        self.shown.metrics = now.local;
         self.out.counts.insurance.set(self.core.in_force(now) as u64);
         self.publish_retention(now.clock);
-        if now.local.since(self.usage_told) >= USAGE_EVERY {
-            self.usage_told = now.local;
+        if now.local.since(self.shown.usage) >= USAGE_EVERY {
+            self.shown.usage = now.local;
             self.publish_usage(now);
         }
         self.publish(engine);
@@ -51,9 +64,9 @@ impl Order {
         counts.member.set(u64::from(core.is_member()));
         counts.not_named.set(core.not_named().map_or(0, Instance::get));
         counts.remembered.set(core.remembered().get());
-        self.is_shown_safe = core.is_safe_to_stop() && self.may_number();
+        self.shown.is_safe = core.is_safe_to_stop() && self.may_number();
         counts.unready.set(u64::from(!self.may_number()));
-        counts.safe_to_stop.set(u64::from(self.is_shown_safe));
+        counts.safe_to_stop.set(u64::from(self.shown.is_safe));
         counts.publish_counters(core.counters());
         let parts = core.bound_parts();
         counts.d_ns.set(core.bound().unwrap_or(parts.d).get());
@@ -133,10 +146,10 @@ impl Order {
         counts.flow_principals.set(u64::from(view.principals));
         // Update these every time: a new member must not show its file's values as the limits in force.
         counts.settings_in_force.iter().zip(limits).for_each(|(to, limit)| to.set(limit));
-        if now.since(self.shares_told) < SHARES_EVERY {
+        if now.since(self.shown.shares) < SHARES_EVERY {
             return;
         }
-        self.shares_told = now;
+        self.shown.shares = now;
         let mut askers = [Asker::default(); SHARES];
         flow.largest(&mut askers);
         for (at, asker) in askers.iter().enumerate() {
