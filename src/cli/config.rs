@@ -99,7 +99,8 @@ pub(super) fn locate(given: Option<&Path>) -> Result<PathBuf, Error> {
         }
         (None, Some(path)) => Ok(path),
         (None, None) if is_missing(INSTALLED.as_ref()) => Err(Error::usage(format!(
-            "no configuration: {INSTALLED} does not exist; name the file with --config <FILE>, or set {VARIABLE}"
+            "no configuration: {INSTALLED} does not exist; name the file with --config <FILE>, or set {VARIABLE}; see `{} --help`",
+            super::command(std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()))
         ))),
         (None, None) => Ok(INSTALLED.into()),
     }
