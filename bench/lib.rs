@@ -16,6 +16,7 @@ pub fn by_name(name: &str, ordain: &str) -> ExitCode {
         "case2" => runs::case2::run,
         "clock" => runs::clock::run,
         "crash" => runs::crash::run,
+        "crossing" => runs::crossing::run,
         "floor" => runs::floor::run,
         "growth" => runs::growth::run,
         "light" => runs::light::run,

@@ -210,6 +210,7 @@ fn plot(series: &[Vec<Point>]) -> String {
             colour,
             is_dashed: colour == 0,
             points: points.iter().map(|point| (f64::from(point.value), cost(point))).collect(),
+            ranges: Vec::new(),
         };
         let in_step = |point: &Point| points[0].cost() * point.growth(&points[0]).0;
         let curves = vec![curve("measured", 1, &Point::cost), curve("if it grew like its cause", 0, &in_step)];

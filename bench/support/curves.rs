@@ -11,6 +11,8 @@ pub(crate) struct Curve {
     pub(crate) colour: usize,
     pub(crate) is_dashed: bool,
     pub(crate) points: Vec<(f64, f64)>,
+    /// Vertical bars: a place, and the least and the greatest value there.
+    pub(crate) ranges: Vec<(f64, f64, f64)>,
 }
 
 /// One vertical axis and its curves.
@@ -29,7 +31,7 @@ const TITLE: f64 = 40.0;
 /// The space below the last panel.
 const FOOT: f64 = 56.0;
 /// Colours that colour-blind people can distinguish.
-const COLOURS: [&str; 3] = ["#000000", "#0072b2", "#d55e00"];
+const COLOURS: [&str; 4] = ["#000000", "#0072b2", "#d55e00", "#009e73"];
 
 /// The text of a drawing under construction.
 struct Drawing(String);
@@ -56,7 +58,8 @@ struct Scale {
 impl Scale {
     fn of(panel: &Panel) -> Self {
         let values = || panel.curves.iter().flat_map(|curve| &curve.points).map(|(_, value)| *value);
-        let most = values().fold(0.0, f64::max).max(1e-3);
+        let tops = panel.curves.iter().flat_map(|curve| &curve.ranges).map(|(.., top)| *top);
+        let most = values().chain(tops).fold(0.0, f64::max).max(1e-3);
         if panel.is_logarithmic {
             let least = values().filter(|value| *value > 0.0).fold(most, f64::min);
             Self {
@@ -135,7 +138,12 @@ fn draw(out: &mut Drawing, panel: &Panel, top: f64, places: &[f64], x: &dyn Fn(f
         out.put(&format!("<path d=\"M{:.1} {bottom}v-5\" stroke=\"black\"/>", x(*at)));
     }
     out.put(&format!("<path d=\"M{LEFT} {top}V{bottom}H{RIGHT}\" fill=\"none\" stroke=\"black\"/>"));
-    for curve in panel.curves.iter().filter(|curve| !curve.points.is_empty()) {
+    for (number, curve) in (0_u8..).zip(&panel.curves).filter(|(_, curve)| !curve.points.is_empty()) {
+        for (at, least, most) in &curve.ranges {
+            // Side by side, where several curves have a bar at one place.
+            let (x, low, high) = (x(*at) + 2.0 * f64::from(number) - 2.0, y(*least), y(*most));
+            out.put(&format!("<path d=\"M{x:.1} {low:.1}V{high:.1}\" stroke=\"{}\"/>", curve.colour()));
+        }
         // Zero cannot be shown on a logarithmic axis.
         let shown = curve.points.iter().filter(|(_, value)| *value > 0.0 || !scale.is_logarithmic);
         let points: Vec<(f64, f64)> = shown.map(|(at, value)| (x(*at), y(*value))).collect();

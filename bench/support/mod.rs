@@ -71,7 +71,7 @@ pub(crate) struct Args {
     /// Rounds of everything that is interleaved
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) rounds: Option<u32>,
-    /// Write the plot here (case2, growth, overload)
+    /// Write the plot here (case2, crossing, growth, overload)
     #[arg(long, value_name = "FILE.svg")]
     pub(crate) plot: Option<PathBuf>,
     /// Entries of the simulation (case2) [default: 100,000,000; 2,000,000 of a quick run]

@@ -180,6 +180,7 @@ impl Kind {
                 512 => 1,
                 _ => 2,
             },
+            ranges: Vec::new(),
             is_dashed: !self.is_controlled,
             points: self
                 .loads(samples)
