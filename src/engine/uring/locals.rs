@@ -58,6 +58,6 @@ mod tests {
             let number = locals.number(address(n));
             assert_eq!(locals.address(number), Some(address(n)));
         }
-        assert_eq!(locals.known.len(), LOCALS_MAX.into());
+        assert_eq!(locals.known.len(), usize::from(LOCALS_MAX));
     }
 }
