@@ -49,13 +49,13 @@ pub(super) type NewKeys<K> = Consumer<Option<K>>;
 /// What a reading thread found.
 enum Found {
     /// Keys that may be put in force.
-    Good(Keyring),
+    Good(Box<Keyring>),
     /// Why not, and the keys if they could be read.
-    Bad(String, Option<Keyring>),
+    Bad(String, Option<Box<Keyring>>),
     /// The service manager handed the keys over at the start, and the server may not read the file itself.
     Hidden,
     /// What the refused file holds now. Nobody has asked to put it in force.
-    Now(Option<Keyring>),
+    Now(Option<Box<Keyring>>),
 }
 
 enum Stage {
@@ -84,7 +84,7 @@ pub(crate) struct Reload {
     asker: Option<UnixStream>,
     stuck: Vec<Receiver<Found>>,
     /// Why the file was refused, and what it held, until it is put right.
-    refused: Option<(String, Option<Keyring>)>,
+    refused: Option<(String, Option<Box<Keyring>>)>,
     read_again: LocalTime,
     is_hidden: bool,
 }
@@ -188,11 +188,11 @@ impl Reload {
             };
             let _too_late = found.send(match keys {
                 Err(Found::Hidden) => Found::Hidden,
-                keys if !is_asked => Found::Now(keys.ok().map(|(keys, _)| keys)),
-                Ok((keys, true)) => Found::Good(keys),
+                keys if !is_asked => Found::Now(keys.ok().map(|(keys, _)| Box::new(keys))),
+                Ok((keys, true)) => Found::Good(Box::new(keys)),
                 Ok((keys, false)) => match check::check(&ring, &keys, &*ask) {
-                    Ok(()) => Found::Good(keys),
-                    Err(why) => Found::Bad(why.to_string(), Some(keys)),
+                    Ok(()) => Found::Good(Box::new(keys)),
+                    Err(why) => Found::Bad(why.to_string(), Some(Box::new(keys))),
                 },
                 Err(found) => found,
             });
@@ -207,12 +207,12 @@ impl Reload {
 
     fn take(&mut self, found: Found, (memory, saved): (&mut Memory, Remembered), figures: &mut House) {
         match found {
-            Found::Good(ring) if ring == self.ring => {
+            Found::Good(ring) if *ring == self.ring => {
                 self.refused = None;
                 self.answer(Ok("keys are unchanged"));
             }
             Found::Good(ring) => match memory.follow_keys(&ring, &saved) {
-                Ok(()) => self.pass(ring),
+                Ok(()) => self.pass(*ring),
                 Err(cause) => {
                     self.refuse(&format!("the instance file must name the new key first: {cause}"), Some(ring), figures)
                 }
@@ -262,7 +262,7 @@ impl Reload {
         self.answer(Ok(&text));
     }
 
-    fn refuse(&mut self, why: &str, ring: Option<Keyring>, figures: &mut House) {
+    fn refuse(&mut self, why: &str, ring: Option<Box<Keyring>>, figures: &mut House) {
         let path = self.path.as_deref().unwrap_or(Path::new("")).display();
         let why = why.strip_prefix(&format!("{path}: ")).unwrap_or(why);
         let text = format!("keys were not reloaded, and those in force stay: {path}: {why}");
