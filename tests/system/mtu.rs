@@ -98,7 +98,7 @@ fn library_learns_that_its_path_has_become_narrow_and_loses_nothing() {
                 let ask = |number| Ask { tx: tx_id(number), participants: &IDS, depth: 0, user: 0 };
                 sent += (first + sent..first + 100).take_while(|n| client.try_submit(&ask(*n)).is_ok()).count() as u64;
                 client.poll(Span::millis(10)).unwrap();
-                done += std::iter::from_fn(|| client.next()).map(|done| done.result.unwrap()).count();
+                done += std::iter::from_fn(|| client.next()).inspect(|done| assert!(done.result.is_ok())).count();
                 (done == 100).then_some(())
             });
             assert_eq!(client.counters().send_failed, 0);
