@@ -29,7 +29,7 @@ pub(super) struct Chores {
 }
 
 impl Chores {
-    /// Something other than frames and headers has come.
+    /// Something other than frames and headers has come, or a timeout has become shorter.
     pub(super) fn call(&mut self) {
         self.until = Default::default();
     }
@@ -54,7 +54,7 @@ impl<W: Copy> Core<W> {
         self.chores = Chores { due, were_done: true, ..Chores::default() };
         // The chores themselves may have raised a suspicion.
         if self.quiet.is_on() && self.may_be_quiet() {
-            // Until eta is measured, it changes with every datagram. After that, only the chores lower it or D.
+            // Until eta is measured, it changes with every datagram. After that, whatever lowers it or D calls the chores.
             let is_measured = |peer| self.settings.delays.eta.or(self.acknowledged_in(peer)).is_some();
             let eta = |peer| if is_measured(peer) { self.eta_of(peer) } else { Span::default() };
             let eta = self.others().map(eta).min().unwrap_or_default();

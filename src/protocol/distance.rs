@@ -92,8 +92,11 @@ impl<W: Copy> Core<W> {
     pub(super) fn pinged(&mut self, now: Now, from: ServerId, nonce: u64) {
         let (distance, sent) = (&mut self.distances[from.place()], LocalTime::new(nonce));
         if distance.first_ping.is_some_and(|first| (first..=now.local).contains(&sent)) {
-            let was_settled = distance.round_trip.is_settled();
+            let (was_settled, before) = (distance.round_trip.is_settled(), distance.round_trip.get());
             distance.round_trip.note(now.local.since(sent));
+            if distance.round_trip.get() < before {
+                self.chores.call();
+            }
             if !was_settled {
                 self.update_bound(now);
             }

@@ -394,6 +394,7 @@ impl<W: Copy> Core<W> {
         let parts = self.measure.bound.parts(counted, eta, now.local);
         if parts.d < self.measure.parts.d {
             self.watch.look_again();
+            self.chores.call();
         }
         self.measure.parts = parts;
         self.set_quorum_lapse(round_trip);

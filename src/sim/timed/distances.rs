@@ -116,3 +116,17 @@ fn timeouts_follow_a_route_that_has_become_long() {
     let far = timed.lab.cores[B].sender().server;
     assert_eq!(timed.lab.cores[A].round_trip(far), Some(Span::millis(200)));
 }
+
+/// A shorter round trip makes entries late sooner, which a brief round must not miss (`protocol::chores` asserts it).
+#[test]
+fn timeouts_follow_a_route_that_has_become_short_while_entries_wait() {
+    for (before, after) in [(40 * MS, 4 * MS), (30 * MS, 2 * MS), (20 * MS, 6 * MS)] {
+        let mut timed = Timed::formed_apart(3, |_, _| before);
+        timed.load(&[A, B, C], MS, 1_500 * MS);
+        timed.delay = vec![vec![Some(after / 2); 3]; 3];
+        timed.load(&[A, B, C], MS, 500 * MS);
+        timed.latencies(0);
+        let near = timed.lab.cores[B].sender().server;
+        assert_eq!((timed.lab.cores[A].round_trip(near), timed.lab.epoch(A)), (Some(Span::new(after)), 0));
+    }
+}
