@@ -2,6 +2,7 @@
 
 use ordain::Identity;
 use ordain::server::config::Config;
+use ordain::stats::read::Snapshot;
 
 use super::Failure;
 use super::plan::Plan;
@@ -10,6 +11,7 @@ use super::skeen::Skeen;
 use super::trial::{self, Outcome, Servers};
 use super::tx::NODES;
 use crate::support::cluster::{Cluster, PATIENCE};
+use crate::support::figures::count;
 use crate::support::process;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +39,12 @@ impl Rig {
         let key = Config::load(&cluster.config(), &[])?.cluster_key()?;
         let identities = (0..NODES).map(|node| Identity::derive(&key, &format!("node-{node}")));
         Ok(Self { identities: identities.collect::<Result<_, _>>()?, cluster, trials: 0 })
+    }
+
+    /// D, the time for which the servers would now wait for a silent one.
+    pub(super) fn d_ms(&self) -> Result<f64, Failure> {
+        let snapshot = Snapshot::read(&self.cluster.stats(2))?;
+        Ok(count(snapshot.block("order").and_then(|order| order.value("d_ns")).ok_or("no D in the stats")?) / 1e6)
     }
 
     pub(super) fn run(&mut self, side: Side, plan: &Plan) -> Result<Outcome, Failure> {

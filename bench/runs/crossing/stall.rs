@@ -49,6 +49,7 @@ impl Case {
             crash: Some(Crash { death: self.death, after: TIMEOUT, beat: BEAT }),
             seed: round,
         };
+        let d_ms = rig.d_ms()?;
         let outcome = rig.run(self.side, &plan)?;
         let (warm, crash) = (outcome.course.warm, outcome.course.crash);
         let is_apart = |done: &Finished| plan.victim().is_none_or(|dead| !done.tx.participants().has(dead));
@@ -60,6 +61,7 @@ impl Case {
             ("longest_before_ms", before / 1e3),
             ("longest_ms", longest / 1e3),
             ("median_within_timeout_ms", median / 1e3),
+            ("d_before_ms", d_ms),
             ("dropped_deliveries", count(outcome.dropped)),
         ]));
         Ok(())
