@@ -1,5 +1,5 @@
 //! `crossing`: from how many nodes a transaction does an ordering service pay off? It repeats the experiment of Emerson
-//! and Ezhilchelvan (arXiv 1404.7548).
+//! and Ezhilchelvan (arXiv 1404.7548). The page "When to use Ordain" has the results.
 //!
 //! | file | job |
 //! |---|---|
