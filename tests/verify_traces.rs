@@ -532,6 +532,16 @@ fn requests_of_another_client_are_contradictions_only_if_there_was_none() {
 }
 
 #[test]
+fn trace_that_is_cut_short_is_not_whole() {
+    let mut text = Vec::new();
+    one_of_two_clients(true).iter().for_each(|line| line.write_to(&mut text));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, &text[..text.len() - 20]).unwrap();
+    let mut verify = std::process::Command::new(env!("CARGO_BIN_EXE_ordain"));
+    assert_eq!(verify.args(["verify", "--shared"]).arg(file.path()).output().unwrap().status.code(), Some(1));
+}
+
+#[test]
 fn contradictions_are_found_among_the_requests_of_another_client() {
     type Change = fn(&mut Vec<Line>);
     let changes: [(&str, Change); 8] = [

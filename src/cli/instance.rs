@@ -17,7 +17,7 @@ const REST_WAIT: Span = Span::millis(20);
 /// The flag that names the cluster's instance.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct Expected {
-    /// The cluster's instance, as `ordain status` shows it; one server of it is then enough. Without it, a majority of the
+    /// The cluster's instance, as `ordain status --details` shows it; one server of it is then enough. Without it, a majority of the
     /// servers must name one
     #[arg(long, value_name = "ID", value_parser = parse)]
     pub(super) instance: Option<Instance>,

@@ -38,6 +38,7 @@ use crate::server::config::Config;
 use crate::stats::file_name;
 use crate::stats::read::Snapshot;
 use crate::types::{PARTICIPANTS_MAX, Refusal, ServerId, Span, Timestamp};
+use crate::wire::auth::MONITOR;
 
 const EXAMPLES: &str = "Examples:
   ordain load --config d/ordain.toml --test-ids --rate 20000 --duration 10s
@@ -279,6 +280,12 @@ pub struct Outcome {
 
 fn plan(args: &Args) -> Result<(Plan, Option<Config>), Error> {
     let (cluster, config) = args.target.cluster_and_config()?;
+    if cluster.name.starts_with(MONITOR) {
+        let name = &cluster.name;
+        return Err(Error::permission(format!(
+            "--key: {name} may only read status; make a key with `ordain keygen --client`"
+        )));
+    }
     let confirm_wait = confirm_wait(config.as_ref());
     let per_key = config.as_ref().map(|config| config.settings().ledger.sessions_per_key);
     let clients = usize::try_from(args.clients).unwrap_or(usize::MAX);
@@ -428,7 +435,7 @@ fn search(
         let report = until(generator, phase, processes, stop, &|progress| targets.is_lost(progress.failed, planned))?;
         let missed = if stop.is_set() { Some("interrupted".to_owned()) } else { targets.step(&report, phase.duration) };
         let passed = missed.is_none();
-        tried.push(Tried { rate: phase.rate, confirms, passed });
+        tried.push(Tried { rate: phase.rate, confirms, passed, ordered: report.ordered_per_s });
         outcome.steps.push(Step::of(phase.rate, confirms, &report, missed));
         outcome.best = search::confirmed(&tried);
         if (passed && confirms) || outcome.best.is_none() {

@@ -68,7 +68,8 @@ not known:
   denied         the file that this user may not read, if nothing else tells
   stranger       the instance of a server that answers at this one's address,
                  if it is not the cluster's; nothing else is then shown of it
-  second_process id and address of a process that it hears with the id of a
+  second_process
+                 id and address of a process that it hears with the id of a
                  peer that is alive
   slow           the servers that it finds slow: id; set_aside: the order does
                  not wait for it; cause: network or host; response_us: how long

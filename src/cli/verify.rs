@@ -97,7 +97,7 @@ impl From<trace::ReadError> for Error {
 
 /// Whether the traces have no contradiction and at least one ordered request, and only expected holes.
 fn is_proved(report: &Report, others: Others) -> bool {
-    let is_expected = others == Others::Expected && report.lines_missing == 0;
+    let is_expected = others == Others::Expected && report.lines_missing == 0 && report.cut.is_empty();
     report.verified() && report.ordered > 0 && (report.unchecked.is_empty() || is_expected)
 }
 

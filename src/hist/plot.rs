@@ -109,7 +109,7 @@ pub(crate) fn svg_of_part(logs: &[(String, Log)], zeros: &[Timestamp], is_stretc
                 name: plain(&name),
                 colour,
                 total: &series.total,
-                points: &series.points,
+                points: series.without_stub(),
                 zero: *zero,
             });
         }

@@ -129,6 +129,16 @@ impl Log {
 }
 
 impl Series {
+    /// The rows, without a last one that is too short and has too few values to compare with the one before it.
+    pub(super) fn without_stub(&self) -> &[Point] {
+        match self.points.as_slice() {
+            [.., before, last] if last.length.get() < before.length.get() / 10 && last.count < before.count / 10 => {
+                &self.points[..self.points.len() - 1]
+            }
+            all => all,
+        }
+    }
+
     /// Adds a row.
     ///
     /// # Panics

@@ -205,6 +205,7 @@ fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
     expect(&cluster, &format!("status --check --key watch --set key=none {REMOTE}"), 0, "any one server");
     run("watch", "order --participants 1", 77, "a monitor's key can only read status");
     run("watch", "query stream", 77, "can only read status");
+    run("watch", "load --rate 1 --duration 1s", 77, "may only read status");
     run(cluster.key_file("billing").to_str().unwrap(), "status", 77, "keygen --monitor");
 
     let (to, mut raw) = (cluster.client_address(1), RawClient::new(&cluster, "monitor:nagios"));
@@ -225,6 +226,7 @@ fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
     expect(&cluster, "key revoke nagios", 0, "revoked the key of monitor:nagios");
     expect(&cluster, "key reload", 0, "");
     run("watch", "status --check", 69, "no server answers");
+    expect(&cluster, "status --check --key watch", 69, "a revoked key");
 }
 
 #[test]

@@ -121,10 +121,9 @@ fn table(summaries: &[Summary]) -> String {
         "count", "seconds", "p50 us", "p90", "p99", "p99.9", "p99.99", "max", "log"
     );
     let line = |count: u64, seconds: f64, latency: &Latency, name: &str| {
-        format!(
-            "{count:>10} {seconds:>9.3} {:>10.1} {:>10.1} {:>10.1} {:>10.1} {:>10.1} {:>10.1}  {name}\n",
-            latency.p50, latency.p90, latency.p99, latency.p999, latency.p9999, latency.max
-        )
+        let Latency { p50, p90, p99, p999, p9999, max } = *latency;
+        let cell = |us: f64| if count > 0 { format!("{us:>10.1}") } else { format!("{:>10}", "-") };
+        format!("{count:>10} {seconds:>9.3} {}  {name}\n", [p50, p90, p99, p999, p9999, max].map(cell).join(" "))
     };
     for summary in summaries {
         let name = summary.tag.as_ref().map_or(summary.file.clone(), |tag| format!("{} {tag}", summary.file));
@@ -156,5 +155,7 @@ mod tests {
         let latency = summaries[0].latency_us;
         assert!((990.0..1_010.0).contains(&latency.p50) && (2_990.0..3_010.0).contains(&latency.p90), "{latency:?}");
         assert_eq!(table(&summaries).lines().count(), 4);
+        let empty = Series { tag: None, total: crate::hist::sum(), points: Vec::new() };
+        assert!(table(&[Summary::of_one("x", &empty, None)]).ends_with("-          -  x\n"));
     }
 }

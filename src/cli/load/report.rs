@@ -44,7 +44,11 @@ impl Page<'_> {
         let command: Vec<String> = std::env::args().collect();
         let title = if report.ordered > 0 {
             let (rate, p99) = (report.ordered_per_s, report.latency_us.p99 / 1_000.0);
-            format!("{rate:.0} requests a second ordered, 99 % within {p99:.3} ms")
+            let not = match report.offered.saturating_sub(report.ordered) {
+                0 => String::new(),
+                not => format!("; {not} of {} were not ordered", report.offered),
+            };
+            format!("{rate:.0} requests a second ordered, 99 % within {p99:.3} ms{not}")
         } else {
             "No request was ordered".to_owned()
         };

@@ -37,6 +37,8 @@ pub(super) struct Tried {
     /// It was a long step.
     pub(super) confirms: bool,
     pub(super) passed: bool,
+    /// The requests a second that were ordered.
+    pub(super) ordered: f64,
 }
 
 /// The result so far.
@@ -100,8 +102,12 @@ fn confirmation(tried: &[Tried], estimate: f64, last: bool) -> Option<f64> {
     let steps = tried.iter().filter(|step| step.confirms).count();
     match bounds(tried, true) {
         (None, None) => Some(estimate * if last { 0.8 } else { 0.95 }),
-        // A cautious result is better than none.
-        (None, Some(failed)) => Some(failed * if last || steps > 2 { 0.7 } else { 0.85 }),
+        (None, Some(failed)) => {
+            // A saturated cluster has shown what it carries. A stall can make that look like much less.
+            let carried = tried.last().map_or(failed, |step| step.ordered.clamp(0.7 * failed, failed));
+            // A cautious result is better than none.
+            Some(carried * if last || steps > 2 { 0.7 } else { 0.85 })
+        }
         // If the second passes too, the estimate was spoilt.
         (Some(passed), None) => Some(passed * if steps > 1 { 1.3 } else { 1.15 }),
         (Some(passed), Some(failed)) => (failed / passed >= CLOSE_LONG).then(|| (passed * failed).sqrt()),
@@ -114,13 +120,18 @@ mod tests {
     use crate::client::stats::seconds;
 
     /// Searches a cluster whose steps pass as `passes(rate, seconds)` says, and checks the invariants.
-    fn search(whole: Span, mut passes: impl FnMut(f64, f64) -> bool) -> Option<f64> {
+    fn search(whole: Span, passes: impl FnMut(f64, f64) -> bool) -> Option<f64> {
+        search_within(f64::MAX, whole, passes)
+    }
+
+    /// The same, for a cluster that orders at most `capacity` requests a second.
+    fn search_within(capacity: f64, whole: Span, mut passes: impl FnMut(f64, f64) -> bool) -> Option<f64> {
         let (mut tried, mut left) = (Vec::new(), whole);
         while let Some((Phase { rate, warmup, duration }, confirms)) = next(&tried, whole, left) {
             left = Span::new(left.get().checked_sub(warmup.get() + duration.get()).expect("the step fits"));
             assert!(!confirms || seconds(duration) >= 0.08 * seconds(whole), "{duration} of {whole}");
             assert!(rate * seconds(duration) >= 99.0, "{rate} for {duration}");
-            tried.push(Tried { rate, confirms, passed: passes(rate, seconds(duration)) });
+            tried.push(Tried { rate, confirms, passed: passes(rate, seconds(duration)), ordered: rate.min(capacity) });
         }
         let best = confirmed(&tried)?;
         assert!(tried.iter().all(|step| !step.confirms || step.passed == (step.rate <= best)), "{tried:?}");
@@ -154,6 +165,14 @@ mod tests {
         assert!(best.is_some_and(|best| (70_000.0..=100_000.0).contains(&best)), "{best:?}");
         assert_eq!(search(Span::secs(10), |_, seconds| seconds < 1.0), None);
         assert_eq!(search(Span::secs(10), |_, _| false), None);
+    }
+
+    #[test]
+    fn failed_long_step_backs_off_below_what_was_ordered() {
+        // Queues absorb a short step at twice the capacity.
+        let passes = |rate, seconds| rate <= if seconds < 1.0 { 200_000.0 } else { 100_000.0 };
+        let best = search_within(100_000.0, Span::secs(10), passes);
+        assert!(best.is_some_and(|best| best > 55_000.0), "{best:?}");
     }
 
     /// The capacity varies by up to 30 % every quarter of a second, and one such time in twenty has a stall. A step

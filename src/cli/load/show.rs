@@ -281,7 +281,8 @@ pub fn warnings(report: &Report) -> Vec<String> {
         warnings.push(format!("{never_sent} of the {unanswered} unanswered requests were never sent: {NEVER_SENT}"));
     }
     let (lag, latency) = (report.send_lag_us.p99, report.latency_us.p99);
-    if report.ordered > 0 && lag > 200.0 && lag > latency / 2.0 {
+    // A request is also sent late if it waits for a cluster that does not answer.
+    if report.ordered > 0 && report.unanswered == 0 && lag > 200.0 && lag > latency / 2.0 {
         warnings.push(format!(
             "the generator itself was late: send lag makes up {lag:.0} of the {latency:.0} microseconds of p99 latency. \
              `service` shows the cluster alone; lower --rate, or give the generator a processor of its own"
@@ -315,9 +316,9 @@ pub fn refusals(report: &Report) -> Option<String> {
     (refused > 0).then(|| format!("{refused} of {} requests were refused: {}", report.offered, reasons.join("; ")))
 }
 
-/// A warning if no request was ordered and some were unanswered.
+/// A warning if requests were unanswered.
 fn silence(report: &Report) -> Option<String> {
-    if report.ordered > 0 || report.unanswered == 0 {
+    if report.unanswered == 0 {
         return None;
     }
     let said = report.said.iter().map(|(name, count)| match mend(name) {
@@ -331,7 +332,12 @@ fn silence(report: &Report) -> Option<String> {
         format!("the servers said {}", said.join("; "))
     };
     let (unanswered, never_sent) = (report.unanswered, never_sent(report));
-    Some(format!("nothing was ordered, and {unanswered} requests had no answer in time{never_sent}; {said}"))
+    Some(match report.ordered {
+        0 => format!("nothing was ordered, and {unanswered} requests had no answer in time{never_sent}; {said}"),
+        _ => {
+            format!("{unanswered} of {} requests had no answer in time, and are in no latency; {said}", report.offered)
+        }
+    })
 }
 
 /// Advice to the user for a refusal.
@@ -393,8 +399,11 @@ mod tests {
         assert!(why.ends_with("the servers said 120 times no_quorum (start the servers that are down)"), "{why}");
         let held = Report { refused: [(HELD_BACK, 9)].into(), ..report.clone() };
         assert!(held.is_unanswered() && warnings(&held) == [why]);
-        let some = Report { ordered: 1, ..report };
-        assert_eq!(warnings(&some), Vec::<String>::new());
+        // The cluster has died during the run, and requests waited for it before they were sent.
+        let mut some = Report { offered: 124, ordered: 1, ..report };
+        some.send_lag_us.p99 = 1e6;
+        let [why] = &warnings(&some)[..] else { panic!("{:?}", warnings(&some)) };
+        assert!(why.starts_with("123 of 124 requests had no answer in time"), "{why}");
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub(in crate::cli) enum Source {
     Files(Vec<PathBuf>),
     /// A whole cluster; without its key no server can be asked.
     Cluster(Box<Config>, Result<Cluster, Error>),
-    /// A whole cluster, of which only the addresses are known.
+    /// A whole cluster, whose servers are all asked.
     Addresses(Cluster),
 }
 
@@ -72,12 +72,10 @@ impl Files {
         }
         let Some(key) = &self.key else { return Source::cluster(&locate(self.config.as_deref())?, &self.set) };
         let (config, set, servers) = (self.config.clone(), self.set.clone(), self.servers.clone());
-        let (cluster, config) = Target { config, set, servers, key: Some(key.clone()) }.cluster_and_config()?;
+        let cluster = Target { config, set, servers, key: Some(key.clone()) }.cluster()?;
         keys::may_read_status(key, &cluster.name)?;
-        Ok(match config {
-            Some(config) => Source::Cluster(Box::new(config), Ok(cluster)),
-            None => Source::Addresses(cluster),
-        })
+        // Stats files would hide that the servers do not accept the key.
+        Ok(Source::Addresses(cluster))
     }
 }
 

@@ -13,7 +13,7 @@ const LOOK_AT_WAY: &str =
 /// Why too little is known of most servers.
 pub(super) fn why_unknown(servers: &[Report]) -> String {
     if servers.iter().all(|server| Absence::of(server) == Absence::Silent) {
-        return format!("no server answers; {LOOK_AT_WAY}");
+        return format!("no server answers; {LOOK_AT_WAY}; a revoked key gets no answer either");
     }
     if servers.iter().filter(|server| is_older(server)).count() > servers.len() / 2 {
         return "most servers run an older version, which does not report its status; run `ordain status` on their own hosts"
