@@ -58,6 +58,21 @@ pub(super) fn remembered(config: &Config) -> Option<Instance> {
     agreed(named.map(Instance::new))
 }
 
+/// Says that this host remembers another instance than the majority's.
+pub(super) fn disagreement(here: Instance, majority: Instance) -> String {
+    format!(
+        "a majority of the servers names instance {majority}, but this host's last belonged to {here}: either a new order has \
+         begun since, or another cluster with this key has taken over the addresses"
+    )
+}
+
+/// Warns if this host remembers another instance than the one that a command uses.
+pub(super) fn compare(config: Option<&Config>, used: Instance) {
+    if let Some(here) = config.and_then(remembered).filter(|here| *here != used) {
+        out::note(format_args!("ordain: warning: {}", disagreement(here, used)));
+    }
+}
+
 /// The one instance that all of these name.
 pub(super) fn agreed(named: impl Iterator<Item = Instance>) -> Option<Instance> {
     let mut named = named.filter(|named| *named != Instance::NONE);
@@ -76,10 +91,14 @@ impl Expected {
         let reader = Reader::new(cluster.clone(), server, timeout)?;
         let mut census = Census::new(cluster.servers.len());
         let own = |census: &Census, known: Option<Instance>| {
-            census.majority().or(known.filter(|known| census.heard().any(|(_, named)| named == *known)))
+            known.filter(|known| census.heard().any(|(_, named)| named == *known)).or(census.majority())
         };
         let first = MAJORITY_WAIT.min(timeout);
-        reader.ask_all(&mut census, first, |census| own(census, self.instance).is_some())?;
+        // The given instance may have one server left, which answers after a majority of another.
+        let is_found = |census: &Census| {
+            own(census, self.instance).is_some_and(|own| self.instance.is_none_or(|given| given == own))
+        };
+        reader.ask_all(&mut census, first, is_found)?;
         let known = self.instance.or_else(|| config.filter(|_| census.majority().is_none()).and_then(remembered));
         reader.ask_all(&mut census, Span::new(timeout.get() - first.get()), |census| own(census, known).is_some())?;
         let Some(own) = own(&census, known) else {
@@ -100,6 +119,7 @@ impl Expected {
             return Err(Error::unreachable(stranger(server, named)));
         }
         warn(census.strangers(own));
+        compare(config.filter(|_| self.instance.is_none()), own);
         Ok(reader.with_instance(own))
     }
 }

@@ -149,8 +149,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         }
         Step::Reload { pid, force, .. } => {
             let servers = match pid {
-                Some(pid) => vec![(format!("process {pid}"), *pid)],
-                None => reload::of_this_host(&source()?.look().servers)?,
+                Some(pid) => vec![(format!("process {pid}"), Some(*pid))],
+                None => reload::of_this_host(&config, &source()?.look().servers)?,
             };
             return reload::all(&servers, &before, *force).map(|()| ExitCode::SUCCESS);
         }

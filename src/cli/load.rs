@@ -224,6 +224,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if test_ids {
         generator.use_test_ids();
     }
+    let first = generator.machine().instance();
+    instance::compare(config.as_ref(), first);
     harm::notes(args, ids, config.as_ref()).iter().for_each(|note| out::note(format_args!("ordain: {note}")));
     let result = match args.rate {
         Rate::PerSecond(rate) => {
@@ -239,6 +241,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         changes(config).into_iter().for_each(|(at, text)| generator.files_mut().event(at, &text));
     }
     let mut warnings = show::warnings(&result.report);
+    let last = generator.machine().instance();
+    if last != first {
+        warnings.push(format!("the order ended during the run: instance {first} was followed by {last}"));
+    }
     warnings.extend(generator.machine().strangers().map(|(server, named)| instance::stranger(server, named)));
     if interrupted {
         warnings.push("interrupted: the results are of a part of the run".to_owned());
@@ -253,7 +259,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let html = html.html().map_err(Error::no)?;
         page.whole(|mut file| file.write_all(html.as_bytes()).map_err(|error| page.failed(error)))?;
     }
-    let failed = !verdict.targets_missed.is_empty() || !lost.is_empty();
+    let failed = !verdict.targets_missed.is_empty() || !lost.is_empty() || last != first;
     Ok(status(&result, failed, interrupted).into())
 }
 

@@ -114,6 +114,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             instance::warn(client.strangers().filter(|_| is_last));
             print(done, &ids, args, failed)?;
             if is_last {
+                instance::compare(config.as_ref().filter(|_| instance == Instance::NONE), client.instance());
                 return Ok(Status::Done.into());
             }
         }
@@ -151,6 +152,11 @@ fn failed(error: OrderError, args: &Args, tx: TxId, token: RetryToken) -> Error 
                 );
             }
             format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token))
+        }
+        OrderError::InstanceChanged(running) | OrderError::Submit(SubmitError::InstanceChanged(running))
+            if args.expected.instance.is_some_and(|given| given != running) =>
+        {
+            return instance::differs(token.instance(), running);
         }
         OrderError::InstanceChanged(running) | OrderError::Submit(SubmitError::InstanceChanged(running))
             if args.retry_token.is_some() =>

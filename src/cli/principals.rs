@@ -10,6 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
 use crate::keys::{decode, regular};
+use crate::server::access;
 use crate::server::config::Config;
 
 /// Room for 30,000 of the longest names.
@@ -43,5 +44,9 @@ pub(super) fn record(config: &Config, name: &str) -> io::Result<()> {
     let gap = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let mut file = File::options().create(true).append(true).custom_flags(flags).open(path(config))?;
+    if text.is_empty() {
+        // Names are no secret, and `ordain status` needs them whatever the umask was.
+        access::hand_over(&path(config), 0o644, 0);
+    }
     file.write_all(format!("{gap}{name}\n").as_bytes())
 }

@@ -25,7 +25,7 @@ at a time, each when `ordain status` says of all that they are safe to stop.
 
 A server of another instance that answers at one of the addresses is left running.
 
-Exit status: 0 all have stopped; 1 --instance is not the cluster's; 69 one did not answer, or had not ended after 40 s.";
+Exit status: 0 all have stopped; 1 the majority runs another instance than --instance or this host names; 69 one did not answer, or had not ended after 40 s.";
 
 /// What `ordain stop` takes.
 #[derive(Debug, clap::Args)]
@@ -56,9 +56,14 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let path = locate(args.config.as_deref())?;
     let target = Target { config: Some(path.clone()), set: args.set.clone(), servers: Vec::new(), key: None };
     let (cluster, config) = target.cluster_and_config()?;
-    let (seen, own) = ask_own(&cluster, args.expected.instance.or_else(|| instance::remembered(config.as_ref()?)));
-    if let Some((given, running)) = args.expected.instance.zip(own).filter(|(given, own)| given != own) {
-        return Err(instance::differs(given, running));
+    let known = args.expected.instance.or_else(|| instance::remembered(config.as_ref()?));
+    let (seen, own) = ask_own(&cluster, known);
+    if let Some((known, running)) = known.zip(own).filter(|(known, own)| known != own) {
+        if args.expected.instance.is_some() {
+            return Err(instance::differs(known, running));
+        }
+        let why = instance::disagreement(known, running);
+        return Err(Error::no(format!("nothing was stopped: {why}. To stop that instance, add --instance {running}")));
     }
     if let Some(why) = obstacle(&seen, own, &cluster.servers) {
         return Err(Error::unreachable(format!("nothing was stopped: {why}")));

@@ -167,6 +167,11 @@ impl Recorder {
         self.contradictions += u64::from(self.numbers.seen_before(order));
     }
 
+    /// The cluster has begun a new order, whose numbers start again from 1.
+    pub(crate) fn forget_numbers(&mut self) {
+        self.numbers = Numbers::new();
+    }
+
     /// A request got a provisional answer.
     pub fn provisional(&mut self, server: ServerId, times: Times) {
         self.provisional += 1;
@@ -605,6 +610,9 @@ mod tests {
         assert_eq!(recorder.contradictions, 0);
         recorder.number(OrderNo::new(far + 5));
         assert_eq!(recorder.contradictions, 1);
+        recorder.forget_numbers();
+        recorder.number(OrderNo::new(far + 5));
+        assert_eq!(recorder.contradictions, 1, "a new instance gives the same numbers");
     }
 
     #[test]

@@ -244,8 +244,8 @@ fn lost_words(instance: Instance) -> String {
 /// The log message for a server whose peers run a different instance.
 fn other_instance_words(remembered: Instance, living: Instance) -> String {
     format!(
-        "this server belongs to instance {remembered}, and the other servers to {living}: it joins neither. To give the old \
-         one up here: stop this server, run `ordain new-instance --config FILE --id N --yes {remembered}`, start it"
+        "this server belongs to instance {remembered}, and the other servers to {living}: it joins neither. If they are \
+         another cluster that has this key, correct the addresses instead. To give the old one up here: stop this server, run `ordain new-instance --config FILE --id N --yes {remembered}`, start it"
     )
 }
 

@@ -29,7 +29,7 @@ pub(super) struct OwnAddress {
 }
 
 /// Whether this host has an address.
-pub(super) fn is_here(address: SocketAddr) -> bool {
+pub(crate) fn is_here(address: SocketAddr) -> bool {
     UdpSocket::bind(with_port(address, 0)).is_ok()
 }
 

@@ -40,7 +40,7 @@ pub mod figures;
 pub(crate) mod hangup;
 pub mod ingress;
 mod key_use;
-mod listening;
+pub(crate) mod listening;
 pub mod local;
 mod manager;
 pub mod map;

@@ -136,6 +136,22 @@ fn commands_name_the_stranger_and_leave_it_alone() {
 }
 
 #[test]
+fn host_that_remembers_its_instance_notices_a_majority_of_strangers() {
+    let mut two = Two::start();
+    let (own, other) = (instance(&two.own), instance(&two.other));
+    assert_said(&two.run("order --participants 1"), 0, &own.to_string());
+    two.own.kill(2);
+    let port = |cluster: &Cluster| format!("client_port = {}", cluster.client_address(2).port());
+    let text = fs::read_to_string(two.own.config()).unwrap().replace(&port(&two.own), &port(&two.other));
+    fs::write(two.own.config(), text).unwrap();
+    let disagreement = format!("names instance {other}, but this host's last belonged to {own}");
+    assert_said(&two.run("stop --all"), 1, &disagreement);
+    assert_said(&two.run(&format!("query stream --json --instance {own}")), 0, "\"order\":1,");
+    two.assert_other_is_untouched();
+    assert_said(&two.run("order --participants 1"), 0, &disagreement);
+}
+
+#[test]
 fn library_stops_its_own_servers_only() {
     use ordain::client::stop::{Outcome, stop_all};
     let mut two = Two::start();

@@ -229,6 +229,13 @@ fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
     expect(&cluster, "status --check --key watch", 69, "a revoked key");
 }
 
+/// As on a full disk, where a server cannot write its stats file.
+#[test]
+fn a_reload_names_a_server_of_this_host_that_it_cannot_find() {
+    let cluster = Cluster::start_with(1, &[SMALL]);
+    expect(&cluster, "key reload --set state_dir=elsewhere", 69, "server 1 runs on this host, but no stats file");
+}
+
 #[test]
 fn an_older_server_gets_no_sighup_drops_a_monitor_and_has_not_diverged() {
     each_since("13f2b22", |older| {

@@ -7,12 +7,26 @@ use std::io::{self, ErrorKind};
 use crate::cli::status::report::Report;
 use crate::cli::{Error, out};
 use crate::keys::keyring::Keyring;
+use crate::server::config::Config;
+use crate::server::listening::is_here;
 use crate::server::reload::socket::hand_over;
+use crate::server::servers::{Server, addresses};
+use crate::stats::file_name;
+use crate::stats::read::Snapshot;
 
-/// The name and process id of each server that runs on this host.
-pub(super) fn of_this_host(servers: &[Report]) -> Result<Vec<(String, u32)>, Error> {
-    let running = servers.iter().filter(|server| server.running == Some(true));
-    let named = |server: &Report| Some((format!("server {}", server.id?), u32::try_from(server.pid?).ok()?));
+/// The name of each server that runs on this host, and its process id if that is known.
+pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<(String, Option<u32>)>, Error> {
+    let running = config.servers().iter().zip(servers).filter(|(_, report)| report.running == Some(true));
+    let named = |(server, report): (&Server, &Report)| {
+        // A server whose disk takes no writes was asked. Its stats file may still name its process.
+        let dir = config.state_dir(server.id);
+        let file = || Snapshot::read(&dir.join(file_name(server.id.id()))).ok();
+        let is_same = |file: &Snapshot| Some(file.started_ns / 1_000_000) == report.started_unix_ms;
+        let pid = report.pid.or_else(|| Some(file().filter(is_same)?.process.pid));
+        let is_local =
+            pid.is_some() || addresses(std::slice::from_ref(server), |_| 0).into_iter().flatten().any(is_here);
+        is_local.then(|| (format!("server {}", server.id), pid.and_then(|pid| u32::try_from(pid).ok())))
+    };
     let found: Vec<_> = running.filter_map(named).collect();
     if found.is_empty() {
         return Err(Error::unreachable(
@@ -23,16 +37,19 @@ pub(super) fn of_this_host(servers: &[Report]) -> Result<Vec<(String, u32)>, Err
 }
 
 /// Reloads all of these servers, and fails if any has not taken the keys.
-pub(super) fn all(servers: &[(String, u32)], ring: &Keyring, force: bool) -> Result<(), Error> {
+pub(super) fn all(servers: &[(String, Option<u32>)], ring: &Keyring, force: bool) -> Result<(), Error> {
     let mut failed = None;
     for (name, pid) in servers {
-        let error = match hand_over(*pid, ring, force) {
-            Ok(Ok(text)) => {
+        let error = match pid.map(|pid| hand_over(pid, ring, force)) {
+            None => Error::unreachable(format!(
+                "{name} runs on this host, but no stats file names its process, so it keeps its keys; reload it with --pid"
+            )),
+            Some(Ok(Ok(text))) => {
                 out::note(format_args!("{name}: {text}"));
                 continue;
             }
-            Ok(Err(why)) => Error::no(format!("{name}: {why}")),
-            Err(cause) => unanswered(name, &cause),
+            Some(Ok(Err(why))) => Error::no(format!("{name}: {why}")),
+            Some(Err(cause)) => unanswered(name, &cause),
         };
         failed.replace(error).inspect(|earlier| out::note(format_args!("ordain: {earlier}")));
     }

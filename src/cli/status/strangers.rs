@@ -1,8 +1,8 @@
 //! Finds the servers of another instance among those that answer at the cluster's addresses, so that no command takes
 //! their state for the cluster's ([`crate::client::census`]).
 //!
-//! **Invariants**: a stranger's report holds nothing but its instance. A server that has lost its instance is not taken
-//! for one: its own host may just have missed `ordain new-instance`.
+//! **Invariants**: a stranger's report holds nothing but its instance, and whether it has lost that. A lost one may be
+//! of this cluster, on a host that has missed `ordain new-instance`.
 use super::report::Report;
 use super::verdict::{is_live, is_member};
 use crate::cli::instance;
@@ -27,9 +27,10 @@ pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<In
         // A member is in touch with a majority, which must then be elsewhere.
         let is_outvoted = 2 * census.heard().filter(|(_, other)| *other != named).count() > servers.len();
         let is_disputed = census.strangers(named).next().is_some() || (is_outvoted && is_member(server));
-        if (own.is_some() || is_disputed) && server.state != Some("lost") {
+        let state = server.state.filter(|state| *state == "lost");
+        if own.is_some() || (is_disputed && state.is_none()) {
             let stranger = Report::untold(id.id(), servers.len(), "stranger");
-            servers[id.place()] = Report { stranger: Some(named.to_string()), ..stranger };
+            servers[id.place()] = Report { stranger: Some(named.to_string()), state, ..stranger };
         }
     }
     own
@@ -72,10 +73,12 @@ mod tests {
     }
 
     #[test]
-    fn a_survivor_and_a_server_that_missed_the_new_instance_are_no_strangers() {
+    fn a_survivor_is_no_stranger_and_a_lost_server_may_be_one() {
         let (fresh, member) = (Some(("no_quorum", 0)), Some(("member", 7)));
-        for all in [[fresh, fresh, Some(("no_quorum", 7))], [None, None, member], [member, member, Some(("lost", 6))]] {
+        for all in [[fresh, fresh, Some(("no_quorum", 7))], [None, None, member], [None, None, Some(("lost", 6))]] {
             assert_eq!(strangers(all, None).0, [0; 0], "{all:?}");
         }
+        let (found, line) = strangers([member, member, Some(("lost", 6))], None);
+        assert!(found == [3] && line.contains("correct the address") && line.contains("its log says"), "{line}");
     }
 }

@@ -129,7 +129,8 @@ impl PhaseRecorder {
         match event {
             Event::Done(done) => self.done(now, &done),
             Event::Provisional(done) => self.told(now, &done),
-            Event::InstanceChanged { .. } | Event::OtherVersion(..) => {}
+            Event::InstanceChanged { .. } => self.recorder.forget_numbers(),
+            Event::OtherVersion(..) => {}
         }
     }
 

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use super::Order;
 use crate::protocol::machine::Sender;
 use crate::stats::warnings::SecondProcess;
-use crate::types::{Incarnation, LocalTime, Span};
+use crate::types::{Incarnation, Instance, LocalTime, Span};
 
 /// For how long both must be heard, and how recently the member.
 const TOGETHER: Span = Span::millis(500);
@@ -38,6 +38,10 @@ impl Order {
     /// Handles a fresh datagram that did not prove a member alive.
     #[inline(never)]
     pub(super) fn note_claim(&mut self, from: Sender, source: SocketAddr, now: LocalTime) {
+        // A member of another cluster sends here because this server has taken over one of its addresses.
+        if ![Instance::NONE, self.core.instance()].contains(&from.instance) {
+            return;
+        }
         let member = self.core.configuration().and_then(|held| held.incarnation(from.server));
         let Some(member) = member.filter(|member| *member != from.incarnation) else { return };
         let (at, counts) = (from.server.place(), &self.out.counts);

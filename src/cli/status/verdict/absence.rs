@@ -84,7 +84,9 @@ impl Absence {
 
 /// Describes the server of another instance that answers at this one's address, if there is one.
 pub(in crate::cli) fn stranger(server: &Report) -> Option<String> {
-    Some(crate::cli::instance::stranger(server.id?, server.stranger.as_ref()?))
+    let words = crate::cli::instance::stranger(server.id?, server.stranger.as_ref()?);
+    let or = "; but if it is this cluster's, and belongs to another instance from before `ordain new-instance`, its log says what to do";
+    Some(words + if server.state == Some("lost") { or } else { "" })
 }
 
 /// What to look at on this host when a server does not answer here, and others hear it.

@@ -70,7 +70,7 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
     match server.state {
         Some("learner") => return Some(format!("server {id} catches up: it counts again in a moment")),
         Some("draining") => return Some(format!("server {id} is being stopped")),
-        Some("lost") => return Some(format!("server {id} belongs to another instance: its log says what to do")),
+        Some("lost") => return Some(format!("server {id} has lost its instance: its log says what to do")),
         _ if is_copying(server) => {
             return Some(format!("server {id} is far behind, and copies the order: stop no other until it is done"));
         }
