@@ -76,9 +76,9 @@ impl Reader {
         Ok(census)
     }
 
-    /// Waits for a majority to name the instance, unless the reader has one.
+    /// Waits for a majority to name the instance, unless the reader has one. An only server names it with its first page.
     pub(super) fn find_instance(&mut self) -> Result<(), QueryError> {
-        if self.instance == Instance::NONE {
+        if self.instance == Instance::NONE && self.cluster.servers.len() > 1 {
             let census = self.census(self.timeout)?;
             let outsider = census.heard().find(|(_, named)| *named == Instance::NONE);
             let error = outsider.map_or(QueryError::Unreachable, |(server, _)| QueryError::NotMember(server));

@@ -493,7 +493,9 @@ impl Reader {
             return self.send(|body| challenge.proof().put(body)).map(|()| Heard::Challenge);
         }
         let Ok(messages) = parse_to_client(body, envelope.session) else { return Ok(Heard::Nothing) };
-        if envelope.instance != Instance::NONE && envelope.instance != self.instance {
+        if self.instance == Instance::NONE {
+            self.instance = envelope.instance;
+        } else if envelope.instance != Instance::NONE && envelope.instance != self.instance {
             return self.other_instance();
         }
         let mut heard = Heard::Nothing;
