@@ -1,5 +1,6 @@
 //! Which instance the machine believes: the majority's, never a stranger's or a replayed one.
 
+use ordain::Choice;
 use ordain::protocol::{Instance, Refusal, RequestNo, SessionId, Span, Timestamp};
 use ordain::wire::DropReason;
 use ordain::wire::answer::{AnswerKind, put_answer};
@@ -38,6 +39,18 @@ fn first_instance_takes_a_majority_in_whatever_order_the_servers_answer() {
         }
         assert!(rig.machine.peer(place(1)).silent && rig.notes.instances.is_empty(), "{turn:?}");
     }
+}
+
+/// All servers were heard when the session was opened, but only one is known to have delivered its request.
+#[test]
+fn session_is_ended_at_the_server_that_answered() {
+    let mut rig = Rig::new(|config| (config.instance, config.choice) = (Instance::NONE, Choice::Server(place(3))));
+    rig.notice.ends_sessions = true;
+    rig.seen();
+    rig.submit();
+    let seen = rig.seen().remove(0);
+    rig.answer(place(3), &seen, 1);
+    assert_eq!(rig.machine.ends_at(), Some(place(3)));
 }
 
 #[test]

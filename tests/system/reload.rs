@@ -120,6 +120,8 @@ fn a_bad_key_file_changes_nothing_and_is_named_once() {
         drop(fs::remove_file(&path));
     }
     cluster.signal(1, "-HUP");
+    let check = || command(&cluster, "status --check --config ordain.toml").output().unwrap();
+    wait_for("the server to act on the signal", || (!check().status.success()).then_some(()));
     expect(&cluster, "status --check", 1, "server 1 has refused its key file");
     fs::rename(&aside, &path).unwrap();
     expect(&cluster, "status --check", 0, "orders");

@@ -80,6 +80,7 @@ fn top_shows_the_verdict_first_at_every_size() {
         terminal.shows(size, words);
     }
     terminal.resize(40, 12);
+    terminal.shows((40, 12), &["orders", "q: end"]);
     terminal.script.stdin.as_ref().unwrap().write_all(b"l").unwrap();
     terminal.shows((40, 12), &["orders", "delay us, p50"]);
     assert!(!terminal.screen().concat().contains("lost"), "columns that do not fit are left out");

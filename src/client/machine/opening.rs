@@ -8,6 +8,8 @@
 //! **Invariants.** END is sent only for a session that was used and has no request in flight, and only to a server that
 //! supports END.
 
+use std::cmp::Reverse;
+
 use super::sessions::State;
 use super::since::Learnt;
 use super::{Machine, next, pause};
@@ -127,8 +129,11 @@ impl Machine {
     #[must_use]
     pub fn ends_at(&self) -> Option<ServerId> {
         let takes = |server: &ServerId| self.rooms[server.place()].ends_sessions;
-        let all = || self.turn_from(ServerId::default()).filter(takes);
-        let server = all().find(|server| !self.peers[server.place()].avoid).or_else(|| all().next())?;
+        // A server ignores the END of a session that it has delivered nothing of yet, so take the one that answered last.
+        let server = self.turn_from(ServerId::default()).filter(takes).min_by_key(|server| {
+            let peer = &self.peers[server.place()];
+            (peer.avoid, Reverse(peer.answered))
+        })?;
         self.sessions.all().any(|session| self.sessions.may_end(session)).then_some(server)
     }
 

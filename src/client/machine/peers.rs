@@ -40,7 +40,7 @@ pub(super) struct Peer {
     /// When it was last heard.
     pub(super) heard: LocalTime,
     /// When the newest first attempt that it has answered was sent.
-    answered: LocalTime,
+    pub(super) answered: LocalTime,
     /// Its usual round trip; zero: none was measured.
     mean: Span,
     /// The longest response time since `window`, and in the window before.
