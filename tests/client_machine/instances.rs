@@ -121,9 +121,9 @@ fn another_instance_ends_everything_and_the_old_one_is_not_listened_to() {
         assert_eq!(rig.notes.ended[&user], Ended::InstanceChanged(rig.instance));
     }
     assert_eq!(rig.notes.instances, [(INSTANCE, rig.instance)]);
-    let dropped = rig.counters().dropped[DropReason::Instance.index()];
+    assert_eq!(rig.counters().dropped[DropReason::Instance.index()], 1, "the OPENED before the majority");
     (1..=3).for_each(|id| rig.hear(place(id), &stale));
-    assert_eq!(rig.counters().dropped[DropReason::Instance.index()], dropped + 3);
+    assert_eq!(rig.counters().dropped[DropReason::Instance.index()], 4);
     assert!(rig.seen().is_empty());
     assert_eq!(rig.machine.sessions_open(), 3, "sessions are opened anew");
     let user = rig.submit();
