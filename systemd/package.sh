@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the Debian package in target/package and prints its name. Needs cargo and dpkg-deb.
-#   --binary FILE    takes a program that is built already
-#   --version TEXT   gives the package another version than the program's
+#   --binary FILE    packages an existing binary
+#   --version TEXT   overrides the package's version
 # DEBFULLNAME and DEBEMAIL name its maintainer, as for Debian's own tools.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -66,7 +66,7 @@ put "$root/example/ordain.toml" usr/share/doc/ordain/examples/ordain.toml
 rm -r "$root/example"
 mkdir -p "$root/etc/ordain"
 
-# The newest version of the C library that the program asks for is the oldest one that it runs with.
+# The newest glibc symbol version in the binary is the minimum glibc that it needs.
 libc=$(grep -ao 'GLIBC_[0-9.]*' "$root/usr/bin/ordain" | cut -d _ -f 2 | sort -V | tail -1)
 mkdir "$root/DEBIAN"
 cat >"$root/DEBIAN/control" <<END

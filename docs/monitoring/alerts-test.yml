@@ -1,4 +1,4 @@
-# What the alerts say when something happens: `promtool test rules alerts-test.yml`.
+# Tests of the alerts: `promtool test rules alerts-test.yml`.
 rule_files:
   - alerts.yml
 evaluation_interval: 5s
@@ -39,19 +39,19 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
-              summary: No server that can be scraped takes requests.
-              description: Run `ordain status --config FILE --check`. It names who is missing and what to do.
+              summary: None of the scraped servers accepts requests.
+              description: Run `ordain status --config FILE --check`. It names the missing servers and the fix.
       - eval_time: 2m
         alertname: OrdainServerDown
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, instance: b}
             exp_annotations:
               summary: The server at b cannot be scraped.
-              description: It may well be running. `ordain status` says whether it is; stop no other server meanwhile.
+              description: It may still be running. Check with `ordain status`, and stop no other server meanwhile.
           - exp_labels: {severity: warning, job: ordain, instance: c}
             exp_annotations:
               summary: The server at c cannot be scraped.
-              description: It may well be running. `ordain status` says whether it is; stop no other server meanwhile.
+              description: It may still be running. Check with `ordain status`, and stop no other server meanwhile.
 
   - name: no server can be scraped
     interval: 5s
@@ -64,8 +64,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
-              summary: No server can be scraped, so it is not known whether the cluster orders.
-              description: Run `ordain status --config FILE --check`. If it orders, look at the metrics ports.
+              summary: No server can be scraped, so the state of the cluster is unknown.
+              description: Run `ordain status --config FILE --check`. If all is well, check the metrics ports.
 
   - name: a link works one way, a clock is off, requests are refused, datagrams are dropped, servers come and go
     interval: 5s
@@ -89,50 +89,50 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1", peer: "2"}
             exp_annotations:
-              summary: Server 2 is heard by server 1 and does not hear it.
-              description: Look at firewalls and routes to server 2, and whether it lacks processor time.
+              summary: Datagrams from server 1 do not reach server 2.
+              description: The fault is one-way. Check the routes to server 2, its firewall and its CPU.
       - eval_time: 11m
         alertname: OrdainClockNotTrusted
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               summary: Cluster time is not trusted at server 1.
-              description: The order is right, but a silent server is waited for twice as long. The log says why.
+              description: The order is still correct, but the failure timeout is doubled. The log gives the cause.
       - eval_time: 11m
         alertname: OrdainNotRedundant
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
-              summary: Server 1 says that no server may be stopped now.
-              description: Another one is missing, slow or catches up. `ordain status` says which.
+              summary: Server 1 reports that it is not safe to stop a server.
+              description: Another server is down, slow or catching up. `ordain status` shows which.
       - eval_time: 11m
         alertname: OrdainOrderLost
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain, server: "1", state: lost}
             exp_annotations:
-              summary: Server 1 says that the memory of its instance is lost.
-              description: Stop nothing yet. `ordain status` says whether that holds for this server alone.
+              summary: Server 1 reports that a majority has lost its state.
+              description: Do not stop any server yet. `ordain status` shows whether the other servers agree.
       - eval_time: 11m
         alertname: OrdainRefuses
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               summary: Server 1 refuses 100 requests a second.
-              description: The log of that server says why, and what to do.
+              description: That server's log gives the cause and the fix.
       - eval_time: 11m
         alertname: OrdainDropsDatagrams
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               summary: The kernel drops datagrams for server 1.
-              description: Raise net.core.rmem_max and engine.socket_buffer, or give the server more processor time.
+              description: Raise net.core.rmem_max and engine.socket_buffer, or give the server more CPU time.
       - eval_time: 11m
         alertname: OrdainChangesOften
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
-              summary: The configuration changed 120 times in ten minutes.
-              description: A server falls silent again and again. `ordain top`, pane `epochs`, says when and why.
+              summary: There were 120 epoch changes in ten minutes.
+              description: A server is flapping. The pane `epochs` of `ordain top` shows when and why.
 
   - name: after two minutes limits are near, a disk stalls, an id is claimed twice, instances differ
     interval: 5s
@@ -162,7 +162,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
               summary: Clients use 85% of the participant ids.
-              description: Raise ledger.participants, before requests are refused.
+              description: Raise ledger.participants before requests are refused.
       - {eval_time: 2m, alertname: OrdainPrincipalIdsNearLimit}
       - eval_time: 4m
         alertname: OrdainPrincipalIdsNearLimit
@@ -170,7 +170,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
               summary: One principal uses 85% of its participant ids.
-              description: Raise ledger.participants or ledger.participants_share, before requests are refused.
+              description: Raise ledger.participants or ledger.participants_share before requests are refused.
       - {eval_time: 2m, alertname: OrdainSessionsNearLimit}
       - eval_time: 4m
         alertname: OrdainSessionsNearLimit
@@ -178,7 +178,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
               summary: Clients use 85% of the sessions.
-              description: Raise ledger.sessions, before requests are refused.
+              description: Raise ledger.sessions before requests are refused.
       - {eval_time: 2m, alertname: OrdainPrincipalSessionsNearLimit}
       - eval_time: 4m
         alertname: OrdainPrincipalSessionsNearLimit
@@ -186,7 +186,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
               summary: One principal uses 85% of its sessions.
-              description: Raise ledger.sessions_per_key, before requests are refused.
+              description: Raise ledger.sessions_per_key before requests are refused.
       - {eval_time: 2m, alertname: OrdainRetentionShort}
       - eval_time: 4m
         alertname: OrdainRetentionShort
@@ -201,8 +201,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
-              summary: The disk of server 1 takes no writes.
-              description: The order does not need it. Keep the server running, and look at the disk.
+              summary: The disk of server 1 accepts no writes.
+              description: Ordering does not need the disk. Keep the server running, and check the disk.
       - {eval_time: 2m, alertname: OrdainSecondProcess}
       - eval_time: 4m
         alertname: OrdainSecondProcess
@@ -210,7 +210,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain, peer: "3", address: "10.0.0.9:7100"}
             exp_annotations:
               summary: A second process at 10.0.0.9:7100 claims to be server 3.
-              description: It is kept out. Give it an id of its own, or a key of its own if it is of another cluster.
+              description: It cannot join. Give it its own id, or its own key if it belongs to another cluster.
       - {eval_time: 2m, alertname: OrdainInstancesDiffer}
       - eval_time: 4m
         alertname: OrdainInstancesDiffer
@@ -218,4 +218,4 @@ tests:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
               summary: The servers belong to 2 instances of the order.
-              description: Stop nothing yet. One may be of another cluster; `ordain status` and `ordain_info` say which.
+              description: Do not stop any server yet. One may belong to another cluster; `ordain status` shows which.

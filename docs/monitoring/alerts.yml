@@ -1,5 +1,5 @@
 # Alerts for one Ordain cluster, scraped as the job `ordain`.
-# `critical` wakes somebody; `warning` waits for the morning.
+# `critical` should page someone; `warning` can wait for working hours.
 groups:
   - name: ordain
     rules:
@@ -9,23 +9,23 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: No server that can be scraped takes requests.
-          description: Run `ordain status --config FILE --check`. It names who is missing and what to do.
+          summary: None of the scraped servers accepts requests.
+          description: Run `ordain status --config FILE --check`. It names the missing servers and the fix.
       - alert: OrdainNotScraped
         expr: max by (job) (up{job="ordain"}) == 0
         for: 10s
         labels:
           severity: critical
         annotations:
-          summary: No server can be scraped, so it is not known whether the cluster orders.
-          description: Run `ordain status --config FILE --check`. If it orders, look at the metrics ports.
+          summary: No server can be scraped, so the state of the cluster is unknown.
+          description: Run `ordain status --config FILE --check`. If all is well, check the metrics ports.
       - alert: OrdainOrderLost
         expr: ordain_state{job="ordain", state="lost"} == 1
         labels:
           severity: critical
         annotations:
-          summary: Server {{ $labels.server }} says that the memory of its instance is lost.
-          description: Stop nothing yet. `ordain status` says whether that holds for this server alone.
+          summary: Server {{ $labels.server }} reports that a majority has lost its state.
+          description: Do not stop any server yet. `ordain status` shows whether the other servers agree.
       - alert: OrdainServerDown
         expr: up{job="ordain"} == 0
         for: 30s
@@ -33,23 +33,23 @@ groups:
           severity: warning
         annotations:
           summary: The server at {{ $labels.instance }} cannot be scraped.
-          description: It may well be running. `ordain status` says whether it is; stop no other server meanwhile.
+          description: It may still be running. Check with `ordain status`, and stop no other server meanwhile.
       - alert: OrdainNotRedundant
         expr: ordain_safe_to_stop{job="ordain"} == 0 and ordain_servers{job="ordain"} > 1
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: Server {{ $labels.server }} says that no server may be stopped now.
-          description: Another one is missing, slow or catches up. `ordain status` says which.
+          summary: Server {{ $labels.server }} reports that it is not safe to stop a server.
+          description: Another server is down, slow or catching up. `ordain status` shows which.
       - alert: OrdainOneWayLink
         expr: ordain_peer_silence_seconds{job="ordain"} < 1 and ordain_peer_deafness_seconds{job="ordain"} > 1
         for: 10s
         labels:
           severity: warning
         annotations:
-          summary: Server {{ $labels.peer }} is heard by server {{ $labels.server }} and does not hear it.
-          description: Look at firewalls and routes to server {{ $labels.peer }}, and whether it lacks processor time.
+          summary: Datagrams from server {{ $labels.server }} do not reach server {{ $labels.peer }}.
+          description: The fault is one-way. Check the routes to server {{ $labels.peer }}, its firewall and its CPU.
       - alert: OrdainClockNotTrusted
         expr: ordain_clock_trusted{job="ordain"} == 0
         for: 1m
@@ -57,7 +57,7 @@ groups:
           severity: warning
         annotations:
           summary: Cluster time is not trusted at server {{ $labels.server }}.
-          description: The order is right, but a silent server is waited for twice as long. The log says why.
+          description: The order is still correct, but the failure timeout is doubled. The log gives the cause.
       - alert: OrdainRefuses
         expr: |
           sum by (job, server) (rate(ordain_refused_total{job="ordain"}[1m]))
@@ -68,7 +68,7 @@ groups:
           severity: warning
         annotations:
           summary: Server {{ $labels.server }} refuses {{ $value | humanize }} requests a second.
-          description: The log of that server says why, and what to do.
+          description: That server's log gives the cause and the fix.
       - alert: OrdainDropsDatagrams
         expr: rate(ordain_kernel_drops_total{job="ordain"}[1m]) > 0
         for: 1m
@@ -76,14 +76,14 @@ groups:
           severity: warning
         annotations:
           summary: The kernel drops datagrams for server {{ $labels.server }}.
-          description: Raise net.core.rmem_max and engine.socket_buffer, or give the server more processor time.
+          description: Raise net.core.rmem_max and engine.socket_buffer, or give the server more CPU time.
       - alert: OrdainChangesOften
         expr: increase(ordain_epochs_total{job="ordain"}[10m]) > 10
         labels:
           severity: warning
         annotations:
-          summary: The configuration changed {{ $value | humanize }} times in ten minutes.
-          description: A server falls silent again and again. `ordain top`, pane `epochs`, says when and why.
+          summary: There were {{ $value | humanize }} epoch changes in ten minutes.
+          description: A server is flapping. The pane `epochs` of `ordain top` shows when and why.
       - alert: OrdainParticipantIdsNearLimit
         expr: |
           max by (job) (
@@ -94,7 +94,7 @@ groups:
           severity: warning
         annotations:
           summary: Clients use {{ $value | humanizePercentage }} of the participant ids.
-          description: Raise ledger.participants, before requests are refused.
+          description: Raise ledger.participants before requests are refused.
       - alert: OrdainPrincipalIdsNearLimit
         expr: |
           max by (job) (
@@ -105,7 +105,7 @@ groups:
           severity: warning
         annotations:
           summary: One principal uses {{ $value | humanizePercentage }} of its participant ids.
-          description: Raise ledger.participants or ledger.participants_share, before requests are refused.
+          description: Raise ledger.participants or ledger.participants_share before requests are refused.
       - alert: OrdainSessionsNearLimit
         expr: |
           max by (job) (
@@ -116,7 +116,7 @@ groups:
           severity: warning
         annotations:
           summary: Clients use {{ $value | humanizePercentage }} of the sessions.
-          description: Raise ledger.sessions, before requests are refused.
+          description: Raise ledger.sessions before requests are refused.
       - alert: OrdainPrincipalSessionsNearLimit
         expr: |
           max by (job) (
@@ -127,7 +127,7 @@ groups:
           severity: warning
         annotations:
           summary: One principal uses {{ $value | humanizePercentage }} of its sessions.
-          description: Raise ledger.sessions_per_key, before requests are refused.
+          description: Raise ledger.sessions_per_key before requests are refused.
       - alert: OrdainRetentionShort
         # 0 means that no record was dropped yet.
         expr: |
@@ -146,8 +146,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The disk of server {{ $labels.server }} takes no writes.
-          description: The order does not need it. Keep the server running, and look at the disk.
+          summary: The disk of server {{ $labels.server }} accepts no writes.
+          description: Ordering does not need the disk. Keep the server running, and check the disk.
       - alert: OrdainSecondProcess
         expr: max by (job, peer, address) (ordain_second_process{job="ordain"}) == 1
         for: 10s
@@ -155,7 +155,7 @@ groups:
           severity: warning
         annotations:
           summary: A second process at {{ $labels.address }} claims to be server {{ $labels.peer }}.
-          description: It is kept out. Give it an id of its own, or a key of its own if it is of another cluster.
+          description: It cannot join. Give it its own id, or its own key if it belongs to another cluster.
       - alert: OrdainInstancesDiffer
         # A server that has no instance yet shows zeros.
         expr: |
@@ -167,4 +167,4 @@ groups:
           severity: critical
         annotations:
           summary: The servers belong to {{ $value }} instances of the order.
-          description: Stop nothing yet. One may be of another cluster; `ordain status` and `ordain_info` say which.
+          description: Do not stop any server yet. One may belong to another cluster; `ordain status` shows which.

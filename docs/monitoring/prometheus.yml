@@ -1,5 +1,5 @@
 # Scrapes the three servers that `ordain init d` describes, started with `--set metrics.port=9464`.
-# On hosts of their own: the same port on each, and `metrics.listen = "host"` in ordain.toml.
+# On separate hosts, use the same port on each, and set `metrics.listen = "host"` in ordain.toml.
 global:
   scrape_interval: 1s
   evaluation_interval: 5s
