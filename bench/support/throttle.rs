@@ -1,9 +1,10 @@
 //! A process that gets a part of its processor time only, as a container over its quota does.
 //!
 //! **How.** The process is stopped and continued in turn.
-#![expect(unsafe_code, reason = "kill, which has no safe name")]
 use std::time::Duration;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use ordain::engine::clock;
 use ordain::protocol::Span;
 
@@ -11,16 +12,16 @@ use ordain::protocol::Span;
 pub(crate) fn throttle(pid: u32, run: Duration, parts: u32, span: Span) {
     let until = clock::monotonic().plus(span);
     while clock::monotonic() < until {
-        signal(pid, libc::SIGSTOP);
+        signal(pid, Signal::SIGSTOP);
         std::thread::park_timeout(run * (parts - 1));
-        signal(pid, libc::SIGCONT);
+        signal(pid, Signal::SIGCONT);
         std::thread::park_timeout(run);
     }
 }
 
-fn signal(pid: u32, signal: libc::c_int) {
-    let Some(pid) = libc::pid_t::try_from(pid).ok().filter(|pid| *pid > 1) else { return };
-    // SAFETY: it takes no pointers. The process is an unreaped child of this one, so its id has not been reused.
-    let sent = unsafe { libc::kill(pid, signal) };
-    debug_assert!(sent == 0, "a child takes signals");
+/// The process is an unreaped child of this one, so its id has not been reused.
+fn signal(pid: u32, signal: Signal) {
+    let Some(pid) = i32::try_from(pid).ok().filter(|pid| *pid > 1) else { return };
+    let sent = kill(Pid::from_raw(pid), signal);
+    debug_assert!(sent.is_ok(), "a child takes signals");
 }

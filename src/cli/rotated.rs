@@ -9,9 +9,11 @@
 //! **Limits**: if the name cannot be found in `/proc`, or opened, lines go on to the file that is open.
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
+
+use nix::unistd::{dup2_stderr, dup2_stdout};
 
 use crate::hist::write::append_only;
 use crate::stats::file::is_at;
@@ -44,7 +46,6 @@ impl Write for Stderr {
 }
 
 /// Makes `path` the process's stderr, so that a panic and the last error get there too. A new file is like the `old` one.
-#[expect(unsafe_code, reason = "one system call")]
 fn reopen(old: &File, path: &Path) -> io::Result<File> {
     let like = old.metadata()?;
     let mut options = File::options();
@@ -56,13 +57,10 @@ fn reopen(old: &File, path: &Path) -> io::Result<File> {
         }
         Err(_) => options.open(path)?,
     };
+    dup2_stderr(&new)?;
     // After `>log 2>&1`, stdout would keep the old file's space in use.
-    let stdout = fs::metadata("/proc/self/fd/1").is_ok_and(|out| (out.dev(), out.ino()) == (like.dev(), like.ino()));
-    for stream in [libc::STDERR_FILENO].into_iter().chain(stdout.then_some(libc::STDOUT_FILENO)) {
-        // SAFETY: takes numbers only; the stream is replaced in one step, and so is never closed.
-        if unsafe { libc::dup2(new.as_raw_fd(), stream) } < 0 {
-            return Err(io::Error::last_os_error());
-        }
+    if fs::metadata("/proc/self/fd/1").is_ok_and(|out| (out.dev(), out.ino()) == (like.dev(), like.ino())) {
+        dup2_stdout(&new)?;
     }
     Ok(new)
 }

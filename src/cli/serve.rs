@@ -4,6 +4,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use nix::sys::prctl;
+use nix::sys::signal::Signal;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::log::Lines;
@@ -124,12 +126,8 @@ fn log() -> io::Result<Lines> {
 ///
 /// **Why here.** The kernel clears this setting when a program with file capabilities is executed, so a parent cannot
 /// set it for its child.
-#[expect(unsafe_code, reason = "one system call")]
 fn end_with(parent: u32) -> Result<(), Error> {
-    // SAFETY: takes numbers only, and changes nothing but this process's own death signal.
-    if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, SIGTERM) } != 0 {
-        return Err(Error::io("prctl", &io::Error::last_os_error()));
-    }
+    prctl::set_pdeathsig(Signal::SIGTERM).map_err(|errno| Error::io("prctl", &errno.into()))?;
     // The parent may have exited already, and then no signal would come.
     if std::os::unix::process::parent_id() == parent {
         Ok(())

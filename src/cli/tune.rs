@@ -122,10 +122,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
 }
 
-#[expect(unsafe_code, reason = "one system call without arguments")]
 fn needs_root(what: &str) -> Result<(), Error> {
-    // SAFETY: takes nothing and cannot fail.
-    if unsafe { libc::geteuid() } == 0 {
+    if nix::unistd::geteuid().is_root() {
         return Ok(());
     }
     Err(Error::permission(format!(

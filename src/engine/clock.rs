@@ -1,4 +1,3 @@
-#![expect(unsafe_code, reason = "two calls of clock_gettime")]
 //! The only place that reads time.
 //!
 //! **Why.** All other code gets time as an input. All reads go through the vDSO, in about 25 ns and with no system
@@ -9,27 +8,29 @@
 //! **Invariants**: [`monotonic`] and [`oscillator`] never go back; [`realtime`] may, whenever somebody sets the clock.
 //! **Not here**: cluster time, which the clock role derives from these and from its peers.
 
+use nix::time::ClockId;
+
 use crate::types::{LocalTime, Look, Reading, Timestamp};
 
 /// This host's monotonic clock (`CLOCK_MONOTONIC`).
 #[inline]
 #[must_use]
 pub fn monotonic() -> LocalTime {
-    LocalTime::new(read(libc::CLOCK_MONOTONIC))
+    LocalTime::new(read(ClockId::CLOCK_MONOTONIC))
 }
 
 /// The system's wall clock (`CLOCK_REALTIME`) in nanoseconds since 1970: the clock of kernel receive stamps.
 #[inline]
 #[must_use]
 pub fn realtime() -> Timestamp {
-    Timestamp::new(read(libc::CLOCK_REALTIME))
+    Timestamp::new(read(ClockId::CLOCK_REALTIME))
 }
 
 /// This host's raw, unsteered oscillator (`CLOCK_MONOTONIC_RAW`).
 #[inline]
 #[must_use]
 pub fn oscillator() -> Reading {
-    Reading::new(read(libc::CLOCK_MONOTONIC_RAW))
+    Reading::new(read(ClockId::CLOCK_MONOTONIC_RAW))
 }
 
 /// Samples the wall clock between two oscillator readings. Returns the tightest of a few samples.
@@ -61,12 +62,9 @@ pub(super) fn closest(close: u64, mut shows: impl FnMut() -> Option<Timestamp>) 
 }
 
 #[inline]
-fn read(clock: libc::clockid_t) -> u64 {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is a valid place for the answer.
-    let status = unsafe { libc::clock_gettime(clock, &raw mut time) };
-    debug_assert_eq!(status, 0, "these clocks exist on every Linux");
-    nanoseconds(time.tv_sec, time.tv_nsec)
+fn read(clock: ClockId) -> u64 {
+    let time = clock.now().expect("these clocks exist on every Linux");
+    nanoseconds(time.tv_sec(), time.tv_nsec())
 }
 
 /// Converts a `timespec` to nanoseconds. Times before 1970 become 0.

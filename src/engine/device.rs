@@ -1,4 +1,4 @@
-#![expect(unsafe_code, reason = "one ioctl, the list of devices and the clock of one, for what std does not offer")]
+#![expect(unsafe_code, reason = "the ioctls of network devices")]
 //! Finds out whether the network device of an address time-stamps datagrams, and reads its PTP hardware clock.
 //!
 //! **Why nothing is enabled here.** A device's receive stamping is one setting for the whole host, and a time daemon
@@ -9,15 +9,18 @@
 
 use std::fs::File;
 use std::io;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::os::fd::{AsRawFd as _, RawFd};
+
+use nix::errno::Errno;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
+use nix::time::ClockId;
 
 use super::clock;
 use crate::types::{Look, Timestamp};
 
-/// ETHTOOL_GET_TS_INFO, and the ioctl that asks it.
-const GET_TS_INFO: u32 = 0x41;
-const SIOCETHTOOL: libc::c_ulong = 0x8946;
+const ETHTOOL_GET_TS_INFO: u32 = 0x41;
 /// The capabilities that a device needs to stamp received datagrams with its own clock.
 const RECEIVES: u32 = libc::SOF_TIMESTAMPING_RX_HARDWARE | libc::SOF_TIMESTAMPING_RAW_HARDWARE;
 /// Two oscillator readings around a reading of the device's clock are seldom closer than this.
@@ -26,9 +29,38 @@ const CLOSE: u64 = 1_500;
 /// The number of the clock of the device with this address; `None` if the device cannot stamp received datagrams.
 #[must_use]
 pub fn clock_of(address: IpAddr) -> Option<u32> {
-    let socket = UdpSocket::bind((address, 0)).ok()?;
-    let info = ts_info(socket.as_raw_fd(), &device(address)?)?;
-    u32::try_from(info.phc).ok().filter(|_| info.stamping & RECEIVES == RECEIVES)
+    let has_address = |interface: &InterfaceAddress| match (interface.address, address) {
+        (Some(own), IpAddr::V4(ip)) => own.as_sockaddr_in().is_some_and(|own| own.ip() == ip),
+        (Some(own), IpAddr::V6(ip)) => own.as_sockaddr_in6().is_some_and(|own| own.ip() == ip),
+        (None, _) => false,
+    };
+    rx_timestamping(&getifaddrs().ok()?.find(has_address)?.interface_name).map(|(clock, _)| clock)
+}
+
+/// The number of a device's clock, and its filters for rx timestamps as a bit mask; `None` if it takes no such timestamps.
+pub(crate) fn rx_timestamping(device: &str) -> Option<(u32, u32)> {
+    // `struct ethtool_ts_info`
+    let mut info = [0; 11];
+    info[0] = ETHTOOL_GET_TS_INFO;
+    ioctl(device, libc::SIOCETHTOOL, &mut info).ok()?;
+    let [_, capabilities, clock, .., filters, _, _, _] = info;
+    // A device without a clock has the number -1 for it.
+    (capabilities & RECEIVES == RECEIVES && clock.cast_signed() >= 0).then_some((clock, filters))
+}
+
+/// Passes a structure that is an array of words to a device. `words` must have the size that the command expects.
+pub(crate) fn ioctl(device: &str, code: libc::c_ulong, words: &mut [u32]) -> io::Result<()> {
+    if device.len() >= libc::IFNAMSIZ {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let socket = socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
+    // SAFETY: all zeroes is a valid request.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    request.ifr_name.iter_mut().zip(device.bytes()).for_each(|(to, from)| *to = libc::c_char::from_ne_bytes([from]));
+    request.ifr_ifru.ifru_data = words.as_mut_ptr().cast();
+    // SAFETY: the request names a device and points to words of the size that the command reads and fills.
+    Errno::result(unsafe { libc::ioctl(socket.as_raw_fd(), code, &raw mut request) })?;
+    Ok(())
 }
 
 /// A device's clock.
@@ -63,87 +95,14 @@ impl DeviceClock {
     }
 
     fn shows(&self) -> Option<Timestamp> {
-        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-        // SAFETY: `time` is a valid place for the answer.
-        let status = unsafe { libc::clock_gettime(self.id, &raw mut time) };
-        (status == 0).then(|| Timestamp::new(clock::nanoseconds(time.tv_sec, time.tv_nsec)))
+        let time = ClockId::from_raw(self.id).now().ok()?;
+        Some(Timestamp::new(clock::nanoseconds(time.tv_sec(), time.tv_nsec())))
     }
 }
 
 /// The clock behind a descriptor: the kernel's FD_TO_CLOCKID.
 fn id(fd: RawFd) -> libc::clockid_t {
     (!fd << 3) | 3
-}
-
-/// `struct ethtool_ts_info`.
-#[repr(C)]
-#[derive(Default)]
-struct TsInfo {
-    command: u32,
-    stamping: u32,
-    phc: i32,
-    tx_types: u32,
-    tx_reserved: [u32; 3],
-    rx_filters: u32,
-    rx_reserved: [u32; 3],
-}
-
-fn ts_info(fd: RawFd, name: &[libc::c_char; libc::IFNAMSIZ]) -> Option<TsInfo> {
-    let mut info = TsInfo { command: GET_TS_INFO, ..TsInfo::default() };
-    // SAFETY: all zeroes is a valid request.
-    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    request.ifr_name = *name;
-    request.ifr_ifru.ifru_data = (&raw mut info).cast();
-    // SAFETY: the request names a device and points to an answer of the size that the command fills.
-    let status = unsafe { libc::ioctl(fd, SIOCETHTOOL, &raw mut request) };
-    (status == 0).then_some(info)
-}
-
-/// The name of the device that has this address.
-fn device(address: IpAddr) -> Option<[libc::c_char; libc::IFNAMSIZ]> {
-    let mut list: *mut libc::ifaddrs = std::ptr::null_mut();
-    // SAFETY: `list` is a valid place for the result, which is freed below.
-    if unsafe { libc::getifaddrs(&raw mut list) } != 0 {
-        return None;
-    }
-    let mut found = None;
-    let mut at = list;
-    while !at.is_null() && found.is_none() {
-        // SAFETY: `at` points to an entry of the list, which is not freed yet.
-        let entry = unsafe { &*at };
-        if host(entry.ifa_addr) == Some(address) {
-            let mut name = [0; libc::IFNAMSIZ];
-            // SAFETY: the name is a string that ends with a zero.
-            let text = unsafe { std::ffi::CStr::from_ptr(entry.ifa_name) };
-            name.iter_mut().zip(text.to_bytes()).for_each(|(to, from)| *to = libc::c_char::from_ne_bytes([*from]));
-            found = Some(name);
-        }
-        at = entry.ifa_next;
-    }
-    // SAFETY: the list that was made above; nothing refers to it any more.
-    unsafe { libc::freeifaddrs(list) };
-    found
-}
-
-fn host(place: *const libc::sockaddr) -> Option<IpAddr> {
-    if place.is_null() {
-        return None;
-    }
-    // SAFETY: every address begins with its family.
-    let family = i32::from(unsafe { (*place).sa_family });
-    match family {
-        libc::AF_INET => {
-            // SAFETY: an address of this family is a `sockaddr_in`, and the read needs no alignment.
-            let v4 = unsafe { place.cast::<libc::sockaddr_in>().read_unaligned() };
-            Some(IpAddr::from(v4.sin_addr.s_addr.to_ne_bytes()))
-        }
-        libc::AF_INET6 => {
-            // SAFETY: an address of this family is a `sockaddr_in6`, and the read needs no alignment.
-            let v6 = unsafe { place.cast::<libc::sockaddr_in6>().read_unaligned() };
-            Some(IpAddr::from(v6.sin6_addr.s6_addr))
-        }
-        _ => None,
-    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,3 @@
-#![expect(unsafe_code, reason = "socket options that std does not offer")]
 //! Creates and binds UDP sockets, sizes their buffers and enables receive time stamps. Errors say what to do.
 //!
 //! **Why.** A server that cannot bind its port must name the port, the cause and the remedy in one line. A socket
@@ -12,7 +11,13 @@ use std::error::Error;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+
+use nix::sys::socket::{
+    self, AddressFamily, GetSockOpt, SetSockOpt, SockFlag, SockType, SockaddrStorage, TimestampingFlag, getsockopt,
+    setsockopt, sockopt,
+};
+use nix::{getsockopt_impl, sockopt_impl};
 
 use super::route::{self, Discovery, Fragments};
 
@@ -183,43 +188,44 @@ impl Socket {
         fragments: Fragments,
         is_here: bool,
     ) -> Result<Self, SocketError> {
-        let other = |step| move |cause| SocketError::Other { step, address, cause };
-        let family = if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
-        let fd = open(family).map_err(|cause| refusal("make a socket for", address, cause))?;
+        let fd = open(address.ip()).map_err(|cause| refusal("make a socket for", address, cause))?;
+        let other = |step, cause| SocketError::Other { step, address, cause };
+        let failed = |step| move |errno: nix::Error| other(step, errno.into());
         if address.is_ipv6() {
-            set(&fd, libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, 1).map_err(other("set up"))?;
+            setsockopt(&fd, sockopt::Ipv6V6Only, &true).map_err(failed("set up"))?;
         }
         if address.ip().is_unspecified() {
-            let (level, option) = match address {
-                SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_PKTINFO),
-                SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO),
+            let set = match address {
+                SocketAddr::V4(_) => setsockopt(&fd, sockopt::Ipv4PacketInfo, &true),
+                SocketAddr::V6(_) => setsockopt(&fd, sockopt::Ipv6RecvPacketInfo, &true),
             };
-            set(&fd, level, option, 1).map_err(other("set up"))?;
+            set.map_err(failed("set up"))?;
         }
         if !is_here {
-            set(&fd, libc::IPPROTO_IP, libc::IP_FREEBIND, 1).map_err(other("set up"))?;
+            setsockopt(&fd, sockopt::IpFreebind, &true).map_err(failed("set up"))?;
         }
         if options.shared_port {
-            set(&fd, libc::SOL_SOCKET, libc::SO_REUSEPORT, 1).map_err(other("share the port of"))?;
+            setsockopt(&fd, sockopt::ReusePort, &true).map_err(failed("share the port of"))?;
         }
-        let receive = buffer(&fd, options.receive_bytes, [libc::SO_RCVBUFFORCE, libc::SO_RCVBUF])
-            .map_err(other("size the receive buffer of"))?;
-        let send = buffer(&fd, options.send_bytes, [libc::SO_SNDBUFFORCE, libc::SO_SNDBUF])
-            .map_err(other("size the send buffer of"))?;
-        set(&fd, libc::SOL_SOCKET, libc::SO_RXQ_OVFL, 1).map_err(other("count drops of"))?;
-        // The device's stamp comes in addition to the kernel's, if stamping is enabled on the device.
-        let device = libc::SOF_TIMESTAMPING_RX_HARDWARE | libc::SOF_TIMESTAMPING_RAW_HARDWARE;
-        let stamping = libc::SOF_TIMESTAMPING_RX_SOFTWARE | libc::SOF_TIMESTAMPING_SOFTWARE | device;
-        let stamping = libc::c_int::try_from(stamping).unwrap_or(0);
-        let stamps = set(&fd, libc::SOL_SOCKET, libc::SO_TIMESTAMPING, stamping).is_ok();
+        let receive = buffer(&fd, options.receive_bytes, sockopt::RcvBufForce, sockopt::RcvBuf)
+            .map_err(failed("size the receive buffer of"))?;
+        let send = buffer(&fd, options.send_bytes, sockopt::SndBufForce, sockopt::SndBuf)
+            .map_err(failed("size the send buffer of"))?;
+        setsockopt(&fd, sockopt::RxqOvfl, &1).map_err(failed("count drops of"))?;
+        // A hardware timestamp comes in addition to the kernel's, if it is enabled on the device.
+        let timestamping = TimestampingFlag::SOF_TIMESTAMPING_RX_SOFTWARE
+            | TimestampingFlag::SOF_TIMESTAMPING_SOFTWARE
+            | TimestampingFlag::SOF_TIMESTAMPING_RX_HARDWARE
+            | TimestampingFlag::SOF_TIMESTAMPING_RAW_HARDWARE;
+        let stamps = setsockopt(&fd, sockopt::Timestamping, &timestamping).is_ok();
         // Setting a segment size of 0 only probes whether the kernel supports a size per send (Linux 4.18).
-        let gathers = options.coalesce != Coalesce::Off && set(&fd, libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok();
-        let merges = options.coalesce == Coalesce::Both && set(&fd, libc::SOL_UDP, libc::UDP_GRO, 1).is_ok();
+        let gathers = options.coalesce != Coalesce::Off && setsockopt(&fd, sockopt::UdpGsoSegment, &0).is_ok();
+        let merges = options.coalesce == Coalesce::Both && setsockopt(&fd, sockopt::UdpGroSegment, &true).is_ok();
         bind(&fd, address).map_err(|cause| refusal("bind", address, cause))?;
         let socket = UdpSocket::from(fd);
-        let local = socket.local_addr().map_err(other("read the address of"))?;
+        let local = socket.local_addr().map_err(|cause| other("read the address of", cause))?;
         let discovery = Discovery::of(&socket, local);
-        discovery.set(&socket, fragments).map_err(other("forbid fragments on"))?;
+        discovery.set(&socket, fragments).map_err(|cause| other("forbid fragments on", cause))?;
         Ok(Self { socket, local, receive, send, stamps, gathers, merges, discovery, fragments })
     }
 
@@ -338,13 +344,8 @@ impl Drops {
 
 /// SK_MEMINFO_DROPS: the ninth of the numbers that SO_MEMINFO gives.
 fn dropped(socket: &UdpSocket) -> Option<u32> {
-    const DROPS: usize = 8;
-    let (mut values, mut length) = ([0_u32; DROPS + 1], length_of::<[u32; DROPS + 1]>());
-    let place = (&raw mut values).cast();
-    // SAFETY: `place` points to an array of `length` bytes.
-    let status =
-        unsafe { libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_MEMINFO, place, &raw mut length) };
-    (status == 0 && length == length_of::<[u32; DROPS + 1]>()).then_some(values[DROPS])
+    sockopt_impl!(MemInfo, GetOnly, libc::SOL_SOCKET, libc::SO_MEMINFO, [u32; 9]);
+    getsockopt(socket, MemInfo).ok().map(|info| info[8])
 }
 
 fn refusal(step: &'static str, address: SocketAddr, cause: io::Error) -> SocketError {
@@ -358,123 +359,43 @@ fn refusal(step: &'static str, address: SocketAddr, cause: io::Error) -> SocketE
     }
 }
 
-fn open(family: libc::c_int) -> io::Result<OwnedFd> {
-    let kind = libc::SOCK_DGRAM | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
-    // SAFETY: takes no pointers.
-    let fd = unsafe { libc::socket(family, kind, 0) };
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: a descriptor just made, owned by nobody else.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+fn open(host: IpAddr) -> io::Result<OwnedFd> {
+    let family = if host.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    Ok(socket::socket(family, SockType::Datagram, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?)
 }
 
-fn length_of<T>() -> libc::socklen_t {
-    libc::socklen_t::try_from(size_of::<T>()).unwrap_or(0)
-}
-
-pub(super) fn set(fd: &impl AsRawFd, level: libc::c_int, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
-    let length = length_of::<libc::c_int>();
-    // SAFETY: the value is an int and its length is given.
-    let status = unsafe { libc::setsockopt(fd.as_raw_fd(), level, option, (&raw const value).cast(), length) };
-    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
-pub(super) fn ask(fd: &impl AsRawFd, level: libc::c_int, option: libc::c_int) -> io::Result<libc::c_int> {
-    let (mut value, mut length): (libc::c_int, _) = (0, length_of::<libc::c_int>());
-    let place = (&raw mut value).cast();
-    // SAFETY: the place is an int and its length is given.
-    let status = unsafe { libc::getsockopt(fd.as_raw_fd(), level, option, place, &raw mut length) };
-    if status == 0 { Ok(value) } else { Err(io::Error::last_os_error()) }
+fn bind(fd: &OwnedFd, address: SocketAddr) -> io::Result<()> {
+    Ok(socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?)
 }
 
 /// Requests a buffer size, first trying to exceed the system's limit (needs CAP_NET_ADMIN). Returns what was granted.
-fn buffer(fd: &impl AsRawFd, asked: Option<usize>, [force, plain]: [libc::c_int; 2]) -> io::Result<Granted> {
-    if let Some(bytes) = asked {
-        let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX / 2).min(libc::c_int::MAX / 2);
-        set(fd, libc::SOL_SOCKET, force, bytes).or_else(|_| set(fd, libc::SOL_SOCKET, plain, bytes))?;
+fn buffer(
+    fd: &impl AsFd,
+    asked: Option<usize>,
+    forced: impl SetSockOpt<Val = usize>,
+    plain: impl SetSockOpt<Val = usize> + GetSockOpt<Val = usize>,
+) -> nix::Result<Granted> {
+    // The kernel doubles the size, and keeps it in an int.
+    if let Some(bytes) = asked.map(|bytes| bytes.min((1 << 30) - 1)) {
+        setsockopt(fd, forced, &bytes).or_else(|_| setsockopt(fd, plain, &bytes))?;
     }
-    let got = usize::try_from(ask(fd, libc::SOL_SOCKET, plain)?).unwrap_or(0) / 2;
-    Ok(Granted { asked, got })
+    Ok(Granted { asked, got: getsockopt(fd, plain)? / 2 })
 }
 
 /// Asks for a receive buffer of `bytes` for a client's socket. Returns how many it got.
-pub(crate) fn receive_buffer(socket: &impl AsRawFd, bytes: usize) -> io::Result<usize> {
-    Ok(buffer(socket, Some(bytes), [libc::SO_RCVBUFFORCE, libc::SO_RCVBUF])?.got)
+pub(crate) fn receive_buffer(socket: &impl AsFd, bytes: usize) -> io::Result<usize> {
+    Ok(buffer(socket, Some(bytes), sockopt::RcvBufForce, sockopt::RcvBuf)?.got)
 }
 
 /// A socket at a port that the system chooses. Bound to all IPv6 addresses, it also sends to IPv4.
 #[cfg(feature = "server")]
 pub(super) fn sender(host: IpAddr) -> io::Result<UdpSocket> {
-    let fd = open(if host.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 })?;
+    let fd = open(host)?;
     if host.is_ipv6() {
-        set(&fd, libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, 0)?;
+        setsockopt(&fd, sockopt::Ipv6V6Only, &false)?;
     }
     bind(&fd, SocketAddr::new(host, 0))?;
     Ok(fd.into())
-}
-
-fn bind(fd: &OwnedFd, address: SocketAddr) -> io::Result<()> {
-    let place = Address::from(address);
-    // SAFETY: pointer and length describe one valid socket address.
-    let status = unsafe { libc::bind(fd.as_raw_fd(), place.as_ptr(), place.len()) };
-    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
-/// A socket address as the kernel reads it; big enough for both families.
-#[derive(Clone, Copy)]
-#[repr(C)]
-pub(crate) union Address {
-    v4: libc::sockaddr_in,
-    v6: libc::sockaddr_in6,
-}
-
-impl Address {
-    /// Bytes of the larger family.
-    #[cfg(feature = "server")]
-    pub(crate) const SIZE_MAX: usize = size_of::<libc::sockaddr_in6>();
-
-    pub(crate) fn as_ptr(&self) -> *const libc::sockaddr {
-        (&raw const *self).cast()
-    }
-
-    fn family(&self) -> libc::sa_family_t {
-        // SAFETY: the family is the first field of both, and always written.
-        unsafe { self.v4.sin_family }
-    }
-
-    pub(crate) fn len(&self) -> libc::socklen_t {
-        if i32::from(self.family()) == libc::AF_INET {
-            length_of::<libc::sockaddr_in>()
-        } else {
-            length_of::<libc::sockaddr_in6>()
-        }
-    }
-}
-
-#[expect(clippy::cast_possible_truncation, reason = "the two families are 2 and 10")]
-impl From<SocketAddr> for Address {
-    fn from(address: SocketAddr) -> Self {
-        match address {
-            SocketAddr::V4(v4) => Self {
-                v4: libc::sockaddr_in {
-                    sin_family: libc::AF_INET as libc::sa_family_t,
-                    sin_port: v4.port().to_be(),
-                    sin_addr: libc::in_addr { s_addr: u32::from_ne_bytes(v4.ip().octets()) },
-                    sin_zero: [0; 8],
-                },
-            },
-            SocketAddr::V6(v6) => Self {
-                v6: libc::sockaddr_in6 {
-                    sin6_family: libc::AF_INET6 as libc::sa_family_t,
-                    sin6_port: v6.port().to_be(),
-                    sin6_flowinfo: v6.flowinfo(),
-                    sin6_addr: libc::in6_addr { s6_addr: v6.ip().octets() },
-                    sin6_scope_id: v6.scope_id(),
-                },
-            },
-        }
-    }
 }
 
 #[cfg(test)]

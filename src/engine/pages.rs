@@ -17,6 +17,9 @@ use std::fmt;
 use std::io::BufRead as _;
 use std::ops::Range;
 
+use nix::sys::mman::{MlockAllFlags, mlockall};
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
+
 /// The smallest mapping worth advising about, in bytes: two large pages.
 pub const LEAST: usize = 4 << 20;
 
@@ -83,16 +86,10 @@ pub fn advise() -> Advised {
 ///
 /// This affects the whole process. Call it once its threads run.
 pub(crate) fn lock() {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a valid place for the answer.
-    let _zero_if_unknown = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) };
+    let mut flags = MlockAllFlags::MCL_CURRENT | MlockAllFlags::from_bits_retain(libc::MCL_ONFAULT);
     // Under a limit, locking later mappings too could make an allocation fail.
-    let later = if limit.rlim_cur == libc::RLIM_INFINITY { libc::MCL_FUTURE } else { 0 };
-    // SAFETY: takes flags only, and changes no byte.
-    if unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_ONFAULT | later) } == 0 {
-        return tracing::info!("memory is locked");
-    }
-    let cause = std::io::Error::last_os_error();
+    flags.set(MlockAllFlags::MCL_FUTURE, lock_limit() == RLIM_INFINITY);
+    let Err(cause) = mlockall(flags).map_err(std::io::Error::from) else { return tracing::info!("memory is locked") };
     let fix = "allow it with `ulimit -l unlimited`, or LimitMEMLOCK=infinity in a unit";
     // The first line has the headings.
     if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() <= 1) {
@@ -100,6 +97,11 @@ pub(crate) fn lock() {
     } else {
         tracing::warn!("memory is not locked ({cause}), so this server may be swapped out and stall; {fix}");
     }
+}
+
+/// How many bytes this process may lock; 0 if that is unknown.
+pub(super) fn lock_limit() -> u64 {
+    getrlimit(Resource::RLIMIT_MEMLOCK).map_or(0, |(soft, _)| soft)
 }
 
 /// The large private anonymous mappings listed by proc(5). Those with a name are skipped, except the heap.

@@ -1,4 +1,4 @@
-#![expect(unsafe_code, reason = "calls of the scheduler")]
+#![expect(unsafe_code, reason = "scheduler calls that nix lacks")]
 //! Where a thread runs: its processor and its scheduling class.
 //!
 //! **Why.** A pinned thread keeps its caches, and SCHED_FIFO keeps other work from delaying it. Neither is always
@@ -8,10 +8,13 @@
 use std::fmt;
 use std::io;
 
-use core_affinity::CoreId;
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
 
 use crate::types::Span;
 
+/// To the scheduler, process 0 is the calling thread.
+const THIS_THREAD: Pid = Pid::from_raw(0);
 /// The shortest time slice that Linux grants.
 const SLICE: Span = Span::micros(100);
 
@@ -70,10 +73,20 @@ impl fmt::Display for Placed {
 /// Puts the calling thread on `cpu` and into SCHED_FIFO with priority `fifo`, as far as asked and allowed.
 #[must_use]
 pub fn place(cpu: Option<usize>, fifo: Option<u8>) -> Placed {
-    Placed {
-        cpu: cpu.map(|cpu| (cpu, core_affinity::set_for_current(CoreId { id: cpu }))),
-        fifo: fifo.map(|priority| (priority, set_fifo(priority))),
-    }
+    Placed { cpu: cpu.map(|cpu| (cpu, pin(cpu))), fifo: fifo.map(|priority| (priority, set_fifo(priority))) }
+}
+
+/// Pins the calling thread to `cpu`. Returns whether that was allowed.
+fn pin(cpu: usize) -> bool {
+    let mut set = CpuSet::new();
+    set.set(cpu).and_then(|()| sched_setaffinity(THIS_THREAD, &set)).is_ok()
+}
+
+/// The processors in the calling thread's affinity mask; `None` if it cannot be read.
+#[must_use]
+pub fn allowed_cpus() -> Option<Vec<usize>> {
+    let set = sched_getaffinity(THIS_THREAD).ok()?;
+    Some((0..CpuSet::count()).filter(|cpu| set.is_set(*cpu) == Ok(true)).collect())
 }
 
 /// Asks for a short time slice for the calling thread, if it has the normal scheduling class.
@@ -112,15 +125,14 @@ pub fn cpus() -> usize {
 /// Whether `cpu` is kept free for threads that are pinned to it: the kernel isolates it, or it is none of those that this
 /// thread was given and a thread may go there all the same. [`cpus`] does not count such a processor as spare.
 pub(crate) fn is_set_apart(cpu: usize) -> bool {
-    let id = CoreId { id: cpu };
-    let is_given = core_affinity::get_core_ids().is_none_or(|given| given.contains(&id));
+    let is_given = allowed_cpus().is_none_or(|given| given.contains(&cpu));
     let isolated = std::fs::read_to_string("/sys/devices/system/cpu/isolated").unwrap_or_default();
     let is_isolated = isolated.trim().split(',').any(|run| {
         let (first, last) = run.split_once('-').unwrap_or((run, run));
         matches!((first.parse(), last.parse()), (Ok(first), Ok(last)) if (first..=last).contains(&cpu))
     });
     let may_go_there = || {
-        let trial = std::thread::Builder::new().spawn(move || core_affinity::set_for_current(id));
+        let trial = std::thread::Builder::new().spawn(move || pin(cpu));
         trial.is_ok_and(|trial| trial.join().unwrap_or(false))
     };
     (is_isolated || !is_given) && may_go_there()

@@ -1,4 +1,4 @@
-#![expect(unsafe_code, reason = "a message header with control messages, for what std does not offer")]
+#![expect(unsafe_code, reason = "sendmsg, because that of nix allocates its control messages")]
 //! How a datagram leaves this host: from which address, and whether IP may cut it into fragments.
 //!
 //! **Why a source address.** On a socket bound to all addresses, the kernel picks the source by the route. Clients and
@@ -11,7 +11,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd as _;
 
-use super::net::{Address, ask, set};
+use nix::sys::socket::{SockaddrIn, SockaddrIn6, SockaddrLike as _, getsockopt, setsockopt, sockopt};
+use nix::{getsockopt_impl, setsockopt_impl, sockopt_impl};
+
+sockopt_impl!(Ipv4MtuDiscover, Both, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::c_int);
+sockopt_impl!(Ipv6MtuDiscover, Both, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::c_int);
+sockopt_impl!(Ipv6Mtu, GetOnly, libc::IPPROTO_IPV6, libc::IPV6_MTU, libc::c_int);
 
 /// Whether a socket's datagrams may be fragmented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,8 +34,7 @@ pub(crate) enum Fragments {
 /// The socket option for fragments, and the system's default for it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Discovery {
-    level: libc::c_int,
-    option: libc::c_int,
+    is_ipv4: bool,
     default: libc::c_int,
 }
 
@@ -41,11 +45,9 @@ const _: () = assert!(libc::IP_PMTUDISC_PROBE == libc::IPV6_PMTUDISC_PROBE);
 impl Discovery {
     /// Reads the option of a new socket.
     pub(super) fn of(socket: &UdpSocket, local: SocketAddr) -> Self {
-        let (level, option) = match local {
-            SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER),
-            SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER),
-        };
-        Self { level, option, default: ask(socket, level, option).unwrap_or(libc::IP_PMTUDISC_WANT) }
+        let is_ipv4 = local.is_ipv4();
+        let default = if is_ipv4 { getsockopt(socket, Ipv4MtuDiscover) } else { getsockopt(socket, Ipv6MtuDiscover) };
+        Self { is_ipv4, default: default.unwrap_or(libc::IP_PMTUDISC_WANT) }
     }
 
     pub(super) fn set(self, socket: &UdpSocket, fragments: Fragments) -> io::Result<()> {
@@ -56,7 +58,11 @@ impl Discovery {
             #[cfg(feature = "server")]
             Fragments::Never => libc::IP_PMTUDISC_PROBE,
         };
-        set(socket, self.level, self.option, value)
+        if self.is_ipv4 {
+            Ok(setsockopt(socket, Ipv4MtuDiscover, &value)?)
+        } else {
+            Ok(setsockopt(socket, Ipv6MtuDiscover, &value)?)
+        }
     }
 }
 
@@ -67,13 +73,39 @@ pub(crate) fn is_too_long(error: &io::Error) -> bool {
 
 /// The longest payload that reaches `to` whole, as far as the kernel knows from its device and from ICMP. Sends nothing.
 pub(crate) fn carries(to: SocketAddr) -> Option<usize> {
-    let (any, level, option, headers) = match to {
-        SocketAddr::V4(_) => (IpAddr::from(Ipv4Addr::UNSPECIFIED), libc::IPPROTO_IP, libc::IP_MTU, 28),
-        SocketAddr::V6(_) => (IpAddr::from(Ipv6Addr::UNSPECIFIED), libc::IPPROTO_IPV6, libc::IPV6_MTU, 48),
-    };
+    let any = if to.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from(Ipv6Addr::UNSPECIFIED) };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(to).ok()?;
-    usize::try_from(ask(&socket, level, option).ok()?).ok()?.checked_sub(headers)
+    let (mtu, headers) =
+        if to.is_ipv4() { (getsockopt(&socket, sockopt::IpMtu), 28) } else { (getsockopt(&socket, Ipv6Mtu), 48) };
+    usize::try_from(mtu.ok()?).ok()?.checked_sub(headers)
+}
+
+/// A socket address as the kernel reads it, in a quarter of the size of a `sockaddr_storage`.
+#[derive(Clone, Copy)]
+pub(super) enum Address {
+    V4(SockaddrIn),
+    V6(SockaddrIn6),
+}
+
+impl Address {
+    /// Its pointer and length, for a system call.
+    #[inline]
+    pub(super) fn raw(&self) -> (*const libc::sockaddr, libc::socklen_t) {
+        match self {
+            Self::V4(address) => (address.as_ptr(), address.len()),
+            Self::V6(address) => (address.as_ptr(), address.len()),
+        }
+    }
+}
+
+impl From<SocketAddr> for Address {
+    fn from(address: SocketAddr) -> Self {
+        match address {
+            SocketAddr::V4(address) => Self::V4(address.into()),
+            SocketAddr::V6(address) => Self::V6(address.into()),
+        }
+    }
 }
 
 /// The control messages of one send: the size of a batch's datagrams, and the source address.
@@ -114,9 +146,10 @@ impl Controls {
 
     /// A header that points to these messages, to `to` and to `vectors`.
     pub(super) fn header(&mut self, to: &Address, vectors: &mut [libc::iovec]) -> libc::msghdr {
+        let (name, name_len) = to.raw();
         libc::msghdr {
-            msg_name: to.as_ptr().cast_mut().cast(),
-            msg_namelen: to.len(),
+            msg_name: name.cast_mut().cast(),
+            msg_namelen: name_len,
             msg_iov: vectors.as_mut_ptr(),
             msg_iovlen: vectors.len(),
             msg_control: self.bytes.as_mut_ptr().cast(),

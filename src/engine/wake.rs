@@ -5,9 +5,10 @@
 //! **Invariants**: no wake-up is lost. Spurious ones happen and are harmless.
 //! **Not here**: the protocol of sleeping (`doze`); what watches the descriptor (the backend).
 
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::io;
+use std::os::fd::{AsRawFd as _, RawFd};
+
+use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::doze::SleepState;
 use super::sync::Arc;
@@ -15,7 +16,7 @@ use super::sync::Arc;
 #[derive(Debug)]
 struct Shared {
     doze: SleepState,
-    event: File,
+    event: EventFd,
 }
 
 /// The sleeper's end, given to the backend of the worker that is to be woken.
@@ -32,7 +33,7 @@ impl Bell {
     /// # Errors
     /// If no event descriptor can be created.
     pub fn new() -> io::Result<Self> {
-        Ok(Self(Arc::new(Shared { doze: SleepState::new(), event: event()? })))
+        Ok(Self(Arc::new(Shared { doze: SleepState::new(), event: EventFd::from_flags(EfdFlags::EFD_CLOEXEC)? })))
     }
 
     /// A waker for this bell.
@@ -75,25 +76,13 @@ impl Waker {
     #[cold]
     fn signal(&self) {
         // This write fails only if the counter is full, and then the descriptor is readable anyway.
-        let _full = (&self.0.event).write(&1_u64.to_ne_bytes());
+        let _full = self.0.event.write(1);
     }
-}
-
-#[expect(unsafe_code, reason = "one system call")]
-fn event() -> io::Result<File> {
-    // SAFETY: takes no pointers.
-    let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: a descriptor just made, owned by nobody else.
-    Ok(File::from(unsafe { OwnedFd::from_raw_fd(fd) }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::Bell;
-    use std::io::Read;
 
     #[test]
     fn waker_signals_only_a_sleeper() {
@@ -105,8 +94,6 @@ mod tests {
         assert!(bell.fall_asleep());
         waker.wake();
         waker.wake();
-        let mut count = [0; 8];
-        (&bell.0.event).read_exact(&mut count).expect("the event is readable");
-        assert_eq!(u64::from_ne_bytes(count), 1, "one signal for one sleep");
+        assert_eq!(bell.0.event.read(), Ok(1), "one signal for one sleep");
     }
 }

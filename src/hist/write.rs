@@ -9,7 +9,6 @@
 
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
-use std::os::fd::AsRawFd as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -17,6 +16,7 @@ use flate2::Compression;
 use flate2::write::ZlibEncoder;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::{Serializer as _, V2Serializer};
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
 use crate::types::{Span, Timestamp};
 
@@ -146,14 +146,9 @@ impl Writer {
 }
 
 /// Makes every write to a regular file go to its end, so that a truncation leaves no hole. Returns whether it is so.
-#[expect(unsafe_code, reason = "std cannot change the flags of an open file")]
 pub(crate) fn append_only(file: &File) -> bool {
-    // SAFETY: takes numbers only, and the descriptor is open.
-    let control = |command, flags: i32| unsafe { libc::fcntl(file.as_raw_fd(), command, flags) };
-    let flags = control(libc::F_GETFL, 0);
-    file.metadata().is_ok_and(|found| found.is_file())
-        && flags >= 0
-        && control(libc::F_SETFL, flags | libc::O_APPEND) == 0
+    let append = |flags| fcntl(file, FcntlArg::F_SETFL(OFlag::from_bits_retain(flags) | OFlag::O_APPEND));
+    file.metadata().is_ok_and(|found| found.is_file()) && fcntl(file, FcntlArg::F_GETFL).and_then(append).is_ok()
 }
 
 /// Thousandths as a decimal.

@@ -212,9 +212,8 @@ impl KeyError {
 /// # Errors
 /// If the system gives none.
 pub fn generate() -> Result<ClusterKey, KeyError> {
-    let path = Path::new("/dev/urandom");
     let mut bytes = [0; KEY_LEN];
-    fs::File::open(path).and_then(|mut file| file.read_exact(&mut bytes)).map_err(|source| io_error(path, source))?;
+    getrandom::fill(&mut bytes).map_err(|source| io_error(Path::new("getrandom"), source.into()))?;
     Ok(ClusterKey::from_bytes(bytes))
 }
 

@@ -9,11 +9,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
-#[expect(unsafe_code, reason = "one system call")]
-fn user() -> u32 {
-    // SAFETY: takes nothing, and cannot fail.
-    unsafe { libc::geteuid() }
-}
+use nix::unistd::geteuid;
 
 /// The directory that holds `path`.
 pub(crate) fn parent(path: &Path) -> &Path {
@@ -34,7 +30,7 @@ pub(crate) fn hand_over(path: &Path, mode: u32, shared: u32) {
         file.set_permissions(Permissions::from_mode(if is_shared { mode | shared } else { mode }))?;
         fchown(&file, Some(dir.uid()), Some(dir.gid()))
     };
-    if user() == 0 {
+    if geteuid().is_root() {
         // Some file systems have no owners. If the service is then denied, its error names the fix.
         let _as_far_as_possible = change();
     }
@@ -68,7 +64,7 @@ pub(crate) fn explain_public(error: io::Error, path: &Path) -> io::Error {
 pub(crate) fn explain_state(error: io::Error, path: &Path, dir: &Path) -> io::Error {
     let is_hidden = fs::metadata(dir).is_err_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
     explain(error, path, |at, found, me| match (at.starts_with(dir), at.display()) {
-        (true, at) if found.uid() == user() => format!("chmod u+rwX {at}"),
+        (true, at) if found.uid() == geteuid().as_raw() => format!("chmod u+rwX {at}"),
         (true, at) => format!("chown {me} {at}"),
         (false, at) if is_hidden => format!("chmod a+x {at}"),
         (false, _) => format!("install -d -o {me} {}", dir.display()),
@@ -80,7 +76,7 @@ fn explain(error: io::Error, path: &Path, fix: impl FnOnce(&Path, &Metadata, &st
     let mut way = path.ancestors().map(|at| if at.as_os_str().is_empty() { Path::new(".") } else { at });
     let obstacle = way.find_map(|at| Some((at, fs::metadata(at).ok()?)));
     let Some((at, found)) = obstacle.filter(|_| error.raw_os_error() == Some(libc::EACCES)) else { return error };
-    let (me, what) = (name(user()), if at == path { "it".to_owned() } else { at.display().to_string() });
+    let (me, what) = (name(geteuid().as_raw()), if at == path { "it".to_owned() } else { at.display().to_string() });
     let text = format!(
         "permission denied: {what} has owner {} and mode {:04o}, and this process runs as {me}; use sudo, or if {me} is \
          the right user, run `{}` as root",

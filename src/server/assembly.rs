@@ -245,11 +245,7 @@ impl fmt::Display for Assembly {
 
 /// A random seed from the system, because incarnation numbers must never repeat.
 fn seed() -> Result<u64, StartError> {
-    let mut bytes = [0; 8];
-    std::fs::File::open("/dev/urandom")
-        .and_then(|mut source| std::io::Read::read_exact(&mut source, &mut bytes))
-        .map_err(|cause| StartError::System { what: "/dev/urandom", cause })?;
-    Ok(u64::from_le_bytes(bytes))
+    getrandom::u64().map_err(|cause| StartError::System { what: "getrandom", cause: cause.into() })
 }
 
 /// Creates a bell for each worker. A stop request rings all of them.

@@ -11,7 +11,6 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +25,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use nix::sys::socket::{self, Backlog};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
@@ -38,8 +38,6 @@ use crate::types::LocalTime;
 
 /// Maximum number of concurrent connections; a further one takes the place of an idle one.
 pub const CONNECTIONS_MAX: usize = 64;
-/// Connections that wait to be accepted. Beyond that, a burst costs a scrape a second for a retransmit.
-const BACKLOG: i32 = 4_096;
 /// How long a connection may last. Prometheus makes a new one then.
 pub const CONNECTION_MAX: Duration = Duration::from_secs(600);
 /// Timeout for reading a request's headers.
@@ -61,11 +59,10 @@ pub fn start(address: SocketAddr, file: PathBuf) -> io::Result<SocketAddr> {
 }
 
 /// Binds a port for metrics.
-#[expect(unsafe_code, reason = "the standard library has a fixed backlog")]
 pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address)?;
-    // SAFETY: takes numbers only. On a socket that listens, it only sets the backlog.
-    let _it_listens_all_the_same = unsafe { libc::listen(listener.as_raw_fd(), BACKLOG) };
+    // Once std's short backlog is full, a scrape loses a second to a retransmission. Listening again only sets the backlog.
+    let _it_listens_all_the_same = socket::listen(&listener, Backlog::MAXCONN);
     Ok(listener)
 }
 

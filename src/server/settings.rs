@@ -489,27 +489,11 @@ pub fn nearest<'k>(key: &str, known: impl IntoIterator<Item = &'k str>) -> Optio
     let last = |key: &str| key.rsplit('.').next().map(str::to_owned);
     let closeness = |candidate: &'k str| {
         let misplaced = last(candidate) == last(key);
-        let distance = if misplaced { 1 } else { distance(candidate, key) };
+        let distance = if misplaced { 1 } else { strsim::levenshtein(candidate, key) };
         (distance, candidate)
     };
     let (least, nearest) = known.into_iter().map(closeness).min_by_key(|(distance, _)| *distance)?;
     (least <= (key.len() / 3).max(2)).then_some(nearest)
-}
-
-/// Edits (insert, remove, replace) between two words (Levenshtein 1966).
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, ca) in a.chars().enumerate() {
-        let mut diagonal = i;
-        row[0] = i + 1;
-        for (j, cb) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(ca != *cb);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]

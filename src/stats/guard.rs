@@ -12,6 +12,8 @@ use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::ptr::{self, NonNull};
 use std::sync::OnceLock;
 
+use nix::unistd::{SysconfVar, sysconf};
+
 /// Mappings watched at a time.
 const WATCHED_MAX: usize = 64;
 
@@ -127,8 +129,8 @@ extern "C" fn on_bus_error(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut l
 
 /// Puts an empty page of memory where `address` lies.
 fn replace(address: usize) -> bool {
-    // SAFETY: reads a constant of the system.
-    let page = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4_096);
+    let page =
+        sysconf(SysconfVar::PAGE_SIZE).ok().flatten().and_then(|size| size.try_into().ok()).unwrap_or(4_096_usize);
     let start = ptr::without_provenance_mut::<libc::c_void>(address & !(page - 1));
     let (access, kind) =
         (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED);

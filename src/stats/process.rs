@@ -8,6 +8,10 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 
+use nix::errno::Errno;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
+
 /// The identity of one process on one boot of a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Process {
@@ -78,12 +82,9 @@ impl Process {
 }
 
 /// Whether any process has this number, even one that `/proc` hides.
-#[expect(unsafe_code, reason = "one system call")]
 fn is_taken(pid: u64) -> bool {
     let Some(pid) = i32::try_from(pid).ok().filter(|pid| *pid > 0) else { return false };
-    // SAFETY: takes numbers only, and signal 0 is never sent.
-    let status = unsafe { libc::kill(pid, 0) };
-    status == 0 || io::Error::last_os_error().raw_os_error() != Some(libc::ESRCH)
+    kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH)
 }
 
 /// When this host was booted, in nanoseconds since 1970.

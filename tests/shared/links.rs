@@ -3,10 +3,11 @@
 //! **How.** The thread moves to a new network namespace that has only a loopback, and its child processes inherit it.
 //! nftables rules drop what one socket sends to another. All of it disappears with the thread and its processes.
 //! **Limits**: needs root, iproute2 and nftables. **Also used** by the tests of whole systems.
-#![expect(unsafe_code, reason = "unshare, which has no safe name")]
 use std::collections::HashMap;
 use std::fs;
 use std::process::Command;
+
+use nix::sched::{CloneFlags, unshare};
 
 /// Links between UDP ports in the network of this thread.
 pub(crate) struct Links(());
@@ -39,10 +40,7 @@ fn ports_beside(port: u16) -> Vec<u16> {
 impl Links {
     /// Moves this thread into a network of its own.
     pub(crate) fn make() -> Result<Self, String> {
-        // SAFETY: it takes no pointers, and changes the namespace of this thread alone.
-        if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
-            return Err(format!("no network namespace: {}", std::io::Error::last_os_error()));
-        }
+        unshare(CloneFlags::CLONE_NEWNET).map_err(|errno| format!("no network namespace: {errno}"))?;
         run("ip", &["link", "set", "lo", "up"])?;
         run("nft", &["add", "table", "ip", "cut"])?;
         run("nft", &["add chain ip cut in { type filter hook input priority 0 ; }"])?;

@@ -14,11 +14,11 @@ const TICK: Span = Span::millis(1);
 /// Runs `work`, and also returns the longest stall meanwhile.
 pub(crate) fn with_longest_stall<T>(work: impl FnOnce() -> T) -> (T, Span) {
     thread::scope(|scope| {
-        let probe = |cpu: core_affinity::CoreId| {
+        let probe = |cpu| {
             let (running, ended) = mpsc::channel();
-            (running, scope.spawn(move || longest_stall(cpu.id, &ended)))
+            (running, scope.spawn(move || longest_stall(cpu, &ended)))
         };
-        let cpus = core_affinity::get_core_ids().expect("the processors of this process");
+        let cpus = place::allowed_cpus().expect("the processors of this process");
         // The senders are dropped by a panic too, which ends the probes.
         let (running, probes): (Vec<_>, Vec<_>) = cpus.into_iter().map(probe).unzip();
         let result = work();

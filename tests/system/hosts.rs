@@ -18,8 +18,7 @@ fn refusing(call: libc::c_long, errno: i32) -> Command {
     ];
     let install = move || {
         let filter = libc::sock_fprog { len: 4, filter: steps.as_mut_ptr() };
-        // SAFETY: takes numbers only.
-        unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_u64, 0_u64, 0_u64, 0_u64) };
+        nix::sys::prctl::set_no_new_privs()?;
         // SAFETY: the filter points to as many steps as it says.
         let status = unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const filter) };
         if status == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
@@ -64,18 +63,18 @@ fn a_server_locks_what_it_uses_and_takes_no_more_for_that() {
 /// `isolcpus` takes processors out of the mask that a process starts with. `taskset` does the same.
 #[test]
 fn a_worker_on_an_isolated_processor_spins_before_it_sleeps() {
-    let [first, second, ..] = core_affinity::get_core_ids().unwrap()[..] else {
+    let [first, second, ..] = ordain::engine::place::allowed_cpus().unwrap()[..] else {
         return not_tested("it needs two processors");
     };
     for (map, waiting) in [
-        (format!("order+ingress@{}", second.id), "hybrid"),
-        (format!("order+ingress@{}", first.id), "park"),
-        (format!("order@{0}|ingress@{0}", second.id), "park"),
+        (format!("order+ingress@{second}"), "hybrid"),
+        (format!("order+ingress@{first}"), "park"),
+        (format!("order@{second}|ingress@{second}"), "park"),
         ("order+ingress@1000".to_owned(), "park"),
     ] {
         let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop"]);
         let mut command = Command::new("taskset");
-        command.args(["-c", &first.id.to_string(), env!("CARGO_BIN_EXE_ordain")]);
+        command.args(["-c", &first.to_string(), env!("CARGO_BIN_EXE_ordain")]);
         cluster.spawn_by(command, 1, &[&format!("engine.map={map}")]);
         cluster.wait_log(1, "tables, rings and buffers");
         assert!(cluster.log(1).contains(&format!(", {waiting}")), "{map}: {}", cluster.log(1));

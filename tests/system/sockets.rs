@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::process::{Child, Command, Stdio};
 
+use nix::sys::socket::{TimestampingFlag, setsockopt, sockopt};
+
 use super::support::{Cluster, RawClient, Said, wait_for};
 
 /// A duplicate of another process's descriptor.
@@ -30,19 +32,7 @@ fn unstamp(pid: u32) -> usize {
         .filter(|entry| {
             let number = entry.file_name().to_string_lossy().parse().unwrap();
             let Some(socket) = steal(pid, number) else { return false };
-            let off: libc::c_int = 0;
-            let len = libc::socklen_t::try_from(size_of::<libc::c_int>()).unwrap();
-            // SAFETY: the value is an int and its length is given.
-            let status = unsafe {
-                libc::setsockopt(
-                    socket.as_raw_fd(),
-                    libc::SOL_SOCKET,
-                    libc::SO_TIMESTAMPING,
-                    (&raw const off).cast(),
-                    len,
-                )
-            };
-            status == 0
+            setsockopt(&socket, sockopt::Timestamping, &TimestampingFlag::empty()).is_ok()
         })
         .count()
 }

@@ -1,10 +1,12 @@
-#![expect(unsafe_code, reason = "a sealed file in memory, which refuses writes as the kernel does")]
 //! `ordain tune` on a mock host: a directory whose /proc, /sys, /etc, /run and /var/lib hide the real ones.
 use std::fs;
-use std::os::fd::{AsRawFd as _, FromRawFd as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::PathBuf;
 use std::process::Command;
+
+use nix::fcntl::{FcntlArg, SealFlag, fcntl};
+use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::untested::not_tested;
 
@@ -83,14 +85,9 @@ impl Mock {
 
 /// A file that every child process can read as "0-3", and whose writing fails with EPERM.
 fn sealed() -> fs::File {
-    // SAFETY: the name ends with a zero.
-    let fd = unsafe { libc::memfd_create(c"affinity".as_ptr(), libc::MFD_ALLOW_SEALING) };
-    assert!(fd >= 0);
-    // SAFETY: the descriptor is new, and nothing else owns it.
-    let mut file = unsafe { fs::File::from_raw_fd(fd) };
+    let mut file = fs::File::from(memfd_create(c"affinity", MFdFlags::MFD_ALLOW_SEALING).unwrap());
     std::io::Write::write_all(&mut file, b"0-3").unwrap();
-    // SAFETY: takes numbers only.
-    assert_eq!(unsafe { libc::fcntl(fd, libc::F_ADD_SEALS, libc::F_SEAL_WRITE | libc::F_SEAL_SHRINK) }, 0);
+    fcntl(&file, FcntlArg::F_ADD_SEALS(SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_SHRINK)).unwrap();
     file
 }
 

@@ -11,6 +11,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
 use super::super::config::load;
 use super::super::load::Interrupt;
 use super::super::target::Target;
@@ -202,12 +205,10 @@ fn runs(child: &mut Child) -> bool {
     matches!(child.try_wait(), Ok(None))
 }
 
-/// SIGTERM to an own child.
+/// Sends SIGTERM to a child that has not been waited for, so that `pid` names no other process.
 fn terminate(pid: i32) {
-    #[expect(unsafe_code, reason = "one signal to an own child")]
-    // SAFETY: `pid` is a child of this process that has not been waited for, so it names no other process.
-    let sent = unsafe { libc::kill(pid, libc::SIGTERM) };
-    debug_assert!(sent == 0, "an own child can be signalled");
+    let sent = kill(Pid::from_raw(pid), Signal::SIGTERM);
+    debug_assert!(sent.is_ok(), "an own child can be signalled");
 }
 
 impl Drop for Servers {

@@ -7,10 +7,10 @@
 //! **Limits**: fixed at construction. **Not here**: what is sent (`outbox`).
 
 use std::io;
-use std::ptr::NonNull;
 use std::sync::atomic::AtomicU16;
 
 use io_uring::{IoUring, types};
+use memmap2::{Advice, MmapOptions, MmapRaw};
 
 use super::setup::UringError;
 use crate::engine::sync::Ordering;
@@ -19,43 +19,21 @@ pub(super) const PAGE: usize = 4_096;
 
 /// Zeroed pages of our own, faulted in, given back on drop.
 #[derive(Debug)]
-pub(super) struct Pages {
-    start: NonNull<u8>,
-    len: usize,
-}
-
-// SAFETY: owned memory, reached only through its owner.
-unsafe impl Send for Pages {}
+pub(super) struct Pages(MmapRaw);
 
 impl Pages {
     pub(super) fn new(len: usize) -> io::Result<Self> {
-        let len = len.next_multiple_of(PAGE).max(PAGE);
-        let (protection, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
-        // SAFETY: a fresh anonymous mapping aliases nothing.
-        let start = unsafe { libc::mmap(std::ptr::null_mut(), len, protection, kind, -1, 0) };
-        if start == libc::MAP_FAILED {
-            return Err(io::Error::last_os_error());
+        let map = MmapOptions::new().len(len.next_multiple_of(PAGE).max(PAGE)).map_anon()?;
+        for advice in [Advice::HugePage, Advice::PopulateWrite] {
+            let _only_speed_suffers = map.advise(advice);
         }
-        // Large pages where they fit; a refusal of either costs speed only.
-        for advice in [libc::MADV_HUGEPAGE, libc::MADV_POPULATE_WRITE] {
-            // SAFETY: the mapping just made, whose bytes stay zero.
-            let _status = unsafe { libc::madvise(start, len, advice) };
-        }
-        let start = NonNull::new(start.cast()).ok_or_else(io::Error::last_os_error)?;
-        Ok(Self { start, len })
+        Ok(Self(map.into()))
     }
 
+    #[inline]
     pub(super) fn at(&self, offset: usize) -> *mut u8 {
-        assert!(offset < self.len, "offset {offset} lies outside of {} bytes", self.len);
-        // SAFETY: inside of the mapping.
-        unsafe { self.start.as_ptr().add(offset) }
-    }
-}
-
-impl Drop for Pages {
-    fn drop(&mut self) {
-        // SAFETY: mapped by `new` with this length, and nobody refers to it any more.
-        let _status = unsafe { libc::munmap(self.start.as_ptr().cast(), self.len) };
+        assert!(offset < self.0.len(), "offset {offset} lies outside of {} bytes", self.0.len());
+        self.0.as_mut_ptr().wrapping_add(offset)
     }
 }
 
@@ -76,7 +54,7 @@ impl BufferRing {
         let failed = |cause| UringError::from_system("a ring of receive buffers", bytes, cause);
         let entries = Pages::new(usize::from(count) * size_of::<types::BufRingEntry>()).map_err(failed)?;
         let data = Pages::new(usize::from(count) * buffer_len).map_err(failed)?;
-        let start = entries.start.as_ptr().addr();
+        let start = entries.at(0).addr();
         let start = u64::try_from(start).unwrap_or(0);
         // SAFETY: page-aligned, long enough, and held until after the ring is closed (`Uring`'s field order).
         unsafe { ring.submitter().register_buf_ring_with_flags(start, count, group, 0) }.map_err(failed)?;
@@ -116,7 +94,7 @@ impl BufferRing {
 
     /// Makes the returned buffers available to the kernel.
     pub(super) fn publish(&self) {
-        let first = self.entries.start.as_ptr().cast::<types::BufRingEntry>();
+        let first = self.entries.0.as_mut_ptr().cast::<types::BufRingEntry>();
         // SAFETY: the first entry exists.
         let tail = unsafe { types::BufRingEntry::tail(first) }.cast::<AtomicU16>();
         // SAFETY: the tail is aligned, lives as long as the mapping, and is shared with the kernel: atomic access.

@@ -1,4 +1,4 @@
-#![expect(unsafe_code, reason = "a message header is all zeroes but for two lengths")]
+#![expect(unsafe_code, reason = "a message header with null pointers may change threads")]
 //! Parses what the kernel writes into a receive buffer.
 //!
 //! ```text
@@ -17,14 +17,15 @@
 //! **Limits**: the lengths above. **Not here**: buffers (`memory`). Source: recvmsg(2), cmsg(3), socket(7).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::ptr;
 
 use io_uring::types::RecvMsgOut;
 
 use crate::engine::clock;
-use crate::engine::net::Address;
 use crate::types::Timestamp;
 
 const HEADER: usize = 16;
+const ADDRESS: usize = size_of::<libc::sockaddr_in6>();
 const CONTROL_HEADER: usize = 16;
 const STAMP: usize = 48;
 const DROPS_PADDED: usize = 8;
@@ -33,7 +34,18 @@ const LOCAL_PADDED: usize = 24;
 const CONTROL: usize = 4 * CONTROL_HEADER + STAMP + DROPS_PADDED + SEGMENT_PADDED + LOCAL_PADDED;
 
 const _: () = assert!(CONTROL_HEADER == size_of::<libc::cmsghdr>() && STAMP == 3 * size_of::<libc::timespec>());
-const _: () = assert!(HEADER + Address::SIZE_MAX + CONTROL == 196);
+const _: () = assert!(HEADER + ADDRESS + CONTROL == 196);
+
+/// A message header that points to nothing.
+pub(super) const NO_HEADER: libc::msghdr = libc::msghdr {
+    msg_name: ptr::null_mut(),
+    msg_namelen: 0,
+    msg_iov: ptr::null_mut(),
+    msg_iovlen: 0,
+    msg_control: ptr::null_mut(),
+    msg_controllen: 0,
+    msg_flags: 0,
+};
 
 /// The lengths of address and control data asked of the kernel. Boxed: the kernel reads it whenever a receive is armed.
 #[derive(Debug)]
@@ -61,11 +73,8 @@ pub(super) struct Message<'a> {
 
 impl Shape {
     pub(super) fn new() -> Self {
-        // SAFETY: all zeroes is a valid message header.
-        let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
-        header.msg_namelen = libc::socklen_t::try_from(Address::SIZE_MAX).unwrap_or(0);
-        header.msg_controllen = CONTROL;
-        Self(Box::new(header))
+        let msg_namelen = libc::socklen_t::try_from(ADDRESS).unwrap_or(0);
+        Self(Box::new(libc::msghdr { msg_namelen, msg_controllen: CONTROL, ..NO_HEADER }))
     }
 
     pub(super) fn as_ptr(&self) -> *const libc::msghdr {
@@ -74,7 +83,7 @@ impl Shape {
 
     /// Length of a buffer for payloads of up to `payload_max`.
     pub(super) fn buffer_len(&self, payload_max: usize) -> usize {
-        (HEADER + Address::SIZE_MAX + self.0.msg_controllen + payload_max).next_multiple_of(64)
+        (HEADER + ADDRESS + self.0.msg_controllen + payload_max).next_multiple_of(64)
     }
 
     /// Parses a buffer; `None` if the sender's address is invalid.
@@ -82,7 +91,7 @@ impl Shape {
         let out = RecvMsgOut::parse(buffer, &self.0).ok()?;
         let from = address(out.name_data())?;
         let Control { stamp, device_stamp, drops, segment, local } = control(out.control_data());
-        let start = HEADER + Address::SIZE_MAX + self.0.msg_controllen;
+        let start = HEADER + ADDRESS + self.0.msg_controllen;
         let data = buffer.get(start..)?;
         // Buffer sizes are rounded up, so a slightly oversized payload may fit. It is still rejected.
         let segment = segment.unwrap_or(data.len()).min(data.len());

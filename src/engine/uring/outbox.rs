@@ -18,10 +18,10 @@ use io_uring::{opcode, squeue, types};
 
 use super::Sent;
 use super::memory::{PAGE, Pages};
+use super::message::NO_HEADER;
 use super::setup::UringError;
 use crate::engine::backend::SocketId;
-use crate::engine::net::Address;
-use crate::engine::route::Controls;
+use crate::engine::route::{Address, Controls};
 
 /// Maximum number of datagrams in one batch. Every kernel with GSO accepts this many.
 pub(super) const SEGMENTS_MAX: u16 = 64;
@@ -75,15 +75,7 @@ impl Batch {
             bytes: 0,
             ended: false,
             address: Address::from(nobody),
-            header: libc::msghdr {
-                msg_name: ptr::null_mut(),
-                msg_namelen: 0,
-                msg_iov: ptr::null_mut(),
-                msg_iovlen: 0,
-                msg_control: ptr::null_mut(),
-                msg_controllen: 0,
-                msg_flags: 0,
-            },
+            header: NO_HEADER,
             controls: Controls::NONE,
         }
     }
@@ -236,11 +228,8 @@ impl Outbox {
         batch.source = if batch.socket.local == 0 { None } else { source(batch.socket) };
         let entry = if batch.is_plain() {
             let data = self.data.at(self.slots[usize::from(batch.first)].start);
-            opcode::Send::new(file, data, segment.into())
-                .flags(FLAGS)
-                .dest_addr(batch.address.as_ptr())
-                .dest_addr_len(batch.address.len())
-                .build()
+            let (to, to_len) = batch.address.raw();
+            opcode::Send::new(file, data, segment.into()).flags(FLAGS).dest_addr(to).dest_addr_len(to_len).build()
         } else {
             let vectors = &mut self.vectors[self.vectors_used..];
             let used = gather(batch, &self.slots, &self.data, vectors);

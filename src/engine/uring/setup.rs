@@ -1,4 +1,3 @@
-#![expect(unsafe_code, reason = "one system call for a limit")]
 //! Opening a ring: sizes, features of this kernel, and errors that say what to do.
 //!
 //! **Why.** A ring needs locked memory and kernel features that may be missing or forbidden. Each failure has its own
@@ -16,6 +15,7 @@ use super::memory::BufferRing;
 use super::message::Shape;
 use super::outbox::Outbox;
 use crate::engine::net::Socket;
+use crate::engine::pages;
 use crate::engine::wake::Bell;
 
 /// Longest payload: that of a jumbo frame of 9000 bytes.
@@ -213,7 +213,7 @@ pub enum UringError {
 impl UringError {
     pub(super) fn from_system(what: &'static str, bytes: usize, cause: io::Error) -> Self {
         match cause.raw_os_error() {
-            Some(libc::ENOMEM) => Self::Memory { what, bytes, limit: memlock() },
+            Some(libc::ENOMEM) => Self::Memory { what, bytes, limit: pages::lock_limit() },
             Some(libc::EPERM | libc::EACCES) => Self::Forbidden,
             // System call filters also return this, for a call that the kernel has.
             Some(libc::ENOSYS) => Self::missing().unwrap_or(Self::Forbidden),
@@ -230,13 +230,6 @@ impl UringError {
         let major: Option<u32> = release.split('.').next().and_then(|major| major.parse().ok());
         major.is_some_and(|major| major < 6).then(|| Self::TooOld(release.trim().to_owned()))
     }
-}
-
-fn memlock() -> u64 {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a valid place for the answer.
-    let _status = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) };
-    limit.rlim_cur
 }
 
 /// Opens the best ring this kernel has, disabled, with the sockets and then the bell as its files.

@@ -6,7 +6,6 @@
 //! counted.
 //! **Not here**: the check itself ([`crate::protocol::fresh`]).
 use std::hash::{BuildHasher as _, Hash, RandomState};
-use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -125,9 +124,7 @@ impl Order {
     /// R-RESTORED. The kernel's randomness may be restored, too; `news` is a number that the snapshot does not hold.
     #[cold]
     fn restored(&mut self, witness: Option<ServerId>, news: impl Hash) {
-        let mut random = [0; 8];
-        let _the_rest_will_do = std::fs::File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut random));
-        let seed = RandomState::new().hash_one((random, news, clock::monotonic().get()));
+        let seed = RandomState::new().hash_one((getrandom::u64().ok(), news, clock::monotonic().get()));
         self.out.waiting.clear();
         self.out.astray = None;
         self.core.restored(witness, seed, &mut self.out);

@@ -8,11 +8,12 @@
 //! it was asked to.
 use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
-use std::os::fd::AsRawFd as _;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
+
+use nix::sys::socket::{UnixCredentials, getsockopt, sockopt};
 
 use crate::keys::FILE_BYTES_MAX;
 use crate::keys::keyring::Keyring;
@@ -29,14 +30,8 @@ fn address(pid: u32) -> io::Result<SocketAddr> {
 }
 
 /// The process and user at the other end.
-#[expect(unsafe_code, reason = "one system call")]
-fn peer(stream: &UnixStream) -> io::Result<libc::ucred> {
-    let mut peer = libc::ucred { pid: 0, uid: u32::MAX, gid: u32::MAX };
-    let mut len = libc::socklen_t::try_from(size_of_val(&peer)).unwrap_or(0);
-    let (fd, to) = (stream.as_raw_fd(), (&raw mut peer).cast());
-    // SAFETY: the call writes at most `len` bytes to `peer`, which outlives it.
-    let failed = unsafe { libc::getsockopt(fd, libc::SOL_SOCKET, libc::SO_PEERCRED, to, &raw mut len) } != 0;
-    if failed { Err(io::Error::last_os_error()) } else { Ok(peer) }
+fn peer(stream: &UnixStream) -> io::Result<UnixCredentials> {
+    Ok(getsockopt(stream, sockopt::PeerCredentials)?)
 }
 
 /// A server's end.
@@ -49,13 +44,13 @@ impl Listener {
     pub(super) fn bind() -> io::Result<Self> {
         let socket = UnixListener::bind_addr(&address(std::process::id())?)?;
         socket.set_nonblocking(true)?;
-        Ok(Self { socket, user: peer(&UnixStream::pair()?.0)?.uid })
+        Ok(Self { socket, user: peer(&UnixStream::pair()?.0)?.uid() })
     }
 
     /// The next command that may reload this server. Never waits.
     pub(super) fn accept(&self) -> Option<UnixStream> {
         self.socket.incoming().map_while(Result::ok).take(STRANGERS_MAX).find(|stream| {
-            let may = peer(stream).is_ok_and(|peer| peer.uid == 0 || peer.uid == self.user);
+            let may = peer(stream).is_ok_and(|peer| peer.uid() == 0 || peer.uid() == self.user);
             if !may {
                 drop((&*stream).write_all(b"!only root and the server's own user may reload it"));
             }
@@ -83,7 +78,7 @@ pub(super) fn answer(mut stream: &UnixStream, result: Result<&str, &str>) {
 /// Hands `ring` to the server with this process id. Returns what it says: that the keys are in force, or why not.
 pub(crate) fn hand_over(pid: u32, ring: &Keyring, force: bool) -> io::Result<Result<String, String>> {
     let mut stream = UnixStream::connect_addr(&address(pid)?)?;
-    if u32::try_from(peer(&stream)?.pid) != Ok(pid) {
+    if u32::try_from(peer(&stream)?.pid()) != Ok(pid) {
         return Err(io::Error::other("another process has taken its socket; send the server SIGHUP, or restart it"));
     }
     stream.set_write_timeout(Some(PATIENCE))?;
