@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
-#[path = "../tests/shared/counting.rs"]
+#[path = "../tests/support/counting_allocator.rs"]
 mod counting;
 
 fn count() {

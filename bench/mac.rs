@@ -11,8 +11,9 @@ use std::io::Write as _;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-use ordain::keys::aes_tag::AesKey;
-use ordain::wire::{auth::ClusterKey, envelope::PeerMac as _};
+use ordain::keys::aes_mac::AesKey;
+use ordain::wire::auth::ClusterKey;
+use ordain::wire::envelope::PeerMac as _;
 
 /// A datagram's length: a bare header, a small batch, the shortest with the AES tag, a large batch, a full Ethernet
 /// packet, a jumbo packet.

@@ -33,7 +33,8 @@
 //! | [`hist`] | interval logs of latencies: written, read, merged, compared, drawn | `types` |
 //! | [`engine`] | cores, roles, rings, io_uring; the only reader of clocks | `stats`, `types` |
 //! | [`sim`] | the same core under a seeded network and clock, with checkers | `flow`, `protocol`, `types`, `wire` |
-//! | [`client`] | for Tx hosts: sessions, retries, packing; traces and their verification | `engine`, `hist`, `keys`, `types`, `wire` |
+//! | [`client`] | for Tx hosts: sessions, retries, packing; for participants: the gate, queries | `engine`, `keys`, `types`, `wire` |
+//! | [`workload`] | the load generator, and the verifier of traces | `client`, `engine`, `hist`, `types`, `wire` |
 //! | [`server`] | configuration, the roles of a server and their assembly | `clock`, `engine`, `flow`, `hist`, `keys`, `protocol`, `stats`, `types`, `wire` |
 //! | [`tune`] | host tuning: profiles; inspecting, applying and reverting settings | |
 //! | [`cli`] | the commands, one file each | all |
@@ -43,7 +44,7 @@
 //!
 //! # The path of an entry
 //! 1. A client's datagram reaches [`server::ingress`], is authenticated and parsed, and its requests cross a ring.
-//! 2. [`server::order`] hands them to [`protocol::machine`], which stamps them (R-STAMP) into the frame of this turn and
+//! 2. [`server::order`] hands them to [`protocol::replica`], which stamps them (R-STAMP) into the frame of this turn and
 //!    broadcasts it with a header on top.
 //! 3. Each peer accepts the frame (R-ACCEPT) and replies with a header that carries its acknowledgements and its
 //!    promise (R-ACK, R-PROMISE). At light load it replies at once; under load the header travels with its next frame.
@@ -55,7 +56,7 @@
 //! whose attempts carry its [`RetryToken`]. A majority holds every answered request.
 //! Clocks only affect speed. If a server falls silent, the others
 //! change the configuration and continue without it. A restarted server fetches a snapshot and is admitted in its
-//! predecessor's place (`protocol::epoch`, `protocol::join`). New requests are answered only while a majority of the
+//! predecessor's place (`protocol::epoch_change`, `protocol::membership::rejoin`). New requests are answered only while a majority of the
 //! servers have their state.
 
 extern crate alloc;
@@ -106,12 +107,14 @@ pub mod stats;
 pub mod tune;
 pub mod types;
 pub mod wire;
+#[cfg(feature = "server")]
+pub mod workload;
 
 pub use client::cluster::Cluster;
-pub use client::fetch::FetchError;
+pub use client::gate::backfill::FetchError;
 pub use client::gate::{GateError, Participant, Response};
 pub use client::query::{QueryError, Reader};
-pub use client::token::{RetryToken, RetryTokenError};
+pub use client::retry_token::{RetryToken, RetryTokenError};
 pub use client::tx_host::{
     Ask, AsyncClient, Choice, Client, Done, Handle, OpenError, Options, OrderError, Place, PlacePart, Proof,
     Provisional, SubmitError,

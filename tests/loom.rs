@@ -17,7 +17,7 @@ mod sync {
     pub(crate) use std::sync::atomic::Ordering;
 }
 
-#[path = "../src/engine/doze.rs"]
+#[path = "../src/engine/sleep_state.rs"]
 mod doze;
 #[expect(dead_code, unreachable_pub, reason = "the product's source; a model uses a part of it")]
 #[path = "../src/engine/ring.rs"]

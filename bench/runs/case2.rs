@@ -16,16 +16,16 @@ use std::fs;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use ordain::client::load::{Generator, Phase};
-use ordain::client::output::{Kind, Output};
-use ordain::client::stall::of_loss;
-use ordain::client::stats::Report;
 use ordain::client::trace;
 use ordain::engine::clock;
-use ordain::protocol::Span;
-use ordain::protocol::case2::Cause;
-use ordain::stats::rare::Share;
+use ordain::protocol::failure_detector::deadline_misses::Cause;
+use ordain::stats::poisson_bounds::Share;
 use ordain::stats::read::Snapshot;
+use ordain::types::Span;
+use ordain::workload::load::report::Report;
+use ordain::workload::load::{Generator, Phase};
+use ordain::workload::longest_gap::of_loss;
+use ordain::workload::output_file::{Kind, Output};
 use serde_json::{Map, Value, json};
 
 use super::replay::{self, Recorded};

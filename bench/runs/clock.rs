@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ordain::engine::clock;
-use ordain::protocol::{LocalTime, Span};
-use ordain::stats::dial::Shown;
+use ordain::stats::clock_probe::Shown;
 use ordain::stats::read::Live;
+use ordain::types::{LocalTime, Span};
 use serde_json::{Map, Value, json};
 
 use super::timekeepers::Timekeepers;

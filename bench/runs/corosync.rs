@@ -9,7 +9,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use ordain::protocol::Span;
+use ordain::types::Span;
 
 use crate::support::Failure;
 use crate::support::figures::{Figures, Spread};

@@ -14,13 +14,13 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use ordain::client::output::{Kind, Output};
-use ordain::client::stall::of_loss;
 use ordain::client::trace;
-use ordain::client::verify::{Options, Trace, check};
 use ordain::engine::clock;
-use ordain::protocol::{LocalTime, OrderNo, Span};
 use ordain::stats::read::Snapshot;
+use ordain::types::{LocalTime, OrderNo, Span};
+use ordain::workload::longest_gap::of_loss;
+use ordain::workload::output_file::{Kind, Output};
+use ordain::workload::verify::{Options, Trace, check};
 use serde_json::{Map, Value, json};
 
 use crate::support::cluster::{Cluster, PATIENCE};

@@ -2,7 +2,7 @@
 //!
 //! **Not here**: the implementation ([`crate::support::floor`]).
 
-use ordain::protocol::Span;
+use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
 use crate::support::figures::{Figures, spreads};

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use ordain::client::gate::{Participant, Place, Response};
 use ordain::engine::clock;
-use ordain::protocol::{Instance, NodeId, OrderNo, ParticipantSeq, TxId};
+use ordain::types::{Instance, NodeId, OrderNo, ParticipantSeq, TxId};
 use serde_json::{Map, Value, json};
 
 use crate::support::figures::{Figures, count, judged, spread, spreads};

@@ -8,7 +8,7 @@ use std::io::Write as _;
 
 use ordain::engine::clock;
 use ordain::protocol::ledger::{Entry, Ledger, Limits, Participants};
-use ordain::protocol::{Principal, RequestNo, SessionId, Span, Timestamp, TxId};
+use ordain::types::{Principal, RequestNo, SessionId, Span, Timestamp, TxId};
 use serde_json::{Map, Value, json};
 
 use crate::support::cluster::Cluster;

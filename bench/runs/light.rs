@@ -8,7 +8,7 @@ use std::path::Path;
 
 use ordain::client::seed;
 use ordain::client::tx_host::{Client, Options};
-use ordain::protocol::{NodeId, Span, TxId};
+use ordain::types::{NodeId, Span, TxId};
 use serde_json::{Map, Value, json};
 
 use crate::support::cluster::{Cluster, PATIENCE};

@@ -13,7 +13,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use ordain::engine::clock;
-use ordain::protocol::Span;
+use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
 use self::cases::{Case, Fault};

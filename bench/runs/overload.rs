@@ -15,7 +15,7 @@ mod sweep;
 
 use std::fs;
 
-use ordain::protocol::Span;
+use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
 use self::samples::Samples;

@@ -18,82 +18,77 @@ pub(crate) struct Part {
 pub(crate) const TAGS: &str = "seal_and_open";
 
 pub(crate) const PARTS: &[Part] = &[
-    Part { name: TAGS, budget_in: None, paths: "keys/ wire/auth.rs wire/envelope.rs wire/bulk.rs" },
-    Part { name: "client", budget_in: Some("src/client/machine/mod.rs"), paths: "client/" },
+    Part { name: TAGS, budget_in: None, paths: "keys/ wire/auth.rs wire/bulk.rs wire/envelope.rs" },
+    Part { name: "client", budget_in: Some("src/client/sans_io/mod.rs"), paths: "client/ workload/" },
     Part {
         name: "parse_request",
-        budget_in: Some("src/server/ingress.rs"),
-        paths: "wire/client.rs wire/participants.rs wire/serial.rs wire/since.rs server/ingress.rs
-                server/ingress/packets.rs server/slots.rs",
+        budget_in: Some("src/server/ingress/mod.rs"),
+        paths: "server/ingress/mod.rs server/ingress/reply_packer.rs server/messages.rs wire/client.rs
+                wire/participants.rs wire/serial.rs wire/since.rs",
     },
     Part {
         name: "admit",
-        budget_in: Some("src/protocol/admit.rs"),
-        paths: "flow/ protocol/admit.rs protocol/answer.rs protocol/once.rs protocol/provisional.rs
-                server/ingress/ server/allowed.rs server/crowd.rs server/key_use.rs server/weights.rs wire/proof.rs",
+        budget_in: Some("src/protocol/requests/admission.rs"),
+        paths: "flow/ protocol/requests/ server/config/flow_weights.rs server/config/read_acl.rs server/ingress/
+                server/key_rotation/usage.rs wire/address_validation.rs",
     },
     Part {
         name: "stamp_and_frame",
         budget_in: Some("src/wire/builder.rs"),
-        paths: "wire/builder.rs protocol/hlc.rs protocol/inflight.rs protocol/machine.rs",
+        paths: "protocol/replica/mod.rs protocol/replication/hlc.rs protocol/requests/in_flight.rs wire/builder.rs",
     },
     Part {
         name: "accept_frame",
-        budget_in: Some("src/protocol/stream.rs"),
-        paths: "wire/frame.rs wire/frame/since.rs protocol/stream.rs protocol/stream/ protocol/store.rs",
+        budget_in: Some("src/protocol/log/stream.rs"),
+        paths: "protocol/log/ protocol/repair/selective_repeat.rs wire/frame/",
     },
     Part {
         name: "header_make_and_take",
         budget_in: Some("src/wire/header.rs"),
-        paths: "wire/header.rs wire/peer.rs protocol/acks.rs protocol/normal.rs protocol/config.rs protocol/repair.rs",
+        paths: "protocol/configuration.rs protocol/repair/nack.rs protocol/replication/acks.rs
+                protocol/replication/append.rs wire/header.rs wire/peer.rs",
     },
     Part {
         name: "broadcast",
-        budget_in: Some("src/protocol/broadcast.rs"),
-        paths: "protocol/addresses.rs protocol/broadcast.rs protocol/copies.rs protocol/fresh/ protocol/idle.rs
-                protocol/distance.rs protocol/slow/ wire/ping.rs
-                protocol/machine/ protocol/path.rs protocol/paths.rs protocol/peer.rs protocol/pieces.rs protocol/quiet.rs
-                protocol/speak.rs protocol/speech.rs protocol/streams.rs server/order/freshness.rs server/whereabouts.rs
-                server/listening.rs server/order/sources.rs
-                wire/frame/ wire/fresh.rs wire/mod.rs wire/path.rs wire/speaks.rs",
+        budget_in: Some("src/protocol/replication/heartbeat.rs"),
+        paths: "protocol/log/mod.rs protocol/membership/features.rs protocol/repair/ protocol/replica/
+                protocol/replication/ protocol/requests/participant_expiry.rs protocol/slow_servers/
+                protocol/transport/ server/order/ server/startup/listen_addresses.rs wire/anti_replay.rs
+                wire/features.rs wire/frame/share.rs wire/mod.rs wire/path.rs wire/ping.rs",
     },
     Part {
         name: "merge_and_ledger",
-        budget_in: Some("src/protocol/merge.rs"),
-        paths: "protocol/merge.rs protocol/ledger/",
+        budget_in: Some("src/protocol/replication/delivery.rs"),
+        paths: "protocol/ledger/ protocol/replication/delivery.rs",
     },
     Part {
         name: "answer_encode",
         budget_in: Some("src/wire/answer.rs"),
-        paths: "wire/answer.rs server/order.rs server/order/outbox.rs",
+        paths: "server/order/mod.rs server/order/outbox.rs wire/answer.rs",
     },
     Part {
         name: "rings_and_bytes",
         budget_in: Some("src/wire/bytes.rs"),
-        paths: "engine/ wire/bytes.rs server/counts.rs protocol/mod.rs",
+        paths: "engine/ protocol/mod.rs server/supervisor/metrics_view.rs wire/bytes.rs",
     },
     Part { name: "types", budget_in: Some("src/types/mod.rs"), paths: "types/" },
     Part {
         name: "measure",
-        budget_in: Some("src/protocol/measure.rs"),
-        paths: "clock/ stats/ protocol/bound/ protocol/case2.rs protocol/measure.rs protocol/sorted.rs
-                server/order/second.rs server/recorder.rs
-                server/order/shown.rs server/stamps.rs server/timekeeper.rs server/waits.rs wire/clock.rs",
+        budget_in: Some("src/protocol/failure_detector/sampling.rs"),
+        paths: "clock/ protocol/failure_detector/ protocol/quorum.rs server/order/duplicate_id.rs
+                server/order/publish_metrics.rs server/order/wait_timing.rs server/supervisor/stats_writer.rs
+                server/time/ stats/ wire/clock.rs",
     },
     Part {
         name: "background",
-        budget_in: Some("src/protocol/chores.rs"),
-        paths: "lib.rs main.rs cli/ hist/ sim/ tune/
-                protocol/chores.rs protocol/epoch/ protocol/genesis.rs protocol/join/ protocol/lost.rs protocol/offers.rs
-                protocol/plant.rs
-                server/alarms.rs server/assembly.rs server/assembly/ server/config.rs server/event_log.rs server/fault.rs
-                server/figures.rs server/local.rs server/manager.rs server/map.rs server/memory.rs server/mod.rs
-                server/offers.rs server/patience.rs server/quantity.rs server/readers.rs server/readers/ server/room.rs
-                server/run.rs server/scrape.rs server/servers.rs server/settings.rs server/shortage.rs server/slice.rs
-                server/hangup.rs server/reload.rs server/reload/
-                server/access.rs server/stages.rs server/template.rs server/upkeep.rs server/value.rs
-                wire/change.rs wire/config.rs wire/error.rs wire/forward.rs wire/genesis.rs wire/records.rs
-                wire/snapshot.rs wire/state.rs wire/stop.rs wire/transfer.rs",
+        budget_in: Some("src/protocol/replica/fast_turn.rs"),
+        paths: "cli/ hist/ lib.rs main.rs protocol/compat.rs protocol/epoch_change/ protocol/failure_detector/mod.rs
+                protocol/membership/ protocol/replica/fast_turn.rs protocol/replica/mutations.rs
+                protocol/state_transfer/ server/compat.rs server/config/ server/key_rotation/ server/local.rs
+                server/mod.rs server/order/delivery_budget.rs server/order/queries.rs server/order/subscriptions.rs
+                server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/compat.rs wire/config.rs
+                wire/epoch_change.rs wire/error.rs wire/forward.rs wire/records.rs wire/snapshot.rs wire/status.rs
+                wire/stop.rs wire/transfer.rs",
     },
 ];
 

@@ -4,7 +4,7 @@
 //! servers. If another system provides less, its `answers` field says so, and its figures are not adjusted.
 //! **Not here**: the peers themselves (`redis`, `corosync`), the floor ([`crate::support::floor`]).
 
-use ordain::protocol::Span;
+use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
 use super::corosync::Corosync;

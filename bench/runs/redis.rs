@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use ordain::protocol::Span;
+use ordain::types::Span;
 
 use crate::support::Failure;
 use crate::support::cluster::{PATIENCE, free_ports};

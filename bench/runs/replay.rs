@@ -10,11 +10,11 @@
 //! distributions.
 //! **Limits**: three servers; no delay is longer than the longest recorded. **Not here**: recording (`case2`).
 
-use ordain::protocol::bound::{Bound, Hops, Limits, PUBLISH_EVERY};
-use ordain::protocol::case2::{Case2, Cause, FrameArrival};
-use ordain::protocol::{LocalTime, ServerId, Span};
+use ordain::protocol::failure_detector::deadline_misses::{Case2, Cause, FrameArrival};
+use ordain::protocol::failure_detector::timeout::{Bound, Hops, Limits, PUBLISH_EVERY};
 use ordain::stats::cells::{BUCKETS, Distribution, bucket, bucket_end};
-use ordain::stats::rare::Share;
+use ordain::stats::poisson_bounds::Share;
+use ordain::types::{LocalTime, ServerId, Span};
 use serde_json::{Value, json};
 
 use crate::support::Failure;

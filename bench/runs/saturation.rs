@@ -8,7 +8,7 @@
 
 use ordain::engine::clock;
 use ordain::engine::net::Coalesce;
-use ordain::protocol::Span;
+use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
 use super::floor::WINDOWS;

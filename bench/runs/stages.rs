@@ -13,34 +13,34 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
-use ordain::client::machine::{Ask, Choice, Config, Event, Machine};
-use ordain::clock::hook::Hook;
+use ordain::client::sans_io::{Ask, Choice, Config, Event, Machine};
+use ordain::clock::fault_injection::Hook;
 use ordain::engine::backend::{Io, Received, SendRefused, SocketId};
 use ordain::engine::clock;
-use ordain::engine::cores::{Now, Role};
 use ordain::engine::link::link;
-use ordain::engine::names::Names;
+use ordain::engine::resolver::Names;
 use ordain::engine::ring::{Consumer, ring};
 use ordain::engine::stop::Stop;
 use ordain::engine::wake::Bell;
+use ordain::engine::worker::{Now, Role};
 use ordain::flow;
 use ordain::keys::accepted::{ClientKeys, PeerKeys};
 use ordain::keys::keyring::Keyring;
-use ordain::protocol::bound;
+use ordain::keys::{Identity, LOCAL};
+use ordain::protocol::failure_detector::timeout;
 use ordain::protocol::ledger::Limits;
-use ordain::protocol::machine::{Event as CoreEvent, Insurance, Redundancy, Settings};
-use ordain::protocol::plant::Plant;
-use ordain::protocol::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, Span, TxId};
+use ordain::protocol::replica::mutations::Plant;
+use ordain::protocol::replica::{Event as CoreEvent, Insurance, Redundancy, Settings};
 use ordain::server::ingress::{self, About, Ingress};
-use ordain::server::keys::{Identity, LOCAL};
+use ordain::server::messages::{Done, SavedInstance};
+use ordain::server::order::peer_resolver::whereabouts;
+use ordain::server::order::queries::{self, ReaderLink};
 use ordain::server::order::{self, IngressLink, Order};
-use ordain::server::readers::{self, ReaderLink};
-use ordain::server::slots::{Done, SavedInstance};
-use ordain::server::stamps::{Device, Stamps};
-use ordain::server::timekeeper;
-use ordain::server::whereabouts::whereabouts;
+use ordain::server::time;
+use ordain::server::time::rx_timestamps::{Device, Stamps};
 use ordain::stats::file::{Owner, View};
 use ordain::stats::metrics;
+use ordain::types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, Span, TxId};
 use ordain::wire::auth::ClusterKey;
 use ordain::wire::peer::Terms;
 use ordain::wire::{Few, PAYLOAD_DEFAULT, Speaks, body_max};
@@ -138,8 +138,8 @@ fn peer_address(place: usize) -> SocketAddr {
 }
 
 /// A timekeeper for a single host, which needs to read no other clock.
-fn clock_alone(me: ServerId) -> timekeeper::TimekeeperSetup {
-    let plant = ordain::clock::plant::Plant::NONE;
+fn clock_alone(me: ServerId) -> time::TimekeeperSetup {
+    let plant = ordain::clock::mutations::Plant::NONE;
     let settings = ordain::clock::Settings {
         me,
         servers: 1,
@@ -150,7 +150,7 @@ fn clock_alone(me: ServerId) -> timekeeper::TimekeeperSetup {
         plant,
     };
     let stamps = Stamps::new((0, None), Err(Device::Off));
-    timekeeper::TimekeeperSetup { settings, hook: Hook::default(), stamps, socket: None, shown: None }
+    time::TimekeeperSetup { settings, hook: Hook::default(), stamps, socket: None, shown: None }
 }
 
 fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Settings, Failure> {
@@ -165,7 +165,7 @@ fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Sett
         redundancy: Redundancy::Missing,
         insurance: if insured { Insurance::Measured } else { Insurance::Off },
         provisional_max: 0,
-        delays: bound::Limits { omega: Span::millis(100), ..bound::Limits::DEFAULT },
+        delays: timeout::Limits { omega: Span::millis(100), ..timeout::Limits::DEFAULT },
         eps: Span::default(),
         max_ahead: Span::millis(2),
         min_gap: Span::millis(50),
@@ -193,8 +193,8 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
     let (order_bell, ingress_bell) = (Bell::new()?, Bell::new()?);
     let (asked_in, asked) = link(4_096, order_bell.waker());
     let (told_in, told) = link(4_096, ingress_bell.waker());
-    let (inquiries_in, inquiries) = link(readers::INQUIRIES, order_bell.waker());
-    let (sheets_in, sheets) = link(readers::SHEETS, ingress_bell.waker());
+    let (inquiries_in, inquiries) = link(queries::INQUIRIES, order_bell.waker());
+    let (sheets_in, sheets) = link(queries::SHEETS, ingress_bell.waker());
     let (events_in, events) = ring(64);
     let settings = protocol_settings(me, servers, insured)?;
     let is_peer = |place: usize| place < servers && place != me.place();
@@ -209,7 +209,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
         keys: PeerKeys::new(&keyring),
         payload_max: PAYLOAD_DEFAULT,
         gates: vec![IngressLink { asked, told: told_in, desk: ReaderLink { inquiries, sheets: sheets_in } }],
-        read: readers::ReadRules::default(),
+        read: queries::ReadRules::default(),
         events: events_in,
         counts: counted,
         clock: clock_alone(me),
@@ -225,7 +225,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
         asked: asked_in,
         told,
         inquiries: inquiries_in,
-        queries_per_key: readers::INQUIRIES,
+        queries_per_key: queries::INQUIRIES,
         sheets,
         counts: Owner::in_memory(),
         about: About { server: me, servers: 1, started_ns: 0, digest: None },

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ordain::engine::clock;
-use ordain::protocol::{LocalTime, Span};
+use ordain::types::{LocalTime, Span};
 use serde_json::{Value, json};
 
 use crate::support::Failure;

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ordain::engine::clock;
-use ordain::protocol::Span;
+use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
 use crate::support::cluster::Cluster;

@@ -12,12 +12,11 @@ use std::process::Command;
 use std::{fmt, fs};
 
 use ordain::client::cluster::Cluster as Addresses;
-use ordain::protocol::Span;
-use ordain::server::config::Config;
-use ordain::server::keys::{self, Identity, LOCAL};
-use ordain::server::template;
+use ordain::keys::{self, Identity, LOCAL};
+use ordain::server::config::{Config, template};
 use ordain::stats::file_name;
 use ordain::stats::read::Snapshot;
+use ordain::types::Span;
 
 use super::Failure;
 use super::figures::count;

@@ -18,14 +18,14 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use ordain::client::load::{Arrival, Schedule};
-use ordain::client::stats::{Recorder, Report, Times};
 use ordain::engine::backend::{Backend, Io as _, SocketId};
 use ordain::engine::clock;
 use ordain::engine::net::{Coalesce, Socket, SocketOptions};
 use ordain::engine::uring::{Uring, UringConfig};
 use ordain::engine::wake::Bell;
-use ordain::protocol::{LocalTime, ServerId, Span};
+use ordain::types::{LocalTime, ServerId, Span};
+use ordain::workload::load::report::{Recorder, Report, Times};
+use ordain::workload::load::{Arrival, Schedule};
 
 use super::Failure;
 use super::cluster::{PATIENCE, free_ports};
@@ -136,9 +136,9 @@ pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
     let addresses = addresses?;
     let (me, peers) = addresses.split_first().ok_or("a node needs an address")?;
     let mut ring = ring(*me, mode)?.with_alarm();
-    ordain::engine::place::shorten_slice();
+    ordain::engine::affinity::shorten_slice();
     if mode == DUTIFUL {
-        ordain::engine::pages::gather();
+        ordain::engine::huge_pages::gather();
     }
     let mut duties = (mode == DUTIFUL).then(Duties::new);
     std::io::Write::write_all(&mut std::io::stdout().lock(), b"ready\n")?;

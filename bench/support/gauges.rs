@@ -8,9 +8,9 @@ use std::thread;
 use std::time::Duration;
 
 use ordain::engine::clock;
-use ordain::protocol::Span;
 use ordain::stats::metrics::{Block as _, Order};
 use ordain::stats::read::Live;
+use ordain::types::Span;
 
 use super::Failure;
 use super::cluster::Cluster;

@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use ordain::client::load::{Arrival, Files, Generator, HELD_BACK, Phase, Plan, Skew};
-use ordain::client::machine::Choice;
-use ordain::client::output::Output;
+use ordain::client::sans_io::Choice;
 use ordain::client::seed;
-use ordain::client::stats::Report;
 use ordain::engine::net::Coalesce;
-use ordain::protocol::Span;
+use ordain::types::Span;
+use ordain::workload::load::report::Report;
+use ordain::workload::load::{Arrival, Files, Generator, HELD_BACK, Phase, Plan, Skew};
+use ordain::workload::output_file::Output;
 
 use super::Failure;
 use super::cluster::{Cluster, Counts, PATIENCE};

@@ -8,7 +8,7 @@
 
 pub(crate) mod calm;
 pub(crate) mod cluster;
-#[path = "../../tests/shared/counted.rs"]
+#[path = "../../tests/support/counted.rs"]
 mod counted;
 pub(crate) mod crowd;
 pub(crate) mod curves;
@@ -16,17 +16,17 @@ mod duties;
 pub(crate) mod figures;
 pub(crate) mod floor;
 pub(crate) mod gauges;
-#[path = "../../tests/shared/links.rs"]
+#[path = "../../tests/support/network_namespace.rs"]
 pub(crate) mod links;
 pub(crate) mod load;
 pub(crate) mod plot;
 pub(crate) mod process;
 pub(crate) mod settling;
-#[path = "../../tests/shared/stalls.rs"]
+#[path = "../../tests/support/stalls.rs"]
 pub(crate) mod stalls;
 pub(crate) mod targets;
 pub(crate) mod throttle;
-#[path = "../../tests/shared/wan.rs"]
+#[path = "../../tests/support/wan.rs"]
 pub(crate) mod wan;
 
 use std::io::{self, Write as _};

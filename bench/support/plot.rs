@@ -7,7 +7,7 @@
 
 use std::fmt::Write as _;
 
-use ordain::stats::rare::Share;
+use ordain::stats::poisson_bounds::Share;
 
 /// One line: its name, and the rates found at each place of the horizontal axis.
 pub(crate) struct Line {

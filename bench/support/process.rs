@@ -12,7 +12,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use ordain::engine::clock;
-use ordain::protocol::Span;
+use ordain::types::Span;
 
 use super::figures::count;
 

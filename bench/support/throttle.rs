@@ -6,7 +6,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use ordain::engine::clock;
-use ordain::protocol::Span;
+use ordain::types::Span;
 
 /// Lets the process run only 1/`parts` of the time, `run` at a time, for `span`. It runs freely afterwards.
 pub(crate) fn throttle(pid: u32, run: Duration, parts: u32, span: Span) {

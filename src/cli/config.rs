@@ -8,12 +8,12 @@ use std::process::ExitCode;
 use serde_json::{Value as Json, json};
 
 use super::{Error, Status, out};
-use crate::engine::names::listed;
+use crate::engine::resolver::listed;
 use crate::server::config::Config;
-use crate::server::fault::Faults;
-use crate::server::servers::{NAMES_PATIENCE, mixed_families, names};
-use crate::server::settings::{Auth, find};
-use crate::server::value::{Kind, literal, quoted};
+use crate::server::config::error::Faults;
+use crate::server::config::schema::{Auth, find};
+use crate::server::config::server_list::{NAMES_PATIENCE, mixed_families, names};
+use crate::server::config::value::{Kind, literal, quoted};
 use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, WINDOW};
 
 const EXAMPLES: &str = "Examples:

@@ -8,16 +8,14 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::keygen;
 use super::target::number;
-use super::{Error, out};
-use crate::engine::names::Names;
+use super::{Error, keygen, out};
+use crate::engine::resolver::Names;
 use crate::keys::{self, regular};
-use crate::server::access;
-use crate::server::config::Config;
-use crate::server::servers::{NAMES_PATIENCE, mixed_families};
-use crate::server::template;
-use crate::server::value::{Kind, Wrong};
+use crate::server::config::server_list::{NAMES_PATIENCE, mixed_families};
+use crate::server::config::value::{Kind, Wrong};
+use crate::server::config::{Config, template};
+use crate::server::startup::permissions;
 use crate::types::{NodeId, SERVERS_MAX};
 
 const EXAMPLES: &str = "Examples:
@@ -87,7 +85,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Some(there) = [&config, &key].into_iter().find(|path| path.symlink_metadata().is_ok()) {
         return Err(Error::usage(InitError::Exists(there.clone())));
     }
-    access::make_dir(&args.dir).map_err(|error| Error::file("DIR", &args.dir, &error))?;
+    permissions::make_dir(&args.dir).map_err(|error| Error::file("DIR", &args.dir, &error))?;
     keys::generate()
         .and_then(|new| keys::create_cluster(&key, &new))
         .map_err(|error| keygen::created("DIR", &key, error))?;
@@ -96,8 +94,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let _not_there_either_way = fs::remove_file(&key);
         return Err(Error::file("DIR", &config, &error));
     }
-    access::hand_over(&config, 0o644, 0);
-    access::hand_over(&key, 0o600, 0);
+    permissions::hand_over(&config, 0o644, 0);
+    permissions::hand_over(&key, 0o600, 0);
     out::line(config.display())?;
     out::line(key.display())?;
     match args.hosts {

@@ -5,13 +5,11 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::{
-    Error,
-    config::{load, locate},
-    out, principals,
-};
+use super::config::{load, locate};
+use super::key::principals;
+use super::{Error, out};
 use crate::keys::{self, KeyError};
-use crate::server::settings::Auth;
+use crate::server::config::schema::Auth;
 use crate::types::NodeId;
 use crate::wire::auth::{MONITOR, NAME_MAX, check_name};
 

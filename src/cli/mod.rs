@@ -19,19 +19,14 @@ pub mod demo;
 pub mod error;
 pub mod hist;
 pub mod init;
-mod instance;
-mod journald;
 pub mod key;
 pub mod keygen;
 pub mod load;
-pub mod log;
 pub mod manual;
 pub mod new_instance;
 pub mod order;
 pub mod out;
-mod principals;
 pub mod query;
-mod rotated;
 pub mod serve;
 pub mod sim;
 pub mod status;
@@ -40,6 +35,12 @@ pub mod target;
 pub mod top;
 pub mod tune;
 pub mod verify;
+
+#[cfg(not(test))]
+mod compat;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use compat::*;
 
 pub use error::{Error, Status};
 
@@ -130,7 +131,7 @@ another failure that may pass; 77 permission.";
 pub fn main() -> ExitCode {
     // Before all else, so that SIGHUP does not end a server that is starting.
     if std::env::args_os().nth(1).is_some_and(|command| command == "serve") {
-        let _serve_reports_a_failure = crate::server::hangup::catch();
+        let _serve_reports_a_failure = crate::server::supervisor::sighup::catch();
     }
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,

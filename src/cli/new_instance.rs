@@ -2,14 +2,14 @@
 //!
 //! **Invariants.** The instance is forgotten only while the server is stopped, and only if the operator gives its id. A
 //! file of another cluster or server is left alone.
-//! **Not here**: the file ([`crate::server::memory`]), what servers do about it (`protocol`).
+//! **Not here**: the file ([`crate::server::startup::instance_file`]), what servers do about it (`protocol`).
 use std::io::{self, BufRead as _, IsTerminal as _};
 use std::process::ExitCode;
 
-use super::target::{Ids, OneServer, ids};
-use super::{Error, Status, instance, out};
+use super::target::{Ids, OneServer, ids, instance};
+use super::{Error, Status, out};
 use crate::server::config::Config;
-use crate::server::memory::{Memory, MemoryError, Remembered};
+use crate::server::startup::instance_file::{Memory, MemoryError, Remembered};
 use crate::types::{Instance, ServerId};
 
 const EXAMPLES: &str = "Examples:

@@ -5,11 +5,11 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use super::instance::{self, Expected};
+use super::target::instance::{self, Expected};
 use super::target::{Ids, Target, confirm_wait, ids, number, span, tx_id};
 use super::{Error, Status, out};
+use crate::client::retry_token::RetryToken;
 use crate::client::seed;
-use crate::client::token::RetryToken;
 use crate::client::trace::Line;
 use crate::client::tx_host::{Ask, Client, Done, Options, OrderError, Place, Proof, Provisional, SubmitError};
 use crate::engine::clock;

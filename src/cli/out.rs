@@ -12,7 +12,7 @@ use std::io::{self, Write as _};
 
 use tracing::Level;
 
-use super::journald;
+use super::serve::journald;
 
 /// Why a write to stdout failed.
 #[derive(Debug, thiserror::Error)]

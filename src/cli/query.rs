@@ -4,8 +4,8 @@
 
 use std::process::ExitCode;
 
-use super::instance::Expected;
 use super::load::Interrupt;
+use super::target::instance::Expected;
 use super::target::{Target, number, span, tx_id};
 use super::{Error, Status, out};
 use crate::client::query::{QueryError, Reader, Record};

@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::target::number;
 use super::{Error, Status, out};
 use crate::engine::clock;
-use crate::protocol::plant::Plant;
+use crate::protocol::replica::mutations::Plant;
 use crate::sim::{self, Campaign, Report, Tally, Violation};
 
 const EXAMPLES: &str = "Examples:

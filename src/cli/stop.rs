@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::config::locate;
-use super::instance::{self, Expected};
 use super::status::report::Report;
 use super::status::{Absence, LOOK_HERE, ask_own, heard_by};
 use super::target::Target;
+use super::target::instance::{self, Expected};
 use super::{Error, Status, out};
 use crate::client::stop::{Outcome, stop_only};
 use crate::types::Instance;

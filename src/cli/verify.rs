@@ -1,6 +1,6 @@
 //! `ordain verify`: do these traces, taken together, keep the contract?
 //!
-//! **Not here**: what is checked and why ([`crate::client::verify`]).
+//! **Not here**: what is checked and why ([`crate::workload::verify`]).
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,8 +10,8 @@ use serde::Serialize;
 use super::target::number;
 use super::{Error, Status, out};
 use crate::client::trace;
-use crate::client::verify::{Kind, Options, Others, Report, SHOWN_MAX, Trace, check_among};
 use crate::types::{Instance, OrderNo};
+use crate::workload::verify::{Kind, Options, Others, Report, SHOWN_MAX, Trace, check_among};
 
 const EXAMPLES: &str = "Examples:
   ordain verify run.trace

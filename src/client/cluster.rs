@@ -5,8 +5,8 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use super::census::Census;
-use super::machine::Machine;
+use super::instance_quorum::Census;
+use super::sans_io::Machine;
 use crate::engine::{clock, route};
 use crate::keys::Identity;
 use crate::types::{Instance, Refusal, ServerId};

@@ -1,40 +1,35 @@
 //! The client side: asks for a transaction's place, and verifies the answers.
 //!
-//! * [`machine`]: a client without I/O; everything else here that asks for places drives it.
+//! * [`sans_io`]: a client without I/O; everything else here that asks for places drives it.
 //! * [`tx_host`]: the client of a Tx host, for programs that wait, that poll, and that have an event loop.
-//! * [`load`]: an open-loop load generator; [`cluster`]: the servers that it and a Tx host talk to.
+//! * [`crate::workload::load`]: an open-loop load generator; [`cluster`]: the servers that it and a Tx host talk to.
 //! * `census`: which instance a client believes, and which servers are strangers.
 //! * [`query`]: reading the order: a transaction's record, a participant's sequence, the stream as it grows.
 //! * [`gate`]: a participant's gate, which releases its transactions in sequence order.
-//! * [`fetch`]: fetches a gate's missing places from the servers.
+//! * [`gate::backfill`]: fetches a gate's missing places from the servers.
 //! * [`trace`]: one line a request, written by `load` and `order`, read by `verify`.
-//! * [`verify`]: what a set of traces must satisfy, checked without knowing anything of the servers.
-//! * [`stall`]: finds in a trace how long answers paused when the servers were disturbed.
-//! * [`stats`]: what a load run reports; [`output`]: the files that a run writes.
+//! * [`crate::workload::verify`]: what a set of traces must satisfy, checked without knowing anything of the servers.
+//! * [`crate::workload::longest_gap`]: finds in a trace how long answers paused when the servers were disturbed.
+//! * [`crate::workload::load::report`]: what a load run reports; [`crate::workload::output_file`]: the files that a run writes.
 //! * [`stop`]: stops all servers of a cluster over the network.
 //!
 //! **Not here**: the bytes on the wire (`wire`), the servers' side (`server`).
 
-pub(crate) mod census;
 pub mod cluster;
-pub mod fetch;
 pub mod gate;
-#[cfg(feature = "server")]
-pub mod load;
-pub mod machine;
-#[cfg(feature = "server")]
-pub mod output;
+pub(crate) mod instance_quorum;
 pub mod query;
-#[cfg(feature = "server")]
-pub mod stall;
-#[cfg(feature = "server")]
-pub mod stats;
+pub(crate) mod retry_token;
+pub mod sans_io;
 pub mod stop;
-pub(crate) mod token;
 pub mod trace;
 pub mod tx_host;
-#[cfg(feature = "server")]
-pub mod verify;
+
+#[cfg(not(test))]
+mod compat;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use compat::*;
 
 use std::hash::{BuildHasher as _, Hasher as _};
 

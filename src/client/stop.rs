@@ -9,8 +9,8 @@ use std::io;
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use super::census::Census;
 use super::cluster::Cluster;
+use super::instance_quorum::Census;
 use super::query::Reader;
 use crate::engine::clock;
 use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, SessionId, Span};

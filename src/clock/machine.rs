@@ -9,10 +9,10 @@
 //! **Limits**: a peer is answered once in [`ANSWER_EVERY`]. **Not here**: the arithmetic of readings (`pair`).
 
 use super::line::{Line, SLEW_MAX_PPB, part};
-use super::pair::{Drift, Exchange, Outcome, Pair, half};
-use super::plant::OmittedTerm;
+use super::mutations::OmittedTerm;
+use super::peer_offset::{Drift, Exchange, Outcome, Pair, half};
 use super::requests::Requests;
-pub use super::words::{Counters, Now, Reason, Role, Settings, Standing};
+pub use super::types::{Counters, Now, Reason, Role, Settings, Standing};
 use crate::types::{Incarnation, Reading, RoundTrip, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::clock::{DelayRequest, FollowUp, Sync};
 

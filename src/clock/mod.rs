@@ -33,25 +33,31 @@
 //! | `pair` | what is known of one other server's oscillator: bounds, jumps, the fitted line |
 //! | [`mod@line`] | cluster time as a function of this server's oscillator |
 //! | `requests`, `loss` | the open requests to one peer; the loss rate of that link |
-//! | [`beside`] | converts time stamps of the host's other clocks to oscillator readings |
-//! | [`hook`] | faults of an oscillator, for tests |
-//! | [`plant`] | parts of the bound left out, in test builds only |
+//! | [`other_clocks`] | converts time stamps of the host's other clocks to oscillator readings |
+//! | [`fault_injection`] | faults of an oscillator, for tests |
+//! | [`mutations`] | parts of the bound left out, in test builds only |
 //!
 //! **Why pure.** As in [`crate::protocol`]: a million readings of a simulated network are tested in seconds.
 //! **Limits**: [`SERVERS_MAX`](crate::types::SERVERS_MAX) servers, a fixed memory of a few KB each.
 //! **Not here**: sockets, kernel time stamps and taking readings (`server`); the hybrid logical clock that stamps
 //! entries (`protocol`), which never goes back, whatever cluster time does.
 
-pub mod beside;
-pub mod hook;
+pub mod fault_injection;
 pub mod line;
 mod loss;
 pub mod machine;
-mod pair;
-pub mod plant;
+pub mod mutations;
+pub mod other_clocks;
+mod peer_offset;
 mod requests;
 #[cfg(test)]
-mod trial;
-mod words;
+mod tests;
+mod types;
+
+#[cfg(not(test))]
+mod compat;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use compat::*;
 
 pub use machine::{Clock, Reason, Role, Settings, Standing};

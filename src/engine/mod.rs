@@ -1,15 +1,15 @@
 //! The engine: pinned worker threads that poll roles, rings between roles, and datagram I/O through io_uring.
 //!
 //! **Map.**
-//! - [`cores`] defines roles and the workers that poll them; [`place`] pins those threads; [`stop`] asks them to end.
+//! - [`worker`] defines roles and the workers that poll them; [`affinity`] pins those threads; [`stop`] asks them to end.
 //! - [`ring`] is a bounded single-producer single-consumer queue; [`link`] combines a ring with a waker.
-//! - [`wake`] wakes a sleeping thread; [`doze`] decides when a thread may sleep; [`sync`] lets loom replace the
+//! - [`wake`] wakes a sleeping thread; [`sleep_state`] decides when a thread may sleep; [`sync`] lets loom replace the
 //!   atomics.
 //! - [`backend`] is a worker's I/O interface; [`uring`] implements it; [`poll`] waits for descriptors without io_uring.
-//! - [`net`] creates UDP sockets; [`stamped`] is a socket with send time stamps; [`names`] resolves host names.
+//! - [`net`] creates UDP sockets; [`tx_timestamps`] is a socket with send time stamps; [`resolver`] resolves host names.
 //! - `route` sets a datagram's source address, and whether it may be fragmented.
 //! - [`clock`] is the only reader of the system's clocks; [`device`] reads a network device's clock.
-//! - [`pages`] backs tables and the heap with huge pages; [`generation`] detects that the virtual machine was restored.
+//! - [`huge_pages`] backs tables and the heap with huge pages; [`vm_generation`] detects that the virtual machine was restored.
 //!
 //! **Why.** A datagram costs microseconds whatever its size and waking an idle processor ten times that, so the engine
 //! spends one `io_uring_enter` a turn, which both sends what is queued and, when there is nothing to do, sleeps.
@@ -22,35 +22,41 @@
 //! **Not here**: what the datagrams mean (`wire`), what roles do (`server`, `client`).
 
 #[cfg(feature = "server")]
+pub mod affinity;
+#[cfg(feature = "server")]
 pub mod backend;
 pub mod clock;
 #[cfg(feature = "server")]
-pub mod cores;
-#[cfg(feature = "server")]
 pub mod device;
 #[cfg(feature = "server")]
-pub mod doze;
-#[cfg(feature = "server")]
-pub mod generation;
+pub mod huge_pages;
 #[cfg(feature = "server")]
 pub mod link;
-pub mod names;
 pub mod net;
-#[cfg(feature = "server")]
-pub mod pages;
-#[cfg(feature = "server")]
-pub mod place;
 pub mod poll;
+pub mod resolver;
 #[cfg(feature = "server")]
 pub mod ring;
 pub(crate) mod route;
 #[cfg(feature = "server")]
-pub mod stamped;
+pub mod sleep_state;
 #[cfg(feature = "server")]
 pub mod stop;
 #[cfg(feature = "server")]
 pub mod sync;
 #[cfg(feature = "server")]
+pub mod tx_timestamps;
+#[cfg(feature = "server")]
 pub mod uring;
 #[cfg(feature = "server")]
+pub mod vm_generation;
+#[cfg(feature = "server")]
 pub mod wake;
+#[cfg(feature = "server")]
+pub mod worker;
+
+#[cfg(not(test))]
+mod compat;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use compat::*;

@@ -12,7 +12,7 @@
 //! **Limits.** Capacity is a power of two, fixed. A full ring refuses and counts ([`Producer::refused`]).
 //!
 //! **Not here**: waking a sleeping consumer (`link`); several producers (use several rings). Tested against an oracle in
-//! `tests/engine_ring.rs`, modelled in `tests/loom.rs`, which includes this file with loom's atomics.
+//! `tests/engine/ring.rs`, modelled in `tests/loom.rs`, which includes this file with loom's atomics.
 
 use core::cell::Cell;
 use core::fmt;

@@ -1,7 +1,7 @@
 //! How threads are asked to end.
 //!
 //! **Why.** A role finishes its work before it ends, so it is asked to stop and reports when it is done
-//! ([`super::cores::Turn::finished`]). A sleeping worker must be woken to see the request.
+//! ([`super::worker::Turn::finished`]). A sleeping worker must be woken to see the request.
 //! **Invariants**: every watched worker begins a turn after [`Stop::request`] or [`Stop::force`].
 //! **Limits**: requesting takes a lock; checking does not. **Not here**: signals; the code that catches one calls
 //! `request`.

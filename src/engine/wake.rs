@@ -10,7 +10,7 @@ use std::os::fd::{AsRawFd as _, RawFd};
 
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use super::doze::SleepState;
+use super::sleep_state::SleepState;
 use super::sync::Arc;
 
 #[derive(Debug)]

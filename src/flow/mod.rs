@@ -8,7 +8,7 @@
 //! lag in its headers, and the largest lag of any live server governs, since the order waits for the slowest.
 //! [`window`] turns that into a number of ordinary small requests, and [`shares`] divides the number among principals.
 //! A large request counts as several (`cost`). Every answer carries a *grant*: how many requests like its recent ones
-//! the client may have in flight ([`crate::wire::speaks`]). Clients hold back the rest; if they do not, the excess is
+//! the client may have in flight ([`crate::wire::features`]). Clients hold back the rest; if they do not, the excess is
 //! refused before stamping.
 //!
 //! **The brake.** A learner cannot copy a ledger that changes faster than it is sent. While the order is ahead of what
@@ -31,9 +31,9 @@ mod cost;
 pub mod shares;
 pub mod window;
 
+use self::shares::{Asker, Share, Shares};
+use self::window::Window;
 pub(crate) use cost::Cost;
-use shares::{Asker, Share, Shares};
-use window::Window;
 
 /// A principal below its share may exceed the window by a quarter, plus this many requests.
 const RESERVE: u32 = 4;
@@ -340,4 +340,4 @@ impl Control {
 }
 
 #[cfg(test)]
-mod trial;
+mod tests;

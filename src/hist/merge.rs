@@ -123,7 +123,8 @@ fn add(open: &mut Open, base: Timestamp, row: Row) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hist::{histogram, series::Log};
+    use crate::hist::histogram;
+    use crate::hist::series::Log;
 
     #[test]
     fn rows_of_one_second_become_one_and_nothing_is_lost() {

@@ -379,7 +379,8 @@ mod tests {
     use std::io::Cursor;
 
     use super::*;
-    use crate::hist::{histogram, write::Writer};
+    use crate::hist::histogram;
+    use crate::hist::write::Writer;
 
     /// A log of three rows with ten values each (k ms in row k), and an event during the second row.
     fn log() -> Vec<u8> {

@@ -5,7 +5,7 @@
 //! **Invariants**: a server seals with its current key for other servers, and with the client's own key for a client.
 //! **Not here**: the steps of a change ([`super::keyring`]).
 
-use super::aes_tag::AesKey;
+use super::aes_mac::AesKey;
 use super::keyring::{KeySlot, Keyring};
 use crate::types::Principal;
 use crate::wire::auth::{ClusterKey, KeyCache, PeerKey, PrincipalKey};
@@ -186,9 +186,10 @@ mod tests {
     use super::*;
     use crate::keys::Identity;
     use crate::types::{Incarnation, Instance, ServerId, SessionId, Timestamp};
+    use crate::wire::anti_replay::Postmark;
     use crate::wire::bulk::{Extras, Seal};
-    use crate::wire::{ClientEnvelope, OVERHEAD, seal_client, seal_peer};
-    use crate::wire::{Speaks, envelope::seal_marked, fresh::Postmark};
+    use crate::wire::envelope::seal_marked;
+    use crate::wire::{ClientEnvelope, OVERHEAD, Speaks, seal_client, seal_peer};
 
     /// The keyring before a change, and after each of its steps.
     fn steps() -> [Keyring; 4] {

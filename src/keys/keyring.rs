@@ -330,7 +330,7 @@ mod tests {
         let name = |number: usize| format!("{number:032}");
         let revoked: String = (0..REVOKED_MAX).map(|at| format!("revoked = {} {}\n", name(at), u32::MAX - 1)).collect();
         let ring = parse(&format!("{}\n{revoked}next = {}\n{revoked}", "01".repeat(32), "02".repeat(32))).unwrap();
-        assert!(ring.expose().len() as u64 <= super::super::FILE_BYTES_MAX);
+        assert!(ring.expose().len() as u64 <= crate::keys::FILE_BYTES_MAX);
         assert_eq!(ring.clone().revoke("another"), Err(StepError::Full));
         assert_eq!(ring.revoke(&name(0)).unwrap().revoke(&name(0)), Err(StepError::Full), "the count never wraps");
     }

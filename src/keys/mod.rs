@@ -24,11 +24,17 @@ use crate::wire::auth::{self, ClusterKey, ForwardKey, KEY_LEN, NameError, Princi
 #[cfg(feature = "server")]
 pub mod accepted;
 #[cfg(feature = "aes-tag")]
-pub mod aes_tag;
+pub mod aes_mac;
 #[cfg(feature = "server")]
 pub(crate) mod digest;
 pub mod keyring;
 pub mod regular;
+
+#[cfg(not(test))]
+mod compat;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use compat::*;
 
 /// Maximum size of a key file.
 pub const FILE_BYTES_MAX: u64 = 32_768;

@@ -24,10 +24,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use super::assembly::{self, Assembly, StartError};
 use super::config::Config;
-use super::fault::Faults;
-use super::template::{Entry, render};
+use super::config::error::Faults;
+use super::config::template::{Entry, render};
+use super::startup::{self, Assembly, StartError};
 use crate::engine::clock;
 use crate::engine::net::SocketError;
 use crate::keys::{self, Identity, KeyError};
@@ -174,7 +174,7 @@ fn end(servers: Vec<Assembly>) {
 fn start(config: &Config) -> Result<Vec<Assembly>, StartError> {
     let mut servers = Vec::new();
     for id in config.servers().iter().map(|server| server.id).collect::<Vec<ServerId>>() {
-        match assembly::start(config, id) {
+        match startup::start(config, id) {
             Ok(server) => servers.push(server),
             Err(error) => {
                 end(servers);

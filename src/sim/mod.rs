@@ -108,18 +108,15 @@ mod check;
 mod client;
 mod clock;
 mod model;
+#[cfg(test)]
+mod mutations;
 mod net;
-mod once;
 mod outbox;
-mod provisional;
 mod runs;
-mod told;
+#[cfg(test)]
+mod script;
 pub mod world;
 
-#[cfg(test)]
-mod lab;
-#[cfg(test)]
-mod planted;
 #[cfg(test)]
 mod scenarios;
 #[cfg(test)]
@@ -128,7 +125,7 @@ mod timed;
 pub use check::Broken;
 pub use runs::{Campaign, Report, playing, recovery_times, run_all, schedule_seed, servers_of};
 
-use crate::protocol::plant::Plant;
+use crate::protocol::replica::mutations::Plant;
 
 /// How many servers a cluster may have.
 pub const SERVERS: [usize; 4] = [1, 3, 5, 7];
@@ -363,7 +360,7 @@ pub fn replay(schedule: &Schedule) -> String {
     let early = if *mode == Mode::Deadline { "/deadline" } else { "" };
     if *restarts > 0 {
         let line = format!("{}{early} {servers} {restarts} {seed}", faults.name());
-        return format!("the line `{line}` in tests/seeds.txt, and cargo test --test simulate seeds");
+        return format!("the line `{line}` in tests/simulate/seeds.txt, and cargo test --test simulate seeds");
     }
     let mode = if *mode == Mode::Deadline { " --mode deadline" } else { "" };
     format!("ordain sim --seed {seed} --schedules 1 --servers {servers} --faults {}{mode}", faults.name())

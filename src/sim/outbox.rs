@@ -1,9 +1,9 @@
 //! What a core put out in one step, kept for the checks and for the network.
 use std::rc::Rc;
 
-use crate::protocol::inflight::RequestKey;
 use crate::protocol::ledger::Ledger;
-use crate::protocol::machine::{Answer, Event, Outbox, Refused, Sender, Standing, To};
+use crate::protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing, To};
+use crate::protocol::requests::in_flight::RequestKey;
 use crate::types::{Instance, OrderNo, StreamId, Timestamp, TxId};
 
 /// One participant's part of an answer: id, sequence number, history.

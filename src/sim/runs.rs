@@ -13,7 +13,7 @@ use hdrhistogram::Histogram;
 
 use super::world::{LIVENESS_MORE_NS, LIVENESS_NS};
 use super::{Faults, Mode, Schedule, Tally, Violation, replay, run};
-use crate::protocol::plant::Plant;
+use crate::protocol::replica::mutations::Plant;
 
 /// Many schedules from one seed.
 #[derive(Clone, Copy, Debug)]

@@ -1,5 +1,5 @@
 //! The digest: the metrics that a server reports to a remote operator, packed into one datagram
-//! ([`crate::wire::state`]).
+//! ([`crate::wire::status`]).
 //!
 //! **Why by reference.** [`FIGURES`] names metrics of the stats file. A received digest is read like a stats file, so
 //! one program shows both, and adding a metric takes one line here.

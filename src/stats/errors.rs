@@ -220,8 +220,8 @@ impl Owner<LastWords> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::Builder;
     use super::*;
+    use crate::stats::file::Builder;
 
     fn log() -> ErrorLog {
         let mut builder = Builder::default();

@@ -10,7 +10,7 @@
 //! **Limits**: [`INGRESS_ELEMENTS`] ingresses and as many servers as a cluster can have.
 //! **Not here**: the counting itself (the roles).
 use super::cells::{Cell, Counter, Gauge, Histogram, Kind, Scalar};
-use crate::protocol::machine::counters::{CAUSES, Counters, REFUSALS, with_counters};
+use crate::protocol::replica::counters::{CAUSES, Counters, REFUSALS, with_counters};
 use crate::types::SERVERS_MAX;
 use crate::wire::DropReason;
 use crate::wire::snapshot::LIMITS;
@@ -345,7 +345,7 @@ blocks! {
     } as IoFigures
 }
 
-// The core's counters, declared in `protocol/machine/counters.rs`, follow the rows of this block.
+// The core's counters, declared in `protocol/replica/counters.rs`, follow the rows of this block.
 with_counters! {
     blocks
     /// The role `order`: the protocol and the peer socket.
@@ -483,7 +483,7 @@ with_counters! {
         clock_handovers: Counter, "";
         /// Times this host's wall clock was set, or changed its rate so much that it counts as set.
         clock_wall_set: Counter, "";
-        /// The insurance against a silent server that is now in force: [`InForce`](crate::protocol::machine::InForce).
+        /// The insurance against a silent server that is now in force: [`InForce`](crate::protocol::replica::InForce).
         insurance: Gauge, "";
         /// The age of the oldest record, which is how long a retry is told its place; 0: no record was dropped yet.
         retention_ns: Gauge, "ns";

@@ -5,7 +5,7 @@
 //! - [`mod@file`] creates the file and hands its blocks to their owners; [`read`] reads one; [`directory`] encodes its
 //!   front;
 //! - [`digest`] packs metrics for remote queries; [`exposition`] formats them for Prometheus;
-//! - [`recent`] computes percentiles of the last second; [`rare`] bounds the rate of a rare event; [`dial`] reads
+//! - [`recent`] computes percentiles of the last second; [`poisson_bounds`] bounds the rate of a rare event; [`clock_probe`] reads
 //!   cluster time, for tests;
 //! - [`warnings`] says which figures call for an operator;
 //! - [`process`] identifies the file's writer; `guard` survives a truncation of the file.
@@ -60,19 +60,25 @@
 //! **Not here**: what is counted when (the roles), printing (`ordain status`).
 
 pub mod cells;
-pub mod dial;
+pub mod clock_probe;
 pub mod digest;
 pub mod directory;
 pub mod errors;
 pub mod exposition;
 pub mod file;
-mod guard;
 pub mod metrics;
+pub mod poisson_bounds;
 pub mod process;
-pub mod rare;
 pub mod read;
 pub mod recent;
+mod sigbus;
 pub mod warnings;
+
+#[cfg(not(test))]
+mod compat;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use compat::*;
 
 /// What a stats file begins with.
 pub const MAGIC: [u8; 8] = *b"ORDSTATS";

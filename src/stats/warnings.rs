@@ -89,9 +89,9 @@ impl SecondProcess {
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::Builder;
-    use super::super::read::InMemory;
     use super::*;
+    use crate::stats::file::Builder;
+    use crate::stats::read::InMemory;
 
     #[test]
     fn a_second_process_is_read_with_its_address_until_it_falls_silent() {

@@ -3,20 +3,20 @@
 //! **Budget**: 275 instructions an entry for numbers, ids and lists of participants (`bench/budget.rs`).
 
 mod ids;
+mod mutation;
 mod numbers;
 mod participants;
-mod planted;
 mod prefetch;
 mod refusal;
 #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "clients use only its limit"))]
 mod round_trip;
 
 pub use ids::{Incarnation, Instance, Principal, ServerId, SessionId, StreamId, TxId};
+pub use mutation::Planted;
 pub use numbers::{
     Epoch, FrameNo, LocalTime, Look, NodeId, OrderNo, ParticipantSeq, Reading, RequestNo, Span, Timestamp,
 };
 pub use participants::{Participants, ParticipantsError, ParticipantsIter};
-pub use planted::Planted;
 pub use prefetch::prefetch;
 pub use refusal::Refusal;
 pub(crate) use round_trip::RoundTrip;

@@ -11,7 +11,7 @@ use core::error::Error;
 use core::fmt;
 use core::iter::FusedIterator;
 
-use crate::types::{NodeId, PARTICIPANTS_MAX};
+use super::{NodeId, PARTICIPANTS_MAX};
 
 /// Why a list of participants is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

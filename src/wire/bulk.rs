@@ -2,7 +2,7 @@
 //!
 //! Client and server each state in byte 6 of the envelope what they can read: 0x02 the AES tag, 0x04 PAD, and 0x08
 //! [SINCE](super::since). Version 1 sends zero there and ignores it.
-//! Servers offer both extras to each other in [`super::speaks`].
+//! Servers offer both extras to each other in [`super::features`].
 //!
 //! # The AES tag
 //! Byte 3 of the envelope is 6 from a client, and 7 from a server. The rest of the layout stays.
@@ -23,10 +23,10 @@
 use core::fmt::Debug;
 use core::panic::{RefUnwindSafe, UnwindSafe};
 
+use super::address_validation::{FLAGS_AT, PROVES};
 use super::auth::{self, PrincipalKey, TAG_LEN};
 use super::bytes::{BodyWriter, Raw};
 use super::envelope::{ClientEnvelope, Kind, Opened, open_either, seal_by};
-use super::proof::{FLAGS_AT, PROVES};
 use super::{DropReason, Notice};
 use crate::types::Principal;
 

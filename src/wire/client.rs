@@ -11,10 +11,10 @@
 //! | 0x46 | END | no payload | 0x66 | CREDIT | [`Credit`] |
 //! | | | | 0x67 | RECORDS | [`super::records`] |
 //! | | | | 0x68 | DRAINING | no payload |
-//! | 0x47 | PROOF | [`super::proof`] | 0x69 | CHALLENGE | [`super::proof`] |
+//! | 0x47 | PROOF | [`super::address_validation`] | 0x69 | CHALLENGE | [`super::address_validation`] |
 //! | 0x60 | PAD | [`super::bulk`] | 0x60 | PAD | [`super::bulk`] |
 //! | 0x4e | STOP | [`super::stop`] | 0x6e | STOP_WORD | [`super::stop`] |
-//! | 0x4f | LOOK | [`super::state`] | 0x6f | STATE | [`super::state`] |
+//! | 0x4f | LOOK | [`super::status`] | 0x6f | STATE | [`super::status`] |
 //!
 //! `aux` is zero in all of them. Fields stand in the order drawn, nothing between them.
 //!
@@ -33,7 +33,7 @@
 //! 7. REFUSED and not final: retry as in 6, but not before `retry after`. Final: no attempt at this request was or can
 //!    be admitted anywhere, so it will never have a number. `window_exceeded` is never final: the request may have been
 //!    numbered and its answer forgotten.
-//! 8. Every datagram of a server says how many requests this client may have in flight there ([`super::speaks`]). Keep
+//! 8. Every datagram of a server says how many requests this client may have in flight there ([`super::features`]). Keep
 //!    to that: further requests are refused as `overloaded`, while an unsent request costs nothing. CREDIT says how
 //!    many more requests this session may send to this server until the time given in it (4,294,967,295: no limit).
 //! 9. A provisional answer is followed by CONFIRMED, which refers to the answer of the same server, or by CORRECTED
@@ -42,7 +42,7 @@
 //! 10. Answers may come twice, late, or from a server that was asked long ago: match them by session and request.
 //!
 //! A client should also say when it first attempted each transaction ([`super::since`]), so that no retry gets a second
-//! place. And it should prove its address ([`super::proof`]), so that replaying its datagrams from another address has
+//! place. And it should prove its address ([`super::address_validation`]), so that replaying its datagrams from another address has
 //! no effect. With serial numbers ([`super::serial`]), a refusal also holds for a copy that the network has made.
 //! Each message's **Replay** note says what happens if a server or client does process a replay.
 //!
@@ -72,7 +72,7 @@
 //! another.
 //!
 //! END: the session is over, at all servers. Its slot is freed at once; a late copy of one of its requests is refused
-//! and never numbered. Send END only to a server that supports it ([`super::speaks`]), and only when no request of the
+//! and never numbered. Send END only to a server that supports it ([`super::features`]), and only when no request of the
 //! session is in flight. It gets no reply: if it is lost, the session expires after `session_ttl`.
 //!
 //! **Replay.** SESSION and CLOSE change nothing. END ends a session that its client has given up, and no session's id is used
@@ -94,7 +94,7 @@ use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, 
 use super::participants::Participants;
 use super::records::{Follow, Query, RECORDS, RecordsView};
 use super::since::of_session;
-use super::state::{Look, StateView};
+use super::status::{Look, StateView};
 use super::stop::{Stop, StopWord};
 use super::{WireError, body_max};
 use crate::types::{HISTORY_MAX, OrderNo, PARTICIPANTS_MAX, Refusal, RequestNo, SessionId, Timestamp, TxId};

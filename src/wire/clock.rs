@@ -12,9 +12,9 @@
 //! it.
 //! **Not here**: what follows from the readings (`clock`).
 
-use super::bytes::{BodyWriter, Full, Reader, fixed_message};
+use super::WireError;
+use super::bytes::{BodyWriter, Full, Raw, Reader, fixed_message};
 use super::frame::TS_MAX;
-use super::{WireError, bytes::Raw};
 use crate::types::{Incarnation, Reading, ServerId, Timestamp};
 
 fixed_message! {

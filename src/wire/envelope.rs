@@ -19,7 +19,7 @@
 //! ```
 //!
 //! `tag` is the last 16 bytes of the datagram, over all bytes before it ([`super::auth`]). Bytes 2 and 3 are version and
-//! kind. Reserved bytes say what a process speaks beyond version 1 ([`super::speaks`], [`super::fresh`]); version 1 sends them as zero and does
+//! kind. Reserved bytes say what a process speaks beyond version 1 ([`super::features`], [`super::anti_replay`]); version 1 sends them as zero and does
 //! not look at them. The layout of both envelopes is the same in all versions.
 //!
 //! **Why this order of checks**: length, magic, kind, version and place come first because they are cheap; then the
@@ -30,11 +30,11 @@
 //! **Limits**: [`PAYLOAD_MAX`] bytes. **Not here**: checks of instance and incarnation, and for the receiver's own
 //! reflected datagrams; the receiver does those.
 
+use super::address_validation::PROVES;
+use super::anti_replay::Postmark;
 use super::auth::{self, KeyCache, PeerKey, PrincipalKey, TAG_LEN};
 use super::bytes::{Field, Fields, Reader};
-use super::fresh::Postmark;
-use super::proof::PROVES;
-use super::speaks::{Notice, Speaks};
+use super::features::{Notice, Speaks};
 use super::{DropReason, ENVELOPE_LEN, MAGIC, OVERHEAD, PAYLOAD_MAX, VERSION};
 use crate::types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
 
@@ -174,7 +174,7 @@ pub fn seal_client_with(
     seal_either(buf, Kind::ClientToServer, envelope, u32::from(room), body_len, key)
 }
 
-/// The same, and says that the client answers CHALLENGE ([`super::proof`]).
+/// The same, and says that the client answers CHALLENGE ([`super::address_validation`]).
 ///
 /// # Panics
 /// If `buf` is shorter than body and [`OVERHEAD`].

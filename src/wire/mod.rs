@@ -7,17 +7,17 @@
 //! | module | layouts specified there |
 //! |---|---|
 //! | [`envelope`] | the first 40 bytes and the tag, for servers and for clients |
-//! | [`speaks`] | features that processes announce in the bytes that version 1 reserves |
+//! | [`features`] | features that processes announce in the bytes that version 1 reserves |
 //! | [`bytes`] | the head of a message: type, aux, length |
 //! | [`auth`] | keys, principals, how the tag is made |
-//! | [`peer`], [`header`], [`frame`], [`config`], [`genesis`], [`change`], [`snapshot`] | messages among servers |
-//! | [`fresh`] | replay protection between servers |
+//! | [`peer`], [`header`], [`frame`], [`config`], [`bootstrap`], [`epoch_change`], [`snapshot`] | messages among servers |
+//! | [`anti_replay`] | replay protection between servers |
 //! | [`ping`] | how soon servers respond, and which are slow |
 //! | [`clock`] | messages of the servers' clocks |
 //! | [`path`] | size probes between servers, and pieces of larger datagrams |
-//! | [`client`], [`answer`], [`records`], [`state`], [`stop`] | messages between clients and servers |
+//! | [`client`], [`answer`], [`records`], [`status`], [`stop`] | messages between clients and servers |
 //! | [`since`] | how a request says when its transaction was first attempted |
-//! | [`proof`] | how a client shows that it receives at its address |
+//! | [`address_validation`] | how a client shows that it receives at its address |
 //! | [`bulk`] | optional extras for long datagrams: a quicker tag, and padding |
 //! | [`forward`] | responses from a Tx host to a participant |
 //! | [`participants`] | a transaction's list of participants |
@@ -33,35 +33,41 @@
 //!
 //! **Limits** are the constants below. **Not here**: sockets (`engine`), what messages mean (`protocol`).
 
+pub mod address_validation;
 pub mod answer;
+pub mod anti_replay;
 pub mod auth;
+pub mod bootstrap;
 pub mod builder;
 pub mod bulk;
 pub mod bytes;
-pub mod change;
 pub mod client;
 pub mod clock;
 pub mod config;
 pub mod envelope;
+pub mod epoch_change;
 pub mod error;
+pub mod features;
 pub mod forward;
 pub mod frame;
-pub mod fresh;
-pub mod genesis;
 pub mod header;
 pub mod participants;
 pub mod path;
 pub mod peer;
 pub mod ping;
-pub mod proof;
 pub mod records;
 pub mod serial;
 pub mod since;
 pub mod snapshot;
-pub mod speaks;
-pub mod state;
+pub mod status;
 pub mod stop;
 pub(crate) mod transfer;
+
+#[cfg(not(test))]
+mod compat;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use compat::*;
 
 pub use bytes::{BodyWriter, Few, Full};
 pub use envelope::{
@@ -69,8 +75,8 @@ pub use envelope::{
     seal_client_with, seal_peer, seal_peer_with, seal_server, seal_server_with,
 };
 pub use error::{DropReason, WireError};
+pub use features::{Notice, Speaks};
 pub use participants::Participants;
-pub use speaks::{Notice, Speaks};
 
 /// First two bytes of every datagram: `4f 44`, "OD".
 pub const MAGIC: u16 = u16::from_le_bytes(*b"OD");

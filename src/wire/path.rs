@@ -11,7 +11,7 @@
 //!
 //! The body of a datagram too long for its path is cut into `parts` pieces of `whole / parts` bytes, rounded up; the last may
 //! be shorter. Put together they are that body. Each of these messages is alone in its datagram, and goes only to a server
-//! that says that it speaks them ([`super::speaks`]).
+//! that says that it speaks them ([`super::features`]).
 //!
 //! **Clients** do not use these messages, because all theirs fit [`super::PAYLOAD_MIN`] bytes. But a client sets a size
 //! limit for replies in bytes 4 and 5 of its envelope, which version 1 reserves ([`room_of`]).
@@ -199,8 +199,8 @@ impl<'a> PathMessage<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::peer::{PeerMessage, messages};
     use super::*;
+    use crate::wire::peer::{PeerMessage, messages};
 
     fn read(body: &[u8]) -> Result<PeerMessage<'_>, WireError> {
         messages(body).next().unwrap()

@@ -15,7 +15,7 @@
 //! | 11 | EXISTS | [`Exists`] | 24 | SKETCH | [`Sketch`] |
 //! | 12 | SETTINGS_MISMATCH | [`SettingsMismatch`] | 25, 26, 27 | DELAY_REQ, SYNC, FOLLOW_UP | [`super::clock`] |
 //! | 13 | CHALLENGE | [`Challenge`] | 30 | OFFER | [`Offer`] |
-//! | 40, 41, 42 | PROBE, PROBED, PIECE | [`super::path`] | 43 | CHECK | [`super::fresh`] |
+//! | 40, 41, 42 | PROBE, PROBED, PIECE | [`super::path`] | 43 | CHECK | [`super::anti_replay`] |
 //! | 96 | PAD | [`super::bulk`] | 28 | SNAP_RANGE | [`SnapRange`] |
 //! | 44, 45 | PING, PONG | [`super::ping`] | | | |
 //!
@@ -44,8 +44,8 @@ use super::path::PathMessage;
 use super::ping::{Ping, Pong};
 use crate::types::{Epoch, FrameNo, ServerId, StreamId, Timestamp};
 
-pub use super::change::{Accept, Accepted, Prepare, Reason, Refuse, Report, Value, ValueRequest};
-pub use super::genesis::{Challenge, Exists, Hello, Join, Offer, Pledge, SETTINGS_MAX, SettingsMismatch, Terms};
+pub use super::bootstrap::{Challenge, Exists, Hello, Join, Offer, Pledge, SETTINGS_MAX, SettingsMismatch, Terms};
+pub use super::epoch_change::{Accept, Accepted, Prepare, Reason, Refuse, Report, Value, ValueRequest};
 
 /// Most frames of one PULL.
 pub const PULL_MAX: u64 = 64;

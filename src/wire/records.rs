@@ -41,7 +41,7 @@
 //! the default. The first page then ends within the record, with `more` and the record's own number as `next`; the
 //! second begins with the rest.
 //!
-//! **Replay.** A QUERY changes nothing, and [`super::proof`] limits its answer. Old RECORDS and refusals name another reader's
+//! **Replay.** A QUERY changes nothing, and [`super::address_validation`] limits its answer. Old RECORDS and refusals name another reader's
 //! session: a reader puts a random one into its envelope, and the server echoes it. Its own old pages name an old id, or numbers
 //! that it has.
 //!
@@ -178,7 +178,7 @@ fixed_message! {
     /// lost. The client fetches them by QUERY and sets `from` past them; or it sends FOLLOW with another id, and the server
     /// restarts from there. `gone_below` shows a client that has fallen behind retention where the records continue.
     ///
-    /// Until a client has shown that it receives, it gets one page for each FOLLOW ([`super::proof`]).
+    /// Until a client has shown that it receives, it gets one page for each FOLLOW ([`super::address_validation`]).
     ///
     /// **Replay**: from another address it takes no follower's place. With the forged address of a live follower it can end or
     /// rewind that subscription until the follower's next FOLLOW. The follower loses no record.

@@ -520,7 +520,7 @@ fn main() -> ExitCode {
 }
 
 #[cfg(test)]
-#[path = "../shared/again.rs"]
+#[path = "../support/retry.rs"]
 mod again;
 
 /// Balances are right whatever the machine does meanwhile. Deeper histories spare waits, unless a stall makes a burst.

@@ -18,73 +18,20 @@
 //! | 12 | the configuration was edited on one host only | `changes` |
 #![cfg(test)]
 
-mod addresses;
-#[path = "../shared/again.rs"]
+#[path = "../support/retry.rs"]
 mod again;
-mod bulk;
-mod changes;
-mod clock;
-#[path = "../shared/counted.rs"]
+#[path = "../support/counted.rs"]
 mod counted;
-mod crash;
-mod deadline;
-mod disk;
-mod distance;
-mod emulator;
-mod files;
-mod flood;
-mod health;
-mod healthy;
-mod hiccups;
-mod hist;
-mod hostile;
-mod hosts;
-mod idle;
-mod instances;
-mod journald;
-mod keys;
-mod lagging;
+mod faults;
+#[path = "../support/network_namespace.rs"]
 mod links;
 mod load;
-mod load_command;
-mod logs;
-mod losses;
-mod maps;
-mod memory;
-mod moved;
-mod mtu;
-mod names;
-mod once;
-mod other_cluster;
-mod overload;
-mod paths;
-mod principals;
-mod queries;
-mod quiet;
-mod quota;
-mod releases;
-mod reload;
-mod replays;
-mod routed;
-mod screens;
-mod servers;
-mod service;
-mod sigterm;
-mod slow;
-mod sockets;
-mod status;
-mod stopping;
-mod stored;
-mod strangers;
+mod monitoring;
+mod network;
+mod operations;
+mod security;
 mod support;
-mod survival;
-mod tags;
-mod transfer;
-mod tuning;
-mod tx_host;
-#[path = "../shared/untested.rs"]
+#[path = "../support/untested.rs"]
 mod untested;
-mod upgrade;
-#[path = "../shared/wan.rs"]
+#[path = "../support/wan.rs"]
 mod wan;
-mod watching;

@@ -15,7 +15,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd as _, BorrowedFd};
 
 use ordain::engine::net::{Coalesce, Socket, SocketOptions};
-use ordain::keys::aes_tag::{self, AesKey};
+use ordain::keys::aes_mac::{self, AesKey};
 use ordain::types::{LocalTime, Span};
 use ordain::wire::PAYLOAD_DEFAULT;
 use ordain::wire::auth::{ClusterKey, PeerKey, TAG_LEN};
@@ -90,7 +90,7 @@ impl Link {
         Self {
             me,
             socket,
-            keys: Keys { short: key.peer(), long: aes_tag::is_accelerated().then(|| AesKey::new(key)) },
+            keys: Keys { short: key.peer(), long: aes_mac::is_accelerated().then(|| AesKey::new(key)) },
             peers: addresses.iter().map(peer).collect(),
             buffer: vec![0; PAYLOAD_DEFAULT],
             heard: Nodes::default(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ordain::engine::clock;
-use ordain::protocol::Span;
+use ordain::types::Span;
 
 use super::rig::{Job, Report, Rig, set_round_trip, within};
 use crate::support::Failure;

@@ -7,8 +7,8 @@ use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ordain::protocol::Span;
 use ordain::stats::read::Live;
+use ordain::types::Span;
 use serde_json::Value;
 
 use crate::support::Failure;

@@ -7,8 +7,8 @@
 
 use std::path::Path;
 
-use ordain::client::load::{Generator, Phase};
-use ordain::protocol::Span;
+use ordain::types::Span;
+use ordain::workload::load::{Generator, Phase};
 use serde_json::{Value, json};
 
 use super::super::stages;

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use ordain::protocol::Span;
+use ordain::types::Span;
 
 use super::samples::Samples;
 use super::{SERVERS, slowed};

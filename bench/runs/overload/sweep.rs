@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use ordain::client::load::Phase;
-use ordain::client::stats::Report;
-use ordain::protocol::Span;
+use ordain::types::Span;
+use ordain::workload::load::Phase;
+use ordain::workload::load::report::Report;
 use serde_json::{Value, json};
 
 use super::samples::Samples;

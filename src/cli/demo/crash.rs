@@ -9,11 +9,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::super::{Error, out};
 use super::{PATIENCE, Servers};
-use crate::client::load::Phase;
-use crate::client::stall::{Stalls, of_loss};
-use crate::client::stats::micros;
+use crate::cli::{Error, out};
 use crate::client::trace::Line;
 use crate::engine::clock;
 use crate::server::config::Config;
@@ -21,6 +18,9 @@ use crate::stats::file_name;
 use crate::stats::metrics::State;
 use crate::stats::read::Snapshot;
 use crate::types::{LocalTime, ServerId, Span};
+use crate::workload::load::Phase;
+use crate::workload::load::report::micros;
+use crate::workload::longest_gap::{Stalls, of_loss};
 
 /// The server that is killed.
 const VICTIM: u8 = 1;

@@ -14,14 +14,14 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::super::config::load;
-use super::super::load::Interrupt;
-use super::super::target::Target;
-use super::super::{Error, out};
 use super::PATIENCE;
+use crate::cli::config::load;
+use crate::cli::load::Interrupt;
+use crate::cli::target::Target;
+use crate::cli::{Error, out};
 use crate::engine::clock;
-use crate::server::config::Config;
-use crate::server::{keys, template};
+use crate::keys;
+use crate::server::config::{Config, template};
 use crate::types::Span;
 
 /// Servers that stop together have ended by then.

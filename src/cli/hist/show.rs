@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use super::{Error, Status, out};
-use crate::client::stats::{Latency, micros, seconds};
 use crate::hist::series::{Log, Point, Series};
 use crate::types::Timestamp;
+use crate::workload::load::report::{Latency, micros, seconds};
 
 const EXAMPLES: &str = "Examples:
   ordain hist show run.hlog

@@ -20,7 +20,7 @@ pub(super) fn replace(path: &Path, before: &Keyring, after: &Keyring) -> io::Res
         }
         opened => opened?,
     };
-    let dir = crate::server::access::parent(&path);
+    let dir = crate::server::startup::permissions::parent(&path);
     let write = || {
         if Keyring::read(&path).map_err(io::Error::other)? != *before {
             return Err(io::Error::other("another command has changed it meanwhile; run this one again"));

@@ -4,9 +4,11 @@
 //! ago, does not show that nobody uses the old key.
 use std::time::Duration;
 
+use crate::cli::status::Source;
 use crate::cli::status::keys::{Keys, held_by, old_users};
-use crate::cli::status::{Source, report::Report};
-use crate::cli::{Error, Status, instance};
+use crate::cli::status::report::Report;
+use crate::cli::target::instance;
+use crate::cli::{Error, Status};
 use crate::engine::clock;
 use crate::keys::keyring::KeyId;
 use crate::types::Span;

@@ -1,16 +1,16 @@
 //! `ordain key reload`: hands this host's key file to its servers, and waits until they use it or refuse it.
 //!
 //! **Why it sends no signal.** SIGHUP stops a server of an older release.
-//! **Not here**: what a server does with the keys ([`crate::server::reload`]).
+//! **Not here**: what a server does with the keys ([`crate::server::key_rotation`]).
 use std::io::{self, ErrorKind};
 
 use crate::cli::status::report::Report;
 use crate::cli::{Error, out};
 use crate::keys::keyring::Keyring;
 use crate::server::config::Config;
-use crate::server::listening::is_here;
-use crate::server::reload::socket::hand_over;
-use crate::server::servers::{Server, addresses};
+use crate::server::config::server_list::{Server, addresses};
+use crate::server::key_rotation::socket::hand_over;
+use crate::server::startup::listen_addresses::is_here;
 use crate::stats::file_name;
 use crate::stats::read::Snapshot;
 

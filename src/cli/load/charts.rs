@@ -1,13 +1,13 @@
 //! Draws a run's rate, refusals and failovers: three panels over one time axis.
 //!
-//! **Not here**: the data ([`crate::client::load::timeline`]), latencies ([`crate::hist::plot`]).
+//! **Not here**: the data ([`crate::workload::load::timeline`]), latencies ([`crate::hist::plot`]).
 
 use plotters::coord::Shift;
 use plotters::prelude::*;
 
-use crate::client::load::timeline::{Count, Timeline};
-use crate::client::stats::seconds;
 use crate::hist::plot::PlotError;
+use crate::workload::load::report::seconds;
+use crate::workload::load::timeline::{Count, Timeline};
 
 const WIDTH: u32 = 1_000;
 const PANEL: u32 = 210;

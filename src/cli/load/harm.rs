@@ -1,17 +1,17 @@
 //! What a load takes from the real users of a cluster, said before it begins.
 //!
 //! **Why.** Its transactions are real, but nobody forwards them. A participant whose sequence they joined waits for them.
-//! **Not here**: drawing the ids ([`crate::client::load`]).
+//! **Not here**: drawing the ids ([`crate::workload::load`]).
 
 use std::fmt;
 
 use serde::Serialize;
 
 use super::{Args, Rate};
-use crate::client::stats::{float, human, seconds};
 use crate::client::tx_host::Options;
 use crate::server::config::Config;
 use crate::types::NodeId;
+use crate::workload::load::report::{float, human, seconds};
 
 /// The participant ids that a load draws from.
 #[derive(Clone, Copy, Debug, Serialize)]

@@ -1,7 +1,7 @@
 //! `ordain load --report`: one page that says it all, for a colleague: figures, pictures, settings, machine.
 //!
 //! **Why one file.** It is sent by mail and opened years later: nothing in it is fetched from elsewhere, and it has no script.
-//! **Not here**: the figures ([`crate::client::stats`]), the pictures ([`crate::hist::plot`], [`charts`]).
+//! **Not here**: the figures ([`crate::workload::load::report`]), the pictures ([`crate::hist::plot`], [`charts`]).
 
 use std::fmt::Write as _;
 use std::fs;
@@ -11,12 +11,12 @@ use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
 use super::show::{self, NEVER_SENT, Verdict};
 use super::{Outcome, charts};
-use crate::client::load::timeline::Timeline;
-use crate::client::output::REPORT_MARK;
-use crate::client::stats::{Report, micros, seconds};
 use crate::hist::plot::{self, PlotError};
 use crate::hist::series::Log;
 use crate::server::config::{Config, Origin};
+use crate::workload::load::report::{Report, micros, seconds};
+use crate::workload::load::timeline::Timeline;
+use crate::workload::output_file::REPORT_MARK;
 
 /// Failovers that the page lists.
 const LISTED_MAX: usize = 10;

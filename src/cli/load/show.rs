@@ -1,6 +1,6 @@
 //! What `ordain load` shows: progress while it runs, then a table for people or JSON for programs.
 //!
-//! **Not here**: what the figures mean ([`crate::client::stats`]).
+//! **Not here**: what the figures mean ([`crate::workload::load::report`]).
 
 use std::fmt::Write as _;
 
@@ -10,9 +10,9 @@ use serde::Serialize;
 use super::Outcome;
 use super::harm::Ids;
 use super::targets::Targets;
-use crate::client::load::Progress;
-use crate::client::stats::{HELD_BACK, Report, micros};
 use crate::types::Refusal;
+use crate::workload::load::Progress;
+use crate::workload::load::report::{HELD_BACK, Report, micros};
 
 /// Progress on a terminal; silent elsewhere.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Bar {
 fn message(progress: &Progress) -> String {
     let mut text = format!(
         "{:.1} s, {:.0}/s, {} ordered, {} in flight, p99 {:.2} ms",
-        crate::client::stats::seconds(progress.elapsed),
+        crate::workload::load::report::seconds(progress.elapsed),
         progress.rate,
         progress.ordered,
         progress.in_flight,

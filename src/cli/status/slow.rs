@@ -3,7 +3,7 @@ use serde::Serialize;
 
 use super::report::{Report, us};
 use super::verdict::is_live;
-use crate::protocol::slow::GivenUp;
+use crate::protocol::slow_servers::GivenUp;
 use crate::stats::read::ReadBlock;
 use crate::types::SERVERS_MAX;
 use crate::wire::ping::Slow;

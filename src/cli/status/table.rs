@@ -33,16 +33,16 @@ impl Page {
     }
 }
 
-pub(in crate::cli) fn or_dash<T: std::fmt::Display>(value: Option<T>) -> String {
+pub(crate) fn or_dash<T: std::fmt::Display>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-pub(in crate::cli) fn micros(ns: u64) -> String {
+pub(crate) fn micros(ns: u64) -> String {
     format!("{}.{}", ns / 1_000, ns % 1_000 / 100)
 }
 
 /// A length of time, short.
-pub(in crate::cli) fn long(ms: f64) -> String {
+pub(crate) fn long(ms: f64) -> String {
     if ms < 1e4 {
         format!("{ms:.0} ms")
     } else if ms < 6e5 {

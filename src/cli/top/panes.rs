@@ -4,8 +4,8 @@
 //! **Not here**: where they are drawn ([`super::screen`]), what the fields mean (`ordain status --help`).
 use std::collections::BTreeMap;
 
-use super::super::status::report::{Latency, Report};
-use super::super::status::{long, micros, or_dash};
+use crate::cli::status::report::{Latency, Report};
+use crate::cli::status::{long, micros, or_dash};
 
 /// A pane's lines.
 type Pane = fn(&Report) -> Vec<String>;

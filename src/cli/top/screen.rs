@@ -10,12 +10,12 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Row, Table, Wrap};
 
-use super::super::Status;
-use super::super::status::line::{HEADINGS, WIDTHS, row};
-use super::super::status::look::ServerReports;
-use super::super::status::verdict::{Verdict, is_live};
 use super::narrow::{narrowed, wrapped};
 use super::panes::PANES;
+use crate::cli::Status;
+use crate::cli::status::collect::ServerReports;
+use crate::cli::status::summary::{HEADINGS, WIDTHS, row};
+use crate::cli::status::verdict::{Verdict, is_live};
 
 const HEADING: Style = Style::new().add_modifier(Modifier::BOLD);
 const CHOSEN: Style = Style::new().add_modifier(Modifier::REVERSED);

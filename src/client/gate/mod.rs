@@ -69,9 +69,10 @@
 //! [`Identity::forwarding`]: crate::keys::Identity::forwarding
 //! [`Forwarding::read`]: crate::keys::Forwarding::read
 
+pub mod backfill;
+mod bitmap;
 mod error;
 mod forward;
-mod known;
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -148,7 +149,7 @@ pub struct Participant {
     /// Places, indexed by sequence number modulo twice the window: one window ahead and one of released places.
     ring: Box<[Slot]>,
     /// Which places after `released` are known and not provisional.
-    known: known::Known,
+    known: bitmap::Known,
     /// Where a transaction in the ring is.
     places: HashMap<TxId, ParticipantSeq>,
     released: ParticipantSeq,
@@ -173,7 +174,7 @@ impl Participant {
             instance,
             window,
             ring: vec![Slot::default(); 2 * window].into_boxed_slice(),
-            known: known::Known::new(2 * window),
+            known: bitmap::Known::new(2 * window),
             // Twice the maximum number of entries, so that removals never make the map grow.
             places: HashMap::with_capacity(4 * window),
             released: applied,

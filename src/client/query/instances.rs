@@ -1,4 +1,4 @@
-//! Which instance a reader believes ([`crate::client::census`]).
+//! Which instance a reader believes ([`crate::client::instance_quorum`]).
 //!
 //! **How it asks.** With an OPEN to each server: every build answers that, and it costs a server no memory.
 
@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 
 use super::{Heard, QueryError, Reader, is_lull, sum};
-use crate::client::census::Census;
+use crate::client::instance_quorum::Census;
 use crate::engine::{clock, poll};
 use crate::types::{Instance, LocalTime, Refusal, RequestNo, ServerId, Span};
+use crate::wire::address_validation::Challenge;
 use crate::wire::client::{Open, Refused};
-use crate::wire::proof::Challenge;
 use crate::wire::{Opened, PAYLOAD_MAX, open_server};
 
 /// The first and the longest pause before silent servers are asked again.

@@ -4,7 +4,7 @@
 //! use ordain::client::cluster::Cluster;
 //! use ordain::client::query::{QueryError, Reader};
 //! use ordain::protocol::{NodeId, OrderNo, ParticipantSeq, Span, TxId};
-//! use ordain::server::keys::Identity;
+//! use ordain::keys::Identity;
 //! use ordain::wire::records::Lookup;
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -65,26 +65,26 @@ use std::time::Duration;
 use super::cluster::Cluster;
 use crate::engine::{clock, net, poll};
 use crate::types::{Instance, LocalTime, OrderNo, Principal, Refusal, ServerId, SessionId, Span, TxId};
+use crate::wire::address_validation::Challenge;
 use crate::wire::auth::{NameError, principal_id};
 use crate::wire::client::{Refused, ToClient, parse_to_client};
-use crate::wire::proof::Challenge;
 use crate::wire::records::{Follow, Lookup, Page, Query, RecordsView};
 use crate::wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, OVERHEAD, Opened, PAYLOAD_MAX, PAYLOAD_MIN, open_server,
     seal_client_proving,
 };
 
-mod following;
 mod instances;
 pub mod pages;
-mod reading;
+mod range_read;
+mod subscription;
 #[cfg(test)]
 mod tests;
 
-use following::Following;
-use pages::Joiner;
+use self::pages::Joiner;
+use self::range_read::{Reading, Retry};
+use self::subscription::Following;
 pub use pages::Record;
-use reading::{Reading, Retry};
 
 /// One server is given this long to answer before another is asked, or [`TIMEOUTS`] RTOs if that is longer.
 const PATIENCE: Span = Span::millis(250);

@@ -1,9 +1,9 @@
 //! A reader against a model of a server, on a path with delay, loss, duplication and reordering, in simulated time.
 use std::collections::BTreeMap;
 
-use super::following::Following;
 use super::pages::Record;
-use super::reading::Reading;
+use super::range_read::Reading;
+use super::subscription::Following;
 use crate::types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span, Timestamp, TxId};
 use crate::wire::records::{Follow, Lookup, Page, Query, RecordSource, RecordsView, RecordsWriter};
 

@@ -76,7 +76,7 @@ pub enum ReadError {
 
 impl ReadError {
     /// Adds `lines` to the error's line number.
-    pub(in crate::client) fn further_on(mut self, lines: u64) -> Self {
+    pub(crate) fn further_on(mut self, lines: u64) -> Self {
         if let Self::Line { line, .. } = &mut self {
             *line += lines;
         }
@@ -125,7 +125,7 @@ impl<'a> Reader<'a> {
 
     /// Reads a part of a trace: whole lines from `offset` on. Only the last part can end with a line that was cut short.
     #[must_use]
-    pub(in crate::client) const fn part(mut self, offset: u64, is_last: bool) -> Self {
+    pub(crate) const fn part(mut self, offset: u64, is_last: bool) -> Self {
         self.place = (offset, offset);
         self.is_last = is_last;
         self
@@ -163,7 +163,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Swaps the line read last with `line`, whose memory is then reused.
-    pub(in crate::client) const fn swap(&mut self, line: &mut Line) {
+    pub(crate) const fn swap(&mut self, line: &mut Line) {
         std::mem::swap(&mut self.line, line);
     }
 
@@ -568,8 +568,8 @@ pub fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{ordered, text};
     use super::*;
+    use crate::client::trace::tests::{ordered, text};
 
     /// Lines of a text, and whether its last was cut short.
     fn lines(text: &str) -> Result<(Vec<Line>, bool), String> {

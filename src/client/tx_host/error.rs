@@ -1,6 +1,6 @@
 //! The client's errors, and what a Tx host should do about each.
 //!
-//! **Not here**: which refusal ends a request and which is retried ([`crate::client::machine`]).
+//! **Not here**: which refusal ends a request and which is retried ([`crate::client::sans_io`]).
 
 use std::error::Error;
 use std::fmt;
@@ -8,7 +8,7 @@ use std::io;
 
 use crate::client::cluster::SessionRefusals;
 use crate::client::human;
-use crate::client::machine::{SubmitError, Verdict};
+use crate::client::sans_io::{SubmitError, Verdict};
 use crate::engine::net::SocketError;
 use crate::types::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
 use crate::wire::auth::NameError;

@@ -111,7 +111,7 @@
 //!
 //! # What is its job, and what is yours
 //! The client handles sessions, request numbers, packing, flow control, retries with the same number, noticing a dead
-//! server ([`crate::client::machine`] says how long that takes), and the deadline. It ends every request exactly once.
+//! server ([`crate::client::sans_io`] says how long that takes), and the deadline. It ends every request exactly once.
 //!
 //! You must give every transaction a unique id, pass places on to participants, and ask again with the same id after
 //! [`OrderError::Deadline`]. That returns the same place, or [`OrderError::WindowExceeded`] once the servers can no longer
@@ -154,25 +154,25 @@
 //! A request whose place is still provisional counts as in flight.
 //! **Not here**: participants ([`crate::client`]), queries, reading configurations (`cli::target`).
 
+mod async_client;
 mod error;
 mod forward;
-mod names;
 mod place;
-mod tasks;
-mod tokens;
+mod resolver;
+mod retry_tokens;
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
+pub use self::async_client::AsyncClient;
 pub use self::error::{OpenError, OrderError};
 pub use self::place::{Done, Place, PlacePart};
-pub use self::tasks::AsyncClient;
 use super::cluster::Cluster;
-use super::machine::{self, End, Event, Machine, PeerView, Verdict};
-pub use super::machine::{Ask, Choice, Early, Handle, Proof, SubmitError};
-use super::token::RetryToken;
+use super::retry_token::RetryToken;
+use super::sans_io::{self, End, Event, Machine, PeerView, Verdict};
+pub use super::sans_io::{Ask, Choice, Early, Handle, Proof, SubmitError};
 use crate::engine::net::{Coalesce, Socket, SocketOptions};
 use crate::engine::route::{self, Fragments};
 use crate::engine::{clock, poll};
@@ -272,7 +272,7 @@ fn within_time(what: &'static str, got: Span, (least, most): (Span, Span)) -> Re
 }
 
 impl Options {
-    fn config(&self, cluster: &Cluster) -> Result<machine::Config, OpenError> {
+    fn config(&self, cluster: &Cluster) -> Result<sans_io::Config, OpenError> {
         let within = |what, got, (least, most)| {
             let fits = (least..=most).contains(&got);
             if fits { Ok(got) } else { Err(OpenError::Limit { what, got, least, most }) }
@@ -281,7 +281,7 @@ impl Options {
         if !(1..=SERVERS_MAX).contains(&servers) {
             return Err(OpenError::Servers(servers));
         }
-        let mut config = machine::Config::new(servers, cluster.name.clone(), cluster.key, crate::client::seed());
+        let mut config = sans_io::Config::new(servers, cluster.name.clone(), cluster.key, crate::client::seed());
         config.choice = self.choice;
         if let Choice::Server(server) = self.choice {
             within("choice", usize::from(server.id()), (1, servers))?;
@@ -307,7 +307,7 @@ impl Options {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Requests, retries, and how long it took to notice silent servers.
-    pub machine: machine::Counters,
+    pub machine: sans_io::Counters,
     /// Datagrams that came from no server's address; they were not looked at.
     pub foreign: u64,
     /// Datagrams the system would not send; their requests are retried.
@@ -325,12 +325,12 @@ struct TurnResults {
     /// A new instance that the program has not accepted yet.
     changed: Option<Instance>,
     other_version: Option<(ServerId, u8)>,
-    undecided: tokens::Undecided,
+    undecided: retry_tokens::Undecided,
 }
 
 impl TurnResults {
     fn take(&mut self, now: LocalTime, event: Event<'_>) {
-        if let Event::Done(machine::Completion { tx, token: Some(token), end: End::Unanswered, .. }) = event {
+        if let Event::Done(sans_io::Completion { tx, token: Some(token), end: End::Unanswered, .. }) = event {
             self.undecided.keep(tx, token);
         }
         match event {
@@ -364,7 +364,7 @@ pub struct Client {
     unsent: Option<(ServerId, usize, LocalTime)>,
     out: Vec<u8>,
     counters: Counters,
-    lookout: Option<names::NameResolver>,
+    lookout: Option<resolver::NameResolver>,
 }
 
 impl Client {
@@ -385,7 +385,7 @@ impl Client {
         let (receive_bytes, send_bytes) = (Some(room), Some(room / 2));
         let socket = SocketOptions { receive_bytes, send_bytes, coalesce: Coalesce::Off, ..SocketOptions::default() };
         let socket = Socket::bind_with(local, socket, Fragments::LastResort, true)?;
-        let mut machine = Machine::new(machine::Config { receive_buffer: socket.receive_buffer().got, ..config })?;
+        let mut machine = Machine::new(sans_io::Config { receive_buffer: socket.receive_buffer().got, ..config })?;
         cluster.measure_paths(&mut machine);
         let passes_on = options.provisional == Provisional::PassOn;
         Ok(Self {

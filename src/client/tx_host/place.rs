@@ -4,7 +4,7 @@
 //! **Not here**: the answer as it travels (`wire::answer`), its compact form for participants.
 
 use super::error::OrderError;
-use crate::client::machine::{Completion, Early, End, Handle, Proof};
+use crate::client::sans_io::{Completion, Early, End, Handle, Proof};
 use crate::client::trace::{Earlier, Line, Outcome, Part};
 use crate::types::{
     Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, SessionId, Span, Timestamp,

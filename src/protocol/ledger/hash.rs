@@ -13,7 +13,7 @@ const ODD_B: u64 = 0x8BB8_4B93_962E_ACC9;
 
 /// Takes one more word into a running digest.
 #[inline]
-pub(in crate::protocol) const fn fold(digest: u64, word: u64) -> u64 {
+pub(crate) const fn fold(digest: u64, word: u64) -> u64 {
     // The rotated digest keeps a zero factor from wiping out all that came before it.
     mix(digest ^ ODD_A, word ^ ODD_B) ^ digest.rotate_left(23)
 }
@@ -47,19 +47,19 @@ pub(super) fn body(tx: TxId, participants: Participants<'_>) -> u64 {
 
 /// Takes participants, in their order, into a running digest.
 #[inline]
-pub(in crate::protocol) fn participants(digest: u64, participants: Participants<'_>) -> u64 {
+pub(crate) fn participants(digest: u64, participants: Participants<'_>) -> u64 {
     participants.iter().fold(digest, |digest, id| fold(digest, u64::from(id.get())))
 }
 
 /// The seeded hash functions of the tables.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::protocol) struct TableHasher {
+pub(crate) struct TableHasher {
     /// One for each factor of a product, so that nobody can make a factor zero.
     seeds: [u64; 2],
 }
 
 impl TableHasher {
-    pub(in crate::protocol) const fn new(seed: u64) -> Self {
+    pub(crate) const fn new(seed: u64) -> Self {
         let first = fold(seed, ODD_A);
         Self { seeds: [first, fold(first, ODD_A)] }
     }
@@ -76,12 +76,7 @@ impl TableHasher {
     }
 
     #[inline]
-    pub(in crate::protocol) const fn request(
-        self,
-        principal: Principal,
-        session: SessionId,
-        request: RequestNo,
-    ) -> u32 {
+    pub(crate) const fn request(self, principal: Principal, session: SessionId, request: RequestNo) -> u32 {
         let session = self.pair(session.created.get(), session.nonce);
         top(self.pair(session ^ principal.get(), request.get()))
     }

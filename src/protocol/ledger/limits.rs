@@ -10,7 +10,7 @@
 use thiserror::Error;
 
 use super::hash::fold;
-use super::{CREATED_AHEAD_MAX, Entry, Participants, nodes, quota, records, sessions};
+use super::{CREATED_AHEAD_MAX, Entry, Participants, participants, quota, records, sessions};
 use crate::types::{PARTICIPANTS_MAX, Principal, RequestNo, SessionId, Span, Timestamp, TxId, WINDOW};
 use crate::wire::snapshot::LIMITS;
 
@@ -196,7 +196,7 @@ impl Limits {
     pub const fn bytes(&self) -> usize {
         records::bytes(self.retain_entries, self.retain_parts, records::Spare::Eighth)
             + sessions::bytes(self.sessions)
-            + nodes::bytes(self.participants)
+            + participants::bytes(self.participants)
             + quota::BYTES
     }
 }

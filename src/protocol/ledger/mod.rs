@@ -33,44 +33,43 @@
 
 use alloc::boxed::Box;
 
-use super::{OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId};
-use crate::types::NodeId;
+use crate::types::{NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId};
 /// A delivered request, in the form in which a stream stores it.
 pub use crate::wire::frame::EntryView as Entry;
 use crate::wire::frame::{IdShare, Since};
 
-mod ended;
-mod force;
-pub(super) mod hash;
+pub(crate) mod hash;
+mod idempotency;
 mod index;
 mod limits;
+mod limits_in_force;
 mod lru;
-mod nodes;
-mod once;
-mod overlay;
-mod pages;
+mod participants;
+mod queries;
 mod quota;
 mod records;
+mod session_tombstones;
 mod sessions;
+mod simd;
 mod snapshot;
-mod txs;
-mod vector;
+mod speculation;
+mod tx_index;
 
 pub use crate::types::{Participants, ParticipantsError, ParticipantsIter};
 pub use limits::{Limits, LimitsError, ROWS_MAX};
-pub use overlay::{Foreseen, Overlay};
-pub use pages::{Filled, PAGE_RECORDS_MAX};
+pub use queries::{Filled, PAGE_RECORDS_MAX};
 pub use records::{History, Part, Record, RecordParts};
 pub use snapshot::{Overtaken, Snapshot, SnapshotError, Taking};
+pub use speculation::{Foreseen, Overlay};
 
-use hash::TableHasher;
-use nodes::Nodes;
-use quota::Quota;
-use records::{Records, Spare};
-use sessions::{RequestOutcome, Sessions};
+use self::hash::TableHasher;
+use self::participants::Nodes;
+use self::quota::Quota;
+use self::records::{Records, Spare};
+use self::sessions::{RequestOutcome, Sessions};
 #[cfg(target_arch = "x86_64")]
-use vector::Avx2;
-use vector::{Plain, Search};
+use self::simd::Avx2;
+use self::simd::{Plain, Search};
 
 /// How far a session's creation time may be ahead of ledger time. It comes from a server's clock, not from the ledger.
 pub const CREATED_AHEAD_MAX: Span = Span::secs(1);
@@ -314,7 +313,7 @@ impl Ledger {
     }
 
     /// Whether the client has ended this session, and it is still young enough to be created again.
-    pub(in crate::protocol) fn has_ended(&self, session: SessionId) -> bool {
+    pub(super) fn has_ended(&self, session: SessionId) -> bool {
         self.sessions.has_ended(session)
     }
 

@@ -9,7 +9,7 @@
 //! **Not here**: which share a server writes into its frames (`speech`).
 use alloc::vec::Vec;
 
-use super::nodes::Nodes;
+use super::participants::Nodes;
 use crate::types::{OrderNo, Principal};
 use crate::wire::frame::IdShare;
 use crate::wire::snapshot::QuotaRow;
@@ -127,8 +127,8 @@ impl Quota {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Entry, Ledger, Limits, Outcome, Overlay, Participants, Taking};
     use super::*;
+    use crate::protocol::ledger::{Entry, Ledger, Limits, Outcome, Overlay, Participants, Taking};
     use crate::types::{NodeId, Refusal, RequestNo, ServerId, SessionId, Timestamp, TxId};
 
     const FULL: Outcome = Outcome::Refused(Refusal::ParticipantsFull);

@@ -17,13 +17,13 @@ use core::iter::FusedIterator;
 
 use super::Participants;
 use super::hash::TableHasher;
-use super::txs::{self, Retained, Txs};
-use super::vector::{Plain, Search};
+use super::simd::{Plain, Search};
+use super::tx_index::{self, Retained, Txs};
 use crate::types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 
 /// The size in bytes of the rings, including their spare rows, and of the index.
 pub(super) const fn bytes(entries: usize, parts: usize, spare: Spare) -> usize {
-    spare.with(entries) * size_of::<Row>() + spare.with(parts) * size_of::<PartRow>() + txs::bytes(entries)
+    spare.with(entries) * size_of::<Row>() + spare.with(parts) * size_of::<PartRow>() + tx_index::bytes(entries)
 }
 
 /// How much longer records are held than they are retained.

@@ -16,10 +16,10 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::ended::Ended;
 use super::hash::TableHasher;
 use super::index::{self, Index};
 use super::lru::{Link, List};
+use super::session_tombstones::Ended;
 use super::{CREATED_AHEAD_MAX, Limits};
 use crate::types::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW, prefetch};
 use crate::wire::snapshot::{HALF, SessionRow, Slots};

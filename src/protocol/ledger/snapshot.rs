@@ -24,7 +24,7 @@ use alloc::vec;
 
 use thiserror::Error;
 
-use super::nodes::{SequenceEnd, level_of};
+use super::participants::{SequenceEnd, level_of};
 use super::records::{Link, PartRow};
 use super::{Counters, Ledger, hash_place};
 use crate::types::{OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
@@ -146,7 +146,7 @@ impl Ledger {
     }
 
     /// Swaps this ledger for `other`. That ends the current snapshot, and the numbers of snapshots go on rising.
-    pub(in crate::protocol) fn trade_places(&mut self, other: &mut Self) {
+    pub(crate) fn trade_places(&mut self, other: &mut Self) {
         self.end_snapshot();
         other.snapshots = self.snapshots + 1;
         core::mem::swap(self, other);
@@ -455,7 +455,7 @@ const fn stage_of(row: &Row) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::ledger::nodes::FEW;
+    use crate::protocol::ledger::participants::FEW;
     use crate::protocol::ledger::{Entry, IdShare, Limits, Outcome, Participants};
     use crate::types::{NodeId, Principal, RequestNo, SessionId, Timestamp, TxId};
     use alloc::collections::BTreeMap;

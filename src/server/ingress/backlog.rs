@@ -5,9 +5,9 @@
 //! **Limits**: [`Backlog::BYTES`]. Requests beyond that are refused as `overloaded`.
 use std::collections::VecDeque;
 
+use super::heavy_hitters::LEFT;
 use super::{Ingress, requests_max};
-use crate::server::crowd::LEFT;
-use crate::server::slots::Reply;
+use crate::server::messages::Reply;
 use crate::types::LocalTime;
 use crate::wire::ClientEnvelope;
 

@@ -3,15 +3,15 @@
 //! **Limits**: [`OUT_MAX`] queued datagrams. **Not here**: when they are sent (`super`).
 use std::net::SocketAddr;
 
+use super::delivery_budget::slots;
+use super::peer_resolver::NOWHERE;
 use super::{OUT_MAX, Out, Waiter, wide};
 use crate::engine::backend::{Io, SocketId};
 use crate::engine::clock;
-use crate::protocol::inflight::RequestKey;
-use crate::protocol::machine::{Answer, Event, Outbox, Refused, Sender, Standing, To};
-use crate::server::room;
-use crate::server::slice::slots;
-use crate::server::slots::Trust;
-use crate::server::whereabouts::NOWHERE;
+use crate::protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing, To};
+use crate::protocol::requests::in_flight::RequestKey;
+use crate::server::messages::Trust;
+use crate::server::startup::memory_check;
 use crate::types::{Instance, Refusal, ServerId, Span, StreamId, Timestamp};
 use crate::wire::answer::{AnswerHead, AnswerKind, put_parts};
 use crate::wire::bytes::HEAD_LEN;
@@ -128,7 +128,7 @@ impl Outbox<Waiter> for Out {
     }
 
     fn has_memory(&mut self, bytes: usize) -> bool {
-        room::check(bytes, &[]).is_ok()
+        memory_check::check(bytes, &[]).is_ok()
     }
 
     fn event(&mut self, event: Event) {

@@ -1,16 +1,16 @@
 //! The scripted scenarios that the documentation of `sim` lists. Each passes with all rules, and fails with its rule
 //! removed. This file has those without a change of epoch; `change` has those with one, `deadline` provisional answers,
 //! and `join` restarts, snapshots and admissions.
-mod change;
-mod deadline;
-mod join;
-mod once;
+mod epoch_change;
+mod idempotency;
+mod provisional;
+mod rejoin;
 mod settings;
 
 use std::collections::BTreeSet;
 
-use super::lab::{A, B, C, Lab};
-use crate::protocol::plant::RemovedRule;
+use super::script::{A, B, C, Lab};
+use crate::protocol::replica::mutations::RemovedRule;
 use crate::types::{Epoch, FrameNo, Incarnation, Timestamp};
 use crate::wire::header::{Header, OwnPart};
 use crate::wire::peer::{PeerMessage, messages};
@@ -113,11 +113,12 @@ fn s14(fault: Option<RemovedRule>) -> u64 {
     let mut lab = Lab::formed(3, fault);
     lab.clocks[B] = 6_000;
     lab.beat(B);
-    let promised = lab.table.iter().filter_map(super::lab::Letter::header).filter_map(|header| header.own).next_back();
+    let promised =
+        lab.table.iter().filter_map(super::script::Letter::header).filter_map(|header| header.own).next_back();
     assert_eq!(promised.map(|own| own.promise), Some(Timestamp::new(6_000)));
     lab.clocks[B] = 2_000;
     lab.ask(B, 'b', 1);
-    let stamped = lab.table.iter().flat_map(super::lab::Letter::frames).next();
+    let stamped = lab.table.iter().flat_map(super::script::Letter::frames).next();
     stamped.map(|(_, ts)| ts).unwrap()
 }
 
@@ -144,7 +145,7 @@ fn s15(fault: Option<RemovedRule>) -> (u64, Lab) {
             _ => lab.pass(B, A),
         }
     }
-    let mut headers = lab.table.iter().filter(|letter| letter.from == A).filter_map(super::lab::Letter::header);
+    let mut headers = lab.table.iter().filter(|letter| letter.from == A).filter_map(super::script::Letter::header);
     let acknowledged = headers.next_back().map(|header| header.acks.as_slice()[B].get()).unwrap();
     (acknowledged, lab)
 }

@@ -1,7 +1,7 @@
 //! Scenarios of settings that are changed on one server after the other.
 use crate::protocol::ledger::Limits;
-use crate::protocol::machine::{Apart, Core, Event, GaveUp};
-use crate::sim::lab::{A, B, C, LIMITS, Lab};
+use crate::protocol::replica::{Apart, Core, Event, GaveUp};
+use crate::sim::script::{A, B, C, LIMITS, Lab};
 use crate::types::{OrderNo, Span};
 use crate::wire::Speaks;
 use crate::wire::frame::IdShare;

@@ -1,8 +1,8 @@
 //! Servers that are far apart, with the default timeouts.
-use super::super::lab::{A, B, C, LIMITS, Lab};
 use super::{MS, Timed, US};
 use crate::protocol::ledger::Limits;
-use crate::protocol::machine::{Core, Insurance};
+use crate::protocol::replica::{Core, Insurance};
+use crate::sim::script::{A, B, C, LIMITS, Lab};
 use crate::types::Span;
 use crate::wire::Speaks;
 

@@ -1,7 +1,7 @@
 //! A crash that closely follows another server's return.
-use super::super::lab::{A, B, C};
 use super::{MS, Timed, US};
-use crate::protocol::machine::{Core, Insurance};
+use crate::protocol::replica::{Core, Insurance};
+use crate::sim::script::{A, B, C};
 use crate::types::Span;
 
 /// C has just rejoined, and does not trust its clock yet. Datagrams to A take `to_a`.

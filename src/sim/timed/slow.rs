@@ -1,13 +1,14 @@
 //! R-ASIDE: a server is far away or stutters, recovers, relapses, or is needed.
-use super::losses::WAY;
+use super::failover::WAY;
 use super::{MS, Timed, US};
-use crate::protocol::epoch::Stays;
-use crate::protocol::machine::Event;
-use crate::protocol::plant::RemovedRule;
-use crate::protocol::slow::{GivenUp, Policy};
-use crate::sim::lab::{A, B, C, D, E, Lab};
+use crate::protocol::epoch_change::Stays;
+use crate::protocol::replica::Event;
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::protocol::slow_servers::{GivenUp, Policy};
+use crate::sim::script::{A, B, C, D, E, Lab};
 use crate::types::{Refusal, ServerId, Span};
-use crate::wire::{Speaks, ping::Slow};
+use crate::wire::Speaks;
+use crate::wire::ping::Slow;
 
 const SECOND: u64 = 1_000 * MS;
 const FAR: u64 = 20 * MS;

@@ -1,8 +1,8 @@
 //! R-LEAVE: servers are asked to stop while others are dead, silent, deaf, behind or stopping too.
 use super::{MS, Timed, US};
-use crate::protocol::epoch::Stays;
-use crate::protocol::plant::RemovedRule;
-use crate::sim::lab::{A, B, C};
+use crate::protocol::epoch_change::Stays;
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::sim::script::{A, B, C};
 
 impl Timed {
     pub(super) fn stop(&mut self, server: usize) {

@@ -4,7 +4,7 @@
 //! faults come further apart, or the faults would be over before an instance has formed.
 //! **Limits**: after the faults, a schedule has [`LIVENESS_TRIPS`] round trips more to finish.
 //! **Why a separate generator.** The other schedules then draw the same values with and without distances.
-use crate::protocol::machine::{Insurance, Settings};
+use crate::protocol::replica::{Insurance, Settings};
 use crate::sim::client::SimulatedClients;
 use crate::sim::net::{Network, OUTSIDE};
 use crate::sim::{Faults, Mode, Schedule};
@@ -23,7 +23,7 @@ const FAULTS_TRIPS: u64 = 20;
 /// Enough for several changes whose first leaders fail, and a rejoin after each.
 const LIVENESS_TRIPS: u64 = 100;
 /// The most that distances add to the time after the faults.
-pub(in crate::sim) const LIVENESS_MORE_NS: u64 = LIVENESS_TRIPS * FARTHEST;
+pub(crate) const LIVENESS_MORE_NS: u64 = LIVENESS_TRIPS * FARTHEST;
 
 /// How far apart the servers of a schedule are.
 #[derive(Clone, Copy, Debug, Default)]

@@ -9,17 +9,17 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::letters::Letter;
+use super::datagrams::Letter;
 use super::{Happening, Input, World};
-use crate::protocol::addresses::Addresses;
-use crate::protocol::fresh::{Arrival, Freshness, Verdict};
-use crate::protocol::machine::{Now, Stamps, To};
-use crate::protocol::plant::RemovedRule;
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::protocol::replica::{Now, Stamps, To};
+use crate::protocol::transport::anti_replay::{Arrival, Freshness, Verdict};
+use crate::protocol::transport::peer_addresses::Addresses;
 use crate::sim::check::{Broken, hold};
 use crate::sim::{Faults, Schedule};
 use crate::types::{Incarnation, Instance, SERVERS_MAX};
+use crate::wire::anti_replay::Mark;
 use crate::wire::clock::{ClockMessage, DelayRequest, Sync};
-use crate::wire::fresh::Mark;
 use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::{BodyWriter, Speaks};
 
@@ -61,7 +61,7 @@ pub(super) struct Replays {
 impl Replays {
     pub(super) fn draw(schedule: &Schedule) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x7265_706c);
-        // These include a seed of `tests/seeds.txt`, whose schedule must not change.
+        // These include a seed of `tests/simulate/seeds.txt`, whose schedule must not change.
         let is_spared = schedule.seed.is_multiple_of(32);
         if schedule.faults != Faults::All || is_spared || schedule.servers == 1 || random.u32(0..4) != 0 {
             return None;

@@ -4,7 +4,7 @@
 //! all other faults. Once the faults end, none may stay aside.
 //! **Why a separate generator.** The other schedules then draw the same values.
 use super::{Happening, World};
-use crate::protocol::slow::Policy;
+use crate::protocol::slow_servers::Policy;
 use crate::sim::Schedule;
 use crate::sim::client::SimulatedClients;
 use crate::types::Span;

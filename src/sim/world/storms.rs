@@ -5,7 +5,7 @@
 //! returns, others are often killed or asked to stop, so that the order needs it.
 //! **Why a separate generator.** The other schedules then draw the same values with and without storms.
 use super::{Happening, World};
-use crate::protocol::machine::Settings;
+use crate::protocol::replica::Settings;
 use crate::sim::client::SimulatedClients;
 use crate::sim::{Faults, Schedule};
 use crate::wire::{PAYLOAD_MIN, body_max};

@@ -1,6 +1,6 @@
 //! Describes what each server waits for in a stuck schedule.
 use super::{Broken, World};
-use crate::protocol::stream::Stream;
+use crate::protocol::log::stream::Stream;
 
 impl World {
     /// Builds the violation report for a stuck schedule.

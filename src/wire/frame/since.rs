@@ -7,9 +7,9 @@ pub(crate) struct Since(u64);
 
 impl Since {
     /// Bytes between an entry's fixed part and its participants. The other two are in the fixed part.
-    pub(in crate::wire) const LEN: usize = 4;
+    pub(crate) const LEN: usize = 4;
     /// The flag of an entry that has them. It equals their number, so that finding the next entry needs no branch.
-    pub(in crate::wire) const FLAG: u8 = 4;
+    pub(crate) const FLAG: u8 = 4;
     const MASK: u64 = (1 << 48) - 1;
 
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers name numbers"))]
@@ -41,7 +41,7 @@ impl Since {
 
     /// Its bytes in the fixed part, and those after it.
     #[inline(always)]
-    pub(in crate::wire) const fn bytes(self) -> ([u8; 2], [u8; Self::LEN]) {
+    pub(crate) const fn bytes(self) -> ([u8; 2], [u8; Self::LEN]) {
         let [first, second, rest @ .., _, _] = self.0.to_le_bytes();
         ([first, second], rest)
     }

@@ -4,17 +4,17 @@
 //! two servers. Only a rollout that has stalled for [`ROLLOUT_MAX_MS`] counts as a fault.
 //! **Limits**: a server of an older version tells no digest, and is not compared.
 //! **Not here**: how two digests are compared ([`crate::keys::digest`]).
-use super::super::report::Report;
-use super::super::verdict::Verdict;
 use super::{Keys, held_by};
 use crate::cli::Status;
+use crate::cli::status::report::Report;
+use crate::cli::status::verdict::Verdict;
 use crate::keys::digest::RingDigest;
 
 /// How long a server may go without the keys or revocations that another has.
 const ROLLOUT_MAX_MS: u64 = 3_600_000;
 
 /// Adds what is to say about keys to a verdict.
-pub(in crate::cli::status) fn amend(verdict: Verdict, servers: &[Report]) -> Verdict {
+pub(crate) fn amend(verdict: Verdict, servers: &[Report]) -> Verdict {
     let held: Vec<(u64, &Keys)> = servers.iter().filter_map(|server| server.id.zip(held_by(server))).collect();
     let Verdict { status, line } = verdict;
     match (compare(&held), status) {

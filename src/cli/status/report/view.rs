@@ -9,7 +9,7 @@ use super::{
     Clock, Delay, HEARD_WITHIN_MS, Latency, Moment, Peer, Queue, RecentDelay, STAGES, Setting, Stream, ms, us,
 };
 use crate::clock::Reason;
-use crate::server::stamps::Device;
+use crate::server::time::rx_timestamps::Device;
 use crate::stats::process::{Life, booted_ns};
 use crate::stats::read::Snapshot;
 

@@ -3,12 +3,12 @@
 //! **Not here**: what follows for the cluster ([`super`]).
 use std::collections::BTreeSet;
 
-use super::super::report::Report;
 use super::is_live;
+use crate::cli::status::report::Report;
 
 /// Why a server is not [live](is_live).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli) enum Absence {
+pub(crate) enum Absence {
     Frozen,
     Stale,
     Stopped,
@@ -23,7 +23,7 @@ pub(in crate::cli) enum Absence {
 
 impl Absence {
     /// Classifies a server that is not live.
-    pub(in crate::cli) fn of(server: &Report) -> Self {
+    pub(crate) fn of(server: &Report) -> Self {
         match (server.running, server.ended, server.not_told) {
             (Some(true), ..) if server.paused => Self::Frozen,
             (Some(true), ..) => Self::Stale,
@@ -50,7 +50,7 @@ impl Absence {
     }
 
     /// In a word, for a column.
-    pub(in crate::cli) const fn word(self) -> &'static str {
+    pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Frozen => "frozen",
             Self::Stale => "stale",
@@ -66,7 +66,7 @@ impl Absence {
     }
 
     /// In a few words, after the server's name.
-    pub(in crate::cli) const fn words(self) -> &'static str {
+    pub(crate) const fn words(self) -> &'static str {
         match self {
             Self::Frozen => "stands still, because its process is paused",
             Self::Stale => "has a stats file that is out of date, which may be the fault of its disk alone",
@@ -83,25 +83,25 @@ impl Absence {
 }
 
 /// Describes the server of another instance that answers at this one's address, if there is one.
-pub(in crate::cli) fn stranger(server: &Report) -> Option<String> {
-    let words = crate::cli::instance::stranger(server.id?, server.stranger.as_ref()?);
+pub(crate) fn stranger(server: &Report) -> Option<String> {
+    let words = crate::cli::target::instance::stranger(server.id?, server.stranger.as_ref()?);
     let or = "; but if it is this cluster's, and belongs to another instance from before `ordain new-instance`, its log says what to do";
     Some(words + if server.state == Some("lost") { or } else { "" })
 }
 
 /// What to look at on this host when a server does not answer here, and others hear it.
-pub(in crate::cli) const LOOK_HERE: &str = "look whether its address in the configuration here is an old one, then at the network \
+pub(crate) const LOOK_HERE: &str = "look whether its address in the configuration here is an old one, then at the network \
                                             from this host, at the firewall of its client port, and whether the cluster key \
                                             here is that server's; a server that is overloaded also answers late";
 
 /// The id of a server that hears this one, although this one does not answer here.
-pub(in crate::cli) fn heard_by(server: &Report, all: &[Report]) -> Option<u64> {
+pub(crate) fn heard_by(server: &Report, all: &[Report]) -> Option<u64> {
     let id = server.id.filter(|_| !is_live(server) && server.running != Some(false) && !server.paused)?;
     hearer(id, all)
 }
 
 /// The id of a live server that is in touch with server `id`.
-pub(in crate::cli) fn hearer(id: u64, all: &[Report]) -> Option<u64> {
+pub(crate) fn hearer(id: u64, all: &[Report]) -> Option<u64> {
     let heard = |by: &&Report| {
         let it = by.peers.iter().find(|peer| peer.id == id);
         is_live(by) && it.is_some_and(|it| it.heard.is_some_and(|ms| ms < 1_000.0) && it.one_way_fault == Some(false))

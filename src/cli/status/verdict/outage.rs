@@ -3,8 +3,8 @@
 //! **Invariants**: `ordain new-instance` is advised only if the servers themselves, or their stats files, show that no
 //! majority holds the order. A closed port is not enough: a firewall that rejects looks the same.
 //! **Not here**: a cluster that orders (`trouble`).
-use super::super::report::Report;
 use super::{Absence, is_copying, is_live, is_member, is_older, of_order};
+use crate::cli::status::report::Report;
 
 /// It mentions the key because servers ignore a client with the wrong one.
 const LOOK_AT_WAY: &str =

@@ -62,7 +62,8 @@ fn members_that_all_refuse_requests_do_not_order() {
 
 #[test]
 fn a_slow_server_is_named_and_fails_the_check_only_if_its_vote_is_given_up() {
-    use crate::{protocol::slow::GivenUp, wire::ping::Slow};
+    use crate::protocol::slow_servers::GivenUp;
+    use crate::wire::ping::Slow;
     let with = |given_up| {
         let slow = vec![SlowServer::new(3, true, (Slow::Network, given_up), Some(40_200.0))];
         said(&[
@@ -243,7 +244,7 @@ fn a_weak_server_is_named_whatever_it_believes_of_the_network() {
 fn a_short_retention_is_named_and_passes_the_check() {
     let with = |seconds| {
         let retention =
-            super::super::retention::Retention { records_s: seconds, ids_s: seconds, retries_checked: true };
+            crate::cli::status::retention::Retention { records_s: seconds, ids_s: seconds, retries_checked: true };
         said(&[Report { retention: Some(retention), ..up(1, "member") }])
     };
     let (status, line) = with(Some(15.0));

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::super::report::Report;
-use super::super::slow::SlowServer;
 use super::absence::stranger;
 use super::{Absence, LOOK_HERE, heard_by, is_copying, is_live, is_older};
+use crate::cli::status::report::Report;
+use crate::cli::status::slow::SlowServer;
 use crate::stats::warnings::DISK_STALL;
 
 /// A server that works for this many milliseconds of a second lacks processor time, if it is also behind.

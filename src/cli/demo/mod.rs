@@ -1,0 +1,221 @@
+//! `ordain demo`: servers as processes on the loopback, a load, and the order verified. Nothing to prepare.
+//!
+//! **Invariants**: its servers end with it, also when it is interrupted, fails or is killed; nothing is left on disk but
+//! the trace asked for, unless it is killed: then its directory under the system's temporary one stays.
+//! With `--crash` one server is killed half-way and started again (`demo/crash.rs`).
+//!
+//! **Not here**: the servers' processes (`demo/servers.rs`), the load ([`crate::workload::load`]), the judge ([`crate::workload::verify`]).
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::OnceLock;
+use std::thread;
+
+mod crash;
+mod servers;
+
+use serde::Serialize;
+
+use self::crash::{Cost, Crash};
+use self::servers::Servers;
+use super::load::cpu::Processes;
+use super::load::{self, Interrupt, show};
+use super::target::{confirm_wait, rate, span};
+use super::{Error, Status, out, verify};
+use crate::client::sans_io::Choice;
+use crate::client::{seed, trace};
+use crate::engine::clock;
+use crate::engine::net::Coalesce;
+use crate::types::{OrderNo, Span};
+use crate::workload::load::report::Report;
+use crate::workload::load::{Arrival, Files, Generator, Phase, Plan, Skew};
+use crate::workload::output_file::{Kind, Output};
+use crate::workload::verify::{Options, Report as Judged, Trace, check};
+
+const EXAMPLES: &str = "Examples:
+  ordain demo
+  ordain demo --crash
+  ordain demo --crash --set insurance.mode=deadline
+  ordain demo --servers 5 --rate 20000 --duration 5s --json";
+
+/// How long servers may take to form an instance, and to end.
+const PATIENCE: Span = Span::secs(15);
+/// Load before the measured time.
+const WARMUP: Span = Span::secs(1);
+/// Sessions of the load.
+const SESSIONS: usize = 256;
+
+/// What `ordain demo` takes.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Servers: 1, 3, 5 or 7
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers)]
+    servers: u8,
+    /// Requests a second
+    #[arg(long, value_name = "R", default_value_t = 5_000.0, value_parser = |text: &str| rate(text, 0.1, 10e6))]
+    rate: f64,
+    /// The measured time
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
+    duration: Span,
+    /// Kill one server half-way, restart it later, and report how long answers paused
+    #[arg(long)]
+    crash: bool,
+    /// Override a setting of the servers; may be given several times
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
+    set: Vec<String>,
+    /// Keep one JSON line a request, for `ordain verify`
+    #[arg(long, value_name = "FILE")]
+    trace: Option<PathBuf>,
+    /// Print one JSON object
+    #[arg(long)]
+    json: bool,
+}
+
+fn servers(text: &str) -> Result<u8, String> {
+    text.parse().ok().filter(|n| matches!(n, 1 | 3 | 5 | 7)).ok_or_else(|| "allowed: 1, 3, 5 or 7".to_owned())
+}
+
+fn duration(text: &str) -> Result<Span, String> {
+    let time = span(text)?;
+    if time == Span::default() { Err("nothing can be shown in no time; give e.g. 10s".to_owned()) } else { Ok(time) }
+}
+
+#[derive(Serialize)]
+struct Json<'a> {
+    #[serde(flatten)]
+    report: &'a Report,
+    verified: bool,
+    #[serde(flatten)]
+    crash: Option<Cost>,
+    interrupted: bool,
+}
+
+/// Runs the demonstration.
+///
+/// # Errors
+/// If servers do not start, or the trace cannot be written.
+pub fn run(args: &Args) -> Result<ExitCode, Error> {
+    if args.crash && args.servers == 1 {
+        return Err(Error::usage("--crash: a single server cannot survive a crash; give --servers 3"));
+    }
+    let stop = Interrupt::catch()?;
+    // Check the trace file before starting any server, so that a bad path fails at once.
+    let output = args.trace.as_deref().map(|path| Output::plan("--trace", path, Kind::Trace)).transpose()?;
+    let mut servers = Servers::start(args.servers, &args.set, &stop)?;
+    out::note(format_args!(
+        "{} on this machine; instance formed: a new order, which begins at number 1",
+        if args.servers == 1 { "1 server runs".to_owned() } else { format!("{} servers run", args.servers) },
+    ));
+    out::note(format_args!(
+        "a load generator offers {} requests a second: {} of warm-up, then {} measured",
+        args.rate,
+        seconds(WARMUP),
+        seconds(args.duration)
+    ));
+    let trace_path = args.trace.clone().unwrap_or_else(|| servers.dir.0.join("trace"));
+    let output = output.map_or_else(|| Output::plan("--trace", &trace_path, Kind::Trace), Ok)?;
+    let (report, crash) = load(args, &mut servers, output, &stop)?;
+    let interrupted = stop.is_set();
+    let ended_well = servers.end()?;
+    let cost = crash.map(|crash| Ok::<_, Error>(crash.cost(&trace::read(&trace_path)?))).transpose()?;
+    let traces = [Trace::open(&trace_path)?];
+    let judged = check(&traces, Options { from: Some(OrderNo::new(1)), ..Options::default() })?;
+    // The run proves nothing if no request was ordered or a server did not exit cleanly.
+    let verified = judged.verified() && judged.ordered > 0 && ended_well;
+    if args.json {
+        let json = Json { report: &report, verified, crash: cost, interrupted };
+        out::line(serde_json::to_string(&json).unwrap_or_default())?;
+    } else {
+        out::text(show::table(&report))?;
+        if let Some(cost) = &cost {
+            out::text(cost.text())?;
+        }
+        if verified {
+            out::text(proof(&judged, &report))?;
+        } else if ended_well {
+            out::line("the check of all answers, those of the warm-up included, found:")?;
+            out::text(verify::text(&judged))?;
+        } else {
+            out::line("order not verified: a server did not end well")?;
+        }
+    }
+    for warning in show::warnings(&report) {
+        out::note(format_args!("ordain: {warning}"));
+    }
+    if interrupted {
+        out::note("ordain: interrupted: the results are of a part of the run");
+    }
+    let crashed = !args.crash || cost.is_some_and(|cost| cost.is_over());
+    if !crashed && !interrupted {
+        out::note("ordain: the killed server did not catch up in time");
+    }
+    Ok(if verified && crashed && !interrupted { Status::Done } else { Status::No }.into())
+}
+
+/// What the check of a verified run has found.
+fn proof(judged: &Judged, report: &Report) -> String {
+    let Judged { ordered, order_first, order_last, participants, history_entries, .. } = judged;
+    let (measured, warmup) = (report.ordered, ordered.saturating_sub(report.ordered));
+    let missing = match judged.holes {
+        0 => "none missing".to_owned(),
+        holes => format!("{holes} to requests that got no answer"),
+    };
+    format!(
+        "checked       {ordered:>10} answers: the {measured} ordered above, and {warmup} of the warm-up\n\
+         order numbers {order_first:>10} to {order_last}: each given once, {missing}\n\
+         participants  {participants:>10} (such as shards): each sees its transactions in that order\n\
+         histories     {history_entries:>10} mentions of earlier transactions in answers: all agree with it\n\
+         order verified\n"
+    )
+}
+
+fn seconds(span: Span) -> String {
+    format!("{} s", crate::workload::load::report::seconds(span))
+}
+
+/// Runs the load, and the crash alongside it if requested.
+fn load(
+    args: &Args,
+    servers: &mut Servers,
+    output: Output,
+    stop: &Interrupt,
+) -> Result<(Report, Option<Crash>), Error> {
+    let (cluster, config) = servers.target().cluster_and_config()?;
+    let processes = Processes::find(&cluster.servers);
+    let run = seed();
+    let plan = Plan {
+        cluster,
+        sessions: SESSIONS,
+        participants: (1, 3),
+        participant_space: 1_000,
+        skew: Skew::Zipf(0.9),
+        depth: 4,
+        choice: Choice::Spread,
+        per_datagram: usize::MAX,
+        offload: Coalesce::Both,
+        arrival: Arrival::Poisson,
+        confirm_wait: confirm_wait(config.as_ref()),
+        timeout: Span::secs(5),
+        seed: run,
+        run,
+    };
+    let files = Files::default().trace(Some(output));
+    let phase = Phase { rate: args.rate, warmup: WARMUP, duration: args.duration };
+    let begun = OnceLock::new();
+    let load = || -> Result<Report, Error> {
+        let mut generator = Generator::connect(plan, files, PATIENCE, &|| stop.is_set())?;
+        begun.get_or_init(clock::monotonic);
+        Ok(load::one(&mut generator, phase, &processes, stop)?)
+    };
+    if !args.crash {
+        return Ok((load()?, None));
+    }
+    // The crash stays on this thread, because the thread that starts a server must outlive it.
+    thread::scope(|scope| {
+        let loading = scope.spawn(load);
+        let ended = || loading.is_finished() || stop.is_set();
+        let crash = Crash::run(servers, &begun, phase, &ended);
+        let report = loading.join().map_err(|_| Error::no("the load panicked"))??;
+        Ok((report, crash?))
+    })
+}

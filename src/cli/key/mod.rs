@@ -1,0 +1,200 @@
+//! `ordain key`: changes the cluster key step by step, revokes principals, and reloads servers.
+//!
+//! Each step rewrites the key file of this host. The operator copies the file and reloads the servers, so no key ever
+//! travels under a key that may be stolen.
+//! **Invariants**: without `--force`, a step is refused if it would split the servers, lock out a client that may still
+//! be at work, or revoke a name that nobody is known to have.
+//! **Not here**: the file's format, and what a step does to it ([`crate::keys::keyring`]).
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use super::config::{load, locate};
+use super::status::Source;
+use super::target::span;
+use super::{Error, out};
+use crate::keys::generate;
+use crate::keys::keyring::{KeyId, Keyring, StepError};
+use crate::server::config::Config;
+use crate::server::config::schema::{Auth, nearest};
+use crate::types::Span;
+use crate::wire::auth::MONITOR;
+
+mod file;
+pub(crate) mod principals;
+mod ready;
+mod reload;
+
+const ROLL_OUT: &str = "Copy the file to every host that has it, and reload each server: `systemctl reload 'ordain@*'`, or \
+                        `ordain key reload`";
+const HELP: &str = "Examples:
+  ordain key add --config d/ordain.toml
+  ordain key reload --config d/ordain.toml
+  ordain key switch --config d/ordain.toml
+  ordain key end --config d/ordain.toml
+  ordain key revoke billing-7 --config d/ordain.toml
+
+Each step rewrites the key file of this host, and keeps the previous one as FILE.previous. After each, copy the file to the \
+other hosts and reload the servers. Give clients and participants new keys between `switch` and `end`.";
+
+/// What `ordain key` takes.
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub struct Args {
+    #[command(subcommand)]
+    step: Step,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Step {
+    /// Step 1: add a new cluster key, which servers accept and do not use yet
+    #[command(after_help = HELP)]
+    Add(Which),
+    /// Step 2: use the new key, and still accept the old one
+    #[command(after_help = HELP)]
+    Switch {
+        #[command(flatten)]
+        which: Which,
+        /// Do not check that every server accepts the new key
+        #[arg(long)]
+        force: bool,
+    },
+    /// Step 3: remove the old key, and with it all keys derived from it
+    #[command(after_help = HELP)]
+    End {
+        #[command(flatten)]
+        which: Which,
+        /// For how long every server must have seen no old key; choose more than any client stays idle
+        #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = span)]
+        quiet_for: Span,
+        /// Do not check that the servers and clients use the new key
+        #[arg(long)]
+        force: bool,
+    },
+    /// Refuse a principal's or monitor's present key; `ordain keygen` then makes it a new one
+    #[command(after_help = HELP)]
+    Revoke {
+        /// The principal or monitor
+        name: String,
+        #[command(flatten)]
+        which: Which,
+        /// Revoke the name although no key of it is known
+        #[arg(long)]
+        force: bool,
+    },
+    /// Put this host's key file in force at its servers, without a restart
+    #[command(after_help = HELP)]
+    Reload {
+        #[command(flatten)]
+        which: Which,
+        /// Reload only the server with this process id
+        #[arg(long, value_name = "PID")]
+        pid: Option<u32>,
+        /// Also if that takes a revocation back, or cuts a server off from its peers
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Which {
+    /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Override a setting; may be given several times
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
+    set: Vec<String>,
+}
+
+/// Takes one step.
+///
+/// # Errors
+/// If the step is out of turn, the cluster is not ready for it, the key file cannot be replaced, or a server refuses it.
+pub fn run(args: &Args) -> Result<ExitCode, Error> {
+    let (Step::Add(which)
+    | Step::Switch { which, .. }
+    | Step::End { which, .. }
+    | Step::Revoke { which, .. }
+    | Step::Reload { which, .. }) = &args.step;
+    let config = load(&locate(which.config.as_deref())?, &which.set)?;
+    if config.settings().cluster.auth == Auth::None && !matches!(args.step, Step::Reload { .. }) {
+        return Err(Error::usage(format!("{}: auth = \"none\": this cluster has no keys", config.path().display())));
+    }
+    let (path, before) = (config.key_path(), config.keyring()?);
+    let source = || Source::cluster(config.path(), &which.set);
+    let in_turn =
+        |after: Result<Keyring, StepError>| after.map_err(|error| Error::usage(format!("{}: {error}", path.display())));
+    let (after, done, then) = match &args.step {
+        Step::Add(_) => {
+            (in_turn(before.clone().add_key(generate()?))?, "added a new key".to_owned(), "run `ordain key switch`")
+        }
+        Step::Switch { force, .. } => {
+            let after = in_turn(before.clone().switch())?;
+            if !force {
+                ready::to_switch(&source()?, KeyId::of(after.current()))?;
+            }
+            let then = "give participants and clients new keys with `ordain keygen`, and run `ordain key end`";
+            (after, "switched to the new key".to_owned(), then)
+        }
+        Step::End { force, quiet_for, .. } => {
+            let after = in_turn(before.clone().end())?;
+            if !force {
+                ready::to_end(&source()?, KeyId::of(after.current()), *quiet_for)?;
+            }
+            (after, "removed the old key".to_owned(), "remove the old keys from the participants")
+        }
+        Step::Revoke { name, force, .. } => {
+            in_turn(before.clone().revoke(name))?;
+            let name = if *force { name.clone() } else { known(name, &config, &before, source)? };
+            let then = "give it a new key with `ordain keygen`, if it needs one";
+            (in_turn(before.clone().revoke(&name))?, format!("revoked the key of {name}"), then)
+        }
+        Step::Reload { pid, force, .. } => {
+            let servers = match pid {
+                Some(pid) => vec![(format!("process {pid}"), Some(*pid))],
+                None => reload::of_this_host(&config, &source()?.look().servers)?,
+            };
+            return reload::all(&servers, &before, *force).map(|()| ExitCode::SUCCESS);
+        }
+    };
+    let previous = file::replace(&path, &before, &after).map_err(|cause| Error::io(path.display(), &cause))?;
+    let (path, previous) = (path.display(), previous.display());
+    out::note(format_args!("{path}: {done}; the file as it was is {previous}. {ROLL_OUT}. Then {then}"));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The principal or monitor that `name` means. It must be in the list that `ordain keygen` keeps, have been revoked
+/// before, or be among the busiest at a server: a misspelt name would leave the stolen key valid.
+fn known(
+    name: &str,
+    config: &Config,
+    ring: &Keyring,
+    source: impl Fn() -> Result<Source, Error>,
+) -> Result<String, Error> {
+    let listed = principals::read(config);
+    let mut names: Vec<String> = listed.split_whitespace().chain(ring.revoked()).map(str::to_owned).collect();
+    if !names.iter().any(|known| known == name) {
+        let flows = source()?.look().servers.into_iter().filter_map(|server| server.flow);
+        names.extend(flows.flat_map(|flow| flow.shares).map(|share| share.principal));
+    }
+    let monitor = format!("{MONITOR}{name}");
+    match [name, &monitor].map(|name| names.iter().any(|known| known == name)) {
+        [true, is_both] => {
+            if is_both {
+                out::note(format_args!(
+                    "ordain: warning: the monitor of this name keeps its key; its full name is {monitor}"
+                ));
+            }
+            Ok(name.to_owned())
+        }
+        [false, true] => Ok(monitor),
+        [false, false] => {
+            let bare = names.iter().map(|known| known.strip_prefix(MONITOR).unwrap_or(known));
+            let near = nearest(name, bare).map(|near| format!(" (did you mean {near}?)")).unwrap_or_default();
+            Err(Error::usage(format!(
+                "nothing was revoked: {} does not list {name}, and no server names it{near}; check the spelling, or use \
+                 --force if its key was made on another host",
+                principals::path(config).display()
+            )))
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The names of the principals that were given keys: `cluster.principals`, beside the cluster key, with one name a line.
+//!
+//! **Why.** Datagrams carry a digest of the name. With this file `ordain status` turns digests back into names, and the
+//! operator knows who needs a new key; `ordain key revoke` checks the spelling with it.
+//! The file grants nothing, and no server reads it.
+//! **Limits**: only the first [`BYTES_MAX`] bytes are read.
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::PathBuf;
+
+use crate::keys::{decode, regular};
+use crate::server::config::Config;
+use crate::server::startup::permissions;
+
+/// Room for 30,000 of the longest names.
+const BYTES_MAX: u64 = 1 << 20;
+
+/// Where the file is.
+pub(crate) fn path(config: &Config) -> PathBuf {
+    config.key_path().with_extension("principals")
+}
+
+/// The text of the file, which is empty if the file cannot be read.
+pub(crate) fn read(config: &Config) -> String {
+    decode(&bytes(config)).unwrap_or_default()
+}
+
+fn bytes(config: &Config) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let _then_it_is_empty = regular::open(&path(config)).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
+    bytes
+}
+
+/// Adds `name` unless the file has it.
+pub(crate) fn record(config: &Config, name: &str) -> io::Result<()> {
+    let text = read(config);
+    if text.split_whitespace().any(|known| known == name) {
+        return Ok(());
+    }
+    if bytes(config).contains(&0) {
+        return Err(io::Error::other("its encoding is not UTF-8"));
+    }
+    let gap = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let mut file = File::options().create(true).append(true).custom_flags(flags).open(path(config))?;
+    if text.is_empty() {
+        // Names are no secret, and `ordain status` needs them whatever the umask was.
+        permissions::hand_over(&path(config), 0o644, 0);
+    }
+    file.write_all(format!("{gap}{name}\n").as_bytes())
+}

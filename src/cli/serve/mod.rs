@@ -1,0 +1,198 @@
+//! `ordain serve`: one server in the foreground.
+
+pub(crate) mod journald;
+pub mod log;
+pub(crate) mod log_rotation;
+use std::io;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use nix::sys::prctl;
+use nix::sys::signal::Signal;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use self::log::Lines;
+use self::log_rotation::Stderr;
+use super::config::warn_if_open;
+use super::target::OneServer;
+use super::{Error, Status, out};
+use crate::engine::net::SocketError;
+use crate::engine::uring::UringError;
+use crate::engine::{clock, huge_pages};
+use crate::server::config::error::{ConfigFault, Faults};
+use crate::server::config::schema::Profile;
+use crate::server::startup::{StartError, permissions, retry, start_unless};
+use crate::server::supervisor::{End, follow, sighup};
+use crate::stats::file::FileError;
+
+const EXAMPLES: &str = "Examples:
+  ordain serve --config d/ordain.toml --id 1
+  ordain serve --config d/ordain.toml --id 1 --set engine.waiting=park
+
+Exit status: 0 stopped in good order; 1 it runs already, or failed while it ran; 2 usage or configuration; 77 permission; \
+69 a failure that may pass, such as a busy port or too little free memory, or it stopped with requests unanswered. Starting \
+it again helps after 1 and 69, never after 2 and 77.";
+
+/// What `ordain serve` takes.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    server: OneServer,
+    /// End when the process with this number ends, which must be this one's parent
+    #[arg(long, value_name = "PID", hide = true)]
+    end_with: Option<u32>,
+}
+
+impl From<StartError> for Error {
+    fn from(error: StartError) -> Self {
+        match error {
+            passing if retry::may_pass(&passing) => Self::unreachable(passing),
+            StartError::Key(key) => key.into(),
+            StartError::Stats(FileError::Make { path, cause }) if cause.kind() == io::ErrorKind::PermissionDenied => {
+                let cause = permissions::explain_state(cause, &path, permissions::parent(&path));
+                Self::permission(format!("{}: {cause}", path.display()))
+            }
+            StartError::Stats(file) if file.is_denied() => Self::permission(file),
+            StartError::Memory(memory) => memory.into(),
+            StartError::Socket(SocketError::Forbidden { .. }) | StartError::Ring(UringError::Forbidden) => {
+                Self::permission(error)
+            }
+            other => Self::usage(other),
+        }
+    }
+}
+
+/// Counts the signals that end a process, SIGINT, SIGTERM and SIGHUP, from now on; SIGHUP stays ignored where it was, as
+/// under `nohup`.
+///
+/// # Errors
+/// If the handlers cannot be installed.
+pub fn count_signals() -> Result<Arc<AtomicUsize>, Error> {
+    count(&[SIGINT, SIGTERM, SIGHUP])
+}
+
+fn count(signals: &[i32]) -> Result<Arc<AtomicUsize>, Error> {
+    let count = Arc::new(AtomicUsize::new(0));
+    for signal in signals.iter().copied() {
+        if signal == SIGHUP && is_ignored(signal) {
+            continue;
+        }
+        register(signal, Arc::clone(&count)).map_err(|cause| Error::io("signal handlers", &cause))?;
+    }
+    Ok(count)
+}
+
+/// Whether this process was started with the signal ignored.
+fn is_ignored(signal: i32) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+    mask & (1 << (signal - 1)) != 0
+}
+
+#[expect(unsafe_code, reason = "installing a signal handler")]
+fn register(signal: i32, count: Arc<AtomicUsize>) -> io::Result<()> {
+    // Relaxed: only a counter; pairs with the loads of its readers.
+    let add = move || {
+        count.fetch_add(1, Ordering::Relaxed);
+    };
+    // SAFETY: the handler only adds to an atomic, which is async-signal-safe.
+    unsafe { signal_hook::low_level::register(signal, add) }.map(|_| ())
+}
+
+/// Sets up logging to stderr, with time stamps unless the journal adds them. Lines that cannot be written are dropped.
+fn log() -> io::Result<Lines> {
+    let under_manager = journald::is_stderr();
+    let to = Lines::start(Stderr::new(), under_manager)?;
+    if under_manager {
+        // The usual message of a panic has no priority.
+        let usual = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            out::error(panic.to_string().replace('\n', " "));
+            usual(panic);
+        }));
+    }
+    let lines = tracing_subscriber::fmt().with_writer(to.clone()).with_target(false).log_internal_errors(false);
+    // The default depends on which features other crates enable.
+    let lines = lines.with_ansi(false);
+    let installed = if under_manager { lines.without_time().try_init() } else { lines.try_init() };
+    // This fails only if a logger is installed already, and then that one is used.
+    drop(installed);
+    Ok(to)
+}
+
+/// Has the system send SIGTERM to this process when its parent ends, whatever ended that.
+///
+/// **Why here.** The kernel clears this setting when a program with file capabilities is executed, so a parent cannot
+/// set it for its child.
+fn end_with(parent: u32) -> Result<(), Error> {
+    prctl::set_pdeathsig(Signal::SIGTERM).map_err(|errno| Error::io("prctl", &errno.into()))?;
+    // The parent may have exited already, and then no signal would come.
+    if std::os::unix::process::parent_id() == parent {
+        Ok(())
+    } else {
+        Err(Error::usage(format!("--end-with {parent}: not this process's parent, or it has ended")))
+    }
+}
+
+/// Runs the server until it is asked to end.
+///
+/// # Errors
+/// What keeps it from starting; status 69 if that may pass, or if it could not finish what it held.
+pub fn run(args: &Args) -> Result<ExitCode, Error> {
+    sighup::catch().map_err(|cause| Error::io("signal handlers", &cause))?;
+    let (since, signals) = (clock::monotonic(), count(&[SIGINT, SIGTERM])?);
+    // Relaxed: only a count of signals; pairs with the handler's add.
+    let is_stopped = || signals.load(Ordering::Relaxed) > 0;
+    let ended = serve(args, &signals, &is_stopped);
+    if ended.as_ref().is_err_and(|error| error.status() == Status::Unreachable) {
+        retry::before_restart(since, &is_stopped);
+    }
+    ended
+}
+
+/// Gives status 69 to a configuration that a failing disk or a shortage kept from being read.
+fn unread(error: Error) -> Error {
+    let may_pass =
+        |fault: &ConfigFault| matches!(fault, ConfigFault::Read { source, .. } if retry::is_shortage(source));
+    if error.cause::<Faults>().is_some_and(|faults| faults.iter().any(may_pass)) {
+        Error::unreachable(error)
+    } else {
+        error
+    }
+}
+
+fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool) -> Result<ExitCode, Error> {
+    let config = args.server.load().map_err(unread)?;
+    warn_if_open(&config);
+    let id = args.server.id(&config)?;
+    if let Some(parent) = args.end_with {
+        end_with(parent)?;
+    }
+    // The laptop profile has no memory to spare.
+    if config.settings().ledger.profile != Profile::Laptop {
+        huge_pages::gather();
+    }
+    let log = log().map_err(|cause| StartError::System { what: "the log's thread", cause })?;
+    let mut server = match start_unless(&config, id, is_stopped) {
+        Err(StartError::Stopped) => {
+            tracing::info!("asked to stop before it had started");
+            log.finish();
+            return Ok(ExitCode::SUCCESS);
+        }
+        started => started.inspect_err(|_| log.finish())?,
+    };
+    server.reload.listen(Arc::new(move |rings| super::status::keys::of_peers(&config, id, rings)));
+    huge_pages::lock();
+    let end = follow(server, signals);
+    log.finish();
+    match end {
+        End::Drained => Ok(ExitCode::SUCCESS),
+        End::Cut { left } => Err(Error::unreachable(format!(
+            "server {id} ended with {left} requests unanswered: too few other servers answered"
+        ))),
+        End::Died => Err(Error::no(format!("server {id}: a core ended by itself; the log above says why"))),
+    }
+}

@@ -1,0 +1,261 @@
+//! Collects the status of servers: from their stats files if those are on this host, otherwise by asking them.
+//!
+//! **Why files first.** Reading a file costs the server nothing, gives more than a reply, and shows how a dead server
+//! ended. Unless the file shows a live server, the server is asked too: its disk may stand still, `/proc` may hide
+//! it, or it may run on another host now.
+//! **Invariants**: a cluster always yields one report for each server, in the order of their ids.
+//! **Not here**: what reports mean ([`super::report`], [`super::verdict`]).
+use std::io::{self, ErrorKind::NotADirectory, ErrorKind::NotFound};
+use std::path::{Path, PathBuf};
+
+use super::background::Background;
+use super::report::{Moment, Report};
+use super::verdict::{hearer, is_live};
+use super::{keys, other_instances, remote};
+use crate::cli::config::{load, locate};
+use crate::cli::target::{Target, instance};
+use crate::cli::{Error, Status};
+use crate::client::cluster::Cluster;
+use crate::engine::clock;
+use crate::server::config::Config;
+use crate::stats::file_name;
+use crate::stats::read::{ReadError, Snapshot};
+use crate::types::Span;
+
+/// How long a stats file is waited for, if its server can be asked instead, and if not.
+const FILE_PATIENCE: Span = Span::secs(2);
+const ONLY_FILE_PATIENCE: Span = Span::secs(10);
+/// A server that others hear this long after its end here runs on another host now.
+const MOVED_MS: f64 = 2_000.0;
+
+/// The flags that select the servers.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Files {
+    /// The configuration: all its servers are shown [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    #[arg(long, value_name = "FILE", conflicts_with = "files")]
+    config: Option<PathBuf>,
+    /// Override a setting of the configuration; may be given several times
+    #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "files")]
+    set: Vec<String>,
+    /// Without a configuration: the servers' client addresses, all of them, in the order of their ids
+    #[arg(long, value_name = "HOST:PORT,...", num_args = 1.., requires = "key", conflicts_with_all = ["config", "set", "files"])]
+    servers: Vec<String>,
+    /// Ask with a monitor's key, made by `ordain keygen --monitor`, instead of the cluster key
+    #[arg(long, value_name = "FILE", conflicts_with = "files")]
+    key: Option<PathBuf>,
+    /// Stats files: show only these servers, and ask none
+    #[arg(value_name = "STATSFILE")]
+    files: Vec<PathBuf>,
+}
+
+/// Where the status comes from.
+pub(crate) enum Source {
+    /// These stats files.
+    Files(Vec<PathBuf>),
+    /// A whole cluster; without its key no server can be asked.
+    Cluster(Box<Config>, Result<Cluster, Error>),
+    /// A whole cluster, whose servers are all asked.
+    Addresses(Cluster),
+}
+
+impl Files {
+    /// What the flags name.
+    ///
+    /// # Errors
+    /// What is wrong with the configuration.
+    pub(crate) fn source(&self) -> Result<Source, Error> {
+        if !self.files.is_empty() {
+            return Ok(Source::Files(self.files.clone()));
+        }
+        let Some(key) = &self.key else { return Source::cluster(&locate(self.config.as_deref())?, &self.set) };
+        let (config, set, servers) = (self.config.clone(), self.set.clone(), self.servers.clone());
+        let cluster = Target { config, set, servers, key: Some(key.clone()) }.cluster()?;
+        keys::may_read_status(key, &cluster.name)?;
+        // Stats files would hide that the servers do not accept the key.
+        Ok(Source::Addresses(cluster))
+    }
+}
+
+/// The collected status of the servers.
+pub(crate) struct ServerReports {
+    /// The servers.
+    pub(crate) servers: Vec<Report>,
+    /// Whether these are all servers of a cluster.
+    pub(crate) is_cluster: bool,
+    /// Files that could not be read.
+    pub(crate) unread: Vec<Error>,
+}
+
+impl Source {
+    /// The cluster of the configuration at `path`, with the overrides in `set`.
+    pub(crate) fn cluster(path: &Path, set: &[String]) -> Result<Self, Error> {
+        let config = load(path, set)?;
+        let target = Target { config: Some(path.to_owned()), set: set.to_vec(), servers: Vec::new(), key: None };
+        let cluster = target.cluster().inspect_err(|error| {
+            crate::cli::out::note(format_args!("ordain: {error}; only servers of this host are shown"));
+        });
+        Ok(Self::Cluster(Box::new(config), cluster))
+    }
+
+    /// The source's name, for display.
+    pub(crate) fn name(&self) -> String {
+        match self {
+            Self::Files(_) => "stats files".to_owned(),
+            Self::Addresses(cluster) => cluster.name.clone(),
+            Self::Cluster(config, _) => config.path().display().to_string(),
+        }
+    }
+
+    /// Collects the status once.
+    pub(crate) fn look(&self) -> ServerReports {
+        match self {
+            Self::Files(files) => {
+                let mut seen = ServerReports { servers: Vec::new(), is_cluster: false, unread: Vec::new() };
+                for (file, read) in files.iter().zip(files.chunks(1).flat_map(|one| read_all(one, ONLY_FILE_PATIENCE)))
+                {
+                    match read {
+                        Ok(report) => seen.servers.push(report),
+                        Err(error) => seen.unread.push(told(file, error)),
+                    }
+                }
+                seen
+            }
+            Self::Cluster(config, cluster) => look_at(config, cluster),
+            Self::Addresses(cluster) => {
+                ServerReports { servers: super::ask_all(cluster), is_cluster: true, unread: Vec::new() }
+            }
+        }
+    }
+
+    /// An error if no server answers and none has run on this host.
+    pub(crate) fn nobody(&self, seen: &ServerReports) -> Option<Error> {
+        if matches!(self, Self::Addresses(_)) && seen.servers.iter().all(|server| server.running.is_none()) {
+            return Some(Error::unreachable(super::verdict::Verdict::of(&seen.servers).line));
+        }
+        let Self::Cluster(config, _) = self else { return None };
+        let may_run = |server: &Report| {
+            server.told_by.is_some()
+                || server.denied.is_some()
+                || matches!(server.not_told, Some("older_version" | "stranger"))
+        };
+        if !seen.unread.is_empty() || seen.servers.iter().any(may_run) {
+            return None;
+        }
+        if seen.servers.iter().any(|server| server.not_told == Some("no_key")) {
+            return Some(Error::no(
+                "no server has a stats file on this host, and none can be asked: see the line above",
+            ));
+        }
+        let files: Vec<PathBuf> = files(config).collect();
+        let range = files.first().zip(files.last()).map(|(first, last)| {
+            if first == last {
+                first.display().to_string()
+            } else {
+                format!("{} to {}", first.display(), last.display())
+            }
+        });
+        // A closed port is reported at once, so a silent server may still be running.
+        let others = if seen.servers.iter().any(|server| server.not_told == Some("no_answer")) {
+            ". If servers run on other hosts, look whether this one reaches their client ports (UDP), and whether the cluster key \
+             here is theirs"
+        } else {
+            ""
+        };
+        Some(Error::no(format!(
+            "no server of {} answers, and none has run on this host: none of {} is there; start one with `ordain serve`, or \
+             give the --set state_dir=... that it was started with{others}",
+            config.path().display(),
+            range.unwrap_or_default()
+        )))
+    }
+}
+
+/// Where the stats files of a configuration's servers would lie on this host.
+fn files(config: &Config) -> impl Iterator<Item = PathBuf> + '_ {
+    let ids = config.servers().iter().map(|server| server.id);
+    ids.map(|id| config.state_dir(id).join(file_name(id.id())))
+}
+
+/// Reads stats files at the same time. A disk that hangs costs `patience`, and the thread that waits for it.
+fn read_all(files: &[PathBuf], patience: Span) -> Vec<Result<Report, ReadError>> {
+    let until = clock::monotonic().plus(patience);
+    let readers: Vec<_> = files.iter().cloned().map(|file| Background::start(move || read(&file))).collect();
+    let late = |file: &PathBuf| {
+        let cause = io::Error::new(io::ErrorKind::TimedOut, "its disk does not answer, which the order does not need");
+        Err(ReadError::Io { path: file.clone(), cause })
+    };
+    readers.into_iter().zip(files).map(|(reader, file)| reader.result(until).unwrap_or_else(|| late(file))).collect()
+}
+
+fn read(file: &Path) -> Result<Report, ReadError> {
+    let moment = || Moment { wall_ns: clock::realtime().get(), local_ns: clock::monotonic().get() };
+    Snapshot::read(file).map(|snapshot| Report::new(file, &snapshot, moment()))
+}
+
+fn look_at(config: &Config, cluster: &Result<Cluster, Error>) -> ServerReports {
+    let files: Vec<PathBuf> = files(config).collect();
+    let local = read_all(&files, FILE_PATIENCE);
+    let remembered =
+        instance::agreed(local.iter().flatten().filter_map(|report| instance::parse(report.instance.as_ref()?).ok()));
+    let unknown: Vec<usize> = (0..local.len()).filter(|at| !local[*at].as_ref().is_ok_and(is_live)).collect();
+    let denied_key = cluster.as_ref().err().filter(|error| error.status() == Status::Permission);
+    let denied = denied_key.map(|_| config.key_path().display().to_string());
+    let no_key = |at: &usize| Report { denied: denied.clone(), ..Report::untold(id(*at), files.len(), "no_key") };
+    let asked = cluster.as_ref().map_or_else(|_| unknown.iter().map(no_key).collect(), |to| remote::all(to, &unknown));
+    let (mut asked, mut unread) = (asked.into_iter(), Vec::new());
+    let mut one = |(found, file): (Result<Report, ReadError>, &PathBuf)| match found {
+        Ok(report) if is_live(&report) => Some(report),
+        found => Some(combine(asked.next()?, found, file, &mut unread)),
+    };
+    let mut servers: Vec<Report> = local.into_iter().zip(&files).filter_map(&mut one).collect();
+    other_instances::mark(&mut servers, remembered);
+    for at in 0..servers.len() {
+        let file = &servers[at];
+        let has_ended = file.running == Some(false) && file.written_ago_ms.is_some_and(|ms| ms > MOVED_MS);
+        if let Some(why) = file.not_told.filter(|_| has_ended && hearer(id(at).into(), &servers).is_some()) {
+            servers[at] = if why == "no_key" { no_key(&at) } else { Report::untold(id(at), files.len(), why) };
+        }
+    }
+    keys::name_users(&mut servers, config);
+    ServerReports { servers, is_cluster: true, unread }
+}
+
+/// The report of a server whose stats file does not show it live, and what came of asking it.
+fn combine(answer: Report, found: Result<Report, ReadError>, file: &Path, unread: &mut Vec<Error>) -> Report {
+    // A server that replies is running, so its file is held up by the disk, or is of an earlier incarnation.
+    if answer.running.is_some() || answer.not_told == Some("older_version") {
+        return answer;
+    }
+    match found {
+        Ok(report) => {
+            let denied = answer.denied.filter(|_| report.running != Some(false) && !report.paused);
+            Report { not_told: answer.not_told, denied, ..report }
+        }
+        Err(ReadError::Io { cause, .. }) if cause.kind() == io::ErrorKind::PermissionDenied => {
+            let denied = (answer.not_told != Some("port_closed")).then(|| file.display().to_string());
+            Report { denied: answer.denied.clone().or(denied), ..answer }
+        }
+        Err(ReadError::Io { cause, .. }) if [NotFound, NotADirectory].contains(&cause.kind()) => answer,
+        Err(error) => {
+            unread.push(told(file, error));
+            answer
+        }
+    }
+}
+
+fn id(place: usize) -> u8 {
+    u8::try_from(place + 1).unwrap_or(0)
+}
+
+fn told(file: &Path, error: ReadError) -> Error {
+    match error {
+        ReadError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => Error::permission(format!(
+            "{}: permission denied; use sudo, or ask its server with --config FILE",
+            file.display()
+        )),
+        ReadError::Io { ref cause, .. } if cause.kind() == io::ErrorKind::TimedOut => Error::unreachable(error),
+        ReadError::Io { cause, .. } => Error::file("STATSFILE", file, &cause),
+        error @ ReadError::Replaced { .. } => Error::unreachable(error),
+        error @ ReadError::Front { .. } => Error::new(Status::Usage, error),
+    }
+}

@@ -1,0 +1,200 @@
+//! The keys that servers hold, and who still uses an old one: the field `keys` of `ordain status --json`, and its lines for
+//! people.
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::remote;
+use super::report::Report;
+use super::verdict::is_live;
+use crate::cli::Error;
+use crate::cli::key::principals;
+use crate::client::cluster::Cluster;
+use crate::keys::LOCAL;
+use crate::keys::digest::{KeyDigest, RingDigest};
+use crate::keys::keyring::{KeyId, KeySlot, Keyring};
+use crate::server::config::Config;
+use crate::server::config::server_list::addresses;
+use crate::server::order::peer_resolver::NOWHERE;
+use crate::stats::read::ReadBlock;
+use crate::types::ServerId;
+use crate::wire::auth::{MONITOR, principal_id};
+
+mod compare;
+
+pub(super) use compare::amend;
+
+/// Figures that are older than this do not show who uses an old key now.
+const FRESH_MS: f64 = 1_000.0;
+
+/// One server's cluster keys, by their public ids.
+#[derive(Debug, Serialize)]
+pub struct Keys {
+    /// The key that it seals with.
+    pub current: String,
+    /// The new key that it also accepts, after `ordain key add`.
+    pub next: Option<String>,
+    /// The old key that it still accepts, after `ordain key switch`.
+    pub old: Option<String>,
+    /// The number of revocations under the current key.
+    pub revocations: u64,
+    /// The principals that it has heard last with an old key.
+    pub old_users: Vec<OldUser>,
+    /// The same for servers with the same keys and revocations. An older version tells neither this nor the next two.
+    pub digest: Option<String>,
+    /// How long it has had these keys: since its start, or the last reload that changed them.
+    pub age_ms: Option<u64>,
+    /// Whether a reload has refused its key file, which has not been put right since.
+    pub file_refused: Option<bool>,
+    #[serde(skip)]
+    pub(crate) ring: RingDigest,
+    /// What the key file of this host holds, if it can be read.
+    #[serde(skip)]
+    file: Option<RingDigest>,
+}
+
+/// A principal that used a key derived from the old cluster key.
+#[derive(Debug, Serialize)]
+pub struct OldUser {
+    /// The digest of its name.
+    pub id: String,
+    /// Its name, if this host knows it.
+    pub name: Option<String>,
+    /// The time since it last used that key.
+    pub idle_ms: u64,
+}
+
+impl Keys {
+    fn new(ring: RingDigest, age_ms: Option<u64>) -> Self {
+        let second = |slot| ring.second_id(slot).map(|id| id.to_string());
+        Self {
+            current: ring.current.id.to_string(),
+            next: second(KeySlot::Next),
+            old: second(KeySlot::Old),
+            revocations: ring.current.revocations,
+            old_users: Vec::new(),
+            digest: age_ms.map(|_| ring.hex()),
+            age_ms,
+            file_refused: None,
+            ring,
+            file: None,
+        }
+    }
+
+    pub(super) fn of(house: &ReadBlock) -> Option<Self> {
+        let key = |id, revocations, digest| {
+            let term = |at| house.metric(digest)?.value(at)?.try_into().ok();
+            let (id, revocations) = (house.value(id).filter(|id| *id != 0)?, house.value(revocations).unwrap_or(0));
+            Some(KeyDigest { id: KeyId(id), revocations, terms: std::array::from_fn(|at| term(at).unwrap_or(0)) })
+        };
+        let second = |(slot, id)| Some((slot, key(id, "key_second_revocations", "key_second_digest")?));
+        let second = [(KeySlot::Next, "key_next"), (KeySlot::Old, "key_old")].into_iter().find_map(second);
+        let ring = RingDigest { current: key("key_current", "key_revocations", "key_digest")?, second };
+        let users = house.metric("old_key_user")?.values().zip(house.metric("old_key_idle_ms")?.values());
+        let user = |((_, id), (_, idle_ms))| (id != 0).then(|| OldUser { id: digits(id), name: None, idle_ms });
+        // A short datagram cuts an answer off, and this is the last row about keys.
+        let age_ms = house.metric("key_second_digest").and(house.value("key_age_ms"));
+        let file_refused = house.value("key_file_refused").map(|refused| refused == 1);
+        Some(Self { old_users: users.filter_map(user).collect(), file_refused, ..Self::new(ring, age_ms) })
+    }
+
+    /// The keys in a few words.
+    pub(super) fn words(&self) -> String {
+        self.ring.to_string()
+    }
+
+    /// For how long, up to now, a server would have noticed an old key.
+    pub(crate) fn watched_ms(server: &Report) -> Option<u64> {
+        let keys = held_by(server).filter(|_| server.written_ago_ms.is_some_and(|ms| ms < FRESH_MS))?;
+        // The release that has no reloads tells no retention either. A newer server's answer may have been cut off.
+        let since_start = server.uptime_ms.filter(|_| server.retention.is_none());
+        keys.age_ms
+            .or(since_start.and_then(|ms| u64::try_from(Duration::try_from_secs_f64(ms / 1e3).ok()?.as_millis()).ok()))
+    }
+}
+
+/// Servers leave any other principal's question unanswered, which would look like an outage.
+pub(super) fn may_read_status(key: &Path, name: &str) -> Result<(), Error> {
+    if name == LOCAL || name.starts_with(MONITOR) {
+        return Ok(());
+    }
+    Err(Error::permission(format!(
+        "{}: the key of principal {name} cannot read status; make one that can with `ordain keygen --monitor NAME FILE`",
+        key.display()
+    )))
+}
+
+/// Asks the peers of server `me` for their keys, with one keyring after the other.
+pub(crate) fn of_peers(config: &Config, me: ServerId, rings: [&Keyring; 2]) -> Vec<(u8, Option<RingDigest>)> {
+    let found = addresses(config.servers(), |server| server.client_port);
+    let servers: Vec<_> = found.into_iter().map(|address| address.unwrap_or(NOWHERE)).collect();
+    let mut told = vec![None; servers.len()];
+    for identity in rings.into_iter().filter_map(|ring| ring.identity(LOCAL).ok()) {
+        let cluster =
+            Cluster { payload_max: config.settings().wire.payload, ..Cluster::new(servers.clone(), &identity) };
+        let silent: Vec<usize> = (0..told.len()).filter(|at| *at != me.place() && told[*at].is_none()).collect();
+        for (at, report) in silent.iter().zip(remote::all(&cluster, &silent)) {
+            told[*at] = report.keys.map(|keys| keys.ring);
+        }
+    }
+    (1..).zip(told).filter(|(id, _)| *id != me.id()).collect()
+}
+
+fn digits(principal: u64) -> String {
+    format!("{principal:016x}")
+}
+
+/// Adds what this host knows: its key file, and the names of the users of old keys, from the list that `ordain keygen`
+/// keeps and from the names that flow control has heard.
+pub(super) fn name_users(servers: &mut [Report], config: &Config) {
+    let file = config.keyring().ok().map(|ring| RingDigest::of(&ring));
+    servers.iter_mut().flat_map(|server| &mut server.keys).for_each(|keys| keys.file = file);
+    if servers.iter().flat_map(|server| &server.keys).all(|keys| keys.old_users.is_empty()) {
+        return;
+    }
+    let listed = principals::read(config);
+    let shares = servers.iter().flat_map(|server| &server.flow).flat_map(|flow| &flow.shares);
+    let known = listed.split_whitespace().chain([LOCAL]).chain(shares.map(|share| share.principal.as_str()));
+    let names: BTreeMap<String, String> =
+        known.filter_map(|name| Some((digits(principal_id(name).ok()?.get()), name.to_owned()))).collect();
+    for user in servers.iter_mut().flat_map(|server| &mut server.keys).flat_map(|keys| &mut keys.old_users) {
+        user.name = names.get(&user.id).cloned();
+    }
+}
+
+/// The keys of a server that runs. The stats file of an ended server says nothing about its next start.
+pub(crate) fn held_by(server: &Report) -> Option<&Keys> {
+    server.keys.as_ref().filter(|_| is_live(server))
+}
+
+/// Lists the principals that used an old key at any server in the last `within_ms`, if there are any.
+pub(crate) fn old_users(servers: &[Report], within_ms: u64) -> Option<String> {
+    let mut idle = BTreeMap::new();
+    let users = servers.iter().filter_map(held_by).flat_map(|keys| &keys.old_users);
+    for user in users.filter(|user| user.idle_ms <= within_ms) {
+        let least = idle.entry(user.name.clone().unwrap_or_else(|| format!("id {}", user.id))).or_insert(u64::MAX);
+        *least = user.idle_ms.min(*least);
+    }
+    let users: Vec<String> = idle.iter().map(|(name, ms)| format!("{name} ({} s ago)", ms / 1_000)).collect();
+    (!users.is_empty()).then(|| users.join(", "))
+}
+
+/// The lines below the table of servers. There are none unless a change is under way or the servers differ.
+pub(super) fn lines(servers: &[Report]) -> String {
+    let held: Vec<(u64, &Keys)> = servers.iter().filter_map(|server| server.id.zip(held_by(server))).collect();
+    let first = held.iter().find_map(|(_, keys)| keys.digest.as_ref());
+    let is_same =
+        |keys: &Keys| keys.words() == held[0].1.words() && keys.digest.as_ref().is_none_or(|own| Some(own) == first);
+    if held.iter().all(|(_, keys)| keys.ring.second.is_none() && is_same(keys)) {
+        return String::new();
+    }
+    let mut text: String = held.iter().map(|(id, keys)| format!("server {id} has key {}\n", keys.words())).collect();
+    if held.iter().any(|(_, keys)| keys.old.is_some()) {
+        let watched = servers.iter().filter_map(Keys::watched_ms).min().unwrap_or(0) / 1_000;
+        let users = old_users(servers, u64::MAX).unwrap_or_else(|| format!("nobody in the last {watched} s"));
+        text += &format!("old keys were used by {users}\n");
+    }
+    text
+}

@@ -1,0 +1,84 @@
+//! Finds the servers of another instance among those that answer at the cluster's addresses, so that no command takes
+//! their state for the cluster's ([`crate::client::instance_quorum`]).
+//!
+//! **Invariants**: a stranger's report holds nothing but its instance, and whether it has lost that. A lost one may be
+//! of this cluster, on a host that has missed `ordain new-instance`.
+use super::report::Report;
+use super::verdict::{is_live, is_member};
+use crate::cli::target::instance;
+use crate::client::instance_quorum::Census;
+use crate::types::{Instance, ServerId};
+
+/// The instance that a live server belongs to, which may be [`Instance::NONE`].
+fn named(server: &Report) -> Option<Instance> {
+    let instance = server.instance.as_deref().and_then(|text| instance::parse(text).ok());
+    is_live(server).then(|| instance.unwrap_or(Instance::NONE))
+}
+
+/// Replaces the reports of strangers. Returns the cluster's own instance: the majority's, or else the one that is `known`.
+pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<Instance> {
+    let mut census = Census::new(servers.len());
+    for (id, server) in (0..).map_while(ServerId::from_place).zip(&*servers) {
+        named(server).into_iter().for_each(|named| census.note(id, named));
+    }
+    let own = census.majority().or(known);
+    for (id, named) in census.strangers(own.unwrap_or(Instance::NONE)) {
+        let server = &servers[id.place()];
+        // A member is in touch with a majority, which must then be elsewhere.
+        let is_outvoted = 2 * census.heard().filter(|(_, other)| *other != named).count() > servers.len();
+        let is_disputed = census.strangers(named).next().is_some() || (is_outvoted && is_member(server));
+        let state = server.state.filter(|state| *state == "lost");
+        if own.is_some() || (is_disputed && state.is_none()) {
+            let stranger = Report::untold(id.id(), servers.len(), "stranger");
+            servers[id.place()] = Report { stranger: Some(named.to_string()), state, ..stranger };
+        }
+    }
+    own
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::status::verdict::Verdict;
+
+    /// Which servers are strangers, of live ones in these states and instances; 0 is none, and `None` a silent server.
+    fn strangers(all: [Option<(&'static str, u64)>; 3], known: Option<u64>) -> (Vec<u64>, String) {
+        let report = |(id, server): (u8, Option<(&'static str, u64)>)| {
+            let silent = Report::untold(id, 3, "no_answer");
+            let Some((state, instance)) = server else { return silent };
+            let instance = (instance != 0).then(|| Instance::new(instance).to_string());
+            Report { running: Some(true), frozen: Some(false), not_told: None, state: Some(state), instance, ..silent }
+        };
+        let mut servers: Vec<Report> = (1..).zip(all).map(report).collect();
+        mark(&mut servers, known.map(Instance::new));
+        let ids = servers.iter().filter(|server| server.stranger.is_some()).filter_map(|server| server.id);
+        (ids.collect(), Verdict::of(&servers).line)
+    }
+
+    #[test]
+    fn a_stranger_never_vouches_for_the_cluster() {
+        let stranger = Some(("member", 8));
+        for (own, known, marked, verdict) in [
+            ([Some(("member", 7)), Some(("member", 7))], Some(8), &[3][..], "orders, but"),
+            ([Some(("lost", 7)), Some(("lost", 7))], None, &[3], "does not order"),
+            ([Some(("no_quorum", 0)), Some(("no_quorum", 0))], None, &[3], "does not order"),
+            ([Some(("no_quorum", 7)), None], Some(7), &[3], "not known"),
+            ([Some(("no_quorum", 7)), None], None, &[1, 3], "not known"),
+            ([None, None], Some(7), &[3], "not known"),
+        ] {
+            let (found, line) = strangers([own[0], own[1], stranger], known);
+            assert_eq!(found, marked, "{own:?}");
+            assert!(line.starts_with(verdict) && line.contains("instance 0000000000000008"), "{own:?}: {line}");
+        }
+    }
+
+    #[test]
+    fn a_survivor_is_no_stranger_and_a_lost_server_may_be_one() {
+        let (fresh, member) = (Some(("no_quorum", 0)), Some(("member", 7)));
+        for all in [[fresh, fresh, Some(("no_quorum", 7))], [None, None, member], [None, None, Some(("lost", 6))]] {
+            assert_eq!(strangers(all, None).0, [0; 0], "{all:?}");
+        }
+        let (found, line) = strangers([member, member, Some(("lost", 6))], None);
+        assert!(found == [3] && line.contains("correct the address") && line.contains("its log says"), "{line}");
+    }
+}

@@ -1,0 +1,157 @@
+//! Asks servers for their status over the network ([`crate::wire::status`]).
+//!
+//! **Why a thread and a socket for each.** All are asked at once, and the kernel tells a connected socket that nobody listens
+//! at the other end, so a server that is down is known at once and not after [`PATIENCE`].
+//! **Sizes.** An answer is no longer than its question, so the question is as long as the path is known to carry. If it
+//! gets no answer, shorter ones follow. If figures may have been cut off, one of full length follows, in fragments.
+//! **Limits**: [`PATIENCE`] in all. **Not here**: what the answers mean ([`super::report`]).
+use std::io::ErrorKind;
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use serde_json::{Map, json};
+
+use super::report::{Moment, Report};
+use crate::client::cluster::Cluster;
+use crate::engine::{clock, route};
+use crate::stats::digest::unpack;
+use crate::stats::read::Snapshot;
+use crate::types::{Instance, Refusal, SessionId, Span};
+use crate::wire::auth::principal_id;
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::client::{ToClient, parse_to_client};
+use crate::wire::status::{Look, StateView};
+use crate::wire::{
+    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_DEFAULT, PAYLOAD_MAX, PAYLOAD_MIN, body_max, open_server,
+    seal_client,
+};
+
+/// How long an answer is waited for.
+pub(super) const PATIENCE: Span = Span::millis(1_000);
+/// Interval between retries.
+const AGAIN: Duration = Duration::from_millis(200);
+/// Limits on the size of the question, attempt by attempt. Every IPv6 path carries 1232 bytes.
+const SIZES: [usize; 5] = [PAYLOAD_DEFAULT, 1_232, PAYLOAD_DEFAULT, 1_232, PAYLOAD_MIN];
+/// An answer that leaves less of its room than this may lack rows.
+const ROW_MAX: usize = 128;
+
+/// The status of each of these servers; `places` count from 0.
+pub(super) fn all(cluster: &Cluster, places: &[usize]) -> Vec<Report> {
+    std::thread::scope(|scope| {
+        let asked: Vec<_> = places.iter().map(|place| scope.spawn(|| one(cluster, *place))).collect();
+        let untold = |place: usize| untold(cluster, place, "no_answer");
+        asked.into_iter().zip(places).map(|(asked, place)| asked.join().unwrap_or_else(|_| untold(*place))).collect()
+    })
+}
+
+fn untold(cluster: &Cluster, place: usize, why: &'static str) -> Report {
+    Report::untold(u8::try_from(place + 1).unwrap_or(0), cluster.servers.len(), why)
+}
+
+fn one(cluster: &Cluster, place: usize) -> Report {
+    let Some(address) = cluster.servers.get(place) else { return untold(cluster, place, "no_answer") };
+    match exchange(cluster, *address) {
+        Ok(report) => report,
+        Err(why) => untold(cluster, place, why),
+    }
+}
+
+/// Asks until the server replies, or returns why it did not.
+fn exchange(cluster: &Cluster, server: SocketAddr) -> Result<Report, &'static str> {
+    let silent = |_| "no_answer";
+    let socket = UdpSocket::bind(Cluster::local_for(server)).map_err(silent)?;
+    socket.connect(server).map_err(silent)?;
+    let nonce = u32::try_from(clock::monotonic().get() & u64::from(u32::MAX)).unwrap_or(0);
+    let (full, until) = (cluster.payload_max.min(PAYLOAD_DEFAULT), clock::monotonic().plus(PATIENCE));
+    let ask = |size: usize| {
+        let left = Duration::from_nanos(until.since(clock::monotonic()).get());
+        attempt(cluster, &socket, (nonce, size), AGAIN.min(left))
+    };
+    for most in SIZES {
+        let size = route::carries(server).unwrap_or(full).clamp(PAYLOAD_MIN, full).min(most);
+        match ask(size)? {
+            Some((report, len)) if size < full && len + ROW_MAX > size => {
+                return Ok(ask(full).ok().flatten().map_or(report, |(whole, _)| whole));
+            }
+            Some((report, _)) => return Ok(report),
+            None => {}
+        }
+    }
+    Err("no_answer")
+}
+
+/// Sends one question of `size` bytes. Returns the report and the length of its datagram, if it comes within `wait`.
+fn attempt(
+    cluster: &Cluster,
+    socket: &UdpSocket,
+    (nonce, size): (u32, usize),
+    wait: Duration,
+) -> Result<Option<(Report, usize)>, &'static str> {
+    let (question, begun) = (question(cluster, nonce, size).ok_or("no_answer")?, clock::monotonic());
+    if socket.send(&question).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+        return Err("port_closed");
+    }
+    let mut buffer = [0; PAYLOAD_MAX];
+    loop {
+        let left = wait.saturating_sub(Duration::from_nanos(clock::monotonic().since(begun).get()));
+        if left.is_zero() || socket.set_read_timeout(Some(left)).is_err() {
+            return Ok(None);
+        }
+        match socket.recv(&mut buffer) {
+            Ok(len) => {
+                if let Some(told) = answer(cluster, nonce, &buffer[..len]) {
+                    return told.map(|report| Some((report, len)));
+                }
+            }
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err("port_closed"),
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            // The time is up, or ICMP says that the question was too long.
+            Err(_) => return Ok(None),
+        }
+    }
+}
+
+fn question(cluster: &Cluster, nonce: u32, size: usize) -> Option<Vec<u8>> {
+    let mut datagram = vec![0; size];
+    let body_max = body_max(datagram.len());
+    let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max]);
+    Look { nonce, room: body_max - HEAD_LEN }.put(&mut body).ok()?;
+    let len = body.len();
+    let principal = principal_id(&cluster.name).ok()?;
+    let envelope = ClientEnvelope { instance: Instance::NONE, principal, session: SessionId::default() };
+    let len = seal_client(&mut datagram, &envelope, len, &cluster.key);
+    datagram.truncate(len);
+    Some(datagram)
+}
+
+/// Parses a reply; none if the datagram does not answer this request.
+fn answer(cluster: &Cluster, nonce: u32, datagram: &[u8]) -> Option<Result<Report, &'static str>> {
+    let (envelope, body) = match open_server(datagram, principal_id(&cluster.name).ok()?, &cluster.key).ok()? {
+        Opened::Body(envelope, body) => (envelope, body),
+        Opened::OtherVersion(..) => return Some(Err("older_version")),
+    };
+    parse_to_client(body, envelope.session).ok()?.find_map(|(_, message)| match message {
+        ToClient::State(state) if state.nonce == nonce => Some(Ok(report(&state))),
+        // A server that does not support LOOK refuses the datagram.
+        ToClient::Refused(refused) if matches!(refused.reason, Refusal::Malformed | Refusal::Version) => {
+            Some(Err("older_version"))
+        }
+        _ => None,
+    })
+}
+
+fn report(state: &StateView<'_>) -> Report {
+    let [major, minor, patch] = state.version;
+    let labels = [
+        ("id", json!(state.server)),
+        ("servers", json!(state.servers)),
+        ("version", json!(format!("{major}.{minor}.{patch}"))),
+    ];
+    let labels: Map<_, _> = labels.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    let read = Snapshot { labels, started_ns: state.started_ns, blocks: unpack(state.figures), ..Snapshot::default() };
+    // By the server's own clocks: its wall clock need not agree with this host's.
+    let house = |name: &str| read.block("house").and_then(|house| house.value(name)).unwrap_or(0);
+    let since = state.now_ns.saturating_sub(house("written_local_ns"));
+    let now = Moment { wall_ns: house("written_ns").saturating_add(since), local_ns: state.now_ns };
+    Report::asked(&read, now)
+}

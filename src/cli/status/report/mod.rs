@@ -1,0 +1,577 @@
+//! What a server says, in its stats file or when asked, as the fields of `ordain status`.
+//!
+//! **Why a struct.** The fields are a promise to scripts; here each is declared, in the order they are printed.
+//! **Invariants**: a field whose part does not exist is null, never an invented number; so is one that the file does not
+//! have (it may be of another version of this program).
+//! **Not here**: reading files ([`crate::stats::read`]).
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use super::flow::Flow;
+use super::keys::Keys;
+use super::limits::Usage;
+use super::metrics::metrics;
+use super::retention::Retention;
+use super::slow::SlowServer;
+use crate::protocol::replica::InForce;
+use crate::stats::cells::Distribution;
+use crate::stats::errors::Noted;
+use crate::stats::metrics::{Ended, State};
+use crate::stats::poisson_bounds::Share;
+use crate::stats::read::{ReadBlock, Snapshot};
+use crate::stats::warnings::SecondProcess;
+use crate::types::Instance;
+
+mod view;
+
+use self::view::View;
+
+/// A peer does not count for a majority if it or this server has not heard the other for this long.
+const HEARD_WITHIN_MS: f64 = 1_000.0;
+
+/// Where requests spend their time on a server; `majority_wait` and `promise_wait` are parts of `order`.
+pub const STAGES: [&str; 5] = ["ring_wait", "order", "majority_wait", "promise_wait", "answer_wait"];
+
+/// When a file was read, by both clocks of this host.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment {
+    /// Wall clock.
+    pub wall_ns: u64,
+    /// Monotonic clock.
+    pub local_ns: u64,
+}
+
+/// The status of one server.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    /// The version of these fields.
+    pub schema: u8,
+    /// The stats file; null of a server that was asked.
+    pub file: Option<String>,
+    /// The source: `file`, or `server` if it was asked, which gives fewer fields; null if there is none.
+    pub told_by: Option<&'static str>,
+    /// Why the server gave no status: `no_answer`, `port_closed`, `older_version`, `no_key` or `stranger`.
+    pub not_told: Option<&'static str>,
+    /// The instance of the server that answers at this one's address, if it is not the cluster's.
+    pub stranger: Option<String>,
+    /// The file that this user may not read, if nothing else tells how the server is.
+    pub denied: Option<String>,
+    /// The server, 1..n.
+    pub id: Option<u64>,
+    /// How many servers there are.
+    pub servers: Option<u64>,
+    /// The instance, in hexadecimal digits; null before genesis.
+    pub instance: Option<String>,
+    /// The configuration it is in; null before genesis.
+    pub epoch: Option<u64>,
+    /// Its state; for a dead server, the last one.
+    pub state: Option<&'static str>,
+    /// Whether its process is running; null if unknown.
+    pub running: Option<bool>,
+    /// Whether its process has not updated its figures for a second, and has not replied either; null if it is not
+    /// known to run.
+    pub frozen: Option<bool>,
+    /// Whether its process is seen to be stopped, as by SIGSTOP.
+    pub paused: bool,
+    /// For how long a server that was asked has not written its stats file.
+    pub unwritten_ms: Option<f64>,
+    /// A second process that it hears with the id of a peer that is alive.
+    pub second_process: Option<SecondProcess>,
+    /// Its process, on its own host; null of a server that was asked.
+    pub pid: Option<u64>,
+    /// How it ended, if it said so: null of a server that runs or was killed.
+    pub ended: Option<&'static str>,
+    /// When it started, in ms since 1970.
+    pub started_unix_ms: Option<u64>,
+    /// How long it has run, or ran.
+    pub uptime_ms: Option<f64>,
+    /// How long ago it last wrote.
+    pub written_ago_ms: Option<f64>,
+    /// The program's version.
+    pub version: Option<String>,
+    /// The I/O backend.
+    pub engine: Option<String>,
+    /// How its cores wait.
+    pub waiting: Option<String>,
+    /// The last order number given here.
+    pub n_ordered: Option<u64>,
+    /// The streams.
+    pub streams: Vec<Stream>,
+    /// The other servers.
+    pub peers: Vec<Peer>,
+    /// D: how long it waits for a silent server.
+    pub d_ns: Option<u64>,
+    /// The components of D.
+    pub d_parts: Option<BoundReport>,
+    /// By how much cluster time here and at any server heard may differ, added to D once; null while it is not trusted here.
+    pub eps_ns: Option<u64>,
+    /// The clock.
+    pub clock: Clock,
+    /// Rates over the last full second.
+    pub rates: BTreeMap<String, u64>,
+    /// Requests refused, by reason.
+    pub refused: BTreeMap<String, u64>,
+    /// How many requests are admitted, and whose; null where flow control is not there.
+    pub flow: Option<Flow>,
+    /// How many seconds its records and ids cover; null for a server of an older version.
+    pub retention: Option<Retention>,
+    /// The limits beyond which requests are refused; empty for a server of an older version.
+    pub limits: BTreeMap<&'static str, Usage>,
+    /// Its cluster keys, and who uses an old one.
+    pub keys: Option<Keys>,
+    /// Each queue's depth, high-water mark and capacity.
+    pub queues: Vec<Queue>,
+    /// Datagrams the kernel dropped.
+    pub kernel_drops: Option<u64>,
+    /// The last configurations this process entered after its first, oldest first; at most 32.
+    pub epoch_changes: Vec<EpochChange>,
+    /// The total number of configurations that it entered after its first.
+    pub epoch_changes_total: Option<u64>,
+    /// Entries delivered later than D after their time stamp.
+    pub over_d: Option<u64>,
+    /// The number of entries that `over_d` was counted among.
+    pub completions: Option<u64>,
+    /// How a silent server is handled now: `off`, `quorum`, `deadline`; or `deadline_without_clock` or
+    /// `deadline_without_bound` while a missing clock or bound prevents provisional answers.
+    pub insurance: Option<&'static str>,
+    /// What the paper's rule would have got wrong; null while none was judged.
+    pub case2: Option<Case2>,
+    /// Provisional answers given.
+    pub provisional: Option<u64>,
+    /// Provisional answers that were replaced by another answer or a refusal.
+    pub corrected: Option<u64>,
+    /// How often the certain order differed from the order used for provisional answers.
+    pub misorders: Option<u64>,
+    /// Settings that can be changed on one server after the other: in force here, and offered by this server. Times in ns.
+    pub settings: BTreeMap<String, Setting>,
+    /// Whether it may be stopped without holding up the others; null of a dead server.
+    pub safe_to_stop: Option<bool>,
+    /// The servers that are set aside or cannot keep up, as this one sees them.
+    pub slow: Vec<SlowServer>,
+    /// System calls into the rings, and of them those that could sleep.
+    pub syscalls: BTreeMap<&'static str, Option<u64>>,
+    /// Latencies by stage.
+    pub stages_us: BTreeMap<&'static str, Option<Latency>>,
+    /// Latencies by stage in the last full second; 0 where there were no samples.
+    pub recent_us: BTreeMap<&'static str, Option<BTreeMap<String, f64>>>,
+    /// The loops of its cores.
+    #[serde(rename = "loop")]
+    pub cores: Vec<Loop>,
+    /// Datagrams dropped, by socket and reason.
+    pub dropped: BTreeMap<String, u64>,
+    /// Distinct errors.
+    pub errors: Vec<ErrorReport>,
+    /// Why it ended, if by a panic.
+    pub last_words: Option<ErrorReport>,
+    /// Everything in the file, by block and name.
+    pub metrics: Map<String, Value>,
+}
+
+/// Entries that the paper's rule (order at ts + D + eps) would have ordered before a smaller one was known.
+#[derive(Debug, Serialize)]
+pub struct Case2 {
+    /// Number of such entries.
+    pub found: u64,
+    /// Number of entries checked.
+    pub judged: u64,
+    /// As a share, with its bounds at 95 % confidence.
+    #[serde(flatten)]
+    pub share: Share,
+    /// By what made the smaller one late: `sender`, `link` or `crash`.
+    pub by_cause: BTreeMap<String, u64>,
+    /// The largest lateness of a smaller entry.
+    pub late_max_us: f64,
+}
+
+impl Case2 {
+    fn of(order: &ReadBlock) -> Option<Self> {
+        let by_cause: BTreeMap<String, u64> =
+            order.metric("case2")?.values().map(|(cause, count)| (cause.to_owned(), count)).collect();
+        let (found, judged) = (by_cause.values().sum(), order.value("judged")?);
+        let late_max_us = us(order.value("case2_late_ns")?);
+        Some(Self { found, judged, share: Share::of(found, judged)?, by_cause, late_max_us })
+    }
+}
+
+/// A setting.
+#[derive(Debug, Serialize)]
+pub struct Setting {
+    /// The value in force.
+    pub in_force: u64,
+    /// What the server is configured with: in force once all servers offer the same.
+    pub offered: u64,
+}
+
+/// A change of configuration.
+#[derive(Debug, Serialize)]
+pub struct EpochChange {
+    /// The configuration entered.
+    pub epoch: u64,
+    /// `suspected`, `admit`, `drain`, `reopen` or `slow`.
+    pub reason: String,
+    /// The longest time that any entry at this server had waited when the configuration was entered.
+    pub blocked_ns: u64,
+    /// When, by the wall clock, in nanoseconds.
+    pub at: u64,
+}
+
+impl EpochChange {
+    fn of(noted: &Noted) -> Option<Self> {
+        let (reason, blocked_ns) = noted.text.split_once(' ')?;
+        Some(Self {
+            epoch: noted.key.parse().ok()?,
+            reason: reason.to_owned(),
+            blocked_ns: blocked_ns.parse().ok()?,
+            at: noted.first_ns,
+        })
+    }
+}
+
+/// A stream.
+#[derive(Debug, Serialize)]
+pub struct Stream {
+    /// The server that writes it.
+    pub server: u64,
+    /// Frames held without a gap.
+    pub frames: u64,
+    /// Nothing at or below this time stamp follows in it.
+    pub promise_ns: u64,
+}
+
+/// D by part: both hops, 2 eta, omega, and by how much relaying may be put off.
+#[derive(Debug, Serialize)]
+pub struct BoundReport {
+    /// The delay to a relaying server plus the delay from there to here; null while no delay is known, so that D is the
+    /// longest allowed.
+    pub hops_ns: Option<u64>,
+    /// The wait for an acknowledgement; counted twice.
+    pub eta_ns: u64,
+    /// The wait for a frame that may still be in transit.
+    pub omega_ns: u64,
+    /// By how much a relay may be put off.
+    pub relay_ns: u64,
+    /// This server's own worst delay, as it tells the others; null: unknown.
+    pub own_d_ns: Option<u64>,
+}
+
+impl BoundReport {
+    fn of(order: impl Fn(&str) -> Option<u64>) -> Option<Self> {
+        let known = |name: &str| order(name).filter(|ns| *ns > 0);
+        Some(Self {
+            hops_ns: known("d_hops_ns"),
+            eta_ns: order("eta_ns")?,
+            omega_ns: order("omega_ns")?,
+            relay_ns: order("relay_ns")?,
+            own_d_ns: known("own_d_ns"),
+        })
+    }
+}
+
+/// Another server, as seen from this one.
+#[derive(Debug, Serialize)]
+pub struct Peer {
+    /// The peer's id.
+    pub id: u64,
+    /// How long its datagrams take.
+    pub delay_us: Option<Delay>,
+    /// Median and maximum delay of its datagrams in the last full second; null if none came.
+    pub recent_delay_us: Option<RecentDelay>,
+    /// By how much its cluster time and this server's can differ; null: one of the two is not trusted.
+    pub eps_ns: Option<u64>,
+    /// The share of requests to it, or of its replies, that was lost in the last half minute.
+    pub loss: Option<f64>,
+    /// Time from when it was last heard until the figures were written, in ms.
+    pub heard: Option<f64>,
+    /// It is heard, and has not heard this server for a second; none: it is not heard itself, or has not said yet whom it hears.
+    pub one_way_fault: Option<bool>,
+    /// The largest datagram that arrives there, in bytes.
+    pub path_bytes: Option<u64>,
+    /// Whether that is less than is configured (`wire.payload`).
+    pub path_narrow: Option<bool>,
+}
+
+/// One-way delays.
+#[derive(Debug, Serialize)]
+pub struct Delay {
+    /// The median.
+    pub p50: f64,
+    /// The 99.99th percentile.
+    pub p9999: f64,
+}
+
+/// One-way delays of a second.
+#[derive(Debug, Serialize)]
+pub struct RecentDelay {
+    /// The median.
+    pub p50: f64,
+    /// The maximum.
+    pub max: f64,
+}
+
+/// The clock.
+#[derive(Debug, Serialize)]
+pub struct Clock {
+    /// `trusted`, or `not_trusted`.
+    pub state: Option<&'static str>,
+    /// Why it is not trusted.
+    pub distrust: Option<&'static str>,
+    /// The server that cluster time is taken from, which may be this one.
+    pub reference: Option<u64>,
+    /// How far this server's cluster time can be from that one's.
+    pub error_ns: Option<u64>,
+    /// How far this host's wall clock is ahead of cluster time.
+    pub offset_ns: Option<i64>,
+    /// How much faster than cluster time this host's oscillator runs.
+    pub drift_ppb: Option<i64>,
+    /// Source of receive time stamps: `hardware` (the network device), `kernel`, `read` (when a datagram is read), or
+    /// `mixed`.
+    pub stamps: Option<&'static str>,
+    /// Source of send time stamps for clock messages: `kernel`, or `written` (when they are written).
+    pub sent_stamps: Option<&'static str>,
+    /// Whether the network device stamps received datagrams, or why it does not.
+    pub hardware_stamps: Option<&'static str>,
+    /// How often this host's wall clock was set.
+    pub wall_set: Option<u64>,
+}
+
+/// A queue.
+#[derive(Debug, Serialize)]
+pub struct Queue {
+    /// The queue's name.
+    pub name: String,
+    /// Its depth when last sampled.
+    pub depth: Option<u64>,
+    /// Its largest depth so far.
+    pub high_water: Option<u64>,
+    /// Its capacity.
+    pub capacity: Option<u64>,
+}
+
+/// A stage's latency.
+#[derive(Debug, Serialize)]
+pub struct Latency {
+    /// Number of samples.
+    pub count: u64,
+    /// The median.
+    pub p50: f64,
+    /// The 99th percentile.
+    pub p99: f64,
+    /// The 99.9th percentile.
+    pub p999: f64,
+    /// The 99.99th percentile.
+    pub p9999: f64,
+    /// The maximum.
+    pub max: f64,
+}
+
+/// A core's loop.
+#[derive(Debug, Serialize)]
+pub struct Loop {
+    /// Its name.
+    pub core: String,
+    /// Turns.
+    pub turns: u64,
+    /// Turns that found nothing to do.
+    pub idle: u64,
+    /// Turns that did something.
+    pub busy: u64,
+    /// Busy turns under pressure.
+    pub pressed: u64,
+    /// Time in busy turns.
+    pub busy_ms: f64,
+    /// Time in turns under pressure.
+    pub pressed_ms: f64,
+    /// Times it slept.
+    pub sleeps: u64,
+    /// Its longest busy turn.
+    pub longest_turn_us: f64,
+    /// The durations of its busy turns.
+    pub turn_us: Option<Latency>,
+}
+
+/// A distinct error.
+#[derive(Debug, Serialize)]
+pub struct ErrorReport {
+    /// The key that identifies it.
+    pub key: String,
+    /// How often it occurred.
+    pub count: u64,
+    /// When it first occurred, in ms since 1970.
+    pub first_unix_ms: u64,
+    /// When it last occurred.
+    pub last_unix_ms: u64,
+    /// Its latest message.
+    pub text: String,
+}
+
+/// Nanoseconds as microseconds.
+#[expect(clippy::cast_precision_loss, reason = "times of a process are far below 2^53 ns")]
+pub(super) fn us(ns: u64) -> f64 {
+    ns as f64 / 1e3
+}
+
+fn ms(ns: u64) -> f64 {
+    us(ns / 1_000)
+}
+
+impl Latency {
+    fn of(times: &Distribution) -> Option<Self> {
+        let at = |share: f64| times.quantile(share).map(us);
+        Some(Self {
+            count: times.count(),
+            p50: at(0.5)?,
+            p99: at(0.99)?,
+            p999: at(0.999)?,
+            p9999: at(0.9999)?,
+            max: us(times.max()),
+        })
+    }
+}
+
+impl From<&Noted> for ErrorReport {
+    fn from(noted: &Noted) -> Self {
+        Self {
+            key: noted.key.clone(),
+            count: noted.count,
+            first_unix_ms: noted.first_ns / 1_000_000,
+            last_unix_ms: noted.last_ns / 1_000_000,
+            text: noted.text.clone(),
+        }
+    }
+}
+
+impl Report {
+    /// The report from a stats file that was read at `now`.
+    #[must_use]
+    pub fn new(file: &Path, read: &Snapshot, now: Moment) -> Self {
+        let told = Self::of(&View { read, now, is_asked: false });
+        Self { file: Some(file.display().to_string()), told_by: Some("file"), pid: Some(read.process.pid), ..told }
+    }
+
+    /// The report from a server's reply; `now` is by that server's clocks.
+    #[must_use]
+    pub fn asked(read: &Snapshot, now: Moment) -> Self {
+        Self { told_by: Some("server"), ..Self::of(&View { read, now, is_asked: true }) }
+    }
+
+    /// An empty report for server `id` of `servers`, whose status is unavailable.
+    #[must_use]
+    pub fn untold(id: u8, servers: usize, why: &'static str) -> Self {
+        let labels = [("id".to_owned(), json!(id)), ("servers".to_owned(), json!(servers))];
+        let read = Snapshot { labels: Map::from_iter(labels), ..Snapshot::default() };
+        let told = Self::of(&View { read: &read, now: Moment { wall_ns: 0, local_ns: 0 }, is_asked: true });
+        Self { not_told: Some(why), running: None, frozen: None, started_unix_ms: None, uptime_ms: None, ..told }
+    }
+
+    fn of(view: &View<'_>) -> Self {
+        let read = view.read;
+        let label = |name: &str| read.labels.get(name).and_then(Value::as_u64);
+        let order = |name: &str| read.block("order").and_then(|order| order.value(name));
+        let instance = order("instance").filter(|instance| *instance != 0);
+        let (id, servers) = (label("id"), label("servers"));
+        let peers = view.peers(id, servers);
+        let running = view.is_running();
+        let (runs, of_order) = (running == Some(true), read.block("order"));
+        let ended = view.house("ended");
+        Self {
+            schema: 1,
+            file: None,
+            told_by: None,
+            not_told: None,
+            stranger: None,
+            denied: None,
+            id,
+            servers,
+            epoch: instance.and_then(|_| order("epoch")),
+            instance: instance.map(|instance| Instance::new(instance).to_string()),
+            state: order("state").and_then(|state| state_name(state, &peers, servers)),
+            running,
+            frozen: runs.then(|| !view.is_fresh()),
+            paused: !view.is_asked && read.process.is_paused(),
+            unwritten_ms: view.unwritten_ms(),
+            second_process: of_order.filter(|_| runs).and_then(|order| SecondProcess::read(order, view.as_of())),
+            pid: None,
+            ended: Ended::ALL.into_iter().find(|known| Some(known.number()) == ended).map(Ended::name),
+            started_unix_ms: Some(read.started_ns / 1_000_000),
+            uptime_ms: Some(view.uptime_ms(runs)),
+            written_ago_ms: view.written_ago_ms(),
+            version: read.labels.get("version").and_then(Value::as_str).map(str::to_owned),
+            engine: view.engine(),
+            waiting: view.of_cores("waiting"),
+            n_ordered: order("ordered"),
+            streams: view.streams(servers),
+            peers,
+            d_ns: order("d_ns"),
+            d_parts: BoundReport::of(order),
+            eps_ns: order("eps_ns").filter(|_| order("clock_distrust") == Some(0)),
+            clock: view.clock(),
+            rates: view.rates(),
+            refused: view.reasons(&[("order", "refused", ""), ("ingress", "turned_away", "")]),
+            flow: read.block("order").and_then(Flow::of),
+            retention: read.block("order").and_then(Retention::of),
+            limits: Usage::all(order),
+            keys: read.block("house").and_then(Keys::of),
+            queues: view.queues(),
+            // The larger of the sockets' own count, and the count carried by datagrams since `house` read that.
+            kernel_drops: read.sum("io", "kernel_drops").max(read.sum("house", "kernel_drops")),
+            epoch_changes: read.changes.iter().filter_map(EpochChange::of).collect(),
+            epoch_changes_total: order("epochs").map(|entered| entered.saturating_sub(1)),
+            over_d: order("over_d"),
+            completions: order("completions"),
+            insurance: order("insurance").and_then(in_force),
+            case2: read.block("order").and_then(Case2::of),
+            provisional: order("provisional"),
+            corrected: order("corrected"),
+            misorders: order("misorders"),
+            settings: view.settings(),
+            // A frozen server's stale figures must not justify stopping another.
+            safe_to_stop: order("safe_to_stop").filter(|_| runs).map(|safe| safe == 1 && view.is_fresh()),
+            slow: of_order.filter(|_| runs).map(SlowServer::all).unwrap_or_default(),
+            syscalls: ["enters", "waits"].into_iter().map(|name| (name, read.sum("io", name))).collect(),
+            stages_us: view.stages(),
+            recent_us: view.recent(),
+            cores: read.of_kind("core").map(core_loop).collect(),
+            dropped: view.reasons(&[("order", "peer_dropped", "peer_"), ("ingress", "client_dropped", "client_")]),
+            errors: read.errors.iter().map(ErrorReport::from).collect(),
+            last_words: read.last_words.as_ref().map(ErrorReport::from),
+            metrics: metrics(read),
+        }
+    }
+}
+
+fn in_force(number: u64) -> Option<&'static str> {
+    InForce::ALL.into_iter().find(|known| *known as u64 == number).map(InForce::name)
+}
+
+/// The state's name. A member without two-way contact with a majority shows as `no_quorum`: it can neither order nor
+/// finish a change of configuration.
+fn state_name(state: u64, peers: &[Peer], servers: Option<u64>) -> Option<&'static str> {
+    let state = State::ALL.into_iter().find(|known| known.number() == state)?;
+    let in_touch = |peer: &&Peer| peer.heard.is_some_and(|ms| ms < HEARD_WITHIN_MS) && peer.one_way_fault != Some(true);
+    let heard = peers.iter().filter(in_touch).count();
+    let majority = servers.and_then(|servers| usize::try_from(servers / 2).ok()).unwrap_or(0);
+    Some(if matches!(state, State::Member | State::Fenced) && heard < majority {
+        State::NoQuorum.name()
+    } else {
+        state.name()
+    })
+}
+
+fn core_loop(core: &ReadBlock) -> Loop {
+    let value = |name: &str| core.value(name).unwrap_or(0);
+    Loop {
+        core: core.instance.clone(),
+        turns: value("turns"),
+        idle: value("turns").saturating_sub(value("busy_turns")),
+        busy: value("busy_turns"),
+        pressed: value("pressed_turns"),
+        busy_ms: ms(value("busy_ns")),
+        pressed_ms: ms(value("pressed_ns")),
+        sleeps: value("sleeps"),
+        longest_turn_us: us(value("longest_turn_ns")),
+        turn_us: core.distribution("turn_ns").as_ref().and_then(Latency::of),
+    }
+}

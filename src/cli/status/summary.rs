@@ -1,0 +1,64 @@
+//! A cluster at a glance: whether it orders, and a line a server.
+//!
+//! **Limits**: 80 columns. **Not here**: everything about one server (`table`).
+use std::fmt::Display;
+
+use super::report::Report;
+use super::verdict::{Absence, Verdict, is_live};
+
+/// The headings of the columns of [`row`].
+pub(crate) const HEADINGS: [&str; 9] =
+    ["server", "state", "epoch", "ordered", "orders/s", "answers/s", "p50 us", "p99 us", "D us"];
+/// How wide each column is.
+pub(crate) const WIDTHS: [usize; 9] = [6, 9, 6, 11, 9, 9, 7, 8, 7];
+
+/// Formats the cluster overview.
+pub(super) fn cluster(servers: &[Report]) -> String {
+    let mut page = format!("{}\n{}\n", Verdict::of(servers).line, aligned(&HEADINGS));
+    for server in servers {
+        page.push_str(&aligned(&row(server)));
+        page.push('\n');
+    }
+    page
+}
+
+/// Formats one line: the first two columns aligned left, the numbers right.
+fn aligned(cells: &[impl AsRef<str> + Display]) -> String {
+    let cell = |(at, (cell, width)): (usize, (_, &usize))| {
+        if at < 2 { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
+    };
+    let cells: Vec<String> = cells.iter().zip(&WIDTHS).enumerate().map(cell).collect();
+    cells.join(" ").trim_end().to_owned()
+}
+
+/// A server's cells.
+pub(crate) fn row(server: &Report) -> [String; 9] {
+    let or_dash = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
+    let live = is_live(server);
+    let rate = |name: &str| or_dash(server.rates.get(name).copied().filter(|_| live));
+    let recent = |point: &str| {
+        let order = server.recent_us.get("order").and_then(Option::as_ref);
+        let us = order.and_then(|order| order.get(point)).copied().filter(|us| live && *us > 0.0);
+        us.map_or_else(|| "-".to_owned(), |us| format!("{us:.0}"))
+    };
+    [
+        or_dash(server.id),
+        state(server).to_owned(),
+        or_dash(server.epoch),
+        or_dash(server.n_ordered),
+        rate("ordered_per_s"),
+        rate("answered_per_s"),
+        recent("p50"),
+        recent("p99"),
+        or_dash(server.d_ns.filter(|_| live).map(|ns| ns / 1_000)),
+    ]
+}
+
+/// A server's state, in one word.
+pub(crate) fn state(server: &Report) -> &'static str {
+    if is_live(server) {
+        let is_aside = server.slow.iter().any(|slow| Some(slow.id) == server.id);
+        return if is_aside { "set aside" } else { server.state.unwrap_or("unknown") };
+    }
+    Absence::of(server).word()
+}

@@ -1,0 +1,125 @@
+//! The flag `--instance`, and what commands say about a server of another instance ([`crate::client::instance_quorum`]).
+
+use crate::cli::{Error, out};
+use crate::client::cluster::Cluster;
+use crate::client::instance_quorum::Census;
+use crate::client::query::{QueryError, Reader};
+use crate::server::config::Config;
+use crate::stats::file_name;
+use crate::stats::read::Snapshot;
+use crate::types::{Instance, SERVERS_MAX, ServerId, Span};
+
+/// How long a majority is waited for before this host's own record decides.
+const MAJORITY_WAIT: Span = Span::millis(500);
+/// How long the remaining servers are waited for, so that a stranger among them is named.
+const REST_WAIT: Span = Span::millis(20);
+
+/// The flag that names the cluster's instance.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Expected {
+    /// The cluster's instance, as `ordain status --details` shows it; one server of it is then enough. Without it, a majority of the
+    /// servers must name one
+    #[arg(long, value_name = "ID", value_parser = parse)]
+    pub(crate) instance: Option<Instance>,
+}
+
+/// Reads an instance's id.
+pub(crate) fn parse(text: &str) -> Result<Instance, String> {
+    let is_hex = text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let number = u64::from_str_radix(text, 16).ok().filter(|number| is_hex && *number != 0);
+    number.map(Instance::new).ok_or_else(|| "an instance's id has 16 hexadecimal digits, and not all are 0".to_owned())
+}
+
+/// The error for `--instance` if the cluster runs another.
+pub(crate) fn differs(given: Instance, running: Instance) -> Error {
+    Error::no(format!(
+        "--instance {given}: a majority of the servers runs instance {running}. Check the id and the addresses; if both are \
+         right, the cluster began a new order"
+    ))
+}
+
+/// What a stranger is, and the fix.
+pub(crate) fn stranger(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
+    format!(
+        "the address of server {server} answers for instance {named}, which no majority of this cluster names; leave \
+         that server running, correct the address, and give the other cluster a key of its own"
+    )
+}
+
+/// Warns of each stranger.
+pub(crate) fn warn(strangers: impl Iterator<Item = (ServerId, Instance)>) {
+    strangers.for_each(|(server, named)| out::note(format_args!("ordain: warning: {}", stranger(server, named))));
+}
+
+/// The instance that the servers of this host last belonged to, if they agree.
+pub(crate) fn remembered(config: &Config) -> Option<Instance> {
+    let files = config.servers().iter().map(|server| config.state_dir(server.id).join(file_name(server.id.id())));
+    let named = files.filter_map(|file| Snapshot::read(&file).ok()?.block("order")?.value("instance"));
+    agreed(named.map(Instance::new))
+}
+
+/// Says that this host remembers another instance than the majority's.
+pub(crate) fn disagreement(here: Instance, majority: Instance) -> String {
+    format!(
+        "a majority of the servers names instance {majority}, but this host's last belonged to {here}: either a new order has \
+         begun since, or another cluster with this key has taken over the addresses"
+    )
+}
+
+/// Warns if this host remembers another instance than the one that a command uses.
+pub(crate) fn compare(config: Option<&Config>, used: Instance) {
+    if let Some(here) = config.and_then(remembered).filter(|here| *here != used) {
+        out::note(format_args!("ordain: warning: {}", disagreement(here, used)));
+    }
+}
+
+/// The one instance that all of these name.
+pub(crate) fn agreed(named: impl Iterator<Item = Instance>) -> Option<Instance> {
+    let mut named = named.filter(|named| *named != Instance::NONE);
+    let first = named.next()?;
+    named.all(|other| other == first).then_some(first)
+}
+
+impl Expected {
+    /// A reader of the cluster's own instance: the one given, or the majority's, or the one that this host remembers.
+    pub(crate) fn reader(
+        self,
+        (cluster, config): (&Cluster, Option<&Config>),
+        server: Option<ServerId>,
+        timeout: Span,
+    ) -> Result<Reader, Error> {
+        let reader = Reader::new(cluster.clone(), server, timeout)?;
+        let mut census = Census::new(cluster.servers.len());
+        let own = |census: &Census, known: Option<Instance>| {
+            known.filter(|known| census.heard().any(|(_, named)| named == *known)).or(census.majority())
+        };
+        let first = MAJORITY_WAIT.min(timeout);
+        // The given instance may have one server left, which answers after a majority of another.
+        let is_found = |census: &Census| {
+            own(census, self.instance).is_some_and(|own| self.instance.is_none_or(|given| given == own))
+        };
+        reader.ask_all(&mut census, first, is_found)?;
+        let known = self.instance.or_else(|| config.filter(|_| census.majority().is_none()).and_then(remembered));
+        reader.ask_all(&mut census, Span::new(timeout.get() - first.get()), |census| own(census, known).is_some())?;
+        let Some(own) = own(&census, known) else {
+            let said = cluster.heard(&[None; SERVERS_MAX], &census, Instance::NONE);
+            return Err(match census.heard().next() {
+                _ if said.lacks_majority() => Error::unreachable(said.to_string()),
+                Some((server, _)) => QueryError::NotMember(server).into(),
+                None => QueryError::Unreachable.into(),
+            });
+        };
+        if let Some(given) = self.instance.filter(|given| *given != own) {
+            return Err(differs(given, own));
+        }
+        let wait = if server.is_some() { first } else { REST_WAIT };
+        let is_enough = |census: &Census| server.map_or(census.is_complete(), |server| census.has_heard(server));
+        reader.ask_all(&mut census, wait, is_enough)?;
+        if let Some((server, named)) = census.strangers(own).find(|(other, _)| Some(*other) == server) {
+            return Err(Error::unreachable(stranger(server, named)));
+        }
+        warn(census.strangers(own));
+        compare(config.filter(|_| self.instance.is_none()), own);
+        Ok(reader.with_instance(own))
+    }
+}

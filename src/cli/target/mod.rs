@@ -1,0 +1,332 @@
+//! The flags that select a cluster (`--config FILE`, or `--servers HOST:PORT,.. --key FILE`) or one server of this
+//! host, and parsers for the values of flags.
+//!
+//! **Not here**: talking to the servers ([`crate::client`]).
+
+pub(crate) mod instance;
+use std::fmt::Display;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use super::config::{load, locate};
+use super::{Error, out};
+use crate::client::cluster::Cluster;
+use crate::client::trace::parse_hex;
+use crate::engine::resolver::Names;
+use crate::keys::{Identity, LOCAL};
+use crate::server::config::server_list::{NAMES_PATIENCE, addresses};
+use crate::server::config::units::{self, Flaw, Measure};
+use crate::server::config::value::{Kind, Value, Wrong};
+use crate::server::config::{Config, template};
+use crate::types::{SERVERS_MAX, ServerId, Span, TxId};
+use crate::wire::PAYLOAD_DEFAULT;
+
+/// The flags that select a cluster.
+#[derive(Debug, clap::Args)]
+pub struct Target {
+    /// The configuration; its cluster key gives the key of principal `local` [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    #[arg(long, value_name = "FILE", conflicts_with = "servers")]
+    pub config: Option<PathBuf>,
+    /// Override a setting of the configuration; may be given several times
+    #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "servers")]
+    pub set: Vec<String>,
+    /// The servers' client addresses, all of them, in the order of their ids; the port is 7101 if not given
+    #[arg(long, value_name = "HOST:PORT,...", num_args = 1.., requires = "key")]
+    pub servers: Vec<String>,
+    /// A principal's key file, made by `ordain keygen --client`
+    #[arg(long, value_name = "FILE")]
+    pub key: Option<PathBuf>,
+}
+
+/// One server of this host: what `serve` and `new-instance` are about.
+#[derive(Debug, clap::Args)]
+pub struct OneServer {
+    /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Which server, 1..n; without it, the one whose address is this host's
+    #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=7_u8))]
+    id: Option<u8>,
+    /// Override a setting; may be given several times
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
+    set: Vec<String>,
+}
+
+impl OneServer {
+    /// The configuration.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn load(&self) -> Result<Config, Error> {
+        load(&locate(self.config.as_deref())?, &self.set)
+    }
+
+    /// The id of the selected server.
+    ///
+    /// # Errors
+    /// If there is no such server, or no address or more than one is this host's.
+    pub fn id(&self, config: &Config) -> Result<ServerId, Error> {
+        Ok(config.whoami(self.id)?)
+    }
+}
+
+impl Target {
+    /// The cluster.
+    ///
+    /// # Errors
+    /// What is wrong with the configuration, the key, or an address.
+    pub fn cluster(&self) -> Result<Cluster, Error> {
+        self.cluster_and_config().map(|(cluster, _)| cluster)
+    }
+
+    /// The cluster, and its configuration if the flags name one.
+    ///
+    /// # Errors
+    /// What is wrong with the configuration, the key, or an address.
+    pub fn cluster_and_config(&self) -> Result<(Cluster, Option<Config>), Error> {
+        let has_config = self.config.is_some() || self.servers.is_empty();
+        let config = has_config.then(|| load(&locate(self.config.as_deref())?, &self.set)).transpose()?;
+        let identity = match (&self.key, &config) {
+            (Some(path), _) => Identity::read(path)?,
+            (None, Some(config)) => Identity::derive(&config.cluster_key()?, LOCAL)?,
+            (None, None) => return Err(Error::usage("give --config FILE, or --servers HOST:PORT,... and --key FILE")),
+        };
+        let servers = match &config {
+            Some(config) => reachable(addresses(config.servers(), |server| server.client_port), |at| {
+                config.servers()[at].host.clone()
+            })?,
+            None => {
+                let hosts = words(&self.servers).map(host_and_port).collect::<Result<Vec<_>, _>>()?;
+                reachable(Names::new(hosts.clone()).all(NAMES_PATIENCE), |at| hosts[at].0.clone())?
+            }
+        };
+        if !matches!(servers.len(), 1 | 3 | 5 | SERVERS_MAX) {
+            return Err(Error::usage(format!("--servers: {} addresses; a cluster has 1, 3, 5 or 7", servers.len())));
+        }
+        let payload_max = config.as_ref().map_or(PAYLOAD_DEFAULT, |config| config.settings().wire.payload);
+        Ok((Cluster { servers, name: identity.name().to_owned(), key: *identity.key(), payload_max }, config))
+    }
+}
+
+/// How long a client waits for a provisional answer to be settled.
+#[must_use]
+pub fn confirm_wait(config: Option<&Config>) -> Span {
+    config.map_or(Span::secs(1), |config| config.settings().insurance.confirm_wait)
+}
+
+/// Splits a list at any separator: `a,b`, `a, b`, `a b`.
+pub fn words(list: &[String]) -> impl Iterator<Item = &str> {
+    list.iter().flat_map(|text| text.split([',', ';', ' ', '\t', '\n'])).filter(|word| !word.is_empty())
+}
+
+/// A host and its port, `HOST:PORT` or `HOST` with the port that `ordain init` gives to clients.
+fn host_and_port(text: &str) -> Result<(String, u16), Error> {
+    let has_port = text.rsplit_once(':').is_some_and(|(host, _)| host.ends_with(']') || !host.contains(':'));
+    let (host, port) = match text.rsplit_once(':').filter(|_| has_port) {
+        Some((host, port)) => (host, port.parse().ok().filter(|port| *port > 0)),
+        None => (text, Some(template::BASE_PORT + 1)),
+    };
+    match (port, Kind::Host.read(host)) {
+        (Some(port), Ok(Value::Word(host))) => Ok((host, port)),
+        (Some(_), Err(why @ Wrong::Form(_))) => Err(Error::usage(format!("--servers: '{text}': {why}write HOST:PORT"))),
+        _ => Err(Error::usage(format!("--servers: '{text}' is no HOST:PORT, such as 10.0.0.1:7101 or db-1:7101"))),
+    }
+}
+
+/// The servers' addresses. A name that does not resolve causes a warning, and gets a placeholder address that reaches
+/// nobody.
+fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String) -> Result<Vec<SocketAddr>, Error> {
+    let known = found.iter().flatten().next().copied();
+    let nobody = known.map(|known| match known {
+        SocketAddr::V4(_) => SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0),
+        SocketAddr::V6(_) => SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0),
+    });
+    let told = |at: usize, cause: &io::Error| {
+        format!("server {}: its name {} has no address here ({cause})", at + 1, host(at))
+    };
+    let mut servers = Vec::with_capacity(found.len());
+    for (at, address) in found.into_iter().enumerate() {
+        servers.push(match (address, nobody) {
+            (Ok(address), _) => address,
+            (Err(cause), Some(nobody)) => {
+                out::note(format_args!("ordain: {}; the others are asked", told(at, &cause)));
+                nobody
+            }
+            (Err(cause), None) => {
+                return Err(Error::usage(format!("{}: write addresses, or mend the name service", told(at, &cause))));
+            }
+        });
+    }
+    Ok(servers)
+}
+
+/// Reads a duration of a flag: a number and its unit.
+///
+/// # Errors
+/// What is wrong with it, and what is allowed.
+pub fn span(text: &str) -> Result<Span, String> {
+    let kind = Kind::Duration { min: 0, max: 86_400_000_000_000 };
+    match kind.read(text) {
+        Ok(Value::Number(ns)) => Ok(Span::new(ns)),
+        Ok(Value::Word(_)) => Err(format!("allowed: {}", kind.allowed())),
+        Err(why) => Err(format!("{why}allowed: {}", kind.allowed())),
+    }
+}
+
+/// Reads a whole number of a flag, within a range.
+///
+/// # Errors
+/// What is wrong with it, and what is allowed.
+pub fn number<T: FromStr + PartialOrd + Display>(text: &str, allowed: RangeInclusive<T>) -> Result<T, String> {
+    let allowed_words = || format!("allowed: a whole number from {} to {}", allowed.start(), allowed.end());
+    let plain = match units::read(text, Measure::Count) {
+        Err(flaw @ (Flaw::Comma | Flaw::Unit(_))) => return Err(format!("{flaw}; {}", allowed_words())),
+        // Not a count: let the type's own parser decide.
+        Err(_) => text.to_owned(),
+        Ok(number) => number.to_string(),
+    };
+    plain.parse().ok().filter(|number| allowed.contains(number)).ok_or_else(allowed_words)
+}
+
+/// Reads a rate of requests a second: `5000`, `0.5`, `20k`, `20k/s`.
+///
+/// # Errors
+/// A message that says what is allowed.
+pub fn rate(text: &str, least: f64, most: f64) -> Result<f64, String> {
+    let lower = text.trim().replace('_', "").to_lowercase();
+    let number = lower.strip_suffix("/s").unwrap_or(&lower).trim_end();
+    let (number, factor) = match (number.strip_suffix('k'), number.strip_suffix('m')) {
+        (Some(thousands), _) => (thousands, 1e3),
+        (_, Some(millions)) => (millions, 1e6),
+        _ => (number, 1.0),
+    };
+    let rate =
+        number.trim_end().parse::<f64>().ok().map(|rate| rate * factor).filter(|rate| (least..=most).contains(rate));
+    rate.ok_or_else(|| format!("allowed: {least} to {most} requests a second, such as 5000 or 20k"))
+}
+
+/// A list of ids: `1,2,3`, `1 2 3`, `1-3`, `1..3`; ranges include both ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ids(pub Vec<u32>);
+
+impl Ids {
+    /// All ids of several lists.
+    #[must_use]
+    pub fn all(lists: &[Self]) -> Vec<u32> {
+        lists.iter().flat_map(|list| &list.0).copied().collect()
+    }
+}
+
+/// Reads ids within a range, at most `most` of them.
+///
+/// # Errors
+/// What is wrong, and what is allowed.
+pub fn ids(text: &str, allowed: &RangeInclusive<u32>, most: usize) -> Result<Ids, String> {
+    let one = |text: &str| number(text, allowed.clone());
+    let mut found = Vec::new();
+    for word in words(&[text.to_owned()]) {
+        let ends =
+            word.split_once("..").or_else(|| word.split_once(['-', '\u{2013}']).filter(|(low, _)| !low.is_empty()));
+        let (low, high) = match ends {
+            Some((low, high)) => (one(low)?, one(high)?),
+            None => (one(word)?, one(word)?),
+        };
+        if low > high {
+            return Err(format!("the range {word} ends before it begins: write {high}-{low}"));
+        }
+        if found.len() as u64 + u64::from(high - low) >= most as u64 {
+            return Err(format!("more than {most} ids"));
+        }
+        found.extend(low..=high);
+    }
+    if found.is_empty() {
+        let (low, high) = (allowed.start(), allowed.end());
+        return Err(format!(
+            "no id is given; each is a whole number from {low} to {high}, several such as 1,2,3 or 1-3"
+        ));
+    }
+    Ok(Ids(found))
+}
+
+/// Reads a transaction's id: 32 hexadecimal digits, or a UUID with its hyphens.
+///
+/// # Errors
+/// A message that says what is allowed.
+pub fn tx_id(text: &str) -> Result<TxId, String> {
+    let digits = text.trim();
+    let parts: Vec<usize> = digits.split('-').map(str::len).collect();
+    let digits = if parts == [8, 4, 4, 4, 12] { digits.replace('-', "") } else { digits.to_owned() };
+    let allowed = || "a transaction id has 32 hexadecimal digits; a UUID may keep its hyphens".to_owned();
+    parse_hex(&digits).map(TxId::new).ok_or_else(allowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_read_as_people_list_them() {
+        for text in ["1,2,3", "1, 2, 3", "1 2 3", "1-3", "1..3", "1,2-3,", "1\u{2013}3"] {
+            assert_eq!(ids(text, &(0..=9), 64), Ok(Ids(vec![1, 2, 3])), "{text}");
+        }
+        for (text, part) in [
+            ("", "no id"),
+            ("3-1", "write 1-3"),
+            ("0-4294967295", "more than 64"),
+            ("1-x", "allowed"),
+            ("-1", "allowed"),
+        ] {
+            let told = ids(text, &(0..=u32::MAX), 64).unwrap_err();
+            assert!(told.contains(part), "{text}: {told}");
+        }
+    }
+
+    #[test]
+    fn transaction_ids_may_be_uuids() {
+        let id = tx_id("000102030405060708090a0b0c0d0e0f").unwrap();
+        assert_eq!(tx_id("00010203-0405-0607-0809-0A0B0C0D0E0F"), Ok(id));
+        assert!(tx_id("00010203-04050607-0809-0a0b0c0d0e0f").is_err() && tx_id("0001").is_err());
+    }
+
+    #[test]
+    fn server_has_the_clients_port_unless_it_says_another() {
+        for (text, whole) in [
+            ("127.0.0.1", ("127.0.0.1", 7101)),
+            ("db-1:9000", ("db-1", 9000)),
+            ("::1", ("::1", 7101)),
+            ("[::1]:9000", ("::1", 9000)),
+        ] {
+            assert_eq!(host_and_port(text).unwrap(), (whole.0.to_owned(), whole.1), "{text}");
+        }
+        for text in ["127.0.0.1:", "127.0.0.1:0", "127.0.0.1:70000", "udp://127.0.0.1:7101", "0.0.0.0:7101", ":7101"] {
+            assert!(host_and_port(text).unwrap_err().to_string().contains("HOST:PORT"), "{text}");
+        }
+    }
+
+    #[test]
+    fn server_without_an_address_costs_no_other() {
+        let lost = || Err(io::Error::from(io::ErrorKind::NotFound));
+        let known: SocketAddr = "[::1]:7101".parse().unwrap();
+        let servers = reachable(vec![lost(), Ok(known), lost()], |at| format!("db-{at}")).unwrap();
+        assert_eq!((servers[1], servers[0], servers[0].port()), (known, servers[2], 0));
+        assert!(servers[0].is_ipv6(), "all in one family");
+        let none = reachable(vec![lost()], |_| "db-1".to_owned()).unwrap_err().to_string();
+        assert!(none.contains("server 1: its name db-1 has no address"), "{none}");
+    }
+
+    #[test]
+    fn numbers_of_flags_say_what_is_wrong_with_them() {
+        assert_eq!((number("20k", 1..=1_u32 << 20), number("1_000", 0..=u64::MAX)), (Ok(20_000), Ok(1_000)));
+        assert_eq!(
+            (rate("20k", 0.1, 1e6), rate("0.5/s", 0.1, 1e6), rate("1_000", 0.1, 1e6)),
+            (Ok(20e3), Ok(0.5), Ok(1e3))
+        );
+        assert!(rate("20q", 0.1, 1e6).unwrap_err().contains("0.1 to 1000000") && rate("2M", 0.1, 1e6).is_err());
+        assert!(number("16,384", 1..=1_u32 << 20).unwrap_err().contains("comma"));
+        assert!(number("9", 1..=7_u8).unwrap_err().contains("from 1 to 7"));
+        assert!(span("5").unwrap_err().contains("write 5s or 5ms"));
+    }
+}

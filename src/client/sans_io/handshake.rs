@@ -1,0 +1,168 @@
+//! How sessions begin and end.
+//!
+//! The client opens one session at the start ([`super::Config::sessions_at_once`]), and more as requests need them, a
+//! little before all windows are full. A request that arrives sooner waits for its session.
+//!
+//! **Why the nonce stays.** An OPEN that times out goes to the next server with the same nonce, so that the first
+//! OPENED counts, whichever server sent it. Pauses between attempts double.
+//! **Invariants.** END is sent only for a session that was used and has no request in flight, and only to a server that
+//! supports END.
+
+use std::cmp::Reverse;
+
+use super::idempotency::Learnt;
+use super::sessions::State;
+use super::{Machine, next, pause};
+use crate::types::{Instance, LocalTime, OrderNo, ServerId, SessionId, Span, WINDOW};
+use crate::wire::client::{Open, OpenedSession, put_end, put_session};
+use crate::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, PAYLOAD_MIN, body_max, seal_client};
+
+impl Machine {
+    /// Starts to open as many sessions as the requests need.
+    pub(super) fn want_enough(&mut self) {
+        let needed = 1 + self.pool.in_use() / (WINDOW / 2);
+        while self.sessions.begun() < needed && self.want_another() {}
+        if self.homeless.first().is_some() && self.sessions.begun() == self.sessions.open() {
+            self.want_another();
+        }
+    }
+
+    /// Starts to open one more session, if the limit allows it.
+    pub(super) fn want_another(&mut self) -> bool {
+        self.sessions.begin().map(|session| self.want(session)).is_some()
+    }
+
+    /// Queues an OPEN for the session.
+    pub(super) fn want(&mut self, session: u32) {
+        let nonce = (u64::from(self.random.u32(1..)) << 32) | u64::from(session);
+        self.sessions.get_mut(session).nonce = nonce;
+        self.queue_open(session);
+    }
+
+    /// Queues an OPEN for the session's server, or for all while a majority is still to name the instance.
+    fn queue_open(&mut self, session: u32) {
+        let servers = if self.instance == Instance::NONE { self.config.servers } else { 1 };
+        for server in self.turn_from(self.sessions.get(session).opens_at).take(servers) {
+            self.opens[server.place()].push_back(session);
+        }
+    }
+
+    /// The session that was last asked for with this nonce.
+    pub(super) fn session_of(&self, nonce: u64) -> Option<u32> {
+        let session = u32::try_from(nonce & u64::from(u32::MAX)).ok()?;
+        (self.sessions.all().contains(&session) && self.sessions.get(session).nonce == nonce).then_some(session)
+    }
+
+    /// The timeout of an OPEN.
+    pub(super) fn open_pause(&self) -> Span {
+        let most = pause(self.config.retry_after, 1);
+        pause(self.config.notice_min, 1 + self.open_attempts).min(most)
+    }
+
+    /// The session with the oldest unanswered OPEN, and its send time. Removes older, answered ones from the queue.
+    fn opening_longest(&mut self) -> Option<(u32, LocalTime)> {
+        loop {
+            let (session, asked) = *self.opening.front()?;
+            if self.sessions.get(session).state == State::Opening(asked) {
+                return Some((session, asked));
+            }
+            self.opening.pop_front();
+        }
+    }
+
+    /// Retries each OPEN that timed out at the next server.
+    pub(super) fn reopen(&mut self, now: LocalTime) {
+        let (pause, mut late) = (self.open_pause(), false);
+        while let Some((session, sent)) = self.opening_longest()
+            && sent.plus(pause) <= now
+        {
+            self.opening.pop_front();
+            let it = self.sessions.get_mut(session);
+            it.opens_at = next(it.opens_at, self.config.servers);
+            it.state = State::Opening(LocalTime::NEVER);
+            self.queue_open(session);
+            late = true;
+        }
+        self.open_attempts = self.open_attempts.saturating_add(u8::from(late)).min(super::LEVELS);
+    }
+
+    pub(super) fn put_opens(&mut self, now: LocalTime, at: usize, body: &mut BodyWriter<'_>) {
+        while let Some(session) = self.opens[at].front().copied() {
+            let it = self.sessions.get_mut(session);
+            // It may have been opened since.
+            if matches!(it.state, State::Wanted | State::Opening(_)) {
+                if (Open { nonce: it.nonce, name: &self.config.name }).put(body).is_err() {
+                    return;
+                }
+                self.rooms[at].pipe.opens(now, it.nonce);
+                // Of the copies for several servers, the first starts the timeout.
+                if matches!(it.state, State::Wanted | State::Opening(LocalTime::NEVER)) {
+                    it.state = State::Opening(now);
+                    self.opening.push_back((session, now));
+                }
+            }
+            self.opens[at].pop_front();
+        }
+    }
+
+    /// `last`: the last order number, if the server tells it.
+    pub(super) fn opened(&mut self, now: LocalTime, opened: &OpenedSession, last: Option<OrderNo>) {
+        if Learnt::is_question(opened.nonce) {
+            return self.learnt.replied(now, opened.nonce, last);
+        }
+        let is_opening = |session: &u32| matches!(self.sessions.get(*session).state, State::Opening(_));
+        let Some(session) = self.session_of(opened.nonce).filter(is_opening) else {
+            self.counters.late += 1;
+            return;
+        };
+        if let (State::Opening(sent), Some(last)) = (self.sessions.get(session).state, last) {
+            self.learnt.take(now, sent, last);
+        }
+        self.config.payload_max = self.config.payload_max.min(usize::from(opened.payload_max)).max(PAYLOAD_MIN);
+        self.sessions.opened(session, opened.session, opened.window);
+        self.open_attempts = 0;
+        self.opening_longest();
+    }
+
+    /// A server that supports END, if there is a used session with no request in flight. A session that is not ended
+    /// expires by itself (`ledger.session_ttl`).
+    #[must_use]
+    pub fn ends_at(&self) -> Option<ServerId> {
+        let takes = |server: &ServerId| self.rooms[server.place()].ends_sessions;
+        // A server ignores the END of a session that it has delivered nothing of yet, so take the one that answered last.
+        let server = self.turn_from(ServerId::default()).filter(takes).min_by_key(|server| {
+            let peer = &self.peers[server.place()];
+            (peer.avoid, Reverse(peer.answered))
+        })?;
+        self.sessions.all().any(|session| self.sessions.may_end(session)).then_some(server)
+    }
+
+    /// Writes a datagram that ends used sessions with no request in flight, so that the servers free them at once.
+    /// Returns its length. Send it to the server from [`Machine::ends_at`], and repeat while that returns a server.
+    pub fn fill_ends(&mut self, buf: &mut [u8]) -> usize {
+        // Nobody repeats it, so it has the size that every path carries.
+        let payload = PAYLOAD_MIN.min(buf.len());
+        if payload < PAYLOAD_MIN {
+            return 0;
+        }
+        let session = SessionId::default();
+        let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session };
+        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
+        let mut in_force = session;
+        for session in self.sessions.all() {
+            if !self.sessions.may_end(session) {
+                continue;
+            }
+            let whole = body.len();
+            let id = self.sessions.get(session).id;
+            if put_session(&mut body, &mut in_force, id).and_then(|()| put_end(&mut body)).is_err() {
+                body.truncate(whole);
+                break;
+            }
+            self.sessions.end(session);
+        }
+        let len = body.len();
+        self.counters.sent += 1;
+        seal_client(buf, &envelope, len, &self.config.key)
+    }
+}

@@ -1,0 +1,749 @@
+//! A client without I/O. It takes time and datagrams, and returns datagrams, request outcomes and the next deadline.
+//!
+//! In each turn the caller takes these steps in order, with one clock reading taken after receiving began:
+//! 1. [`Machine::receive`] for each datagram that came in;
+//! 2. [`Machine::tick`]: retries, timeouts;
+//! 3. [`Machine::submit`] for each new request; [`SubmitError::Full`] is backpressure, and [`Machine::held_back`] says
+//!    whether it comes from the servers;
+//! 4. while [`Machine::output`] names a server: [`Machine::fill`] a datagram and send it there;
+//! 5. sleep until something comes in, or [`Machine::deadline`].
+//!
+//! **Why one core.** The blocking client, the load generator and the tests drive the same code, so what is measured and
+//! tested is what users run. Requests of a turn share datagrams; a lone one leaves at the end of its turn.
+//!
+//! **Under load** a client keeps to each server's grant (`grants`), so that the caller learns of overload at once. It
+//! retries a slow request at the same server (`retries`), so that it adds no load.
+//!
+//! **Retries** carry the same number in the same session, so that a request cannot be ordered twice. When a server
+//! falls silent, its requests move to the others. A request ends as [`End::Refused`] only if every attempt was refused.
+//! A server that was asked twice may have admitted either attempt, so its refusal proves nothing. With
+//! [`Config::insist`] temporary refusals are retried too. If a request's session has expired and no server admitted the
+//! request, it moves to another session with a new number. To ask again after a request has ended, pass its
+//! [`Completion::token`] to [`Machine::submit_with`] (`since`).
+//!
+//! **Provisional answers** are reported at once, and confirmed or corrected later: see `provisional`.
+//!
+//! **Instances.** The client believes the instance that a majority of the servers names: see `instances`.
+//!
+//! **Invariants.** Every submitted request ends exactly once. The clock is read before a send and after an answer
+//! arrives, so that the recorded times enclose the true ones. After construction nothing is allocated, except for
+//! session ids and answers that come in parts (bounded, and kept).
+//!
+//! **Limits** are in [`Config`]. **Not here**: queries, sockets.
+//!
+//! **Budget**: 1,200 instructions an entry in the client (`bench/budget.rs`).
+
+mod address_validation;
+mod auth;
+mod bandwidth_delay;
+mod credits;
+mod handshake;
+mod idempotency;
+mod in_flight;
+mod instances;
+mod path_mtu;
+mod provisional;
+mod reassembly;
+mod refusals;
+mod retries;
+mod retry_budget;
+mod send;
+mod server_health;
+mod sessions;
+mod types;
+
+use std::collections::VecDeque;
+
+use self::auth::Seals;
+use self::credits::{FRESH, ServerGrant, answer_room};
+use self::idempotency::Learnt;
+use self::in_flight::{Flight, Links, List, Pool, Queue};
+use self::instances::RETIRED;
+use self::path_mtu::Sizes;
+use self::provisional::{Store, digest};
+use self::reassembly::Answers;
+use self::retries::REFUSED;
+use self::retry_budget::Budget;
+use self::server_health::Peer;
+use self::sessions::Sessions;
+use super::cluster::RefusedSession;
+use super::instance_quorum::Census;
+use super::retry_token::RetryToken;
+use crate::types::{
+    HISTORY_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SERVERS_MAX, ServerId,
+    SessionId, Span, WINDOW,
+};
+use crate::wire::address_validation::Challenge;
+use crate::wire::answer::AnswerView;
+use crate::wire::auth::{NameError, principal_id};
+use crate::wire::bulk::{Extras, pad};
+use crate::wire::client::{ToClient, parse_to_client};
+use crate::wire::since::of_session;
+use crate::wire::{
+    BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, Opened, PAYLOAD_MIN, Participants, body_max, serial,
+};
+
+pub use self::types::{
+    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, PeerView, Proof, SubmitError, Verdict,
+};
+
+/// Longest pause between two attempts, so that requests lost in a stall are retried soon after it, unless the
+/// server's answers take longer. (`peers` bounds retry storms.)
+const PAUSE_MAX: Span = Span::millis(500);
+/// Levels of backoff: each waits twice as long as the one before.
+const LEVELS: u8 = 8;
+/// An extra level, for provisional answers that wait to be confirmed or corrected.
+const TOLD: u8 = LEVELS;
+/// Queues of requests that wait for a server.
+const WAITS: usize = LEVELS as usize + 1;
+/// Maximum number of times that a request moves to a new session because the servers do not know its old one.
+const MOVES_MAX: u8 = 3;
+
+/// The client. See the module for how to drive it.
+#[derive(Debug)]
+pub struct Machine {
+    config: Config,
+    principal: Principal,
+    seals: Seals,
+    random: fastrand::Rng,
+    instance: Instance,
+    census: Census,
+    retired: VecDeque<Instance>,
+    sessions: Sessions,
+    pool: Pool,
+    out: [List; SERVERS_MAX],
+    /// Sessions whose OPEN is still to be sent, by server.
+    opens: [VecDeque<u32>; SERVERS_MAX],
+    /// Sessions whose OPEN was sent, oldest first.
+    opening: VecDeque<(u32, LocalTime)>,
+    /// Attempts to open a session since one was opened.
+    open_attempts: u8,
+    open_refused: Option<Verdict>,
+    /// The latest refusal of a session, by server.
+    refusals: [Option<RefusedSession>; SERVERS_MAX],
+    /// Waiting for an answer: by the server asked last, and level of backoff, or [`TOLD`].
+    wait: [[List; WAITS]; SERVERS_MAX],
+    /// By server: its lists in `wait` from this index on are empty. Without retries that spares looking at all but one.
+    waits_used: [usize; SERVERS_MAX],
+    /// Refused for now, by level of waiting.
+    refused: [List; REFUSED],
+    /// Waiting for a session, in the order they came.
+    homeless: List,
+    age: List,
+    peers: [Peer; SERVERS_MAX],
+    rooms: [ServerGrant; SERVERS_MAX],
+    sizes: [Sizes; SERVERS_MAX],
+    /// The CHALLENGE of each server that is still to be answered.
+    challenges: [Option<Challenge>; SERVERS_MAX],
+    budget: Budget,
+    /// Set if no server had room for the last request offered: the latest time at which to try again.
+    held_back: Option<LocalTime>,
+    /// Retries that are due wait until then, or until a server is heard.
+    held_until: LocalTime,
+    answers: Answers,
+    store: Store,
+    learnt: Learnt,
+    counters: Counters,
+}
+
+impl Machine {
+    /// A client that will ask for its first sessions in its first turn. All memory is taken here.
+    ///
+    /// # Errors
+    /// If the principal's name is invalid.
+    ///
+    /// # Panics
+    /// If a number of the configuration is out of its range: a defect of the caller.
+    pub fn new(config: Config) -> Result<Self, NameError> {
+        assert!((1..=SERVERS_MAX).contains(&config.servers), "{} servers", config.servers);
+        assert!((1..=PARTICIPANTS_MAX).contains(&config.participants_max), "{} participants", config.participants_max);
+        assert!(config.payload_max >= PAYLOAD_MIN, "datagrams of {} bytes", config.payload_max);
+        assert!(config.requests_per_datagram > 0 && config.sessions > 0, "no requests or no sessions");
+        if let Choice::Server(server) = config.choice {
+            assert!(server.place() < config.servers, "server {server} of {}", config.servers);
+        }
+        let principal = principal_id(&config.name)?;
+        let mut random = fastrand::Rng::with_seed(config.seed);
+        // Clients with one session each must not all begin with the same server.
+        let first = if config.sessions_at_once < config.servers { random.usize(0..config.servers) } else { 0 };
+        let homes = (0..config.sessions).map(|session| match config.choice {
+            Choice::Server(server) => server,
+            Choice::Spread => server((first + session) % config.servers),
+        });
+        let requests = config.in_flight_max.min(config.sessions * WINDOW);
+        let mut machine = Self {
+            principal,
+            seals: Seals::new(config.key),
+            random,
+            instance: config.instance,
+            census: Census::new(config.servers),
+            retired: VecDeque::with_capacity(RETIRED),
+            sessions: Sessions::new(homes),
+            pool: Pool::new(requests, config.participants_max),
+            out: [List::EMPTY; SERVERS_MAX],
+            opens: std::array::from_fn(|_| VecDeque::new()),
+            opening: VecDeque::with_capacity(config.sessions),
+            open_attempts: 0,
+            open_refused: None,
+            refusals: [None; SERVERS_MAX],
+            waits_used: [0; SERVERS_MAX],
+            wait: [[List::EMPTY; WAITS]; SERVERS_MAX],
+            refused: [List::EMPTY; REFUSED],
+            homeless: List::EMPTY,
+            age: List::EMPTY,
+            peers: [Peer::default(); SERVERS_MAX],
+            rooms: [ServerGrant::with_room(config.receive_buffer / config.servers); SERVERS_MAX],
+            sizes: [Sizes::default(); SERVERS_MAX],
+            challenges: [None; SERVERS_MAX],
+            budget: Budget::default(),
+            held_back: None,
+            held_until: LocalTime::default(),
+            answers: Answers::default(),
+            store: Store::new(requests),
+            learnt: Learnt::default(),
+            counters: Counters::default(),
+            config,
+        };
+        let at_once = machine.config.sessions_at_once.max(1);
+        (0..at_once).take_while(|_| machine.want_another()).for_each(drop);
+        Ok(machine)
+    }
+
+    /// Takes a request; it is sent with the next [`Machine::fill`].
+    ///
+    /// # Errors
+    /// [`SubmitError`]: nothing was taken.
+    pub fn submit(&mut self, now: LocalTime, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
+        self.submit_since(now, ask, None)
+    }
+
+    #[inline]
+    fn submit_since(&mut self, now: LocalTime, ask: &Ask<'_>, since: Option<OrderNo>) -> Result<Handle, SubmitError> {
+        let (got, most) = (ask.participants.len(), self.config.participants_max);
+        if got == 0 || got > most {
+            return Err(SubmitError::Participants { got, most });
+        }
+        if usize::from(ask.depth) > HISTORY_MAX {
+            return Err(SubmitError::Depth { got: ask.depth });
+        }
+        self.held_back = None;
+        if !self.pool.has_room() {
+            return Err(SubmitError::Full);
+        }
+        if self.sessions.open() == 0 {
+            return Err(SubmitError::NoSession);
+        }
+        // Requests that already wait for a session come first.
+        let room = self.sessions.next().filter(|_| self.homeless.first().is_none());
+        if room.is_none() && self.sessions.open() == self.sessions.len() {
+            return Err(SubmitError::Full);
+        }
+        let (session, request) = room.unwrap_or_default();
+        let first = self.pick(self.sessions.get(session).home, now).map_err(|opens| {
+            self.held_back = Some(if opens == LocalTime::NEVER { now.plus(FRESH) } else { opens });
+            SubmitError::Full
+        })?;
+        let flight = Flight {
+            session,
+            request,
+            tx: ask.tx,
+            since,
+            depth: ask.depth,
+            participants: u8::try_from(got).expect("at most PARTICIPANTS_MAX"),
+            answer_room: answer_room(got, ask.depth),
+            user: ask.user,
+            submitted: now,
+            sent: LocalTime::NEVER,
+            first,
+            asked: first,
+            ..Flight::default()
+        };
+        let slot = self.pool.take(&flight, ask.participants).expect("there is room");
+        self.pool.ages.push_back(&mut self.age, slot);
+        if room.is_some() {
+            self.sessions.depart(session, request, slot);
+            self.enqueue(slot, Queue::Out);
+        } else {
+            self.enqueue(slot, Queue::Homeless);
+        }
+        self.want_enough();
+        if since.is_none() && self.learnt.is_named {
+            self.want_recent(now);
+        }
+        Ok(Handle { slot, generation: self.pool.get(slot).generation })
+    }
+
+    /// Takes a datagram that came from `server`'s address.
+    pub fn receive(&mut self, now: LocalTime, server: ServerId, datagram: &[u8], sink: &mut impl FnMut(Event<'_>)) {
+        self.counters.received += 1;
+        let (envelope, body) = match self.seals.open(datagram, self.principal) {
+            Ok(Opened::Body(envelope, body)) => (envelope, body),
+            Ok(Opened::OtherVersion(_, version)) => return sink(Event::OtherVersion(server, version)),
+            Err(reason) => return self.drop(reason),
+        };
+        if let Some(challenge) = Challenge::of(body) {
+            return self.challenged(now, server, challenge);
+        }
+        let Ok(messages) = parse_to_client(body, envelope.session) else { return self.drop(DropReason::Malformed) };
+        let other = envelope.instance != Instance::NONE && envelope.instance != self.instance;
+        if other && !self.other_instance((now, server), (&envelope, body), sink) {
+            return;
+        }
+        let is_own = envelope.instance == self.instance;
+        if is_own && self.instance != Instance::NONE {
+            self.census.note(server, self.instance);
+        }
+        let (at, notice) = (server.place(), Notice::of(datagram));
+        self.heard(now, at);
+        self.rooms[at].pipe.look(now, self.peers[at].round_trip());
+        self.rooms[at].hear(now, notice);
+        self.learnt.expect_within(self.peers[at].usual_within());
+        self.seals.note(now, server, datagram);
+        self.learnt.is_named |= Extras::of(datagram).reads_since();
+        self.sizes[at].back.came(datagram.len(), self.config.payload_max);
+        for (session, message) in messages {
+            match message {
+                ToClient::Opened(opened) => {
+                    self.rooms[at].pipe.opened(now, opened.nonce);
+                    if is_own || envelope.instance == Instance::NONE {
+                        self.opened(now, &opened, of_session(session).filter(|_| is_own));
+                    }
+                }
+                ToClient::Answer(view) | ToClient::Corrected(view) => self.answered(now, server, session, &view, sink),
+                ToClient::Refused(refused) if refused.request.get() == 0 => {
+                    self.rooms[at].pipe.refused();
+                    self.refused_session(server, envelope.instance, &refused);
+                }
+                ToClient::Refused(refused) => self.refused(now, server, session, &refused, sink),
+                ToClient::Confirmed(confirmed) => self.confirmed(server, session, confirmed.request, sink),
+                ToClient::Draining => self.peers[server.place()].avoid(now),
+                ToClient::Credit(_) | ToClient::Records(_) | ToClient::State(_) | ToClient::StopWord(_) => {}
+            }
+        }
+    }
+
+    /// Handles the retries and timeouts that are due.
+    pub fn tick(&mut self, now: LocalTime, sink: &mut impl FnMut(Event<'_>)) {
+        while let Some(slot) = self.age.first().filter(|slot| self.times_out(*slot) <= now) {
+            self.time_out(slot, sink);
+        }
+        self.find_silent(now);
+        if self.held_until <= now {
+            self.held_until = LocalTime::default();
+            for at in 0..self.config.servers {
+                while self.wait[at][..self.waits_used[at]].last().is_some_and(|list| list.first().is_none()) {
+                    self.waits_used[at] -= 1;
+                }
+                (0..self.waits_used[at]).for_each(|level| self.retry_due(at, level, now));
+            }
+        }
+        self.ask_refused(now);
+        self.rehouse(now);
+        self.reopen(now);
+        if self.learnt.due().is_some() {
+            self.ask_number(now);
+        }
+        if self.held_back.is_some_and(|until| until <= now || self.opens_at() <= now) {
+            self.held_back = None;
+        }
+    }
+
+    /// Ends a request as [`End::Unanswered`], if it is still in flight.
+    pub fn give_up(&mut self, handle: Handle, sink: &mut impl FnMut(Event<'_>)) {
+        let flight = self.pool.get(handle.slot);
+        if flight.generation == handle.generation && flight.queue != Queue::Nowhere {
+            self.finish(handle.slot, End::Unanswered, OrderNo::default(), sink);
+        }
+    }
+
+    /// A server for which there is something to send.
+    #[must_use]
+    pub fn output(&self) -> Option<ServerId> {
+        let is_held = self.learnt.holds_requests(self.config.servers);
+        let waiting = |place: &usize| {
+            let opens = !self.opens[*place].is_empty() || self.learnt.asks(server(*place));
+            (self.out[*place].first().is_some() && !is_held) || opens || self.challenges[*place].is_some()
+        };
+        (0..self.config.servers).find(waiting).map(server)
+    }
+
+    /// Writes one datagram for `server` into `buf`, with as much as fits; returns its length, 0 if there is nothing.
+    ///
+    /// `now` must have been read before the datagram is sent.
+    pub fn fill(&mut self, now: LocalTime, server: ServerId, buf: &mut [u8]) -> usize {
+        if let Some(len) = self.fill_proof(server, buf) {
+            return len;
+        }
+        if let Some(last) = self.sessions.rotate()
+            && self.config.choice == Choice::Spread
+            && self.sessions.open() < self.sessions.len().min(self.config.servers)
+        {
+            // With fewer sessions than servers, rotate the session's home so that all servers get requests.
+            let it = self.sessions.get_mut(last);
+            it.home = next(it.home, self.config.servers);
+        }
+        let full = self.config.payload_max.min(buf.len());
+        if full < PAYLOAD_MIN {
+            return 0;
+        }
+        let is_held = self.learnt.holds_requests(self.config.servers);
+        let opens = !self.opens[server.place()].is_empty() || self.learnt.asks(server) || is_held;
+        let is_again = self.out[server.place()].first().is_some_and(|slot| self.pool.get(slot).attempts > 0);
+        let sizes = &mut self.sizes[server.place()];
+        sizes.there.look(now);
+        sizes.back.look(now);
+        // OPENs that stay unanswered may have shared too long a datagram, and so may their answers.
+        let steps = if opens { self.open_attempts.div_ceil(2).max(is_again.into()) } else { is_again.into() };
+        let (payload, room) = (sizes.there.below(full, steps), sizes.back.below(full, steps));
+        let room = if room < full { u16::try_from(room).unwrap_or(0) } else { 0 };
+        let session = match self.out[server.place()].first() {
+            Some(slot) if !opens => self.sessions.get(self.pool.get(slot).session).id,
+            _ => SessionId::default(),
+        };
+        let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session };
+        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
+        // Every build reads a retry.
+        let offered = if is_again { Extras::default() } else { self.seals.offered(now, server) };
+        if opens {
+            self.put_question(server, &mut body);
+            self.put_opens(now, server.place(), &mut body);
+        } else {
+            self.put_requests(now, server, session, &mut body);
+            if offered.reads_pad() && self.out[server.place()].first().is_some() && !self.sends_alone(server) {
+                pad(&mut body, body_max(payload));
+            }
+        }
+        let len = body.len();
+        if len == 0 {
+            return 0;
+        }
+        self.counters.sent += 1;
+        self.seals.seal(offered, len).with_serial(buf, &envelope, room, serial::of_count(self.counters.sent), len)
+    }
+
+    /// When [`Machine::tick`] next has work; [`LocalTime::NEVER`] if only a datagram or a request can cause any.
+    #[must_use]
+    pub fn deadline(&self) -> LocalTime {
+        let waits = (0..self.config.servers)
+            .flat_map(|at| (0..self.waits_used[at]).filter_map(move |level| self.next_due(at, level)));
+        let waits = waits.map(|(_, due)| due.max(self.held_until));
+        let age = self.age.first().map(|slot| self.times_out(slot));
+        let opening = self.opening.front().map(|(_, sent)| sent.plus(self.open_pause()));
+        let silent = (0..self.config.servers).map(|at| self.silent_at(at));
+        let others = silent.chain(self.refused_due()).chain(self.held_back).chain(self.learnt.due());
+        waits.chain(age).chain(opening).chain(others).min().unwrap_or(LocalTime::NEVER)
+    }
+
+    /// After [`SubmitError::Full`]: the latest time at which to try again, if the servers accept no more now. An answer
+    /// may make room earlier. `None` if the client's own limits are the reason, or there is room again.
+    #[must_use]
+    pub const fn held_back(&self) -> Option<LocalTime> {
+        self.held_back
+    }
+
+    /// The server that a newly submitted request goes to first.
+    #[must_use]
+    pub fn first_server(&self, handle: Handle) -> ServerId {
+        self.pool.get(handle.slot).first
+    }
+
+    /// Requests in flight.
+    #[must_use]
+    pub fn in_flight(&self) -> usize {
+        self.pool.in_use()
+    }
+
+    /// Sessions that can be used.
+    #[must_use]
+    pub fn sessions_open(&self) -> usize {
+        self.sessions.open()
+    }
+
+    /// Maximum number of sessions.
+    #[must_use]
+    pub fn sessions(&self) -> usize {
+        self.sessions.len()
+    }
+
+    /// The latest refusal of an attempt to open a session.
+    #[must_use]
+    pub const fn open_refused(&self) -> Option<Verdict> {
+        self.open_refused
+    }
+
+    /// How each server last refused a session, server 1 first; `None` for one that never did.
+    #[must_use]
+    pub fn open_refusals(&self) -> &[Option<RefusedSession>] {
+        &self.refusals[..self.config.servers]
+    }
+
+    /// What is known of a server.
+    #[must_use]
+    pub fn peer(&self, server: ServerId) -> PeerView {
+        let peer = &self.peers[server.place()];
+        PeerView {
+            heard: (peer.heard != LocalTime::default()).then_some(peer.heard),
+            silent: peer.avoid,
+            round_trip: peer.round_trip(),
+            notice: peer.notice(&self.config),
+        }
+    }
+
+    /// The instance the servers are in, as far as is known.
+    #[must_use]
+    pub const fn instance(&self) -> Instance {
+        self.instance
+    }
+
+    /// The client's counters.
+    #[must_use]
+    pub const fn counters(&self) -> Counters {
+        self.counters
+    }
+
+    /// The server at this place has spoken.
+    fn heard(&mut self, now: LocalTime, at: usize) {
+        if self.is_quiet(at, now) {
+            let notice = self.peers[at].notice(&self.config);
+            self.peers[at].come_back(now, notice);
+        }
+        self.peers[at].hear(now);
+        self.held_until = LocalTime::default();
+    }
+
+    const fn drop(&mut self, reason: DropReason) {
+        self.counters.dropped[reason.index()] += 1;
+    }
+
+    fn times_out(&self, slot: u32) -> LocalTime {
+        self.pool.get(slot).submitted.plus(self.config.timeout)
+    }
+
+    /// Ends a request that timed out: as refused if no server can have admitted it, otherwise as unanswered.
+    fn time_out(&mut self, slot: u32, sink: &mut impl FnMut(Event<'_>)) {
+        let flight = self.pool.get(slot);
+        let nowhere = flight.attempts > 0 && flight.may_be_admitted_at().is_empty();
+        let end = flight.said.filter(|_| nowhere).map_or(End::Unanswered, End::Refused);
+        self.finish(slot, end, OrderNo::default(), sink);
+    }
+
+    /// The list of a queue at the server in place `at`, and the links that all queues share.
+    fn list(&mut self, queue: Queue, at: usize) -> Option<(&mut Links, &mut List)> {
+        let list = match queue {
+            Queue::Out => &mut self.out[at],
+            Queue::Wait(level) => &mut self.wait[at][usize::from(level)],
+            Queue::Refused(level) => &mut self.refused[usize::from(level)],
+            Queue::Homeless => &mut self.homeless,
+            Queue::Nowhere => return None,
+        };
+        Some((&mut self.pool.queues, list))
+    }
+
+    /// Puts a request at the end of a queue.
+    #[inline(always)]
+    fn enqueue(&mut self, slot: u32, queue: Queue) {
+        let flight = self.pool.get_mut(slot);
+        flight.queue = queue;
+        let (at, answer_room) = (flight.asked.place(), flight.answer_room);
+        let Some((links, list)) = self.list(queue, at) else { return };
+        links.push_back(list, slot);
+        if let Queue::Wait(level) = queue {
+            self.waits_used[at] = self.waits_used[at].max(usize::from(level) + 1);
+        }
+        if queue.is_at_server() {
+            self.rooms[at].enter(answer_room);
+        }
+    }
+
+    /// Takes a request out of the queue it is in.
+    #[inline(always)]
+    fn dequeue(&mut self, slot: u32) {
+        let flight = self.pool.get_mut(slot);
+        let (queue, at, answer_room) = (std::mem::take(&mut flight.queue), flight.asked.place(), flight.answer_room);
+        let Some((links, list)) = self.list(queue, at) else { return };
+        links.remove(list, slot);
+        if queue.is_at_server() {
+            self.rooms[at].leave(answer_room);
+        }
+    }
+
+    fn answered(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        session: SessionId,
+        view: &AnswerView<'_>,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        let head = view.head();
+        let Some(known) = self.sessions.find_again(session).filter(|_| head.instance == self.instance) else {
+            self.counters.late += 1;
+            return;
+        };
+        let Some(slot) = self.sessions.flight(known, head.request) else {
+            self.counters.late += 1;
+            if !head.provisional {
+                let told = self.sessions.told(known, head.request, head.order);
+                self.counters.duplicates += u64::from(told.is_some_and(|told| told != head.order));
+            }
+            return;
+        };
+        if view.total() != self.pool.get(slot).participants {
+            return self.drop(DropReason::Malformed);
+        }
+        if !head.provisional {
+            self.learnt.take(now, self.pool.get(slot).sent, head.order);
+        }
+        let was_told = self.pool.get(slot).early.is_some();
+        if !was_told {
+            self.measure(now, server, slot);
+            self.got_through(server, slot);
+            self.budget.answered();
+            self.rooms[server.place()].answered();
+        }
+        if view.is_whole() || (head.provisional && was_told) {
+            return self.take_answer(now, server, slot, view, sink);
+        }
+        let mut answers = std::mem::take(&mut self.answers);
+        let mut held = self.pool.get(slot).assembly;
+        if answers.take(&mut held, server, view).is_err() {
+            self.counters.duplicates += 1;
+        }
+        self.pool.get_mut(slot).assembly = held;
+        if let Some(at) = held
+            && let Some(whole) = answers.whole(at)
+        {
+            self.pool.get_mut(slot).assembly = None;
+            self.take_answer(now, server, slot, &whole, sink);
+            answers.give_back(at);
+        }
+        self.answers = answers;
+    }
+
+    #[inline(always)]
+    fn take_answer(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        slot: u32,
+        view: &AnswerView<'_>,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        if view.head().provisional {
+            self.told(now, server, slot, view, sink);
+        } else {
+            self.finish(slot, End::Ordered(*view), view.head().order, sink);
+        }
+    }
+
+    /// Records the server's response time for the first answer to a request, and a lower bound for the other servers
+    /// asked.
+    #[inline]
+    fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
+        let flight = self.pool.get(slot);
+        let asked_unless_lost = |at: ServerId, peer: &Peer| {
+            let may_be_lost = flight.attempts > 1 && !flight.refused.has(at);
+            flight.asked_at(at).filter(|sent| !(may_be_lost && peer.has_answered_past(*sent)))
+        };
+        let peer = &mut self.peers[server.place()];
+        if let Some(sent) = asked_unless_lost(server, peer) {
+            peer.measure(now, now.since(sent));
+        }
+        if flight.attempts <= 1 {
+            return;
+        }
+        for outrun in [flight.first, flight.asked].into_iter().filter(|outrun| *outrun != server) {
+            let peer = &mut self.peers[outrun.place()];
+            if let Some(sent) = asked_unless_lost(outrun, peer) {
+                // A silent server was only probed for liveness, which says nothing about its response time.
+                let was_silent = peer.silent_since.is_some_and(|since| since <= sent);
+                peer.at_least(now, if was_silent { Span::default() } else { now.since(sent) });
+            }
+        }
+    }
+
+    /// Reports how a request ended, and frees its slot.
+    fn finish(&mut self, slot: u32, end: End<'_>, order: OrderNo, sink: &mut impl FnMut(Event<'_>)) {
+        let queue = self.pool.get(slot).queue;
+        self.dequeue(slot);
+        self.pool.ages.remove(&mut self.age, slot);
+        let done = self.completion(slot, end);
+        let corrected = done.early.is_some_and(|early| early.proof == Proof::Corrected);
+        sink(Event::Done(done));
+        self.counters.corrected += u64::from(corrected);
+        let flight = self.pool.get(slot);
+        let (session, request) = (flight.session, flight.request);
+        if let Some(at) = flight.assembly {
+            self.answers.give_back(at);
+        }
+        if let Some(kept) = flight.early.and_then(|early| early.kept) {
+            self.store.give_back(kept);
+        }
+        self.pool.give_back(slot);
+        if queue != Queue::Homeless {
+            self.release(session, request, order);
+        }
+    }
+
+    /// Builds the report for a request that ends, or is answered provisionally, with `end`.
+    #[inline(always)]
+    fn completion<'a>(&'a self, slot: u32, end: End<'a>) -> Completion<'a> {
+        let flight = self.pool.get(slot);
+        let early = flight.early.map(|early| {
+            let proof = match end {
+                End::Ordered(view) if view.head().provisional => Proof::Open,
+                End::Ordered(view) if digest(&view) == early.digest => Proof::Confirmed,
+                End::Ordered(_) | End::Refused(_) => Proof::Corrected,
+                End::Unanswered | End::InstanceChanged(_) => Proof::Open,
+            };
+            Early { told: early.told, proof }
+        });
+        let is_same = !matches!(end, End::InstanceChanged(_));
+        Completion {
+            handle: Handle { slot, generation: flight.generation },
+            user: flight.user,
+            session: self.sessions.get(flight.session).id,
+            request: flight.request,
+            tx: flight.tx,
+            depth: flight.depth,
+            participants: Participants::new(self.pool.participants(slot)),
+            server: flight.first,
+            instance: self.instance,
+            submitted: flight.submitted,
+            sent: flight.sent,
+            attempts: flight.attempts,
+            said: flight.said.map(|said| said.refusal),
+            early,
+            token: flight.since.filter(|_| is_same).map(|since| RetryToken::new(self.instance, since)),
+            end,
+        }
+    }
+
+    /// Frees a request number in its session's window.
+    fn release(&mut self, session: u32, request: RequestNo, order: OrderNo) {
+        self.sessions.arrive(session, request, order);
+        if self.sessions.renewable(session) {
+            self.want(session);
+        }
+    }
+}
+
+/// The server at a place.
+fn server(place: usize) -> ServerId {
+    ServerId::from_place(place).expect("below SERVERS_MAX")
+}
+
+/// The server after this one.
+fn next(after: ServerId, servers: usize) -> ServerId {
+    server((after.place() + 1) % servers)
+}
+
+/// The timeout of an attempt at this backoff level.
+const fn pause(first: Span, level: u8) -> Span {
+    let wide = first.get().saturating_mul(1 << level);
+    match (wide < PAUSE_MAX.get(), first.get() < PAUSE_MAX.get()) {
+        (true, _) => Span::new(wide),
+        (false, true) => PAUSE_MAX,
+        (false, false) => first,
+    }
+}

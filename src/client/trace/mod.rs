@@ -1,0 +1,369 @@
+//! The trace: one JSON line for every request, with what was asked and what was answered.
+//!
+//! ```text
+//! {"session":"<32 hex>","req":41,"tx":"<32 hex>","server":2,"instance":"<16 hex>","sent_ns":N,"done_ns":N,
+//!  "status":"ordered","provisional":false,"order":N,"ts":N,
+//!  "parts":[{"id":12,"seq":5,"hist":[[order,"tx"],...newest first]},...],"h":4}
+//! ```
+//!
+//! A request without an answer has no `order`, `ts` and `parts` but `"asked":[ids]`; one of the warm-up has
+//! `"warmup":true`. `instance` is absent while the client knows none.
+//!
+//! A request that got a provisional answer (`insurance.mode = deadline`) has `"told_ns":N` after `done_ns`: the time at
+//! which its user stopped waiting. The line is written when the request ends, so its numbers and its `done_ns` are
+//! those of the certain answer. `"provisional":true` means that the answer never became certain. The status is then
+//! `unanswered`, or `ordered` if the provisional answer was written too; its numbers prove nothing.
+//!
+//! **Why by hand.** Hundreds of thousands of lines a second leave the load generator, which shares its processor with
+//! what it measures; so [`Line::write_to`] appends digits to a buffer the caller reuses.
+//! **Invariants.** What is written reads back equal. Histories of all participants lie in one flat list, so that a
+//! line is two allocations, and none when it is reused.
+//! **Limits.** Lines are held in memory: about 150 bytes, 16 a participant and 24 a history entry.
+//! **Not here**: reading ([`Reader`]), what the lines must satisfy together ([`crate::workload::verify`]).
+
+#[cfg(feature = "server")]
+mod parse;
+
+use std::fs::File;
+use std::io::{self, Write as _};
+
+#[cfg(feature = "server")]
+pub use self::parse::{ReadError, Reader, Reason, parse_hex, read};
+use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Timestamp, TxId};
+
+/// How a request ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outcome {
+    /// It has a number.
+    Ordered,
+    /// No final reply came in time; it may have a number.
+    #[default]
+    Unanswered,
+    /// It has no number and will get none.
+    Refused(Refusal),
+}
+
+impl Outcome {
+    /// The word in the trace.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Ordered => "ordered",
+            Self::Unanswered => "unanswered",
+            Self::Refused(refusal) => refusal.name(),
+        }
+    }
+
+    #[cfg(feature = "server")]
+    fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "ordered" => Some(Self::Ordered),
+            "unanswered" => Some(Self::Unanswered),
+            _ => Refusal::ALL.into_iter().find(|refusal| refusal.name() == name).map(Self::Refused),
+        }
+    }
+}
+
+/// A participant's part of an answer: its sequence number, and how much of [`Line::history`] is its history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Part {
+    /// The participant.
+    pub id: NodeId,
+    /// The transaction's place in its sequence.
+    pub seq: ParticipantSeq,
+    /// Number of history entries.
+    pub depth: u8,
+}
+
+/// One entry of a history: an earlier transaction of the same participant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Earlier {
+    /// Its order number.
+    pub order: OrderNo,
+    /// The transaction.
+    pub tx: TxId,
+}
+
+/// One request and its outcome.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Line {
+    /// The session it was asked in.
+    pub session: SessionId,
+    /// Its number there.
+    pub req: RequestNo,
+    /// The transaction.
+    pub tx: TxId,
+    /// The server (1..n) first asked.
+    pub server: u8,
+    /// The instance that answered, or that the session was opened in; [`Instance::NONE`] if none is known.
+    pub instance: Instance,
+    /// First send, `CLOCK_MONOTONIC`.
+    pub sent_ns: u64,
+    /// When the request ended, `CLOCK_MONOTONIC`.
+    pub done_ns: u64,
+    /// When it got a provisional answer, if it did; `CLOCK_MONOTONIC`.
+    pub told_ns: Option<u64>,
+    /// How it ended.
+    pub outcome: Outcome,
+    /// It got a provisional answer that was neither confirmed nor corrected.
+    pub provisional: bool,
+    /// Its place in the order; zero unless ordered.
+    pub order: OrderNo,
+    /// Its timestamp; zero unless ordered.
+    pub ts: Timestamp,
+    /// Its participants' parts, in the order asked for; none unless ordered.
+    pub parts: Vec<Part>,
+    /// All histories, one after the other in the order of `parts`, each newest first.
+    pub history: Vec<Earlier>,
+    /// The requested participants, if there is no answer that lists them.
+    pub asked: Vec<NodeId>,
+    /// The history depth asked for.
+    pub h: u8,
+    /// Sent before the measured time began.
+    pub warmup: bool,
+}
+
+impl Line {
+    /// The certain outcome: a place that stayed provisional counts as unanswered.
+    #[must_use]
+    pub const fn certain(&self) -> Outcome {
+        if self.provisional && matches!(self.outcome, Outcome::Ordered) { Outcome::Unanswered } else { self.outcome }
+    }
+
+    /// When its user first got a place, certain or provisional; `None` if never.
+    #[must_use]
+    pub fn answered_ns(&self) -> Option<u64> {
+        self.told_ns.or((self.outcome == Outcome::Ordered).then_some(self.done_ns))
+    }
+
+    /// The participants' parts with their histories.
+    pub fn parts(&self) -> impl Iterator<Item = (Part, &[Earlier])> {
+        let mut rest = self.history.as_slice();
+        self.parts.iter().map(move |part| {
+            let (history, after) = rest.split_at(usize::from(part.depth).min(rest.len()));
+            rest = after;
+            (*part, history)
+        })
+    }
+
+    /// Appends the line, with its newline.
+    pub fn write_to(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(b"{\"session\":\"");
+        hex(out, &self.session.to_bytes());
+        number(out, b"\",\"req\":", self.req.get());
+        out.extend_from_slice(b",\"tx\":\"");
+        hex(out, &self.tx.bytes());
+        number(out, b"\",\"server\":", u64::from(self.server));
+        if self.instance != Instance::NONE {
+            out.extend_from_slice(b",\"instance\":\"");
+            hex(out, &self.instance.get().to_be_bytes());
+            out.push(b'"');
+        }
+        number(out, b",\"sent_ns\":", self.sent_ns);
+        number(out, b",\"done_ns\":", self.done_ns);
+        if let Some(told_ns) = self.told_ns {
+            number(out, b",\"told_ns\":", told_ns);
+        }
+        out.extend_from_slice(b",\"status\":\"");
+        out.extend_from_slice(self.outcome.name().as_bytes());
+        out.extend_from_slice(if self.provisional { b"\",\"provisional\":true" } else { b"\",\"provisional\":false" });
+        if self.outcome == Outcome::Ordered {
+            self.write_answer(out);
+        } else {
+            out.extend_from_slice(b",\"asked\":[");
+            self.asked.iter().enumerate().for_each(|(at, id)| number(out, comma(at), u64::from(id.get())));
+            out.push(b']');
+        }
+        number(out, b",\"h\":", u64::from(self.h));
+        out.extend_from_slice(if self.warmup { b",\"warmup\":true}\n" } else { b"}\n" });
+    }
+
+    fn write_answer(&self, out: &mut Vec<u8>) {
+        number(out, b",\"order\":", self.order.get());
+        number(out, b",\"ts\":", self.ts.get());
+        out.extend_from_slice(b",\"parts\":[");
+        for (at, (part, history)) in self.parts().enumerate() {
+            out.extend_from_slice(comma(at));
+            number(out, b"{\"id\":", u64::from(part.id.get()));
+            number(out, b",\"seq\":", part.seq.get());
+            out.extend_from_slice(b",\"hist\":[");
+            for (at, earlier) in history.iter().enumerate() {
+                out.extend_from_slice(comma(at));
+                number(out, b"[", earlier.order.get());
+                out.extend_from_slice(b",\"");
+                hex(out, &earlier.tx.bytes());
+                out.extend_from_slice(b"\"]");
+            }
+            out.extend_from_slice(b"]}");
+        }
+        out.push(b']');
+    }
+}
+
+/// Writes trace lines to a file through one buffer.
+///
+/// **Invariants.** The file always ends with a whole line: the buffer holds whole lines, and a partial write is
+/// truncated.
+#[derive(Debug)]
+pub struct Writer {
+    file: File,
+    buffer: Vec<u8>,
+    /// Bytes of whole lines in the file.
+    whole: u64,
+}
+
+impl Writer {
+    /// Bytes gathered before they go to the file.
+    const BUFFER_BYTES: usize = 256 * 1024;
+
+    /// Begins a trace in an empty file.
+    #[must_use]
+    pub fn begin(file: File) -> Self {
+        Self { file, buffer: Vec::with_capacity(Self::BUFFER_BYTES + 16 * 1024), whole: 0 }
+    }
+
+    /// Adds a line; it is in the file after [`Writer::flush`] at the latest.
+    ///
+    /// # Errors
+    /// If a write fails.
+    pub fn push(&mut self, line: &Line) -> io::Result<()> {
+        line.write_to(&mut self.buffer);
+        if self.buffer.len() >= Self::BUFFER_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    /// Hands all lines to the kernel.
+    ///
+    /// # Errors
+    /// If a write fails.
+    pub fn flush(&mut self) -> io::Result<()> {
+        if let Err(error) = self.file.write_all(&self.buffer) {
+            self.keep_whole_lines();
+            return Err(error);
+        }
+        self.whole += self.buffer.len() as u64;
+        self.buffer.clear();
+        Ok(())
+    }
+
+    /// Truncates the file to its last whole line after a failed write.
+    fn keep_whole_lines(&mut self) {
+        // Only a regular file has a length and can be truncated.
+        let Ok(len) = self.file.metadata().map(|found| found.len()) else { return };
+        let came = usize::try_from(len.saturating_sub(self.whole)).unwrap_or(0).min(self.buffer.len());
+        let lines = self.buffer[..came].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        self.whole += lines as u64;
+        let _only_files_can = self.file.set_len(self.whole);
+        self.buffer.clear();
+    }
+}
+
+const DIGITS: &[u8; 16] = b"0123456789abcdef";
+
+pub(crate) fn hex(out: &mut Vec<u8>, bytes: &[u8]) {
+    for byte in bytes {
+        out.push(DIGITS[usize::from(byte >> 4)]);
+        out.push(DIGITS[usize::from(byte & 15)]);
+    }
+}
+
+pub(crate) const fn comma(at: usize) -> &'static [u8] {
+    if at == 0 { b"" } else { b"," }
+}
+
+pub(crate) fn number(out: &mut Vec<u8>, key: &[u8], mut value: u64) {
+    out.extend_from_slice(key);
+    let (mut digits, mut at) = ([0_u8; 20], 20);
+    loop {
+        at -= 1;
+        digits[at] = DIGITS[usize::try_from(value % 10).unwrap_or(0)];
+        value /= 10;
+        if value == 0 {
+            break;
+        }
+    }
+    out.extend_from_slice(&digits[at..]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    pub(super) fn ordered() -> Line {
+        Line {
+            session: SessionId { created: Timestamp::new(5), nonce: u64::MAX },
+            req: RequestNo::new(41),
+            tx: TxId::new([0xab; 16]),
+            server: 2,
+            instance: Instance::new(7),
+            sent_ns: 10,
+            done_ns: u64::MAX,
+            outcome: Outcome::Ordered,
+            order: OrderNo::new(100),
+            ts: Timestamp::new(1_000_000),
+            parts: vec![
+                Part { id: NodeId::new(0), seq: ParticipantSeq::new(3), depth: 2 },
+                Part { id: NodeId::new(u32::MAX), seq: ParticipantSeq::new(1), depth: 0 },
+            ],
+            history: vec![
+                Earlier { order: OrderNo::new(90), tx: TxId::new([1; 16]) },
+                Earlier { order: OrderNo::new(10), tx: TxId::new([2; 16]) },
+            ],
+            h: 4,
+            ..Line::default()
+        }
+    }
+
+    pub(super) fn text(line: &Line) -> String {
+        let mut out = Vec::new();
+        line.write_to(&mut out);
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn line_reads_back_equal() {
+        let unanswered = Line { asked: vec![NodeId::new(1), NodeId::new(2)], warmup: true, ..Line::default() };
+        let refused = Line { outcome: Outcome::Refused(Refusal::SessionsFull), ..unanswered.clone() };
+        let told = Line { provisional: true, told_ns: Some(7), ..ordered() };
+        for line in [ordered(), told, unanswered, refused] {
+            assert_eq!(Line::parse(&text(&line)).unwrap(), line);
+        }
+    }
+
+    #[test]
+    fn line_looks_as_documented() {
+        let tx = "ab".repeat(16);
+        let (one, two) = ("01".repeat(16), "02".repeat(16));
+        assert_eq!(
+            text(&ordered()),
+            format!(
+                "{{\"session\":\"0500000000000000ffffffffffffffff\",\"req\":41,\"tx\":\"{tx}\",\"server\":2,\
+                 \"instance\":\"0000000000000007\",\"sent_ns\":10,\"done_ns\":18446744073709551615,\
+                 \"status\":\"ordered\",\"provisional\":false,\"order\":100,\"ts\":1000000,\"parts\":[{{\"id\":0,\
+                 \"seq\":3,\"hist\":[[90,\"{one}\"],[10,\"{two}\"]]}},{{\"id\":4294967295,\"seq\":1,\"hist\":[]}}],\
+                 \"h\":4}}\n"
+            )
+        );
+    }
+
+    #[test]
+    fn every_status_has_a_word_and_is_read_from_it() {
+        let refusals = Refusal::ALL.into_iter().map(Outcome::Refused);
+        for outcome in [Outcome::Ordered, Outcome::Unanswered].into_iter().chain(refusals) {
+            assert_eq!(Outcome::from_name(outcome.name()), Some(outcome));
+        }
+    }
+
+    #[test]
+    fn file_written_through_the_buffer_is_read_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("trace");
+        let mut writer = Writer::begin(File::create(&path).unwrap());
+        for req in 1..=5_000 {
+            writer.push(&Line { req: RequestNo::new(req), ..ordered() }).unwrap();
+        }
+        writer.flush().unwrap();
+        let lines = read(&path).unwrap();
+        assert_eq!(lines.len(), 5_000);
+        assert_eq!(lines[4_999].req, RequestNo::new(5_000));
+    }
+}

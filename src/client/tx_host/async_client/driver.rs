@@ -1,0 +1,139 @@
+//! The thread behind an async client: it submits queued requests in their order, drives the client, and wakes the tasks.
+//!
+//! **Why a weak reference.** The last handle drops the client itself, unless a turn is under way. So the sessions are freed
+//! even if the process exits right afterwards, and dropping never waits for this thread.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read as _};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Weak};
+use std::thread;
+
+use super::oneshot::Reply;
+use super::{Shared, lock};
+use crate::client::retry_token::RetryToken;
+use crate::client::tx_host::{Ask, Client, Handle, OrderError, Place};
+use crate::engine::{clock, poll};
+use crate::types::{LocalTime, NodeId, TxId};
+
+/// Requests submitted before answers have their turn.
+const SUBMIT_BATCH: usize = 256;
+
+/// What a task asks for.
+pub(super) enum Call {
+    Order(Request),
+    /// A retry token, by this deadline.
+    Token(LocalTime, Reply<RetryToken>),
+}
+
+/// One call of `order`.
+pub(super) struct Request {
+    pub(super) tx: TxId,
+    pub(super) token: Option<RetryToken>,
+    pub(super) participants: Vec<NodeId>,
+    pub(super) depth: u8,
+    pub(super) deadline: LocalTime,
+    pub(super) reply: Reply<Place>,
+}
+
+struct Driver {
+    queue: Receiver<Call>,
+    /// The oldest call, while the client has no room or no token for it.
+    held: Option<Call>,
+    /// By number of submission. All have the same timeout, so the first is due first.
+    in_flight: BTreeMap<u64, (Handle, Request)>,
+    submitted: u64,
+    /// The replies of this turn. They wake their tasks once the client is unlocked.
+    ended: Vec<Reply<Place>>,
+    tokens: Vec<Reply<RetryToken>>,
+}
+
+/// Starts the thread. It ends when `shared` is dropped or the socket fails.
+pub(super) fn start(shared: &Arc<Shared>, queue: Receiver<Call>, bell: UnixStream) -> io::Result<()> {
+    let socket = lock(&shared.client).as_fd().try_clone_to_owned()?;
+    let shared = Arc::downgrade(shared);
+    let mut driver =
+        Driver { queue, held: None, in_flight: BTreeMap::new(), submitted: 0, ended: Vec::new(), tokens: Vec::new() };
+    let run = move || {
+        if let Err(error) = driver.run(&shared, &socket, &bell) {
+            for (_, request) in driver.in_flight.into_values() {
+                drop(request.reply.with(Err(io::Error::new(error.kind(), error.to_string()).into())));
+            }
+        }
+    };
+    thread::Builder::new().name("ordain-client".to_owned()).spawn(run).map(drop)
+}
+
+impl Driver {
+    fn run(&mut self, shared: &Weak<Shared>, socket: &OwnedFd, mut bell: &UnixStream) -> io::Result<()> {
+        while let Some(shared) = shared.upgrade() {
+            // The bell may be empty. It is read before the flag is cleared, so that a later ring stays unread.
+            drop(bell.read(&mut [0; 64]));
+            // AcqRel: pairs with the swap of each task that queued a request.
+            shared.rung.swap(false, Ordering::AcqRel);
+            let due = self.turn(&mut lock(&shared.client))?;
+            drop(shared);
+            self.ended.clear();
+            self.tokens.clear();
+            poll::any_readable([socket.as_fd(), bell.as_fd()], due)?;
+        }
+        Ok(())
+    }
+
+    /// Returns when the next turn is due. Results come first, because they make room for requests.
+    fn turn(&mut self, client: &mut Client) -> io::Result<LocalTime> {
+        client.receive()?;
+        let now = clock::monotonic();
+        // The client's own timeout does not count the time in the queue.
+        for (handle, _) in self.in_flight.values().take_while(|(_, request)| request.deadline <= now) {
+            client.give_up(*handle);
+        }
+        while let Some(done) = client.next() {
+            self.ended.extend(self.in_flight.remove(&done.user).map(|(_, request)| request.reply.with(done.result)));
+        }
+        let queue_due = self.submit(client);
+        client.send();
+        let oldest_due = self.in_flight.values().next().map_or(LocalTime::NEVER, |(_, request)| request.deadline);
+        Ok(client.deadline().min(queue_due).min(oldest_due))
+    }
+
+    /// Submits requests while the client has room. Returns when the queue needs another look at the latest.
+    fn submit(&mut self, client: &mut Client) -> LocalTime {
+        for _ in 0..SUBMIT_BATCH {
+            match self.held.take().or_else(|| self.queue.try_recv().ok()) {
+                None => return LocalTime::NEVER,
+                Some(Call::Token(deadline, reply)) => match client.token_by(deadline).transpose() {
+                    Some(result) => self.tokens.push(reply.with(result)),
+                    None => self.held = Some(Call::Token(deadline, reply)),
+                },
+                Some(Call::Order(request)) => match self.submit_one(client, &request) {
+                    Ok(Some(handle)) => {
+                        self.in_flight.insert(self.submitted, (handle, request));
+                        self.submitted += 1;
+                    }
+                    Ok(None) => self.held = Some(Call::Order(request)),
+                    Err(error) => self.ended.push(request.reply.with(Err(error))),
+                },
+            }
+            if let Some(Call::Token(deadline, _) | Call::Order(Request { deadline, .. })) = self.held {
+                return deadline;
+            }
+        }
+        LocalTime::default()
+    }
+
+    /// Submits a request with a token that its task can see; `None` if it has to wait.
+    fn submit_one(&self, client: &mut Client, request: &Request) -> Result<Option<Handle>, OrderError> {
+        let &Request { tx, token, ref participants, depth, deadline, .. } = request;
+        let token = client.earliest(tx, token).map_or_else(|| client.token_by(deadline), |token| Ok(Some(token)))?;
+        let Some(token) = token else { return Ok(None) };
+        let handle = client.submit_by(&Ask { tx, participants, depth, user: self.submitted }, Some(token), deadline)?;
+        if handle.is_some() && request.reply.submitted(token) {
+            client.keep_token(tx, token);
+        }
+        Ok(handle)
+    }
+}

@@ -1,0 +1,202 @@
+//! A client for async programs: any number of tasks await their places, under any runtime.
+//!
+//! **Why a thread.** A future cannot wait for a socket or a timer without knowing its runtime. So one thread drives a
+//! [`Client`] and wakes the tasks. That costs two hand-overs between threads for each request; a program that cannot afford
+//! them drives a `Client` in its own event loop.
+//! **Invariants**: every call ends exactly once, also if the thread fails. The thread holds no lock while it sleeps or
+//! wakes a task.
+//! **Limits**: [`Options::in_flight_max`] requests are in flight, as many are queued, and one is between the two.
+//! **Not here**: what the thread does (`driver`).
+
+mod driver;
+mod oneshot;
+
+use std::io::Write as _;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{self, SyncSender, TrySendError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use self::driver::{Call, Request};
+use super::{Client, Counters, Options, OrderError, Place, Provisional, SubmitError};
+use crate::client::cluster::Cluster;
+use crate::client::retry_token::RetryToken;
+use crate::engine::clock;
+use crate::types::{Instance, NodeId, Span, TxId};
+
+/// A client for async programs, under any runtime. Clones share one socket and one thread, which end with the last clone.
+///
+/// ```
+/// use ordain::{AsyncClient, NodeId, OrderError, OrderNo, TxId};
+///
+/// async fn number(client: &AsyncClient, tx: TxId) -> Result<OrderNo, OrderError> {
+///     Ok(client.order(tx, &[NodeId::new(12), NodeId::new(30)], 4).await?.order)
+/// }
+/// ```
+#[derive(Clone, Debug)]
+pub struct AsyncClient(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    client: Mutex<Client>,
+    timeout: Span,
+    queue: SyncSender<Call>,
+    queue_full: AtomicU64,
+    /// A byte written here wakes the thread, and so does closing it.
+    bell: UnixStream,
+    /// Set while the thread is sure to look at the queue again, so that a burst of requests writes one byte.
+    rung: AtomicBool,
+}
+
+/// Ignores poison: after a panic of the thread, callers get errors and no panic of their own.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Has the client keep the token of a call whose future is dropped, because nobody learns how that call ends.
+struct Abandoned<'a> {
+    client: &'a Mutex<Client>,
+    tx: TxId,
+    watch: Option<oneshot::Watch<Place>>,
+}
+
+impl Drop for Abandoned<'_> {
+    fn drop(&mut self) {
+        if let Some(token) = self.watch.take().and_then(|watch| watch.abandon()) {
+            lock(self.client).keep_token(self.tx, token);
+        }
+    }
+}
+
+impl AsyncClient {
+    /// Opens a client and starts its thread. It does not wait: the first [`AsyncClient::order`] waits for a session.
+    ///
+    /// # Errors
+    /// [`OrderError::Open`], or [`OrderError::Io`] if the system refuses a thread or a descriptor.
+    pub fn open(cluster: Cluster, options: Options) -> Result<Self, OrderError> {
+        let client = Client::open(cluster, Options { provisional: Provisional::Hold, ..options })?;
+        let (queue, queued) = mpsc::sync_channel(options.in_flight_max);
+        let (bell, heard) = UnixStream::pair()?;
+        bell.set_nonblocking(true)?;
+        heard.set_nonblocking(true)?;
+        let shared = Arc::new(Shared {
+            client: Mutex::new(client),
+            timeout: options.timeout,
+            queue,
+            queue_full: AtomicU64::new(0),
+            bell,
+            rung: AtomicBool::new(false),
+        });
+        driver::start(&shared, queued, heard)?;
+        Ok(Self(shared))
+    }
+
+    /// Has a transaction ordered, like [`Client::order`]: it ends within the timeout, and returns only certain places.
+    ///
+    /// Dropping the future does not withdraw the request. Treat that like [`OrderError::Deadline`]: the transaction may
+    /// have a place, so ask again with the same id.
+    ///
+    /// # Errors
+    /// [`OrderError`]. If [`Options::in_flight_max`] calls wait to be sent already, it is [`SubmitError::Full`] at once.
+    pub async fn order(&self, tx: TxId, participants: &[NodeId], depth: u8) -> Result<Place, OrderError> {
+        self.order_by(None, tx, participants, depth).await
+    }
+
+    /// See [`Client::order_with`].
+    ///
+    /// # Errors
+    /// As [`AsyncClient::order`], and [`OrderError::InstanceChanged`] if the token is of another instance.
+    pub async fn order_with(
+        &self,
+        token: RetryToken,
+        tx: TxId,
+        participants: &[NodeId],
+        depth: u8,
+    ) -> Result<Place, OrderError> {
+        self.order_by(Some(token), tx, participants, depth).await
+    }
+
+    /// See [`Client::retry_token`].
+    ///
+    /// # Errors
+    /// Why no server replied within the timeout, or [`SubmitError::Full`] as for [`AsyncClient::order`].
+    pub async fn retry_token(&self) -> Result<RetryToken, OrderError> {
+        let (reply, result) = oneshot::pair();
+        self.call(Call::Token(clock::monotonic().plus(self.0.timeout), reply))?;
+        result.await
+    }
+
+    /// See [`Client::retry_token_of`].
+    #[must_use]
+    pub fn retry_token_of(&self, tx: TxId) -> Option<RetryToken> {
+        lock(&self.0.client).retry_token_of(tx)
+    }
+
+    /// See [`Client::retry_tokens_dropped`].
+    #[must_use]
+    pub fn retry_tokens_dropped(&self) -> u64 {
+        lock(&self.0.client).retry_tokens_dropped()
+    }
+
+    async fn order_by(
+        &self,
+        token: Option<RetryToken>,
+        tx: TxId,
+        participants: &[NodeId],
+        depth: u8,
+    ) -> Result<Place, OrderError> {
+        let (reply, result) = oneshot::pair();
+        let (deadline, watch) = (clock::monotonic().plus(self.0.timeout), reply.watch());
+        self.call(Call::Order(Request { tx, token, participants: participants.to_vec(), depth, deadline, reply }))?;
+        let mut abandoned = Abandoned { client: &self.0.client, tx, watch: Some(watch) };
+        let result = result.await;
+        abandoned.watch = None;
+        result
+    }
+
+    fn call(&self, call: Call) -> Result<(), OrderError> {
+        let Shared { queue, queue_full, bell, rung, .. } = &*self.0;
+        // If the thread has ended, the call is dropped here, and its reply says so.
+        if let Err(TrySendError::Full(_)) = queue.try_send(call) {
+            // Relaxed: only a count.
+            queue_full.fetch_add(1, Ordering::Relaxed);
+            return Err(SubmitError::Full.into());
+        }
+        // AcqRel: pairs with the thread's swap, after which the thread sees this request.
+        if !rung.swap(true, Ordering::AcqRel) {
+            // The write fails if the thread has ended, or if unread bytes wake it anyway.
+            drop((&*bell).write(&[0]));
+        }
+        Ok(())
+    }
+
+    /// See [`Client::instance`].
+    #[must_use]
+    pub fn instance(&self) -> Instance {
+        lock(&self.0.client).instance()
+    }
+
+    /// See [`Client::accept_instance`].
+    #[must_use]
+    pub fn accept_instance(&self, instance: Instance) -> bool {
+        lock(&self.0.client).accept_instance(instance)
+    }
+
+    /// See [`Client::follow_names`].
+    pub fn follow_names(&self, names: impl IntoIterator<Item = (String, u16)>) {
+        lock(&self.0.client).follow_names(names);
+    }
+
+    /// See [`Client::counters`].
+    #[must_use]
+    pub fn counters(&self) -> Counters {
+        lock(&self.0.client).counters()
+    }
+
+    /// How many calls were refused because too many waited to be sent.
+    #[must_use]
+    pub fn queue_full(&self) -> u64 {
+        // Relaxed: only a count.
+        self.0.queue_full.load(Ordering::Relaxed)
+    }
+}

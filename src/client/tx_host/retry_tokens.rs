@@ -1,0 +1,151 @@
+//! Retry tokens in a [`Client`]: those that the program passes, and those that the client keeps by itself.
+//!
+//! **Why it keeps them.** A program that is told to ask again just calls `order` with the same id. That call must name the
+//! number of the first one.
+//! **Limits**: [`TOKENS_MAX`] transactions. Beyond that the oldest token is dropped and counted: refusing requests instead
+//! would stop a program that never asks again.
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+
+use super::{Ask, Client, Handle, IN_FLIGHT_MAX, OrderError, Place, SubmitError};
+use crate::client::retry_token::RetryToken;
+use crate::engine::clock;
+use crate::types::{LocalTime, NodeId, TxId};
+
+/// All requests in flight may end undecided together.
+const TOKENS_MAX: usize = IN_FLIGHT_MAX;
+
+/// The tokens of transactions that ended undecided. It takes memory only once one has.
+#[derive(Debug, Default)]
+pub(super) struct Undecided {
+    tokens: HashMap<TxId, RetryToken>,
+    by_age: VecDeque<TxId>,
+    dropped: u64,
+}
+
+impl Undecided {
+    /// Keeps a token, unless the transaction has an earlier one.
+    pub(super) fn keep(&mut self, tx: TxId, token: RetryToken) {
+        match self.tokens.entry(tx) {
+            Entry::Occupied(kept) if kept.get().order() <= token.order() => {}
+            Entry::Occupied(mut kept) => drop(kept.insert(token)),
+            Entry::Vacant(free) => {
+                free.insert(token);
+                self.by_age.push_back(tx);
+            }
+        }
+        if self.by_age.len() > TOKENS_MAX {
+            self.by_age.pop_front().and_then(|oldest| self.tokens.remove(&oldest));
+            self.dropped += 1;
+        }
+    }
+
+    /// Forgets the tokens of an instance that is over.
+    pub(super) fn clear(&mut self) {
+        self.tokens.clear();
+        self.by_age.clear();
+    }
+}
+
+impl Client {
+    /// A token for transactions that have not been attempted yet. Save it with their ids, and pass it with every attempt
+    /// at them, including the first. If the client has been idle, this takes a round trip to a server.
+    ///
+    /// # Errors
+    /// Why no server replied within the timeout. Nothing was ordered.
+    pub fn retry_token(&mut self) -> Result<RetryToken, OrderError> {
+        let deadline = clock::monotonic().plus(self.timeout);
+        loop {
+            match self.token_by(deadline)? {
+                Some(token) => return Ok(token),
+                None => self.turn(deadline)?,
+            }
+        }
+    }
+
+    /// Like [`Client::retry_token`], without waiting. `None` while the client asks the servers: drive it, and call again.
+    pub fn try_retry_token(&mut self) -> Option<RetryToken> {
+        self.machine.retry_token(clock::monotonic())
+    }
+
+    /// A token that may be waited for until `deadline`; `None` if it has to be.
+    pub(super) fn token_by(&mut self, deadline: LocalTime) -> Result<Option<RetryToken>, OrderError> {
+        if let Some(to) = self.told.changed {
+            return Err(OrderError::InstanceChanged(to));
+        }
+        match self.try_retry_token() {
+            None if clock::monotonic() >= deadline => Err(self.no_session()),
+            token => Ok(token),
+        }
+    }
+
+    /// Like [`Client::order`], with the token from before the transaction's first attempt.
+    ///
+    /// # Errors
+    /// As [`Client::order`]. [`OrderError::InstanceChanged`] if the token is of another instance: take a new token then.
+    pub fn order_with(
+        &mut self,
+        token: RetryToken,
+        tx: TxId,
+        participants: &[NodeId],
+        depth: u8,
+    ) -> Result<Place, OrderError> {
+        self.order_by(&Ask { tx, participants, depth, user: 0 }, Some(token))
+    }
+
+    /// Like [`Client::try_submit`], with the token from before the transaction's first attempt.
+    ///
+    /// # Errors
+    /// As [`Client::try_submit`]. [`SubmitError::InstanceChanged`] if the token is of another instance.
+    pub fn try_submit_with(&mut self, token: RetryToken, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
+        self.submit(ask, Some(token))
+    }
+
+    /// The token that this client keeps for a transaction that ended undecided. Pass it on if another client is to ask again.
+    #[must_use]
+    pub fn retry_token_of(&self, tx: TxId) -> Option<RetryToken> {
+        self.told.undecided.tokens.get(&tx).copied()
+    }
+
+    /// How many kept tokens were dropped, because more than 65,536 transactions had ended undecided.
+    #[must_use]
+    pub const fn retry_tokens_dropped(&self) -> u64 {
+        self.told.undecided.dropped
+    }
+
+    /// Keeps the token of a request whose end the program will not learn.
+    pub(super) fn keep_token(&mut self, tx: TxId, token: RetryToken) {
+        if token.instance() == self.instance() {
+            self.told.undecided.keep(tx, token);
+        }
+    }
+
+    /// The earlier of the token that the program passes and the one that is kept.
+    pub(super) fn earliest(&self, tx: TxId, given: Option<RetryToken>) -> Option<RetryToken> {
+        match (given, self.retry_token_of(tx)) {
+            (Some(given), Some(kept)) if kept.instance() == given.instance() && kept.order() < given.order() => {
+                Some(kept)
+            }
+            (given, kept) => given.or(kept),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Instance, OrderNo};
+
+    #[test]
+    fn the_earliest_token_stays_and_the_oldest_transaction_makes_room() {
+        let tx = |number: usize| TxId::new((number as u128).to_le_bytes());
+        let token = |order| RetryToken::new(Instance::new(1), OrderNo::new(order));
+        let mut undecided = Undecided::default();
+        [7, 5, 9].into_iter().for_each(|order| undecided.keep(tx(0), token(order)));
+        (1..TOKENS_MAX).for_each(|number| undecided.keep(tx(number), token(10)));
+        assert_eq!((undecided.tokens.get(&tx(0)), undecided.dropped), (Some(&token(5)), 0));
+        undecided.keep(tx(TOKENS_MAX), token(11));
+        assert_eq!((undecided.tokens.get(&tx(0)), undecided.tokens.len(), undecided.dropped), (None, TOKENS_MAX, 1));
+    }
+}

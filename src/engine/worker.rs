@@ -1,0 +1,557 @@
+//! Roles and workers: polled state machines, and the threads (also called cores) that poll them.
+//!
+//! **Why.** Each thread runs one loop to completion: it receives datagrams, runs the roles' turns, sends, then sleeps
+//! or continues. Any mapping of roles to workers works, even all on one, because roles know only their sockets and
+//! links. A worker polls its roles again while they do work, so a message passes through two of its roles without a
+//! sleep in between.
+//!
+//! **Invariants.** A worker sleeps only if its roles have no work left, no input is pending, and no
+//! waker rang. A role is called by one thread only. Every turn ends with one `flush` or one `wait`; a role may
+//! send earlier with [`Io::hurry`].
+//!
+//! **Limits**: [`ROUNDS_MAX`] rounds of role turns before datagrams leave; [`CoreConfig::batch`] datagrams a turn.
+//! **Not here**: which roles there are and where (`server`).
+
+use std::fmt;
+use std::io;
+use std::sync::mpsc;
+use std::thread::{self, JoinHandle};
+
+use super::affinity::{Placed, cpus, place, shorten_slice};
+use super::backend::{Backend, Counters, Io, Received, SocketId};
+use super::clock;
+use super::stop::Stop;
+use crate::stats;
+use crate::stats::file::{Owner, View};
+use crate::stats::metrics::CoreFigures;
+use crate::types::{LocalTime, Reading, Span};
+
+/// Maximum number of rounds of role turns before queued datagrams are sent.
+pub const ROUNDS_MAX: usize = 4;
+/// How long to spin before sleeping when [`Waiting::Auto`] finds spare processors.
+pub const AUTO_SPIN: Span = Span::micros(50);
+
+/// Both clocks, read together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Now {
+    /// The raw oscillator, on which cluster time is based.
+    pub oscillator: Reading,
+    /// The monotonic clock, which timers use.
+    pub local: LocalTime,
+    /// The monotonic time when input was last read: now, or in an earlier round of this turn.
+    pub read: LocalTime,
+}
+
+impl Now {
+    /// Reads both.
+    #[inline]
+    #[must_use]
+    pub fn read() -> Self {
+        let local = clock::monotonic();
+        Self { oscillator: clock::oscillator(), local, read: local }
+    }
+}
+
+/// What a role did in its turn and what it wants next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Turn {
+    /// The amount of real work: messages taken, timers fired, datagrams built. 0 lets the worker sleep.
+    pub work: usize,
+    /// When it wants a turn even if nothing comes in; [`LocalTime::NEVER`] if it does not.
+    pub wake: LocalTime,
+    /// It has ended, as it was asked to; it gets no more turns and no more datagrams.
+    pub finished: bool,
+}
+
+impl Turn {
+    /// Nothing done, nothing due.
+    pub const IDLE: Self = Self { work: 0, wake: LocalTime::NEVER, finished: false };
+    /// The last turn.
+    pub const FINISHED: Self = Self { work: 0, wake: LocalTime::NEVER, finished: true };
+
+    /// `work` done; a turn wanted at `wake`.
+    #[must_use]
+    pub const fn new(work: usize, wake: LocalTime) -> Self {
+        Self { work, wake, finished: false }
+    }
+}
+
+/// A polled state machine that owns some of its worker's sockets.
+///
+/// A role must never block. It must report only real work, because reported work keeps the worker awake. It must empty
+/// its links before reporting no work, and flush its outlets before the turn ends.
+pub trait Role: Send {
+    /// Its name, for tables and logs.
+    fn name(&self) -> &'static str;
+
+    /// Handles a datagram from one of the role's sockets. A turn follows after the batch.
+    fn datagram(&mut self, now: Now, got: Received<'_>);
+
+    /// Runs the role's turn. `more_input` means that more datagrams are pending, so another turn follows at once.
+    fn turn(&mut self, now: Now, more_input: bool, io: &mut dyn Io) -> Turn;
+
+    /// Whether a turn might find work now, although no datagram has come and its time has not. A role that can tell saves
+    /// its worker one empty round before each sleep.
+    fn may_have_work(&self) -> bool {
+        true
+    }
+}
+
+/// How a worker waits when there is nothing to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Waiting {
+    /// Never sleep. Needs a dedicated processor: on a shared one it stalls other threads for milliseconds.
+    Spin,
+    /// Spin for a while, then sleep.
+    Hybrid {
+        /// How long to spin.
+        spin: Span,
+    },
+    /// Sleep at once.
+    Park,
+    /// `Hybrid` with [`AUTO_SPIN`] if the machine has at least four processors and more than two for each thread, else
+    /// `Park`. Spinning helps only if no other thread needs the processor, and other processes are not counted here.
+    Auto,
+}
+
+impl Waiting {
+    /// What `Auto` means on this machine with this many threads that want a processor each.
+    #[must_use]
+    pub fn resolve(self, threads: usize) -> Self {
+        self.resolve_with(threads, cpus())
+    }
+
+    fn resolve_with(self, threads: usize, cpus: usize) -> Self {
+        match self {
+            Self::Auto if cpus >= 4 && cpus > 2 * threads => Self::Hybrid { spin: AUTO_SPIN },
+            Self::Auto => Self::Park,
+            chosen => chosen,
+        }
+    }
+}
+
+impl fmt::Display for Waiting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Spin => f.write_str("spin"),
+            Self::Hybrid { spin } => write!(f, "hybrid {} us", spin.get() / 1_000),
+            Self::Park => f.write_str("park"),
+            Self::Auto => f.write_str("auto"),
+        }
+    }
+}
+
+/// The configuration of a worker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CoreConfig {
+    /// The thread's name (the kernel keeps 15 bytes).
+    pub name: String,
+    /// The processor to run on.
+    pub cpu: Option<usize>,
+    /// The SCHED_FIFO priority to run with.
+    pub fifo: Option<u8>,
+    /// How to wait. [`Waiting::Auto`] assumes a single thread here, so resolve it first if there are several.
+    pub waiting: Waiting,
+    /// Maximum number of datagrams passed to the roles before their turns.
+    pub batch: usize,
+}
+
+impl CoreConfig {
+    /// The defaults: unpinned, normal priority, automatic waiting, 256 datagrams per turn.
+    #[must_use]
+    pub fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), cpu: None, fifo: None, waiting: Waiting::Auto, batch: 256 }
+    }
+}
+
+/// A worker's counters since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CoreReport {
+    /// The counters of its loop.
+    pub core: CoreFigures,
+    /// The counters of its backend.
+    pub io: Counters,
+}
+
+impl CoreReport {
+    /// Every counter by name: first the worker's own, then its backend's.
+    pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        self.core.named().chain(self.io.named())
+    }
+
+    /// Adds two reports. For the longest turn it takes the maximum.
+    #[must_use]
+    pub fn plus(&self, other: &Self) -> Self {
+        Self { core: self.core.plus(&other.core), io: self.io.plus(&other.io) }
+    }
+}
+
+/// A worker's blocks in a stats file. Only that worker writes them.
+#[derive(Debug)]
+pub struct CoreStats {
+    /// The metrics of its loop.
+    pub core: Owner<stats::metrics::WorkerFigures>,
+    /// The metrics of its backend.
+    pub io: Owner<stats::metrics::Io>,
+}
+
+impl CoreStats {
+    /// Blocks without a file, for a worker that belongs to no server.
+    fn in_memory() -> Self {
+        Self { core: Owner::in_memory(), io: Owner::in_memory() }
+    }
+
+    fn views(&self) -> CoreViews {
+        CoreViews { core: self.core.view(), io: self.io.view() }
+    }
+}
+
+/// Views of a running worker's blocks, for other threads. Each value is exact, but they are not read at one instant.
+#[derive(Clone, Debug)]
+struct CoreViews {
+    core: View<stats::metrics::WorkerFigures>,
+    io: View<stats::metrics::Io>,
+}
+
+impl CoreViews {
+    fn read(&self) -> CoreReport {
+        CoreReport { core: self.core.look(CoreFigures::of), io: self.io.look(Counters::of) }
+    }
+}
+
+/// One backend and the roles that use it. Runs on the calling thread ([`Worker::run`]) or its own ([`Worker::spawn`]).
+pub struct Worker<B> {
+    config: CoreConfig,
+    backend: B,
+    roles: Vec<Seat>,
+    /// Which role has which socket; `usize::MAX`: none.
+    owners: Vec<usize>,
+    figures: CoreFigures,
+    stats: CoreStats,
+    last_busy: LocalTime,
+    /// The count of refused sends at the end of the last turn under pressure.
+    refused: u64,
+}
+
+struct Seat {
+    role: Box<dyn Role>,
+    wake: LocalTime,
+    finished: bool,
+}
+
+struct Round {
+    /// Another round might find work.
+    goes_on: bool,
+    work: usize,
+    wake: LocalTime,
+    finished: bool,
+}
+
+impl<B: Backend> Worker<B> {
+    /// A worker without roles yet.
+    #[must_use]
+    pub fn new(mut config: CoreConfig, backend: B) -> Self {
+        config.waiting = config.waiting.resolve(1);
+        Self {
+            config,
+            backend,
+            roles: Vec::new(),
+            owners: Vec::new(),
+            figures: CoreFigures::default(),
+            stats: CoreStats::in_memory(),
+            last_busy: LocalTime::new(0),
+            refused: 0,
+        }
+    }
+
+    /// Adds a role that owns `sockets`. Roles have their turns in the order they were added.
+    ///
+    /// # Panics
+    /// If a socket has an owner already.
+    #[must_use]
+    pub fn with(mut self, role: Box<dyn Role>, sockets: &[SocketId]) -> Self {
+        for socket in sockets {
+            if self.owners.len() <= socket.place() {
+                self.owners.resize(socket.place() + 1, usize::MAX);
+            }
+            let owner = &mut self.owners[socket.place()];
+            assert_eq!(*owner, usize::MAX, "{socket} has two owners, the second is {}", role.name());
+            *owner = self.roles.len();
+        }
+        self.roles.push(Seat { role, wake: LocalTime::NEVER, finished: false });
+        self
+    }
+
+    /// Makes the worker keep its metrics in `stats`.
+    #[must_use]
+    pub fn counting(self, stats: CoreStats) -> Self {
+        Self { stats, ..self }
+    }
+
+    /// Polls on the calling thread until every role has finished or `stop` is forced. Without roles it returns at once.
+    ///
+    /// # Errors
+    /// If the backend cannot start.
+    pub fn run(mut self, stop: &Stop) -> io::Result<CoreReport> {
+        self.backend.start()?;
+        Ok(self.poll(stop))
+    }
+
+    fn poll(mut self, stop: &Stop) -> CoreReport {
+        while !self.turn(stop) {}
+        self.backend.flush();
+        self.publish();
+        CoreReport { core: self.figures, io: *self.backend.counters() }
+    }
+
+    /// One turn; `true` once every role has finished or `stop` is forced.
+    fn turn(&mut self, stop: &Stop) -> bool {
+        self.backend.fetch();
+        let begun = Now::read();
+        let got = self.receive(begun);
+        let more = self.backend.more();
+        let (mut now, mut work) = (begun, got);
+        let mut round = self.round(now, more);
+        for _ in 1..ROUNDS_MAX {
+            if !round.goes_on {
+                break;
+            }
+            work += round.work;
+            now = Now { read: begun.local, ..Now::read() };
+            round = self.round(now, more);
+        }
+        work += round.work;
+        self.account(begun.local, work, more);
+        if work > 0 {
+            self.last_busy = now.local;
+        }
+        // Check `stop` after `receive` has reset the bell and before sleeping. An earlier stop is seen here, and a
+        // later one ends the sleep. With the check anywhere else, the worker could sleep through a stop.
+        let ended = round.finished || stop.is_forced();
+        if ended || round.goes_on || more {
+            self.backend.flush();
+            self.publish();
+        } else {
+            self.idle(now.local, round.wake, work);
+        }
+        ended
+    }
+
+    fn receive(&mut self, now: Now) -> usize {
+        let Self { backend, roles, owners, config, .. } = self;
+        backend.receive(config.batch, &mut |got| {
+            let seat = owners.get(got.socket.place()).and_then(|owner| roles.get_mut(*owner));
+            if let Some(seat) = seat.filter(|seat| !seat.finished) {
+                seat.role.datagram(now, got);
+            }
+        })
+    }
+
+    fn round(&mut self, now: Now, more: bool) -> Round {
+        let mut round = Round { goes_on: false, work: 0, wake: LocalTime::NEVER, finished: true };
+        for seat in self.roles.iter_mut().filter(|seat| !seat.finished) {
+            let turn = seat.role.turn(now, more, &mut self.backend);
+            (seat.wake, seat.finished) = (turn.wake, turn.finished);
+            round.work += turn.work;
+            if turn.finished {
+                // Another role may be waiting for this one to end, and must see that before the worker sleeps.
+                round.work += 1;
+            } else {
+                round.wake = round.wake.min(turn.wake);
+                round.finished = false;
+            }
+        }
+        let may_have_work = |seat: &Seat| seat.finished || seat.role.may_have_work();
+        round.goes_on = round.work > 0 && (round.wake <= now.local || self.roles.iter().any(may_have_work));
+        self.figures.rounds += 1;
+        round
+    }
+
+    /// Counts the turn as idle, busy or under pressure. `more` means that there was more input than one turn takes.
+    fn account(&mut self, begun: LocalTime, work: usize, more: bool) {
+        let figures = &mut self.figures;
+        figures.turns += 1;
+        figures.work += u64::try_from(work).unwrap_or(u64::MAX);
+        let took = clock::monotonic().since(begun).get();
+        if work == 0 {
+            return;
+        }
+        figures.longest_turn_ns = figures.longest_turn_ns.max(took);
+        figures.busy_turns += 1;
+        figures.busy_ns += took;
+        let refused = self.backend.counters().send_refused;
+        if more || refused > self.refused {
+            figures.pressed_turns += 1;
+            figures.pressed_ns += took;
+            self.refused = refused;
+        }
+        self.stats.core.turn_ns.record(took);
+    }
+
+    fn idle(&mut self, now: LocalTime, wake: LocalTime, work: usize) {
+        let look_again = match self.config.waiting {
+            Waiting::Spin => true,
+            Waiting::Hybrid { spin } => now.since(self.last_busy) < spin,
+            Waiting::Park | Waiting::Auto => false,
+        };
+        if look_again {
+            self.backend.flush();
+            if work > 0 {
+                self.publish();
+            }
+            std::hint::spin_loop();
+            return;
+        }
+        self.figures.sleeps += 1;
+        self.figures.overdue += u64::from(wake <= now && work == 0);
+        self.publish();
+        self.backend.wait(Some(wake));
+    }
+
+    fn publish(&self) {
+        self.figures.publish(&self.stats.core);
+        self.backend.counters().publish(&self.stats.io);
+    }
+}
+
+/// Why a worker did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum CoreError {
+    /// The thread could not be created.
+    #[error("cannot start the thread of core {core}: {cause}; see `ulimit -u` and TasksMax=")]
+    Thread {
+        /// The worker's name.
+        core: String,
+        /// What the system said.
+        cause: io::Error,
+    },
+    /// The backend failed to start.
+    #[error("cannot start core {core}: {cause}")]
+    Backend {
+        /// The worker's name.
+        core: String,
+        /// What the backend said.
+        cause: io::Error,
+    },
+    /// The thread panicked (where panics do not end the process at once).
+    #[error("core {core} panicked")]
+    Panicked {
+        /// The worker's name.
+        core: String,
+    },
+}
+
+/// A handle to a running worker.
+#[derive(Debug)]
+pub struct Running {
+    name: String,
+    engine: String,
+    placed: Placed,
+    waiting: Waiting,
+    stats: CoreViews,
+    thread: JoinHandle<CoreReport>,
+}
+
+impl<B: Backend + 'static> Worker<B> {
+    /// Polls on a thread of its own, placed as configured, until every role has finished or `stop` is forced. Returns once
+    /// the backend has started there.
+    ///
+    /// # Errors
+    /// [`CoreError`], if the thread cannot be created or the backend cannot start.
+    pub fn spawn(mut self, stop: &Stop) -> Result<Running, CoreError> {
+        let (name, waiting, stats) = (self.config.name.clone(), self.config.waiting, self.stats.views());
+        let (tell, told) = mpsc::sync_channel(1);
+        let stop = stop.clone();
+        let body = move || {
+            let placed = place(self.config.cpu, self.config.fifo);
+            shorten_slice();
+            let started = self.backend.start().map(|()| (placed, self.backend.describe()));
+            let failed = started.is_err();
+            if tell.send(started).is_err() || failed {
+                return CoreReport::default();
+            }
+            self.poll(&stop)
+        };
+        let thread = thread::Builder::new()
+            .name(name.clone())
+            .spawn(body)
+            .map_err(|cause| CoreError::Thread { core: name.clone(), cause })?;
+        match told.recv() {
+            Ok(Ok((placed, engine))) => Ok(Running { name, engine, placed, waiting, stats, thread }),
+            Ok(Err(cause)) => Err(CoreError::Backend { core: name, cause }),
+            Err(_) => Err(CoreError::Panicked { core: name }),
+        }
+    }
+}
+
+impl Running {
+    /// Its name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Where it runs.
+    #[must_use]
+    pub fn placed(&self) -> &Placed {
+        &self.placed
+    }
+
+    /// How it waits.
+    #[must_use]
+    pub fn waiting(&self) -> Waiting {
+        self.waiting
+    }
+
+    /// The engine it really uses.
+    #[must_use]
+    pub fn engine(&self) -> &str {
+        &self.engine
+    }
+
+    /// Its figures now.
+    #[must_use]
+    pub fn report(&self) -> CoreReport {
+        self.stats.read()
+    }
+
+    /// Waits for its end.
+    ///
+    /// # Errors
+    /// [`CoreError::Panicked`].
+    pub fn join(self) -> Result<CoreReport, CoreError> {
+        self.thread.join().map_err(|_| CoreError::Panicked { core: self.name })
+    }
+
+    /// Whether it has ended.
+    #[must_use]
+    pub fn is_ended(&self) -> bool {
+        self.thread.is_finished()
+    }
+}
+
+impl fmt::Display for Running {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "core {}: {}, {}, {}", self.name, self.placed, self.waiting, self.engine)
+    }
+}
+
+impl<B> fmt::Debug for Worker<B> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let roles: Vec<_> = self.roles.iter().map(|seat| seat.role.name()).collect();
+        f.debug_struct("Core").field("config", &self.config).field("roles", &roles).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AUTO_SPIN, Waiting};
+
+    #[test]
+    fn auto_spins_only_with_processors_to_spare() {
+        assert_eq!(Waiting::Auto.resolve_with(1, 3), Waiting::Park);
+        assert_eq!(Waiting::Auto.resolve_with(2, 4), Waiting::Park);
+        assert_eq!(Waiting::Auto.resolve_with(2, 5), Waiting::Hybrid { spin: AUTO_SPIN });
+        assert_eq!(Waiting::Spin.resolve_with(8, 1), Waiting::Spin);
+    }
+}

@@ -1,0 +1,25 @@
+//! Paths that released programs use. Unit tests are built without them, so our own code cannot.
+
+pub use crate::protocol::replication::acks;
+pub use crate::protocol::transport::peer_addresses as addresses;
+
+#[expect(missing_docs, reason = "hidden")]
+pub mod bound {
+    pub use crate::protocol::failure_detector::histogram;
+    pub use crate::protocol::failure_detector::quantile;
+    pub use crate::protocol::failure_detector::timeout::*;
+}
+
+pub use crate::protocol::configuration as config;
+pub use crate::protocol::epoch_change as epoch;
+pub use crate::protocol::failure_detector::deadline_misses as case2;
+pub use crate::protocol::log::frame_ring as store;
+pub use crate::protocol::log::stream;
+pub use crate::protocol::membership::bootstrap as genesis;
+pub use crate::protocol::replica as machine;
+pub use crate::protocol::replica::mutations as plant;
+pub use crate::protocol::replication::delivery as merge;
+pub use crate::protocol::replication::hlc;
+pub use crate::protocol::requests::in_flight as inflight;
+pub use crate::protocol::transport::anti_replay as fresh;
+pub use crate::protocol::transport::path_mtu as path;

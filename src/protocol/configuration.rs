@@ -1,0 +1,196 @@
+//! A configuration: which process fills which place, and which streams are open, in one epoch.
+//!
+//! **Why.** Every change to the cluster is a single step from epoch e to e + 1. So the epoch alone makes an
+//! acknowledgement unambiguous.
+//! **Invariants**: each server has at most one open stream. Open rows precede closed ones, in the same order at every
+//! server. Acknowledgements (open rows) and reports (all rows) are indexed by row.
+//! **Limits**: [`SERVERS_MAX`] places, [`ROWS_MAX`] rows.
+use crate::types::{Epoch, FrameNo, Incarnation, Instance, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp};
+use crate::wire::Few;
+use crate::wire::config::{ConfigBody, ConfigRow, RowState};
+
+/// One stream as a configuration lists it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Row {
+    /// The stream's writer, and the epoch that opened it.
+    pub stream: StreamId,
+    /// Every time stamp in the stream is above this.
+    pub ts0: Timestamp,
+    /// Whether the server may still append to the stream. A closed stream ends at `base`.
+    pub open: bool,
+    /// The length that a server must hold to enter the epoch. A closed stream ends here.
+    pub base: FrameNo,
+}
+
+/// A configuration `C_e`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Configuration {
+    /// Its number.
+    pub epoch: Epoch,
+    /// The instance it belongs to.
+    pub instance: Instance,
+    servers: u8,
+    incarnations: [Incarnation; SERVERS_MAX],
+    rows: [Row; ROWS_MAX],
+    row_count: u8,
+    /// [`Configuration::open_places`], which every datagram needs.
+    open_places: u8,
+}
+
+impl Configuration {
+    /// A configuration; `None` if there are no places, too many, or more than [`ROWS_MAX`] rows.
+    #[must_use]
+    pub fn new(epoch: Epoch, instance: Instance, incarnations: &[Incarnation], rows: &[Row]) -> Option<Self> {
+        if incarnations.is_empty() || incarnations.len() > SERVERS_MAX || rows.len() > ROWS_MAX {
+            return None;
+        }
+        let mut held = Self {
+            epoch,
+            instance,
+            servers: u8::try_from(incarnations.len()).ok()?,
+            incarnations: [Incarnation::default(); SERVERS_MAX],
+            rows: [Row::default(); ROWS_MAX],
+            row_count: u8::try_from(rows.len()).ok()?,
+            open_places: rows
+                .iter()
+                .filter(|row| row.open)
+                .fold(0, |bits, row| bits | (1 << row.stream.server.place())),
+        };
+        held.incarnations.iter_mut().zip(incarnations).for_each(|(to, from)| *to = *from);
+        held.rows.iter_mut().zip(rows).for_each(|(to, from)| *to = *from);
+        Some(held)
+    }
+
+    /// Creates `C_0`, in which each incarnation has an open stream that starts at time stamp 0. A vacant place
+    /// (incarnation 0) has no stream. Returns `None` as [`Configuration::new`] does.
+    #[must_use]
+    pub fn genesis(instance: Instance, incarnations: &[Incarnation]) -> Option<Self> {
+        let mut rows = [Row::default(); SERVERS_MAX];
+        let mut count = 0;
+        for (place, _) in incarnations.iter().enumerate().filter(|(_, inc)| inc.get() != 0) {
+            let stream = StreamId { server: ServerId::from_place(place)?, opened: Epoch::new(0) };
+            *rows.get_mut(count)? = Row { stream, open: true, ..Row::default() };
+            count += 1;
+        }
+        Self::new(Epoch::new(0), instance, incarnations, rows.get(..count)?)
+    }
+
+    /// How many places there are.
+    #[must_use]
+    pub fn servers(&self) -> usize {
+        usize::from(self.servers)
+    }
+
+    /// The size of a majority: f + 1 of all n places, including those that are down.
+    #[must_use]
+    pub fn majority(&self) -> usize {
+        self.servers() / 2 + 1
+    }
+
+    /// The incarnations, by place.
+    #[must_use]
+    pub fn incarnations(&self) -> &[Incarnation] {
+        &self.incarnations[..self.servers()]
+    }
+
+    /// The incarnation that fills `server`'s place, if there is such a place.
+    #[must_use]
+    pub fn incarnation(&self, server: ServerId) -> Option<Incarnation> {
+        self.incarnations().get(server.place()).copied()
+    }
+
+    /// The streams, in the order that acknowledgements use.
+    #[must_use]
+    pub fn rows(&self) -> &[Row] {
+        &self.rows[..usize::from(self.row_count)]
+    }
+
+    /// How many of the rows are open: the first ones.
+    #[must_use]
+    pub fn open_rows(&self) -> usize {
+        self.rows().iter().filter(|row| row.open).count()
+    }
+
+    /// Bit k: the server at place k has an open stream.
+    #[must_use]
+    pub fn open_places(&self) -> u8 {
+        self.open_places
+    }
+
+    /// Bit k: nobody fills place k.
+    #[must_use]
+    pub fn vacant_places(&self) -> u8 {
+        let vacant = |(place, inc): (usize, &Incarnation)| if inc.get() == 0 { 1 << place } else { 0 };
+        self.incarnations().iter().enumerate().map(vacant).fold(0, |bits, bit| bits | bit)
+    }
+
+    /// Whether this is a well-formed successor of `before`, regardless of the reports. It must be the next epoch of the
+    /// same instance and places, and list exactly the previously open streams and those it opens, open rows first.
+    #[must_use]
+    pub fn follows(&self, before: &Self) -> bool {
+        let same = self.epoch == before.epoch.next()
+            && self.instance == before.instance
+            && self.servers == before.servers
+            && self.rows().is_sorted_by_key(|row| !row.open);
+        let was_open = |row: &&Row| row.open;
+        let goes_on = |old: &Row| {
+            let new = self.row_of(old.stream).and_then(|at| self.rows().get(at));
+            new.is_some_and(|new| new.ts0 == old.ts0 && new.base >= old.base)
+        };
+        // A new incarnation must write a new stream.
+        let continues = |row: &Row| {
+            row.open
+                && row.stream.opened < self.epoch
+                && self.incarnation(row.stream.server) != before.incarnation(row.stream.server)
+        };
+        let listed = |row: &Row| {
+            let is_new = row.stream.opened == self.epoch && row.open && row.base == FrameNo::default();
+            is_new || before.rows().iter().any(|old| old.open && old.stream == row.stream)
+        };
+        same && before.rows().iter().filter(was_open).all(goes_on)
+            && self.rows().iter().all(listed)
+            && !self.rows().iter().any(continues)
+    }
+
+    /// Converts to the wire representation.
+    ///
+    /// # Panics
+    /// Never: a configuration has no more rows than the message holds.
+    #[must_use]
+    pub fn body(&self) -> ConfigBody {
+        let mut rows = Few::new();
+        for row in self.rows() {
+            let state = if row.open { RowState::Open } else { RowState::Closed };
+            let fits = rows.push(ConfigRow { stream: row.stream, state, ts0: row.ts0, base: row.base });
+            assert!(fits.is_ok(), "more rows than a configuration has");
+        }
+        ConfigBody {
+            epoch: self.epoch,
+            instance: self.instance,
+            incs: Few::from_slice(self.incarnations()).unwrap_or_default(),
+            rows,
+        }
+    }
+
+    /// Converts from the wire representation.
+    #[must_use]
+    pub fn from_body(body: &ConfigBody) -> Option<Self> {
+        let mut rows = [Row::default(); ROWS_MAX];
+        for (to, from) in rows.iter_mut().zip(body.rows.as_slice()) {
+            *to = Row { stream: from.stream, ts0: from.ts0, open: from.state == RowState::Open, base: from.base };
+        }
+        Self::new(body.epoch, body.instance, body.incs.as_slice(), rows.get(..body.rows.len())?)
+    }
+
+    /// The row of a stream, if it is listed.
+    #[must_use]
+    pub fn row_of(&self, stream: StreamId) -> Option<usize> {
+        self.rows().iter().position(|row| row.stream == stream)
+    }
+
+    /// The row of `server`'s open stream, if it has one.
+    #[must_use]
+    pub fn open_row(&self, server: ServerId) -> Option<usize> {
+        self.rows().iter().position(|row| row.open && row.stream.server == server)
+    }
+}

@@ -1,0 +1,254 @@
+//! Counts the paper's Case 2: entries that the paper's rule would have ordered before a smaller entry was known here.
+//!
+//! **Why.** The paper orders an entry at ts + D + eps, whichever entries have arrived by then, and requires at most one
+//! error in a million. Ordain waits for promises instead, so it is never wrong. But the delivered entries show
+//! afterwards what the paper's rule would have done with the same datagrams, so its error rate on real traffic is known
+//! in every mode.
+//!
+//! **How.** Entries are delivered in time stamp order. The rule would have ordered an entry when the clock first
+//! reached its time stamp + D + eps, and would have been wrong if a smaller entry was read after that. So only the
+//! smaller entry that was read last matters, and only if it was late itself. All other entries cost one comparison.
+//! **Not counted as errors**: entries that had arrived but were still unread. A server reads its input before it acts
+//! on a deadline, so after a short stall it orders nothing until it has caught up ([`FrameArrival::unread_ns`]).
+//! **Limits**: the last 16 values of D are kept, which covers more than a second. An entry that was due earlier counts
+//! as due at the start of that period. **Not here**: whether the rule is usable at all (`measure`).
+use crate::types::{LocalTime, Span};
+
+/// How many values of D are kept. D is recomputed ten times a second.
+const TERMS: usize = 16;
+
+/// Why an entry was known late.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Cause {
+    /// The entry waited longer at the server that stamped it than it spent in transit.
+    #[default]
+    Sender = 0,
+    /// The network was slow, or lost the first copy.
+    Link = 1,
+    /// Another server had to send it, or its author's stream was closed.
+    Crash = 2,
+}
+
+impl Cause {
+    /// All of them, by number.
+    pub const ALL: [Self; 3] = [Self::Sender, Self::Link, Self::Crash];
+
+    /// The name used in statistics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Sender => "sender",
+            Self::Link => "link",
+            Self::Crash => "crash",
+        }
+    }
+}
+
+/// When and how a frame arrived.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FrameArrival {
+    /// When it was accepted.
+    pub at: LocalTime,
+    /// How long input had been waiting unread at that time. Everything that arrived earlier had been read.
+    pub unread_ns: u32,
+    /// What made it late, if it was.
+    pub cause: Cause,
+}
+
+impl FrameArrival {
+    /// The arrival of a frame that this server wrote itself, without delay.
+    #[must_use]
+    pub const fn own(at: LocalTime) -> Self {
+        Self { at, unread_ns: 0, cause: Cause::Sender }
+    }
+
+    /// The last time at which the rule could have acted without knowing the frame.
+    const fn unknown_until(self) -> LocalTime {
+        LocalTime::new(self.at.get().saturating_sub(self.unread_ns as u64))
+    }
+}
+
+/// A value of D + eps, and the time at which it took effect.
+#[derive(Clone, Copy, Debug, Default)]
+struct Term {
+    from: LocalTime,
+    patience: Span,
+}
+
+/// An entry that the rule would have ordered too early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Miss {
+    /// Why the smaller one was late.
+    pub cause: Cause,
+    /// How late it was known.
+    pub late: Span,
+}
+
+/// Replays the paper's rule over the delivered entries.
+#[derive(Clone, Copy, Debug)]
+pub struct Case2 {
+    /// The latest terms, newest first. The first `held` are valid.
+    terms: [Term; TERMS],
+    held: usize,
+    /// The shortest `patience` in `terms`; infinite while the rule is not in force.
+    least: Span,
+    /// Of the late entries delivered, the one that was read last.
+    latest: FrameArrival,
+}
+
+impl Default for Case2 {
+    fn default() -> Self {
+        Self { terms: [Term::default(); TERMS], held: 0, least: Span::new(u64::MAX), latest: FrameArrival::default() }
+    }
+}
+
+impl Case2 {
+    /// From `now` on an entry is ordered `patience` (D + eps) after its time stamp; `None`: the rule cannot be used.
+    pub fn set(&mut self, now: LocalTime, patience: Option<Span>) {
+        let Some(patience) = patience else {
+            (self.held, self.least) = (0, Span::new(u64::MAX));
+            return;
+        };
+        self.terms.rotate_right(1);
+        self.terms[0] = Term { from: now, patience };
+        self.held = (self.held + 1).min(TERMS);
+        self.least = self.terms[..self.held].iter().map(|term| term.patience).min().unwrap_or(patience);
+    }
+
+    /// Whether the rule is in force, so that entries are judged by it.
+    #[must_use]
+    pub const fn is_in_force(&self) -> bool {
+        self.held > 0
+    }
+
+    /// Whether an entry that is delivered `after` its time stamp must be checked. A faster entry can neither be
+    /// misordered nor cause a misorder.
+    #[inline]
+    #[must_use]
+    pub fn is_late(&self, after: Span) -> bool {
+        after >= self.least
+    }
+
+    /// Checks a [late](Self::is_late) entry on delivery, after all smaller ones. `shown` is the local time at which
+    /// cluster time reached its time stamp.
+    pub fn delivered(&mut self, shown: LocalTime, came: FrameArrival) -> Option<Miss> {
+        let latest = self.latest;
+        if came.at > latest.at {
+            self.latest = came;
+        }
+        let due = self.due(shown);
+        let wrong = latest.at > came.at && latest.unknown_until() > due;
+        wrong.then(|| Miss { cause: latest.cause, late: latest.at.since(due.max(came.at)) })
+    }
+
+    /// When the rule would have ordered an entry stamped at local time `shown`.
+    fn due(&self, shown: LocalTime) -> LocalTime {
+        let mut until = LocalTime::NEVER;
+        let mut due = until;
+        for term in &self.terms[..self.held] {
+            // Use the earliest term in which the deadline was reached.
+            let at = shown.plus(term.patience).max(term.from);
+            if at < until {
+                due = at;
+            }
+            until = term.from;
+        }
+        due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    /// A frame of one entry: its time stamp, and the index of the read that received it.
+    type Sent = (u64, usize);
+
+    /// Reference model: when the rule orders an entry stamped `ts`, given the changes of D + eps.
+    fn ordered_at(ts: u64, changes: &[(u64, u64)]) -> u64 {
+        let patience = |at: u64| changes.iter().rev().find(|(from, _)| *from <= at).map(|(_, patience)| *patience);
+        (0..).find(|at| patience(*at).is_some_and(|patience| *at >= ts + patience)).unwrap()
+    }
+
+    /// Replays the rule in arrival order. An entry that is known and due when a read begins has been ordered, and a
+    /// smaller entry that arrives later makes it wrong. Returns, for each entry, how late the last such smaller entry
+    /// was.
+    fn replayed(sent: &[Sent], readings: &[(u64, u64)], changes: &[(u64, u64)]) -> Vec<Option<u64>> {
+        let mut late = vec![None; sent.len()];
+        let mut known: Vec<usize> = Vec::new();
+        for (number, (since, at)) in readings.iter().enumerate() {
+            let new: Vec<usize> = (0..sent.len()).filter(|entry| sent[*entry].1 == number).collect();
+            for entry in &known {
+                let due = ordered_at(sent[*entry].0, changes);
+                if due < *since && new.iter().any(|new| sent[*new].0 < sent[*entry].0) {
+                    late[*entry] = Some(at - due.max(readings[sent[*entry].1].1));
+                }
+            }
+            known.extend(new);
+        }
+        late
+    }
+
+    proptest! {
+        #[test]
+        fn counts_what_the_rule_replayed_by_arrival_gets_wrong(
+            stamps in prop::collection::btree_set(1_u64..400, 2..40),
+            delays in prop::collection::vec(0_usize..12, 40),
+            steps in prop::collection::vec((1_u64..30, 0_u64..30), 40),
+            changes in prop::collection::vec((1_u64..60, 5_u64..90), 1..8),
+        ) {
+            // Consecutive reads, each with the time since which input had been waiting.
+            let mut at = 0;
+            let readings: Vec<(u64, u64)> = steps.iter().map(|(idle, busy)| {
+                let since = at + idle;
+                at = since + busy;
+                (since, at)
+            }).collect();
+            // Each entry comes in some reading after it was stamped.
+            let sent: Vec<Sent> = stamps.iter().zip(&delays).filter_map(|(ts, delay)| {
+                let first = readings.iter().position(|(since, _)| since >= ts)?;
+                (first + delay < readings.len()).then_some((*ts, first + delay))
+            }).collect();
+            let mut from = 0;
+            let changes: Vec<(u64, u64)> = changes.iter().enumerate().map(|(number, (after, patience))| {
+                from += if number == 0 { 0 } else { *after };
+                (from, *patience)
+            }).collect();
+
+            let (mut counter, mut next, mut delivered) = (Case2::default(), 0, 0);
+            let mut found = Vec::new();
+            for (ts, reading) in &sent {
+                let came = readings[*reading];
+                // Deliver as soon as all smaller entries have arrived, with the D in force at that time.
+                delivered = came.1.max(delivered);
+                while let Some((from, patience)) = changes.get(next).filter(|(from, _)| *from <= delivered) {
+                    counter.set(LocalTime::new(*from), Some(Span::new(*patience)));
+                    next += 1;
+                }
+                let unread_ns = u32::try_from(came.1 - came.0).unwrap();
+                let came = FrameArrival { at: LocalTime::new(came.1), unread_ns, cause: Cause::Link };
+                let late = counter.is_late(Span::new(delivered - ts));
+                found.push(if late { counter.delivered(LocalTime::new(*ts), came) } else { None }.map(|miss| miss.late.get()));
+            }
+            prop_assert_eq!(found, replayed(&sent, &readings, &changes));
+        }
+    }
+
+    #[test]
+    fn nothing_is_judged_while_the_rule_cannot_be_used_nor_by_what_came_before() {
+        let at = LocalTime::new;
+        let mut counter = Case2::default();
+        assert!(!counter.is_in_force() && !counter.is_late(Span::secs(9)));
+        counter.set(at(0), Some(Span::new(10)));
+        let came = |at| FrameArrival { at, unread_ns: 0, cause: Cause::Crash };
+        assert_eq!(counter.delivered(at(1), came(at(50))), None);
+        let wrong = Miss { cause: Cause::Crash, late: Span::new(38) };
+        assert_eq!(counter.delivered(at(2), came(at(3))), Some(wrong));
+        counter.set(at(60), None);
+        assert!(!counter.is_late(Span::secs(9)));
+        counter.set(at(70), Some(Span::new(10)));
+        assert_eq!(counter.delivered(at(3), came(at(4))), None, "the rule began again when the smaller one was known");
+    }
+}

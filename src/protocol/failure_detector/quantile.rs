@@ -1,0 +1,237 @@
+//! Upper bounds for the quantiles of a link's delay on a fixed grid, and for the sum of two such delays.
+//!
+//! **Why bounds.** The largest of N samples exceeds the q-quantile with 95 % confidence only if N >= ln 0.05 / ln q,
+//! which is 29,956 for 99.99 %. With fewer samples, the tail beyond the 99 % quantile is modelled as exponential, with
+//! its mean excess raised by two standard errors. The same is done from the 99.5 % quantile, and the longer tail is
+//! used, because the distribution of delays with two causes (the wire, another process's time slice) bends just there.
+//! With more samples, the bound is the order statistic whose rank is two standard deviations above the q-quantile, so
+//! that chance tends to lengthen it.
+//! **Invariants**: quantiles never decrease along the grid. Only integers are used, so results are the same on every
+//! platform and at every optimisation level.
+//! **Limits**: at least [`SAMPLES_MIN`] samples are needed. **Not here**: where samples come from (`super`).
+
+use super::histogram::Delays;
+use crate::types::Span;
+
+/// The number of quantiles in a sketch.
+pub const POINTS: usize = 32;
+/// With fewer samples a link's delay is unknown.
+pub const SAMPLES_MIN: u64 = 100;
+/// Probability 1, in the unit used here: parts per billion.
+pub const WHOLE: u64 = 1_000_000_000;
+
+/// How many deadlines may be missed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Missed {
+    /// One in a hundred.
+    Hundredth,
+    /// One in a thousand.
+    Thousandth,
+    /// One in ten thousand.
+    TenThousandth,
+}
+
+impl Missed {
+    /// All of them.
+    pub const ALL: [Self; 3] = [Self::Hundredth, Self::Thousandth, Self::TenThousandth];
+
+    /// The index of the quantile that this share of delays exceeds.
+    #[must_use]
+    pub const fn point(self) -> usize {
+        TAIL + 3 * self as usize
+    }
+
+    /// This share, in parts per billion.
+    #[must_use]
+    pub const fn share(self) -> u64 {
+        BEYOND[self.point()]
+    }
+}
+
+/// For each grid point: the share of delays beyond it, in parts per billion. The last point is beyond anything
+/// measurable.
+pub const BEYOND: [u64; POINTS] = [
+    950_000_000,
+    900_000_000,
+    800_000_000,
+    700_000_000,
+    600_000_000,
+    500_000_000,
+    400_000_000,
+    300_000_000,
+    250_000_000,
+    200_000_000,
+    150_000_000,
+    100_000_000,
+    75_000_000,
+    50_000_000,
+    35_000_000,
+    20_000_000,
+    15_000_000,
+    10_000_000,
+    5_000_000,
+    2_000_000,
+    1_000_000,
+    500_000,
+    200_000,
+    100_000,
+    50_000,
+    20_000,
+    10_000,
+    5_000,
+    2_000,
+    1_000,
+    500,
+    200,
+];
+/// The point beyond which 1 % lies: where the tail begins.
+const TAIL: usize = 17;
+/// Minimum number of samples for fitting a tail that starts beyond `TAIL`.
+const FURTHER_MIN: u64 = 10;
+/// From the tail's first point on: ln(0.01 / beyond), times 65,536.
+const LOGS: [u64; POINTS - TAIL] = [
+    0, 45_426, 105_476, 150_902, 196_328, 256_378, 301_804, 347_231, 407_281, 452_707, 498_133, 558_183, 603_609,
+    649_035, 709_085,
+];
+/// ln 20 as a ratio: -ln 0.05.
+const LN20: (u64, u64) = (2_995_732, 1_000_000);
+
+const _: () = {
+    let (mut at, mut share) = (0, WHOLE / 100);
+    while at < Missed::ALL.len() {
+        let point = Missed::ALL[at].point();
+        // The next point has half the share, so two delays together exceed it no more often than `share`, whatever
+        // their dependence.
+        assert!(BEYOND[point] == share && BEYOND[point + 1] * 2 == share);
+        (at, share) = (at + 1, share / 10);
+    }
+};
+
+/// Quantiles of a delay, in ns, at [`BEYOND`].
+pub type Points = [u32; POINTS];
+
+/// Whether there are enough samples to measure the quantile with tail share `beyond`: N * beyond >= ln 20, since
+/// -ln(1 - p) >= p.
+fn shown(samples: u64, beyond: u64) -> bool {
+    u128::from(samples) * u128::from(beyond) * u128::from(LN20.1) >= u128::from(LN20.0) * u128::from(WHOLE)
+}
+
+/// How many samples may exceed the bound for the quantile with tail share `beyond`: the expected number minus two
+/// standard deviations.
+fn allowed(samples: u64, beyond: u64) -> u64 {
+    let expected = u64::try_from(u128::from(samples) * u128::from(beyond) / u128::from(WHOLE)).unwrap_or(u64::MAX);
+    // ceil(2 sqrt(m)) = ceil(sqrt(4 m)).
+    let four = expected.saturating_mul(4);
+    let root = four.isqrt();
+    expected.saturating_sub(root + u64::from(root * root < four))
+}
+
+/// An exponential tail.
+#[derive(Clone, Copy, Debug)]
+struct Tail {
+    /// The grid's point where it begins, and the delay there.
+    from: usize,
+    start: u64,
+    /// Its mean, raised by two standard errors, in 65,536ths.
+    mean: u128,
+}
+
+impl Tail {
+    /// Fits a tail to the samples beyond grid point `from`; `None` if there are too few.
+    ///
+    /// The tail starts at the plain quantile, not at its bound, which with few samples is the maximum itself. Samples
+    /// in the quantile's own bucket count with zero excess. Otherwise one spike among equal delays would be the whole
+    /// tail.
+    fn fit(delays: &Delays, samples: u64, from: usize) -> Option<Self> {
+        let count =
+            u64::try_from(u128::from(samples) * u128::from(BEYOND[from]) / u128::from(WHOLE)).unwrap_or(u64::MAX);
+        if count < if from == TAIL { 1 } else { FURTHER_MIN } {
+            return None;
+        }
+        let [start] = delays.exceeded_by(&[count]);
+        let mean = delays.excess(start) / count;
+        // mean * (1 + 2 / sqrt(count)).
+        let root = (count << 32).isqrt().max(1);
+        Some(Self { from, start, mean: u128::from(mean) * (65_536 + u128::from((2_u64 << 32) / root)) })
+    }
+
+    /// The delay at a point of the grid further out.
+    fn at(&self, point: usize) -> u64 {
+        let logs = LOGS[point - TAIL].saturating_sub(LOGS[self.from - TAIL]);
+        self.start.saturating_add(u64::try_from((self.mean * u128::from(logs)) >> 32).unwrap_or(u64::MAX))
+    }
+}
+
+/// The quantiles of a link's delay; `None` with fewer than [`SAMPLES_MIN`] samples. With `largest_counts`, every
+/// extrapolated quantile is at least the largest sample. Deadline mode uses that, because too short a bound causes
+/// wrong answers.
+#[must_use]
+pub fn points(delays: &Delays, largest_counts: bool) -> Option<Points> {
+    let samples = delays.samples();
+    if samples < SAMPLES_MIN {
+        return None;
+    }
+    // Quorum mode may always ignore one sample, so that a single spike does not slow down suspicion for a minute.
+    let spared = u64::from(!largest_counts);
+    let seen = delays.exceeded_by(&BEYOND.map(|beyond| allowed(samples, beyond).max(spared)));
+    let [largest] = delays.exceeded_by(&[0]);
+    let tails = [TAIL, TAIL + 1].map(|from| Tail::fit(delays, samples, from));
+    let mut least = 0;
+    let mut points = [0; POINTS];
+    for (at, point) in points.iter_mut().enumerate() {
+        let value = if at <= TAIL || shown(samples, BEYOND[at]) {
+            seen[at]
+        } else {
+            let value = tails.iter().flatten().map(|tail| tail.at(at)).max().unwrap_or(largest);
+            if largest_counts { value.max(largest) } else { value }
+        };
+        least = value.max(least);
+        *point = u32::try_from(least).unwrap_or(u32::MAX);
+    }
+    Some(points)
+}
+
+/// Share of delays between each point and the one before; the last one has all that is left.
+fn mass(at: usize) -> u64 {
+    let before = if at == 0 { WHOLE } else { BEYOND[at - 1] };
+    if at == POINTS - 1 { before } else { before - BEYOND[at] }
+}
+
+/// The value that the sum of two independent delays exceeds at most as often as `missed` allows. Convolves the two,
+/// taking each delay as the upper end of its interval.
+#[must_use]
+pub fn sum_point(first: &Points, second: &Points, missed: Missed) -> Span {
+    let allowed = missed.share() * WHOLE;
+    let beyond = |limit: u64| {
+        let mut missed = 0_u64;
+        // Both lists ascend, so as the first delay grows, fewer values of the second fit under the limit.
+        let mut fits = POINTS;
+        for (at, one) in first.iter().enumerate() {
+            while fits > 0 && u64::from(*one) + u64::from(second[fits - 1]) > limit {
+                fits -= 1;
+            }
+            let rest = if fits == 0 {
+                WHOLE
+            } else if fits == POINTS {
+                0
+            } else {
+                BEYOND[fits - 1]
+            };
+            missed += mass(at) * rest;
+        }
+        missed
+    };
+    let (mut low, mut high) = (0, u64::from(first[POINTS - 1]) + u64::from(second[POINTS - 1]));
+    while low < high {
+        let middle = low + (high - low) / 2;
+        if beyond(middle) <= allowed { high = middle } else { low = middle + 1 }
+    }
+    Span::new(low)
+}
+
+/// Like `sum_point`, but valid under any dependence: adds the quantiles that each delay exceeds half as often.
+#[must_use]
+pub fn sum_point_dependent(first: &Points, second: &Points, missed: Missed) -> Span {
+    let half = missed.point() + 1;
+    Span::new(u64::from(first[half]) + u64::from(second[half]))
+}

@@ -1,0 +1,449 @@
+//! D: how long after its time stamp the broadcast of an entry may take, when its sender dies in the middle of it.
+//!
+//! **Why.** The insurance acts when an entry is still waiting at ts + D + eps. If D is too short, healthy servers are
+//! suspected (or, in deadline mode, answers are wrong). If it is too long, every crash stalls the order for that long.
+//! So D is measured continuously instead of configured, for a deliberately pessimistic scenario. The sender dies while
+//! sending its first copy, which reaches one server r after X1. Server r waits eta + omega + J for the second copy,
+//! then sends both copies itself. Its *second* copy arrives here after X2:
+//!
+//! ```text
+//! D = Q(X1 (+) X2) + 2 eta + omega + J      Q: the point missed once in 10,000;   J = (n - 2) slot + jitter_max
+//! ```
+//!
+//! X1 is the delay of the link from the sender to r, as r measured it. X2 is the delay of the link from r to here. The
+//! worst pair of sender and relay counts. A setting ([`Missed`]) says how often D may be exceeded: once in 10,000,
+//! except in comparisons. `(+)` either convolves the two delays ([`Hops::Independent`]) or adds the quantiles that each
+//! exceeds half as often ([`Hops::AnyDependence`], which is correct even if bursts hit both links).
+//!
+//! **Rules.** Each server measures its incoming links and publishes a sketch (a set of quantiles) of each every
+//! [`PUBLISH_EVERY`]. Its headers state d, the 99.99 % quantile of its worst link, which peers use until a sketch
+//! arrives. Links that are unknown, or silent for [`SILENT_AFTER`], are ignored. If all are unknown, D is the ceiling.
+//! The ceiling is the configured one, or `TRIPS` round trips if that is longer.
+//! **Invariants**: floor <= D <= ceiling. **Limits**: [`SERVERS_MAX`] links, all memory taken at construction.
+//! **Not here**: when to suspect; clock error (eps is added once, by whoever uses D).
+
+use alloc::vec::Vec;
+
+use super::histogram::Delays;
+pub use super::quantile::Missed;
+use super::quantile::{Points, SAMPLES_MIN, points, sum_point, sum_point_dependent};
+use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span};
+
+/// How often sketches are made and published.
+pub const PUBLISH_EVERY: Span = Span::millis(100);
+/// A link or a sketch is ignored after this long without an update.
+pub const SILENT_AFTER: Span = Span::secs(1);
+
+/// The two hops and 2 eta take three round trips. The ceiling leaves a fourth for their variation.
+const TRIPS: u64 = 4;
+
+/// The constants in D.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// D is at least this.
+    pub floor: Span,
+    /// D is at most this, unless the servers are too far apart for it.
+    pub ceil: Span,
+    /// How long a receiver waits, beyond eta, before it relays.
+    pub omega: Span,
+    /// The distance in time between relays of neighbouring rank.
+    pub slot: Span,
+    /// The maximum random delay of a relay.
+    pub jitter_max: Span,
+    /// How often D may be missed.
+    pub missed: Missed,
+    /// D is based on the delays of the last one to two windows of this length.
+    pub window: Span,
+    /// How long a peer's acknowledgement may take; `None` to use recent measurements.
+    pub eta: Option<Span>,
+}
+
+impl Limits {
+    /// The values from the protocol's specification.
+    pub const DEFAULT: Self = Self {
+        floor: Span::micros(250),
+        ceil: Span::millis(100),
+        omega: Span::micros(100),
+        slot: Span::micros(50),
+        jitter_max: Span::micros(50),
+        missed: Missed::TenThousandth,
+        window: Span::secs(30),
+        eta: None,
+    };
+
+    /// J: the maximum delay of a relay in a cluster of `servers`.
+    #[must_use]
+    pub fn put_off(&self, servers: usize) -> Span {
+        let others = u64::try_from(servers.saturating_sub(2)).unwrap_or(u64::MAX);
+        Span::new(self.slot.get().saturating_mul(others).saturating_add(self.jitter_max.get()))
+    }
+}
+
+/// How the delays of the two hops may depend on each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hops {
+    /// Not at all: an error costs a false suspicion (quorum mode).
+    Independent,
+    /// In any way: an error would cost a wrong answer (deadline mode).
+    AnyDependence,
+}
+
+/// D and what it is made of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BoundTerms {
+    /// D.
+    pub d: Span,
+    /// The two hops; `None` if no delay is known.
+    pub hops: Option<Span>,
+    /// eta, once.
+    pub eta: Span,
+    /// omega.
+    pub omega: Span,
+    /// J.
+    pub put_off: Span,
+}
+
+/// Why a sketch was not taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SketchRefused {
+    /// It describes one of this server's own links, a link from a server to itself, or a place that does not exist.
+    NoSuchLink,
+    /// It rests on fewer than [`SAMPLES_MIN`] samples.
+    TooFew,
+    /// Its quantiles are not in ascending order.
+    NotRising,
+}
+
+/// A sketch received from another server.
+#[derive(Clone, Copy, Debug)]
+struct PeerSketch {
+    points: Points,
+    at: LocalTime,
+}
+
+/// The measured and reported delays from which D is computed.
+#[derive(Debug)]
+pub struct Bound {
+    me: ServerId,
+    servers: usize,
+    limits: Limits,
+    hops: Hops,
+    /// By place of the sender: delays to here.
+    links: Vec<Delays>,
+    mine: [Option<Points>; SERVERS_MAX],
+    /// [`Bound::own_d`], which every header needs.
+    own_d: u32,
+    refreshed: Option<LocalTime>,
+    /// By receiver, by sender.
+    told: [[Option<PeerSketch>; SERVERS_MAX]; SERVERS_MAX],
+    /// By server: d as its headers state it; 0 is unknown.
+    stated: [u32; SERVERS_MAX],
+    /// The longest round trip that D must cover.
+    round_trip: Span,
+}
+
+impl Bound {
+    /// Nothing known yet.
+    #[must_use]
+    pub fn new(me: ServerId, servers: usize, limits: Limits, hops: Hops) -> Self {
+        Self {
+            me,
+            servers: servers.min(SERVERS_MAX),
+            limits,
+            hops,
+            links: (0..servers.min(SERVERS_MAX)).map(|_| Delays::new(limits.window)).collect(),
+            mine: [None; SERVERS_MAX],
+            own_d: 0,
+            refreshed: None,
+            told: [[None; SERVERS_MAX]; SERVERS_MAX],
+            stated: [0; SERVERS_MAX],
+            round_trip: Span::default(),
+        }
+    }
+
+    pub(crate) fn round_trip(&self) -> Span {
+        self.round_trip
+    }
+
+    pub(crate) fn set_round_trip(&mut self, round_trip: Span) {
+        self.round_trip = round_trip;
+    }
+
+    /// The largest D.
+    pub(crate) fn ceiling(&self) -> Span {
+        self.limits.ceil.max(Span::new(TRIPS * self.round_trip.get()))
+    }
+
+    /// Records that a datagram from `from` took `delay` (receive stamp minus send stamp, in cluster time). Caps it at
+    /// `round_trip`, if the header's echo shows one: any excess is clock error.
+    pub fn sample(&mut self, from: ServerId, delay: Span, round_trip: Option<Span>, now: LocalTime) {
+        if from == self.me {
+            return;
+        }
+        let delay = round_trip.map_or(delay, |most| delay.min(most));
+        if let Some(link) = self.links.get_mut(from.place()) {
+            link.record(delay, now);
+        }
+    }
+
+    /// Discards all earlier measurements, local and reported, when the clock becomes trusted again.
+    pub fn restart(&mut self) {
+        self.links.iter_mut().for_each(Delays::restart);
+        self.mine = [None; SERVERS_MAX];
+        self.told = [[None; SERVERS_MAX]; SERVERS_MAX];
+        self.stated = [0; SERVERS_MAX];
+        (self.refreshed, self.own_d) = (None, 0);
+    }
+
+    /// Discards the measurements of all links to and from a server that has restarted or whose clock was stepped.
+    pub fn restart_link(&mut self, server: ServerId) {
+        let place = server.place();
+        if let Some(link) = self.links.get_mut(place) {
+            link.restart();
+        }
+        if let Some(mine) = self.mine.get_mut(place) {
+            *mine = None;
+        }
+        for (receiver, told) in self.told.iter_mut().enumerate() {
+            if receiver == place {
+                *told = [None; SERVERS_MAX];
+            } else if let Some(told) = told.get_mut(place) {
+                *told = None;
+            }
+        }
+        self.take_stated(server, 0);
+        self.own_d = self.worst_link();
+    }
+
+    /// `from` states d in a header, in ns; 0: unknown.
+    pub fn take_stated(&mut self, from: ServerId, d: u32) {
+        if let Some(stated) = self.stated.get_mut(from.place()) {
+            *stated = d;
+        }
+    }
+
+    /// The d that `server` last stated.
+    #[must_use]
+    pub fn stated(&self, server: ServerId) -> u32 {
+        self.stated[server.place()]
+    }
+
+    /// Stores the sketch that `from` published for its incoming link from `link`.
+    ///
+    /// # Errors
+    /// [`SketchRefused`]: nothing is changed then.
+    pub fn take_sketch(
+        &mut self,
+        from: ServerId,
+        link: ServerId,
+        samples: u64,
+        points: &Points,
+        now: LocalTime,
+    ) -> Result<(), SketchRefused> {
+        if from == self.me || from == link || from.place().max(link.place()) >= self.servers {
+            return Err(SketchRefused::NoSuchLink);
+        }
+        if samples < SAMPLES_MIN {
+            return Err(SketchRefused::TooFew);
+        }
+        if !points.is_sorted() {
+            return Err(SketchRefused::NotRising);
+        }
+        self.told[from.place()][link.place()] = Some(PeerSketch { points: *points, at: now });
+        Ok(())
+    }
+
+    /// When [`Bound::refresh`] is due.
+    #[must_use]
+    pub fn due(&self) -> LocalTime {
+        self.refreshed.map_or(LocalTime::new(0), |at| at.plus(PUBLISH_EVERY))
+    }
+
+    /// Recomputes the sketches of this server's incoming links.
+    pub fn refresh(&mut self, now: LocalTime) {
+        let largest_counts = self.hops == Hops::AnyDependence;
+        for (link, mine) in self.links.iter().zip(&mut self.mine) {
+            let heard = link.last().is_some_and(|last| now.since(last) < SILENT_AFTER);
+            *mine = if heard { points(link, largest_counts) } else { None };
+        }
+        (self.refreshed, self.own_d) = (Some(now), self.worst_link());
+    }
+
+    /// The sketches to publish, as (link, number of samples, quantiles).
+    pub fn sketches(&self) -> impl Iterator<Item = (ServerId, u64, &Points)> {
+        self.mine
+            .iter()
+            .zip(&self.links)
+            .enumerate()
+            .filter_map(|(place, (mine, link))| Some((ServerId::from_place(place)?, link.samples(), mine.as_ref()?)))
+    }
+
+    /// This server's d for its headers, in ns: the configured quantile (99.99 % by default) of its worst link; 0 if
+    /// unknown.
+    #[must_use]
+    pub fn own_d(&self) -> u32 {
+        self.own_d
+    }
+
+    fn worst_link(&self) -> u32 {
+        self.mine.iter().flatten().map(|points| points[self.limits.missed.point()]).max().unwrap_or(0)
+    }
+
+    /// D over the servers whose bits are set in `counted`, with the largest eta that any of them states.
+    #[must_use]
+    pub fn parts(&self, counted: u8, eta: Span, now: LocalTime) -> BoundTerms {
+        let (Limits { floor, omega, .. }, ceil) = (self.limits, self.ceiling());
+        let put_off = self.limits.put_off(self.servers);
+        let counts = |place: usize| place != self.me.place() && counted & (1 << place) != 0;
+        let others = || (0..self.servers).filter(|place| counts(*place));
+        let mut hops: Option<Span> = None;
+        for relay in others() {
+            let alone = others().count() == 1;
+            for sender in others().filter(|sender| alone || *sender != relay) {
+                hops = hops.max(self.pair(sender, relay, now));
+            }
+        }
+        let d = hops.map_or(ceil, |hops| {
+            let waits = eta.get().saturating_mul(2).saturating_add(omega.get()).saturating_add(put_off.get());
+            Span::new(hops.get().saturating_add(waits)).clamp(floor.min(ceil), ceil)
+        });
+        BoundTerms { d, hops, eta, omega, put_off }
+    }
+
+    /// The delay of the two hops from `sender` via `relay` to here. With only one other server left there is no relay,
+    /// so that server's own resend takes its place.
+    fn pair(&self, sender: usize, relay: usize, now: LocalTime) -> Option<Span> {
+        let second = self.mine[relay].as_ref();
+        let fresh = |told: &&PeerSketch| now.since(told.at) < SILENT_AFTER;
+        let first = if sender == relay {
+            second
+        } else {
+            self.told[relay][sender].as_ref().filter(fresh).map(|told| &told.points)
+        };
+        if let (Some(first), Some(second)) = (first, second) {
+            return Some(match self.hops {
+                Hops::Independent => sum_point(first, second, self.limits.missed),
+                Hops::AnyDependence => sum_point_dependent(first, second, self.limits.missed),
+            });
+        }
+        // A hop that nobody has measured counts as long as the other.
+        let (here, there) = (self.own_d(), self.stated[relay]);
+        let hop = |delay: u32| u64::from(if delay == 0 { here.max(there) } else { delay });
+        (here.max(there) > 0).then(|| Span::new(hop(here) + hop(there)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn server(place: usize) -> ServerId {
+        ServerId::from_place(place).unwrap()
+    }
+
+    fn at(ms: u64) -> LocalTime {
+        LocalTime::new(Span::millis(ms).get())
+    }
+
+    const ALL: u8 = 0b111;
+    const ETA: Span = Span::micros(100);
+
+    fn bound() -> Bound {
+        Bound::new(server(0), 3, Limits::DEFAULT, Hops::Independent)
+    }
+
+    fn filled(bound: &mut Bound, from: usize, us: u64, now: LocalTime) {
+        (0..1_000).for_each(|_| bound.sample(server(from), Span::micros(us), None, now));
+        bound.refresh(now);
+    }
+
+    #[test]
+    fn all_unknown_is_the_ceiling_and_tiny_delays_are_the_floor() {
+        let mut bound = bound();
+        assert_eq!(bound.parts(ALL, ETA, at(1)).d, Limits::DEFAULT.ceil);
+        bound.limits.floor = Span::millis(2);
+        filled(&mut bound, 1, 1, at(2));
+        bound.take_sketch(server(1), server(2), 500, &[1_000; 32], at(2)).unwrap();
+        assert_eq!(bound.parts(ALL, ETA, at(3)).d, Span::millis(2));
+    }
+
+    #[test]
+    fn d_is_both_hops_of_the_worst_pair_and_the_waits() {
+        let mut bound = bound();
+        filled(&mut bound, 1, 50, at(5));
+        filled(&mut bound, 2, 80, at(5));
+        bound.take_sketch(server(1), server(2), 500, &[300_000; 32], at(5)).unwrap();
+        bound.take_sketch(server(2), server(1), 500, &[10_000; 32], at(5)).unwrap();
+        let parts = bound.parts(ALL, ETA, at(6));
+        let hops = parts.hops.unwrap().get();
+        assert!((350_000..=350_000 + 50_000 / 32).contains(&hops), "{hops}");
+        assert_eq!(parts.put_off, Span::micros(100));
+        assert_eq!(parts.d.get(), hops + 2 * 100_000 + 100_000 + 100_000);
+        // Server 1 does not count: then neither do its links.
+        let hops = bound.parts(0b101, ETA, at(6)).hops.unwrap().get();
+        assert!((160_000..=165_000).contains(&hops), "what server 2 sends twice: {hops}");
+    }
+
+    /// D follows the configured quantile: a delay that occurs once in 500 affects the 99.9 % quantile but not the 99 %
+    /// one.
+    #[test]
+    fn d_covers_as_many_delays_as_it_is_asked_to() {
+        let d = |missed| {
+            let limits = Limits { missed, ..Limits::DEFAULT };
+            let mut bound = Bound::new(server(0), 3, limits, Hops::Independent);
+            let delay = |n: u64| Span::micros(if n.is_multiple_of(500) { 5_000 } else { 50 });
+            for from in [1, 2] {
+                (1..=50_000).for_each(|n| bound.sample(server(from), delay(n), None, at(5)));
+            }
+            bound.refresh(at(5));
+            let points = bound.mine[1].unwrap();
+            bound.take_sketch(server(1), server(2), 50_000, &points, at(5)).unwrap();
+            bound.take_sketch(server(2), server(1), 50_000, &points, at(5)).unwrap();
+            bound.parts(ALL, ETA, at(6)).hops.unwrap().get() / 1_000
+        };
+        let [hundredth, thousandth, ten_thousandth] = Missed::ALL.map(d);
+        assert!((100..150).contains(&hundredth), "{hundredth} us");
+        assert!((5_050..5_400).contains(&thousandth), "{thousandth} us");
+        assert!(ten_thousandth >= thousandth, "{ten_thousandth} us");
+    }
+
+    #[test]
+    fn stated_delays_stand_in_for_sketches_and_old_sketches_do_not_count() {
+        let mut bound = bound();
+        filled(&mut bound, 1, 64, at(5));
+        bound.take_stated(server(1), 200_000);
+        let own = u64::from(bound.own_d());
+        assert_eq!(bound.parts(ALL, ETA, at(6)).hops, Some(Span::new(own + 200_000)));
+        bound.take_sketch(server(1), server(2), 500, &[900_000; 32], at(7)).unwrap();
+        assert!(bound.parts(ALL, ETA, at(8)).hops.unwrap() > Span::micros(900));
+        assert_eq!(bound.parts(ALL, ETA, at(1_008)).hops, Some(Span::new(own + 200_000)));
+        bound.refresh(at(1_100));
+        assert_eq!(bound.own_d(), 0, "a link not heard for a second does not count");
+        assert_eq!(bound.parts(ALL, ETA, at(1_100)).hops, Some(Span::micros(400)));
+    }
+
+    #[test]
+    fn a_delay_longer_than_the_round_trip_is_the_clocks_doing() {
+        let mut bound = bound();
+        (0..200).for_each(|_| bound.sample(server(1), Span::millis(90), Some(Span::micros(128)), at(1)));
+        bound.refresh(at(1));
+        assert!((128_000..=132_000).contains(&bound.own_d()), "{}", bound.own_d());
+        bound.restart();
+        bound.refresh(at(2));
+        assert_eq!(bound.own_d(), 0);
+    }
+
+    #[test]
+    fn sketches_that_make_no_sense_are_refused() {
+        let mut bound = bound();
+        let mut falling = [5; 32];
+        falling[31] = 4;
+        let now = at(1);
+        assert_eq!(bound.take_sketch(server(0), server(1), 500, &[1; 32], now), Err(SketchRefused::NoSuchLink));
+        assert_eq!(bound.take_sketch(server(1), server(1), 500, &[1; 32], now), Err(SketchRefused::NoSuchLink));
+        assert_eq!(bound.take_sketch(server(1), server(3), 500, &[1; 32], now), Err(SketchRefused::NoSuchLink));
+        assert_eq!(bound.take_sketch(server(1), server(2), 99, &[1; 32], now), Err(SketchRefused::TooFew));
+        assert_eq!(bound.take_sketch(server(1), server(2), 500, &falling, now), Err(SketchRefused::NotRising));
+        assert_eq!(bound.parts(ALL, ETA, now).hops, None);
+    }
+}

@@ -1,0 +1,389 @@
+//! The overlay predicts the outcomes of the next undelivered entries, assuming that no other entry comes before them.
+//!
+//! **Why not a second ledger.** That would double the memory and the cost per entry. The overlay holds only the
+//! predicted records, numbered on from the ledger's last, and their participants' sequence numbers. Everything else is
+//! read from the ledger.
+//! **It never guesses.** If the ledger would or might refuse an entry (a full table, an eviction, a window, the end of
+//! retention), [`Overlay::foresee`] returns `None`. No later entry is answered until that one is delivered.
+//! **Invariants**: if exactly these entries are then delivered, the ledger produces the predicted outcomes (a test
+//! checks this). Histories match too, except that retention may have shortened them.
+//! **Limits**: the number of entries given at construction, [`PARTS`] parts per entry, and as many distinct
+//! participants; [`Overlay::new`] allocates all of it. Each prediction scans all predicted entries, which takes half a
+//! microsecond for 1,024.
+//! **Not here**: choosing the next entries, answering clients, and handling wrong predictions (`provisional`).
+use alloc::collections::VecDeque;
+
+use super::hash::{self, TableHasher};
+use super::participants::{self, Nodes};
+use super::records::{self, History, Part, Record, Records, Spare};
+use super::sessions::RequestOutcome;
+use super::{Entry, Ledger, Outcome};
+use crate::types::{OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Timestamp, WINDOW};
+use crate::wire::frame::{IdShare, Since};
+
+/// The average number of participants per entry that there is room for.
+pub(super) const PARTS: usize = 4;
+
+/// An entry and its predicted outcome.
+#[derive(Clone, Copy, Debug)]
+pub struct Foreseen {
+    /// Its place in the merge.
+    pub place: (Timestamp, ServerId),
+    /// What will become of it: never a refusal.
+    pub outcome: Outcome,
+    /// Whether its client got a provisional answer.
+    pub told: bool,
+    principal: Principal,
+    session: SessionId,
+    request: RequestNo,
+    /// Whether it creates its session, and how many of its participants are new.
+    opens: bool,
+    newcomers: u8,
+}
+
+/// The outcome cannot be predicted.
+struct Unsure;
+
+/// The predicted entries and their records.
+#[derive(Debug)]
+pub struct Overlay {
+    most: usize,
+    entries: VecDeque<Foreseen>,
+    records: Records,
+    /// The participants of these records, and some of earlier ones. If a participant's last record is already in the
+    /// ledger, its row here is a copy of the ledger's, possibly stale.
+    nodes: Nodes,
+    /// Totals over all entries: the sessions they create, and their new participants.
+    opened: usize,
+    newcomers: usize,
+}
+
+const fn parts(most: usize) -> usize {
+    if most * PARTS < PARTICIPANTS_MAX { PARTICIPANTS_MAX } else { most * PARTS }
+}
+
+impl Overlay {
+    /// Creates an overlay for `most` entries at a time, hashed with `seed`.
+    #[must_use]
+    pub fn new(most: usize, seed: u64) -> Self {
+        let places = TableHasher::new(seed);
+        Self {
+            most,
+            entries: VecDeque::with_capacity(most),
+            records: Records::new(most, parts(most), Spare::None, places),
+            nodes: Nodes::new(parts(most), places),
+            opened: 0,
+            newcomers: 0,
+        }
+    }
+
+    /// Memory it takes.
+    #[must_use]
+    pub const fn bytes(most: usize) -> usize {
+        most * size_of::<Foreseen>() + records::bytes(most, parts(most), Spare::None) + participants::bytes(parts(most))
+    }
+
+    /// The entry that is delivered next, if all is as foreseen.
+    #[must_use]
+    pub fn first(&self) -> Option<&Foreseen> {
+        self.entries.front()
+    }
+
+    /// The last one foreseen.
+    #[must_use]
+    pub fn last(&self) -> Option<&Foreseen> {
+        self.entries.back()
+    }
+
+    /// Predicts the outcome of the next entry, which `server` stamped. Returns `None`, and changes nothing, if the
+    /// outcome is unpredictable or there is no room.
+    ///
+    /// # Panics
+    /// If the ledger has diverged from the predictions and [`Overlay::clear`] was not called.
+    pub fn foresee(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare, server: ServerId) -> Option<Outcome> {
+        if self.entries.len() == self.most || entry.request.get() == 0 || entry.participants.check().is_err() {
+            return None;
+        }
+        if self.entries.is_empty() {
+            self.begin(ledger.last_order());
+        }
+        let expected = OrderNo::new(ledger.last_order().get() + self.records.len() as u64);
+        assert_eq!(self.records.last(), expected, "foreseen numbers must follow the ledger's");
+        let (answered, opens) = self.recall(ledger, entry).ok()?;
+        let (outcome, newcomers) = match answered {
+            Some(order) => (Outcome::Repeated(order), 0),
+            None => self.number(ledger, entry, share)?,
+        };
+        let Entry { principal, session, request, .. } = *entry;
+        let place = (entry.ts, server);
+        self.entries.push_back(Foreseen { place, outcome, told: false, principal, session, request, opens, newcomers });
+        self.opened += usize::from(opens);
+        self.newcomers += usize::from(newcomers);
+        Some(outcome)
+    }
+
+    /// Whether every record after the number that the next entry names will be retained when that entry is delivered.
+    /// If not, R-ONCE might refuse it.
+    pub(crate) fn can_tell(&self, ledger: &Ledger, since: Since) -> bool {
+        let ahead = if self.entries.is_empty() { (0, 0) } else { (self.records.len(), self.records.parts_len()) };
+        let behind = since.behind(OrderNo::new(ledger.last_order().get() + ahead.0 as u64));
+        let delivered = match behind.saturating_sub(ahead.0 as u64) {
+            0 => Some((0, 0)),
+            more => ledger.records.since(OrderNo::new((ledger.last_order().get() + 1).saturating_sub(more))),
+        };
+        delivered.is_some_and(|(records, parts)| ledger.records.keeps((records + ahead.0, parts + ahead.1)))
+    }
+
+    /// Marks the last predicted entry as answered.
+    pub fn tell_last(&mut self) {
+        if let Some(last) = self.entries.back_mut() {
+            last.told = true;
+        }
+    }
+
+    /// Removes the first entry, which was delivered as predicted.
+    pub fn settle(&mut self) {
+        let Some(settled) = self.entries.pop_front() else { return };
+        self.opened -= usize::from(settled.opens);
+        self.newcomers -= usize::from(settled.newcomers);
+        if matches!(settled.outcome, Outcome::Numbered(_)) {
+            self.records.drop_first();
+        }
+    }
+
+    /// Forgets all that was foreseen.
+    pub fn clear(&mut self) {
+        self.entries.clear();
+        self.nodes.clear();
+        (self.opened, self.newcomers) = (0, 0);
+    }
+
+    /// The record foreseen for a number.
+    #[must_use]
+    pub fn record(&self, order: OrderNo) -> Option<Record<'_>> {
+        self.records.record(order)
+    }
+
+    /// The participant's predicted history before `part`, as [`Ledger::history`] would return it.
+    #[must_use]
+    pub fn history<'a>(&'a self, ledger: &'a Ledger, part: Part, depth: usize) -> History<'a> {
+        History::over(&self.records, &ledger.records, part, depth)
+    }
+
+    fn begin(&mut self, last: OrderNo) {
+        self.records.clear(last);
+        if self.nodes.room() < self.nodes.len() {
+            self.nodes.clear();
+        }
+    }
+
+    /// The existing or predicted record that will answer an entry, if any, and whether the entry creates its session.
+    fn recall(&self, ledger: &Ledger, entry: &Entry<'_>) -> Result<(Option<OrderNo>, bool), Unsure> {
+        let Entry { principal, session, request, .. } = *entry;
+        let (mut copy, mut highest) = (None, None);
+        for other in self.entries.iter().filter(|other| other.session == session) {
+            if other.principal != principal {
+                return Err(Unsure);
+            }
+            highest = highest.max(Some(other.request));
+            if other.request == request {
+                copy = Some(other.outcome);
+            }
+        }
+        if highest.is_some_and(|highest| highest.get().saturating_sub(request.get()) >= WINDOW as u64) {
+            return Err(Unsure);
+        }
+        let row = ledger.sessions.find(principal, session).transpose().map_err(|_| Unsure)?;
+        let opens = row.is_none() && highest.is_none();
+        if opens && !ledger.sessions.has_room(principal, session, entry.ts, self.opened) {
+            return Err(Unsure);
+        }
+        let memory = row.map_or(RequestOutcome::Open, |row| ledger.sessions.recall(row, request));
+        let of_request = match (copy, memory) {
+            (Some(Outcome::Numbered(order) | Outcome::Repeated(order)), _)
+            | (None, RequestOutcome::Answered(order)) => Some(order),
+            (None, RequestOutcome::Open) => None,
+            (None, RequestOutcome::Refused(_, body)) if body != hash::body(entry.tx, entry.participants) => None,
+            _ => return Err(Unsure),
+        };
+        let found = of_request.or_else(|| self.records.find(entry.tx)).or_else(|| ledger.records.find(entry.tx));
+        match found {
+            Some(order) if self.will_answer(ledger, order, entry) => Ok((found, opens)),
+            Some(_) => Err(Unsure),
+            None => Ok((None, opens)),
+        }
+    }
+
+    /// Whether a record is for this very body, and will be retained when the entry is delivered.
+    fn will_answer(&self, ledger: &Ledger, order: OrderNo, entry: &Entry<'_>) -> bool {
+        let since = self.records.since(order).or_else(|| {
+            let (records, parts) = ledger.records.since(order)?;
+            Some((records + self.records.len(), parts + self.records.parts_len()))
+        });
+        let record = self.record(order).or_else(|| ledger.record(order));
+        since.is_some_and(|since| ledger.records.keeps(since))
+            && record.is_some_and(|record| record.answers(entry.tx, entry.participants))
+    }
+
+    /// Assigns the next number, if all participants fit both here and in the ledger. Also returns how many of them are
+    /// new.
+    fn number(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare) -> Option<(Outcome, u8)> {
+        let participants = entry.participants;
+        let mut newcomers = 0;
+        for id in participants {
+            // If a predicted record advanced this participant, the overlay is ahead of the ledger.
+            let is_ahead = |stand: participants::SequenceEnd| stand.last.order() > ledger.last_order();
+            if self.nodes.stand(id).is_some_and(is_ahead) {
+                continue;
+            }
+            match ledger.nodes.stand(id) {
+                Some(stand) if self.nodes.set(id, stand) => {}
+                Some(_) => return None,
+                None => newcomers += 1,
+            }
+        }
+        // All foreseen ids count as this principal's: another principal's id never costs it more than its own.
+        let free = ledger.nodes.room();
+        let room = if newcomers == 0 { free } else { ledger.quota.room(entry.principal, share, free) };
+        if self.newcomers + usize::from(newcomers) > room || !self.records.has_room(participants.len()) {
+            return None;
+        }
+        let found =
+            Some(self.nodes.find_all(participants)).filter(|found| usize::from(found.new) <= self.nodes.room())?;
+        let (order, nodes) = (self.records.last().next(), &mut self.nodes);
+        let next_part = |place, id| nodes.advance(&found, place, id, order);
+        self.records.append(entry.ts, self.records.hashed(entry.tx), participants, next_part);
+        Some((Outcome::Numbered(order), newcomers))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::ledger::{Limits, Participants};
+    use crate::types::{Span, TxId};
+    use alloc::vec::Vec;
+
+    /// Draws random entries that repeat and contradict each other, for a ledger so small that every table fills up.
+    fn drawn(random: &mut fastrand::Rng, at: u64, ids: &mut Vec<[u8; 4]>) -> Entry<'static> {
+        ids.clear();
+        let first = random.u32(0..12);
+        ids.extend((0..random.u32(1..4)).map(|id| (first + id).to_le_bytes()));
+        let session = SessionId { created: Timestamp::new(1), nonce: random.u64(0..7) };
+        let request = RequestNo::new(at / 8 + random.u64(1..5) + if random.u32(0..40) == 0 { 70 } else { 0 });
+        let tx = TxId::new([u8::try_from((at / 4 + random.u64(0..8)) % 256).unwrap(); 16]);
+        let principal = Principal::new(session.nonce / 3);
+        let participants = Participants::default();
+        Entry { ts: Timestamp::new(at + 1), principal, session, request, tx, participants }
+    }
+
+    #[test]
+    fn what_is_foreseen_is_what_the_ledger_then_says() {
+        let limits = Limits {
+            retain_entries: 24,
+            retain_parts: 64,
+            sessions: 6,
+            sessions_per_key: 3,
+            session_ttl: Span::secs(60),
+            participants: 11,
+        };
+        let (mut foreseen, mut repeated, mut deepest) = (0, 0, 0);
+        for seed in 0..300 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let (mut ledger, mut overlay) = (Ledger::new(limits), Overlay::new(16, seed));
+            let mut bodies = Vec::new();
+            let entries: Vec<_> = (0..400)
+                .map(|at| {
+                    let mut ids = Vec::new();
+                    let entry = drawn(&mut random, at, &mut ids);
+                    bodies.push(ids);
+                    entry
+                })
+                .collect();
+            let entry = |at: usize| Entry { participants: Participants::held(&bodies[at]), ..entries[at] };
+            let mut next = 0;
+            for at in 0..entries.len() {
+                next = next.max(at);
+                while next < entries.len() && random.u32(0..8) != 0 {
+                    let Some(outcome) = overlay.foresee(&ledger, &entry(next), IdShare::ALL, ServerId::default())
+                    else {
+                        break;
+                    };
+                    if let Outcome::Numbered(order) = outcome {
+                        let record = overlay.record(order).unwrap();
+                        for part in record.parts() {
+                            deepest = deepest.max(overlay.history(&ledger, part, 16).count());
+                        }
+                    }
+                    next += 1;
+                }
+                let first = overlay.first().copied();
+                let told = first.filter(|first| matches!(first.outcome, Outcome::Numbered(_))).map(|first| {
+                    let Outcome::Numbered(order) = first.outcome else { unreachable!() };
+                    let record = overlay.record(order).unwrap();
+                    let seqs: Vec<_> = record.parts().map(|part| (part.id, part.seq, part.before())).collect();
+                    (record.ts(), record.tx(), seqs)
+                });
+                let outcome = ledger.deliver(&entry(at));
+                let Some(first) = first else { continue };
+                assert_eq!((first.place.0, first.outcome), (entry(at).ts, outcome), "seed {seed}, entry {at}");
+                if let (Outcome::Numbered(order), Some(told)) = (outcome, told) {
+                    let record = ledger.record(order).unwrap();
+                    let seqs: Vec<_> = record.parts().map(|part| (part.id, part.seq, part.before())).collect();
+                    assert_eq!((record.ts(), record.tx(), seqs), told, "seed {seed}, entry {at}");
+                }
+                overlay.settle();
+                foreseen += 1;
+                repeated += u64::from(matches!(outcome, Outcome::Repeated(_)));
+            }
+        }
+        assert!(foreseen > 10_000 && repeated > 1_000 && deepest > 4, "{foreseen} {repeated} {deepest}");
+    }
+
+    /// An entry with a fixed session and participant.
+    fn entry(at: u64, request: u64) -> Entry<'static> {
+        const IDS: &[[u8; 4]] = &[[1, 0, 0, 0]];
+        Entry {
+            ts: Timestamp::new(at),
+            principal: Principal::new(1),
+            session: SessionId { created: Timestamp::new(1), nonce: 1 },
+            request: RequestNo::new(request),
+            tx: TxId::new([u8::try_from(at).unwrap(); 16]),
+            participants: Participants::held(IDS),
+        }
+    }
+
+    /// Clients choose their request numbers, so the largest ones must not crash a server.
+    #[test]
+    fn the_largest_request_numbers_are_foreseen_as_any() {
+        let (mut ledger, mut overlay) = (Ledger::new(Limits::laptop()), Overlay::new(8, 1));
+        let entries = [entry(1, 1), entry(2, u64::MAX - 1), entry(3, u64::MAX), entry(4, u64::MAX - 63)];
+        let foreseen =
+            entries.map(|entry| overlay.foresee(&ledger, &entry, IdShare::ALL, ServerId::default()).unwrap());
+        assert_eq!(
+            overlay.foresee(&ledger, &entry(5, u64::MAX - 64), IdShare::ALL, ServerId::default()),
+            None,
+            "below the window"
+        );
+        assert_eq!(entries.map(|entry| ledger.deliver(&entry)), foreseen);
+    }
+
+    /// A history continues from the predicted records into the ledger, and cleared predictions leave no trace.
+    #[test]
+    fn histories_lead_from_the_foreseen_into_the_ledger() {
+        let (mut ledger, mut overlay) = (Ledger::new(Limits::laptop()), Overlay::new(4, 1));
+        (1..=3).for_each(|at| assert_eq!(ledger.deliver(&entry(at, at)), Outcome::Numbered(OrderNo::new(at))));
+        for at in [5, 6] {
+            overlay.foresee(&ledger, &entry(at, at), IdShare::ALL, ServerId::default()).unwrap();
+        }
+        let told = |overlay: &Overlay, order| {
+            let part = overlay.record(OrderNo::new(order)).unwrap().part_at(0);
+            let steps = overlay.history(&ledger, part, 16).map(|(order, tx)| (order.get(), tx.bytes()[0]));
+            (part.seq.get(), steps.collect::<Vec<_>>())
+        };
+        assert_eq!(told(&overlay, 5), (5, [(4, 5), (3, 3), (2, 2), (1, 1)].to_vec()));
+        overlay.clear();
+        overlay.foresee(&ledger, &entry(6, 6), IdShare::ALL, ServerId::default()).unwrap();
+        assert_eq!(told(&overlay, 4), (4, [(3, 3), (2, 2), (1, 1)].to_vec()));
+    }
+}

@@ -1,0 +1,302 @@
+//! Stores the frames of one stream in wire format, in a ring buffer allocated at start.
+//!
+//! **Why.** A frame is stored once, delivered in place, and resent on a pull without being encoded again. A stream's
+//! frames are added and removed in order, so a ring of bytes holds them without fragmentation.
+//! **Invariants**: frames are dense; each lies in one piece; nothing is overwritten before it is dropped.
+//! **Limits**: the bytes and the number of frames are set at construction. The return value reports a full store.
+//! **Not here**: which frames are acceptable, when they may be dropped.
+use crate::protocol::failure_detector::deadline_misses::{Cause, FrameArrival};
+use crate::types::{FrameNo, LocalTime, Timestamp};
+use alloc::boxed::Box;
+use alloc::vec;
+use core::ops::Range;
+
+/// The minimum frame size assumed when the number of frames is derived from the bytes.
+pub const FRAME_BYTES_MIN: usize = 96;
+
+/// The metadata of a stored frame.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Held {
+    start: usize,
+    /// Time stamp of its last entry.
+    pub last_ts: Timestamp,
+    /// When it was accepted here.
+    pub accepted: LocalTime,
+    unread_ns: u32,
+    len: u16,
+    cause: Cause,
+}
+
+/// An index element takes half a cache line, so reading it costs one cache miss.
+const _: () = assert!(size_of::<Held>() == 32);
+
+impl Held {
+    /// Where its bytes lie in the store.
+    #[must_use]
+    #[inline]
+    pub fn range(&self) -> Range<usize> {
+        self.start..self.start + usize::from(self.len)
+    }
+
+    /// When and how the frame arrived.
+    #[must_use]
+    pub const fn came(&self) -> FrameArrival {
+        FrameArrival { at: self.accepted, unread_ns: self.unread_ns, cause: self.cause }
+    }
+}
+
+/// The frames `first..=last` of a stream.
+#[derive(Debug)]
+pub struct Store {
+    bytes: Box<[u8]>,
+    frames: Box<[Held]>,
+    /// Number of the first frame still held (one past `last` when none is).
+    first: FrameNo,
+    /// Number of the last frame held.
+    last: FrameNo,
+}
+
+impl Store {
+    /// Creates a store for `bytes` of frames. Allocates all its memory here.
+    #[must_use]
+    pub fn new(bytes: usize) -> Self {
+        let frames = (bytes / FRAME_BYTES_MIN).max(16);
+        Self {
+            bytes: vec![0; bytes].into_boxed_slice(),
+            frames: vec![Held::default(); frames].into_boxed_slice(),
+            first: FrameNo::new(1),
+            last: FrameNo::new(0),
+        }
+    }
+
+    /// The memory that a store of size `bytes` takes, including its index.
+    #[must_use]
+    pub fn memory(bytes: usize) -> usize {
+        bytes + (bytes / FRAME_BYTES_MIN).max(16) * size_of::<Held>()
+    }
+
+    /// The length of the stream, including discarded frames.
+    #[must_use]
+    pub fn len(&self) -> FrameNo {
+        self.last
+    }
+
+    /// Maximum number of frames that can be held.
+    #[must_use]
+    pub fn frames_max(&self) -> u64 {
+        self.frames.len() as u64
+    }
+
+    /// The mean length of the frames that are held.
+    pub(crate) fn mean_len(&self) -> Option<usize> {
+        let (oldest, newest) = (self.held(self.first)?.start, self.held(self.last)?.range().end);
+        let used = if newest > oldest { newest - oldest } else { self.bytes.len() - oldest + newest };
+        Some(used / usize::try_from(self.last.get() - self.first.get() + 1).ok()?)
+    }
+
+    /// No frame is held (though some may have been).
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.first > self.last
+    }
+
+    /// The first frame still held; one past [`Store::len`] when none is.
+    #[must_use]
+    pub fn first(&self) -> FrameNo {
+        self.first
+    }
+
+    fn slot(&self, s: FrameNo) -> usize {
+        // The remainder is below the index's length, so it fits a `usize`.
+        usize::try_from(s.get() % self.frames.len() as u64).unwrap_or(0)
+    }
+
+    /// What is known of frame `s`, if it is held.
+    #[must_use]
+    pub fn held(&self, s: FrameNo) -> Option<&Held> {
+        if s < self.first || s > self.last { None } else { self.frames.get(self.slot(s)) }
+    }
+
+    /// The bytes of frame `s`, if it is held.
+    #[must_use]
+    pub fn bytes(&self, s: FrameNo) -> Option<&[u8]> {
+        self.bytes_at(self.held(s)?.range())
+    }
+
+    /// The bytes of a frame that is still held, by its [`Held::range`].
+    #[must_use]
+    #[inline]
+    pub fn bytes_at(&self, range: Range<usize>) -> Option<&[u8]> {
+        self.bytes.get(range)
+    }
+
+    /// Takes out the bytes of all frames, so that they can be read while the rest of the core changes. Until
+    /// [`Store::take_back`], no frame can be read here.
+    #[inline]
+    pub(crate) fn lend(&mut self) -> Box<[u8]> {
+        core::mem::take(&mut self.bytes)
+    }
+
+    /// Ends [`Store::lend`].
+    #[inline]
+    pub(crate) fn take_back(&mut self, bytes: Box<[u8]>) {
+        self.bytes = bytes;
+    }
+
+    /// Where the next `len` bytes would lie, if there is room: after the newest frame, else from the start again.
+    fn place(&self, len: usize) -> Option<usize> {
+        if self.is_empty() {
+            return (len <= self.bytes.len()).then_some(0);
+        }
+        if self.last.get() - self.first.get() + 1 >= self.frames.len() as u64 {
+            return None;
+        }
+        let head = self.held(self.first)?.start;
+        let newest = self.held(self.last)?;
+        let tail = newest.start + usize::from(newest.len);
+        if newest.start >= head {
+            if tail + len <= self.bytes.len() {
+                return Some(tail);
+            }
+            // Strictly below the head, so that a full ring never looks empty.
+            return (len < head).then_some(0);
+        }
+        (tail + len < head).then_some(tail)
+    }
+
+    /// Whether a frame of `len` bytes would find room now.
+    #[must_use]
+    pub fn has_room(&self, len: usize) -> bool {
+        self.place(len).is_some()
+    }
+
+    /// Appends the next frame of the stream. Returns false, and changes nothing, if there is no room.
+    pub fn push(&mut self, frame: &[u8], last_ts: Timestamp, came: FrameArrival) -> bool {
+        // A frame from a datagram always fits a `u16`.
+        let Ok(len) = u16::try_from(frame.len()) else { return false };
+        let Some(start) = self.place(frame.len()) else { return false };
+        let Some(room) = self.bytes.get_mut(start..start + frame.len()) else { return false };
+        room.copy_from_slice(frame);
+        let s = self.last.next();
+        let slot = self.slot(s);
+        if let Some(held) = self.frames.get_mut(slot) {
+            let FrameArrival { at: accepted, unread_ns, cause } = came;
+            *held = Held { start, last_ts, accepted, unread_ns, len, cause };
+        }
+        self.last = s;
+        true
+    }
+
+    /// The next frame held will be `s`: those before it count as held and dropped.
+    pub fn skip_to(&mut self, s: FrameNo) {
+        self.first = s;
+        self.last = FrameNo::new(s.get() - 1);
+    }
+
+    /// Drops all frames after `s`, for good: the next one held will be `s + 1` again.
+    pub fn truncate(&mut self, s: FrameNo) {
+        if s < self.last {
+            self.last = s;
+            self.first = self.first.min(s.next());
+        }
+    }
+
+    /// Forgets everything: a new stream begins at frame 1.
+    pub fn clear(&mut self) {
+        self.first = FrameNo::new(1);
+        self.last = FrameNo::new(0);
+    }
+
+    /// The first frame held, from `from` on, whose last entry is stamped above `ts`.
+    #[must_use]
+    pub fn first_above(&self, from: FrameNo, ts: Timestamp) -> Option<&Held> {
+        let (mut low, mut high) = (from.max(self.first), self.last.next());
+        while low < high {
+            let middle = FrameNo::new(low.get() + (high.get() - low.get()) / 2);
+            if self.held(middle)?.last_ts > ts {
+                high = middle;
+            } else {
+                low = middle.next();
+            }
+        }
+        self.held(low)
+    }
+
+    /// More than three quarters of the bytes or of the index are in use.
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        let (Some(first), Some(last)) = (self.held(self.first), self.held(self.last)) else { return false };
+        let end = last.start + usize::from(last.len);
+        let used = if last.start >= first.start { end - first.start } else { self.bytes.len() - first.start + end };
+        used / 3 > self.bytes.len() / 4 || (self.last.get() - self.first.get()) / 3 > self.frames.len() as u64 / 4
+    }
+
+    /// The bytes that it has for frames.
+    pub(crate) fn size(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Moves the frames into a new store of twice the size.
+    pub(crate) fn enlarge(&mut self) {
+        let mut larger = Self::new(2 * self.size());
+        larger.skip_to(self.first);
+        while let (Some(held), Some(frame)) = (self.held(larger.last.next()), self.bytes(larger.last.next())) {
+            let has_room = larger.push(frame, held.last_ts, held.came());
+            assert!(has_room, "the frames fit a larger store");
+        }
+        *self = larger;
+    }
+
+    /// Drops all frames up to and including `s`.
+    pub fn drop_through(&mut self, s: FrameNo) {
+        self.first = self.first.max(s.min(self.last).next());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::VecDeque;
+
+    #[test]
+    fn a_full_store_refuses_and_changes_nothing() {
+        let mut store = Store::new(100);
+        assert!(store.push(&[1; 60], Timestamp::new(1), FrameArrival::default()));
+        assert!(!store.push(&[2; 60], Timestamp::new(2), FrameArrival::default()));
+        assert_eq!(store.len(), FrameNo::new(1));
+        store.drop_through(FrameNo::new(1));
+        assert!(store.push(&[2; 60], Timestamp::new(2), FrameArrival::default()));
+        assert_eq!(store.bytes(FrameNo::new(2)), Some(&[2; 60][..]));
+        assert_eq!(store.bytes(FrameNo::new(1)), None);
+    }
+
+    proptest! {
+        #[test]
+        fn holds_what_a_queue_of_vectors_holds(steps in prop::collection::vec((0_u8..4, 1_usize..90), 1..200)) {
+            let mut store = Store::new(400);
+            let mut plain: VecDeque<Vec<u8>> = VecDeque::new();
+            let mut first = 1_u64;
+            for (n, (kind, len)) in steps.into_iter().enumerate() {
+                if n == 150 {
+                    store.enlarge();
+                }
+                if kind == 0 && !plain.is_empty() {
+                    store.drop_through(FrameNo::new(first));
+                    plain.pop_front();
+                    first += 1;
+                } else {
+                    let frame = vec![u8::try_from(n % 251).unwrap(); len];
+                    if store.push(&frame, Timestamp::new(n as u64), FrameArrival::default()) {
+                        plain.push_back(frame);
+                    } else {
+                        prop_assert!(plain.iter().map(Vec::len).sum::<usize>() + 2 * len + 90 > 400 || plain.len() >= 16);
+                    }
+                }
+                for (at, frame) in plain.iter().enumerate() {
+                    prop_assert_eq!(store.bytes(FrameNo::new(first + at as u64)), Some(&frame[..]));
+                }
+            }
+        }
+    }
+}

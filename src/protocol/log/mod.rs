@@ -1,0 +1,527 @@
+//! The streams that one server holds, arranged by the rows of its configuration, and the frame that it is writing.
+//!
+//! ```text
+//! 0            open_rows          rows                     live
+//! | open       | closed by this   | carried from earlier   | free memory
+//! |            | configuration    | epochs                 |
+//! ```
+//!
+//! **Why by row.** Acknowledgements and reports name a stream by its row, so a row is also an index here.
+//! **Invariants**: streams change their rows only when the server enters a configuration; `max_ts` covers every frame that
+//! was written or accepted; delivered entries rise by (time stamp, server).
+//! **Limits**: twice as many streams as servers.
+//! **Not here**: the frames of one stream (`stream`).
+
+pub mod frame_ring;
+pub(crate) mod reorder_buffer;
+pub mod stream;
+use self::stream::{Acceptance, Stream, is_possible};
+use super::configuration::{Configuration, Row};
+use super::failure_detector::deadline_misses::FrameArrival;
+use super::replica::Settings;
+use super::replica::mutations::{Plant, RemovedRule};
+use crate::types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
+use crate::wire::Few;
+use crate::wire::builder::FrameBuilder;
+use crate::wire::frame::{EntryView, FrameView, IdShare, Since, id_share};
+use crate::wire::snapshot::{Moment, StreamRow};
+use alloc::vec::Vec;
+use core::ops::{Index, IndexMut, Range};
+
+/// All streams of one server, indexed by row.
+#[derive(Debug)]
+pub(crate) struct Streams {
+    all: Vec<Stream>,
+    open_rows: usize,
+    rows: usize,
+    live: usize,
+    me: ServerId,
+    /// The first epoch entered whose configuration names this incarnation.
+    named_by: Option<Epoch>,
+    own: Option<usize>,
+    /// The frame of this round.
+    building: FrameBuilder,
+    backlog: bool,
+    /// No client waits here for own entries up to this time stamp.
+    released: Timestamp,
+    max_ts: Timestamp,
+    merged: (Timestamp, ServerId),
+    plant: Plant,
+}
+
+impl Streams {
+    /// Allocates all streams. This server's frames are at most `frame_room` bytes long.
+    pub(super) fn new(settings: &Settings, frame_room: usize) -> Self {
+        let (count, plant) = (Self::streams_max(settings), settings.plant);
+        let stream = |_| {
+            Stream::new(StreamId::default(), Timestamp::default(), settings.frames / count, settings.body_max, plant)
+        };
+        Self {
+            all: (0..count).map(stream).collect(),
+            open_rows: 0,
+            rows: 0,
+            live: 0,
+            me: settings.me,
+            named_by: None,
+            own: None,
+            building: FrameBuilder::new(frame_room),
+            backlog: false,
+            released: Timestamp::default(),
+            max_ts: Timestamp::default(),
+            merged: Default::default(),
+            plant,
+        }
+    }
+
+    /// The bytes that the streams allocate.
+    pub(super) fn memory(settings: &Settings) -> usize {
+        let count = Self::streams_max(settings);
+        count * Stream::memory(settings.frames / count, settings.body_max)
+    }
+
+    /// How many streams are allocated: per place, one open stream and one closed stream that is not fully delivered
+    /// yet.
+    const fn streams_max(settings: &Settings) -> usize {
+        if settings.servers <= 1 { 1 } else { 2 * settings.servers }
+    }
+
+    /// Forgets everything and keeps the memory.
+    pub(super) fn clear(&mut self) {
+        self.all.iter_mut().for_each(Stream::reset);
+        (self.open_rows, self.rows, self.live) = (0, 0, 0);
+        (self.named_by, self.own, self.backlog) = (None, None, false);
+        (self.max_ts, self.merged) = Default::default();
+        self.building.start(StreamId::default(), FrameNo::new(1));
+    }
+
+    /// The open streams.
+    #[inline]
+    pub(super) fn open(&self) -> &[Stream] {
+        &self.all[..self.open_rows]
+    }
+
+    #[inline]
+    pub(super) fn open_mut(&mut self) -> &mut [Stream] {
+        &mut self.all[..self.open_rows]
+    }
+
+    /// The streams that the configuration lists.
+    #[inline]
+    pub(super) fn listed(&self) -> &[Stream] {
+        &self.all[..self.rows]
+    }
+
+    #[inline]
+    pub(super) fn listed_mut(&mut self) -> &mut [Stream] {
+        &mut self.all[..self.rows]
+    }
+
+    /// All streams in use.
+    #[inline]
+    pub(super) fn live(&self) -> &[Stream] {
+        &self.all[..self.live]
+    }
+
+    #[inline]
+    pub(super) fn live_mut(&mut self) -> &mut [Stream] {
+        &mut self.all[..self.live]
+    }
+
+    /// The rows of the open streams.
+    #[inline]
+    pub(super) fn open_rows(&self) -> Range<usize> {
+        0..self.open_rows
+    }
+
+    /// The rows of the closed streams, including the carried ones.
+    #[inline]
+    pub(super) fn closed_rows(&self) -> Range<usize> {
+        self.open_rows..self.live
+    }
+
+    /// The largest time stamp of any entry ever held.
+    #[inline]
+    pub(super) fn max_ts(&self) -> Timestamp {
+        self.max_ts
+    }
+
+    /// Whether any entry waits for delivery.
+    #[inline]
+    pub(super) fn has_undelivered(&self) -> bool {
+        self.live().iter().any(|stream| stream.head().is_some())
+    }
+
+    /// The time stamp and server of the last delivered entry.
+    #[inline]
+    pub(super) fn merged(&self) -> (Timestamp, ServerId) {
+        self.merged
+    }
+
+    #[inline]
+    pub(super) fn is_open(&self, row: usize) -> bool {
+        row < self.open_rows
+    }
+
+    pub(super) fn get(&self, row: usize) -> Option<&Stream> {
+        self.all.get(row)
+    }
+
+    #[inline]
+    pub(super) fn row_of(&self, id: StreamId) -> Option<usize> {
+        self.live().iter().position(|stream| stream.id == id)
+    }
+
+    /// The length of each open stream.
+    pub(super) fn lens(&self) -> Few<FrameNo, SERVERS_MAX> {
+        let mut lens = Few::new();
+        for stream in self.open() {
+            // At most one open stream a server.
+            let fits = lens.push(stream.len());
+            assert!(fits.is_ok(), "more open streams than servers");
+        }
+        lens
+    }
+
+    /// The smallest undelivered entry, by (time stamp, server): its row and time stamp.
+    #[inline]
+    pub(super) fn smallest(&self) -> Option<(usize, Timestamp)> {
+        let mut best: Option<(usize, Timestamp)> = None;
+        for (row, stream) in self.live().iter().enumerate() {
+            if let Some(ts) = stream.head()
+                && best.is_none_or(|(other, least)| (ts, stream.id.server) < (least, self.all[other].id.server))
+            {
+                best = Some((row, ts));
+            }
+        }
+        best
+    }
+
+    /// Records a delivery.
+    ///
+    /// # Panics
+    /// If the order does not rise.
+    #[inline]
+    pub(super) fn note_merged(&mut self, place: (Timestamp, ServerId)) {
+        assert!(place > self.merged, "delivered {:?} after {:?}", (place.0, place.1), self.merged);
+        self.merged = place;
+    }
+
+    /// Offers a peer's frame to the stream in `row`.
+    #[inline]
+    pub(super) fn accept(&mut self, row: usize, frame: &FrameView<'_>, came: FrameArrival, omega: Span) -> Acceptance {
+        let accepted = self.all[row].accept(frame, came, omega);
+        if accepted == Acceptance::Accepted {
+            self.max_ts = self.max_ts.max(self.all[row].last_ts());
+        }
+        accepted
+    }
+
+    /// Whether the stream in `row` has room for a whole frame.
+    #[inline]
+    pub(super) fn has_room(&self, row: usize) -> bool {
+        self.all[row].store.has_room(self.building.capacity())
+    }
+
+    /// The share of participant ids that applies to the entries of a held frame.
+    #[inline]
+    pub(super) fn id_share(&self, row: usize, frame: FrameNo) -> IdShare {
+        id_share(self.all[row].store.bytes(frame).unwrap_or_default())
+    }
+
+    pub(super) fn forget_foreseen(&mut self) {
+        self.all.iter_mut().for_each(Stream::forget_foreseen);
+    }
+}
+
+/// Writing this server's own stream.
+impl Streams {
+    /// The row of this server's open stream.
+    #[inline]
+    pub(super) fn own_row(&self) -> Option<usize> {
+        self.own
+    }
+
+    /// This server's open stream.
+    #[inline]
+    pub(super) fn own(&self) -> Option<&Stream> {
+        self.all.get(self.own?)
+    }
+
+    #[inline]
+    pub(super) fn own_mut(&mut self) -> Option<&mut Stream> {
+        self.all.get_mut(self.own?)
+    }
+
+    pub(super) fn own_id(&self) -> Option<StreamId> {
+        self.own().map(|own| own.id)
+    }
+
+    /// Whether this incarnation, not an earlier one at its place, writes or wrote a stream.
+    pub(super) fn writes(&self, stream: StreamId) -> bool {
+        stream.server == self.me && self.named_by.is_some_and(|since| stream.opened >= since)
+    }
+
+    /// Whether an entry is this incarnation's, and has its request in the in-flight table.
+    #[inline]
+    pub(super) fn is_awaited(&self, stream: StreamId, ts: Timestamp) -> bool {
+        self.writes(stream) && ts > self.released
+    }
+
+    /// Own entries up to `ts` have left the in-flight table. They are neither answered here nor stamped again.
+    pub(super) fn release_through(&mut self, ts: Timestamp) {
+        self.released = ts;
+    }
+
+    /// The row that new entries are appended to: this server's open stream. Without one, they are parked past the end
+    /// of its last closed stream, where they are not sent, and move into the next stream that opens.
+    fn written(&self) -> Option<usize> {
+        self.own.or_else(|| {
+            // Exclude the streams of earlier incarnations: entries parked there would never be stamped again.
+            let mine = |row: &usize| self.writes(self.all[*row].id);
+            let latest = (0..self.live).filter(mine).max_by_key(|row| self.all[*row].id.opened)?;
+            // Entries parked in an older stream must be stamped first.
+            let older = |row: usize| row != latest && self.all[row].pending_entry().is_some();
+            let is_first = !(0..self.live).filter(mine).any(older);
+            is_first.then_some(latest)
+        })
+    }
+
+    /// Whether an entry may be stamped. It needs room for a whole frame, so that its frame can always be closed.
+    #[inline]
+    pub(super) fn can_write(&self) -> bool {
+        // A frame that is begun has its room: nothing else is put into its stream meanwhile.
+        (self.own.is_some() && !self.building.is_empty()) || self.written().is_some_and(|row| self.has_room(row))
+    }
+
+    /// Appends an entry to the frame of this round. If that frame is full, closes it and begins the next. Returns false if
+    /// there is no room for a new frame. A new frame carries `share`.
+    #[inline]
+    pub(super) fn write(
+        &mut self,
+        now: LocalTime,
+        entry: &EntryView<'_>,
+        since: Option<Since>,
+        share: IdShare,
+    ) -> bool {
+        if !self.building.is_empty() && self.building.push_since(entry, since).is_ok() {
+            return true;
+        }
+        self.close_frame(now);
+        let Some(row) = self.written().filter(|row| self.has_room(*row)) else { return false };
+        self.building.start(self.all[row].id, self.all[row].store.len().next());
+        self.building.set_id_share(share);
+        let pushed = self.building.push_since(entry, since);
+        assert!(pushed.is_ok(), "an entry must fit an empty frame");
+        true
+    }
+
+    /// Closes the frame of this round, if anything was stamped.
+    ///
+    /// # Panics
+    /// If the frame does not continue the own stream: its order is broken, so this server must stop.
+    pub(super) fn close_frame(&mut self, now: LocalTime) {
+        if self.building.is_empty() {
+            return;
+        }
+        let written = self.written();
+        let Some(own) = written.and_then(|row| self.all.get_mut(row)) else { return };
+        let appended = own.append_own(&self.building.finish(), now);
+        assert!(appended, "room for the frame was asked for before stamping");
+        self.max_ts = self.max_ts.max(own.last_ts());
+        // Do not use the logical clock here: an entry that did not fit this frame may already be stamped.
+        own.promise_own(own.last_ts());
+    }
+
+    /// Whether every stamped entry is in a closed frame.
+    #[inline]
+    pub(super) fn is_frame_closed(&self) -> bool {
+        self.building.is_empty()
+    }
+
+    /// Limits the length of new frames.
+    pub(super) fn limit_frames(&mut self, bytes: usize) {
+        self.building.limit(bytes);
+    }
+
+    /// The latest of this server's closed streams that still has entries past its cut.
+    pub(super) fn next_to_restamp(&self) -> Option<usize> {
+        let waits = |row: &usize| self.writes(self.all[*row].id) && self.all[*row].pending_entry().is_some();
+        (0..self.live).filter(waits).max_by_key(|row| self.all[*row].id.opened)
+    }
+
+    /// Whether entries past a cut wait for room in the open stream. No new request is accepted before them.
+    #[inline]
+    pub(super) fn has_backlog(&self) -> bool {
+        self.backlog
+    }
+
+    pub(super) fn set_backlog(&mut self, backlog: bool) {
+        self.backlog = backlog;
+    }
+}
+
+/// Changing the configuration.
+impl Streams {
+    /// Whether all bases of `value` are held here, and all closed streams up to their cuts: no later value lists those.
+    pub(super) fn holds(&self, value: &Configuration) -> bool {
+        let plain = |row: &Row| {
+            let stream = self.live().iter().find(|stream| stream.id == row.stream);
+            stream.map_or(row.base == FrameNo::default(), |stream| stream.store.len() >= row.base)
+        };
+        value.rows().iter().all(plain) && self.live().iter().all(|held| held.fin().is_none_or(|fin| held.len() == fin))
+    }
+
+    /// Whether there is memory for the streams that `entered` opens.
+    pub(super) fn has_room_for(&self, entered: &Configuration) -> bool {
+        let new = entered.rows().iter().filter(|row| self.place_of(row.stream).is_none()).count();
+        self.all.iter().filter(|stream| is_free(stream, entered)).count() >= new
+    }
+
+    /// Records that `entered` names this incarnation. After a jump, its open stream may be of an earlier epoch.
+    pub(super) fn note_named(&mut self, entered: &Configuration) {
+        let opened = entered.open_row(self.me).map(|row| entered.rows()[row].stream.opened);
+        self.named_by.get_or_insert(opened.unwrap_or(entered.epoch));
+    }
+
+    /// Closes and opens streams as `entered` says. The caller has checked [`Self::has_room_for`].
+    pub(super) fn enter(&mut self, entered: &Configuration, is_named: bool) {
+        for row in entered.rows().iter().filter(|row| !row.open) {
+            if let Some(at) = self.place_of(row.stream).filter(|at| self.all[*at].fin().is_none()) {
+                let (cut, is_own) = (self.cut(at, row), self.writes(row.stream));
+                self.all[at].close(cut, is_own);
+            }
+        }
+        self.arrange(entered);
+        self.own = entered.open_row(self.me).filter(|_| is_named);
+    }
+
+    /// Where a closed stream ends.
+    fn cut(&self, at: usize, row: &Row) -> FrameNo {
+        if self.plant.is(RemovedRule::KeepPastCut) { self.all[at].len() } else { row.base }
+    }
+
+    fn place_of(&self, id: StreamId) -> Option<usize> {
+        self.all.iter().position(|stream| stream.is_used() && stream.id == id)
+    }
+
+    /// Sorts the streams into row order, starts the newly opened ones, and puts those left from earlier epochs after
+    /// them.
+    fn arrange(&mut self, entered: &Configuration) {
+        for (row, of) in entered.rows().iter().enumerate() {
+            let held = self.place_of(of.stream);
+            let at = held.or_else(|| {
+                // Prefer unused memory, then the oldest finished stream, because a peer may still pull from a recent
+                // one.
+                let free = |at: &usize| is_free(&self.all[*at], entered);
+                let age = |at: &usize| (self.all[*at].is_used(), self.all[*at].id.opened);
+                (row..self.all.len()).filter(free).min_by_key(age)
+            });
+            let at = at.expect("room for all streams was counted");
+            if held.is_none() {
+                self.all[at].begin(of.stream, of.ts0);
+            }
+            self.all.swap(row, at);
+        }
+        self.open_rows = entered.open_rows();
+        self.rows = entered.rows().len();
+        self.gather();
+    }
+
+    /// Moves the streams that are in use, and not listed, behind the listed ones.
+    fn gather(&mut self) {
+        let mut live = self.rows;
+        for at in self.rows..self.all.len() {
+            if self.all[at].is_used() {
+                self.all.swap(live, at);
+                live += 1;
+            }
+        }
+        self.live = live;
+    }
+}
+
+/// Installing a snapshot (R-SNAP). `mine` is this server's epoch, if it has one.
+impl Streams {
+    /// Whether the streams of a snapshot match its configuration, and those that are held here.
+    pub(super) fn fits_snapshot(
+        &self,
+        mine: Option<Epoch>,
+        theirs: &Configuration,
+        told: &[StreamRow],
+        is_further: bool,
+    ) -> bool {
+        let is_listed = |(row, told): (&Row, &StreamRow)| {
+            let is_known = self.row_of(row.stream).is_some() || Some(row.stream.opened) > mine;
+            row.stream == told.stream && row.open == told.fin.is_none() && (is_known || Some(theirs.epoch) <= mine)
+        };
+        let goes_on = |told: &StreamRow| {
+            let Some(held) = self.row_of(told.stream).map(|row| self.all[row].told()) else { return true };
+            !is_further || (held.next, held.offset) <= (told.next, told.offset)
+        };
+        (theirs.rows().len()..=self.all.len()).contains(&told.len())
+            && theirs.rows().iter().zip(told).all(is_listed)
+            && told.iter().skip(theirs.rows().len()).all(|told| told.fin.is_some())
+            && told.iter().all(|told| is_possible(told) && goes_on(told))
+    }
+
+    /// Takes the cuts and the new streams of a snapshot of epoch `theirs`, and its delivery positions if it
+    /// `is_further`. If that epoch is later, the caller enters it next.
+    pub(super) fn merge_snapshot(
+        &mut self,
+        now: LocalTime,
+        mine: Option<Epoch>,
+        theirs: Epoch,
+        moment: &Moment,
+        told: &[StreamRow],
+        is_further: bool,
+    ) {
+        for at in 0..self.live {
+            let (is_own, held) = (self.writes(self.all[at].id), &mut self.all[at]);
+            let Some(told) = told.iter().find(|told| told.stream == held.id) else {
+                // R-FINISHED: the source has delivered it to its end. So has this server, with the further ledger.
+                if held.id.opened <= theirs {
+                    held.reset();
+                }
+                continue;
+            };
+            if let Some(fin) = told.fin.filter(|_| held.fin().is_none()) {
+                held.end_at(fin, is_own);
+            }
+            if is_further {
+                held.skip_to(told, now);
+            }
+        }
+        for told in told.iter().filter(|told| Some(told.stream.opened) > mine) {
+            let from_its_start = StreamRow { next: FrameNo::new(1), offset: 0, done_ts: told.ts0, ..*told };
+            let told = if self.plant.is(RemovedRule::SnapshotWithoutDone) { &from_its_start } else { told };
+            let begun = self.all.iter_mut().find(|free| !free.is_used()).and_then(|free| free.begin_at(told));
+            assert!(begun.is_some(), "only the streams of the snapshot are held, and they fit");
+        }
+        self.gather();
+        if !self.plant.is(RemovedRule::SnapshotWithoutClock) {
+            self.max_ts = self.max_ts.max(moment.max_ts);
+        }
+        self.merged = self.merged.max(moment.merged);
+    }
+}
+
+impl Index<usize> for Streams {
+    type Output = Stream;
+
+    #[inline]
+    fn index(&self, row: usize) -> &Stream {
+        &self.all[row]
+    }
+}
+
+impl IndexMut<usize> for Streams {
+    #[inline]
+    fn index_mut(&mut self, row: usize) -> &mut Stream {
+        &mut self.all[row]
+    }
+}
+
+/// Whether a stream's memory can be reused for a stream that `entered` opens.
+fn is_free(stream: &Stream, entered: &Configuration) -> bool {
+    !stream.is_used() || (stream.is_over() && entered.row_of(stream.id).is_none())
+}

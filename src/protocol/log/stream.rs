@@ -1,0 +1,834 @@
+//! This server's state of one stream: its stored frames, its promise, its delivery position and its missing frames.
+//!
+//! **Why.** Frames are accepted without gaps, so one number says which frames a server holds. Acknowledgements,
+//! promises and pulls need only that number (R-ACCEPT, R-TAKE).
+//! **Invariants**, asserted where the order hangs on them: time stamps rise along the stream; the promise never falls;
+//! a frame that is not delivered is never dropped (R-DISCARD).
+//! **Limits**: the bytes of the store; [`REORDER_MAX`] or more frames that came too early (`early`).
+//! **Not here**: which streams there are (`config`), when an entry may be delivered (`merge`).
+//!
+//! **Budget**: 450 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
+use super::frame_ring::{Held, Store};
+use crate::protocol::failure_detector::deadline_misses::FrameArrival;
+use crate::protocol::replica::mutations::{Plant, RemovedRule};
+use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
+use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
+use crate::wire::snapshot::StreamRow;
+
+use super::reorder_buffer::Early;
+pub(crate) use crate::protocol::repair::selective_repeat::Burst;
+
+/// How many out-of-order frames are buffered while earlier ones are pulled. A stream with a large store buffers more.
+pub const REORDER_MAX: usize = 256;
+/// Maximum number of frames in one PULL.
+pub(crate) const PULL_FRAMES: u64 = crate::wire::peer::PULL_MAX;
+const _: () = assert!(PULL_FRAMES <= REORDER_MAX as u64);
+/// The minimum and maximum timeout of a pull.
+const PULL_WAIT_MIN: Span = Span::micros(200);
+const PULL_WAIT_MAX: Span = Span::secs(1);
+
+/// The result of offering a frame to a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acceptance {
+    /// Stored, possibly along with early frames that waited for it.
+    Accepted,
+    /// Held before.
+    Duplicate,
+    /// A frame before it is missing: it waits, unacknowledged.
+    Early,
+    /// The store or the reorder buffer is full. The frame will be pulled later.
+    NoRoom,
+    /// Its time stamps do not rise above what the stream holds: its author is defective.
+    NotRising,
+}
+
+/// What comes next in a stream, when looking ahead of delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// An entry of this time stamp.
+    Entry(Timestamp),
+    /// A missing frame of a closed stream. It may hold the smallest entry of all.
+    Lacking,
+    /// Nothing, as far as is known here.
+    Nothing,
+}
+
+/// The state of pulling missing frames.
+///
+/// **Why a state.** Under load everything is late. A frame that just became known is probably in transit, and so is the
+/// reply to a pull. Pulling either again adds load, which can overwhelm a cluster. So a pull is repeated only after a
+/// timeout based on measured reply times, like a transport's retransmission timer (RFC 6298).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Pulling {
+    /// Nothing is missing.
+    #[default]
+    Idle,
+    /// Frames are missing but may be in transit. They will be pulled at `due`.
+    Expecting { due: LocalTime },
+    /// Frames up to `to` were requested at `at`, when the stream was known to reach `known`. The retry is at `due`.
+    Asked { to: FrameNo, known: FrameNo, at: LocalTime, due: LocalTime, tries: u32 },
+}
+
+/// What is missing of a stream.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Gap {
+    /// The furthest frame that anyone is known to hold.
+    pub(crate) known: FrameNo,
+    pub(crate) pulling: Pulling,
+    pub(crate) sweep: crate::protocol::repair::selective_repeat::Sweep,
+    /// Smoothed time until a pull brings its first frame, and its mean deviation.
+    pub(crate) answer: Option<(u64, u64)>,
+    /// No answer to the last pull can be here before this time.
+    pub(crate) answerable: LocalTime,
+}
+
+impl Gap {
+    fn expect(&mut self, now: LocalTime, omega: Span) {
+        self.pulling = Pulling::Expecting { due: now.plus(omega) };
+    }
+
+    fn sample(&mut self, took: Span) {
+        let took = took.get();
+        self.answer = Some(match self.answer {
+            None => (took, took / 2),
+            Some((mean, off)) => ((mean * 7 + took) / 8, (off * 3 + mean.abs_diff(took)) / 4),
+        });
+    }
+
+    fn wait(&self, at_first: Span, tries: u32) -> Span {
+        let usual = self.answer.map_or(at_first.get() * 2, |(mean, off)| mean + 4 * off);
+        let wait = usual.clamp(PULL_WAIT_MIN.get(), PULL_WAIT_MAX.get()) << tries.min(10);
+        Span::new(wait.min(PULL_WAIT_MAX.get()))
+    }
+}
+
+/// Whether a stream can stand where a snapshot says.
+pub(crate) fn is_possible(told: &StreamRow) -> bool {
+    told.next.get().checked_sub(1).is_some_and(|delivered| told.fin.is_none_or(|fin| delivered <= fin.get()))
+}
+
+/// A stream.
+#[derive(Debug)]
+pub struct Stream {
+    /// Which one.
+    pub id: StreamId,
+    /// Its frames.
+    pub store: Store,
+    /// Where it ends, once a configuration has closed it.
+    pub(crate) fin: Option<FrameNo>,
+    /// For a closed own stream: the position of the next entry past the cut, which must be stamped again.
+    pending: (FrameNo, usize),
+    /// Whether this holds a stream, as opposed to being a free slot.
+    used: bool,
+    pub(crate) gap: Gap,
+    ts0: Timestamp,
+    /// Time stamp of the last frame that is delivered whole.
+    done_ts: Timestamp,
+    /// The next missing frame, and a bit mask of the peers that replied GONE for it.
+    gone: (FrameNo, u8),
+    promise: Timestamp,
+    claim: Option<(FrameNo, Timestamp)>,
+    last_ts: Timestamp,
+    next: FrameNo,
+    offset: usize,
+    head: Option<Timestamp>,
+    /// Up to here entries have a provisional place, if that is past the head.
+    foreseen: (FrameNo, usize),
+    pub(crate) early: Early,
+    /// The largest known frame size. Other servers may be configured for longer frames than this one.
+    longest: usize,
+    plant: Plant,
+}
+
+impl Stream {
+    /// An empty stream whose time stamps will be above `ts0`, with `bytes` of room for frames of at most `frame_max`.
+    #[must_use]
+    pub fn new(id: StreamId, ts0: Timestamp, bytes: usize, frame_max: usize, plant: Plant) -> Self {
+        Self {
+            id,
+            store: Store::new(bytes),
+            fin: None,
+            pending: (FrameNo::default(), FRAME_HEAD_LEN),
+            used: false,
+            gap: Gap::default(),
+            ts0,
+            done_ts: ts0,
+            gone: (FrameNo::default(), 0),
+            promise: ts0,
+            claim: None,
+            last_ts: ts0,
+            next: FrameNo::new(1),
+            offset: 0,
+            head: None,
+            foreseen: (FrameNo::default(), 0),
+            early: Early::new(bytes, frame_max),
+            longest: frame_max,
+            plant,
+        }
+    }
+
+    /// Memory a stream takes.
+    #[must_use]
+    pub fn memory(bytes: usize, frame_max: usize) -> usize {
+        Store::memory(bytes) + Early::memory(bytes, frame_max)
+    }
+
+    /// Reuses the memory of a finished stream for a new one.
+    ///
+    /// # Panics
+    /// If the previous stream is not finished: its entries would be lost.
+    pub fn begin(&mut self, id: StreamId, ts0: Timestamp) {
+        assert!(self.is_over(), "stream {} is not over", self.id);
+        self.store.clear();
+        self.early.clear();
+        self.longest = self.early.frame_max;
+        self.id = id;
+        self.fin = None;
+        self.pending = (FrameNo::default(), FRAME_HEAD_LEN);
+        self.used = true;
+        self.gap = Gap::default();
+        (self.ts0, self.done_ts) = (ts0, ts0);
+        self.gone = (FrameNo::default(), 0);
+        (self.promise, self.last_ts) = (ts0, ts0);
+        self.claim = None;
+        self.next = FrameNo::new(1);
+        self.offset = 0;
+        self.head = None;
+        self.forget_foreseen();
+    }
+
+    /// Starts a stream in unused memory, at the position given by a snapshot. Returns `None` if that position is
+    /// impossible.
+    pub fn begin_at(&mut self, told: &StreamRow) -> Option<()> {
+        if self.used || !is_possible(told) {
+            return None;
+        }
+        self.begin(told.stream, told.ts0);
+        // It may be this server's own, opened and closed in epochs that it skips.
+        told.fin.inspect(|fin| self.end_at(*fin, true));
+        self.skip_to(told, LocalTime::default());
+        Some(())
+    }
+
+    /// R-SNAP: moves the delivery position forward to a snapshot's. Frames that are held beyond it stay, because they
+    /// may have been acknowledged (S25).
+    pub(crate) fn skip_to(&mut self, told: &StreamRow, now: LocalTime) {
+        if self.store.len().next() < told.next || self.plant.is(RemovedRule::SnapshotDropsFrames) {
+            self.store.skip_to(told.next);
+        }
+        (self.next, self.offset) = (told.next, usize::try_from(told.offset).unwrap_or(usize::MAX));
+        self.done_ts = told.done_ts;
+        self.find_head();
+        self.grow(self.last_ts.max(told.done_ts));
+        self.gap.pulling = Pulling::Idle;
+        self.settle(now, Span::default());
+    }
+
+    /// The stream's position, for a snapshot.
+    #[must_use]
+    pub fn told(&self) -> StreamRow {
+        let offset = if self.offset <= FRAME_HEAD_LEN { 0 } else { self.offset as u64 };
+        StreamRow { stream: self.id, ts0: self.ts0, fin: self.fin, next: self.next, offset, done_ts: self.done_ts }
+    }
+
+    /// Discards all contents and marks the memory as unused.
+    pub fn reset(&mut self) {
+        self.used = false;
+        self.fin = None;
+        self.begin(StreamId::default(), Timestamp::default());
+        self.used = false;
+    }
+
+    /// Closed, and delivered to its end.
+    #[must_use]
+    pub fn is_delivered(&self) -> bool {
+        self.fin.is_some_and(|fin| self.next > fin)
+    }
+
+    /// Records that `server` no longer holds frame `s`. If `s` is the next missing frame, returns a bit mask of all
+    /// servers that have said so. A new GONE makes the next pull due at once; only silence waits for the timeout.
+    pub fn gone_at(&mut self, s: FrameNo, server: ServerId, now: LocalTime) -> u8 {
+        let missing = self.missing().map(|(from, _)| from);
+        if missing != Some(s) {
+            return 0;
+        }
+        let (known, place) = (self.gone_from(s), 1 << server.place());
+        self.gone = (s, known | place);
+        if let Pulling::Asked { due, tries, .. } = &mut self.gap.pulling
+            && known & place == 0
+        {
+            (*due, *tries) = (now, tries.saturating_sub(1));
+        }
+        self.gone.1
+    }
+
+    /// The servers that replied GONE for frame `s`, as a bit mask of places, if `s` is the next missing frame.
+    #[must_use]
+    pub fn gone_from(&self, s: FrameNo) -> u8 {
+        if self.gone.0 == s { self.gone.1 } else { 0 }
+    }
+
+    /// R-ENTER: ends the stream at `cut`. Another server's frames past the cut are discarded permanently. This server's
+    /// own are kept, so that their entries can be stamped again ([`Stream::pending_entry`]).
+    ///
+    /// # Panics
+    /// If fewer than `cut` frames are held, or more are delivered: the order would be lost.
+    pub fn close(&mut self, cut: FrameNo, is_own: bool) {
+        assert!(self.store.len() >= cut, "stream {} is closed at {cut}, held are {}", self.id, self.store.len());
+        self.end_at(cut, is_own);
+    }
+
+    /// Like [`Stream::close`], for a cut that a snapshot tells. Frames below it may still be missing.
+    pub(crate) fn end_at(&mut self, cut: FrameNo, is_own: bool) {
+        let delivered = FrameNo::new(self.next.get() - 1);
+        assert!(delivered <= cut && (delivered < cut || self.offset <= FRAME_HEAD_LEN), "delivered past the cut {cut}");
+        assert!(self.foreseen <= (cut.next(), FRAME_HEAD_LEN), "answered past the cut {cut}");
+        self.fin = Some(cut);
+        if is_own {
+            self.pending.0 = cut.next();
+        } else {
+            self.store.truncate(cut);
+        }
+        self.early.clear();
+        self.claim = None;
+        self.gap = Gap::default();
+        self.find_head();
+    }
+
+    /// Where it ends, once closed.
+    #[must_use]
+    pub fn fin(&self) -> Option<FrameNo> {
+        self.fin
+    }
+
+    /// Whether this holds a stream, as opposed to being a free slot.
+    #[must_use]
+    pub fn is_used(&self) -> bool {
+        self.used
+    }
+
+    /// Whether no entry remains to be delivered or stamped again, so that the memory can be reused.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        !self.used || (self.fin.is_some_and(|fin| self.next > fin) && self.pending_entry().is_none())
+    }
+
+    /// Whether the stream is closed and its next frame, which may hold the smallest entry of all, is missing.
+    #[must_use]
+    pub fn is_lacking(&self) -> bool {
+        self.head.is_none() && self.fin.is_some_and(|fin| self.next <= fin)
+    }
+
+    /// The next entry past the end of this server's own closed stream, and where the one after it is.
+    #[must_use]
+    pub fn pending_entry(&self) -> Option<(EntryView<'_>, (FrameNo, usize))> {
+        if self.pending.0 == FrameNo::default() { None } else { self.entry_at(self.pending) }
+    }
+
+    /// Steps past an entry that was stamped anew.
+    pub fn pending_advance(&mut self, to: (FrameNo, usize)) {
+        self.pending = to;
+    }
+
+    /// When the first undelivered entry above `ts` was accepted, and the time stamp of its frame.
+    #[must_use]
+    pub fn undelivered_above(&self, ts: Timestamp) -> Option<(LocalTime, Timestamp)> {
+        let held = self.store.first_above(self.next, ts)?;
+        Some((held.accepted, held.last_ts))
+    }
+
+    /// How many frames are held without a gap, up to the end of a closed stream.
+    #[must_use]
+    pub fn len(&self) -> FrameNo {
+        let len = self.store.len();
+        self.fin.map_or(len, |fin| len.min(fin))
+    }
+
+    /// No frame was ever held.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == FrameNo::default()
+    }
+
+    /// The stream's promise: no entry at or below this time stamp will follow.
+    #[must_use]
+    pub fn promise(&self) -> Timestamp {
+        self.promise
+    }
+
+    /// Time stamp of the last entry held.
+    #[must_use]
+    pub fn last_ts(&self) -> Timestamp {
+        self.last_ts
+    }
+
+    /// Time stamp of the first entry not delivered.
+    #[must_use]
+    pub fn head(&self) -> Option<Timestamp> {
+        self.head
+    }
+
+    /// The frame that the first entry not delivered is in (the next to come, if all are delivered).
+    #[must_use]
+    pub fn head_frame(&self) -> FrameNo {
+        self.next
+    }
+
+    /// When the frame of the first undelivered entry was accepted.
+    #[must_use]
+    pub fn head_accepted(&self) -> Option<LocalTime> {
+        self.head_came().map(|came| came.at)
+    }
+
+    /// How the frame of the first undelivered entry came.
+    #[must_use]
+    pub fn head_came(&self) -> Option<FrameArrival> {
+        self.head?;
+        self.store.held(self.next).map(Held::came)
+    }
+
+    /// The frame of the first undelivered entry, and where that entry begins in it.
+    #[must_use]
+    #[inline]
+    pub fn head_place(&self) -> Option<(Held, usize)> {
+        self.head?;
+        Some((*self.store.held(self.next)?, self.offset))
+    }
+
+    /// The position of the first entry that is neither delivered nor predicted.
+    #[must_use]
+    pub fn unforeseen(&self) -> (FrameNo, usize) {
+        self.foreseen.max((self.next, self.offset.max(FRAME_HEAD_LEN)))
+    }
+
+    /// What the stream holds at the `unforeseen` position.
+    #[must_use]
+    pub fn next_unforeseen(&self) -> Next {
+        let (s, offset) = self.unforeseen();
+        if self.fin.is_some_and(|fin| s > fin) {
+            return Next::Nothing;
+        }
+        match self.store.bytes(s).and_then(|bytes| EntryView::ts_at(bytes, offset)) {
+            Some(ts) => Next::Entry(ts),
+            None if self.fin.is_some() => Next::Lacking,
+            None => Next::Nothing,
+        }
+    }
+
+    /// The entry at the `unforeseen` position, and the position after it.
+    #[must_use]
+    pub fn unforeseen_entry(&self) -> Option<(EntryView<'_>, (FrameNo, usize))> {
+        self.entry_at(self.unforeseen())
+    }
+
+    /// Marks the entries before `to` as predicted.
+    pub fn foresee(&mut self, to: (FrameNo, usize)) {
+        self.foreseen = to;
+    }
+
+    /// Marks all undelivered entries as not predicted.
+    pub fn forget_foreseen(&mut self) {
+        self.foreseen = (FrameNo::default(), 0);
+    }
+
+    /// The entry at a position, and the position after it.
+    fn entry_at(&self, (s, offset): (FrameNo, usize)) -> Option<(EntryView<'_>, (FrameNo, usize))> {
+        let bytes = self.store.bytes(s)?;
+        let (entry, next) = EntryView::at(bytes, offset)?;
+        Some((entry, if next >= bytes.len() { (s.next(), FRAME_HEAD_LEN) } else { (s, next) }))
+    }
+
+    /// Steps past delivered entries of the head frame; `offset` is where the next begins.
+    pub fn advance(&mut self, offset: usize) {
+        let end = self.store.bytes(self.next).map_or(0, <[u8]>::len);
+        if offset >= end {
+            self.done_ts = self.store.held(self.next).map_or(self.done_ts, |held| held.last_ts);
+            self.next = self.next.next();
+            self.offset = 0;
+        } else {
+            self.offset = offset;
+        }
+        self.find_head();
+    }
+
+    fn find_head(&mut self) {
+        if self.plant.is(RemovedRule::AcceptGaps) {
+            self.next = self.next.max(self.store.first());
+        }
+        let ended = self.fin.is_some_and(|fin| self.next > fin);
+        let Some(bytes) = self.store.bytes(self.next).filter(|_| !ended) else {
+            self.head = None;
+            return;
+        };
+        if self.offset == 0 {
+            self.offset = FRAME_HEAD_LEN;
+        }
+        self.head = EntryView::ts_at(bytes, self.offset);
+    }
+
+    /// R-ACCEPT: stores the frame if and only if it is the stream's next one and its time stamps are above those held.
+    /// The caller must check that the stream accepts frames at all. `Early` and `NoRoom` never affect acknowledgements
+    /// (S15).
+    pub fn accept(&mut self, frame: &FrameView<'_>, came: FrameArrival, omega: Span) -> Acceptance {
+        let s = frame.number();
+        if s <= self.len() {
+            return Acceptance::Duplicate;
+        }
+        if s > self.len().next() {
+            if self.plant.is(RemovedRule::AcceptGaps) {
+                return self.accept_with_gap(frame, came);
+            }
+            let near = s.get() - self.len().get() <= self.early.reach();
+            self.longest = self.longest.max(frame.bytes().len());
+            return if near && self.early.put(s, frame.bytes()) { Acceptance::Early } else { Acceptance::NoRoom };
+        }
+        let accepted = self.append(frame, came);
+        if accepted == Acceptance::Accepted {
+            self.take_early(came);
+            self.settle(came.at, omega);
+        }
+        accepted
+    }
+
+    #[cfg(test)]
+    fn accept_with_gap(&mut self, frame: &FrameView<'_>, came: FrameArrival) -> Acceptance {
+        self.store.skip_to(frame.number());
+        self.append(frame, came)
+    }
+
+    #[cfg(not(test))]
+    fn accept_with_gap(&mut self, _: &FrameView<'_>, _: FrameArrival) -> Acceptance {
+        Acceptance::NoRoom
+    }
+
+    fn append(&mut self, frame: &FrameView<'_>, came: FrameArrival) -> Acceptance {
+        if frame.first_ts() <= self.last_ts || frame.first_ts() <= self.promise_bound() {
+            return Acceptance::NotRising;
+        }
+        self.longest = self.longest.max(frame.bytes().len());
+        if !self.store.push(frame.bytes(), frame.last_ts(), came) {
+            return Acceptance::NoRoom;
+        }
+        self.grow(frame.last_ts());
+        Acceptance::Accepted
+    }
+
+    /// I8: no frame after the promised prefix has a time stamp at or below the promise. Planted faults that break this
+    /// rule bypass the check, so that their effect shows in the order.
+    fn promise_bound(&self) -> Timestamp {
+        let planted = [
+            RemovedRule::PromiseWithoutPrefix,
+            RemovedRule::PromiseOfOtherStream,
+            RemovedRule::AcceptGaps,
+            RemovedRule::StampBelowPromise,
+        ];
+        if planted.into_iter().any(|fault| self.plant.is(fault)) { Timestamp::default() } else { self.promise }
+    }
+
+    fn take_early(&mut self, came: FrameArrival) {
+        loop {
+            let s = self.len().next();
+            let Some(bytes) = self.early.get(s) else { return };
+            // It was parsed when it came; the copy lies in memory of this stream only.
+            let Ok(frame) = FrameView::again(bytes) else { return };
+            if frame.first_ts() <= self.last_ts || frame.first_ts() <= self.promise_bound() {
+                return;
+            }
+            let last_ts = frame.last_ts();
+            if !self.store.push(bytes, last_ts, came) {
+                return;
+            }
+            self.grow(last_ts);
+        }
+    }
+
+    /// Updates the stream after a frame was stored. The frame also acts as a promise, since time stamps rise. Otherwise
+    /// a server with no room for the next frame would wait for that frame's promise, although it could deliver what it
+    /// holds and make room.
+    fn grow(&mut self, last_ts: Timestamp) {
+        self.last_ts = last_ts;
+        self.promise = self.promise.max(last_ts);
+        if self.head.is_none() {
+            self.find_head();
+        }
+    }
+
+    /// Runs after the stream has grown: applies a promise that waited for its prefix, and stops or restarts pulling.
+    /// Under load, peers' acknowledgements always run slightly ahead of the frames. So newly known frames get a grace
+    /// period of `omega`, or each would be pulled while in transit.
+    fn settle(&mut self, now: LocalTime, omega: Span) {
+        if let Some((last, promise)) = self.claim
+            && self.len() >= last
+        {
+            self.promise = self.promise.max(promise);
+            self.claim = None;
+        }
+        let (len, known) = (self.len(), self.gap.known);
+        if let Pulling::Asked { at, tries: 1, .. } = self.gap.pulling {
+            self.gap.sample(now.since(at));
+        }
+        match self.gap.pulling {
+            _ if len >= known => self.gap.pulling = Pulling::Idle,
+            Pulling::Idle | Pulling::Expecting { .. } => self.gap.expect(now, omega),
+            // The requested frames have arrived. Pull at once if more were already missing then; otherwise the rest is
+            // in transit.
+            Pulling::Asked { to, known, .. } if len >= to && len < known => self.gap.expect(now, Span::default()),
+            Pulling::Asked { to, .. } if len >= to => self.gap.expect(now, omega),
+            Pulling::Asked { to, known, at, .. } => {
+                // The rest of the answer is coming; only the first frame of an answer tells how long it took.
+                let due = now.plus(self.gap.wait(omega, 0));
+                self.gap.pulling = Pulling::Asked { to, known, at, due, tries: 0 };
+            }
+        }
+    }
+
+    /// R-TAKE, the own-part of a header or an OWN: a promise counts only once its prefix is held (S16); until then it
+    /// is kept, the newest one only, and what is missing will be pulled after `omega`.
+    pub fn take_promise(&mut self, last: FrameNo, promise: Timestamp, now: LocalTime, omega: Span) {
+        if self.len() >= last || self.plant.is(RemovedRule::PromiseWithoutPrefix) {
+            self.promise = self.promise.max(promise);
+            return;
+        }
+        let possible = last.get() <= self.furthest();
+        if possible && self.claim.is_none_or(|held| (last, promise) > held) {
+            self.claim = Some((last, promise));
+        }
+        self.note_known(last, now, omega);
+    }
+
+    /// Somebody holds frames up to `last`: what is missing here will be pulled after `omega`, since it may be on its way.
+    pub fn note_known(&mut self, last: FrameNo, now: LocalTime, omega: Span) {
+        let furthest = self.fin.unwrap_or(FrameNo::new(self.furthest()));
+        self.gap.known = self.gap.known.max(last.min(furthest));
+        if self.gap.known > self.len() && self.gap.pulling == Pulling::Idle {
+            self.gap.expect(now, omega);
+        }
+    }
+
+    /// The highest plausible frame number: no server can be more than one full store ahead of what every place holds. A
+    /// higher number is a bug or a lie, and must neither be pulled for ever nor mask a true promise.
+    fn furthest(&self) -> u64 {
+        self.len().get().saturating_add(self.store.frames_max())
+    }
+
+    /// When to pull, if anything is missing.
+    #[must_use]
+    pub fn pull_due(&self) -> Option<LocalTime> {
+        match self.gap.pulling {
+            Pulling::Idle => None,
+            Pulling::Expecting { due } => Some(due),
+            Pulling::Asked { due, .. } => {
+                Some(due.max(self.gap.answerable).min(self.gap.sweep.due.unwrap_or(LocalTime::NEVER)))
+            }
+        }
+    }
+
+    /// Whether every frame that is known to exist is held.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.len() >= self.gap.known
+    }
+
+    /// How often the frames now missing have been pulled without anything coming.
+    #[must_use]
+    pub fn pull_tries(&self) -> u32 {
+        match self.gap.pulling {
+            Pulling::Asked { tries, .. } => tries,
+            _ => 0,
+        }
+    }
+
+    /// Records that frames up to `to` were pulled. The retry timeout follows the measured reply time, and is initially
+    /// twice `eta`.
+    pub fn pulled(&mut self, to: FrameNo, now: LocalTime, eta: Span) {
+        let tries = self.pull_tries();
+        let due = now.plus(self.gap.wait(eta, tries));
+        self.gap.pulling = Pulling::Asked { to, known: self.gap.known, at: now, due, tries: tries + 1 };
+    }
+
+    /// The pending pull is not repeated before this time, however soon earlier ones seemed to be answered.
+    pub(crate) fn pull_again_from(&mut self, earliest: LocalTime) {
+        self.gap.answerable = earliest;
+    }
+
+    /// Caps the timeout of the pending pull. A reply that took long once, for example across a pause of this process,
+    /// must not delay the next repair.
+    pub(crate) fn pull_again_by(&mut self, latest: LocalTime) {
+        if let Pulling::Asked { due, .. } = &mut self.gap.pulling {
+            *due = latest.min(*due);
+        }
+    }
+
+    /// Resets the backoff and pulls at once, because a peer that may have the frames is heard again.
+    pub fn pull_anew(&mut self, now: LocalTime) {
+        if self.pull_tries() > 1 {
+            self.gap.expect(now, Span::default());
+        }
+    }
+
+    /// Postpones pulling by `wait`, because there is nothing to pull or no room for it.
+    pub fn put_off(&mut self, now: LocalTime, wait: Span) {
+        self.gap.pulling = Pulling::Idle;
+        if !self.is_complete() {
+            self.gap.expect(now, wait);
+        }
+    }
+
+    /// Appends a frame of this server's own. False if there is no room.
+    ///
+    /// # Panics
+    /// If its time stamps do not rise above all before: the server's own order is broken, so it must stop.
+    pub fn append_own(&mut self, frame: &FrameView<'_>, now: LocalTime) -> bool {
+        assert_eq!(frame.number(), self.store.len().next(), "own frame out of turn in stream {}", self.id);
+        match self.append(frame, FrameArrival::own(now)) {
+            Acceptance::Accepted => true,
+            Acceptance::NoRoom => false,
+            other => panic!("own frame {} of stream {}: {other:?}", frame.number(), self.id),
+        }
+    }
+
+    /// Raises this server's promise for its own stream. The promise never falls.
+    pub fn promise_own(&mut self, promise: Timestamp) {
+        self.promise = self.promise.max(promise);
+    }
+
+    /// The first gap: from the first missing frame until the first buffered early frame, at most 64
+    /// frames.
+    #[must_use]
+    pub fn missing(&self) -> Option<(FrameNo, FrameNo)> {
+        let from = self.len().next();
+        if from > self.gap.known {
+            return None;
+        }
+        let furthest = FrameNo::new(self.gap.known.get().min(self.len().get() + PULL_FRAMES));
+        let mut to = from;
+        while to < furthest && self.early.get(to.next()).is_none() {
+            to = to.next();
+        }
+        Some((from, to))
+    }
+
+    /// R-DISCARD: discards the frames that are delivered here and held `everywhere`. Never discards an undelivered
+    /// frame.
+    ///
+    /// When the store is nearly full, it also discards frames that all live servers hold (`living`), or a dead server
+    /// would fill the store. It discards only as many as needed, because a returning server catches up from the rest.
+    ///
+    /// When no further frame fits, it discards the oldest frames that `enough` servers hold to continue. A server that
+    /// lacks them needs a snapshot. Otherwise a live server that makes no progress, because nobody hears it or it is in
+    /// another epoch, would stop the order for all.
+    pub fn discard(&mut self, everywhere: FrameNo, living: impl FnOnce() -> FrameNo, enough: impl FnOnce() -> FrameNo) {
+        let delivered = FrameNo::new(self.next.get() - 1);
+        let first = self.store.first().get();
+        let oldest = |share: u64| FrameNo::new(first + delivered.get().saturating_sub(first) / share);
+        let held = if self.store.is_nearly_full() { everywhere.max(living().min(oldest(8))) } else { everywhere };
+        self.store.drop_through(held.min(delivered));
+        if !self.store.has_room(self.longest) {
+            self.store.drop_through(oldest(4).min(delivered).min(enough()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::ledger::Participants;
+    use crate::types::{Principal, RequestNo, SessionId, TxId};
+    use crate::wire::builder::FrameBuilder;
+
+    const OMEGA: Span = Span::micros(100);
+
+    fn accept(stream: &mut Stream, s: u64, now: LocalTime) {
+        let mut building = FrameBuilder::new(400);
+        building.start(stream.id, FrameNo::new(s));
+        let entry = EntryView {
+            ts: Timestamp::new(s),
+            principal: Principal::default(),
+            session: SessionId::default(),
+            request: RequestNo::new(1),
+            tx: TxId::default(),
+            participants: Participants::held(&[[1, 0, 0, 0]]),
+        };
+        building.push(&entry).unwrap();
+        assert_eq!(stream.accept(&building.finish(), FrameArrival::own(now), OMEGA), Acceptance::Accepted);
+    }
+
+    #[test]
+    fn what_became_known_of_late_is_not_pulled_while_it_may_be_on_its_way() {
+        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Plant::NONE);
+        let at = |us| LocalTime::new(0).plus(Span::micros(us));
+        let known = |stream: &mut Stream, s, us| stream.note_known(FrameNo::new(s), at(us), OMEGA);
+        known(&mut stream, 1, 0);
+        assert_eq!(stream.pull_due(), Some(at(100)));
+        known(&mut stream, 2, 90);
+        accept(&mut stream, 1, at(95));
+        assert_eq!(stream.pull_due(), Some(at(195)), "frame 2 has been known for 5 us");
+        // Frames 2 to 4 are missing, and a pull brings the first of them: the others need not wait again.
+        known(&mut stream, 4, 100);
+        stream.pulled(FrameNo::new(2), at(200), OMEGA);
+        assert_eq!(stream.pull_due(), Some(at(400)), "nothing is known of how long answers take");
+        accept(&mut stream, 2, at(300));
+        assert_eq!(stream.pull_due(), Some(at(300)));
+        accept(&mut stream, 3, at(301));
+        accept(&mut stream, 4, at(302));
+        assert_eq!(stream.pull_due(), None);
+    }
+
+    /// A pull is repeated after the measured reply time, with backoff, and not while the reply is arriving.
+    #[test]
+    fn a_pull_is_not_repeated_while_its_answer_comes() {
+        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Plant::NONE);
+        let at = |us| LocalTime::new(0).plus(Span::micros(us));
+        stream.note_known(FrameNo::new(9), at(0), OMEGA);
+        stream.pulled(FrameNo::new(9), at(100), OMEGA);
+        // The reply's first frame takes 50 ms, as on a loaded machine, so the next timeout is longer than that.
+        accept(&mut stream, 1, at(50_100));
+        assert!(stream.pull_due() >= Some(at(150_100)), "{:?}", stream.pull_due());
+        for s in 2..9 {
+            accept(&mut stream, s, at(50_100 + 1_000 * s));
+        }
+        let due = stream.pull_due().unwrap();
+        assert!(due >= at(158_000), "{due}");
+        stream.pulled(FrameNo::new(9), due, OMEGA);
+        let again = stream.pull_due().unwrap();
+        stream.pulled(FrameNo::new(9), again, OMEGA);
+        let wait = |from: LocalTime, to: LocalTime| to.since(from).get();
+        assert_eq!(wait(again, stream.pull_due().unwrap()), 2 * wait(due, again));
+        accept(&mut stream, 9, again);
+        assert!(stream.is_complete() && stream.pull_due().is_none());
+    }
+
+    /// GONE counts as a reply: the next holder is asked at once, and the timeout does not grow. Without this, finding
+    /// the only holder among seven servers took seconds.
+    #[test]
+    fn after_a_gone_the_next_holder_is_asked_at_once() {
+        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Plant::NONE);
+        let at = |us| LocalTime::new(0).plus(Span::micros(us));
+        let (one, server) = (FrameNo::new(1), |place| ServerId::from_place(place).unwrap());
+        stream.note_known(one, at(0), OMEGA);
+        stream.pulled(one, at(100), OMEGA);
+        let silent = stream.pull_due().unwrap();
+        for (place, us, without) in [(1, 110, 0b0010), (2, 120, 0b0110), (3, 130, 0b1110)] {
+            assert_eq!(stream.gone_at(one, server(place), at(us)), without);
+            assert_eq!((stream.pull_due(), stream.pull_tries()), (Some(at(us)), 0));
+            stream.pulled(one, at(us), OMEGA);
+        }
+        let due = stream.pull_due();
+        assert_eq!(due, Some(silent.plus(Span::micros(30))));
+        assert_eq!(stream.gone_at(one, server(2), at(140)), 0b1110);
+        assert_eq!(stream.pull_due(), due, "what was said before is no news");
+        assert_eq!((stream.gone_from(one), stream.gone_from(one.next())), (0b1110, 0));
+    }
+
+    /// A claimed stream length is capped at what a store could hold.
+    #[test]
+    fn an_impossible_length_is_neither_pulled_for_ever_nor_hides_a_true_promise() {
+        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Plant::NONE);
+        let now = LocalTime::new(0);
+        stream.take_promise(FrameNo::new(u64::MAX), Timestamp::new(90), now, OMEGA);
+        stream.take_promise(FrameNo::new(1), Timestamp::new(70), now, OMEGA);
+        accept(&mut stream, 1, now);
+        assert_eq!(stream.promise(), Timestamp::new(70));
+        assert!(stream.missing().is_some_and(|(_, to)| to.get() < 100));
+    }
+}

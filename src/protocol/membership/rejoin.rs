@@ -1,0 +1,226 @@
+//! State transfer: how a restarted process becomes a member again, and how a server that is far behind catches up
+//! (R-SNAP, R-JUMP, R-REMOVED).
+//!
+//! **Why as a learner.** A restarted process is a new incarnation, and does not vote until an epoch names it. So losing
+//! all memory is equivalent to a permanent crash. The process fetches a complete snapshot from one member (`take`
+//! receives, `give` sends), follows the order from there, and asks for admission. A member that suspects its
+//! predecessor proposes it (`admit`). A server that has state fetches the same snapshot, and stays who it is
+//! (`catch_up`).
+//! **Invariants**: a learner acknowledges, reports and accepts nothing; it delivers nothing before its ledger is whole.
+//! Only four kinds of process discard their state ([`Core::give_up`]).
+//! **Limits**: one snapshot is given at a time. **Not here**: genesis.
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec;
+
+use crate::protocol::ledger::Ledger;
+use crate::protocol::replica::{Core, Event, Now, Outbox, Sender, Settings};
+use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, StreamId};
+use crate::wire::peer::SnapRange;
+
+pub(crate) use super::promotion::Admission;
+pub(crate) use crate::protocol::state_transfer::receiver::SnapshotFetch;
+pub(crate) use crate::protocol::state_transfer::sender::Giving;
+
+/// Why a process needs a snapshot, or another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotReason {
+    /// A decided configuration names another incarnation in its place.
+    Replaced,
+    /// No reachable peer still has a frame that is missing here.
+    Gone {
+        /// Of which stream.
+        stream: StreamId,
+        /// Which frame.
+        frame: crate::types::FrameNo,
+    },
+    /// The others are more configurations ahead than anybody keeps.
+    Outrun {
+        /// The epoch that the others are in.
+        epoch: Epoch,
+    },
+    /// There is no room here for the bases of the next configuration, and nothing can be delivered to make some.
+    NoRoom {
+        /// The epoch of that configuration.
+        epoch: Epoch,
+    },
+    /// The order overtook the snapshot being received, so its sender aborted it.
+    Overtaken,
+    /// The snapshot's sender fell silent.
+    Unanswered,
+    /// The snapshot taken contradicts itself.
+    Refused,
+    /// Too few members remain in an instance that has ordered nothing.
+    Unused,
+    /// Its virtual machine was restored from a snapshot, so it has forgotten what it said after that.
+    Restored {
+        /// The server that has heard more; none: the hypervisor says so.
+        witness: Option<ServerId>,
+    },
+    /// The other servers' ledger needs more memory than is available here.
+    NoMemory {
+        /// How many bytes more.
+        bytes: usize,
+    },
+}
+
+/// The state of joining, on both the learner's and the member's side.
+#[derive(Debug)]
+pub(crate) struct Join {
+    /// The snapshot being received. A process without state begins one as soon as it hears of a running instance.
+    pub(crate) seek: Option<SnapshotFetch>,
+    pub(crate) pieces: crate::protocol::state_transfer::ranges::Pieces,
+    pub(crate) taking: crate::protocol::ledger::Taking,
+    /// The ledger that a snapshot is written into; a cluster of one has none. It holds leftovers if it `is_used`.
+    pub(crate) spare: Option<Ledger>,
+    pub(crate) is_spare_used: bool,
+    pub(crate) catch_up: crate::protocol::state_transfer::lagging::CatchUp,
+    /// The configuration came with a snapshot, and its bases are not all held yet.
+    pub(crate) lacks_bases: bool,
+    /// The snapshot being given.
+    pub(crate) giving: Option<Giving>,
+    /// The ranges of it that are still to be sent.
+    pub(crate) wanted: VecDeque<SnapRange>,
+    /// For each place: when a snapshot for it last made progress.
+    pub(crate) gave: [Option<LocalTime>; SERVERS_MAX],
+    pub(crate) admission: Admission,
+    /// Rows of the datagram being made.
+    pub(crate) rows: Box<[u8]>,
+    /// This process was named by the configuration it had entered.
+    pub(crate) was_member: bool,
+    /// No snapshot is requested before this time.
+    pub(crate) rests_until: LocalTime,
+}
+
+impl Join {
+    pub(crate) fn new(settings: &Settings, spare: Option<Ledger>) -> Self {
+        Self {
+            seek: None,
+            pieces: crate::protocol::state_transfer::ranges::Pieces::new(settings),
+            taking: crate::protocol::ledger::Taking::new(),
+            spare,
+            is_spare_used: false,
+            catch_up: crate::protocol::state_transfer::lagging::CatchUp::default(),
+            lacks_bases: false,
+            giving: None,
+            wanted: VecDeque::with_capacity(crate::protocol::state_transfer::sender::WANTED_MAX),
+            gave: [None; SERVERS_MAX],
+            admission: Admission::default(),
+            rows: vec![0; settings.body_max].into_boxed_slice(),
+            was_member: false,
+            rests_until: LocalTime::default(),
+        }
+    }
+
+    /// The bytes that `new` allocates.
+    pub(crate) fn memory(settings: &Settings) -> usize {
+        crate::protocol::state_transfer::ranges::Pieces::memory(settings)
+            + crate::protocol::state_transfer::sender::WANTED_MAX * size_of::<SnapRange>()
+            + settings.body_max
+    }
+
+    /// Readies the spare ledger for the first row of a snapshot.
+    pub(crate) fn clear_spare(&mut self) {
+        self.taking.clear();
+        if core::mem::replace(&mut self.is_spare_used, true) {
+            self.spare.iter_mut().for_each(Ledger::clear);
+        }
+    }
+}
+
+impl<W: Copy> Core<W> {
+    /// Whether this process has no ledger yet, because its first snapshot is still arriving.
+    #[must_use]
+    pub fn is_taking(&self) -> bool {
+        self.join.seek.as_ref().is_some_and(|seek| seek.lag.is_none())
+    }
+
+    /// The instance that this process follows, or is about to.
+    pub(crate) fn sought(&self) -> Option<Instance> {
+        self.join.seek.as_ref().map(|seek| seek.instance)
+    }
+
+    /// Runs every round: receives or sends a snapshot, or asks for admission. Returns when to call again.
+    pub(crate) fn join_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        if self.join.was_member && !self.has_place() {
+            // R-REMOVED: a decided configuration names another in its place.
+            self.give_up(SnapshotReason::Replaced, out);
+            return now.local;
+        }
+        if self.join.lacks_bases && self.configuration.as_ref().is_some_and(|held| self.streams.holds(held)) {
+            self.join.lacks_bases = false;
+            self.watch.restart(now.local);
+        }
+        let mut again = LocalTime::NEVER;
+        if self.join.seek.is_some() {
+            self.review_catch_up(now, out);
+            again = self.seek_turn(now, out);
+        }
+        if self.is_member() {
+            self.join.was_member = true;
+            self.note_progress(now);
+            again.min(self.give(now, out))
+        } else if self.configuration.is_some() && self.join.seek.is_none() && !self.has_place() {
+            self.ask_admission(now, out)
+        } else {
+            again
+        }
+    }
+
+    /// R-RESTORED. `seed` must be new: the restored generator would draw incarnations and sessions a second time.
+    pub fn restored(&mut self, witness: Option<ServerId>, seed: u64, out: &mut impl Outbox<W>) {
+        self.rng = fastrand::Rng::with_seed(seed);
+        self.give_up(SnapshotReason::Restored { witness }, out);
+    }
+
+    /// Discards all state and becomes a new incarnation. To the other servers, this looks like a crash. So it is only for
+    /// a process whose vote counts for nothing: one that was replaced or restored, a learner without a ledger, or a
+    /// member of an instance that never ordered.
+    pub(crate) fn give_up(&mut self, why: SnapshotReason, out: &mut impl Outbox<W>) {
+        out.event(Event::GaveUp { why });
+        self.release_clients();
+        self.incarnation = Incarnation::new(self.rng.u64(1..));
+        self.genesis = Default::default();
+        if let Some(left) = self.configuration.take() {
+            self.memory.forget_members(left.incarnations());
+        }
+        self.acks = None;
+        self.streams.clear();
+        *self.change = Default::default();
+        self.chain.clear();
+        self.watch = Default::default();
+        self.behind = Default::default();
+        self.reopening = Default::default();
+        self.slowness.enter(None);
+        self.ledger.clear();
+        self.broadcast = Default::default();
+        self.ask = Default::default();
+        *self.copies = Default::default();
+        self.peers = Default::default();
+        *self.offers = Default::default();
+        self.idle = Default::default();
+        self.join.seek = None;
+        self.join.catch_up = crate::protocol::state_transfer::lagging::CatchUp::default();
+        self.join.giving = None;
+        self.join.admission = Admission::default();
+        self.join.was_member = false;
+        self.counters.given_up += 1;
+    }
+
+    /// All places; bit k: place k.
+    pub(crate) fn everybody(&self) -> u8 {
+        u8::MAX >> (SERVERS_MAX + 1 - self.settings.servers)
+    }
+
+    /// All other places.
+    pub(crate) fn everybody_else(&self) -> u8 {
+        self.everybody() & !(1 << self.settings.me.place())
+    }
+
+    /// Handles an EXISTS of this instance, which is the reply when a requested configuration is no longer kept.
+    pub(crate) fn outrun(&mut self, now: Now, from: Sender, got: &crate::wire::peer::Exists, out: &mut impl Outbox<W>) {
+        if got.instance == self.instance() && got.epoch > self.epoch().next() {
+            self.fall_behind(now, SnapshotReason::Outrun { epoch: got.epoch }, 1 << from.server.place(), out);
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Settings that servers exchange: which of them may differ, and how a ledger limit changes while ordering continues.
+//!
+//! **How.** An operator edits the file on one host after another and restarts each server. Every server announces its
+//! settings as its *offer*. Once every member offers the same value for a limit, one of them puts an entry with that
+//! value into the order ([`Limits::entry`]). From that position on, the limit is in force at every server.
+//! **Why an entry.** Servers enter a configuration at different positions in the order, but they all deliver an entry
+//! at the same position. A learner gets the limits with its snapshot.
+//! **Why all members.** A server that offers a limit already has tables of that size, so none has to allocate while the
+//! order waits. The last offer of a server that is down still counts, because it may restart with the old file.
+//! **Older builds** compare all values, and number entries by their own settings. While one is a member or asks to
+//! join, the values must be the same everywhere.
+//! **Invariants**: this module decides no outcome. If two servers put limits into the order at once, or one does so
+//! late, that only costs an entry: all servers apply the same entries.
+//! **Limits**: one offer per place. A member whose offer is unknown is asked every [`ASK_EVERY`].
+//! **Not here**: what limits do (`ledger::force`).
+use crate::protocol::ledger::{Entry, Limits};
+use crate::protocol::replica::{Core, Event, Now, Outbox, Request, Sender, To};
+use crate::protocol::requests::admission::unasked;
+use crate::protocol::requests::in_flight::RequestKey;
+use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
+use crate::wire::Speaks;
+use crate::wire::peer::{Offer, SettingsMismatch, Terms};
+
+/// How often offers are checked. They rarely change, so most rounds skip the check.
+const LOOK_EVERY: Span = Span::millis(5);
+/// How often a member whose offer is not known is asked for it.
+const ASK_EVERY: Span = Span::millis(100);
+/// Members take turns to put new limits into the order. Each waits this much longer than the one before it.
+const TURN: Span = Span::millis(50);
+/// If the limits are not in force after this time, they are put into the order again.
+const AGAIN: Span = Span::secs(1);
+
+/// The consequence if two servers have different values for a compared setting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Differs {
+    /// They form no cluster.
+    #[default]
+    Never,
+    /// Each server uses its own value.
+    Freely,
+    /// The setting is the ledger limit at this index of [`Limits::words`]. The value in force applies.
+    Limit(usize),
+}
+
+/// Why a server that is configured differently is kept out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Apart {
+    /// The setting must always be the same on all servers.
+    Always,
+    /// It can differ later, but not while servers form their first configuration.
+    Forming,
+    /// It can differ once no server of an older build takes part.
+    Older,
+}
+
+/// Builds the request for the entry that puts these limits in force.
+fn bringing(limits: &Limits) -> Request<'static> {
+    let Entry { principal, session, request, tx, .. } = limits.entry(Timestamp::default());
+    unasked(RequestKey { principal, session, request }, tx)
+}
+
+/// What members offer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Offers {
+    of: [(Incarnation, Terms); SERVERS_MAX],
+    /// The earliest and the latest time of the next check.
+    look_at: LocalTime,
+    again: LocalTime,
+    ask_at: LocalTime,
+    /// The limits that all offer, and when this server puts them into the order.
+    due: Option<(Limits, LocalTime)>,
+}
+
+impl<W: Copy> Core<W> {
+    /// Notes what a process is configured with.
+    pub(crate) fn note_offer(&mut self, from: Sender, terms: &Terms) {
+        if let Some(of) = self.offers.of.get_mut(from.server.place()) {
+            *of = (from.incarnation, *terms);
+        }
+    }
+
+    /// What a member offers, if it is known; an empty place offers nothing.
+    fn offer_of(&self, server: ServerId) -> Option<&Terms> {
+        let standing = self.configuration.as_ref()?.incarnation(server)?;
+        let (of, terms) = self.offers.of.get(server.place())?;
+        (*of == standing && standing.get() != 0).then_some(terms)
+    }
+
+    fn is_vacant(&self, server: ServerId) -> bool {
+        self.configuration.as_ref().and_then(|held| held.incarnation(server)) == Some(Incarnation::default())
+    }
+
+    /// The limits in force, updated with every value that all members offer.
+    fn agreed(&self) -> Option<Limits> {
+        let mut words = self.ledger.limits().words();
+        for (at, differs) in self.settings.differ.iter().enumerate() {
+            let (Differs::Limit(limit), Some(mine)) = (*differs, self.settings.terms.settings.as_slice().get(at))
+            else {
+                continue;
+            };
+            let offers = |server: ServerId| self.offer_of(server).and_then(|terms| terms.settings.as_slice().get(at));
+            if self.others().all(|server| self.is_vacant(server) || offers(server) == Some(mine))
+                && let Some(word) = words.get_mut(limit)
+            {
+                *word = *mine;
+            }
+        }
+        Limits::from_words(words)
+    }
+
+    /// Runs every round: asks for unknown offers, and puts limits that all members offer into the order. Returns when
+    /// to call again.
+    #[inline]
+    pub(crate) fn offers_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        if now.local >= self.offers.look_at {
+            self.offers.look_at = now.local.plus(LOOK_EVERY);
+            self.once_turn(now);
+            self.offers.again = self.look_at_offers(now, out).max(self.offers.look_at);
+        }
+        self.offers.again
+    }
+
+    fn look_at_offers(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        if !self.is_member() || self.settings.differ.iter().all(|differs| *differs == Differs::Never) {
+            return LocalTime::NEVER;
+        }
+        let ask_at = self.ask_offers(now, out);
+        let agreed = self.agreed().filter(|limits| limits != self.ledger.limits());
+        let Some(limits) = agreed.filter(|_| self.all_speak(Speaks::SETTINGS, now)) else {
+            self.offers.due = None;
+            return ask_at;
+        };
+        let place = self.settings.me.place() as u64;
+        let due = match self.offers.due {
+            Some((of, due)) if of == limits => due,
+            _ => now.local.plus(Span::new(TURN.get() * place)),
+        };
+        self.offers.due = Some((limits, due));
+        if now.local < due {
+            return ask_at.min(due);
+        }
+        let is_ready = self.streams.own_row().is_some()
+            && !self.draining
+            && !self.streams.has_backlog()
+            && !self.inflight.is_full();
+        if is_ready && self.has_quorum(now) && self.put_unasked(now, &bringing(&limits)) {
+            self.offers.due = Some((limits, now.local.plus(AGAIN)));
+            return ask_at;
+        }
+        ask_at.min(now.local.plus(TURN))
+    }
+
+    /// Requests the offer of each member that supports offers and has not sent one.
+    fn ask_offers(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let lacks = |server: &ServerId| {
+            let standing = self.configuration.as_ref().and_then(|held| held.incarnation(*server));
+            let (of, speaks) = self.peers[server.place()].speaks;
+            Some(of) == standing && speaks.has(Speaks::SETTINGS) && self.offer_of(*server).is_none()
+        };
+        let lacking = self.others().filter(lacks).fold(0_u8, |bits, server| bits | (1 << server.place()));
+        if lacking == 0 {
+            return LocalTime::NEVER;
+        }
+        if now.local >= self.offers.ask_at {
+            self.offers.ask_at = now.local.plus(ASK_EVERY);
+            for server in self.others().filter(|server| lacking & (1 << server.place()) != 0) {
+                self.send_offer(server, 1, out);
+            }
+        }
+        self.offers.ask_at
+    }
+
+    fn send_offer(&mut self, to: ServerId, wanted: u8, out: &mut impl Outbox<W>) {
+        let offer = Offer { inc: self.incarnation, wanted, terms: self.settings.terms };
+        self.send(To::One(to), out, |body, _| {
+            let fits = offer.put(body);
+            assert!(fits.is_ok(), "an OFFER must fit a datagram");
+        });
+    }
+
+    /// Handles OFFER.
+    pub(crate) fn offered(&mut self, from: Sender, got: &Offer, out: &mut impl Outbox<W>) {
+        if got.inc != from.incarnation || !self.is_member() {
+            return;
+        }
+        self.note_offer(from, &got.terms);
+        if got.wanted != 0 {
+            self.send_offer(from.server, 0, out);
+        }
+    }
+
+    /// Whether the sender's settings are incompatible with this server's. Reports a mismatch to the sender and to the
+    /// log.
+    pub(crate) fn terms_differ(&mut self, now: Now, from: Sender, terms: &Terms, out: &mut impl Outbox<W>) -> bool {
+        if self.lacks_quota(from) {
+            out.event(Event::PeerTooOld { server: from.server });
+            return true;
+        }
+        let Some((differs, why)) = self.difference(now, from, terms) else {
+            // An older build cannot learn of changed limits, so it must wait until the ledger holds no trace of a
+            // change.
+            let has_changed = self.is_member() && !from.speaks.has(Speaks::SETTINGS) && !self.ledger.is_plain();
+            return has_changed || self.make_way(now, from);
+        };
+        if why == Apart::Older && self.others_speak(Speaks::SETTINGS, from.server, now).is_none() {
+            // The peers' features are not known yet. The sender will ask again.
+            return true;
+        }
+        let SettingsMismatch { mine, yours, index } = differs;
+        out.event(Event::SettingsDiffer { server: from.server, index, mine, theirs: yours, why });
+        self.send(To::One(from.server), out, |body, _| {
+            let fits = differs.put(body);
+            assert!(fits.is_ok(), "a mismatch must fit a datagram");
+        });
+        true
+    }
+
+    /// The first difference that matters, and why it does.
+    fn difference(&self, now: Now, from: Sender, terms: &Terms) -> Option<(SettingsMismatch, Apart)> {
+        let belongs = self.configuration.is_some() || self.remembered() != Instance::NONE;
+        let forms = !belongs && from.instance == Instance::NONE;
+        let both = from.speaks.has(Speaks::SETTINGS) && self.settings.speaks.has(Speaks::SETTINGS);
+        let is_free =
+            both && (!self.is_member() || self.others_speak(Speaks::SETTINGS, from.server, now) == Some(true));
+        let mut own = self.settings.terms;
+        if !forms {
+            // The list of omitted places matters only during genesis.
+            own.vacant = terms.vacant;
+        }
+        // A build that cannot learn limits uses its own settings, so these must equal the limits in force.
+        let in_force = self.ledger.limits().words();
+        let theirs = terms.settings.as_slice();
+        for ((own, theirs), differs) in own.settings.as_mut_slice().iter_mut().zip(theirs).zip(&self.settings.differ) {
+            match *differs {
+                Differs::Freely if is_free => *own = *theirs,
+                Differs::Limit(_) if is_free && !forms => *own = *theirs,
+                Differs::Limit(at) if self.is_member() => *own = in_force.get(at).copied().unwrap_or(*own),
+                _ => {}
+            }
+        }
+        let why = |index: u8| match self.settings.differ.get(usize::from(index)) {
+            None | Some(Differs::Never) => Apart::Always,
+            Some(_) if both && forms => Apart::Forming,
+            Some(_) => Apart::Older,
+        };
+        let of_members = || {
+            // An older build rejects datagrams longer than its own, so its settings must match those of every member.
+            let others = self.others().filter(|server| *server != from.server && !both && self.is_member());
+            let mut offers = others.filter_map(|server| self.offer_of(server));
+            offers.find_map(|offer| {
+                let mut all = own;
+                let offered = offer.settings.as_slice().iter().zip(&self.settings.differ);
+                for (own, (offered, differs)) in all.settings.as_mut_slice().iter_mut().zip(offered) {
+                    *own = if *differs == Differs::Freely { *offered } else { *own };
+                }
+                all.mismatch(terms)
+            })
+        };
+        own.mismatch(terms).or_else(of_members).map(|differs| (differs, why(differs.index)))
+    }
+
+    /// Why a peer says that this server is configured differently.
+    pub(crate) fn apart(&self, from: Sender, index: u8) -> Apart {
+        match self.settings.differ.get(usize::from(index)) {
+            None | Some(Differs::Never) => Apart::Always,
+            Some(_) if from.instance == Instance::NONE && from.speaks.has(Speaks::SETTINGS) => Apart::Forming,
+            Some(_) => Apart::Older,
+        }
+    }
+}

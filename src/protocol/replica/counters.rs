@@ -1,0 +1,153 @@
+//! The counters of a core, declared once.
+//!
+//! Each row of the table becomes a field of [`Counters`] and a metric of the block `order` (`stats::metrics`), with its
+//! comment as the metric's help.
+//! **Why a macro.** The core counts in plain integers and does not depend on `stats`. The macro lets `stats` generate
+//! its metrics from the same table.
+use crate::protocol::failure_detector::deadline_misses::Cause;
+use crate::types::Refusal;
+
+/// Calls the macro `$user` with the tokens `$before`, followed by `and { the table }`.
+macro_rules! with_counters {
+    ($user:ident $($before:tt)*) => { $user! { $($before)* and {
+        /// Requests stamped.
+        stamped: Counter, "";
+        /// Own frames broadcast.
+        frames_sent: Counter, "";
+        /// Datagrams that carried own frames.
+        frame_datagrams: Counter, "";
+        /// Headers broadcast without a frame.
+        headers_alone: Counter, "";
+        /// Headers sent only to the author of the frame that they acknowledge, at light load.
+        headers_to_author: Counter, "";
+        /// Headers broadcast as heartbeats.
+        headers_beat: Counter, "";
+        /// Frames of others accepted.
+        frames_accepted: Counter, "";
+        /// Received frames that this server already held.
+        frame_duplicate: Counter, "";
+        /// Frames that arrived before an earlier frame of their stream.
+        frame_early: Counter, "";
+        /// Frames there was no room for.
+        frame_no_room: Counter, "";
+        /// Frames of unknown streams, which are not opened yet or have ended.
+        frames_unknown: Counter, "";
+        /// Frames past the end of a closed stream.
+        frames_past_cut: Counter, "";
+        /// Frames that violate the protocol.
+        frame_defect: Counter, "";
+        /// Headers received and processed.
+        headers_taken: Counter, "";
+        /// Own frames sent a second time, to peers that had not acknowledged them in time; counted for every peer.
+        frames_again: Counter, "";
+        /// Frames relayed for other servers; counted for every peer.
+        frames_relayed: Counter, "";
+        /// Requests sent for missing frames (PULL).
+        pulls_sent: Counter, "";
+        /// Frames sent because they were pulled.
+        frames_pulled: Counter, "";
+        /// Requests sent for missing promises or acknowledgements (ASK).
+        asks_sent: Counter, "";
+        /// Probes sent, which find out how large a datagram each path carries.
+        probes_sent: Counter, "";
+        /// Datagrams sent in pieces, since they were too large for their path; counted for every peer.
+        datagrams_cut: Counter, "";
+        /// Times that this server saw a slow server, itself included, set aside.
+        set_asides: Counter, "";
+        /// Datagrams of another instance.
+        other_instance: Counter, "";
+        /// Messages that did not parse, or that this version does not support.
+        messages_refused: Counter, "";
+        /// Answers given.
+        answered: Counter, "";
+        /// Retries of a request that was still being ordered.
+        retries_joined: Counter, "";
+        /// Retries whose large answer was not sent again, because their principal was above its share.
+        repeats_withheld: Counter, "";
+        /// Configurations entered.
+        epochs: Counter, "";
+        /// Suspicions raised here: a server kept the order waiting for longer than D.
+        suspicions: Counter, "";
+        /// Entries delivered here.
+        completions: Counter, "";
+        /// Delivered entries that took longer than D, and so would have missed the deadline.
+        over_d: Counter, "";
+        /// Entries delivered while the paper's rule (order at ts + D + eps) was usable: clock trusted and D known.
+        judged: Counter, "";
+        /// Entries that the paper's rule would have ordered before a smaller one arrived (Case 2), by cause of the
+        /// delay.
+        case2: Counter of CAUSES, "";
+        /// The longest time by which the smaller entry of a Case 2 was late.
+        case2_late_ns: Gauge, "ns";
+        /// Times cluster time was seen to step here, while it was not trusted.
+        clock_steps: Counter, "";
+        /// Attempts to change the configuration that this server led.
+        ballots: Counter, "";
+        /// This server's entries that were stamped again because their stream was closed before them.
+        restamped: Counter, "";
+        /// Idle participants that the ledger forgot because ids ran short.
+        ids_forgotten: Counter, "";
+        /// Snapshot transfers started for servers that were restarted or are far behind.
+        snapshots_given: Counter, "";
+        /// Requests for rows of a snapshot that were dropped because too many waited.
+        snapshot_requests_dropped: Counter, "";
+        /// Requests for rows of a snapshot that this server repeated.
+        snapshot_retransmits: Counter, "";
+        /// Snapshots that this server received completely.
+        snapshots_taken: Counter, "";
+        /// Times this process was too far behind and caught up by a snapshot, without giving up its vote.
+        catch_ups: Counter, "";
+        /// Times that the memory for a stream's frames was doubled, since a change of configuration needed more.
+        stores_enlarged: Counter, "";
+        /// Times this process discarded its state and rejoined: it was replaced or restored, or its first snapshot failed.
+        given_up: Counter, "";
+        /// Provisional answers given.
+        provisional: Counter, "";
+        /// Provisional answers that were confirmed to the client.
+        confirmed: Counter, "";
+        /// Provisional answers that were replaced by another answer or a refusal.
+        corrected: Counter, "";
+        /// Times the final order differed from the provisional one.
+        misorders: Counter, "";
+        /// Requests refused by the core, by reason.
+        refused: Counter of REFUSALS, "";
+    } } };
+}
+pub(crate) use with_counters;
+
+macro_rules! declare {
+    (and { $($(#[$help:meta])+ $name:ident: $cell:ident $(of $elements:ident)?, $unit:literal;)* }) => {
+        /// The core's counters. They never decrease.
+        #[derive(Clone, Copy, Debug, Default)]
+        pub struct Counters {
+            $($(#[$help])+ pub $name: declare!(@type $($elements)?),)*
+        }
+    };
+    (@type) => { u64 };
+    (@type $elements:ident) => { [u64; $elements.len()] };
+}
+
+self::with_counters!(declare);
+
+/// The names of refusals, indexed by code minus one.
+pub(crate) const REFUSALS: [&str; Refusal::ALL.len()] = {
+    let mut names = [""; Refusal::ALL.len()];
+    let mut at = 0;
+    while at < names.len() {
+        names[at] = Refusal::ALL[at].name();
+        assert!(Refusal::ALL[at].code() as usize == at + 1, "refusals are numbered from 1");
+        at += 1;
+    }
+    names
+};
+
+/// The names of the causes of a late entry, indexed by cause.
+pub(crate) const CAUSES: [&str; Cause::ALL.len()] = {
+    let mut names = [""; Cause::ALL.len()];
+    let mut at = 0;
+    while at < names.len() {
+        names[at] = Cause::ALL[at].name();
+        at += 1;
+    }
+    names
+};

@@ -1,0 +1,120 @@
+//! The inputs of a core (time, senders, requests) and the outbox that takes its outputs.
+use super::{Answer, Event};
+use crate::protocol::ledger::Ledger;
+use crate::protocol::requests::in_flight::RequestKey;
+use crate::types::{
+    Incarnation, Instance, LocalTime, OrderNo, Participants, Principal, Refusal, RequestNo, ServerId, SessionId, Span,
+    StreamId, Timestamp, TxId,
+};
+use crate::wire::Speaks;
+
+/// The two clocks, read once per round.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Now {
+    /// Cluster time.
+    pub clock: Timestamp,
+    /// This host's monotonic clock.
+    pub local: LocalTime,
+    /// The local time up to which all received datagrams have been passed in. A peer's silence is measured against it.
+    pub heard: LocalTime,
+}
+
+/// The sender of a datagram, as its envelope states it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sender {
+    /// The place.
+    pub server: ServerId,
+    /// The incarnation.
+    pub incarnation: Incarnation,
+    /// The instance it belongs to; none before genesis.
+    pub instance: Instance,
+    /// The features it supports beyond wire version 1.
+    pub speaks: Speaks,
+}
+
+/// Who a datagram goes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum To {
+    /// Every other place.
+    Others,
+    /// One place.
+    One(ServerId),
+}
+
+impl To {
+    /// The one place, unless it goes to all.
+    #[must_use]
+    pub const fn one(self) -> Option<ServerId> {
+        match self {
+            Self::Others => None,
+            Self::One(server) => Some(server),
+        }
+    }
+}
+
+/// A request, as a client sent it. Its content has been validated on parsing.
+#[derive(Clone, Copy, Debug)]
+pub struct Request<'a> {
+    /// Whose it is.
+    pub principal: Principal,
+    /// Its session.
+    pub session: SessionId,
+    /// Its number in the session.
+    pub request: RequestNo,
+    /// The transaction.
+    pub tx: TxId,
+    /// Its participants.
+    pub participants: Participants<'a>,
+    /// How deep a history the answer shall have.
+    pub depth: u8,
+    /// The instance that the client expects; none if it does not know yet.
+    pub instance: Instance,
+    /// It may have been sent before.
+    pub is_retry: bool,
+}
+
+/// A refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Refused {
+    /// Which request.
+    pub key: RequestKey,
+    /// Why.
+    pub why: Refusal,
+    /// A retry would get the same result at any server.
+    pub is_final: bool,
+    /// When to retry, if the refusal is not final.
+    pub retry_after: Span,
+    /// How many requests the client may have under way here; 0: that is not said.
+    pub grant: u16,
+}
+
+/// Where a core's output goes.
+pub trait Outbox<W> {
+    /// Sends `body` to peers, in an envelope that names `sender`.
+    fn datagram(&mut self, to: To, sender: Sender, body: &[u8]);
+    /// Sends an answer to a waiting client.
+    fn answer(&mut self, waiter: W, answer: &Answer<'_>);
+    /// Tells a waiting client that its provisional answer was right.
+    fn confirm(&mut self, waiter: W, key: &RequestKey);
+    /// Sends a refusal to a waiting client.
+    fn refuse(&mut self, waiter: W, refused: &Refused);
+    /// Reports an event for the log.
+    fn event(&mut self, event: Event);
+    /// Whether this process may allocate the given number of additional bytes.
+    fn has_memory(&mut self, _bytes: usize) -> bool {
+        true
+    }
+    /// How many more datagrams can be sent to `to` in this round. Further ones would be lost.
+    fn room(&self, _to: To) -> usize {
+        usize::MAX
+    }
+    /// Whether this round has time to deliver another entry, and room for its answer, given the number delivered so
+    /// far.
+    fn goes_on(&mut self, _delivered: u32) -> bool {
+        true
+    }
+    /// Called at every server, in the total order, when an entry gets its number.
+    fn delivered(&mut self, _order: OrderNo, _ledger: &Ledger) {}
+    /// Called for every delivered entry, numbered or not, in the total order.
+    fn merged(&mut self, _stream: StreamId, _ts: Timestamp) {}
+}

@@ -1,0 +1,443 @@
+//! The protocol core of one server: datagrams, requests and time in; datagrams, answers and timers out.
+//!
+//! **Why.** The core does no I/O, so the same code runs under the engine and under the simulator, and every run can be
+//! replayed. The caller passes in authenticated datagrams and validated requests. It then calls [`Core::turn`] once per
+//! round of its loop, and no later than the time that the previous call returned.
+//! **Invariants**: the entries stamped in a round are in a closed frame before that round sends a header or delivers,
+//! so a promise never overtakes the entries it covers. Nothing is allocated after [`Core::new`], unless peers
+//! are configured for more memory than this server.
+//! **Limits**: [`Settings::inflight`] own requests in flight, [`Settings::frames`] bytes of frames. Beyond that,
+//! requests are refused as `overloaded` and counted.
+//! **Not here**: which requests are taken (`admit`); the rules themselves: `normal` (R-STAMP to R-TAKE), `merge` (R-DELIVER), `repair` (PULL, ASK),
+//! `genesis`, `epoch` (what changes when a server falls silent).
+use self::fast_turn::Chores;
+use self::peer::Peer;
+use super::configuration::Configuration;
+use super::ledger::{Ledger, Overlay};
+use super::log::Streams;
+use super::log::stream::{Acceptance, Stream};
+use super::membership::bootstrap;
+use super::replication::acks::Acks;
+use super::replication::heartbeat::Broadcast;
+use super::replication::hlc::{Hlc, Pace};
+use super::requests::in_flight::Inflight;
+use crate::flow;
+use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, Timestamp};
+use crate::wire::path::PathMessage;
+use crate::wire::peer::{PeerMessage, messages};
+use crate::wire::{BodyWriter, PAYLOAD_MAX, Speaks, body_max};
+use alloc::boxed::Box;
+use alloc::vec;
+
+pub(crate) mod counters;
+mod events;
+pub(crate) mod fast_turn;
+mod io;
+pub mod mutations;
+pub(crate) mod peer;
+mod settings;
+
+pub use super::epoch_change::Waited;
+pub use super::failure_detector::sampling::{Insurance, Stamps};
+pub use super::membership::rejoin::SnapshotReason;
+#[doc(hidden)]
+pub use super::membership::rejoin::SnapshotReason as GaveUp;
+pub use super::membership::settings_exchange::{Apart, Differs};
+pub use super::repair::retransmit::Redundancy;
+pub use super::requests::answer::{Answer, Standing};
+pub use super::requests::provisional::InForce;
+pub use counters::Counters;
+pub use events::{Event, Step};
+pub use io::{Now, Outbox, Refused, Request, Sender, To};
+pub use settings::Settings;
+
+/// One server's protocol state machine. `W` is the caller's type for the destination of an answer.
+///
+/// # Call order
+/// The caller works in rounds. In each round it:
+/// 1. reads the clocks ([`Now`]);
+/// 2. calls [`datagram`](Self::datagram) for each datagram of a peer and [`request`](Self::request) for each request of a
+///    client, in any order. Both may reply at once, but neither delivers anything;
+/// 3. calls [`turn`](Self::turn) once. Only this call broadcasts the new entries, delivers, and runs the timers;
+/// 4. sends what the three calls have put into the [`Outbox`].
+///
+/// The next round begins when there is input, and at the latest at the time that `turn` returned.
+#[derive(Debug)]
+pub struct Core<W> {
+    pub(super) settings: Settings,
+    pub(super) rng: fastrand::Rng,
+    pub(super) incarnation: Incarnation,
+    pub(super) genesis: bootstrap::Genesis,
+    pub(super) memory: super::membership::instance_loss::Memory,
+    pub(super) configuration: Option<Configuration>,
+    pub(super) streams: Streams,
+    pub(super) broadcast: Broadcast,
+    pub(super) quiet: super::replication::delayed_acks::Quiet,
+    pub(super) change: Box<super::epoch_change::Change>,
+    pub(super) chain: Box<super::epoch_change::Chain>,
+    pub(super) watch: super::epoch_change::FailureDetector,
+    pub(super) measure: Box<super::failure_detector::sampling::Measure>,
+    pub(super) copies: Box<super::repair::retransmit::Copies>,
+    pub(super) paths: Box<super::transport::Paths>,
+    pub(super) behind: super::epoch_change::Behind,
+    pub(super) reopening: super::epoch_change::Reopening,
+    pub(super) join: Box<super::membership::rejoin::Join>,
+    pub(super) offers: Box<super::membership::settings_exchange::Offers>,
+    pub(super) idle: super::requests::participant_expiry::Idle,
+    pub(super) once: super::requests::idempotency::Once,
+    pub(super) acks: Option<Acks>,
+    pub(super) hlc: Hlc,
+    pub(super) pace: Pace,
+    pub(super) ledger: Ledger,
+    /// The predicted records behind provisional answers, if those are enabled.
+    pub(super) overlay: Option<Box<Overlay>>,
+    pub(super) inflight: Inflight<W>,
+    pub(super) flow: Box<flow::Control>,
+    pub(super) ask: super::repair::nack::Ask,
+    pub(super) peers: [Peer; SERVERS_MAX],
+    pub(super) distances: [super::transport::round_trip::Distance; SERVERS_MAX],
+    pub(super) draining: bool,
+    pub(super) leaving: super::epoch_change::Leaving,
+    pub(super) slowness: Box<super::slow_servers::Slowness>,
+    pub(super) chores: Chores,
+    pub(super) scratch: Box<[u8]>,
+    pub(super) counters: Counters,
+}
+
+impl<W: Copy> Core<W> {
+    /// Handles a client's request. Answers at once if the ledger has the answer, attaches a retry to the request in
+    /// flight, and otherwise stamps the request (R-STAMP) into this round's frame.
+    ///
+    /// # Panics
+    /// If a stamped request does not fit into the in-flight table. That is a bug that endangers the order.
+    pub fn request(&mut self, now: Now, request: &Request<'_>, waiter: W, out: &mut impl Outbox<W>) {
+        self.request_since(now, request, None, waiter, out);
+    }
+
+    /// Handles an authenticated datagram from a peer. Messages that do not parse are counted and dropped.
+    ///
+    /// Frames are processed before the header they came with, because its promise refers to them.
+    ///
+    /// Returns true if the datagram proves its sender alive: its header is the newest from that process, or there is no
+    /// configuration yet in which a server could be suspected. A replayed or overtaken datagram proves nothing.
+    pub fn datagram(&mut self, now: Now, from: Sender, stamps: Stamps, body: &[u8], out: &mut impl Outbox<W>) -> bool {
+        if from.server == self.settings.me || from.server.place() >= self.settings.servers {
+            self.stranger(now, from, body, out);
+            return false;
+        }
+        self.meet(now, &from);
+        self.note_speech(now, from);
+        self.ping_when_due(now, &from, out);
+        if PathMessage::is_all_of(body) {
+            return self.path_datagram(now, from, stamps, body, out);
+        }
+        if from.instance != self.instance() || self.configuration.is_none() {
+            self.chores.call();
+            self.foreign_datagram(now, from, body, out);
+            return self.configuration.is_none();
+        }
+        let (mut header, mut heard) = (None, false);
+        let mut repeated = false;
+        self.measure.note_read(now, stamps);
+        for message in messages(body) {
+            match message {
+                Ok(PeerMessage::Header(got)) => {
+                    heard |= self.hear(now, from, stamps, &got);
+                    header = Some(got);
+                }
+                // A sketch follows its header. If the header is stale, so is the sketch.
+                Ok(PeerMessage::Sketch(_)) if !heard => {}
+                Ok(PeerMessage::Frame(frame)) => {
+                    repeated |= self.accept(now, from.server, stamps, &frame, out) == Some(Acceptance::Duplicate)
+                }
+                Ok(ping @ (PeerMessage::Ping(_) | PeerMessage::Pong(_))) => {
+                    self.chores.call();
+                    self.ping_message(now, from, stamps, &ping, out);
+                }
+                Ok(other) => {
+                    self.chores.call();
+                    self.request_of_peer(now, from, &other, out);
+                }
+                Err(_) => {
+                    self.counters.messages_refused += 1;
+                    break;
+                }
+            }
+        }
+        if let Some(header) = header.as_ref().filter(|_| heard) {
+            self.sample(now, from.server, stamps, header);
+        }
+        if let Some(header) = header {
+            if header.epoch != self.epoch() {
+                self.chores.call();
+            }
+            self.take(now, &header, header.from == from.server, out);
+        }
+        if repeated {
+            // R-ACCEPT: the sender has missed the acknowledgement. Send one header, however many frames were
+            // duplicates.
+            self.broadcast.owe_header(from.server);
+        }
+        heard
+    }
+
+    /// Ends a round: closes the round's frame, sends frames and headers, delivers entries, and repairs gaps.
+    /// `more_input` means that more input is waiting, so an acknowledgement may wait for the next frame. Returns the
+    /// latest time for the next call.
+    pub fn turn(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+        let again = self.begin_turn(now, more_input, out);
+        self.end_turn(now, again, out)
+    }
+
+    /// The first half of [`turn`](Self::turn): it sends what peers wait for. A caller may put these datagrams on the
+    /// wire, and must then pass the result to [`end_turn`](Self::end_turn) before any other call.
+    #[must_use]
+    pub fn begin_turn(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+        if !self.chores_can_wait(now) {
+            return self.begin_with_chores(now, more_input, out);
+        }
+        self.streams.close_frame(now.local);
+        self.measure.end_round();
+        self.send_due(now, more_input, out).min(self.chores.due())
+    }
+
+    #[inline(never)]
+    fn begin_with_chores(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+        self.remember(now, out);
+        if self.configuration.is_none() {
+            return self.genesis_turn(now, out);
+        }
+        let join_at = self.join_turn(now, out);
+        if self.configuration.is_none() {
+            // The process has discarded its state.
+            return now.local;
+        }
+        let offers_at = self.offers_turn(now, out).min(self.idle_turn(now));
+        self.streams.close_frame(now.local);
+        let measure_at = self.measure_turn(now, out).min(self.slow_turn(now, out));
+        self.set_rule(now);
+        self.quiet_turn(now);
+        let change_at = self.change_turn(now, out);
+        if self.configuration.is_none() {
+            return now.local;
+        }
+        if self.streams.has_backlog() {
+            self.stamp_pending(now);
+        }
+        self.streams.close_frame(now.local);
+        let due = change_at.min(join_at).min(measure_at).min(offers_at);
+        self.note_chores(now, due);
+        self.send_due(now, more_input, out).min(due)
+    }
+
+    /// Sends the frames and headers that are due.
+    fn send_due(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+        self.acknowledge();
+        let speak_at = self.speak(now, more_input, out);
+        self.pay_headers(now, out);
+        speak_at
+    }
+
+    /// The second half of [`turn`](Self::turn): it delivers and repairs.
+    pub fn end_turn(&mut self, now: Now, again: LocalTime, out: &mut impl Outbox<W>) -> LocalTime {
+        if self.configuration.is_none() {
+            return again.min(self.paths_turn(now, out));
+        }
+        // Discard only frames that earlier rounds delivered, so that an observer between rounds sees every frame at
+        // least once.
+        let is_brief = !self.chores.take_done();
+        if !is_brief {
+            self.discard();
+        }
+        let deliver_at = if self.deliver(now, out) {
+            LocalTime::NEVER
+        } else {
+            self.quiet.note_backlog(now.local);
+            now.local
+        };
+        self.control_flow(now);
+        let rests_until = if is_brief { self.repair_rests_until() } else { now.local };
+        let repair_at = if rests_until > now.local { rests_until } else { self.tend_waiting(now, out) };
+        let again = again.min(repair_at).min(deliver_at).min(self.fetch_due());
+        self.chores.expect(again);
+        self.watch.expect(again.max(now.local));
+        again.min(self.paths_turn(now, out))
+    }
+
+    /// Does what is due for frames that are missing, unacknowledged or undelivered. Returns when to call again.
+    #[inline(never)]
+    fn tend_waiting(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let answer_at = self.answer_early(now, out);
+        answer_at.min(self.repair(now, out)).min(self.copy_turn(now, out)).min(self.quiet_until())
+    }
+
+    /// Creates a fresh core, which has no state, picks a random incarnation and waits for genesis. Allocates all its
+    /// memory here.
+    #[must_use]
+    pub fn new(settings: Settings) -> Self {
+        let mut rng = fastrand::Rng::with_seed(settings.seed);
+        let incarnation = Incarnation::new(rng.u64(1..));
+        let mut paths_rng = fastrand::Rng::with_seed(!settings.seed);
+        let spare = (settings.servers > 1).then(|| planted_ledger(&settings));
+        Self {
+            incarnation,
+            genesis: bootstrap::Genesis::default(),
+            memory: super::membership::instance_loss::Memory::new(settings.remembered),
+            configuration: None,
+            streams: Streams::new(&settings, Self::frame_room(settings.body_max)),
+            broadcast: Broadcast::default(),
+            quiet: super::replication::delayed_acks::Quiet::default(),
+            change: Box::default(),
+            chain: Box::default(),
+            watch: super::epoch_change::FailureDetector::default(),
+            measure: Box::new(super::failure_detector::sampling::Measure::new(&settings)),
+            copies: Box::default(),
+            paths: Box::new(super::transport::Paths::new(settings.servers, settings.body_max, &mut paths_rng)),
+            behind: super::epoch_change::Behind::default(),
+            reopening: super::epoch_change::Reopening::default(),
+            join: Box::new(super::membership::rejoin::Join::new(&settings, spare)),
+            offers: Box::default(),
+            idle: super::requests::participant_expiry::Idle::default(),
+            once: super::requests::idempotency::Once::default(),
+            acks: None,
+            hlc: Hlc::new(settings.plant),
+            pace: Pace::default(),
+            ledger: planted_ledger(&settings),
+            overlay: (settings.provisional_max > 0)
+                .then(|| Box::new(Overlay::new(settings.provisional_max, settings.table_seed))),
+            inflight: Inflight::new(settings.inflight, settings.table_seed),
+            flow: Box::new(flow::Control::new(&settings.flow, settings.inflight, settings.me.byte())),
+            ask: super::repair::nack::Ask::default(),
+            peers: [Peer::default(); SERVERS_MAX],
+            distances: Default::default(),
+            draining: false,
+            leaving: super::epoch_change::Leaving::default(),
+            slowness: Box::new(super::slow_servers::Slowness::new(&settings)),
+            chores: Chores::default(),
+            scratch: vec![0; body_max(PAYLOAD_MAX)].into_boxed_slice(),
+            counters: Counters::default(),
+            rng,
+            settings,
+        }
+    }
+
+    /// The size in bytes of the tables of a core with these settings.
+    #[must_use]
+    pub fn memory(settings: &Settings) -> usize {
+        Streams::memory(settings)
+            + settings.limits.bytes() * if settings.servers > 1 { 2 } else { 1 }
+            + super::failure_detector::sampling::Measure::memory(settings.servers)
+            + super::transport::Paths::memory(settings.servers, settings.body_max)
+            + Inflight::<W>::memory(settings.inflight)
+            + flow::Control::memory()
+            + if settings.provisional_max > 0 { Overlay::bytes(settings.provisional_max) } else { 0 }
+            + super::membership::rejoin::Join::memory(settings)
+            + body_max(PAYLOAD_MAX)
+    }
+
+    /// The sender fields that this server puts in every envelope.
+    #[must_use]
+    pub fn sender(&self) -> Sender {
+        let speaks = self.settings.speaks.without(if self.quiet.consents() { Speaks::NOTHING } else { Speaks::QUIET });
+        let speaks =
+            speaks.with(self.once_speech()).with(if self.is_aside() { Speaks::ASIDE } else { Speaks::NOTHING });
+        Sender { server: self.settings.me, incarnation: self.incarnation, instance: self.instance(), speaks }
+    }
+
+    /// The instance this server belongs to; none before genesis.
+    #[must_use]
+    pub fn instance(&self) -> Instance {
+        let entered = self.configuration.as_ref().map(|configuration| configuration.instance);
+        entered.or_else(|| self.sought()).unwrap_or_else(|| self.remembered())
+    }
+
+    /// The configuration entered.
+    #[must_use]
+    pub fn configuration(&self) -> Option<&Configuration> {
+        self.configuration.as_ref()
+    }
+
+    /// Whether this process has entered a configuration that names it, so that it may acknowledge and order.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.has_place() && !self.join.lacks_bases
+    }
+
+    /// Whether the current configuration names this process.
+    pub(crate) fn has_place(&self) -> bool {
+        let held = self.configuration.as_ref();
+        held.is_some_and(|held| held.incarnation(self.settings.me) == Some(self.incarnation))
+    }
+
+    /// The ledger.
+    #[must_use]
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// The streams, those of the configuration first, in the order of its rows.
+    #[must_use]
+    pub fn streams(&self) -> &[Stream] {
+        self.streams.live()
+    }
+
+    /// What each place acknowledged in the configuration entered.
+    #[must_use]
+    pub fn acks(&self) -> Option<&Acks> {
+        self.acks.as_ref()
+    }
+
+    /// The counters.
+    #[must_use]
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    /// The largest time stamp given, accepted or promised.
+    #[must_use]
+    pub fn hlc(&self) -> Timestamp {
+        self.hlc.last()
+    }
+
+    /// Requests stamped here and not delivered yet.
+    #[must_use]
+    pub fn under_way(&self) -> usize {
+        self.inflight.len()
+    }
+
+    /// Writes a body into the scratch memory and sends it.
+    pub(super) fn send(&mut self, to: To, out: &mut impl Outbox<W>, write: impl FnOnce(&mut BodyWriter<'_>, &Self)) {
+        self.send_within(self.settings.body_max, to, out, write);
+    }
+
+    /// Like `send`, with a body of at most `most` bytes. Another server's frame may be longer than this server's
+    /// datagrams.
+    pub(super) fn send_within(
+        &mut self,
+        most: usize,
+        to: To,
+        out: &mut impl Outbox<W>,
+        write: impl FnOnce(&mut BodyWriter<'_>, &Self),
+    ) {
+        let mut scratch = core::mem::take(&mut self.scratch);
+        let most = most.min(scratch.len());
+        let mut body = BodyWriter::new(&mut scratch[..most]);
+        write(&mut body, self);
+        let len = body.len();
+        self.post(to, scratch.get(..len).unwrap_or_default(), out);
+        self.scratch = scratch;
+    }
+}
+
+fn planted_ledger(settings: &Settings) -> Ledger {
+    // The tables use a random hash seed, so that no client can choose ids that collide.
+    let ledger = Ledger::seeded(settings.limits, settings.table_seed);
+    #[cfg(test)]
+    let ledger = {
+        let mut ledger = ledger;
+        ledger.plant_forget_duplicates(settings.plant.is(mutations::RemovedRule::LedgerKeepsDuplicates));
+        ledger.plant_forget_ends(settings.plant.is(mutations::RemovedRule::LedgerForgetsEnds));
+        ledger
+    };
+    ledger
+}

@@ -1,0 +1,50 @@
+//! What a server has learnt about each of its peers from their headers.
+use crate::types::{Incarnation, LocalTime, Span, Timestamp};
+use crate::wire::Speaks;
+use crate::wire::header::Header;
+
+/// What this server knows of a peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Peer {
+    /// When the last new header from the peer arrived, if any.
+    pub(crate) heard: Option<LocalTime>,
+    /// The incarnation and `sent` of the newest header that proved the peer alive. The value is not capped, so it may
+    /// be far ahead.
+    pub(crate) heard_of: (Incarnation, Timestamp),
+    /// When the peer was heard again after being suspected. Acknowledgements of earlier frames do not reflect its
+    /// normal delay.
+    pub(crate) back: LocalTime,
+    /// The newest `sent` of this server that the peer has echoed, and when that value last rose. This detects a peer
+    /// that can send but not receive.
+    pub(crate) echoed: Timestamp,
+    pub(crate) hears: Option<LocalTime>,
+    /// The newest `sent` of its headers: news older than that is stale.
+    pub(crate) newest: Timestamp,
+    /// Smoothed one-way delay and its mean deviation (RFC 6298's way), for repair waits.
+    pub(crate) delay: Option<(Span, Span)>,
+    /// Its prefix hash differed from ours at the same number.
+    pub(crate) hash_differs: bool,
+    /// The status from its newest header in the current configuration.
+    pub(crate) news: News,
+    /// Its newest header of a later epoch, to be processed on entering that epoch.
+    pub(crate) later: Option<Header>,
+    /// When a member of a later epoch was last heard from that place.
+    pub(crate) heard_later: Option<LocalTime>,
+    /// The peer's incarnation, and the features it supports beyond wire version 1.
+    pub(crate) speaks: (Incarnation, Speaks),
+    /// When a process that lacks some of this server's features was last heard from that place, and which
+    /// features the processes there have lacked of late.
+    pub(crate) spoke_less: (LocalTime, Speaks),
+}
+
+/// The latest status that a member reported in the current configuration.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct News {
+    /// Bit k: it suspects place k.
+    pub(crate) suspects: u8,
+    pub(crate) want_open: bool,
+    /// It has finished its requests and wants its stream closed.
+    pub(crate) leaves: bool,
+    /// Its lag, as encoded by [`flow::Control::stated`].
+    pub(crate) lag: u16,
+}

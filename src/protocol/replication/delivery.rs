@@ -1,0 +1,268 @@
+//! R-DELIVER: the total order is the merge of the streams by (time stamp, server).
+//!
+//! **Why it is right.** An entry is delivered when every open stream has promised past it, so nothing smaller can
+//! follow, and when it is decided, so no crash of a minority can lose it. Both together are one round trip.
+//! **Why in runs.** Neither promises nor acknowledgements change during delivery. So the rule is applied in full to one
+//! entry, and those behind it in its frame need one comparison each (`run_end`).
+//! **Invariants**, asserted in release: delivered time stamps rise strictly by (ts, server).
+//! **Limits**: none of its own; it stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
+//! **Not here**: which streams there are, and where a closed one ends (`epoch`).
+//!
+//! **Budget**: 2,100 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
+use crate::protocol::ledger::{Ledger, Limits, Outcome};
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::protocol::replica::{Core, Event, Now, Outbox, Refused};
+use crate::protocol::requests::answer::{Answer, Standing};
+use crate::protocol::requests::in_flight::{AnswerState, Waiting};
+use crate::types::{FrameNo, Refusal, RequestNo, Span, Timestamp};
+use crate::wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, Since, id_share};
+
+/// What holds back the first undelivered entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blocked {
+    /// Nothing is undelivered.
+    Nothing,
+    /// A closed stream lacks its next frame, which may hold the smallest entry of all.
+    Lacking {
+        /// The stream's index among the held streams.
+        row: usize,
+    },
+    /// The entry at the head of this row waits: for a promise of some stream, or to be decided.
+    Head {
+        /// Whose stream the entry is in.
+        row: usize,
+        /// Its time stamp.
+        ts: Timestamp,
+        /// Bit r: the stream of row r has not promised past it.
+        unpromised: u16,
+        /// It is not held by a majority as far as is known here.
+        undecided: bool,
+    },
+}
+
+impl<W: Copy> Core<W> {
+    /// A closed or carried stream whose next frame is not held.
+    fn lacking(&self) -> Option<usize> {
+        let plain = self.settings.plant.is(RemovedRule::DeliverPastLacking);
+        let closed = self.streams.closed_rows();
+        closed.filter(|_| !plain).find(|row| self.streams[*row].is_lacking())
+    }
+
+    /// What each open stream has promised, by row.
+    fn promises(&self) -> impl Iterator<Item = Timestamp> {
+        let open = self.streams.open().iter().enumerate();
+        open.map(|(at, stream)| if Some(at) == self.streams.own_row() { self.hlc.last() } else { stream.promise() })
+    }
+
+    /// Up to this time stamp, the entries of `row` are promised by every open stream and precede those of all other streams.
+    fn run_end(&self, row: usize) -> Timestamp {
+        let others = self.streams.live().iter().enumerate().filter(|(at, _)| *at != row);
+        let before_heads =
+            others.filter_map(|(_, stream)| Some(Timestamp::new(stream.head()?.get().saturating_sub(1))));
+        self.promises().chain(before_heads).fold(Timestamp::new(u64::MAX), Timestamp::min)
+    }
+
+    /// R-DELIVER's two conditions for the entry `ts` at the head of `row`.
+    fn hindrance(&self, row: usize, ts: Timestamp) -> Blocked {
+        let plant = self.settings.plant;
+        let needed = if plant.is(RemovedRule::DeliverWithEarlierPromise) {
+            Timestamp::new(ts.get().saturating_sub(1))
+        } else {
+            ts
+        };
+        let mut unpromised = 0_u16;
+        if !plant.is(RemovedRule::DeliverWithoutPromise) {
+            for (at, promise) in self.promises().enumerate() {
+                if promise < needed {
+                    unpromised |= 1 << at;
+                }
+            }
+        }
+        let undecided =
+            !self.is_decided(row, self.streams[row].head_frame()) && !plant.is(RemovedRule::DeliverUndecided);
+        Blocked::Head { row, ts, unpromised, undecided }
+    }
+
+    /// Whether a majority is known to hold a frame. A closed stream is decided up to its end. So are the bases of the
+    /// next configuration, which matters because servers that have entered it no longer acknowledge in this one.
+    pub(crate) fn is_decided(&self, row: usize, frame: FrameNo) -> bool {
+        !self.streams.is_open(row)
+            || self.acks.as_ref().is_some_and(|acks| frame <= acks.decided(row))
+            || frame <= self.next_base(row)
+    }
+
+    /// What the order waits for now.
+    #[must_use]
+    pub fn blocked(&self) -> Blocked {
+        if let Some(row) = self.lacking() {
+            return Blocked::Lacking { row };
+        }
+        self.streams.smallest().map_or(Blocked::Nothing, |(row, ts)| self.hindrance(row, ts))
+    }
+
+    /// Applies R-DELIVER until an entry is blocked or the caller ends the round. Peers wait for this server's headers,
+    /// so a backlog must not prolong the round. Returns false if more entries are deliverable.
+    pub(crate) fn deliver(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
+        assert!(self.streams.is_frame_closed(), "stamped entries must be in the stream before the merge looks at it");
+        if self.lacking().is_some() || self.is_taking() {
+            return true;
+        }
+        let mut delivered = 0;
+        while let Some((row, ts)) = self.streams.smallest() {
+            let Blocked::Head { unpromised: 0, undecided: false, .. } = self.hindrance(row, ts) else { return true };
+            if !out.goes_on(delivered) || !self.deliver_run(now, row, &mut delivered, out) {
+                return false;
+            }
+            // The next frame of this closed stream may be missing (S39).
+            if !self.streams.is_open(row) && self.lacking() == Some(row) {
+                return true;
+            }
+        }
+        true
+    }
+
+    /// Delivers the head of `row`, which must satisfy R-DELIVER, and the following entries of its frame up to the end
+    /// of the run. Returns false if the caller ends the round first.
+    #[inline(never)]
+    fn deliver_run(&mut self, now: Now, row: usize, delivered: &mut u32, out: &mut impl Outbox<W>) -> bool {
+        let (stream, end) = (&self.streams[row], self.run_end(row));
+        let Some((held, first)) = stream.head_place() else {
+            panic!("stream {} lost its undelivered frame {}", stream.id, stream.head_frame());
+        };
+        let (id, oldest) = (stream.id, stream.head().unwrap_or_default());
+        let bytes = self.streams[row].store.lend();
+        let frame = bytes.get(held.range()).unwrap_or_default();
+        if first == FRAME_HEAD_LEN {
+            self.ledger.warm(Entries::of(frame));
+        }
+        let share = id_share(frame);
+        let timing = self.timing(now, held.came(), id.server == self.settings.me);
+        let (mut left, mut so_far, has_overlay) = (Entries::from(frame, first), *delivered, self.overlay.is_some());
+        let is_own = self.streams.is_awaited(id, oldest);
+        // Time stamps rise within a frame, so the ends of a run stand for all of it.
+        self.streams.note_merged((oldest, id.server));
+        let goes_on = loop {
+            let since = Since::at(left.rest(), 0);
+            let Some(entry) = left.next() else { panic!("stream {id} lost an undelivered entry") };
+            self.ledger.expect(since);
+            so_far += 1;
+            // Control entries have no waiter, so their refusals are never sent.
+            let purpose = entry.purpose();
+            let outcome = match purpose {
+                Purpose::Order => self.ledger.deliver_with(&entry, share),
+                Purpose::End => {
+                    self.ledger.end_session(entry.ts, entry.principal, entry.session);
+                    Outcome::Refused(Refusal::SessionUnknown)
+                }
+                Purpose::Forget => {
+                    self.counters.ids_forgotten += forget_idle(&mut self.ledger, &entry, out);
+                    Outcome::Refused(Refusal::Malformed)
+                }
+                Purpose::Limits => {
+                    put_in_force(&mut self.ledger, &entry, out);
+                    Outcome::Refused(Refusal::Malformed)
+                }
+            };
+            let (request, place) = (entry.request, (entry.ts, id.server));
+            let foreseen = has_overlay && self.was_foreseen(place, outcome);
+            if has_overlay && purpose == Purpose::Forget {
+                // The overlay may have continued a sequence that is now forgotten.
+                self.forget_foreseen();
+            }
+            out.merged(id, place.0);
+            if let Outcome::Numbered(order) = outcome {
+                out.delivered(order, &self.ledger);
+            }
+            if is_own {
+                self.finish_own(request, outcome, foreseen, out);
+            }
+            if left.next_ts().is_none_or(|ts| ts > end) {
+                break true;
+            }
+            if !out.goes_on(so_far) {
+                break false;
+            }
+        };
+        let (count, offset) = (so_far - core::mem::replace(delivered, so_far), frame.len() - left.rest().len());
+        self.streams[row].store.take_back(bytes);
+        if count > 1 {
+            self.streams.note_merged((self.ledger.time(), id.server));
+        }
+        if !is_own {
+            self.flow.merged(count, offset - first);
+        }
+        self.count_completions(now, oldest, count, &timing);
+        self.streams[row].advance(offset);
+        goes_on
+    }
+
+    /// Ends the oldest request under way, whose entry has just been delivered.
+    #[inline(never)]
+    fn finish_own(&mut self, request: RequestNo, outcome: Outcome, foreseen: bool, out: &mut impl Outbox<W>) {
+        let Some(waiting) = self.inflight.pop() else {
+            panic!("own entry of request {request} is missing from the in-flight table");
+        };
+        assert_eq!(waiting.key.request, request, "own entries and those under way are out of step");
+        self.flow.leave(waiting.share);
+        if let Some(waiter) = waiting.waiter {
+            self.answer(&waiting, waiter, outcome, foreseen, out);
+        }
+    }
+
+    /// Answers a waiting client. A client with a provisional answer gets a confirmation if `foreseen`, otherwise a
+    /// correction.
+    fn answer(&mut self, waiting: &Waiting<W>, waiter: W, outcome: Outcome, foreseen: bool, out: &mut impl Outbox<W>) {
+        let was_told = waiting.told == AnswerState::Provisionally;
+        if was_told && foreseen {
+            self.counters.confirmed += 1;
+            return out.confirm(waiter, &waiting.key);
+        }
+        self.counters.corrected += u64::from(was_told);
+        if was_told && self.settings.plant.is(RemovedRule::WithholdCorrections) {
+            return;
+        }
+        match outcome {
+            Outcome::Numbered(order) | Outcome::Repeated(order) => {
+                let (key, depth, instance) = (waiting.key, waiting.depth, self.instance());
+                let standing = if was_told { Standing::Corrected } else { Standing::Certain };
+                let (ledger, grant) = (&self.ledger, self.flow.grant(waiting.share));
+                out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: None });
+                self.counters.answered += u64::from(!was_told);
+            }
+            Outcome::Refused(why) => {
+                self.idle.note_refusal(why);
+                // Three refusals are not final: a full session table may have room later, a session from the future
+                // becomes valid, and a request that has left the window may have been numbered.
+                let session = waiting.key.session;
+                let early = why == Refusal::SessionUnknown
+                    && session.created > self.ledger.time()
+                    && !self.ledger.has_ended(session);
+                let is_final = !matches!(why, Refusal::SessionsFull | Refusal::WindowExceeded) && !early;
+                let retry_after = if why == Refusal::SessionsFull || early { Span::secs(1) } else { Span::default() };
+                self.counters.refused[usize::from(why.code()) - 1] += 1;
+                let grant = self.flow.grant(waiting.share);
+                out.refuse(waiter, &Refused { key: waiting.key, why, is_final, retry_after, grant });
+            }
+        }
+    }
+}
+
+/// Delivers an entry that forgets idle participants. Reports and returns how many they were.
+#[cold]
+fn forget_idle<W>(ledger: &mut Ledger, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> u64 {
+    let count = ledger.forget_idle(entry.ts, crate::types::OrderNo::new(entry.session.nonce));
+    if count > 0 {
+        out.event(Event::IdsForgotten { count });
+    }
+    count
+}
+
+/// Delivers an entry that brings new limits, and reports those that change.
+#[cold]
+fn put_in_force<W>(ledger: &mut Ledger, entry: &EntryView<'_>, out: &mut impl Outbox<W>) {
+    let before = ledger.limits().words();
+    ledger.put_in_force(entry.ts, Limits::of_entry(entry));
+    let now = ledger.limits().words();
+    let changed = before.iter().zip(now).enumerate().filter(|(_, (before, now))| *before != now);
+    changed.for_each(|(limit, (_, value))| out.event(Event::InForce { limit, value }));
+}

@@ -1,0 +1,224 @@
+//! R-PROMISE: when a server broadcasts, and what its header says.
+//!
+//! **Invariants**: a header is made only when the frame of the round is closed, so its promise covers all stamped entries.
+//! **Limits**: a header is sent at most once per round, and at least once per `beat` (once per two beats when idle).
+//! **Not here**: the record of the last broadcast (`broadcast`).
+use super::delayed_acks::Audience;
+use super::heartbeat::Stance;
+use crate::protocol::log::stream::Stream;
+use crate::protocol::replica::{Core, Now, Outbox, To};
+use crate::types::{FrameNo, LocalTime, OrderNo, SERVERS_MAX, ServerId, Span};
+use crate::wire::bulk::pad;
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::frame::put_frame;
+use crate::wire::header::{Header, HeaderFlags, OwnPart};
+use crate::wire::{Few, Speaks};
+
+impl<W: Copy> Core<W> {
+    /// Broadcasts unsent own frames together with a header. Without frames, sends a header *now* if acknowledgements or
+    /// flags changed since the last broadcast, or if an accepted undelivered time stamp exceeds the last broadcast
+    /// promise; otherwise at the next beat. So an acknowledgement is never itself acknowledged. Under load
+    /// (`more_input`), a due header waits up to `ack_delay` for a frame to travel with. Returns when to call again.
+    ///
+    /// An idle server woken by a peer's header sends its heartbeat in the same turn if more than half its beat has passed.
+    /// This aligns the heartbeats of an idle cluster, so one wake-up serves several of them. A server's heartbeats are
+    /// still between half a beat and a whole beat apart.
+    ///
+    /// In a quiet cluster, a header that is due goes only to the author that waits for it (R-QUIET).
+    pub(crate) fn speak(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+        let beat = self.present_beat(now);
+        let (beat_at, is_beat_due) = self.broadcast.next_beat(now.local, beat);
+        if self.settings.servers == 1 {
+            self.broadcast.note_frames(self.streams.own().map(Stream::len).unwrap_or_default());
+            return LocalTime::NEVER;
+        }
+        if !self.is_member() {
+            // A learner's headers would not count.
+            return LocalTime::NEVER;
+        }
+        if self.streams.own().is_some_and(|own| own.len() > self.broadcast.sent_through()) {
+            let all = self.broadcast_frames(now, out);
+            return if all { now.local.plus(beat) } else { now.local };
+        }
+        let stance = self.stance();
+        let audience = if self.broadcast.has_told(stance) { self.quiet.audience() } else { Audience::All };
+        if audience != Audience::Nobody && self.broadcast.is_outdated(stance, &self.streams) {
+            let until = self.broadcast.waiting_since(now.local).plus(self.settings.ack_delay);
+            if more_input && now.local < until.min(beat_at) {
+                return until.min(beat_at);
+            }
+            if let Audience::Author(author) = audience
+                && now.local < beat_at
+            {
+                self.counters.headers_to_author += 1;
+                self.send_header(now, To::One(author), out);
+                self.quiet.note_answered();
+                return self.broadcast.note_answered(now.local, author, self.others()).plus(beat);
+            }
+            self.counters.headers_alone += 1;
+        } else if is_beat_due {
+            self.counters.headers_beat += 1;
+        } else {
+            return beat_at;
+        }
+        self.send_header(now, To::Others, out);
+        now.local.plus(beat)
+    }
+
+    /// The longest time for which this server may be silent now.
+    fn present_beat(&mut self, now: Now) -> Span {
+        let waits = self.streams.has_undelivered();
+        let moves = waits || self.draining || self.wants_open() || self.is_fenced() || self.suspects() != 0;
+        let is_busy = moves || self.own_delay() == 0;
+        self.broadcast.beat(now.local, self.settings.beat, is_busy, self.streams.merged().0)
+    }
+
+    /// Broadcasts the unsent own frames, as many per datagram as fit beside the header. Returns false if the outbox is
+    /// full and some must wait for the next round.
+    ///
+    /// Each datagram's header covers the stream only up to that datagram's last frame, and promises that frame's time
+    /// stamp. Only the last datagram carries the full promise. So a receiver does not learn of frames that come later
+    /// in the same burst.
+    fn broadcast_frames(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
+        let mut header = self.header(now);
+        let Some(row) = self.streams.own_row() else { return true };
+        let (last, promised) = (self.streams[row].len(), header.own);
+        // After a jump, peers may have pulled frames that were then delivered and discarded before any broadcast.
+        let discarded = FrameNo::new(self.streams[row].store.first().get() - 1);
+        self.broadcast.note_frames(self.broadcast.sent_through().max(discarded));
+        let room = self.room_for_all() - header.len() - HEAD_LEN;
+        while self.broadcast.sent_through() < last {
+            if out.room(To::Others) == 0 {
+                return false;
+            }
+            let first = self.broadcast.sent_through().next();
+            let through = self.fitting(row, first, room);
+            let held = self.streams[row].store.held(through).map(|held| held.last_ts);
+            let (Some(opened), Some(promise)) = (promised.map(|own| own.opened), held) else { return true };
+            header.own = if through == last { promised } else { Some(OwnPart { opened, last: through, promise }) };
+            self.send(To::Others, out, |body, core| {
+                let mut fits = header.put(body);
+                let mut next = first;
+                while next <= through {
+                    let bytes = core.streams[row].store.bytes(next).unwrap_or_default();
+                    fits = fits.and_then(|()| put_frame(body, bytes));
+                    next = next.next();
+                }
+                assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
+                if through < last && core.all_speak(Speaks::PAD, now) {
+                    pad(body, core.room_for_all());
+                }
+            });
+            self.counters.frames_sent += through.get() - self.broadcast.sent_through().get();
+            self.counters.frame_datagrams += 1;
+            self.broadcast.note_frames(through);
+        }
+        self.note_spoken(now, &header);
+        true
+    }
+
+    /// The last of the own frames from `first` on that fit into `room` bytes together; `first` itself always does.
+    fn fitting(&self, row: usize, first: FrameNo, room: usize) -> FrameNo {
+        let size = |s| self.streams[row].store.bytes(s).map(|bytes| bytes.len() + HEAD_LEN);
+        let (mut through, mut used) = (first, size(first).unwrap_or_default());
+        while let Some(more) = size(through.next())
+            && used + more <= room
+        {
+            used += more;
+            through = through.next();
+        }
+        through
+    }
+
+    /// Sends the headers scheduled for single peers, unless this round has broadcast one.
+    pub(crate) fn pay_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        let owed = self.broadcast.take_owed();
+        for server in (0..SERVERS_MAX).take_while(|place| owed >> place != 0).filter_map(ServerId::from_place) {
+            if owed & (1 << server.place()) != 0 {
+                self.send_header(now, To::One(server), out);
+            }
+        }
+    }
+
+    /// Sends a header alone. The frame of the round must be closed.
+    pub(crate) fn send_header(&mut self, now: Now, to: To, out: &mut impl Outbox<W>) {
+        let header = self.header(now);
+        self.send(to, out, |body, _| {
+            let fits = header.put(body);
+            assert!(fits.is_ok(), "a header must fit a datagram");
+        });
+        if to == To::Others {
+            self.note_spoken(now, &header);
+        }
+    }
+
+    /// Builds a header. R-PROMISE: `own := (g, last frame number, promise := hlc := max(hlc, clock))`.
+    ///
+    /// # Panics
+    /// If stamped entries are not in a closed frame: the promise would not cover them.
+    pub(crate) fn header(&mut self, now: Now) -> Header {
+        assert!(self.streams.is_frame_closed(), "a promise must not overtake what is stamped");
+        let promise = self.hlc.promise(self.pace(now));
+        let own = self.streams.own_mut().map(|own| {
+            own.promise_own(promise);
+            OwnPart { opened: own.id.opened, last: own.len(), promise }
+        });
+        let (is_member, fenced) = (self.is_member(), self.is_fenced());
+        let sent = self.broadcast.next_sent(now.clock);
+        let mut echo = Few::new();
+        for peer in self.peers.iter().take(self.settings.servers) {
+            let fits = echo.push(peer.heard_of.1);
+            assert!(fits.is_ok(), "more peers than servers");
+        }
+        Header {
+            from: self.settings.me,
+            inc: self.incarnation,
+            epoch: self.configuration.as_ref().map(|held| held.epoch).unwrap_or_default(),
+            own,
+            acks: match (is_member, self.acks.as_ref()) {
+                (true, _) if !fenced => self.streams.lens(),
+                // Repeat the acknowledgements from before the fence: peers may have missed them, and the entries they
+                // decided are still delivered.
+                (true, Some(acks)) => Few::from_slice(acks.of(self.settings.me)).unwrap_or_default(),
+                _ => Few::new(),
+            },
+            ordered: if self.is_taking() { OrderNo::default() } else { self.ledger.last_order() },
+            hash: self.ledger.hash(),
+            sent,
+            flags: HeaderFlags {
+                member: is_member,
+                fenced,
+                want_open: self.wants_open(),
+                draining: self.leaves(),
+                clock_ok: self.trusts_clock(now),
+            },
+            suspects: self.suspects(),
+            load: self.flow.stated(),
+            d_ns: self.own_delay(),
+            eta_ns: u32::try_from(self.eta().get()).unwrap_or(u32::MAX),
+            echo,
+            ..Header::default()
+        }
+    }
+
+    /// Records that `header` went to all peers.
+    pub(crate) fn note_spoken(&mut self, now: Now, header: &Header) {
+        let stance = Stance { leaves: header.flags.draining, ..self.stance() };
+        self.broadcast.note_header(now.local, stance, self.hlc.last(), header.acks.as_slice());
+        self.quiet.note_broadcast();
+        if header.flags.draining {
+            self.leaving.note_stops(self.sender(), header.sent);
+        }
+    }
+
+    fn stance(&self) -> Stance {
+        Stance {
+            epoch: self.epoch(),
+            fenced: self.is_fenced(),
+            suspects: self.suspects(),
+            wants_open: self.wants_open(),
+            leaves: self.leaves(),
+            can_wait: self.quiet.consents(),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The hybrid logical clock: cluster time, but always above everything this server has stamped, accepted or promised.
+//!
+//! **Why.** The order must survive clocks that stand still or step back; only its speed may depend on them
+//! (Kulkarni et al., *Logical Physical Clocks*, 2014; here with one word, since a time stamp has nanoseconds to spare).
+//! **Invariants**: the value never falls (S14: a promise is kept when the clock is set back); one clock that runs ahead
+//! moves nobody's value further than `max_ahead` past the others' clocks ([`Pace`], S36).
+//! **Not here**: cluster time itself (an argument).
+use crate::protocol::quorum::sorted;
+use crate::protocol::replica::mutations::{Plant, RemovedRule};
+use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
+
+/// The largest time stamp given, accepted or promised.
+#[derive(Debug, Default)]
+pub struct Hlc {
+    last: Timestamp,
+    plant: Plant,
+}
+
+impl Hlc {
+    /// A clock that has seen nothing.
+    #[must_use]
+    pub fn new(plant: Plant) -> Self {
+        Self { last: Timestamp::default(), plant }
+    }
+
+    /// The largest time stamp given, accepted or promised so far.
+    #[must_use]
+    pub fn last(&self) -> Timestamp {
+        self.last
+    }
+
+    /// R-STAMP: `ts := max(hlc + 1, clock); hlc := ts`. Strictly above every promise made before (S14).
+    pub fn stamp(&mut self, clock: Timestamp) -> Timestamp {
+        if self.plant.is(RemovedRule::StampBelowPromise) {
+            // The planted fault: a stamp follows the clock alone.
+            self.last = clock;
+            return clock;
+        }
+        self.last = self.last.next().max(clock);
+        self.last
+    }
+
+    /// R-PROMISE: `promise := hlc := max(hlc, clock)`. Nothing at or below it will be stamped hereafter.
+    pub fn promise(&mut self, clock: Timestamp) -> Timestamp {
+        self.last = self.last.max(clock);
+        self.last
+    }
+
+    /// R-ACCEPT: an accepted time stamp raises the clock.
+    pub fn raise(&mut self, seen: Timestamp) {
+        self.last = self.last.max(seen);
+    }
+}
+
+/// How long a sample of a peer's clock stays valid.
+const HEARD_FOR: Span = Span::secs(1);
+/// A datagram that was slower than earlier ones lowers the estimate of its sender's clock by only 1 / `LATE_PART` of
+/// the difference, because most of the difference is delay.
+const LATE_PART: i64 = 64;
+
+/// Estimates the peers' clocks, so that one fast clock cannot drag the order's time stamps ahead.
+///
+/// **Why the sender checks.** Receivers could refuse time stamps from far ahead. But that would block the sender's
+/// frames, and so the order, until the sender was notified and its stream closed and reopened. A sender that caps its
+/// clock by its peers' clocks never produces such time stamps, so the order continues and no stream is closed.
+/// **Limits**: at most f of n clocks are wrong at a time, so the cap is the peer clock that is f-th furthest ahead.
+/// While fewer than f are known, there is no cap.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Pace {
+    /// By place: the offset of the peer's clock from this host's local clock, as fast datagrams show it, and when the
+    /// peer was heard.
+    ahead: [Option<(i64, LocalTime)>; SERVERS_MAX],
+    /// The f-th largest offset in `ahead`.
+    limit: Option<i64>,
+}
+
+impl Pace {
+    /// Records a datagram that was sent at `sent` by the peer's clock. `received` is its arrival, less half the round
+    /// trip. `sent` is `None` if the peer does not trust its clock.
+    pub fn heard(&mut self, from: ServerId, sent: Option<Timestamp>, received: LocalTime, servers: usize) {
+        let held = &mut self.ahead[from.place()];
+        *held = sent.map(|sent| {
+            let shown = sent.get().wrapping_sub(received.get()).cast_signed();
+            let before = held.filter(|(_, at)| received.since(*at) < HEARD_FOR).map_or(shown, |(ahead, _)| ahead);
+            let late = before.saturating_sub(shown).max(0);
+            (shown.max(before.saturating_sub(late / LATE_PART)), received)
+        });
+        let recent = |(ahead, at)| if received.since(at) < HEARD_FOR { ahead } else { i64::MIN };
+        let known = sorted(self.ahead.map(|held| held.map_or(i64::MIN, recent)));
+        let wrong = (servers / 2).max(1);
+        self.limit = Some(known[SERVERS_MAX - wrong]).filter(|limit| *limit > i64::MIN);
+    }
+
+    /// Caps `clock` at `max` ahead of the peers' clocks.
+    #[must_use]
+    pub fn hold(&self, clock: Timestamp, local: LocalTime, max: Span) -> Timestamp {
+        let Some(limit) = self.limit else { return clock };
+        let most = local.get().wrapping_add_signed(limit).saturating_add(max.get());
+        clock.min(Timestamp::new(most))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn server(place: usize) -> ServerId {
+        ServerId::from_place(place).unwrap()
+    }
+
+    /// Two of five clocks may be wrong, so the peer clock second furthest ahead sets the cap. Late datagrams have
+    /// little effect, and silent peers have none.
+    #[test]
+    fn a_clock_is_held_to_what_enough_others_show() {
+        let (mut pace, max) = (Pace::default(), Span::new(100));
+        let at = LocalTime::new;
+        assert_eq!(pace.hold(ns(9_000_000), at(0), max), ns(9_000_000), "nobody was heard");
+        pace.heard(server(1), Some(ns(80_000)), at(1_000), 5);
+        assert_eq!(pace.hold(ns(9_000_000), at(1_000), max), ns(9_000_000), "one may be wrong");
+        pace.heard(server(2), Some(ns(50_000)), at(1_000), 5);
+        pace.heard(server(3), Some(ns(51_000)), at(1_000), 5);
+        assert_eq!(pace.hold(ns(9_000_000), at(1_500), max), ns(51_600));
+        assert_eq!(pace.hold(ns(51_550), at(1_500), max), ns(51_550), "who is not ahead goes by its own clock");
+        pace.heard(server(3), Some(ns(51_600)), at(1_600 + 640), 5);
+        assert_eq!(pace.hold(ns(9_000_000), at(3_000), max), ns(53_090), "10 of 640 ns");
+        let later = 2 * HEARD_FOR.get();
+        pace.heard(server(3), Some(ns(later + 50_000)), at(later), 5);
+        assert_eq!(pace.hold(ns(2 * later), at(later), max), ns(2 * later));
+        pace.heard(server(2), Some(ns(later + 40_000)), at(later), 5);
+        assert_eq!(pace.hold(ns(2 * later), at(later), max), ns(later + 40_100));
+        pace.heard(server(2), None, at(later), 5);
+        assert_eq!(pace.hold(ns(2 * later), at(later), max), ns(2 * later), "a clock that nobody trusts shows nothing");
+    }
+
+    fn ns(value: u64) -> Timestamp {
+        Timestamp::new(value)
+    }
+
+    #[test]
+    fn s14_a_stamp_is_above_a_promise_though_the_clock_went_back() {
+        let mut hlc = Hlc::new(Plant::NONE);
+        assert_eq!(hlc.promise(ns(6)), ns(6));
+        assert_eq!(hlc.stamp(ns(2)), ns(7));
+        assert_eq!(hlc.stamp(ns(7)), ns(8));
+        assert_eq!(hlc.stamp(ns(20)), ns(20));
+    }
+
+    #[test]
+    fn an_accepted_time_stamp_raises_the_next_one() {
+        let mut hlc = Hlc::new(Plant::NONE);
+        hlc.raise(ns(50));
+        hlc.raise(ns(40));
+        assert_eq!(hlc.stamp(ns(10)), ns(51));
+    }
+}

@@ -1,0 +1,254 @@
+//! Admission: decides whether a client's request is stamped, answered at once, or refused.
+//!
+//! **Why flow control comes last.** A request that is already answered or in flight needs no new entry, so a client
+//! that retries under load still gets its answer. Only requests that need stamping count against the window
+//! ([`crate::flow`]). A large answer that is repeated counts towards its principal's share. It may be withheld, but is
+//! never refused, because a refusal says that the request has no place.
+//! **Invariants**: nothing refused here was stamped here; every stamped request is in the in-flight table.
+//! **Limits**: the window, and never more than [`Settings::inflight`](crate::protocol::replica::Settings) requests in flight.
+//! **Not here**: stamping (`normal`), how large the window is (`flow`).
+//!
+//! **Budget**: 350 instructions an entry to admit it, with flow control (`bench/budget.rs`).
+use super::answer::{Answer, Standing};
+use super::in_flight::{AnswerState, RequestKey, Waiting};
+use crate::flow::Cost;
+use crate::protocol::ledger::{Lookup, Participants, hash};
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::protocol::replica::{Core, Now, Outbox, Refused, Request};
+use crate::types::{Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
+use crate::wire::Speaks;
+
+/// The retry delay given to a client when there is no room for a frame.
+const NO_ROOM: Span = Span::millis(5);
+/// The request number of an entry that ends a session.
+const END: RequestNo = RequestNo::new(u64::MAX);
+
+/// Builds the request for a control entry, which gets no order number.
+pub(crate) fn unasked(key: RequestKey, tx: TxId) -> Request<'static> {
+    let RequestKey { principal, session, request } = key;
+    let (participants, instance) = (Participants::default(), Instance::NONE);
+    Request { principal, session, request, tx, participants, depth: 0, instance, is_retry: false }
+}
+
+#[inline(always)]
+fn cost(request: &Request<'_>) -> Cost {
+    Cost::of(request.participants.len(), request.depth)
+}
+
+impl<W: Copy> Core<W> {
+    /// Creates a session id. Its creation time is the server's cluster time, never the client's clock.
+    #[must_use]
+    pub fn open_session(&mut self, now: Now) -> Option<SessionId> {
+        if !self.is_member() || self.draining {
+            return None;
+        }
+        // This clock may lag behind the ledger's time. Use the later one, or the new session could already be expired.
+        let created = self.pace(now).max(self.ledger.time());
+        Some(SessionId { created, nonce: self.rng.u64(..) })
+    }
+
+    /// Like [`Core::request`], for a client that may name an order number from before its first attempt (R-ONCE).
+    pub(crate) fn request_since(
+        &mut self,
+        now: Now,
+        request: &Request<'_>,
+        since: Option<OrderNo>,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) {
+        let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
+        if let Some((why, is_final, retry_after)) = self.unwilling(request) {
+            self.refuse(key, waiter, why, is_final, retry_after, out);
+        } else if !self.answer_known(now, key, request, waiter, out) {
+            let since = since.filter(|_| !self.settings.plant.is(RemovedRule::IgnoreFirstAttempt));
+            // While an older build takes part, delivery cannot refuse a late retry. This server still can.
+            let is_late =
+                |since: OrderNo| since.next() < self.ledger.ids_from() && self.ledger.by_tx(request.tx).is_none();
+            if !self.ledger.checks_retries() {
+                core::hint::cold_path();
+                if self.settings.speaks.has(Speaks::ONCE) && since.is_some_and(is_late) {
+                    return self.refuse(key, waiter, Refusal::WindowExceeded, false, Span::default(), out);
+                }
+            }
+            self.admit(now, key, request, since.unwrap_or(self.ledger.last_order()), waiter, out);
+        }
+    }
+
+    /// Answers or refuses a request whose outcome the ledger already knows. Returns false if it does not know it.
+    fn answer_known(
+        &mut self,
+        now: Now,
+        key: RequestKey,
+        request: &Request<'_>,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) -> bool {
+        match self.ledger.lookup(key.principal, key.session, key.request, request.tx, request.participants) {
+            Lookup::Answered(_) if !self.flow.may_repeat(now.local, key.principal, cost(request)) => {
+                self.counters.repeats_withheld += 1;
+                true
+            }
+            Lookup::Answered(order) => {
+                let (depth, instance, standing) = (request.depth, self.instance(), Standing::Certain);
+                let (ledger, grant) = (&self.ledger, self.flow.grant_of(key.principal));
+                out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: None });
+                self.counters.answered += 1;
+                true
+            }
+            Lookup::Refused(why) => {
+                // A request that has left the window or retention may have been numbered, so that refusal is not final.
+                let is_final = why != Refusal::WindowExceeded;
+                self.refuse(key, waiter, why, is_final, Span::default(), out);
+                true
+            }
+            Lookup::Unknown => false,
+        }
+    }
+
+    /// Joins a request to its earlier copy if that is under way. Otherwise stamps it, if there is a quorum and room.
+    fn admit(
+        &mut self,
+        now: Now,
+        key: RequestKey,
+        request: &Request<'_>,
+        since: OrderNo,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) {
+        let body = hash::participants(0, request.participants);
+        let has_quorum = self.has_quorum(now);
+        if let Some(waiting) = self.inflight.find(&key) {
+            if waiting.tx == request.tx && waiting.body == body {
+                waiting.waiter = Some(waiter);
+                if core::mem::replace(&mut waiting.depth, request.depth) != request.depth {
+                    self.flow.recharge(&mut waiting.share, cost(request));
+                }
+                waiting.told = AnswerState::Certainty;
+                self.counters.retries_joined += 1;
+                if !has_quorum {
+                    // The request stays in flight and is answered if a majority returns. Tell the client why it waits.
+                    self.refuse(key, waiter, Refusal::NoQuorum, false, Span::millis(50), out);
+                }
+            } else {
+                self.refuse(key, waiter, Refusal::RequestDiffers, true, Span::default(), out);
+            }
+            return;
+        }
+        if !has_quorum {
+            // Repeating an answer (above) needs no quorum, but ordering a new request does.
+            self.refuse(key, waiter, Refusal::NoQuorum, false, Span::millis(50), out);
+            return;
+        }
+        if self.streams.has_backlog() || self.inflight.is_full() {
+            // Older requests have priority and are still waiting for room.
+            self.refuse(key, waiter, Refusal::Overloaded, false, NO_ROOM, out);
+            return;
+        }
+        let share = match self.flow.admit_costing(now.local, key.principal, cost(request)) {
+            Ok(share) => share,
+            Err(retry_after) => return self.refuse(key, waiter, Refusal::Overloaded, false, retry_after, out),
+        };
+        let told = if request.is_retry { AnswerState::Certainty } else { AnswerState::Nothing };
+        let waiting = Waiting { key, tx: request.tx, body, depth: request.depth, told, waiter: Some(waiter), share };
+        if !self.put_under_way(now, request, since, waiting) {
+            self.refuse(key, waiter, Refusal::Overloaded, false, NO_ROOM, out);
+        }
+    }
+
+    /// Who waits for the answer to this request, if it is under way here.
+    pub fn waiter(&mut self, key: &RequestKey) -> Option<W> {
+        self.inflight.find(key)?.waiter
+    }
+
+    /// Stamps a request and records its waiter. Returns false if there is no room for its frame.
+    #[inline(always)]
+    fn put_under_way(&mut self, now: Now, request: &Request<'_>, since: OrderNo, waiting: Waiting<W>) -> bool {
+        if !self.stamp_since(now, request, since) {
+            self.flow.leave(waiting.share);
+            return false;
+        }
+        let pushed = self.inflight.push_since(waiting, since);
+        assert!(pushed, "a stamped request must fit into the in-flight table");
+        true
+    }
+
+    /// Stamps a request in flight again. It names the same number as before, because it is as old as before.
+    pub(crate) fn stamp(&mut self, now: Now, request: &Request<'_>) -> bool {
+        let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
+        let as_new = self.settings.plant.is(RemovedRule::RestampAsNew);
+        let since = if as_new { self.last_given() } else { self.inflight.since(&key).unwrap_or_default() };
+        self.stamp_since(now, request, since)
+    }
+
+    /// Ends a client's session by putting an entry into the order, if all members support that. If they do not, or
+    /// there is no room now, the session expires once it has been unused for long enough.
+    pub fn end_session(&mut self, now: Now, principal: Principal, session: SessionId) {
+        if self.all_speak(Speaks::SESSION_END, now) && self.ledger.has_session(principal, session) {
+            self.put_end(now, principal, session);
+        }
+    }
+
+    /// Stamps the entry that ends a session, if there is a quorum and room.
+    pub(crate) fn put_end(&mut self, now: Now, principal: Principal, session: SessionId) {
+        let is_ready = self.is_member() && !self.draining && !self.streams.has_backlog() && !self.inflight.is_full();
+        if is_ready && self.has_quorum(now) {
+            self.put_unasked(now, &unasked(RequestKey { principal, session, request: END }, TxId::default()));
+        }
+    }
+
+    /// Stamps a control entry, which gets no number and has no waiter. Returns false if there is no room for it.
+    pub(crate) fn put_unasked(&mut self, now: Now, request: &Request<'_>) -> bool {
+        let &Request { principal, session, request: number, tx, .. } = request;
+        let key = RequestKey { principal, session, request: number };
+        if self.steps_aside() || self.inflight.find(&key).is_some() {
+            return false;
+        }
+        let share = self.flow.enter_always(now.local, principal);
+        let waiting = Waiting { key, tx, body: 0, depth: 0, told: AnswerState::Certainty, waiter: None, share };
+        self.put_under_way(now, request, self.ledger.last_order(), waiting)
+    }
+
+    /// If the request cannot be admitted, returns the reason, whether the refusal is final, and the retry delay.
+    pub(crate) fn unwilling(&self, request: &Request<'_>) -> Option<(Refusal, bool, Span)> {
+        if !self.is_member() || self.draining || self.is_catching_up() || self.steps_aside() {
+            return Some((Refusal::NotMember, false, Span::millis(50)));
+        }
+        let other = request.instance != Instance::NONE && request.instance != self.instance();
+        other.then_some((Refusal::WrongInstance, true, Span::default()))
+    }
+
+    /// Refuses a request with `not_member`.
+    pub fn turn_away(&mut self, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
+        self.refuse(key, waiter, Refusal::NotMember, false, Span::millis(50), out);
+    }
+
+    pub(crate) fn refuse(
+        &mut self,
+        key: RequestKey,
+        waiter: W,
+        why: Refusal,
+        is_final: bool,
+        retry_after: Span,
+        out: &mut impl Outbox<W>,
+    ) {
+        self.counters.refused[usize::from(why.code()) - 1] += 1;
+        let grant = self.flow.grant_of(key.principal);
+        out.refuse(waiter, &Refused { key, why, is_final, retry_after, grant });
+    }
+
+    /// Passes the lags of live members that are not set aside to flow control, at the end of a round.
+    pub(crate) fn control_flow(&mut self, now: Now) {
+        let ignored = self.watch.silent_now() | self.aside();
+        let me = self.settings.me.place();
+        let peers = self.peers.iter().enumerate().take(self.settings.servers);
+        let living = peers.filter(|(place, _)| *place != me && ignored & (1 << place) == 0);
+        let lags = living.map(|(place, peer)| (u8::try_from(place).unwrap_or(u8::MAX), peer.news.lag));
+        let bound = self.bound();
+        self.flow.turn(now.local, bound, lags);
+    }
+
+    /// This server's flow control, for recording measurements and reading its state.
+    pub fn flow(&mut self) -> &mut crate::flow::Control {
+        &mut self.flow
+    }
+}

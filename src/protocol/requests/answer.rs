@@ -1,0 +1,60 @@
+//! An outgoing answer: a place in the order, its certainty, and the source of its record and histories.
+//!
+//! **Why a view.** Answers are encoded into datagrams directly from the stored records. The encoder need not know
+//! whether these are in the ledger or in the overlay of predicted records.
+//! **Not here**: the encoding (`wire`), when an answer is given (`merge`, `provisional`).
+use super::in_flight::RequestKey;
+use crate::protocol::ledger::{History, Ledger, Overlay, Part, Record};
+use crate::types::{Instance, OrderNo};
+
+/// How sure an answer is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// Final.
+    Certain,
+    /// Given at the deadline, before it was certain. It will be confirmed or corrected.
+    Provisional,
+    /// Final, and replaces a provisional answer that was wrong.
+    Corrected,
+}
+
+/// An answer: a place in the order, and where to read histories from.
+#[derive(Clone, Copy, Debug)]
+pub struct Answer<'a> {
+    /// Which request.
+    pub key: RequestKey,
+    /// Its place.
+    pub order: OrderNo,
+    /// How deep a history was asked for.
+    pub depth: u8,
+    /// The instance that the numbers belong to.
+    pub instance: Instance,
+    /// How sure it is.
+    pub standing: Standing,
+    /// How many requests the client may have in flight at this server; 0 if unspecified.
+    pub grant: u16,
+    /// The certain order.
+    pub ledger: &'a Ledger,
+    /// The predicted records on top of the ledger, for a provisional answer.
+    pub(crate) overlay: Option<&'a Overlay>,
+}
+
+impl<'a> Answer<'a> {
+    /// The transaction's record, if it is still retained.
+    #[must_use]
+    #[inline]
+    pub fn record(&self) -> Option<Record<'a>> {
+        self.overlay.map_or_else(|| self.ledger.record(self.order), |overlay| overlay.record(self.order))
+    }
+
+    /// A participant's preceding transactions, to the requested depth.
+    #[must_use]
+    #[inline]
+    pub fn history(&self, part: Part) -> History<'a> {
+        let depth = usize::from(self.depth);
+        match self.overlay {
+            Some(overlay) => overlay.history(self.ledger, part, depth),
+            None => self.ledger.history(part, depth),
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! R-PROVISIONAL and R-CONFIRM: answers at a deadline, before the order is certain, and their confirmation or
+//! correction.
+//!
+//! **Why.** An entry is certain when every open stream has promised past it. After a crash, that takes a change of
+//! configuration. Some users prefer an answer at time stamp + D + the clock error, and a correction in the rare case
+//! that it was wrong. These answers come from an [`Overlay`], which numbers the entries known here in merge order, as
+//! if no smaller entry could still arrive. The rest of the protocol is unaffected.
+//! **Why errors are always noticed.** Only decided entries are answered, so this same server delivers each of them by
+//! R-DELIVER and compares the result. If it matches the prediction, the client gets CONFIRMED, otherwise the correct
+//! answer. If this server dies or installs a snapshot first, the client asks another, which answers once the place is certain.
+//! **A retry gets only a certain answer**, and so does a second copy of a request. So no two servers or incarnations
+//! ever answer one request provisionally, and confirmations cannot be confused.
+//! **Invariants**, asserted in release: a provisionally answered entry is never cut off or skipped.
+//! **Limits**: [`Settings::provisional_max`](crate::protocol::replica::Settings) entries. No provisional answers are given while
+//! the clock is untrusted, while D is unknown or at its ceiling, or while the oldest has waited longer than
+//! [`PATIENCE`] times D, which means that nothing is being decided.
+//! **Not here**: predicting the numbers ([`crate::protocol::ledger::Overlay`]); D (`bound`).
+use super::answer::{Answer, Standing};
+use super::in_flight::{AnswerState, RequestKey};
+use crate::protocol::ledger::{Outcome, Overlay};
+use crate::protocol::log::stream::Next;
+use crate::protocol::replica::{Core, Insurance, Now, Outbox};
+use crate::types::{LocalTime, OrderNo, ServerId, Span, Timestamp};
+use crate::wire::frame::Since;
+
+/// Provisional answers stop when the oldest has waited for this multiple of D.
+const PATIENCE: u64 = 20;
+
+/// The insurance against a silent server that is currently in effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u64)]
+pub enum InForce {
+    /// None: all servers wait until it responds again.
+    Off = 0,
+    /// A majority goes on without it; answers are certain.
+    Quorum = 1,
+    /// Like `Quorum`, and clients get provisional answers at the deadline.
+    Deadline = 2,
+    /// Provisional answers are suspended because cluster time is not trusted here.
+    DeadlineWithoutClock = 3,
+    /// Provisional answers are suspended because D is unknown or at its ceiling.
+    DeadlineWithoutBound = 4,
+}
+
+impl InForce {
+    /// All of them, by number.
+    pub const ALL: [Self; 5] =
+        [Self::Off, Self::Quorum, Self::Deadline, Self::DeadlineWithoutClock, Self::DeadlineWithoutBound];
+
+    /// The word in `ordain status`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Quorum => "quorum",
+            Self::Deadline => "deadline",
+            Self::DeadlineWithoutClock => "deadline_without_clock",
+            Self::DeadlineWithoutBound => "deadline_without_bound",
+        }
+    }
+}
+
+impl<W: Copy> Core<W> {
+    /// The insurance currently in effect.
+    #[must_use]
+    pub fn in_force(&self, now: Now) -> InForce {
+        if self.bound().is_none() {
+            return InForce::Off;
+        }
+        let is_measured = self.settings.insurance == Insurance::Measured;
+        match self.overlay {
+            None => InForce::Quorum,
+            Some(_) if !self.trusts_clock(now) => InForce::DeadlineWithoutClock,
+            Some(_) if is_measured && self.is_at_ceiling() => InForce::DeadlineWithoutBound,
+            Some(_) => InForce::Deadline,
+        }
+    }
+
+    /// Applies R-PROVISIONAL to as many entries as possible. Returns the next deadline.
+    pub(crate) fn answer_early(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        if self.overlay.is_none() || !self.is_member() || self.in_force(now) != InForce::Deadline {
+            return LocalTime::NEVER;
+        }
+        let Some(mut overlay) = self.overlay.take() else { return LocalTime::NEVER };
+        let again = self.foresee(now, &mut overlay, out);
+        self.overlay = Some(overlay);
+        again
+    }
+
+    #[inline(never)]
+    fn foresee(&mut self, now: Now, overlay: &mut Overlay, out: &mut impl Outbox<W>) -> LocalTime {
+        let patience = Span::new(self.bound().unwrap_or_default().get() + self.settings.eps.get());
+        // Unread input may hold a smaller entry, so use the time at which all input had been read.
+        let unread = now.local.since(now.heard);
+        let clock = Timestamp::new(now.clock.get().saturating_sub(unread.get()));
+        while let Some((row, ts)) = self.next_known() {
+            let server = self.streams[row].id.server;
+            if overlay.last().is_some_and(|last| (ts, server) < last.place) {
+                // A smaller entry arrived late, so earlier answers are wrong. Give no more until R-CONFIRM has
+                // corrected them.
+                return LocalTime::NEVER;
+            }
+            let due = ts.plus(patience);
+            if clock < due {
+                return now.local.plus(due.since(clock));
+            }
+            let oldest = overlay.first().map_or(ts, |first| first.place.0);
+            let is_stuck = now.clock.since(oldest).get() > patience.get().saturating_mul(PATIENCE);
+            if is_stuck || !self.is_decided(row, self.streams[row].unforeseen().0) {
+                return LocalTime::NEVER;
+            }
+            let Some((entry, next)) = self.streams[row].unforeseen_entry() else { return LocalTime::NEVER };
+            let share = self.streams.id_share(row, self.streams[row].unforeseen().0);
+            let (frame, offset) = self.streams[row].unforeseen();
+            let since = self.streams[row].store.bytes(frame).and_then(|bytes| Since::at(bytes, offset));
+            if since.is_some_and(|since| !overlay.can_tell(&self.ledger, since)) {
+                return LocalTime::NEVER;
+            }
+            let Some(outcome) = overlay.foresee(&self.ledger, &entry, share, server) else {
+                return LocalTime::NEVER;
+            };
+            let key = RequestKey { principal: entry.principal, session: entry.session, request: entry.request };
+            self.streams[row].foresee(next);
+            if let Outcome::Numbered(order) = outcome
+                && self.streams.is_awaited(self.streams[row].id, ts)
+            {
+                self.tell_early(overlay, key, order, out);
+            }
+        }
+        LocalTime::NEVER
+    }
+
+    /// The smallest entry, by (time stamp, server), that is neither delivered nor predicted. As in R-DELIVER, there is
+    /// none while a closed stream lacks a frame.
+    fn next_known(&self) -> Option<(usize, Timestamp)> {
+        let mut best: Option<(Timestamp, ServerId, usize)> = None;
+        for (row, stream) in self.streams.live().iter().enumerate() {
+            match stream.next_unforeseen() {
+                Next::Entry(ts) => {
+                    let candidate = (ts, stream.id.server, row);
+                    best = Some(best.map_or(candidate, |best| best.min(candidate)));
+                }
+                Next::Lacking => return None,
+                Next::Nothing => {}
+            }
+        }
+        best.map(|(ts, _, row)| (row, ts))
+    }
+
+    fn tell_early(&mut self, overlay: &mut Overlay, key: RequestKey, order: OrderNo, out: &mut impl Outbox<W>) {
+        let instance = self.instance();
+        let Some(waiting) = self.inflight.find(&key) else {
+            panic!("own entry of request {} is missing from the in-flight table", key.request);
+        };
+        let Some(waiter) = waiting.waiter.filter(|_| waiting.told == AnswerState::Nothing) else { return };
+        waiting.told = AnswerState::Provisionally;
+        let depth = waiting.depth;
+        let grant = self.flow.grant(waiting.share);
+        overlay.tell_last();
+        let (standing, ledger) = (Standing::Provisional, &self.ledger);
+        out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: Some(overlay) });
+        self.counters.answered += 1;
+        self.counters.provisional += 1;
+    }
+
+    /// R-CONFIRM: compares a delivered entry with the prediction. Returns true if its client got a correct provisional
+    /// answer: this entry and all numbered entries before it came in the predicted order, with the predicted outcomes.
+    #[inline]
+    pub(crate) fn was_foreseen(&mut self, place: (Timestamp, ServerId), outcome: Outcome) -> bool {
+        let Some(overlay) = self.overlay.as_deref_mut() else { return false };
+        let Some(first) = overlay.first().copied() else { return false };
+        assert!(
+            place <= first.place,
+            "{place:?} is delivered, and {:?} before it was not, though decided",
+            first.place
+        );
+        if (first.place, first.outcome) == (place, outcome) {
+            overlay.settle();
+            return first.told;
+        }
+        // A smaller entry arrived late. If it uses no number, the provisional answers remain correct.
+        if first.place == place || matches!(outcome, Outcome::Numbered(_)) {
+            self.counters.misorders += 1;
+            self.forget_foreseen();
+        }
+        false
+    }
+
+    /// Discards all predictions. Clients with provisional answers get the correct ones on delivery.
+    pub(crate) fn forget_foreseen(&mut self) {
+        if let Some(overlay) = self.overlay.as_deref_mut() {
+            overlay.clear();
+            self.streams.forget_foreseen();
+        }
+    }
+}

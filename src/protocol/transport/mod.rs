@@ -1,0 +1,256 @@
+//! The paths to all peers: sends and answers probes, and splits datagrams that are too large.
+//!
+//! **Why here.** Every message to a peer goes through [`Core::send`], so no other code needs to know about sizes. A
+//! datagram that is too large for a path (an existing frame, a snapshot, a report) is sent in pieces. New frames are
+//! built and packed so that they fit every path whole.
+//! **Why smaller frames are not enough.** A frame has the same bytes for all servers, and a server that lacks one
+//! cannot continue.
+//! **Versions.** A peer that does not support [`Speaks::PATHS`] is sent no probes and no pieces.
+//! **Limits**: those of `path` and `pieces`. **Not here**: how a size is found (`path`).
+
+pub mod anti_replay;
+pub mod path_mtu;
+pub mod peer_addresses;
+pub(crate) mod reassembly;
+pub(crate) mod round_trip;
+use self::path_mtu::{LEAST, Path, Round};
+use self::reassembly::Pieces;
+use self::round_trip::PING_LEN;
+use super::replica::{Core, Event, Now, Outbox, Sender, Stamps, To};
+use crate::types::{LocalTime, SERVERS_MAX, ServerId};
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::header::HEADER_LEN_MAX;
+use crate::wire::path::{PARTS_MAX, PathMessage, Piece, Probe, Probed};
+use crate::wire::peer::{PeerMessage, messages};
+use crate::wire::{BodyWriter, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, Speaks, body_max};
+use alloc::boxed::Box;
+use alloc::vec;
+
+/// The longest body needs no more than the maximum number of pieces.
+const _: () = assert!(body_max(PAYLOAD_MAX).div_ceil(body_max(LEAST) - Piece::BEFORE) <= PARTS_MAX);
+
+/// All paths of a server.
+#[derive(Debug)]
+pub(super) struct Paths {
+    of: [Path; SERVERS_MAX],
+    /// Bit k: a datagram longer than [`LEAST`] went to place k since the last check.
+    used: u8,
+    /// The longest body that every peer can be sent whole.
+    whole: usize,
+    /// Bit k: the path to place k carries less than is configured.
+    narrow: u8,
+    /// When a probe is due.
+    due: LocalTime,
+    /// The number of datagrams split so far.
+    cut: u64,
+    pieces: Pieces,
+    scratch: Box<[u8]>,
+}
+
+impl Paths {
+    /// Allocates all its memory here.
+    pub(super) fn new(servers: usize, longest: usize, rng: &mut fastrand::Rng) -> Self {
+        let full = longest + OVERHEAD;
+        Self {
+            of: core::array::from_fn(|_| Path::new(full, rng.u64(..))),
+            used: 0,
+            whole: longest,
+            narrow: 0,
+            due: LocalTime::NEVER,
+            cut: 0,
+            // Another server's datagrams may be longer than this one's.
+            pieces: Pieces::new(servers, body_max(PAYLOAD_MAX)),
+            scratch: vec![0; longest].into_boxed_slice(),
+        }
+    }
+
+    /// The number of bytes that `new` allocates.
+    pub(super) const fn memory(servers: usize, longest: usize) -> usize {
+        Pieces::memory(servers, body_max(PAYLOAD_MAX)) + longest
+    }
+
+    fn look_again(&mut self) {
+        self.due = self.of.iter().map(Path::due).min().unwrap_or(LocalTime::NEVER);
+        self.whole = self.of.iter().map(|path| body_max(path.carries())).min().unwrap_or_default();
+        let narrow = self.of.iter().enumerate().filter(|(_, path)| path.is_narrow());
+        self.narrow = narrow.fold(0, |bits, (place, _)| bits | (1 << place));
+    }
+}
+
+/// The destinations of a datagram, as a bit mask of places.
+fn bits(to: To, everybody_else: u8) -> u8 {
+    match to {
+        To::Others => everybody_else,
+        To::One(server) => 1 << server.place(),
+    }
+}
+
+impl<W: Copy> Core<W> {
+    /// The largest datagram that the path to a peer carries, as far as is known.
+    #[must_use]
+    pub fn carried_to(&self, server: ServerId) -> usize {
+        self.paths.of.get(server.place()).map_or(0, Path::carries)
+    }
+
+    /// The peers whose paths carry less than the configured size, as a bit mask of places.
+    #[must_use]
+    pub fn narrow_paths(&self) -> u8 {
+        self.paths.narrow
+    }
+
+    /// The maximum length of a broadcast body. It fits every path whole, unless a path is too narrow for a frame.
+    pub(super) fn room_for_all(&self) -> usize {
+        self.paths.whole.max(body_max(PAYLOAD_MIN)).min(self.settings.body_max)
+    }
+
+    /// The maximum length of a body for one peer.
+    pub(super) fn room_for(&self, server: ServerId) -> usize {
+        body_max(self.carried_to(server)).max(body_max(PAYLOAD_MIN)).min(self.settings.body_max)
+    }
+
+    /// The largest frame that fits such a body beside a header.
+    pub(super) fn frame_room(body: usize) -> usize {
+        body.saturating_sub(HEADER_LEN_MAX + 2 * HEAD_LEN)
+    }
+
+    fn speaks_of_paths(&self, server: ServerId) -> bool {
+        let peer = self.peers.get(server.place()).is_some_and(|peer| peer.speaks.1.has(Speaks::PATHS));
+        peer && self.settings.speaks.has(Speaks::PATHS)
+    }
+
+    /// Sends a body: whole where its path carries it, else in pieces.
+    pub(super) fn post(&mut self, to: To, body: &[u8], out: &mut impl Outbox<W>) {
+        if body.len() > body_max(LEAST) {
+            self.paths.used |= bits(to, self.everybody_else());
+        }
+        if body.len() <= self.paths.whole {
+            return out.datagram(to, self.sender(), body);
+        }
+        let places = bits(to, self.everybody_else());
+        for server in (0..self.settings.servers).filter_map(ServerId::from_place) {
+            if places & (1 << server.place()) == 0 {
+                continue;
+            }
+            let carried = body_max(self.carried_to(server));
+            if body.len() <= carried || !self.speaks_of_paths(server) {
+                out.datagram(To::One(server), self.sender(), body);
+            } else {
+                self.post_pieces(server, body, carried, out);
+            }
+        }
+    }
+
+    fn post_pieces(&mut self, to: ServerId, body: &[u8], carried: usize, out: &mut impl Outbox<W>) {
+        let parts = body.len().div_ceil(carried - Piece::BEFORE);
+        let narrow = |number: usize| u8::try_from(number).unwrap_or(u8::MAX);
+        self.paths.cut += 1;
+        self.counters.datagrams_cut += 1;
+        let (id, whole) = (self.paths.cut, u16::try_from(body.len()).unwrap_or(u16::MAX));
+        for part in 0..parts {
+            let bytes = body.get(Piece::place(part, parts, body.len())).unwrap_or_default();
+            let piece = Piece { id, part: narrow(part), parts: narrow(parts), whole, bytes };
+            self.say(to, &PathMessage::Piece(piece), out);
+        }
+    }
+
+    /// Sends a path message without splitting it.
+    pub(super) fn say(&mut self, to: ServerId, message: &PathMessage<'_>, out: &mut impl Outbox<W>) {
+        let mut scratch = core::mem::take(&mut self.paths.scratch);
+        let mut body = BodyWriter::new(&mut scratch);
+        let fits = message.put(&mut body);
+        assert!(fits.is_ok(), "a path's messages are no longer than datagrams may be");
+        out.datagram(To::One(to), self.sender(), body.bytes());
+        self.paths.scratch = scratch;
+    }
+
+    /// Schedules a probe if the sender is a new incarnation that supports probes.
+    pub(super) fn meet(&mut self, now: Now, from: &Sender) {
+        let known = self.peers.get(from.server.place()).is_some_and(|peer| peer.speaks.0 == from.incarnation);
+        if !known && self.settings.speaks.and(from.speaks).has(Speaks::PATHS) {
+            if let Some(path) = self.paths.of.get_mut(from.server.place()) {
+                path.met(now.local);
+            }
+            self.paths.look_again();
+        }
+    }
+
+    /// Sends the probes that are due. Returns when to look again.
+    pub(super) fn paths_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let used = core::mem::take(&mut self.paths.used);
+        if used == 0 && now.local < self.paths.due {
+            return self.paths.due;
+        }
+        for server in (0..self.settings.servers).filter_map(ServerId::from_place) {
+            let place = server.place();
+            if !self.speaks_of_paths(server) {
+                continue;
+            }
+            if used & (1 << place) != 0 {
+                self.paths.of[place].used(now.local);
+            }
+            let Some(Round { first, sizes }) = self.paths.of[place].round(now.local) else { continue };
+            let trip = self.farthest(1 << place, now.local);
+            self.paths.of[place].allow_for(trip);
+            for (at, size) in (0..).zip(sizes.as_slice()) {
+                let padding = body_max(usize::from(*size)).saturating_sub(Probe::BODY_MIN);
+                self.counters.probes_sent += 1;
+                self.say(server, &PathMessage::Probe(Probe { nonce: first.wrapping_add(at), padding }), out);
+            }
+        }
+        self.paths.look_again();
+        self.paths.due
+    }
+
+    /// Handles a probe, a probe's reply, or a piece. Returns true if a reassembled datagram proves its sender alive.
+    #[inline(never)]
+    pub(super) fn path_datagram(
+        &mut self,
+        now: Now,
+        from: Sender,
+        stamps: Stamps,
+        body: &[u8],
+        out: &mut impl Outbox<W>,
+    ) -> bool {
+        match messages(body).next() {
+            Some(Ok(PeerMessage::Path(PathMessage::Probe(Probe { nonce, .. })))) => {
+                let bytes = u32::try_from(body.len() + OVERHEAD).unwrap_or(u32::MAX);
+                self.say(from.server, &PathMessage::Probed(Probed { nonce, bytes }), out);
+            }
+            Some(Ok(PeerMessage::Path(PathMessage::Probed(probed)))) => self.probed(now, from.server, probed, out),
+            Some(Ok(PeerMessage::Path(PathMessage::Piece(piece)))) => {
+                let Some(whole) = self.paths.pieces.take(from.server, from.incarnation, &piece) else { return false };
+                // Nested pieces violate the protocol, and would allow unbounded recursion.
+                let is_plain = !PathMessage::is_all_of(whole.body());
+                let lives = is_plain && self.datagram(now, from, stamps, whole.body(), out);
+                self.counters.messages_refused += u64::from(!is_plain);
+                self.paths.pieces.give_back(whole);
+                return lives;
+            }
+            _ => self.counters.messages_refused += 1,
+        }
+        false
+    }
+
+    fn probed(&mut self, now: Now, from: ServerId, probed: Probed, out: &mut impl Outbox<W>) {
+        let bytes = usize::try_from(probed.bytes).unwrap_or(usize::MAX);
+        if bytes == PING_LEN {
+            return self.pinged(now, from, probed.nonce);
+        }
+        let Some(path) = self.paths.of.get_mut(from.place()) else { return };
+        let before = path.carries();
+        let is_news = path.came(probed.nonce, bytes, now.local);
+        let carries = path.carries();
+        self.paths.look_again();
+        if carries != before {
+            self.streams.limit_frames(Self::frame_room(self.room_for_all()));
+        }
+        if carries < before {
+            // The large datagrams were lost. Resend their frames, now in pieces.
+            self.copies.anew(self.settings.me, from);
+        }
+        if is_news {
+            let configured = self.settings.body_max + OVERHEAD;
+            out.event(Event::PathCarries { server: from, bytes: carries, configured });
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The setting `read.allowed`: which principal may read what.
+//!
+//! `all`: every principal reads everything. `audit=all, shard-12=12, billing=7+100..199`: `audit` reads everything, the other
+//! two read the records of the participants named, and no other principal reads anything. `local` always reads everything,
+//! because its key follows from the cluster key.
+//!
+//! **Why the operator names the participants.** Any principal can order a transaction for any participant, so having used a
+//! participant shows no right to it.
+//! **Limits**: [`RANGES_MAX`] ids and ranges together. **Not here**: the refusal (`readers`).
+use std::ops::RangeInclusive;
+
+use super::value::{Field, Value};
+use crate::keys::LOCAL;
+use crate::protocol::ledger::Ledger;
+use crate::server::messages::Reading;
+use crate::types::{NodeId, Principal};
+use crate::wire::auth::principal_id;
+use crate::wire::records::{Lookup, Query};
+
+/// Most ids and ranges of all principals together.
+pub const RANGES_MAX: usize = 4_096;
+const EVERYTHING: RangeInclusive<u32> = 0..=u32::MAX;
+
+/// The participants that each principal may read, sorted by principal. The default allows everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Allowed(Option<Vec<(Principal, RangeInclusive<u32>)>>);
+
+impl Allowed {
+    /// Reads the text of the setting.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        if text == "all" {
+            return Some(Self::default());
+        }
+        let mut ranges = Vec::new();
+        for one in text.split(',') {
+            let (name, ids) = one.split_once('=')?;
+            let principal = principal_id(name.trim()).ok()?;
+            for ids in ids.split('+') {
+                ranges.push((principal, range(ids.trim())?));
+            }
+        }
+        if ranges.len() > RANGES_MAX {
+            return None;
+        }
+        ranges.push((principal_id(LOCAL).ok()?, EVERYTHING));
+        ranges.sort_by_key(|(principal, _)| principal.get());
+        Some(Self(Some(ranges)))
+    }
+
+    /// Whether a principal may read this. A transaction that it may not read is refused and not called unknown: its Tx host
+    /// would conclude that it was never ordered.
+    pub(crate) fn permits(&self, principal: Principal, reading: Reading, ledger: &Ledger) -> bool {
+        let Some(all) = &self.0 else { return true };
+        let from_own = &all[all.partition_point(|(of, _)| of.get() < principal.get())..];
+        let own = &from_own[..from_own.partition_point(|(of, _)| *of == principal)];
+        let has = |id: NodeId| own.iter().any(|(_, ids)| ids.contains(&id.get()));
+        match reading {
+            Reading::Query(Query { lookup: Lookup::Participant(id, _), .. }) => has(id),
+            Reading::Query(Query { lookup: Lookup::Tx(tx), .. }) => {
+                let record = ledger.by_tx(tx).and_then(|order| ledger.record(order));
+                record.map_or(!own.is_empty(), |record| record.parts().any(|part| has(part.id)))
+            }
+            Reading::Query(Query { lookup: Lookup::Order(_), .. }) | Reading::Follow(_) => {
+                own.iter().any(|(_, ids)| *ids == EVERYTHING)
+            }
+        }
+    }
+}
+
+/// Reads `all`, `7` or `100..199`.
+fn range(text: &str) -> Option<RangeInclusive<u32>> {
+    if text == "all" {
+        return Some(EVERYTHING);
+    }
+    let (first, last) = text.split_once("..").unwrap_or((text, text));
+    Some(first.parse().ok()?..=last.parse().ok()?).filter(|ids| !ids.is_empty())
+}
+
+impl Field for Allowed {
+    fn from_value(value: &Value) -> Option<Self> {
+        let Value::Word(text) = value else { return None };
+        Self::parse(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_with_participants_are_taken() {
+        assert!(Allowed::parse("audit=all, shard-12 = 12,billing=7 + 100..199").is_some());
+        let long = format!("a=1{}", "+1".repeat(RANGES_MAX));
+        for wrong in ["", "own", "a", "a=", "=1", "a=1,", "a=1+", "a=9..1", "a=1..", "a=4294967296", "a b=1", &long] {
+            assert_eq!(Allowed::parse(wrong), None, "{wrong:?}");
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! The servers of a cluster: their addresses, and which of them runs on this host.
+//!
+//! **Invariants** of a checked list: 1, 3, 5 or 7 servers, ids 1..n in the order of their places, no address twice,
+//! addresses of one family.
+//! **Not here**: sockets (`engine`).
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use super::error::{ConfigFault, Faults, ValueSource};
+use super::schema::nearest;
+use super::value::{Kind, Value, Wrong, literal};
+use crate::engine::resolver::{Names, listed, resolve};
+use crate::server::startup::listen_addresses::is_here;
+use crate::types::{SERVERS_MAX, ServerId, Span};
+
+/// Where one server listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Server {
+    /// Its place; people see 1..n.
+    pub id: ServerId,
+    /// Its host: an address, or a name of one.
+    pub host: String,
+    /// Where the other servers reach it.
+    pub peer_port: u16,
+    /// Where clients reach it.
+    pub client_port: u16,
+}
+
+impl Server {
+    /// The address the other servers send to.
+    ///
+    /// # Errors
+    /// If the host's name has no address.
+    pub fn peer_address(&self) -> io::Result<SocketAddr> {
+        resolve(&self.host, self.peer_port)
+    }
+
+    /// The address clients send to.
+    ///
+    /// # Errors
+    /// If the host's name has no address.
+    pub fn client_address(&self) -> io::Result<SocketAddr> {
+        resolve(&self.host, self.client_port)
+    }
+}
+
+/// How long a name service may take to answer before its names count as having no address yet.
+pub const NAMES_PATIENCE: Span = Span::secs(3);
+
+/// Resolves all servers' addresses at one of their ports, by place. One failed lookup does not affect the others.
+#[must_use]
+pub fn addresses(servers: &[Server], port: impl Fn(&Server) -> u16) -> Vec<io::Result<SocketAddr>> {
+    names(servers, port).all(NAMES_PATIENCE)
+}
+
+/// The servers' hosts, each with one of its ports.
+pub(crate) fn names(servers: &[Server], port: impl Fn(&Server) -> u16) -> Names {
+    Names::new(servers.iter().map(|server| (server.host.clone(), port(server))))
+}
+
+const ONE_FAMILY: &str = "servers reach each other in one family only: give every host an IPv4 address, or every host an \
+                          IPv6 address";
+
+/// The cause and the fix, if names that were looked up have no family of addresses in common.
+pub(crate) fn mixed_families(names: &Names) -> Option<String> {
+    let only = |is_ipv6: bool| {
+        let has_only = |known: &[SocketAddr]| !known.is_empty() && known.iter().all(|at| at.is_ipv6() == is_ipv6);
+        let at = (0..SERVERS_MAX).find(|at| has_only(names.known(*at)))?;
+        Some(format!("server {} ({}) has only {}", at + 1, names.host(at), listed(names.known(at))))
+    };
+    Some(format!("IPv4 and IPv6 are mixed: {}, and {}; {ONE_FAMILY}", only(false)?, only(true)?))
+}
+
+/// Whether a host is written as an IPv6 address; `None` for a name.
+fn is_ipv6(host: &str) -> Option<bool> {
+    host.split('%').next()?.parse::<IpAddr>().ok().map(|address| address.to_canonical().is_ipv6())
+}
+
+/// Which server runs here: the one of `id`, or the only one whose address can be bound here.
+pub(crate) fn whoami(path: &Path, servers: &[Server], id: Option<u8>) -> Result<ServerId, Faults> {
+    if let Some(id) = id {
+        let found = servers.iter().find(|server| server.id.id() == id);
+        let missing = || ConfigFault::NoSuchId { path: path.to_owned(), id, servers: servers.len() };
+        return Ok(found.map(|server| server.id).ok_or_else(missing)?);
+    }
+    let (mut here, mut unresolved, mut names) = (Vec::new(), None, names(servers, |_| 0));
+    for (server, address) in servers.iter().zip(names.all(NAMES_PATIENCE)) {
+        match address {
+            Ok(_) if names.known(server.id.place()).iter().copied().any(is_here) => here.push(server.id),
+            Ok(_) => {}
+            Err(source) => {
+                let (id, host) = (server.id.id(), server.host.clone());
+                unresolved = Some(ConfigFault::Resolve { path: path.to_owned(), id, host, source });
+            }
+        }
+    }
+    match here[..] {
+        [] => Err(unresolved.unwrap_or_else(|| ConfigFault::NotHere(path.to_owned())).into()),
+        [id] => Ok(id),
+        _ => {
+            let ids: Vec<String> = here.iter().map(ToString::to_string).collect();
+            Err(ConfigFault::Several { path: path.to_owned(), ids: ids.join(", ") }.into())
+        }
+    }
+}
+
+const KEYS: [(&str, Kind); 4] = [
+    ("id", Kind::Count { min: 1, max: SERVERS_MAX as u64, unit: "(server)" }),
+    ("host", Kind::Host),
+    ("peer_port", Kind::Count { min: 1, max: 65_535, unit: "(port)" }),
+    ("client_port", Kind::Count { min: 1, max: 65_535, unit: "(port)" }),
+];
+
+/// One entry as written.
+struct Entry {
+    place: ValueSource,
+    /// In the order of [`KEYS`].
+    values: [Option<Value>; KEYS.len()],
+    /// Whether a value was present but invalid. It is then not also reported as missing.
+    wrong: bool,
+}
+
+/// One key of an entry: its name, its text (or the type it has instead), and where it is.
+pub(crate) type ServerKey = (String, Result<String, &'static str>, ValueSource);
+
+/// The entries as written, before they are checked.
+#[derive(Default)]
+pub(crate) struct ServerRows(Vec<Entry>);
+
+impl ServerRows {
+    /// Adds one `[[server]]`.
+    pub(crate) fn add(&mut self, place: ValueSource, keys: Vec<ServerKey>, faults: &mut Faults) {
+        let mut entry = Entry { place, values: [const { None }; KEYS.len()], wrong: false };
+        for (name, text, place) in keys {
+            let full = format!("server.{name}");
+            let Some((index, (_, kind))) = KEYS.iter().enumerate().find(|(_, (key, _))| *key == name) else {
+                let nearest = nearest(&name, KEYS.iter().map(|(key, _)| *key)).map(|key| format!("server.{key}"));
+                faults.push(ConfigFault::UnknownKey { place, key: full, nearest });
+                continue;
+            };
+            match text.map(|text| (kind.read(&text), text)) {
+                Ok((Ok(value), _)) => entry.values[index] = Some(value),
+                Ok((Err(why), text)) => {
+                    entry.wrong = true;
+                    faults.push(wrong_value(place, full, &text, kind, why));
+                }
+                Err(found) => {
+                    entry.wrong = true;
+                    faults.push(ConfigFault::Shape { place, key: full, found, expected: kind.allowed() });
+                }
+            }
+        }
+        self.0.push(entry);
+    }
+
+    /// Applies `--set server.N.key=value`, where `rest` is `N.key`.
+    pub(crate) fn set(&mut self, rest: &str, text: &str, faults: &mut Faults) {
+        let full = format!("server.{rest}");
+        let (id, name) = rest.split_once('.').unwrap_or((rest, ""));
+        let key = KEYS.iter().enumerate().skip(1).find(|(_, (key, _))| *key == name);
+        let number = id.parse().ok().map(Value::Number);
+        let entry = self.0.iter_mut().find(|entry| number.is_some() && entry.values[0] == number);
+        let (Some((index, (_, kind))), Some(entry)) = (key, entry) else {
+            let nearest = nearest(name, KEYS.iter().skip(1).map(|(key, _)| *key)).map(|key| format!("server.N.{key}"));
+            faults.push(ConfigFault::UnknownKey { place: ValueSource::Set, key: full, nearest });
+            return;
+        };
+        match kind.read(text) {
+            Ok(value) => entry.values[index] = Some(value),
+            Err(why) => faults.push(wrong_value(ValueSource::Set, full, text, kind, why)),
+        }
+    }
+
+    /// Returns the validated list, by place. Errors go to `faults`, and the list is then meaningless.
+    pub(crate) fn check(self, path: &Path, faults: &mut Faults) -> Vec<Server> {
+        let count = self.0.len();
+        if !matches!(count, 1 | 3 | 5 | 7) {
+            faults.push(ConfigFault::ServerCount { path: path.to_owned(), got: count });
+        }
+        let mut servers: Vec<Server> = Vec::with_capacity(count);
+        for entry in self.0 {
+            let Some((id, server)) = entry.server(faults) else { continue };
+            let twice = servers.iter().any(|other| other.id == server.id);
+            if twice || id > u64::try_from(count).unwrap_or(u64::MAX) {
+                let problem = if twice { "there twice" } else { "more than there are servers" };
+                faults.push(ConfigFault::ServerId { place: entry.place, id, problem, servers: count });
+                continue;
+            }
+            let is_mixed =
+                |other: &&Server| is_ipv6(&other.host).zip(is_ipv6(&server.host)).is_some_and(|(a, b)| a != b);
+            if let Some(other) = servers.iter().find(|other| is_ipv6(&other.host).is_some()).filter(is_mixed) {
+                let why = Wrong::Form(format!("IPv4 and IPv6 are mixed: server {} is at {}", other.id, other.host));
+                let (place, key, value) = (entry.place.clone(), "server.host".to_owned(), literal(&server.host));
+                let (allowed, mend) = ("an address of the same family, or a name".to_owned(), ONE_FAMILY.to_owned());
+                faults.push(ConfigFault::Value { place, key, value, why, allowed, mend });
+            }
+            let taken = |port: u16| {
+                let of = |other: &Server| other.peer_port == port || other.client_port == port;
+                servers.iter().any(|other| other.host == server.host && of(other))
+            };
+            let ports = [server.peer_port, server.client_port];
+            let own_clash = (ports[0] == ports[1]).then_some(ports[0]);
+            if let Some(port) = own_clash.or_else(|| ports.into_iter().find(|port| taken(*port))) {
+                let (id, host) = (server.id.id(), server.host.clone());
+                faults.push(ConfigFault::Port { place: entry.place, id, host, port });
+            }
+            servers.push(server);
+        }
+        servers.sort_by_key(|server| server.id);
+        servers
+    }
+}
+
+impl Entry {
+    /// The server and its id as written, if everything is there.
+    fn server(&self, faults: &mut Faults) -> Option<(u64, Server)> {
+        let absent = KEYS.iter().zip(&self.values).find(|(_, value)| value.is_none());
+        if let Some(((key, _), _)) = absent {
+            if !self.wrong {
+                faults.push(ConfigFault::ServerKey { place: self.place.clone(), key });
+            }
+            return None;
+        }
+        let [Some(Value::Number(id)), Some(Value::Word(host)), Some(Value::Number(peer)), Some(Value::Number(client))] =
+            &self.values
+        else {
+            return None;
+        };
+        let server = Server {
+            id: ServerId::from_place(usize::try_from(id.checked_sub(1)?).ok()?)?,
+            host: host.clone(),
+            peer_port: u16::try_from(*peer).ok()?,
+            client_port: u16::try_from(*client).ok()?,
+        };
+        Some((*id, server))
+    }
+}
+
+fn wrong_value(place: ValueSource, key: String, text: &str, kind: &Kind, why: Wrong) -> ConfigFault {
+    let mend = "write an allowed value".to_owned();
+    ConfigFault::Value { place, key, value: literal(text), why, allowed: kind.allowed(), mend }
+}

@@ -1,0 +1,62 @@
+//! The settings that a server announces to its peers: which may differ, and what `ordain status` shows of them.
+//!
+//! **Not here**: which settings these are (`settings`), how a new value comes into force (`protocol::offers`).
+use super::SharedSettings;
+use super::schema::{Scope, find};
+use crate::protocol::replica::Differs;
+use crate::stats::metrics::{CHANGEABLE, Order};
+use crate::wire::peer::SETTINGS_MAX;
+use crate::wire::snapshot::LIMITS;
+
+/// For each of [`SharedSettings::pairs`], what happens if servers have different values.
+#[must_use]
+pub fn differences(shared: &SharedSettings) -> [Differs; SETTINGS_MAX] {
+    let (mut differ, mut limits) = ([Differs::Never; SETTINGS_MAX], 0..);
+    for (to, (name, _)) in differ.iter_mut().zip(shared.pairs()) {
+        *to = match find(name).map(|(_, setting)| setting.scope) {
+            Some(Scope::Told) => Differs::Freely,
+            // The settings table lists the limits in the same order as the ledger.
+            Some(Scope::Agreed) => Differs::Limit(limits.next().unwrap_or(usize::MAX)),
+            _ => Differs::Never,
+        };
+    }
+    differ
+}
+
+/// Publishes this server's offered settings as metrics. `order` publishes the ledger limits in force; all other
+/// settings are in force here at once.
+pub fn tell(shared: &SharedSettings, counts: &Order) {
+    for (at, key) in CHANGEABLE.iter().enumerate() {
+        let offered = shared.pairs().iter().find(|(name, _)| name == key).map_or(0, |(_, value)| *value);
+        counts.settings_offered[at].set(offered);
+        counts.settings_in_force[at].set(if at < LIMITS { 0 } else { offered });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::config::Config;
+    use crate::stats::file::Owner;
+
+    /// The ledger, the table of settings and the figures list the limits in one order.
+    #[test]
+    fn limits_of_the_ledger_are_found_by_their_places() {
+        const ONE: &str = "[[server]]\nid = 1\nhost = \"127.0.0.1\"\npeer_port = 7100\nclient_port = 7101\n";
+        let config = Config::parse(std::path::Path::new("ordain.toml"), ONE, &[]).unwrap();
+        let (shared, limits) = (config.shared(), config.ledger_limits().words());
+        let counts = Owner::<Order>::in_memory();
+        tell(&shared, &counts);
+        let differ = differences(&shared);
+        let mut seen = 0;
+        for ((name, value), differs) in shared.pairs().iter().zip(differ) {
+            if let Differs::Limit(at) = differs {
+                assert_eq!((CHANGEABLE[at], limits[at], counts.settings_offered[at].get()), (*name, *value, *value));
+                seen += 1;
+            }
+        }
+        assert_eq!(seen, LIMITS);
+        let of = |key| shared.names().iter().position(|name| *name == key).map(|at| differ[at]);
+        assert_eq!((of("auth"), of("wire.payload")), (Some(Differs::Never), Some(Differs::Freely)));
+    }
+}

@@ -1,0 +1,278 @@
+//! Tracks which clients have proved their addresses. Every other address has an *account* of its traffic, which limits
+//! the replies to it.
+//!
+//! [`crate::wire::address_validation`] has the rules as a client sees them.
+//!
+//! **Why two tables.** Anybody can replay a recorded datagram from many addresses. That fills only the table of accounts, and
+//! so pushes out no proof. A cookie needs no table: it is a keyed hash of principal, address and time.
+//! **Limits**: [`ROWS`] in each table. A client whose proof is pushed out proves again, which costs it one round trip.
+//! **Not here**: the datagrams that wait for a proof (`held`).
+use std::hash::{BuildHasher as _, RandomState};
+use std::net::SocketAddr;
+
+use crate::server::messages::Trust;
+use crate::types::{LocalTime, Principal, Span};
+
+/// Rows of each table, and of each set in it.
+const ROWS: usize = 4_096;
+const WAYS: usize = 8;
+/// A cookie is good in the period in which it was made, and in the next.
+pub(super) const COOKIE_PERIOD: Span = Span::secs(10);
+/// How long a proof holds, and from which age on the client is asked for a new one.
+const PROOF_TTL: Span = Span::secs(600);
+const RENEW_AFTER: Span = Span::secs(300);
+/// An account is reset after this long without a received datagram.
+const ACCOUNT_TTL: Span = Span::secs(60);
+/// Maximum ratio of the bytes sent to an unproved address to the bytes received from it.
+const FACTOR: u64 = 3;
+/// Datagrams a second that all unproved addresses together may get beyond their accounts.
+const RESERVE: u32 = 256;
+
+/// A principal at an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Caller {
+    pub(super) address: SocketAddr,
+    pub(super) principal: Principal,
+}
+
+/// Whether a caller has answered a CHALLENGE.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ProofAge {
+    Missing,
+    Fresh,
+    /// The proof is still valid, but due for renewal.
+    Ageing,
+}
+
+/// What a hash is for. No hash says anything about one for another purpose.
+#[derive(Clone, Copy, Hash)]
+enum Purpose {
+    Cookie { period: u64 },
+    Proved,
+    Ordered,
+    Account,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Traffic {
+    datagrams: u64,
+    bytes: u64,
+}
+
+impl Traffic {
+    const fn with(self, len: usize) -> Self {
+        Self { datagrams: self.datagrams + 1, bytes: self.bytes + len as u64 }
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Account {
+    came: Traffic,
+    went: Traffic,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Row<T> {
+    hash: u64,
+    principal: Principal,
+    until: LocalTime,
+    value: T,
+}
+
+/// Rows that expire, found by a keyed hash.
+struct Table<T> {
+    sets: Box<[[Row<T>; WAYS]]>,
+    evicted: u64,
+}
+
+impl<T: Copy + Default> Table<T> {
+    fn new() -> Self {
+        Self { sets: vec![[Row::default(); WAYS]; ROWS / WAYS].into_boxed_slice(), evicted: 0 }
+    }
+
+    fn set_of(hash: u64) -> usize {
+        usize::try_from(hash % (ROWS / WAYS) as u64).unwrap_or(0)
+    }
+
+    fn find(&mut self, hash: u64, now: LocalTime) -> Option<&mut Row<T>> {
+        self.sets[Self::set_of(hash)].iter_mut().find(|row| row.hash == hash && now < row.until)
+    }
+
+    /// Finds or makes a row, and keeps it for `ttl`. In a full set, the principal with the most rows loses its oldest.
+    fn keep(&mut self, hash: u64, principal: Principal, now: LocalTime, ttl: Span) -> &mut T {
+        let set = &mut self.sets[Self::set_of(hash)];
+        let at = set.iter().position(|row| row.hash == hash && now < row.until).unwrap_or_else(|| {
+            let of_others = |at: usize| set.iter().filter(|row| row.principal != set[at].principal).count();
+            let at = (0..WAYS).min_by_key(|&at| (now < set[at].until, of_others(at), set[at].until)).unwrap_or(0);
+            self.evicted += u64::from(now < set[at].until);
+            set[at] = Row { hash, principal, ..Row::default() };
+            at
+        });
+        set[at].until = now.plus(ttl);
+        &mut set[at].value
+    }
+}
+
+/// What one ingress knows of its clients' addresses.
+pub(super) struct Addresses {
+    secret: RandomState,
+    proofs: Table<()>,
+    accounts: Table<Account>,
+    reserve: u32,
+    refill_at: LocalTime,
+}
+
+impl Addresses {
+    pub(super) const BYTES: usize = ROWS * (size_of::<Row<()>>() + size_of::<Row<Account>>());
+
+    pub(super) fn new() -> Self {
+        let (secret, refill_at) = (RandomState::new(), LocalTime::default());
+        Self { secret, proofs: Table::new(), accounts: Table::new(), reserve: 0, refill_at }
+    }
+
+    fn hash(&self, purpose: Purpose, caller: Caller) -> u64 {
+        self.secret.hash_one((purpose, caller))
+    }
+
+    /// Rows that were pushed out before they expired.
+    pub(super) const fn evicted(&self) -> u64 {
+        self.proofs.evicted + self.accounts.evicted
+    }
+
+    /// The cookie that this caller must send back.
+    pub(super) fn cookie(&self, caller: Caller, now: LocalTime) -> u64 {
+        self.hash(Purpose::Cookie { period: now.get() / COOKIE_PERIOD.get() }, caller)
+    }
+
+    /// Takes a PROOF. Returns whether its cookie is good.
+    pub(super) fn prove(&mut self, caller: Caller, cookie: u64, now: LocalTime) -> bool {
+        let before = LocalTime::new(now.get().saturating_sub(COOKIE_PERIOD.get()));
+        let is_good = [now, before].into_iter().any(|then| self.cookie(caller, then) == cookie);
+        if is_good {
+            self.proofs.keep(self.hash(Purpose::Proved, caller), caller.principal, now, PROOF_TTL);
+        }
+        is_good
+    }
+
+    pub(super) fn proof(&mut self, caller: Caller, now: LocalTime) -> ProofAge {
+        match self.proofs.find(self.hash(Purpose::Proved, caller), now) {
+            None => ProofAge::Missing,
+            Some(row) if row.until.plus(RENEW_AFTER) <= now.plus(PROOF_TTL) => ProofAge::Ageing,
+            Some(_) => ProofAge::Fresh,
+        }
+    }
+
+    /// Credits a datagram of a client that answers no CHALLENGE.
+    pub(super) fn came(&mut self, caller: Caller, len: usize, now: LocalTime) {
+        let account = self.accounts.keep(self.hash(Purpose::Account, caller), caller.principal, now, ACCOUNT_TTL);
+        account.came = account.came.with(len);
+    }
+
+    /// Whether a datagram of `len` bytes may go to this caller. If so, it is accounted for.
+    pub(super) fn may_send(&mut self, caller: Caller, trust: Trust, len: usize, now: LocalTime) -> bool {
+        if trust == Trust::Proved {
+            return true;
+        }
+        let ordered = self.hash(Purpose::Ordered, caller);
+        if trust == Trust::Ordered {
+            self.proofs.keep(ordered, caller.principal, now, PROOF_TTL);
+            return true;
+        }
+        self.proofs.find(ordered, now).is_some()
+            || self.debit(caller, len, now)
+            || (trust == Trust::Reserve && self.draw_on_reserve(now))
+    }
+
+    fn debit(&mut self, caller: Caller, len: usize, now: LocalTime) -> bool {
+        let Some(row) = self.accounts.find(self.hash(Purpose::Account, caller), now) else { return false };
+        let (came, went) = (row.value.came, row.value.went.with(len));
+        let is_covered = went.datagrams <= came.datagrams || went.bytes <= FACTOR * came.bytes;
+        if is_covered {
+            // Extra datagrams within the byte limit are not counted, so the next request can still get its one reply.
+            row.value.went = Traffic { datagrams: went.datagrams.min(came.datagrams), ..went };
+        }
+        is_covered
+    }
+
+    fn draw_on_reserve(&mut self, now: LocalTime) -> bool {
+        if now >= self.refill_at {
+            (self.reserve, self.refill_at) = (RESERVE, now.plus(Span::secs(1)));
+        }
+        let has_some = self.reserve > 0;
+        self.reserve -= u32::from(has_some);
+        has_some
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(crate) const NOW: LocalTime = LocalTime::new(1 << 40);
+
+    pub(crate) fn caller(principal: u64, port: u16) -> Caller {
+        Caller { address: ([127, 0, 0, 1], port).into(), principal: Principal::new(principal) }
+    }
+
+    fn prove(addresses: &mut Addresses, caller: Caller, now: LocalTime) {
+        assert!(addresses.prove(caller, addresses.cookie(caller, now), now));
+    }
+
+    /// How many of a thousand datagrams may go.
+    fn sent(addresses: &mut Addresses, caller: Caller, trust: Trust, len: usize) -> usize {
+        (0..1_000).filter(|_| addresses.may_send(caller, trust, len, NOW)).count()
+    }
+
+    #[test]
+    fn cookie_is_good_for_one_caller_one_process_and_a_short_time() {
+        let (mut addresses, me) = (Addresses::new(), caller(1, 1));
+        let cookie = addresses.cookie(me, NOW);
+        assert!(!addresses.prove(caller(1, 2), cookie, NOW));
+        assert!(!addresses.prove(caller(2, 1), cookie, NOW));
+        assert!(!Addresses::new().prove(me, cookie, NOW));
+        assert!(!addresses.prove(me, cookie, NOW.plus(Span::secs(20))));
+        assert_eq!(addresses.proof(me, NOW), ProofAge::Missing);
+        assert!(addresses.prove(me, cookie, NOW.plus(COOKIE_PERIOD)));
+    }
+
+    #[test]
+    fn proof_is_renewed_before_it_expires() {
+        let (mut addresses, me) = (Addresses::new(), caller(1, 1));
+        prove(&mut addresses, me, NOW);
+        let ages = [Span::secs(299), RENEW_AFTER, PROOF_TTL].map(|age| addresses.proof(me, NOW.plus(age)));
+        assert_eq!(ages, [ProofAge::Fresh, ProofAge::Ageing, ProofAge::Missing]);
+        prove(&mut addresses, me, NOW.plus(Span::secs(301)));
+        assert_eq!(addresses.proof(me, NOW.plus(PROOF_TTL)), ProofAge::Fresh);
+    }
+
+    #[test]
+    fn neither_replays_nor_a_greedy_principal_push_out_a_proof() {
+        let (mut addresses, me, later) = (Addresses::new(), caller(1, 1), NOW.plus(Span::secs(1)));
+        prove(&mut addresses, me, NOW);
+        for port in 2..20_000 {
+            addresses.came(caller(1, port), 100, later);
+            prove(&mut addresses, caller(2, port), later);
+        }
+        assert_eq!(addresses.proof(me, later), ProofAge::Fresh);
+        assert!(addresses.evicted() > 30_000);
+    }
+
+    #[test]
+    fn unproved_address_gets_one_datagram_for_one_or_three_times_its_bytes() {
+        let (mut addresses, me) = (Addresses::new(), caller(1, 1));
+        assert_eq!(sent(&mut addresses, me, Trust::Unproved, 60), 0);
+        addresses.came(me, 1_000, NOW);
+        assert_eq!(sent(&mut addresses, me, Trust::Unproved, 100), 30);
+        addresses.came(me, 76, NOW);
+        assert_eq!(sent(&mut addresses, me, Trust::Unproved, 1_472), 1);
+        assert!(addresses.may_send(me, Trust::Ordered, 1_472, NOW));
+        assert_eq!(sent(&mut addresses, me, Trust::Unproved, 1_472), 1_000);
+    }
+
+    #[test]
+    fn all_addresses_share_one_reserve() {
+        let mut addresses = Addresses::new();
+        assert_eq!([1, 2].map(|port| sent(&mut addresses, caller(1, port), Trust::Reserve, 1_472)), [256, 0]);
+        assert!(addresses.may_send(caller(1, 2), Trust::Reserve, 1_472, NOW.plus(Span::secs(1))));
+    }
+}

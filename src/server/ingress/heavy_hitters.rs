@@ -1,0 +1,87 @@
+//! Tracks which principals fill the ring to the `order` role, so that a greedy client leaves slots for the others.
+//!
+//! **Why here.** Admission (`flow`) enforces shares, but it comes after that ring. A burst can fill the ring before
+//! anything is admitted, and a full ring would refuse the next client, however few requests it sends.
+//! **The rule.** A principal that sent more than a sixteenth of the last 32 to 64 KiB may not use the last eighth of the
+//! ring. Bytes count, not requests, or a flood of wide requests would make a modest neighbour look heavy.
+//! **Not here**: refusing (`ingress`).
+use crate::types::Principal;
+
+/// Number of counters. Principals whose digests have the same top bits share a counter.
+const COUNTS: usize = 256;
+/// When the total reaches this many bytes, all counters are halved.
+const REMEMBERED: usize = 64 << 10;
+/// A principal is a heavy sender if it sent more than one in this many bytes.
+const MANY: usize = 16;
+/// One in this many ring slots is reserved for the other principals.
+pub(crate) const LEFT: usize = 8;
+
+/// The bytes that came recently, by principal.
+#[derive(Debug)]
+pub(crate) struct Crowd {
+    counts: [usize; COUNTS],
+    all: usize,
+}
+
+impl Crowd {
+    pub(crate) const fn new() -> Self {
+        Self { counts: [0; COUNTS], all: 0 }
+    }
+
+    /// Counts a datagram's body of `len` bytes. Returns whether its principal is a heavy sender.
+    #[inline]
+    pub(crate) fn note(&mut self, principal: Principal, len: usize) -> bool {
+        if self.all >= REMEMBERED {
+            self.counts.iter_mut().for_each(|count| *count /= 2);
+            self.all = self.counts.iter().sum();
+        }
+        self.counts[counter_of(principal)] += len;
+        self.all += len;
+        self.is_heavy(principal)
+    }
+
+    /// Whether a principal is a heavy sender.
+    pub(crate) fn is_heavy(&self, principal: Principal) -> bool {
+        self.counts[counter_of(principal)] > self.all / MANY
+    }
+}
+
+fn counter_of(principal: Principal) -> usize {
+    usize::from(principal.get().to_be_bytes()[0])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn principal(top: u8) -> Principal {
+        Principal::new(u64::from(top) << 56 | 1)
+    }
+
+    #[test]
+    fn who_asks_for_much_is_told_from_who_asks_for_little() {
+        let mut crowd = Crowd::new();
+        for round in 0..10_000_u32 {
+            let is_greedy = crowd.note(principal(1), 50);
+            assert!(is_greedy, "round {round}");
+            if round % 50 == 49 {
+                assert!(!crowd.note(principal(2), 50), "round {round}");
+            }
+        }
+    }
+
+    #[test]
+    fn who_sends_small_requests_beside_wide_ones_is_not_heavy() {
+        let mut crowd = Crowd::new();
+        for round in 0..10_000 {
+            assert!(crowd.note(principal(1), 4 * 300) && !crowd.note(principal(2), 50), "round {round}");
+        }
+    }
+
+    #[test]
+    fn nobody_stands_out_of_a_hundred_that_ask_alike() {
+        let mut crowd = Crowd::new();
+        let greedy = (0..10_000_u32).filter(|at| crowd.note(principal(u8::try_from(at % 100).unwrap()), 50));
+        assert!(greedy.filter(|at| *at > 200).count() == 0);
+    }
+}

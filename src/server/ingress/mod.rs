@@ -1,0 +1,517 @@
+//! The `ingress` role owns a client socket. It authenticates, parses and forwards requests, and packs the replies.
+//!
+//! **Why.** Clients have their own socket, so a flood of requests cannot displace a peer's frames. Unauthenticated data
+//! reaches no parser. Answers to one client share datagrams, since a datagram costs the same whatever its size.
+//! **Invariants**: nothing unauthenticated is answered; every answer is sealed for the principal that asked, and
+//! checked against the send limit of its address (`addresses`).
+//! **Limits**: [`LOOKS_MAX`] status queries per turn. [`OPEN_MAX`] datagrams under construction; beyond that, the
+//! oldest is sent early. A request that fits neither the ring to `order` nor the `backlog` is refused as `overloaded`.
+//! There is room to refuse every request that a worker reads between two turns.
+//! **Not here**: processing and admitting requests (`order`).
+//!
+//! **Budget**: 400 instructions an entry to read its request and pack its answer (`bench/budget.rs`).
+use std::hash::{BuildHasher as _, RandomState};
+use std::net::SocketAddr;
+
+use self::address_validation::{Addresses, Caller};
+use self::backlog::Backlog;
+use self::duplicates::Duplicates;
+use self::heavy_hitters::{Crowd, LEFT};
+use self::path_mtu::NarrowPaths;
+use self::query_quota::Inquiries;
+use self::reply_packer::{Packet, Packets};
+use self::unvalidated::Held;
+use super::key_rotation::{NewKeys, usage};
+use super::messages::{Done, Inquiry, MESSAGE_MAX, Outgoing, PageSlot, Reading, Reply, RequestSlot, Trust, Want};
+use crate::engine::backend::{Io, Received, SocketId};
+use crate::engine::link::Outlet;
+use crate::engine::ring::{Consumer, ring};
+use crate::engine::stop::Stop;
+use crate::engine::worker::{Now, Role, Turn};
+use crate::keys::LOCAL;
+use crate::keys::accepted::ClientKeys;
+use crate::keys::keyring::KeySlot;
+use crate::stats::digest::Digest;
+use crate::stats::file::Owner;
+use crate::stats::metrics;
+use crate::types::{Instance, LocalTime, Refusal, RequestNo, ServerId, Span};
+use crate::wire::address_validation::Challenge;
+use crate::wire::auth::{is_monitor, principal_id};
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::client::{Fault, REQUEST_HEAD_LEN, Refused, ToServer, parse_to_server};
+use crate::wire::status::{Look, STATE_HEAD_LEN, StateView};
+use crate::wire::stop::StopWord;
+use crate::wire::{BodyWriter, ClientEnvelope, DropReason, OVERHEAD, PAYLOAD_MAX, body_max};
+
+mod address_validation;
+mod authenticate;
+mod backlog;
+mod duplicates;
+pub(crate) mod heavy_hitters;
+mod path_mtu;
+mod query_quota;
+mod reply_packer;
+mod unvalidated;
+
+/// Memory for the proofs of clients' addresses, for narrow paths, and for recognising duplicates.
+pub const PROOF_BYTES: usize = Addresses::BYTES
+    + NarrowPaths::BYTES
+    + Duplicates::BYTES
+    + Held::BYTES
+    + DATAGRAMS * size_of::<(Reply, Challenge)>();
+/// Memory for datagrams that wait for room in the ring.
+pub const BACKLOG_BYTES: usize = Backlog::BYTES;
+/// How soon the role looks again for room in the ring, if no answer wakes it.
+const BACKLOG_POLL: Span = Span::micros(200);
+/// Maximum number of clients with a datagram under construction in one turn.
+pub const OPEN_MAX: usize = 32;
+/// Maximum datagram size for the reply to a retry that states no size limit. Every IPv6 path carries this size.
+const CAREFUL: u16 = 1_232;
+/// How long a client must claim a narrow path before it is reported. A stall can look like one for some seconds.
+const NARROW_FOR: Span = Span::secs(6);
+/// How long a stop word (the token that stops this server) is valid.
+const STOP_WORD_TTL: Span = Span::secs(10);
+/// Maximum number of status queries ([`crate::wire::status`]) answered in one turn.
+pub const LOOKS_MAX: usize = 8;
+/// Maximum number of datagrams that a worker reads between two turns, including some that arrive coalesced.
+const DATAGRAMS: usize = 256 + 64;
+/// Maximum number of messages taken from the ring in one turn.
+const TAKE_MAX: usize = 4_096;
+/// This program's version.
+const PROGRAM: [u16; 3] = [
+    number(env!("CARGO_PKG_VERSION_MAJOR")),
+    number(env!("CARGO_PKG_VERSION_MINOR")),
+    number(env!("CARGO_PKG_VERSION_PATCH")),
+];
+
+const fn number(digits: &str) -> u16 {
+    match u16::from_str_radix(digits, 10) {
+        Ok(number) => number,
+        Err(_) => u16::MAX,
+    }
+}
+
+/// Maximum number of refusals by ingress itself between two turns: one for each request that the datagrams can hold.
+#[must_use]
+pub const fn refusals_max(payload: usize) -> usize {
+    DATAGRAMS * (requests_max(body_max(payload)) + 1)
+}
+
+/// Maximum number of requests in a body of this length.
+const fn requests_max(body_len: usize) -> usize {
+    body_len / (HEAD_LEN + REQUEST_HEAD_LEN + 4)
+}
+
+/// Everything needed to create the role.
+#[derive(Debug)]
+pub struct IngressSetup {
+    /// Its first client socket. Each answer leaves through the socket at which its request came in.
+    pub socket: SocketId,
+    /// The keys of principals.
+    pub keys: ClientKeys,
+    /// Longest datagram.
+    pub payload_max: usize,
+    /// Client requests, to `order`.
+    pub asked: Outlet<RequestSlot>,
+    /// Replies to clients, from `order`.
+    pub told: Consumer<Outgoing>,
+    /// Requests to read the order.
+    pub inquiries: Outlet<Inquiry>,
+    /// How many of them one principal may have waiting.
+    pub queries_per_key: usize,
+    /// Pages for readers of the order.
+    pub sheets: Consumer<PageSlot>,
+    /// The role's metrics.
+    pub counts: Owner<metrics::Ingress>,
+    /// The data for status queries.
+    pub about: About,
+    /// Whether `order` has ended.
+    pub done: Done,
+    /// The stop signal. The role then ends once `order` has ended and all replies are sent.
+    pub stop: Stop,
+}
+
+/// The data with which this server answers operators' status queries.
+#[derive(Clone, Debug)]
+pub struct About {
+    /// Its id.
+    pub server: ServerId,
+    /// How many servers there are.
+    pub servers: usize,
+    /// When it began, in ns since 1970.
+    pub started_ns: u64,
+    /// Its metrics; `None` if it reports none.
+    pub digest: Option<Digest>,
+}
+
+impl About {
+    /// Encodes the reply to one status query into `to`. The reply is no longer than the query.
+    fn answer<'b>(&self, look: &Look, now: LocalTime, to: &'b mut [u8], figures: &mut [u8]) -> &'b [u8] {
+        let room = look.room.saturating_sub(STATE_HEAD_LEN).min(figures.len());
+        let len = self.digest.as_ref().map_or(0, |digest| digest.pack(&mut figures[..room]));
+        let state = StateView {
+            nonce: look.nonce,
+            server: self.server.id(),
+            servers: u8::try_from(self.servers).unwrap_or(0),
+            version: PROGRAM,
+            started_ns: self.started_ns,
+            now_ns: now.get(),
+            figures: &figures[..len],
+        };
+        let mut body = BodyWriter::new(to);
+        let fits = state.put(&mut body);
+        debug_assert!(fits.is_ok(), "no longer than the question, which fitted a datagram");
+        let len = body.len();
+        &to[..len]
+    }
+}
+
+/// The role.
+pub struct Ingress {
+    /// Bit k is set if a datagram has come in at the socket at place k.
+    sockets: u64,
+    keys: ClientKeys,
+    new_keys: NewKeys<Box<ClientKeys>>,
+    asked: Outlet<RequestSlot>,
+    crowd: Crowd,
+    told: Consumer<Outgoing>,
+    inquiries: Inquiries,
+    addresses: Addresses,
+    narrow_paths: NarrowPaths,
+    held: Held,
+    duplicates: Duplicates,
+    backlog: Backlog,
+    challenges: Vec<(Reply, Challenge)>,
+    sheets: Consumer<PageSlot>,
+    counts: Owner<metrics::Ingress>,
+    done: Done,
+    stop: Stop,
+    /// When the worker received the datagrams that it is passing to this role.
+    now: LocalTime,
+    /// A datagram has come since the last turn.
+    has_received: bool,
+    packets: Packets,
+    refusals: Vec<(Reply, Refused)>,
+    /// The sender of a STOP, which is due either a stop word or confirmation that the server is stopping.
+    stop_asked: Option<Reply>,
+    secret: u64,
+    about: About,
+    /// A client that reports that longer datagrams do not reach it, and when it first reported that.
+    narrow: Option<(SocketAddr, LocalTime)>,
+    looks: Vec<(Reply, Look)>,
+    /// Buffers for one status reply and for its metrics.
+    told_of: [Box<[u8]>; 2],
+}
+
+impl Ingress {
+    /// Creates the role and allocates all its memory.
+    #[must_use]
+    pub fn new(parts: IngressSetup) -> Self {
+        let IngressSetup { keys, payload_max, asked, told, inquiries, sheets, counts, about, done, stop, .. } = parts;
+        let packets = Packets::new(payload_max);
+        let refusals = Vec::with_capacity(refusals_max(payload_max));
+        let now = LocalTime::default();
+        let secret = RandomState::new().hash_one(0);
+        let (looks, told_of) =
+            (Vec::with_capacity(LOOKS_MAX), [0; 2].map(|_: u8| vec![0; PAYLOAD_MAX].into_boxed_slice()));
+        Self {
+            sockets: 0,
+            keys,
+            new_keys: ring(1).1,
+            asked,
+            told,
+            inquiries: Inquiries::new(inquiries, parts.queries_per_key),
+            addresses: Addresses::new(),
+            narrow_paths: NarrowPaths::new(),
+            held: Held::new(),
+            duplicates: Duplicates::new(),
+            backlog: Backlog::new(body_max(payload_max)),
+            challenges: Vec::with_capacity(DATAGRAMS),
+            sheets,
+            counts,
+            done,
+            stop,
+            now,
+            has_received: false,
+            packets,
+            refusals,
+            stop_asked: None,
+            crowd: Crowd::new(),
+            secret,
+            about,
+            narrow: None,
+            looks,
+            told_of,
+        }
+    }
+
+    /// Makes the role take reloaded keys from this ring.
+    pub(super) fn reloading(self, new_keys: NewKeys<Box<ClientKeys>>) -> Self {
+        Self { new_keys, ..self }
+    }
+
+    fn refuse(&mut self, reply: Reply, request: RequestNo, reason: Refusal, detail: u8) {
+        self.counts.turned_away[usize::from(reason.code()) - 1].add(1);
+        if self.refusals.len() == self.refusals.capacity() {
+            self.counts.client_out_full.add(1);
+            return;
+        }
+        let overloaded = reason == Refusal::Overloaded;
+        let retry_after_us = if overloaded { 5_000 } else { 0 };
+        self.refusals.push((reply, Refused { request, retry_after_us, reason, is_final: !overloaded, detail }));
+    }
+
+    fn body(&mut self, envelope: &ClientEnvelope, body: &[u8], from: Reply, came: LocalTime) {
+        if from.key == KeySlot::Old {
+            usage::note_old(envelope.principal, self.now, &self.counts);
+        }
+        let room = Some(from.room).filter(|room| *room > 0);
+        let Ok(mut messages) = parse_to_server(body, envelope.session) else {
+            self.counts.client_dropped[DropReason::Malformed.index()].add(1);
+            self.refuse(from, RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
+            return;
+        };
+        if is_monitor(from.principal) {
+            return messages.for_each(|(session, message)| self.monitor(Reply { session, ..from }, &message));
+        }
+        let is_heavy = self.crowd.note(from.principal, body.len());
+        while let Some((session, message)) = messages.next() {
+            let reply = Reply { session, ..from };
+            match message {
+                ToServer::Open(open) => self.open(reply, open.nonce, open.name),
+                ToServer::Request(request) => {
+                    if !request.retry && (room.is_some() || self.narrow.is_some()) {
+                        self.note_room(from.address, room);
+                    }
+                    if is_heavy && !self.asked.has_room(self.asked.ring().capacity() / LEFT) {
+                        self.refuse(reply, request.request, Refusal::Overloaded, 0);
+                        continue;
+                    }
+                    let pushed = self.asked.push_with(|slot| {
+                        slot.reply = reply;
+                        if request.retry && room.is_none_or(|room| room > CAREFUL) {
+                            // The first answer may have been lost because its datagram was too long.
+                            slot.reply.room = CAREFUL;
+                        }
+                        if request.retry {
+                            // The server that ordered it may be dead, and its answer may need many datagrams.
+                            slot.reply.trust = reply.trust.max(Trust::Reserve);
+                        }
+                        slot.want = Want::Place;
+                        slot.number = request.request.get();
+                        slot.at = came;
+                        slot.tx = request.tx;
+                        slot.depth = request.depth;
+                        slot.is_retry = request.retry;
+                        slot.since = messages.since();
+                        slot.instance = envelope.instance;
+                        slot.set_participants(request.participants.bytes());
+                    });
+                    if pushed.is_err() {
+                        self.refuse(reply, request.request, Refusal::Overloaded, 0);
+                    }
+                }
+                ToServer::Fault(fault) => {
+                    self.refuse(reply, fault.request, Refusal::Malformed, fault.fault.code());
+                }
+                // Nothing to free: a session takes no memory until one of its requests is ordered.
+                ToServer::Close => {}
+                ToServer::Stop(asked) => self.asked_to_stop(reply, asked.word),
+                ToServer::Look(look) => self.look(reply, look),
+                ToServer::End => self.end(reply),
+                ToServer::Query(query) => self.inquire(reply, envelope.instance, Reading::Query(query)),
+                ToServer::Follow(follow) => self.inquire(reply, envelope.instance, Reading::Follow(follow)),
+            }
+        }
+    }
+
+    /// A monitor may ask for the status, and for a session, which takes no memory and lets its requests be refused by name.
+    #[cold]
+    fn monitor(&mut self, reply: Reply, message: &ToServer<'_>) {
+        let request = match message {
+            ToServer::Look(look) => return self.look(reply, *look),
+            ToServer::Open(open) => return self.open(reply, open.nonce, open.name),
+            ToServer::Close | ToServer::End => return,
+            ToServer::Request(request) => request.request,
+            _ => RequestNo::default(),
+        };
+        self.refuse(reply, request, Refusal::Malformed, Fault::Monitor.code());
+    }
+
+    /// Records the size limit that a client states in a first attempt. In a retry, the limit may be only a precaution.
+    fn note_room(&mut self, address: SocketAddr, room: Option<u16>) {
+        match (room, self.narrow) {
+            (Some(room), Some((of, since))) if of == address && self.now.since(since) >= NARROW_FOR => {
+                self.counts.narrow_client_bytes.set(room.into());
+            }
+            (Some(_), None) => self.narrow = Some((address, self.now)),
+            (None, Some((of, _))) if of == address => self.narrow = None,
+            _ => {}
+        }
+    }
+
+    /// LOOK: only a holder of the cluster key or a monitor may query the server's state.
+    fn look(&mut self, reply: Reply, look: Look) {
+        if principal_id(LOCAL) != Ok(reply.principal) && !is_monitor(reply.principal) {
+            self.counts.client_dropped[DropReason::Principal.index()].add(1);
+        } else if self.looks.len() == LOOKS_MAX || look.room < STATE_HEAD_LEN {
+            self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
+        } else {
+            let room = look.room.min(self.packets.body_max - HEAD_LEN);
+            self.looks.push((reply, Look { room, ..look }));
+        }
+    }
+
+    /// OPEN: the digest of the name must equal the envelope's principal.
+    fn open(&mut self, reply: Reply, nonce: u64, name: &str) {
+        if principal_id(name) != Ok(reply.principal) {
+            self.counts.client_dropped[DropReason::Principal.index()].add(1);
+            return;
+        }
+        let pushed = self.asked.push_with(|slot| {
+            slot.reply = reply;
+            slot.want = Want::Open;
+            slot.number = nonce;
+            slot.at = self.now;
+            slot.set_participants(name.as_bytes());
+        });
+        if pushed.is_err() {
+            self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
+        }
+    }
+
+    /// STOP: needs the cluster key and a stop word that this process issued recently. One is answered per turn.
+    fn asked_to_stop(&mut self, reply: Reply, word: u64) {
+        if principal_id(LOCAL) != Ok(reply.principal) {
+            self.counts.client_dropped[DropReason::Principal.index()].add(1);
+            return;
+        }
+        if word != 0 && self.stop_word().wrapping_sub(word) < STOP_WORD_TTL.get() {
+            self.stop.request_with_all();
+        }
+        self.stop_asked = Some(reply);
+    }
+
+    /// The current stop word: the time plus a secret of this process.
+    const fn stop_word(&self) -> u64 {
+        self.now.get().wrapping_add(self.secret)
+    }
+
+    /// END: best effort. If the ring is full, the session expires by itself.
+    fn end(&mut self, reply: Reply) {
+        let pushed = self.asked.push_with(|slot| {
+            (slot.reply, slot.want, slot.at) = (reply, Want::End, self.now);
+            slot.set_participants(&[]);
+        });
+        self.counts.client_out_full.add(u64::from(pushed.is_err()));
+    }
+
+    fn inquire(&mut self, reply: Reply, instance: Instance, reading: Reading) {
+        if !self.inquiries.push(Inquiry { reply, instance, reading: Some(reading) }) {
+            self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
+        }
+    }
+
+    /// Sends each CHALLENGE in its own datagram. The send limit does not apply, because a CHALLENGE is hardly longer
+    /// than the shortest datagram.
+    fn send_challenges(&mut self, io: &mut dyn Io) -> usize {
+        let Self { packets, challenges, keys, counts, .. } = self;
+        let mut send = |packet: &mut Packet| packet.send(io, keys, counts);
+        let count = challenges.len();
+        for (reply, challenge) in challenges.drain(..) {
+            let mut bytes = [0; HEAD_LEN + Challenge::LEN];
+            let fits = challenge.put(&mut BodyWriter::new(&mut bytes));
+            debug_assert!(fits.is_ok(), "the memory is of its size");
+            packets.add(&reply, Instance::NONE, 0, &bytes, &mut send);
+            packets.send_all(&mut send);
+        }
+        count
+    }
+
+    fn tell_all(&mut self, io: &mut dyn Io) -> usize {
+        let stop_asked = self.stop_asked.take().map(|reply| {
+            let word = if self.stop.is_with_all() { 0 } else { self.stop_word().max(1) };
+            (reply, StopWord { word })
+        });
+        let Self { packets, told, sheets, refusals, keys, counts, now, about, looks, told_of, addresses, .. } = self;
+        counts.addresses_evicted.set(addresses.evicted());
+        let mut send = |packet: &mut Packet| {
+            let caller = Caller { address: packet.address, principal: packet.envelope.principal };
+            if packet.len > 0 && !addresses.may_send(caller, packet.trust, OVERHEAD + packet.len, *now) {
+                counts.unproved_withheld.add(1);
+                packet.len = 0;
+            }
+            packet.send(io, keys, counts);
+        };
+        let mut count = refusals.len() + looks.len();
+        let [message, figures] = told_of;
+        for (reply, look) in looks.drain(..) {
+            packets.add(&reply, Instance::NONE, 0, about.answer(&look, *now, message, figures), &mut send);
+        }
+        if let Some((reply, word)) = stop_asked {
+            let mut bytes = [0; MESSAGE_MAX];
+            let mut body = BodyWriter::new(&mut bytes);
+            let fits = word.put(&mut body);
+            debug_assert!(fits.is_ok(), "a STOP_WORD fits every slot");
+            packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
+        }
+        for (reply, refused) in refusals.drain(..) {
+            let mut bytes = [0; MESSAGE_MAX];
+            let mut body = BodyWriter::new(&mut bytes);
+            let fits = refused.put(&mut body);
+            debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
+            packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
+        }
+        let waiting = told.len() as u64;
+        counts.told_depth.set(waiting);
+        counts.told_high.raise(waiting);
+        count += told.pop_batch(TAKE_MAX, |slot| {
+            counts.answer_wait_ns.record(now.since(slot.at).get());
+            packets.add(&slot.reply, slot.instance, slot.grant, slot.message(), &mut send);
+        });
+        count += sheets.pop_batch(TAKE_MAX, |slot| {
+            packets.add(&slot.reply, slot.instance, 0, slot.message(), &mut send);
+        });
+        counts.told.add(count as u64);
+        packets.send_all(&mut send);
+        count
+    }
+}
+
+impl Role for Ingress {
+    fn name(&self) -> &'static str {
+        "ingress"
+    }
+
+    fn datagram(&mut self, now: Now, got: Received<'_>) {
+        (self.now, self.has_received) = (now.local, true);
+        self.sockets |= 1_u64.wrapping_shl(got.socket.get().into());
+        self.receive(got.data, got.from, got.socket);
+    }
+
+    fn may_have_work(&self) -> bool {
+        !(self.told.is_empty() && self.sheets.is_empty() && self.backlog.is_empty() && self.new_keys.is_empty())
+            || self.stop.is_requested()
+    }
+
+    fn turn(&mut self, now: Now, _: bool, io: &mut dyn Io) -> Turn {
+        // Most turns of a worker that also runs `order` are for a peer's datagram.
+        if !std::mem::take(&mut self.has_received) && !self.may_have_work() {
+            self.counts.told_depth.set(0);
+            return Turn::IDLE;
+        }
+        self.now = now.local;
+        self.new_keys.pop_batch(1, |new| self.keys.replace(new));
+        while let Some((client, bytes)) = io.narrow_path(self.sockets) {
+            self.narrow_paths.note(client.ip(), bytes, now.local);
+        }
+        let read = self.read_backlog();
+        self.asked.flush();
+        self.inquiries.flush();
+        let told = self.send_challenges(io) + self.tell_all(io);
+        if self.stop.is_requested() && self.done.is_set() && self.told.is_empty() && self.sheets.is_empty() {
+            return Turn::FINISHED;
+        }
+        Turn::new(told + read, if self.backlog.is_empty() { LocalTime::NEVER } else { now.local.plus(BACKLOG_POLL) })
+    }
+}

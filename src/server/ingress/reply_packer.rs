@@ -1,0 +1,193 @@
+//! Packs the messages to each client into datagrams, and seals them.
+//!
+//! **Limits**: [`OPEN_MAX`] datagrams under construction. **Not here**: how much an address may get (`addresses`).
+use std::net::SocketAddr;
+
+use super::OPEN_MAX;
+use crate::engine::backend::{Io, SocketId};
+use crate::keys::accepted::ClientKeys;
+use crate::keys::aes_mac;
+use crate::keys::keyring::KeySlot;
+use crate::server::messages::{Reply, Trust};
+use crate::stats::metrics;
+use crate::types::{Instance, Principal, SessionId};
+use crate::wire::bulk::{AesMac, Extras, Seal, pad};
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::client::put_session;
+use crate::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, PAYLOAD_MIN, body_max};
+
+/// A datagram under construction.
+pub(super) struct Packet {
+    pub(super) address: SocketAddr,
+    /// Where the first message's request came in. A client uses one address of a server at a time.
+    socket: SocketId,
+    pub(super) envelope: ClientEnvelope,
+    key: KeySlot,
+    generation: u8,
+    /// The highest trust level among the messages in this datagram.
+    pub(super) trust: Trust,
+    /// What the client can read, and what this server can.
+    extras: Extras,
+    offer: Extras,
+    session: SessionId,
+    /// The latest grant among the messages in this datagram.
+    grant: u16,
+    /// The longest body that reaches the client, and whether that is less than the configured size.
+    body_max: usize,
+    is_narrow: bool,
+    pub(super) len: usize,
+    bytes: Box<[u8]>,
+}
+
+/// The datagrams under construction in one turn.
+pub(super) struct Packets {
+    open: Vec<Packet>,
+    used: usize,
+    pub(super) body_max: usize,
+}
+
+impl Packet {
+    fn begin(&mut self, reply: &Reply, instance: Instance, longest: usize) {
+        (self.body_max, self.is_narrow) = (longest, false);
+        (self.address, self.key, self.trust) = (reply.address, reply.key, reply.trust);
+        self.envelope = ClientEnvelope { instance, principal: reply.principal, session: reply.session };
+        (self.session, self.extras, self.socket) = (reply.session, reply.extras, reply.socket.into());
+        (self.generation, self.grant, self.len) = (reply.generation, 0, 0);
+    }
+
+    /// Lowers the size limit to what the client's path carries. Every message fits the smallest possible limit.
+    fn narrow(&mut self, room: u16) {
+        let body = body_max(usize::from(room).max(PAYLOAD_MIN));
+        if room > 0 && body < self.body_max {
+            (self.body_max, self.is_narrow) = (body, true);
+        }
+    }
+
+    /// Gives a datagram that another one follows the full length, so that both leave in one batch.
+    fn fill_up(&mut self) {
+        if self.extras.reads_pad() && !self.is_narrow {
+            let mut body = BodyWriter::after(&mut self.bytes[ENVELOPE_LEN..], self.len);
+            pad(&mut body, self.body_max);
+            self.len = body.len();
+        }
+    }
+
+    /// Appends a message, preceded by a session switch if needed. Returns false if it does not fit.
+    #[inline(always)]
+    fn append(&mut self, session: SessionId, message: &[u8], body_max: usize) -> bool {
+        let Some(room) = self.bytes.get_mut(ENVELOPE_LEN + self.len..ENVELOPE_LEN + body_max) else { return false };
+        let mut body = BodyWriter::new(room);
+        let mut in_force = self.session;
+        let Some(([kind, aux, _, _], payload)) = message.split_first_chunk::<HEAD_LEN>() else { return true };
+        let put = put_session(&mut body, &mut in_force, session).and_then(|()| body.put_payload(*kind, *aux, payload));
+        if put.is_err() {
+            return false;
+        }
+        self.len += body.len();
+        self.session = in_force;
+        true
+    }
+
+    pub(super) fn send(&mut self, io: &mut dyn Io, keys: &mut ClientKeys, counts: &metrics::Ingress) {
+        if self.len == 0 {
+            return;
+        }
+        let Some(slot) = keys.slot_now(self.envelope.principal, self.key, self.generation) else {
+            self.len = 0;
+            return counts.invalid_key_withheld.add(1);
+        };
+        let key = keys.key(self.envelope.principal, slot);
+        let notice = Notice { grant: self.grant, ends_sessions: true };
+        let wants_aes = self.extras.wants_aes(self.len) && self.offer.wants_aes(self.len);
+        let aes = if wants_aes { keys.aes_key(self.envelope.principal, slot) } else { None };
+        counts.client_aes_tags.add(u64::from(aes.is_some()));
+        let seal = Seal { key: &key, aes: aes.map(|aes| aes as &dyn AesMac), offer: self.offer };
+        let len = seal.for_client(&mut self.bytes, &self.envelope, notice, self.len);
+        let mut fill = |buffer: &mut [u8]| {
+            buffer[..len].copy_from_slice(&self.bytes[..len]);
+            len
+        };
+        let sent = if self.is_narrow {
+            io.send_alone(self.socket, self.address, &mut fill)
+        } else {
+            io.send(self.socket, self.address, &mut fill)
+        };
+        if sent.is_err() {
+            counts.client_out_full.add(1);
+        }
+        self.len = 0;
+    }
+}
+
+impl Packets {
+    pub(super) fn new(payload_max: usize) -> Self {
+        let packet = || Packet {
+            address: Reply::default().address,
+            socket: SocketId::default(),
+            envelope: ClientEnvelope {
+                instance: Instance::NONE,
+                principal: Principal::default(),
+                session: SessionId::default(),
+            },
+            session: SessionId::default(),
+            key: KeySlot::Current,
+            generation: 0,
+            trust: Trust::Unproved,
+            grant: 0,
+            extras: Extras::default(),
+            offer: Extras::offer(aes_mac::is_accelerated()),
+            body_max: 0,
+            is_narrow: false,
+            len: 0,
+            bytes: vec![0; payload_max].into_boxed_slice(),
+        };
+        let open = (0..OPEN_MAX).map(|_| packet()).collect();
+        Self { open, used: 0, body_max: body_max(payload_max) }
+    }
+
+    #[inline]
+    pub(super) fn add(
+        &mut self,
+        reply: &Reply,
+        instance: Instance,
+        grant: u16,
+        message: &[u8],
+        send: &mut impl FnMut(&mut Packet),
+    ) {
+        let same = |packet: &Packet| {
+            packet.address == reply.address && packet.envelope.principal == reply.principal && packet.key == reply.key
+        };
+        let at = self.open[..self.used].iter().position(same).unwrap_or_else(|| {
+            if self.used == OPEN_MAX {
+                // Send the oldest datagram early and reuse its slot.
+                send(&mut self.open[0]);
+                self.open.rotate_left(1);
+                self.used -= 1;
+            }
+            self.open[self.used].begin(reply, instance, self.body_max);
+            self.used += 1;
+            self.used - 1
+        });
+        let packet = &mut self.open[at];
+        if instance != Instance::NONE {
+            packet.envelope.instance = instance;
+        }
+        packet.narrow(reply.room);
+        if !packet.append(reply.session, message, packet.body_max) {
+            packet.fill_up();
+            send(packet);
+            packet.begin(reply, instance, self.body_max);
+            packet.narrow(reply.room);
+            // A page of records was already sized to fit when it was built.
+            let fits = packet.append(reply.session, message, self.body_max);
+            debug_assert!(fits, "a message fits an empty datagram");
+        }
+        packet.trust = packet.trust.max(reply.trust);
+        packet.grant = if grant == 0 { packet.grant } else { grant };
+    }
+
+    pub(super) fn send_all(&mut self, send: &mut impl FnMut(&mut Packet)) {
+        self.open[..self.used].iter_mut().for_each(send);
+        self.used = 0;
+    }
+}

@@ -1,0 +1,104 @@
+//! Datagrams that wait until their sender has proved its address.
+//!
+//! **Why hold them.** The client need not send them again, so a proof costs it one round trip and no retry.
+//! **Limits**: [`DATAGRAMS_MAX`] and [`BYTES_MAX`]. Beyond them the oldest datagram is lost, and its client retries.
+use std::collections::VecDeque;
+
+use super::address_validation::{COOKIE_PERIOD, Caller};
+use crate::types::LocalTime;
+use crate::wire::PAYLOAD_MAX;
+
+const DATAGRAMS_MAX: usize = 1_024;
+const BYTES_MAX: usize = 256 << 10;
+
+struct Entry {
+    /// `None` once the datagram was released.
+    caller: Option<Caller>,
+    until: LocalTime,
+    len: usize,
+}
+
+/// The datagrams, oldest first.
+#[derive(Default)]
+pub(super) struct Held {
+    entries: VecDeque<Entry>,
+    bytes: VecDeque<u8>,
+    /// Room for one datagram in one piece.
+    whole: Vec<u8>,
+}
+
+impl Held {
+    pub(super) const BYTES: usize = DATAGRAMS_MAX * size_of::<Entry>() + BYTES_MAX + PAYLOAD_MAX;
+
+    pub(super) fn new() -> Self {
+        Self {
+            entries: VecDeque::with_capacity(DATAGRAMS_MAX),
+            bytes: VecDeque::with_capacity(BYTES_MAX),
+            whole: Vec::with_capacity(PAYLOAD_MAX),
+        }
+    }
+
+    /// Keeps a datagram. Returns how many that still waited had to make room for it.
+    pub(super) fn hold(&mut self, caller: Caller, datagram: &[u8], now: LocalTime) -> u64 {
+        let mut lost = 0;
+        while let Some(oldest) = self.entries.front() {
+            let waits = oldest.caller.is_some() && now < oldest.until;
+            if waits && self.entries.len() < DATAGRAMS_MAX && self.bytes.len() + datagram.len() <= BYTES_MAX {
+                break;
+            }
+            lost += u64::from(waits);
+            self.bytes.drain(..oldest.len);
+            self.entries.pop_front();
+        }
+        self.entries.push_back(Entry { caller: Some(caller), until: now.plus(COOKIE_PERIOD), len: datagram.len() });
+        self.bytes.extend(datagram);
+        lost
+    }
+
+    /// Hands a caller's datagrams to `take`, each once, in the order in which they came.
+    pub(super) fn release(&mut self, caller: Caller, now: LocalTime, mut take: impl FnMut(&[u8])) {
+        let mut start = 0;
+        for entry in &mut self.entries {
+            if entry.caller.take_if(|of| *of == caller).is_some() && now < entry.until {
+                self.whole.clear();
+                self.whole.extend(self.bytes.range(start..start + entry.len));
+                take(&self.whole);
+            }
+            start += entry.len;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::ingress::address_validation::tests::{NOW, caller};
+
+    fn released(held: &mut Held, port: u16, now: LocalTime) -> Vec<Vec<u8>> {
+        let mut all = Vec::new();
+        held.release(caller(1, port), now, |datagram| all.push(datagram.to_vec()));
+        all
+    }
+
+    #[test]
+    fn caller_gets_its_own_datagrams_once_and_not_late() {
+        let mut held = Held::new();
+        for (port, text) in [(1, "one"), (2, "other"), (1, "two")] {
+            assert_eq!(held.hold(caller(1, port), text.as_bytes(), NOW), 0);
+        }
+        assert_eq!(released(&mut held, 1, NOW), [b"one", b"two"]);
+        assert!(released(&mut held, 1, NOW).is_empty());
+        assert!(released(&mut held, 2, NOW.plus(COOKIE_PERIOD)).is_empty());
+    }
+
+    #[test]
+    fn oldest_make_room_and_are_counted() {
+        for (len, fit) in [(60, DATAGRAMS_MAX), (1_472, BYTES_MAX / 1_472)] {
+            let mut held = Held::new();
+            let all: Vec<_> = (0..2_000_u16).map(|number| number.to_le_bytes().repeat(len / 2)).collect();
+            let lost: u64 = all.iter().map(|datagram| held.hold(caller(1, 1), datagram, NOW)).sum();
+            assert_eq!(lost, (all.len() - fit) as u64);
+            assert_eq!(released(&mut held, 1, NOW), all[all.len() - fit..]);
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! Puts new keys and revocations in force while a server runs: on SIGHUP, or when `ordain key reload` hands them over.
+//!
+//! **How.** A thread of its own reads and checks the keys, because a disk or a peer may keep it waiting. `house` then
+//! derives what each role needs, and passes that through a ring. A role swaps it in, and neither allocates nor frees.
+//! **Invariants**: a reload that fails changes nothing, and is logged once. The instance file names a key before the
+//! server uses it, so a restart works after every step.
+//! **Limits**: one reading at a time, for at most [`PATIENCE`]; [`STUCK_MAX`] threads that never came back.
+//! **Not here**: which keys are refused ([`check`]), the socket ([`socket`]).
+use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+
+use tracing::{error, info, warn};
+
+use self::check::AskPeers;
+use self::socket::Listener;
+use super::config::Config;
+use super::config::schema::Auth;
+use super::startup::instance_file::{Memory, Remembered};
+use super::supervisor::metrics_view::Counts;
+use super::supervisor::sighup::{self, Hangups};
+use super::supervisor::stats_file::House;
+use crate::engine::clock;
+use crate::engine::link::{Outlet, link};
+use crate::engine::ring::Consumer;
+use crate::engine::wake::Bell;
+use crate::keys::accepted::{ClientKeys, PeerKeys};
+use crate::keys::digest::RingDigest;
+use crate::keys::keyring::{KeySlot, Keyring};
+use crate::keys::regular;
+use crate::types::{LocalTime, Span};
+
+pub(crate) mod check;
+pub(crate) mod socket;
+pub(crate) mod usage;
+
+/// How long reading and checking may take.
+const PATIENCE: Span = Span::secs(8);
+/// The most threads that may hang in a read. Further reloads are refused until one returns.
+const STUCK_MAX: usize = 4;
+/// How often a refused file is read again, to notice that it was put right.
+const READ_AGAIN: Span = Span::millis(500);
+
+/// A role's end of the ring that brings it new keys. It leaves in the slot what it no longer needs.
+pub(super) type NewKeys<K> = Consumer<Option<K>>;
+
+/// What a reading thread found.
+enum Found {
+    /// Keys that may be put in force.
+    Good(Box<Keyring>),
+    /// Why not, and the keys if they could be read.
+    Bad(String, Option<Box<Keyring>>),
+    /// The service manager handed the keys over at the start, and the server may not read the file itself.
+    Hidden,
+    /// What the refused file holds now. Nobody has asked to put it in force.
+    Now(Option<Box<Keyring>>),
+}
+
+enum Stage {
+    Idle,
+    /// Until when a thread may read.
+    Reading(Receiver<Found>, LocalTime),
+    /// The roles have yet to take the keys.
+    Passing,
+}
+
+/// The part of a reload that runs in `house`.
+pub(crate) struct Reload {
+    /// `None` in a cluster without keys.
+    path: Option<PathBuf>,
+    ring: Keyring,
+    /// Since when these keys are in force, and since when the old one among them is old.
+    since: LocalTime,
+    old_since: LocalTime,
+    to_order: Vec<Outlet<Option<PeerKeys>>>,
+    to_ingresses: Vec<Outlet<Option<Box<ClientKeys>>>>,
+    hangups: Hangups,
+    listener: Option<Listener>,
+    ask: Arc<AskPeers>,
+    stage: Stage,
+    /// The command that waits for the result.
+    asker: Option<UnixStream>,
+    stuck: Vec<Receiver<Found>>,
+    /// Why the file was refused, and what it held, until it is put right.
+    refused: Option<(String, Option<Box<Keyring>>)>,
+    read_again: LocalTime,
+    is_hidden: bool,
+}
+
+impl Reload {
+    pub(super) fn new(config: &Config, ring: &Keyring) -> Self {
+        Self::of_file((config.settings().cluster.auth == Auth::Keyed).then(|| config.key_path()), ring)
+    }
+
+    fn of_file(path: Option<PathBuf>, ring: &Keyring) -> Self {
+        Self {
+            path,
+            ring: ring.clone(),
+            since: LocalTime::NEVER,
+            old_since: LocalTime::default(),
+            to_order: Vec::new(),
+            to_ingresses: Vec::new(),
+            hangups: Hangups::default(),
+            listener: None,
+            ask: Arc::new(|_| Vec::new()),
+            stage: Stage::Idle,
+            asker: None,
+            stuck: Vec::new(),
+            refused: None,
+            read_again: LocalTime::default(),
+            is_hidden: false,
+        }
+    }
+
+    /// The ring to `order`, whose worker has this bell.
+    pub(super) fn link_order(&mut self, bell: &Bell) -> NewKeys<PeerKeys> {
+        let (outlet, end) = link(1, bell.waker());
+        self.to_order.push(outlet);
+        end
+    }
+
+    /// The ring to one more ingress.
+    pub(super) fn link_ingress(&mut self, bell: &Bell) -> NewKeys<Box<ClientKeys>> {
+        let (outlet, end) = link(1, bell.waker());
+        self.to_ingresses.push(outlet);
+        end
+    }
+
+    /// Accepts `ordain key reload` from now on, and checks new keys against those of the peers.
+    pub(crate) fn listen(&mut self, ask: Arc<AskPeers>) {
+        self.ask = ask;
+        self.listener = Listener::bind()
+            .inspect_err(|cause| warn!("no socket for `ordain key reload`: {cause}; only SIGHUP reloads this server"))
+            .ok();
+    }
+
+    /// Takes a reload one stage further, and publishes the keys and their use.
+    pub(super) fn look(
+        &mut self,
+        counts: &Counts,
+        memory: (&mut Memory, Remembered),
+        figures: &mut House,
+        now: LocalTime,
+    ) {
+        self.since = self.since.min(now);
+        match &self.stage {
+            Stage::Idle => self.begin(now),
+            Stage::Reading(thread, until) => match thread.try_recv() {
+                Err(TryRecvError::Empty) if now < *until => {}
+                found => {
+                    if let Stage::Reading(thread, _) = std::mem::replace(&mut self.stage, Stage::Idle) {
+                        self.stuck.extend(found.is_err().then_some(thread));
+                    }
+                    let late = || Found::Bad("reading it does not end; look at its disk".to_owned(), None);
+                    self.take(found.unwrap_or_else(|_| late()), memory, figures);
+                }
+            },
+            Stage::Passing => self.end(figures, now),
+        }
+        let house = figures.block();
+        usage::merge(&counts.ingresses, self.old_since, now, house);
+        house.key_age_ms.set(now.since(self.since).get() / 1_000_000);
+        house.key_file_refused.set(self.refused.is_some().into());
+    }
+
+    fn begin(&mut self, now: LocalTime) {
+        self.asker = self.listener.as_ref().and_then(Listener::accept);
+        if self.asker.is_some() {
+            sighup::raise();
+        }
+        let is_asked = self.hangups.came();
+        self.stuck.retain(|thread| matches!(thread.try_recv(), Err(TryRecvError::Empty)));
+        let is_due = self.refused.is_some() && !self.is_hidden && self.stuck.is_empty() && now >= self.read_again;
+        if !is_asked && !is_due {
+            return;
+        }
+        let Some(path) = self.path.clone() else { return self.answer(Ok("this cluster has no keys")) };
+        self.read_again = now.plus(READ_AGAIN);
+        let (ring, ask, asker) =
+            (self.ring.clone(), Arc::clone(&self.ask), self.asker.as_ref().map(UnixStream::try_clone));
+        let ((found, thread), house) = (channel(), std::thread::current());
+        let read = move || {
+            let keys = match asker {
+                Some(asker) => asker.and_then(|asker| socket::handed(&asker, &path)).map_err(|cause| bad(&cause)),
+                None => read_file(&path).map(|keys| (keys, false)),
+            };
+            let _too_late = found.send(match keys {
+                Err(Found::Hidden) => Found::Hidden,
+                keys if !is_asked => Found::Now(keys.ok().map(|(keys, _)| Box::new(keys))),
+                Ok((keys, true)) => Found::Good(Box::new(keys)),
+                Ok((keys, false)) => match check::check(&ring, &keys, &*ask) {
+                    Ok(()) => Found::Good(Box::new(keys)),
+                    Err(why) => Found::Bad(why.to_string(), Some(Box::new(keys))),
+                },
+                Err(found) => found,
+            });
+            house.unpark();
+        };
+        // Without a thread the channel closes, and that counts as a reading that does not end.
+        if self.stuck.len() < STUCK_MAX {
+            drop(std::thread::Builder::new().name("reload".to_owned()).spawn(read));
+        }
+        self.stage = Stage::Reading(thread, now.plus(PATIENCE));
+    }
+
+    fn take(&mut self, found: Found, (memory, saved): (&mut Memory, Remembered), figures: &mut House) {
+        match found {
+            Found::Good(ring) if *ring == self.ring => {
+                self.refused = None;
+                self.answer(Ok("keys are unchanged"));
+            }
+            Found::Good(ring) => match memory.follow_keys(&ring, &saved) {
+                Ok(()) => self.pass(*ring),
+                Err(cause) => {
+                    self.refuse(&format!("the instance file must name the new key first: {cause}"), Some(ring), figures)
+                }
+            },
+            Found::Bad(why, ring) => self.refuse(&why, ring, figures),
+            Found::Hidden => {
+                if !std::mem::replace(&mut self.is_hidden, true) && self.refused.is_none() {
+                    info!(
+                        "SIGHUP alone reloads no keys, since only root may read them: use `systemctl reload` for that"
+                    );
+                }
+            }
+            Found::Now(ring) => {
+                let follows =
+                    ring.as_ref().is_some_and(|ring| RingDigest::of(&self.ring).leads_to(&RingDigest::of(ring)));
+                self.refused.take_if(|(_, refused)| follows && *refused != ring);
+            }
+        }
+    }
+
+    fn pass(&mut self, ring: Keyring) {
+        // The rings are empty: a reload ends only once every role has taken its keys.
+        for outlet in &mut self.to_order {
+            drop(outlet.push(Some(PeerKeys::new(&ring))));
+            outlet.flush();
+        }
+        for outlet in &mut self.to_ingresses {
+            drop(outlet.push(Some(Box::new(ClientKeys::new(&ring)))));
+            outlet.flush();
+        }
+        if ring.id(KeySlot::Old) != self.ring.id(KeySlot::Old) {
+            self.old_since = clock::monotonic();
+        }
+        (self.ring, self.refused, self.stage) = (ring, None, Stage::Passing);
+    }
+
+    fn end(&mut self, figures: &House, now: LocalTime) {
+        if self.to_order.iter().any(|to| !to.ring().is_empty())
+            || self.to_ingresses.iter().any(|to| !to.ring().is_empty())
+        {
+            return;
+        }
+        (self.stage, self.since) = (Stage::Idle, now);
+        figures.block().key_age_ms.set(0);
+        usage::show_keys(&self.ring, figures.block());
+        let text = format!("keys reloaded: {}", RingDigest::of(&self.ring));
+        self.answer(Ok(&text));
+    }
+
+    fn refuse(&mut self, why: &str, ring: Option<Box<Keyring>>, figures: &mut House) {
+        let path = self.path.as_deref().unwrap_or(Path::new("")).display();
+        let why = why.strip_prefix(&format!("{path}: ")).unwrap_or(why);
+        let text = format!("keys were not reloaded, and those in force stay: {path}: {why}");
+        if self.refused.as_ref().is_none_or(|(said, _)| *said != text) {
+            error!("{text}");
+            figures.note("key_reload", &text);
+        }
+        self.answer(Err(&text));
+        self.refused = Some((text, ring));
+    }
+
+    fn answer(&mut self, result: Result<&str, &str>) {
+        if let Ok(text) = result {
+            info!("{text}");
+        }
+        if let Some(asker) = self.asker.take() {
+            socket::answer(&asker, result);
+        }
+    }
+}
+
+fn bad(cause: &impl ToString) -> Found {
+    Found::Bad(cause.to_string(), None)
+}
+
+/// Never falls back on the service manager's copy: it dates from the start, and would bring revoked keys back.
+fn read_file(path: &Path) -> Result<Keyring, Found> {
+    match regular::open(path) {
+        Err(cause) if cause.kind() == ErrorKind::PermissionDenied => match std::env::var_os("CREDENTIALS_DIRECTORY") {
+            Some(_) => Err(Found::Hidden),
+            None => {
+                Err(bad(&format!("{cause}; give it to this server's user, or run `ordain key reload` as its owner")))
+            }
+        },
+        _ => Keyring::read(path).map_err(|cause| bad(&cause)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::RwLock;
+
+    use super::*;
+    use crate::keys::{create_cluster, generate};
+    use crate::server::supervisor::stats_file::{Planned, views};
+    use crate::types::ServerId;
+
+    #[test]
+    fn readings_that_hang_are_given_up_and_never_take_effect() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, key) = (dir.path().join("cluster.key"), generate().unwrap());
+        create_cluster(&path, &key).unwrap();
+        let ring = Keyring::new(generate().unwrap()).add_key(key).unwrap().switch().unwrap();
+        let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 1).unwrap();
+        let counts = views(&blocks.order, &blocks.ingresses);
+        let mut memory = Memory::open(dir.path(), ServerId::default(), &ring).unwrap();
+        let mut reload = Reload::of_file(Some(path), &ring);
+        let gate = Arc::new(RwLock::new(()));
+        let (waits, shut) = (Arc::clone(&gate), gate.write().unwrap());
+        reload.ask = Arc::new(move |_| waits.read().map(|_| Vec::new()).unwrap());
+        let mut now = LocalTime::default();
+        let mut look = |reload: &mut Reload| {
+            now = now.plus(PATIENCE);
+            reload.look(&counts, (&mut memory, Remembered::default()), &mut blocks.house, now);
+        };
+        for _ in 0..2 * STUCK_MAX {
+            sighup::raise();
+            look(&mut reload);
+            look(&mut reload);
+            assert!(reload.refused.as_ref().unwrap().0.contains("does not end") && reload.stuck.len() <= STUCK_MAX + 1);
+        }
+        drop(shut);
+        while !reload.stuck.is_empty() {
+            std::thread::yield_now();
+            look(&mut reload);
+        }
+        assert_eq!(reload.ring, ring);
+    }
+}

@@ -1,0 +1,282 @@
+//! The messages between a server's roles: the fixed-size slots of their rings.
+//!
+//! **Why.** A slot is filled and read in place. A request with two participants touches two cache lines, however large
+//! the slot is. Answers cross the ring in wire format, so only one role encodes.
+//! **Limits**: a request's participants and an answer's longest single part fit, by const assertion. Pages of records
+//! have their own ring, with few and large slots, so that readers do not crowd out answers.
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+
+use crate::engine::backend::ShortSocketId;
+use crate::engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
+use crate::keys::keyring::KeySlot;
+use crate::types::{Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
+use crate::wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
+use crate::wire::bulk::Extras;
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::records::{Follow, Query};
+use crate::wire::{PAYLOAD_MAX, body_max};
+
+/// Bytes of one encoded message to a client.
+pub const MESSAGE_MAX: usize = 448;
+
+const _: () = assert!(HEAD_LEN + ANSWER_HEAD_LEN + PART_LEN_MAX <= MESSAGE_MAX);
+
+const NOWHERE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
+
+/// How much may be sent to a client's address, from least to most ([`crate::wire::address_validation`]).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Trust {
+    /// Limited in proportion to the traffic received from that address.
+    Unproved,
+    /// Like `Unproved`, plus the reserve that all unproved addresses share.
+    Reserve,
+    /// Unlimited: the request has just been ordered, so it was not an old datagram replayed.
+    Ordered,
+    /// Unlimited: the client has proved its address.
+    Proved,
+}
+
+/// Where an answer goes: one client's address, and for whom it is sealed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reply {
+    /// The client's address, as its datagram showed it.
+    pub address: SocketAddr,
+    /// The principal whose key seals the answer.
+    pub principal: Principal,
+    /// The cluster key that the client's key derives from.
+    pub key: KeySlot,
+    /// How often the keys had been reloaded when `key` was found.
+    pub generation: u8,
+    /// The session.
+    pub session: SessionId,
+    /// The longest datagram that reaches the client, as stated or inferred; 0 means no limit.
+    pub room: u16,
+    /// How much may be sent there.
+    pub trust: Trust,
+    /// What the client can read.
+    pub extras: Extras,
+    /// The socket, and with it the address of this host, at which the client asked.
+    pub socket: ShortSocketId,
+}
+
+const _: () = assert!(size_of::<Reply>() <= 64, "it is copied for every entry");
+
+impl Default for Reply {
+    fn default() -> Self {
+        Self {
+            address: NOWHERE,
+            principal: Principal::default(),
+            key: KeySlot::Current,
+            generation: 0,
+            session: SessionId::default(),
+            room: 0,
+            trust: Trust::Unproved,
+            extras: Extras::default(),
+            socket: ShortSocketId::default(),
+        }
+    }
+}
+
+/// The kind of a client's request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Want {
+    /// A session; the nonce matches the answer to it.
+    #[default]
+    Open,
+    /// A place for a transaction.
+    Place,
+    /// The end of its session.
+    End,
+}
+
+/// A client's request, passed from ingress to `order`.
+#[derive(Clone, Debug)]
+#[repr(C, align(64))]
+pub struct RequestSlot {
+    /// Where the answer goes.
+    pub reply: Reply,
+    /// The nonce of an OPEN, or the number of a request.
+    pub number: u64,
+    /// The transaction.
+    pub tx: TxId,
+    /// The instance that the client expects.
+    pub instance: Instance,
+    /// When ingress received the request.
+    pub at: LocalTime,
+    /// The kind of request.
+    pub want: Want,
+    /// The requested history depth.
+    pub depth: u8,
+    /// The request may have been sent before.
+    pub is_retry: bool,
+    /// An order number from before the transaction's first attempt, if the client named one.
+    pub(crate) since: Option<OrderNo>,
+    len: u16,
+    participants: [u8; 4 * PARTICIPANTS_MAX],
+}
+
+impl Default for RequestSlot {
+    fn default() -> Self {
+        Self {
+            reply: Reply::default(),
+            want: Want::default(),
+            number: 0,
+            tx: TxId::default(),
+            depth: 0,
+            instance: Instance::NONE,
+            is_retry: false,
+            since: None,
+            at: LocalTime::default(),
+            len: 0,
+            participants: [0; 4 * PARTICIPANTS_MAX],
+        }
+    }
+}
+
+impl RequestSlot {
+    /// The request's number.
+    #[must_use]
+    pub fn request(&self) -> RequestNo {
+        RequestNo::new(self.number)
+    }
+
+    /// The participants' ids in wire format. For an OPEN, the principal's name.
+    #[must_use]
+    pub fn participants(&self) -> &[u8] {
+        &self.participants[..usize::from(self.len)]
+    }
+
+    /// Copies the participants' ids into the slot. Those of a validated request always fit.
+    pub fn set_participants(&mut self, bytes: &[u8]) {
+        let len = bytes.len().min(self.participants.len());
+        self.participants[..len].copy_from_slice(&bytes[..len]);
+        self.len = u16::try_from(len).unwrap_or(0);
+    }
+}
+
+/// One encoded message for a client, passed from `order` to ingress.
+#[derive(Clone, Debug)]
+#[repr(C, align(64))]
+pub struct Outgoing {
+    /// Whom it is for.
+    pub reply: Reply,
+    /// The instance to name in the envelope.
+    pub instance: Instance,
+    /// How many requests the client may have in flight at this server; 0 means not stated.
+    pub grant: u16,
+    /// When `order` queued the message: the time of the turn that delivered the entry.
+    pub at: LocalTime,
+    /// How many of `bytes` are in use.
+    pub len: usize,
+    /// The message, with its head.
+    pub bytes: [u8; MESSAGE_MAX],
+}
+
+impl Default for Outgoing {
+    fn default() -> Self {
+        let (instance, at) = (Instance::NONE, LocalTime::default());
+        Self { reply: Reply::default(), instance, grant: 0, at, len: 0, bytes: [0; MESSAGE_MAX] }
+    }
+}
+
+impl Outgoing {
+    /// The message.
+    #[must_use]
+    pub fn message(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
+/// What a reader of the order wants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reading {
+    /// Records, once.
+    Query(Query),
+    /// The order as it grows.
+    Follow(Follow),
+}
+
+/// A request to read the order, passed from ingress to `order`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Inquiry {
+    /// Where the answer goes.
+    pub reply: Reply,
+    /// The instance that the reader expects.
+    pub instance: Instance,
+    /// The request; `None` in a slot that was never filled.
+    pub reading: Option<Reading>,
+}
+
+/// Bytes of one page of records, with its head, for the longest datagram.
+pub const SHEET_MAX: usize = body_max(PAYLOAD_MAX);
+
+/// One page of records, or a refusal, passed from `order` to ingress for a reader.
+#[derive(Clone, Debug)]
+pub struct PageSlot {
+    /// Whom it is for.
+    pub reply: Reply,
+    /// The instance to name in the envelope.
+    pub instance: Instance,
+    /// How many of `bytes` are in use.
+    pub len: usize,
+    /// The message, with its head.
+    pub bytes: [u8; SHEET_MAX],
+}
+
+impl Default for PageSlot {
+    fn default() -> Self {
+        Self { reply: Reply::default(), instance: Instance::NONE, len: 0, bytes: [0; SHEET_MAX] }
+    }
+}
+
+impl PageSlot {
+    /// The message.
+    #[must_use]
+    pub fn message(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
+/// The instance saved in the state directory. No request is admitted until this is the current instance.
+#[derive(Clone, Debug)]
+pub struct SavedInstance(Arc<AtomicU64>);
+
+impl SavedInstance {
+    /// Starts with the instance that was on disk at start.
+    #[must_use]
+    pub fn of(instance: Instance) -> Self {
+        Self(Arc::new(AtomicU64::new(instance.get())))
+    }
+
+    /// Records that `instance` is now on disk.
+    pub fn set(&self, instance: Instance) {
+        // Relaxed: the number guards no other data; its partner is the load in `get`.
+        self.0.store(instance.get(), Ordering::Relaxed);
+    }
+
+    /// The instance that is on disk.
+    #[must_use]
+    pub fn get(&self) -> Instance {
+        // Relaxed: the number guards no other data; its partner is the store in `set`.
+        Instance::new(self.0.load(Ordering::Relaxed))
+    }
+}
+
+/// A flag that says that `order` has ended and will queue no more replies.
+#[derive(Clone, Debug, Default)]
+pub struct Done(Arc<AtomicU8>);
+
+impl Done {
+    /// Marks `order` as ended. All its replies are already in the rings.
+    pub fn set(&self) {
+        // Release: pairs with the Acquire load in `is_set`, so a thread that sees the flag sees all earlier replies.
+        self.0.store(1, Ordering::Release);
+    }
+
+    /// Whether `order` has ended.
+    #[must_use]
+    pub fn is_set(&self) -> bool {
+        // Acquire: pairs with the Release store in `set`.
+        self.0.load(Ordering::Acquire) == 1
+    }
+}

@@ -1,0 +1,70 @@
+//! Notices a second process that claims the id of a member, and publishes its address.
+//!
+//! **Why it waits.** A restarted server is also a process that the configuration does not name. It is a second one only
+//! if the member is still heard well after it appeared.
+//! **Not here**: keeping it out, which the core does ([`crate::protocol::membership::rejoin`]).
+use std::net::SocketAddr;
+
+use super::Order;
+use crate::protocol::replica::Sender;
+use crate::stats::warnings::SecondProcess;
+use crate::types::{Incarnation, Instance, LocalTime, Span};
+
+/// For how long both must be heard, and how recently the member.
+const TOGETHER: Span = Span::millis(500);
+/// A claim ends with a silence this long.
+const SILENCE: Span = Span::secs(2);
+
+/// Datagrams for one place from other processes than its member.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Claim {
+    member: Incarnation,
+    first: LocalTime,
+    last: LocalTime,
+}
+
+impl Claim {
+    /// Notes such a datagram. Returns whether its sender runs beside the member, which was last `heard` then.
+    fn note(&mut self, member: Incarnation, heard: LocalTime, now: LocalTime) -> bool {
+        if member != self.member || now.since(self.last) >= SILENCE {
+            (self.member, self.first) = (member, now);
+        }
+        self.last = now;
+        heard.since(self.first) >= TOGETHER && now.since(heard) < TOGETHER
+    }
+}
+
+impl Order {
+    /// Handles a fresh datagram that did not prove a member alive.
+    #[inline(never)]
+    pub(super) fn note_claim(&mut self, from: Sender, source: SocketAddr, now: LocalTime) {
+        // A member of another cluster sends here because this server has taken over one of its addresses.
+        if ![Instance::NONE, self.core.instance()].contains(&from.instance) {
+            return;
+        }
+        let member = self.core.configuration().and_then(|held| held.incarnation(from.server));
+        let Some(member) = member.filter(|member| *member != from.incarnation) else { return };
+        let (at, counts) = (from.server.place(), &self.out.counts);
+        if self.claims[at].note(member, LocalTime::new(counts.heard_ns[at].get()), now) {
+            SecondProcess::publish(from.server, source, now, counts);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restarts_are_no_second_process() {
+        let at = |ms: u64| LocalTime::new(1 << 40).plus(Span::millis(ms));
+        let (mut claim, [one, two]) = (Claim::default(), [1, 2].map(Incarnation::new));
+        assert!(
+            !claim.note(one, at(0), at(10)) && !claim.note(one, at(20), at(700)),
+            "a late datagram of the dead one"
+        );
+        assert!(!claim.note(two, at(1_400), at(1_410)), "its successor was admitted, and is restarted in turn");
+        assert!(claim.note(two, at(2_000), at(2_010)), "both are heard");
+        assert!(!claim.note(two, at(2_000), at(2_600)), "the member has died");
+    }
+}

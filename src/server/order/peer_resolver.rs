@@ -1,0 +1,234 @@
+//! Tracks the peers' addresses, from name lookups and from the source addresses of their datagrams.
+//!
+//! **Why.** A server is identified by authentication, not by its address. A host may come back with another address,
+//! and its peers must learn that without a restart that loses the order.
+//! **How.** [`Whereabouts`] runs in `order` and applies the rule of [`Addresses`]. [`PeerResolver`] runs in the log
+//! thread, and looks up the names of silent servers every [`LOOK_UP_EVERY`].
+//! **Invariants**: `order` never waits for a lookup. A name that does not resolve affects only that server.
+//! **Limits**: at most [`NEWS`] changes are queued in each direction. Beyond that, a lookup's result is sent again
+//! later, and a move is not logged.
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use tracing::{info, warn};
+
+use crate::engine::resolver::{Names, listed};
+use crate::engine::ring::{Consumer, Producer, ring};
+use crate::protocol::transport::peer_addresses::{Addresses, SILENT};
+use crate::server::supervisor::metrics_view::Counts;
+use crate::server::supervisor::stats_file::House;
+use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
+
+/// How often the name of a silent server is looked up.
+pub const LOOK_UP_EVERY: Span = Span::secs(2);
+/// Maximum number of address changes queued for `order`, and for the log.
+pub const NEWS: usize = 32;
+/// Placeholder for a server whose address is not known yet. Nothing is sent to it.
+pub const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
+/// A server's place, and its address.
+pub type At = (usize, SocketAddr);
+
+/// The part of address tracking that runs in `order`.
+#[derive(Debug)]
+pub struct Whereabouts {
+    known: Addresses<SocketAddr>,
+    found: Consumer<Option<At>>,
+    moved: Producer<Option<At>>,
+}
+
+impl Whereabouts {
+    /// Handles an authentic datagram from a server. Returns the server's new address if it has moved. `lives` means
+    /// that the datagram is newer than all that this member sent before.
+    pub fn came(
+        &mut self,
+        from: SocketAddr,
+        (server, process, sent): (ServerId, Incarnation, Timestamp),
+        lives: bool,
+        now: LocalTime,
+    ) -> Option<At> {
+        let (at, from) = (server.place(), self.known.came(from, (server, process, sent), lives, now)?);
+        let _the_log_is_full = self.moved.push(Some((at, from)));
+        Some((at, from))
+    }
+
+    /// Returns the next silent server that gets a different address after a lookup. It alternates between the address
+    /// where the server was last heard and the resolved one, since either may be out of date.
+    pub fn looked_up(&mut self, now: LocalTime) -> Option<At> {
+        while !self.found.is_empty() {
+            let mut found = None;
+            self.found.pop_batch(1, |slot| found = slot.take());
+            let Some((at, address)) = found else { continue };
+            if let Some(next) = self.known.looked_up(at, address, now) {
+                return Some((at, next));
+            }
+        }
+        None
+    }
+}
+
+/// The part of address tracking that runs in the log thread.
+#[derive(Debug)]
+pub struct PeerResolver {
+    names: Names,
+    peers: [Option<SocketAddr>; SERVERS_MAX],
+    found: Producer<Option<At>>,
+    moved: Consumer<Option<At>>,
+    look_up_at: LocalTime,
+    /// Bit k is set if it was already logged that the name of place k does not resolve.
+    nameless: u8,
+    /// The new address of a server, until it has been compared with those of its name.
+    moved_to: [Option<SocketAddr>; SERVERS_MAX],
+}
+
+/// Creates both parts. `names` lists all servers by place. `peers` has the peers' addresses, or [`NOWHERE`] if unknown.
+#[must_use]
+pub fn whereabouts(names: Names, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, PeerResolver) {
+    let ((found_in, found), (moved_in, moved)) = (ring(NEWS), ring(NEWS));
+    let known = Addresses::new(peers);
+    let (look_up_at, nameless, moved_to) = Default::default();
+    let lookout = PeerResolver { names, peers, found: found_in, moved, look_up_at, nameless, moved_to };
+    (Whereabouts { known, found, moved: moved_in }, lookout)
+}
+
+impl PeerResolver {
+    /// Where the other servers are now.
+    #[must_use]
+    pub const fn peers(&self) -> &[Option<SocketAddr>; SERVERS_MAX] {
+        &self.peers
+    }
+
+    /// Logs servers that have moved, and starts lookups for silent servers.
+    pub fn look(&mut self, counts: &Counts, figures: &mut House, now: LocalTime) {
+        let Self { names, peers, found, moved, .. } = self;
+        moved.pop_batch(NEWS, |slot| {
+            let Some((at, address)) = slot.take() else { return };
+            if peers[at].replace(address) != Some(address) {
+                info!("server {} is at {address} now", at + 1);
+                self.moved_to[at] = Some(address);
+                names.look_up(at);
+            }
+        });
+        while let Some((at, address)) = names.next(Duration::ZERO) {
+            let bit = 1_u8 << at;
+            match address {
+                Ok(address) => {
+                    self.nameless &= !bit;
+                    if let Some(heard) = self.moved_to[at].take() {
+                        tell_if_unnamed(names, at, heard);
+                        continue;
+                    }
+                    if !peers[at].replace(address).is_some_and(|before| names.known(at).contains(&before)) {
+                        info!("server {}: its name {} leads to {address} now", at + 1, names.host(at));
+                    }
+                    // If the ring is full, a later lookup repeats the result.
+                    let _later = found.push(Some((at, address)));
+                }
+                Err(cause) => {
+                    let text = format!(
+                        "server {}: its name {} has no address here ({cause}); the others go on, and it is looked up again \
+                         until that server is heard",
+                        at + 1,
+                        names.host(at)
+                    );
+                    figures.note(&format!("peer_name.{}", at + 1), &text);
+                    if self.nameless & bit == 0 {
+                        warn!("{text}");
+                    }
+                    self.nameless |= bit;
+                }
+            }
+        }
+        if now < self.look_up_at {
+            return;
+        }
+        self.look_up_at = now.plus(LOOK_UP_EVERY);
+        let heard = counts.order.look(|order| order.heard_ns.each_ref().map(|heard| heard.get()));
+        for (at, _) in peers.iter().enumerate().filter(|(_, peer)| peer.is_some()) {
+            if now.since(LocalTime::new(heard[at])) >= SILENT {
+                names.look_up(at);
+            }
+        }
+    }
+}
+
+/// Says so if a server sends from an address that its name does not have here. Only servers can follow it there.
+fn tell_if_unnamed(names: &Names, at: usize, heard: SocketAddr) {
+    if !names.known(at).contains(&heard) {
+        info!(
+            "server {}: its host {} leads to {} here, but it sends from {}; if clients do not reach it, give the name the \
+             same addresses on all hosts",
+            at + 1,
+            names.host(at),
+            listed(names.known(at)),
+            heard.ip()
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(port: u16) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], port))
+    }
+
+    fn of(process: u64, sent: u64) -> (ServerId, Incarnation, Timestamp) {
+        (ServerId::from_place(1).unwrap(), Incarnation::new(process), Timestamp::new(sent))
+    }
+
+    fn at(ms: u64) -> LocalTime {
+        LocalTime::new((10_000 + ms) * 1_000_000)
+    }
+
+    fn two() -> (Whereabouts, PeerResolver) {
+        let mut peers = [None; SERVERS_MAX];
+        peers[1] = Some(address(1));
+        whereabouts(Names::new([]), peers)
+    }
+
+    #[test]
+    fn server_that_lives_is_moved_by_its_own_news_and_by_no_replay() {
+        let (mut order, _lookout) = two();
+        assert_eq!(order.came(address(1), of(7, 100), true, at(0)), None);
+        assert_eq!(order.came(address(2), of(7, 90), false, at(1)), None, "an old datagram of it");
+        assert_eq!(order.came(address(2), of(6, 900), false, at(1)), None, "one of an earlier life");
+        assert_eq!(order.came(address(2), of(7, 101), true, at(2)), Some((1, address(2))));
+        assert_eq!(order.came(address(2), of(7, 102), true, at(3)), None);
+    }
+
+    #[test]
+    fn silent_server_is_answered_where_its_next_life_speaks() {
+        let (mut order, _lookout) = two();
+        order.came(address(1), of(7, 100), true, at(0));
+        assert_eq!(order.came(address(2), of(8, 5), false, at(999)), None);
+        assert_eq!(order.came(address(2), of(8, 6), false, at(1_000)), Some((1, address(2))));
+        assert_eq!(order.came(address(3), of(8, 6), false, at(1_001)), None, "the same datagram, from elsewhere");
+        // The previous incarnation turns out to be still running.
+        assert_eq!(order.came(address(1), of(7, 101), true, at(1_002)), Some((1, address(1))));
+    }
+
+    #[test]
+    fn name_counts_only_while_its_server_is_silent_and_takes_turns_with_where_it_was_heard() {
+        let (mut order, mut lookout) = two();
+        order.came(address(1), of(7, 100), true, at(0));
+        lookout.found.push(Some((1, address(5)))).unwrap();
+        assert_eq!(order.looked_up(at(500)), None);
+        for expected in [address(5), address(1), address(5)] {
+            lookout.found.push(Some((1, address(5)))).unwrap();
+            assert_eq!(order.looked_up(at(5_000)), Some((1, expected)));
+        }
+        // The next incarnation sends a datagram before it knows the time.
+        assert_eq!(order.came(address(6), of(8, 0), false, at(5_001)), Some((1, address(6))));
+        lookout.found.push(Some((1, address(5)))).unwrap();
+        assert_eq!(order.looked_up(at(5_002)), None);
+    }
+
+    #[test]
+    fn places_without_a_server_stay_empty() {
+        let (mut order, _lookout) = two();
+        let stranger = (ServerId::from_place(4).unwrap(), Incarnation::new(1), Timestamp::new(1));
+        assert_eq!(order.came(address(9), stranger, false, at(5_000)), None);
+    }
+}

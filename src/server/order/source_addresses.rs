@@ -1,0 +1,148 @@
+//! Chooses the address of this host from which each peer is sent to, and whether peers may get fragments.
+//!
+//! **The rule.** A peer is sent to from the address at which it asks, because a firewall may pass no other. Before it
+//! has asked, the source is the address that is most like the peer's, as in RFC 6724.
+//! **Why a source stays** while the peer still uses it: a peer also follows the source of our datagrams, so two servers
+//! that each followed the other at once could swap addresses for ever.
+//! **Not here**: where the peers are (`whereabouts`).
+use std::net::{IpAddr, SocketAddr};
+
+use crate::engine::backend::{Io, SocketId};
+use crate::protocol::transport::peer_addresses::SILENT;
+use crate::server::time::Timekeeper;
+use crate::types::{LocalTime, SERVERS_MAX};
+use crate::wire::Speaks;
+
+/// One of the role's sockets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerSocket {
+    pub(crate) id: SocketId,
+    /// The address that it is bound to.
+    pub(crate) address: IpAddr,
+    /// Whether the host had that address when the server started.
+    pub(crate) is_here: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Source {
+    socket: SocketId,
+    is_ipv4: bool,
+    /// When the peer last sent to it.
+    asked: Option<LocalTime>,
+}
+
+impl Source {
+    fn is_in_use(&self, now: LocalTime) -> bool {
+        self.asked.is_some_and(|asked| now.since(asked) < SILENT)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Sources {
+    sockets: Vec<PeerSocket>,
+    of: [Source; SERVERS_MAX],
+    /// Whether there is more than one address to send from.
+    has_choice: bool,
+    /// Bit k: place k runs a build that takes no pieces, so only fragments get a long datagram through to it.
+    older: u8,
+    /// Something has changed since [`Sources::apply`].
+    is_changed: bool,
+}
+
+impl Sources {
+    /// Sends to everybody through one socket.
+    pub(super) const fn new(socket: SocketId) -> Self {
+        let of = [Source { socket, is_ipv4: true, asked: None }; SERVERS_MAX];
+        Self { sockets: Vec::new(), of, has_choice: false, older: 0, is_changed: false }
+    }
+
+    pub(super) fn set_sockets(&mut self, sockets: Vec<PeerSocket>, peers: &[Option<SocketAddr>]) {
+        self.has_choice = sockets.len() > 1 || sockets.iter().any(|socket| socket.address.is_unspecified());
+        self.sockets = sockets;
+        for (at, peer) in peers.iter().enumerate() {
+            peer.inspect(|peer| self.aim(at, peer.ip(), LocalTime::default()));
+        }
+    }
+
+    #[inline]
+    pub(super) const fn of(&self, at: usize) -> SocketId {
+        self.of[at].socket
+    }
+
+    /// Records a peer's new address.
+    pub(super) fn aim(&mut self, at: usize, peer: IpAddr, now: LocalTime) {
+        let source = &mut self.of[at];
+        if source.is_ipv4 == peer.is_ipv4() && source.is_in_use(now) {
+            return;
+        }
+        let here = || self.sockets.iter().filter(|socket| socket.is_here);
+        let least = here().map(|socket| unlike(socket.address, peer)).min();
+        let nearest = || here().filter(|socket| Some(unlike(socket.address, peer)) == least);
+        // A silent peer may not reach the source either. The time picks among equals, out of step with its addresses.
+        let pick = usize::try_from(now.get() >> 10).unwrap_or(0).checked_rem(nearest().count());
+        let socket = pick.and_then(|pick| nearest().nth(pick)).map_or(source.socket, |socket| socket.id);
+        *source = Source { socket, is_ipv4: peer.is_ipv4(), asked: None };
+        self.is_changed = true;
+    }
+
+    /// Records that a fresh datagram of a peer came in at `socket`.
+    #[inline]
+    pub(super) fn asked(&mut self, at: usize, socket: SocketId, from: SocketAddr, speaks: Speaks, now: LocalTime) {
+        if speaks.has(Speaks::PATHS) == (self.older & (1 << at) != 0) {
+            (self.older, self.is_changed) = (self.older ^ (1 << at), true);
+        }
+        if !self.has_choice {
+            return;
+        }
+        let source = &mut self.of[at];
+        if source.socket != socket && source.is_ipv4 == from.is_ipv4() && !source.is_in_use(now) {
+            (source.socket, self.is_changed) = (socket, true);
+            // On a socket bound to all addresses, this is the best guess for peers that have not asked yet.
+            let is_guess = |other: &&mut Source| other.asked.is_none() && other.socket.get() == socket.get();
+            self.of.iter_mut().filter(is_guess).for_each(|other| other.socket = socket);
+        }
+        if self.of[at].socket == socket {
+            self.of[at].asked = Some(now);
+        }
+    }
+
+    /// Passes changes on to the sockets, and to the clock, which sends through a socket of its own.
+    #[inline]
+    pub(super) fn apply(&mut self, io: &mut dyn Io, clock: &mut Timekeeper) {
+        if std::mem::take(&mut self.is_changed) {
+            self.sockets.iter().for_each(|socket| io.allow_fragments(socket.id, self.older != 0));
+            clock.send_from(self.of.map(|source| io.source(source.socket)));
+        }
+    }
+}
+
+/// How much two addresses differ: first by family, then by the number of bits after their common prefix.
+fn unlike(own: IpAddr, peer: IpAddr) -> u32 {
+    match (own, peer) {
+        (IpAddr::V4(own), IpAddr::V4(peer)) => u32::BITS - (own.to_bits() ^ peer.to_bits()).leading_zeros(),
+        (IpAddr::V6(own), IpAddr::V6(peer)) => u128::BITS - (own.to_bits() ^ peer.to_bits()).leading_zeros(),
+        _ => u32::MAX,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Span;
+
+    #[test]
+    fn source_is_the_nearest_address_and_then_the_one_that_the_peer_keeps_asking() {
+        let own = ["10.7.0.1", "10.8.0.1", "fd00::1", "10.8.0.3"].map(|text| text.parse::<IpAddr>().unwrap());
+        let sockets =
+            (0..).zip(own).map(|(at, address)| PeerSocket { id: SocketId::new(at), address, is_here: at < 3 });
+        let (mut sources, peer) = (Sources::new(SocketId::new(0)), "10.8.0.2:1".parse().unwrap());
+        sources.set_sockets(sockets.collect(), &[None, Some(peer), "[fd00::3]:1".parse().ok()]);
+        assert_eq!([1, 2].map(|at| sources.of(at).get()), [1, 2]);
+        let mut asked = |socket, ms: u64| {
+            let now = LocalTime::default().plus(Span::millis(5_000 + ms));
+            sources.asked(1, SocketId::new(socket), peer, Speaks::ALL, now);
+            sources.of(1).get()
+        };
+        assert_eq!([asked(0, 0), asked(1, 10), asked(0, 900), asked(1, 1_800), asked(1, 1_900)], [0, 0, 0, 0, 1]);
+    }
+}

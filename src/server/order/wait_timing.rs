@@ -1,0 +1,153 @@
+//! Measures how long this server's requests wait: first until a majority holds them, then for all servers' promises.
+//!
+//! **Why marks.** Both conditions advance in jumps, because one peer datagram covers many entries. So each turn records
+//! a mark of how far each has advanced and when, and an answer looks up its two times. No entry needs a clock reading.
+//! **Invariants**: the two waits are consecutive, so their sum is at most the ordering time. The remainder is spent in
+//! this server, where deliverable entries wait for those before them.
+//! **Limits**: [`MARKS`] advances while one of this server's entries waits. Further advances get the time of the last
+//! mark, so that a long stall is attributed to its real cause.
+//! **Not here**: when an entry may be delivered (`protocol::merge`).
+use crate::protocol::replica::Core;
+use crate::stats::metrics::Order;
+use crate::types::{Span, Timestamp};
+
+/// Maximum number of advances that are recorded separately.
+const MARKS: usize = 256;
+
+/// One advance: progress had reached the time stamp `upto` at the time `at`.
+#[derive(Clone, Copy, Debug, Default)]
+struct Mark {
+    upto: Timestamp,
+    at: Timestamp,
+}
+
+/// A ring buffer of the advances that still matter for unanswered entries.
+#[derive(Debug)]
+struct Front {
+    marks: Box<[Mark; MARKS]>,
+    first: usize,
+    len: usize,
+}
+
+impl Default for Front {
+    fn default() -> Self {
+        Self { marks: Box::new([Mark::default(); MARKS]), first: 0, len: 0 }
+    }
+}
+
+impl Front {
+    /// Records progress up to `upto` at `now`. Discards marks below `head`, the time stamp of the oldest waiting entry.
+    fn reach(&mut self, upto: Timestamp, now: Timestamp, head: Timestamp) {
+        while self.len > 0 && self.marks[self.first].upto < head {
+            self.first = (self.first + 1) % MARKS;
+            self.len -= 1;
+        }
+        let last = (self.first + self.len + MARKS - 1) % MARKS;
+        if upto < head || (self.len > 0 && upto <= self.marks[last].upto) {
+            return;
+        }
+        if self.len == MARKS {
+            self.marks[last].upto = upto;
+            return;
+        }
+        self.marks[(self.first + self.len) % MARKS] = Mark { upto, at: now };
+        self.len += 1;
+    }
+
+    /// When progress reached `ts`, which must rise from call to call; `None` if no mark covers it yet.
+    fn passed(&mut self, ts: Timestamp) -> Option<Timestamp> {
+        while self.len > 0 {
+            let mark = self.marks[self.first];
+            if mark.upto >= ts {
+                return Some(mark.at);
+            }
+            self.first = (self.first + 1) % MARKS;
+            self.len -= 1;
+        }
+        None
+    }
+}
+
+/// The progress of majority acknowledgements and of promises for this server's own entries.
+#[derive(Debug, Default)]
+pub(crate) struct Waits {
+    held: Front,
+    promised: Front,
+}
+
+impl Waits {
+    /// Records the peers' progress at cluster time `now`. Called once per turn, before delivery.
+    pub(crate) fn look<W: Copy>(&mut self, now: Timestamp, core: &Core<W>) {
+        let me = core.sender().server;
+        let open = || core.streams().iter().enumerate().filter(|(_, stream)| stream.fin().is_none());
+        let Some((row, own)) = open().find(|(_, stream)| stream.id.server == me) else { return };
+        let (Some(head), Some(acks)) = (own.head(), core.acks()) else { return };
+        if let Some(frame) = own.store.held(acks.decided(row)) {
+            self.held.reach(frame.last_ts, now, head);
+        }
+        let others = open().filter(|(at, _)| *at != row).map(|(_, stream)| stream.promise());
+        if let Some(promise) = others.min() {
+            self.promised.reach(promise, now, head);
+        }
+    }
+
+    /// Records the waits of this server's entry with time stamp `ts`, which is answered at `now`.
+    #[inline]
+    pub(crate) fn answered(&mut self, ts: Timestamp, now: Timestamp, counts: &Order) {
+        let (majority, promise) = self.of(ts, now);
+        counts.majority_wait_ns.record(majority.get());
+        counts.promise_wait_ns.record(promise.get());
+    }
+
+    /// How long an entry waited for a majority, and then for promises. Progress without a mark happened in this turn.
+    fn of(&mut self, ts: Timestamp, now: Timestamp) -> (Span, Span) {
+        let held = self.held.passed(ts).unwrap_or(now).max(ts);
+        let promised = self.promised.passed(ts).unwrap_or(held);
+        (held.since(ts), promised.since(held))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn at(us: u64) -> Timestamp {
+        Timestamp::new(us * 1_000)
+    }
+
+    const fn us(held: u64, promised: u64) -> (Span, Span) {
+        (Span::micros(held), Span::micros(promised))
+    }
+
+    #[test]
+    fn the_later_part_of_a_wait_is_for_promises_unless_they_were_there_before() {
+        let mut waits = Waits::default();
+        waits.held.reach(at(100), at(130), at(100));
+        waits.promised.reach(at(105), at(170), at(100));
+        assert_eq!(waits.of(at(100), at(180)), us(30, 40), "10 us more it waited for its turn");
+        // The same promise already covered the next entry, but a majority held that entry only later.
+        waits.held.reach(at(104), at(190), at(104));
+        assert_eq!(waits.of(at(104), at(190)), us(86, 0));
+        // The acknowledgement and the promise arrive in the turn that delivers the entry.
+        assert_eq!(waits.of(at(300), at(300)), us(0, 0));
+    }
+
+    #[test]
+    fn a_standstill_is_put_down_to_what_it_waits_for() {
+        let mut waits = Waits::default();
+        // A majority holds each entry 10 us after its stamp; one server promises nothing for a long time.
+        let last = 4 * MARKS as u64;
+        (1..=last).for_each(|n| waits.held.reach(at(20 * n), at(20 * n + 10), at(20)));
+        let end = at(20 * last + 1_000);
+        waits.promised.reach(at(20 * last), end, at(20));
+        for n in 1..=last {
+            let (held, promised) = waits.of(at(20 * n), end);
+            assert!(held <= Span::micros(10), "{n}: {held:?}");
+            assert_eq!(Span::new(held.get() + promised.get()), end.since(at(20 * n)), "{n}");
+        }
+        // Afterwards, advances are recorded separately again.
+        waits.held.reach(at(30_000), at(30_005), at(30_000));
+        waits.promised.reach(at(30_000), at(30_009), at(30_000));
+        assert_eq!(waits.of(at(30_000), at(30_009)), us(5, 4));
+    }
+}

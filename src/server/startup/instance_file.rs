@@ -1,0 +1,370 @@
+//! A server's state on disk: the file `instance` in its state directory, and the lock that shows that it is running.
+//!
+//! **Why.** Servers keep the order in memory only. If all of them lose it at once, numbers must not silently start
+//! again from 1. So a server records its instance for its next incarnation, which forms no other instance until an
+//! operator explicitly asks for it (`ordain new-instance`).
+//! **How it is written**: a temporary file is written, synced and renamed over the old one, then the directory is
+//! synced, so a complete file always exists. It is readable text; its last line is a digest of the other lines.
+//! **Invariants**: a file that is damaged, unreadable, or from another cluster or server is never treated as missing,
+//! and a starting server does not replace it. **Limits**: [`FILE_BYTES_MAX`].
+//! **Not here**: acting on its contents (`protocol`), noticing that it is gone (`upkeep`).
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::permissions;
+use crate::engine::clock;
+use crate::keys::keyring::{KeyId, KeySlot, Keyring};
+use crate::keys::regular;
+use crate::stats::file::{is_at, is_full};
+use crate::types::{Instance, ServerId, Span};
+use crate::wire::auth::ClusterKey;
+
+/// Maximum size of an instance file.
+pub const FILE_BYTES_MAX: u64 = 4096;
+const TITLE: &str = "ordain instance file, version 1";
+/// How long a starting server waits for the lock, which a just-killed incarnation may still hold.
+const LOCK_PATIENCE: Span = Span::secs(2);
+
+/// An error with the instance file or its lock.
+#[derive(Debug, thiserror::Error)]
+pub enum MemoryError {
+    /// The file is damaged.
+    #[error("{}: damaged ({what}): which instance this server belonged to is not known. Put it back from a copy; or, if \
+             all servers lost their memory, say which one it was: `ordain new-instance --config FILE --id N --yes ID` \
+             with the id that the other servers name", .path.display())]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong.
+        what: String,
+    },
+    /// The file belongs to another cluster.
+    #[error("{}: of another cluster, whose key is not this one's: give every cluster a state_dir of its own, or put its key \
+             back; remove the file only if the key was replaced on purpose", .0.display())]
+    OtherCluster(PathBuf),
+    /// Written under another `auth` than this server has now.
+    #[error("{}: written when `auth` was {}, and it is not now: set it back. If the change is meant, stop all servers, give all \
+             the same `auth`, and remove this file of each: they then begin a new order", .path.display(), auth(*.had_key))]
+    OtherAuth {
+        /// The file.
+        path: PathBuf,
+        /// Whether there was a key.
+        had_key: bool,
+    },
+    /// The file belongs to another server.
+    #[error("{}: of server {found}, and this is server {mine}: give every server a state_dir of its own (state-{{id}}), or \
+             start it under its own id", .path.display())]
+    OtherServer {
+        /// The file.
+        path: PathBuf,
+        /// The server id in the file.
+        found: u8,
+        /// This server's id.
+        mine: ServerId,
+    },
+    /// The server is already running.
+    #[error("{}: held by another process: server {id} runs here; stop it first", .path.display())]
+    Running {
+        /// The lock.
+        path: PathBuf,
+        /// Which server.
+        id: ServerId,
+    },
+    /// A system call failed.
+    #[error("{}: {source}{}", .path.display(), remedy(.source))]
+    System {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        #[source]
+        source: io::Error,
+    },
+}
+
+impl MemoryError {
+    /// Whether the cause is a missing permission.
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::System { source, .. } if source.kind() == io::ErrorKind::PermissionDenied)
+    }
+}
+
+const fn auth(has_key: bool) -> &'static str {
+    if has_key { "`keyed`" } else { "`none`" }
+}
+
+fn remedy(source: &io::Error) -> &'static str {
+    if is_full(source) {
+        "; make room on its disk"
+    } else if source.raw_os_error() == Some(libc::ELOOP) {
+        "; remove the link"
+    } else if source.kind() == io::ErrorKind::PermissionDenied && source.get_ref().is_some() {
+        // It names its own fix.
+        ""
+    } else {
+        "; state_dir must be a directory that this server may write to"
+    }
+}
+
+/// The contents of the instance file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Remembered {
+    /// The instance. If there is none, a new one may form.
+    pub instance: Instance,
+    /// Bit k is set if place k is left out when a new instance forms.
+    pub vacant: u8,
+}
+
+/// The error of a system call on `path`, which is the state directory `dir` or a file in it.
+fn failed(dir: &Path, path: &Path, source: io::Error) -> MemoryError {
+    MemoryError::System { path: path.to_owned(), source: permissions::explain_state(source, path, dir) }
+}
+
+/// Creates the state directory if it is missing.
+pub(crate) fn make_dir(dir: &Path) -> Result<(), MemoryError> {
+    permissions::make_dir(dir).map_err(|source| failed(dir, dir, source))
+}
+
+/// One server's file, and its lock.
+#[derive(Debug)]
+pub struct Memory {
+    dir: PathBuf,
+    id: ServerId,
+    cluster: KeyId,
+    /// During a key change the file may name the cluster by its second key.
+    second: Option<KeyId>,
+    /// Locked as long as it is open.
+    lock: File,
+}
+
+impl Memory {
+    /// Takes the lock of server `id` in `dir`, which is made if it is not there.
+    ///
+    /// # Errors
+    /// If the server is already running, or the directory cannot be used.
+    pub fn open(dir: &Path, id: ServerId, keyring: &Keyring) -> Result<Self, MemoryError> {
+        let lock = take_lock(dir, id, LOCK_PATIENCE)?;
+        let second = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
+        Ok(Self { dir: dir.to_owned(), id, cluster: KeyId::of(keyring.current()), second, lock })
+    }
+
+    /// Takes a new lock if the file of the old one is gone, also with its directory; returns whether it did.
+    pub(crate) fn restore_lock(&mut self) -> Result<bool, MemoryError> {
+        let is_gone = !is_at(&self.lock, &self.dir.join("lock"));
+        if is_gone {
+            self.lock = take_lock(&self.dir, self.id, Span::default())?;
+        }
+        Ok(is_gone)
+    }
+
+    /// The state directory.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Names the cluster by these keys from now on, also in the file, which holds `saved`. An error changes nothing.
+    pub(crate) fn follow_keys(&mut self, keyring: &Keyring, saved: &Remembered) -> Result<(), MemoryError> {
+        let before = std::mem::replace(&mut self.cluster, KeyId::of(keyring.current()));
+        if before != self.cluster {
+            self.write(saved).inspect_err(|_| self.cluster = before)?;
+        }
+        self.second = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
+        Ok(())
+    }
+
+    /// Where the file is.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        self.dir.join("instance")
+    }
+
+    /// Reads the file. A missing file means that no instance is remembered.
+    ///
+    /// # Errors
+    /// If it cannot be read, or is not this server's.
+    pub fn read(&self) -> Result<Remembered, MemoryError> {
+        self.read_with_key().map(|(remembered, _)| remembered)
+    }
+
+    /// The same, with the key that names the cluster in the file.
+    pub(crate) fn read_with_key(&self) -> Result<(Remembered, KeyId), MemoryError> {
+        let path = self.path();
+        let mut bytes = Vec::new();
+        match regular::open(&path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
+            Ok(_) => {}
+            Err(source) if source.kind() == io::ErrorKind::NotFound => {
+                return Ok((Remembered::default(), self.cluster));
+            }
+            Err(source) => return Err(failed(&self.dir, &path, source)),
+        }
+        let damaged = |what: &str| MemoryError::Damaged { path: path.clone(), what: what.to_owned() };
+        let text = String::from_utf8(bytes).map_err(|_| damaged("no text"))?;
+        let (said, check) =
+            text.split_once("check ").ok_or_else(|| damaged("no line `check`, which is its last one"))?;
+        if check.trim_end() != digest(said) {
+            return Err(damaged("its checksum does not match its contents"));
+        }
+        let mut lines = said.lines();
+        if lines.next() != Some(TITLE) {
+            return Err(damaged("not of a version that is known here"));
+        }
+        let mut field = |name: &'static str| {
+            let value = lines.next().and_then(|line| line.strip_prefix(name)).and_then(|rest| rest.strip_prefix(' '));
+            value.ok_or_else(|| damaged(&format!("no line `{name}` where it belongs")))
+        };
+        let hex = |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("an invalid number"));
+        let (cluster, server) = (KeyId(hex(field("cluster")?)?), field("server")?.parse::<u8>());
+        let (instance, vacant) = (hex(field("instance")?)?, field("vacant")?.parse::<u8>());
+        let (Ok(server), Ok(vacant)) = (server, vacant) else { return Err(damaged("an invalid number")) };
+        // Without a key all clusters have the same name: then a change of `auth` is likelier than a file of another cluster.
+        let open = KeyId::of(&ClusterKey::PUBLIC);
+        if cluster != self.cluster && (cluster == open || self.cluster == open) {
+            return Err(MemoryError::OtherAuth { path, had_key: cluster != open });
+        }
+        if cluster != self.cluster && Some(cluster) != self.second {
+            return Err(MemoryError::OtherCluster(path));
+        }
+        if server != self.id.id() {
+            return Err(MemoryError::OtherServer { path, found: server, mine: self.id });
+        }
+        Ok((Remembered { instance: Instance::new(instance), vacant }, cluster))
+    }
+
+    /// Writes the file.
+    ///
+    /// # Errors
+    /// If the file cannot be written. The previous file then remains.
+    pub fn write(&self, what: &Remembered) -> Result<(), MemoryError> {
+        let said = format!(
+            "{TITLE}\ncluster {}\nserver {}\ninstance {}\nvacant {}\n",
+            self.cluster, self.id, what.instance, what.vacant
+        );
+        let (path, new) = (self.path(), self.dir.join("instance.new"));
+        // A leftover may be a link to another file. Creating a new file follows no link.
+        let _usually_absent = fs::remove_file(&new);
+        let mut file = File::create_new(&new).map_err(|source| failed(&self.dir, &new, source))?;
+        permissions::hand_over(&new, 0o644, 0);
+        file.write_all(format!("{said}check {}\n", digest(&said)).as_bytes())
+            .and_then(|()| file.sync_all())
+            .and_then(|()| fs::rename(&new, &path))
+            .and_then(|()| File::open(&self.dir)?.sync_all())
+            .map_err(|source| MemoryError::System { path, source })
+    }
+}
+
+/// Locks the state directory, which is made if it is not there.
+fn take_lock(dir: &Path, id: ServerId, patience: Span) -> Result<File, MemoryError> {
+    let path = dir.join("lock");
+    make_dir(dir)?;
+    let lock = open_lock(&path).map_err(|source| failed(dir, &path, source))?;
+    let until = clock::monotonic().plus(patience);
+    loop {
+        match lock.try_lock() {
+            Ok(()) => return Ok(lock),
+            Err(TryLockError::WouldBlock) if clock::monotonic() < until => {
+                std::thread::park_timeout(Duration::from_millis(5));
+            }
+            Err(TryLockError::WouldBlock) => return Err(MemoryError::Running { path, id }),
+            Err(TryLockError::Error(source)) => return Err(failed(dir, &path, source)),
+        }
+    }
+}
+
+/// Opens the lock for its owner only: any user who can read the file can lock it, and so keep the server from starting.
+fn open_lock(path: &Path) -> io::Result<File> {
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let lock = File::options().create(true).truncate(false).write(true).mode(0o600).custom_flags(flags).open(path)?;
+    // A file that exists keeps its mode when it is opened.
+    let _only_the_owner_may = lock.set_permissions(fs::Permissions::from_mode(0o600));
+    permissions::hand_over(path, 0o600, 0o060);
+    Ok(lock)
+}
+
+fn digest(said: &str) -> String {
+    blake3::hash(said.as_bytes()).to_hex().as_str().chars().take(16).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(id: usize) -> ServerId {
+        ServerId::from_place(id - 1).unwrap()
+    }
+
+    #[test]
+    fn what_is_written_is_read_and_the_lock_excludes_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, key) = (dir.path().join("state-2"), Keyring::new(ClusterKey::from_bytes([7; 32])));
+        let memory = Memory::open(&dir, id(2), &key).unwrap();
+        assert_eq!(memory.read().unwrap(), Remembered::default());
+        let said = Remembered { instance: Instance::new(0xabc), vacant: 4 };
+        memory.write(&said).unwrap();
+        assert_eq!(memory.read().unwrap(), said);
+        assert!(matches!(Memory::open(&dir, id(2), &key), Err(MemoryError::Running { .. })));
+        drop(memory);
+        assert_eq!(Memory::open(&dir, id(2), &key).unwrap().read().unwrap(), said);
+        let other = Memory::open(&dir, id(3), &key).unwrap().read().unwrap_err();
+        assert!(other.to_string().contains("of server 2, and this is server 3"), "{other}");
+        let other =
+            Memory::open(&dir, id(2), &Keyring::new(ClusterKey::from_bytes([8; 32]))).unwrap().read().unwrap_err();
+        assert!(matches!(other, MemoryError::OtherCluster(_)), "{other}");
+    }
+
+    #[test]
+    fn only_the_owner_can_open_the_lock_and_no_link_is_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let [lock, new, other] = ["lock", "instance.new", "other"].map(|name| dir.path().join(name));
+        let open = || Memory::open(dir.path(), id(1), &Keyring::new(ClusterKey::PUBLIC));
+        fs::write(&other, "untouched").unwrap();
+        File::create(&lock).unwrap().set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
+        std::os::unix::fs::symlink(&other, new).unwrap();
+        open().unwrap().write(&Remembered::default()).unwrap();
+        assert_eq!(fs::metadata(&lock).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_to_string(&other).unwrap(), "untouched");
+        fs::remove_file(&lock).unwrap();
+        std::os::unix::fs::symlink(&other, &lock).unwrap();
+        assert!(open().unwrap_err().to_string().contains("remove the link"));
+    }
+
+    #[test]
+    fn a_change_of_auth_is_not_taken_for_another_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let keyed = ClusterKey::from_bytes([7; 32]);
+        for (before, now, was) in [(&keyed, &ClusterKey::PUBLIC, "`keyed`"), (&ClusterKey::PUBLIC, &keyed, "`none`")] {
+            Memory::open(dir.path(), id(2), &Keyring::new(*before)).unwrap().write(&Remembered::default()).unwrap();
+            let error = Memory::open(dir.path(), id(2), &Keyring::new(*now)).unwrap().read().unwrap_err().to_string();
+            assert!(error.contains(&format!("written when `auth` was {was}")), "{error}");
+        }
+    }
+
+    /// Every change to the file causes an error: a flipped bit, a truncation or an appended byte.
+    #[test]
+    fn a_damaged_file_is_never_taken_for_another_or_for_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let memory = Memory::open(dir.path(), id(1), &Keyring::new(ClusterKey::PUBLIC)).unwrap();
+        memory.write(&Remembered { instance: Instance::new(5), vacant: 0 }).unwrap();
+        let whole = fs::read(memory.path()).unwrap();
+        let refused = |bytes: &[u8]| {
+            fs::write(memory.path(), bytes).unwrap();
+            assert!(matches!(memory.read(), Err(MemoryError::Damaged { .. })), "{bytes:?}");
+        };
+        // The final newline carries no information, so it is skipped.
+        for cut in 0..whole.len() - 1 {
+            refused(&whole[..cut]);
+        }
+        for at in 0..whole.len() - 1 {
+            let mut flipped = whole.clone();
+            flipped[at] ^= 1;
+            refused(&flipped);
+        }
+        refused(&[&whole[..], b"x"].concat());
+        refused(&[b'0'; 10_000]);
+        fs::remove_file(memory.path()).unwrap();
+        fs::create_dir(memory.path()).unwrap();
+        assert!(matches!(memory.read(), Err(MemoryError::System { .. })));
+    }
+}

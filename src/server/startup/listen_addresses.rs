@@ -1,0 +1,133 @@
+//! Decides at which addresses of its host a server listens.
+//!
+//! **The rule.** A server listens at every address of its name, because other hosts may pick any of them. If the name
+//! leads only to the loopback here although it is meant for others, it does not show where they ask. The server then
+//! listens at all addresses of the host.
+//! **Why not always all.** That would open the ports on networks that the operator has not named, and servers on one
+//! host could not have the same port at different addresses.
+//! **Limits**: [`ADDRESSES_MAX`] addresses of a name. **Not here**: sockets (`engine::net`).
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use tracing::warn;
+
+use super::StartError;
+use crate::engine::net::SocketError;
+use crate::engine::resolver::{OWN_NAME, listed, resolve_all};
+use crate::server::config::server_list::Server;
+use crate::server::order::peer_resolver::NOWHERE;
+
+/// Each address costs a socket, with its buffers, for `order` and for each ingress.
+const ADDRESSES_MAX: usize = 8;
+
+/// An address to listen at.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OwnAddress {
+    /// With its zone, and the peer port.
+    pub(crate) address: SocketAddr,
+    /// Whether the host has it now. A booting host gets its addresses one by one.
+    pub(crate) is_here: bool,
+}
+
+/// Whether this host has an address.
+pub(crate) fn is_here(address: SocketAddr) -> bool {
+    UdpSocket::bind(with_port(address, 0)).is_ok()
+}
+
+/// The same address and zone, with another port.
+pub(crate) const fn with_port(mut address: SocketAddr, port: u16) -> SocketAddr {
+    address.set_port(port);
+    address
+}
+
+/// The addresses at which a server listens. The host has the first.
+pub(crate) fn addresses(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>, StartError> {
+    let Server { id, host, peer_port, .. } = server;
+    let found = resolve_all(host, *peer_port);
+    let mut found = found.map_err(|cause| StartError::Address { id: *id, host: host.clone(), cause })?;
+    if let Some(loopback) = hidden_behind(host, &found, peers) {
+        warn!(
+            "server {id}: its host {host} leads to {loopback} here, which other hosts cannot reach (Debian writes so into \
+             /etc/hosts): it listens on all addresses of this host instead"
+        );
+        let all = [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()];
+        found = all.map(|any| SocketAddr::new(any, *peer_port)).into_iter().filter(|any| is_here(*any)).collect();
+    }
+    let mut own: Vec<_> = found.iter().map(|&address| OwnAddress { address, is_here: is_here(address) }).collect();
+    own.sort_by_key(|own| !own.is_here);
+    if !own.first().is_some_and(|first| first.is_here) {
+        return Err(SocketError::NotHere { address: found.first().copied().unwrap_or(NOWHERE) }.into());
+    }
+    // A loopback address that is missing, such as ::1 without IPv6, will not come.
+    own.retain(|own| own.is_here || !own.address.ip().is_loopback());
+    for OwnAddress { address, .. } in own.iter().filter(|own| !own.is_here) {
+        warn!(
+            "server {id}: its name {host} leads to {}, but this host does not have {}; whoever picks that address gets no \
+             answer: add it to the host, or take it out of the name",
+            listed(&found),
+            address.ip()
+        );
+    }
+    if own.len() > ADDRESSES_MAX {
+        let left: Vec<_> = own.drain(ADDRESSES_MAX..).map(|own| own.address).collect();
+        warn!(
+            "server {id} does not listen at {}: give its name {host} at most {ADDRESSES_MAX} addresses",
+            listed(&left)
+        );
+    }
+    Ok(own)
+}
+
+/// The loopback address behind which a host hides the address that others use, if it does.
+fn hidden_behind(host: &str, found: &[SocketAddr], peers: &[Option<SocketAddr>]) -> Option<IpAddr> {
+    let found = || found.iter().map(SocketAddr::ip);
+    let peers = || peers.iter().flatten();
+    let is_name = host.parse::<IpAddr>().is_err() && !host.split('.').any(|label| label == "localhost");
+    if is_name && found().any(|ip| ip == OWN_NAME) && found().all(|ip| ip.is_loopback() || ip.is_ipv6()) {
+        // Servers that share this host and a port, each at a loopback address of its own, need those addresses.
+        let is_beside = |peer: &SocketAddr| peer.ip().is_loopback() && peer.ip() != OWN_NAME;
+        if !peers().any(is_beside) {
+            return Some(OWN_NAME);
+        }
+    }
+    // A peer whose name has no address yet is elsewhere too, unless this server is on the loopback on purpose.
+    let is_elsewhere = |peer: &SocketAddr| if *peer == NOWHERE { is_name } else { !peer.ip().is_loopback() };
+    found().next().filter(|first| first.is_loopback() && peers().any(is_elsewhere))
+}
+
+/// The addresses at which a TCP listener is reached wherever the server is.
+pub(crate) fn for_tcp(own: &[OwnAddress], port: u16) -> Vec<SocketAddr> {
+    let mut all: Vec<_> = own.iter().filter(|own| own.is_here).map(|own| with_port(own.address, port)).collect();
+    let is_v6_only = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|text| text.trim() == "1");
+    if !is_v6_only && all.iter().any(|address| address.ip() == Ipv6Addr::UNSPECIFIED) {
+        // That listener takes IPv4 as well.
+        all.retain(SocketAddr::is_ipv6);
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_loopback_that_is_meant_for_others_opens_all_addresses() {
+        for (host, found, peers, is_open) in [
+            ("ord-1", "127.0.1.1", "10.0.0.2", true),
+            ("ord-1", "127.0.1.1", "", true),
+            ("ord-1", "127.0.1.1", "127.0.1.1", true),
+            ("ord-1", "fd00::1 127.0.1.1", "10.0.0.2", true),
+            ("ord-1", "127.0.0.1", "0.0.0.0", true),
+            ("127.0.0.1", "127.0.0.1", "fd00::2", true),
+            ("ord-1", "10.0.0.1 127.0.1.1", "10.0.0.2", false),
+            ("ord-1", "127.0.1.1", "127.0.1.2", false),
+            ("ord-1", "127.0.0.1", "", false),
+            ("127.0.1.1", "127.0.1.1", "", false),
+            ("localhost", "127.0.0.1 ::1", "0.0.0.0", false),
+        ] {
+            let list = |text: &'static str| text.split_whitespace().map(|ip| SocketAddr::new(ip.parse().unwrap(), 0));
+            let hidden =
+                hidden_behind(host, &list(found).collect::<Vec<_>>(), &list(peers).map(Some).collect::<Vec<_>>());
+            assert_eq!(hidden.is_some(), is_open, "{host} at {found}, peers at {peers}");
+        }
+    }
+}

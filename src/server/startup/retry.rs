@@ -1,0 +1,144 @@
+//! Tells the failures of a server's start that may pass from those that last, and retries while an earlier incarnation
+//! still holds a port or the network is not up yet.
+//!
+//! **Why.** The kernel tears down an `io_uring` some time after its process was killed. And a booting host may start
+//! its services before it has its addresses or can resolve other hosts.
+//! **Limits**: [`PORT_PATIENCE`] for a port. The server waits for the network only under a service manager, which has
+//! its own start timeout; at a terminal it fails at once. **Not here**: what is started (`assembly`).
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use super::StartError;
+use super::instance_file::MemoryError;
+use crate::engine::clock;
+use crate::engine::net::SocketError;
+use crate::engine::uring::UringError;
+use crate::engine::worker::CoreError;
+use crate::types::{LocalTime, Span};
+
+/// How long a starting server waits for a port that is in use. The kernel took up to 1.9 s to tear down an ended
+/// server's `io_uring`, on a host whose load was five times its number of processors.
+const PORT_PATIENCE: Span = Span::secs(10);
+/// After this time the server logs what it is waiting for.
+const SAID: Span = Span::secs(1);
+/// Under a service manager, a start that fails for a passing reason takes at least this long. The unit gives a server up
+/// after 15 starts in a minute, and a shortage must not use these up.
+const FAILED_START_MIN: Span = Span::secs(5);
+
+/// A condition to wait for: its timeout, retry interval and description.
+struct Awaited {
+    most: Span,
+    again: Duration,
+    what: String,
+}
+
+fn is_managed() -> bool {
+    std::env::var_os("NOTIFY_SOCKET").is_some()
+}
+
+/// Whether the same start may succeed later, without a change to the server's configuration or permissions.
+pub(crate) fn may_pass(error: &StartError) -> bool {
+    match error {
+        StartError::Room(room) => room.may_pass(),
+        // Locked memory is counted by user, and the rings of a process that has just ended still count.
+        StartError::Ring(UringError::Memory { .. } | UringError::TooManyFiles)
+        | StartError::Socket(SocketError::TooManyFiles { .. }) => true,
+        StartError::Ring(UringError::Other { cause, .. })
+        | StartError::Socket(SocketError::Other { cause, .. })
+        | StartError::Core(CoreError::Thread { cause, .. } | CoreError::Backend { cause, .. })
+        | StartError::Memory(MemoryError::System { source: cause, .. })
+        | StartError::System { cause, .. } => is_shortage(cause),
+        StartError::Key(key) => key.io().is_some_and(is_shortage),
+        StartError::Stats(file) => file.source().and_then(|cause| cause.downcast_ref()).is_some_and(is_shortage),
+        other => awaited(other).is_some(),
+    }
+}
+
+/// Whether the system ran out of something, or a device failed.
+pub(crate) fn is_shortage(cause: &io::Error) -> bool {
+    use libc::{
+        EADDRINUSE, EAGAIN, EBUSY, EDQUOT, EINTR, EIO, EMFILE, ENFILE, ENOBUFS, ENOLCK, ENOMEM, ENOSPC, ESTALE,
+    };
+    let passing =
+        [EADDRINUSE, EAGAIN, EBUSY, EDQUOT, EINTR, EIO, EMFILE, ENFILE, ENOBUFS, ENOLCK, ENOMEM, ENOSPC, ESTALE];
+    cause.raw_os_error().is_some_and(|code| passing.contains(&code))
+}
+
+/// Waits until a failed start that began at `since` has taken [`FAILED_START_MIN`], if a service manager will retry it.
+pub(crate) fn before_restart(since: LocalTime, is_stopped: &dyn Fn() -> bool) {
+    while is_managed() && clock::monotonic().since(since) < FAILED_START_MIN && !is_stopped() {
+        std::thread::park_timeout(Duration::from_millis(50));
+    }
+}
+
+fn awaited(error: &StartError) -> Option<Awaited> {
+    let network = |what| Awaited { most: Span::secs(86_400), again: Duration::from_millis(200), what };
+    match error {
+        StartError::Socket(SocketError::InUse { address }) => Some(Awaited {
+            most: PORT_PATIENCE,
+            again: Duration::from_millis(5),
+            what: format!("udp {address} is in use, perhaps by a server that has just ended"),
+        }),
+        StartError::Socket(SocketError::NotHere { .. }) | StartError::Address { .. } if is_managed() => {
+            Some(network(format!("{error}; or the network is not up yet")))
+        }
+        _ => None,
+    }
+}
+
+/// Retries `attempt` until it succeeds, fails permanently, or `is_stopped` returns true.
+pub(crate) fn until_there<T>(
+    is_stopped: &dyn Fn() -> bool,
+    attempt: impl Fn() -> Result<T, StartError>,
+) -> Result<T, StartError> {
+    let (since, mut said) = (clock::monotonic(), false);
+    loop {
+        let error = match attempt() {
+            Err(error) => error,
+            there => return there,
+        };
+        let waited = clock::monotonic().since(since);
+        let Some(awaited) = awaited(&error).filter(|awaited| waited < awaited.most) else { return Err(error) };
+        if is_stopped() {
+            return Err(StartError::Stopped);
+        }
+        if waited >= SAID && !said {
+            said = true;
+            tracing::info!("{}: waiting for it", awaited.what);
+        }
+        std::thread::park_timeout(awaited.again);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stats::file::FileError;
+
+    #[test]
+    fn shortages_pass_and_wrong_settings_and_permissions_last() {
+        let with = |code| {
+            let cause = || io::Error::from_raw_os_error(code);
+            [
+                StartError::System { what: "", cause: cause() },
+                CoreError::Thread { core: String::new(), cause: cause() }.into(),
+                FileError::Memory { bytes: 1, cause: cause() }.into(),
+                MemoryError::System { path: "lock".into(), source: cause() }.into(),
+            ]
+        };
+        assert!([libc::ENOMEM, libc::EAGAIN, libc::ENOSPC].into_iter().flat_map(with).all(|error| may_pass(&error)));
+        assert!(![libc::EACCES, libc::EROFS, libc::ENOTDIR].into_iter().flat_map(with).any(|error| may_pass(&error)));
+        assert!(may_pass(&UringError::Memory { what: "", bytes: 2, limit: 1 }.into()));
+        assert!(!may_pass(&UringError::Forbidden.into()) && !may_pass(&UringError::Sockets { sockets: 99 }.into()));
+    }
+
+    #[test]
+    fn the_unit_never_gives_up_on_a_failure_that_may_pass() {
+        let unit = include_str!("../../../systemd/ordain@.service");
+        let value = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+        let [interval, burst] = ["StartLimitIntervalSec=", "StartLimitBurst="].map(|name| value(name).parse().unwrap());
+        assert!(FAILED_START_MIN.get() * burst > Span::secs(interval).get());
+        assert_eq!((value("Restart="), value("RestartPreventExitStatus=")), ("on-failure", "2 77"));
+    }
+}

@@ -1,0 +1,347 @@
+//! Turns the configuration into the sizes, addresses and settings of one server.
+
+use super::instance_file::Remembered;
+use super::listen_addresses::{self, OwnAddress, with_port};
+use super::retry::until_there;
+use super::{EVENTS, StartError};
+use crate::clock::fault_injection::Hook;
+use crate::engine::affinity::{cpus, is_set_apart};
+use crate::engine::clock;
+use crate::engine::device::{DeviceClock, clock_of};
+use crate::engine::net::{Coalesce, Socket, SocketOptions};
+use crate::engine::route::Fragments;
+use crate::engine::tx_timestamps::Stamped;
+use crate::engine::uring::UringConfig;
+use crate::engine::worker::{CoreConfig, Running, Waiting};
+use crate::flow;
+use crate::keys::accepted::ClientKeys;
+use crate::protocol::failure_detector::timeout::{self, Missed};
+use crate::protocol::replica::mutations::Plant;
+use crate::protocol::replica::{Core, Event, Insurance, Redundancy, Settings};
+use crate::protocol::slow_servers::Policy;
+use crate::server::config::server_list::{NAMES_PATIENCE, mixed_families, names};
+use crate::server::config::thread_map::{Map, Part};
+use crate::server::config::{Config, schema, shared};
+use crate::server::messages::{Inquiry, Outgoing, PageSlot, Reply, RequestSlot};
+use crate::server::order::peer_resolver::{NOWHERE, PeerResolver, Whereabouts, whereabouts};
+use crate::server::order::{self, Waiter, queries};
+use crate::server::supervisor::stats_file::{self, Planned};
+use crate::server::time::rx_timestamps::{Device, Stamps};
+use crate::server::{ingress, time};
+use crate::stats::file::Owner;
+use crate::stats::metrics;
+use crate::types::{SERVERS_MAX, ServerId, Span};
+use crate::wire::client::Refused;
+use crate::wire::frame::IdShare;
+use crate::wire::peer::Terms;
+use crate::wire::{Few, PAYLOAD_MAX, Speaks, body_max};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+/// This value divided by `drift_ppm` is the time in which two oscillators drift apart by at most 12.5 us.
+const AGING: u64 = 12_500 * 1_000_000 / 2;
+/// A server that is silent for this long (or seven heartbeats, if longer) no longer counts for cluster time.
+const SILENCE: Span = Span::millis(70);
+/// How long a worker spins before it sleeps, in `hybrid` mode.
+const HYBRID: Span = Span::micros(50);
+
+/// The sizes and thread layout of one server, read from its configuration.
+pub(super) struct Plan<'a> {
+    pub(super) config: &'a Config,
+    pub(super) id: ServerId,
+    pub(super) map: Map,
+    /// The addresses at which it listens, once its sockets are bound.
+    pub(super) own: Vec<OwnAddress>,
+    /// Whether to give up waiting.
+    pub(super) is_stopped: &'a dyn Fn() -> bool,
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn new(config: &'a Config, id: ServerId, is_stopped: &'a dyn Fn() -> bool) -> Self {
+        let mut plan = Self { config, id, map: Map::auto(1, 1), own: Vec::new(), is_stopped };
+        let chosen = config.settings().engine.map.clone();
+        plan.map = chosen.unwrap_or_else(|| Map::auto(cpus(), plan.local_servers()));
+        plan
+    }
+
+    pub(super) fn engine(&self) -> &schema::Engine {
+        &self.config.settings().engine
+    }
+
+    pub(super) fn slow_policy(&self) -> Policy {
+        let schema::Slow { margin, keep } = self.config.settings().slow;
+        Policy { margin, keeps_vote: keep == schema::Keep::Vote, ..Policy::default() }
+    }
+
+    pub(super) fn payload(&self) -> usize {
+        self.config.settings().wire.payload
+    }
+
+    pub(super) fn uring(&self) -> UringConfig {
+        let count = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
+        UringConfig {
+            receive_buffers: count(self.engine().receive_buffers),
+            send_buffers: count(self.engine().send_buffers),
+            // Other servers may be configured for longer datagrams, and this one may have to relay their frames.
+            payload_max: PAYLOAD_MAX,
+        }
+    }
+
+    /// How the worker on `cpu` waits.
+    fn waiting(&self, cpu: Option<usize>) -> Waiting {
+        let is_alone = self.local_servers() * self.map.cores().filter(|core| core.cpu == cpu).count() == 1;
+        match self.engine().waiting {
+            schema::Waiting::Spin => Waiting::Spin,
+            schema::Waiting::Hybrid => Waiting::Hybrid { spin: HYBRID },
+            schema::Waiting::Park => Waiting::Park,
+            schema::Waiting::Auto if is_alone && cpu.is_some_and(is_set_apart) => Waiting::Hybrid { spin: HYBRID },
+            schema::Waiting::Auto => Waiting::Auto.resolve(self.local_servers() * self.map.cores().count()),
+        }
+    }
+
+    /// How many servers of this cluster share this host: they share its processors.
+    pub(super) fn local_servers(&self) -> usize {
+        let mine = &self.config.server(self.id).host;
+        self.config.servers().iter().filter(|server| server.host == *mine).count().max(1)
+    }
+
+    /// Binds a port; waits for one that is in use.
+    pub(super) fn socket(&self, own: OwnAddress, part: Part) -> Result<Socket, StartError> {
+        let server = self.config.server(self.id);
+        let (port, shared_port, fragments) = match part {
+            Part::Order => (server.peer_port, false, Fragments::Never),
+            _ => (server.client_port, self.map.ingresses() > 1, Fragments::LastResort),
+        };
+        let (address, bytes) = (with_port(own.address, port), Some(self.engine().socket_buffer));
+        let coalesce = match self.engine().offload {
+            schema::Offload::Both => Coalesce::Both,
+            schema::Offload::Send => Coalesce::Send,
+            schema::Offload::Off => Coalesce::Off,
+        };
+        let options = SocketOptions { receive_bytes: bytes, send_bytes: bytes, shared_port, coalesce };
+        until_there(self.is_stopped, || Ok(Socket::bind_with(address, options, fragments, own.is_here)?))
+    }
+
+    pub(super) fn core(&self, name: &str, cpu: Option<usize>) -> CoreConfig {
+        let priority = u8::try_from(self.engine().fifo_priority).unwrap_or(1);
+        let fifo = self.engine().fifo.then_some(priority);
+        CoreConfig { cpu, fifo, waiting: self.waiting(cpu), ..CoreConfig::new(format!("{name}-{}", self.id)) }
+    }
+
+    pub(super) fn depth(&self) -> usize {
+        self.config.settings().limits.ring_depth
+    }
+
+    pub(super) fn settings(&self, seed: u64, table_seed: u64, before: &Remembered) -> Result<Settings, StartError> {
+        let held = self.config.settings();
+        let compared = self.config.shared();
+        let shared: Vec<u64> = compared.pairs().iter().map(|(_, value)| *value).collect();
+        let settings = Few::from_slice(&shared).ok_or(StartError::TooManyShared(shared.len()))?;
+        let servers = self.config.servers().len();
+        Ok(Settings {
+            me: self.id,
+            servers,
+            seed,
+            table_seed,
+            body_max: body_max(self.payload()),
+            beat: held.broadcast.beat,
+            ack_delay: held.broadcast.ack_delay,
+            redundancy: match held.broadcast.redundancy {
+                schema::Redundancy::Missing => Redundancy::Missing,
+                schema::Redundancy::Always => Redundancy::Always,
+                schema::Redundancy::Off => Redundancy::Off,
+            },
+            insurance: match (held.insurance.mode, held.insurance.fixed_d) {
+                (schema::Mode::Off, _) => Insurance::Off,
+                (_, Some(fixed)) => Insurance::Fixed(fixed),
+                (_, None) => Insurance::Measured,
+            },
+            provisional_max: match held.insurance.mode {
+                schema::Mode::Deadline => held.insurance.provisional_max,
+                schema::Mode::Quorum | schema::Mode::Off => 0,
+            },
+            delays: timeout::Limits {
+                // Clamp the floor to the ceiling.
+                floor: held.bound.floor.min(held.bound.ceil),
+                ceil: held.bound.ceil,
+                omega: held.broadcast.omega,
+                slot: held.broadcast.slot,
+                jitter_max: held.broadcast.jitter_max,
+                missed: match held.bound.quantile {
+                    schema::Quantile::P99 => Missed::Hundredth,
+                    schema::Quantile::P999 => Missed::Thousandth,
+                    schema::Quantile::P9999 => Missed::TenThousandth,
+                },
+                window: held.bound.window,
+                eta: held.broadcast.eta,
+            },
+            // The clock sets this once it has a measurement.
+            eps: Span::default(),
+            max_ahead: held.broadcast.max_ahead,
+            min_gap: held.epoch.min_gap,
+            inflight: held.limits.requests_in_flight,
+            frames: held.ledger.frames,
+            limits: self.config.ledger_limits(),
+            flow: self.flow()?,
+            speaks: Speaks::ALL,
+            terms: Terms { servers: u8::try_from(servers).unwrap_or(0), vacant: before.vacant, settings },
+            id_share: IdShare::percent(self.config.settings().ledger.participants_share).unwrap_or(IdShare::ALL),
+            participant_ttl: self.config.settings().ledger.participant_ttl,
+            differ: shared::differences(&compared),
+            remembered: before.instance,
+            plant: Plant::NONE,
+        })
+    }
+
+    pub(super) fn flow(&self) -> Result<flow::Settings, StartError> {
+        let held = &self.config.settings().flow;
+        Ok(flow::Settings { is_on: held.enabled, target: held.target, weights: held.weights.0.clone() })
+    }
+
+    /// The setup of the timekeeper. Clock faults for tests are timed from the server's start.
+    pub(super) fn clock(&self, dial: Owner<metrics::Dial>) -> Result<time::TimekeeperSetup, StartError> {
+        let (held, faults) = (&self.config.settings().clock, &self.config.settings().clock_test);
+        let (now, servers) = (clock::oscillator(), self.config.servers().len());
+        let hook = Hook {
+            offset_ns: faults.offset,
+            drift_ppb: faults.drift_ppm * 1_000,
+            since: now,
+            jump_at: faults.jump_at.map(|after| now.plus(after)),
+            jump_ns: faults.jump,
+        };
+        let drift_ppm = u32::try_from(held.drift_ppm).unwrap_or(u32::MAX);
+        let settings = crate::clock::Settings {
+            me: self.id,
+            servers,
+            drift_ppm,
+            interval: held.interval.min(Span::new(AGING / u64::from(drift_ppm))),
+            silence: SILENCE.max(Span::new(7 * self.config.settings().broadcast.beat.get())),
+            limit: held.trust_limit,
+            plant: crate::clock::mutations::Plant::NONE,
+        };
+        let address = self.own[0].address;
+        // With a choice of addresses, or a zone, each datagram names its source.
+        let host = match address {
+            SocketAddr::V6(v6) if v6.scope_id() != 0 => Ipv6Addr::UNSPECIFIED.into(),
+            _ if self.own.len() == 1 => address.ip(),
+            _ if self.own.iter().any(|own| own.address.is_ipv6()) => Ipv6Addr::UNSPECIFIED.into(),
+            _ => Ipv4Addr::UNSPECIFIED.into(),
+        };
+        let socket = (servers > 1).then(|| Stamped::bind(host)).transpose();
+        let socket = socket.map_err(|cause| StartError::System { what: "a socket for the clock", cause })?;
+        let device = match (held.hardware, clock_of(address.ip())) {
+            (schema::Hardware::Off, _) => Err(Device::Off),
+            (schema::Hardware::Auto, None) => Err(Device::None),
+            (schema::Hardware::Auto, Some(number)) => DeviceClock::open(number).map_err(|_| Device::Closed),
+        };
+        let wall = (faults.wall_offset, faults.wall_set_at.map(|after| now.plus(after)));
+        let shown = faults.enabled.then_some(dial);
+        Ok(time::TimekeeperSetup { settings, hook, stamps: Stamps::new(wall, device), socket, shown })
+    }
+
+    /// The peers' addresses, by place. A name that does not resolve yet gets [`NOWHERE`] and is looked up again.
+    pub(super) fn peers(&self) -> [Option<SocketAddr>; SERVERS_MAX] {
+        let mut peers = [None; SERVERS_MAX];
+        let servers = self.config.servers();
+        let mut names = names(servers, |server| server.peer_port);
+        let found = names.all(NAMES_PATIENCE);
+        mixed_families(&names).inspect(|text| tracing::warn!("{text}"));
+        for (server, address) in servers.iter().zip(found) {
+            if server.id != self.id
+                && let Some(peer) = peers.get_mut(server.id.place())
+            {
+                *peer = Some(address.unwrap_or(NOWHERE));
+            }
+        }
+        peers
+    }
+
+    /// Sets up tracking of later changes to the peers' addresses.
+    pub(super) fn whereabouts(&self, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, PeerResolver) {
+        let known = peers.into_iter().flatten().find(|peer| *peer != NOWHERE);
+        whereabouts(names(self.config.servers(), |server| server.peer_port).like(known), peers)
+    }
+
+    /// The addresses at which metrics are served. Servers on the same host use consecutive ports.
+    pub(super) fn metrics(&self) -> Vec<SocketAddr> {
+        let (held, server) = (&self.config.settings().metrics, self.config.server(self.id));
+        let before =
+            self.config.servers().iter().take(self.id.place()).filter(|other| other.host == server.host).count();
+        let Some(port) = u16::try_from(held.port + before).ok().filter(|_| held.port > 0) else { return Vec::new() };
+        match held.listen {
+            schema::Listen::Loopback => vec![SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)],
+            schema::Listen::Host => listen_addresses::for_tcp(&self.own, port),
+        }
+    }
+
+    /// Names each worker after the roles it runs.
+    pub(super) fn core_names(&self) -> Vec<String> {
+        let mut ingresses = 0;
+        let name = |place: &crate::server::config::thread_map::CorePlan| {
+            if place.roles.contains(&Part::Order) {
+                return "order".to_owned();
+            }
+            ingresses += 1;
+            if ingresses == 1 { "ingress".to_owned() } else { format!("ingress{ingresses}") }
+        };
+        self.map.cores().map(name).collect()
+    }
+
+    pub(super) fn figures(&self) -> Planned {
+        Planned::new(&self.core_names(), self.map.ingresses())
+    }
+
+    /// Constant labels that describe this server in its stats file.
+    pub(super) fn labels(&self, cores: &[Running]) -> serde_json::Value {
+        let limits = &self.config.settings().limits;
+        serde_json::json!({
+            "id": self.id.id(),
+            "servers": self.config.servers().len(),
+            "version": env!("CARGO_PKG_VERSION"),
+            "wire": crate::wire::VERSION,
+            "config": self.config.path().display().to_string(),
+            "host": self.config.server(self.id).host,
+            "cores": stats_file::core_labels(cores),
+            "ring_depth": limits.ring_depth,
+            "requests_in_flight": limits.requests_in_flight,
+            "out_max": order::OUT_MAX,
+            "followers_max": queries::FOLLOWERS_MAX,
+        })
+    }
+
+    pub(super) fn bytes(&self, protocol: &Settings) -> usize {
+        let each = self.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>())
+            + queries::INQUIRIES * size_of::<Inquiry>()
+            + queries::SHEETS * size_of::<PageSlot>()
+            + ingress::PROOF_BYTES
+            + ingress::BACKLOG_BYTES
+            + ingress::OPEN_MAX * self.payload()
+            + ingress::refusals_max(self.payload()) * size_of::<(Reply, Refused)>()
+            + ClientKeys::BYTES;
+        let sockets = |place: &crate::server::config::thread_map::CorePlan| place.roles.len() * self.own.len();
+        let cores: usize = self.map.cores().map(|place| self.uring().bytes(sockets(place))).sum();
+        let order = Core::<Waiter>::memory(protocol) + order::out_bytes(self.payload());
+        let figures = self.figures().memory();
+        order + self.map.ingresses() * each + cores + EVENTS * size_of::<Option<Event>>() + figures
+    }
+}
+
+/// How much memory each of the memory-intensive settings accounts for.
+pub(super) fn shares(plan: &Plan<'_>, protocol: &Settings) -> Vec<(&'static str, usize)> {
+    let all = plan.bytes(protocol);
+    let without = |change: fn(&mut Settings)| {
+        let mut less = protocol.clone();
+        change(&mut less);
+        all.saturating_sub(plan.bytes(&less))
+    };
+    let slots = plan.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>()) * plan.map.ingresses();
+    vec![
+        ("ledger.retain_entries", without(|less| less.limits.retain_entries = 1)),
+        ("ledger.retain_parts", without(|less| less.limits.retain_parts = 64)),
+        ("ledger.sessions", without(|less| less.limits.sessions = 1)),
+        ("ledger.participants", without(|less| less.limits.participants = 1)),
+        ("ledger.frames", without(|less| less.frames = 1 << 20)),
+        ("limits.requests_in_flight", without(|less| less.inflight = 64)),
+        ("limits.ring_depth", slots),
+        ("engine.receive_buffers", plan.uring().bytes(plan.map.ingresses() + 1)),
+    ]
+}

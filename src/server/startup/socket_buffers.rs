@@ -1,0 +1,36 @@
+//! Socket buffers smaller than asked for: what the kernel grants depends on limits that an operator can raise.
+use std::fmt;
+
+use crate::engine::net::{Granted, Socket};
+
+/// One warning, with its remedy, for all of a server's sockets whose buffers are smaller than requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    asked: usize,
+    receive: usize,
+    send: usize,
+}
+
+impl Shortage {
+    /// The smallest buffers that any socket got, if they are smaller than requested.
+    pub(crate) fn of(sockets: &[&Socket]) -> Option<Self> {
+        let least = |granted: fn(&Socket) -> Granted| {
+            sockets.iter().map(|socket| granted(socket)).min_by_key(|granted| granted.got)
+        };
+        let (receive, send) = (least(Socket::receive_buffer)?, least(Socket::send_buffer)?);
+        let asked = receive.asked.or(send.asked)?;
+        (receive.is_short() || send.is_short()).then_some(Self { asked, receive: receive.got, send: send.got })
+    }
+}
+
+impl fmt::Display for Shortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { asked, receive, send } = self;
+        write!(
+            f,
+            "socket buffers: wanted {asked} bytes each, got {receive} to receive and {send} to send; bursts may be lost: \
+             sysctl -w net.core.rmem_max={asked} net.core.wmem_max={asked}, or give the process CAP_NET_ADMIN, or ask for \
+             less (engine.socket_buffer)"
+        )
+    }
+}

@@ -1,0 +1,257 @@
+//! Where requests spend their time on this server, second by second, as interval logs beside the stats file.
+//!
+//! | tag | from | to |
+//! |---|---|---|
+//! | `ring` | a request came in with a client's datagram | the role `order` takes it |
+//! | `order` | it is stamped | all have promised past it, a majority holds it, and it is answered |
+//! | `majority` | it is stamped | a majority holds it |
+//! | `promise` | a majority holds it | all have promised past it |
+//! | `answer` | it is ordered | its answer is packed for the client |
+//!
+//! **Why from the metrics.** The roles record their stages in cumulative histograms (`stats::metrics`), and each row is
+//! one second's increase. So a row costs the roles nothing: `recorder` writes it, and may block on the disk.
+//! **Rotation.** A log that reaches half of `hist.disk` is renamed to `server-N.1.hlog`, replacing the previous one. A
+//! restarted server appends to the existing log and notes its start there. A log that somebody else renames, removes or
+//! truncates, as logrotate does, begins again under its name within a second.
+//! **Limits**: the resolution is 1/32 of the value, as in the stats file. **Not here**: the format ([`crate::hist`]).
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use hdrhistogram::Histogram;
+use tracing::{info, warn};
+
+use super::metrics_view::Counts;
+use crate::engine::clock;
+use crate::hist::write::Writer;
+use crate::server::startup::permissions;
+use crate::stats::cells::{self, BUCKETS, VALUE_MAX, bucket_end};
+use crate::stats::file::{is_at, is_full};
+use crate::types::{LocalTime, Span};
+
+/// How long to wait before retrying after a failed write.
+const AGAIN: Span = Span::secs(10);
+/// Maximum length of a truncated row at the end of a log.
+const ROW_MAX: u64 = 1 << 20;
+
+/// A stage, and its bucket counts when its last row was written.
+#[derive(Debug)]
+struct Stage {
+    tag: &'static str,
+    counted: Vec<u64>,
+}
+
+/// The log that is being written.
+#[derive(Debug)]
+struct Open {
+    writer: Writer,
+    /// The time that the log's offsets count from.
+    base: LocalTime,
+}
+
+/// Writes the logs of a server.
+#[derive(Debug)]
+pub struct Stages {
+    path: PathBuf,
+    /// The size in bytes at which a log is rotated.
+    full: u64,
+    stages: [Stage; 5],
+    row: Histogram<u64>,
+    open: Option<Open>,
+    since: LocalTime,
+    again_at: LocalTime,
+    is_failing: bool,
+}
+
+impl Stages {
+    /// A writer for server `id` in `dir` that uses at most `disk` bytes; `None` if `disk` is zero.
+    #[must_use]
+    pub fn new(dir: &Path, id: u8, disk: usize) -> Option<Self> {
+        let stage = |tag| Stage { tag, counted: vec![0; BUCKETS] };
+        let row = Histogram::new_with_bounds(1, VALUE_MAX, 2).ok()?;
+        (disk > 0).then(|| Self {
+            path: dir.join(format!("server-{id}.hlog")),
+            full: disk as u64 / 2,
+            stages: ["ring", "order", "majority", "promise", "answer"].map(stage),
+            row,
+            open: None,
+            since: clock::monotonic(),
+            again_at: LocalTime::default(),
+            is_failing: false,
+        })
+    }
+
+    /// Writes the rows for the second that ended at `now`.
+    pub fn row(&mut self, counts: &Counts, now: LocalTime) {
+        let from = std::mem::replace(&mut self.since, now);
+        self.write(now, |stages, open| {
+            for stage in &mut stages.stages {
+                stages.row.reset();
+                let counted = counted(counts, stage.tag);
+                let grown = counted.iter().zip(&stage.counted).map(|(now, then)| now.saturating_sub(*then)).enumerate();
+                for (bucket, more) in grown.filter(|(_, more)| *more > 0) {
+                    // A histogram with two significant digits has the resolution and the range for all these buckets.
+                    stages.row.saturating_record_n(bucket_end(bucket), more);
+                }
+                stage.counted = counted;
+                if !stages.row.is_empty() {
+                    open.writer.row(Some(stage.tag), from.since(open.base), now.since(from), &stages.row)?;
+                }
+            }
+            Ok(())
+        });
+    }
+
+    /// Records an event, to be shown in plots of the log.
+    pub fn event(&mut self, now: LocalTime, text: &str) {
+        self.write(now, |_, open| open.writer.event(now.since(open.base), text));
+    }
+
+    /// Writes to the log, opening or rotating it as needed. After a failure, writing pauses for a while.
+    fn write(&mut self, now: LocalTime, write: impl FnOnce(&mut Self, &mut Open) -> io::Result<()>) {
+        if now < self.again_at {
+            return;
+        }
+        let done = self.take(now).and_then(|mut open| {
+            write(self, &mut open)?;
+            self.open = Some(open);
+            Ok(())
+        });
+        match done {
+            Ok(()) if std::mem::take(&mut self.is_failing) => info!("{}: written again", self.path.display()),
+            Ok(()) => {}
+            Err(cause) => {
+                self.again_at = now.plus(AGAIN);
+                if !std::mem::replace(&mut self.is_failing, true) {
+                    let fix = if is_full(&cause) { "; make room, or set hist.disk" } else { "" };
+                    warn!(
+                        "{}: {cause}{fix}. Latencies by stage are not logged until it can be written",
+                        self.path.display()
+                    );
+                }
+            }
+        }
+    }
+
+    /// Returns the open log, rotating it first if it is full.
+    fn take(&mut self, now: LocalTime) -> io::Result<Open> {
+        match self.open.take() {
+            Some(open) if !self.is_current(&open.writer) => {}
+            Some(open) if open.writer.len() < self.full => return Ok(open),
+            Some(_) => self.put_aside()?,
+            None if fs::metadata(&self.path).is_ok_and(|found| found.len() >= self.full) => self.put_aside()?,
+            None => {}
+        }
+        let file = self.open_file()?;
+        let whole = whole_lines(&file)?;
+        Ok(Open { writer: Writer::go_on(file, whole, clock::realtime())?, base: now })
+    }
+
+    /// Whether the log's name still leads to all that `writer` wrote.
+    fn is_current(&self, writer: &Writer) -> bool {
+        is_at(writer.file(), &self.path) && writer.file().metadata().is_ok_and(|found| found.len() == writer.len())
+    }
+
+    fn open_file(&self) -> io::Result<File> {
+        let (dir, is_new) = (permissions::parent(&self.path), !self.path.exists());
+        permissions::make_dir(dir)?;
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&self.path);
+        let file = file.map_err(|cause| permissions::explain_state(cause, &self.path, dir))?;
+        if is_new {
+            permissions::hand_over(&self.path, 0o644, 0o020);
+        }
+        Ok(file)
+    }
+
+    fn put_aside(&self) -> io::Result<()> {
+        fs::rename(&self.path, self.path.with_extension("1.hlog"))
+    }
+}
+
+/// Bytes of a log up to the end of its last whole line: a server that was killed may have left part of one.
+fn whole_lines(file: &File) -> io::Result<u64> {
+    let len = file.metadata()?.len();
+    let from = len.saturating_sub(ROW_MAX);
+    let mut end = vec![0; usize::try_from(len - from).unwrap_or(0)];
+    file.read_exact_at(&mut end, from)?;
+    Ok(end.iter().rposition(|byte| *byte == b'\n').map_or(from, |at| from + at as u64 + 1))
+}
+
+/// The cumulative bucket counts of a stage.
+fn counted(counts: &Counts, tag: &str) -> Vec<u64> {
+    let of = |histogram: &cells::Histogram| (0..BUCKETS).map(|bucket| histogram.count(bucket)).collect::<Vec<_>>();
+    match tag {
+        "ring" => counts.order.look(|order| of(&order.ring_wait_ns)),
+        "order" => counts.order.look(|order| of(&order.order_ns)),
+        "majority" => counts.order.look(|order| of(&order.majority_wait_ns)),
+        "promise" => counts.order.look(|order| of(&order.promise_wait_ns)),
+        _ => counts.ingresses.iter().fold(vec![0; BUCKETS], |mut sum, ingress| {
+            let more = ingress.look(|ingress| of(&ingress.answer_wait_ns));
+            sum.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
+            sum
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hist::series::Log;
+    use crate::server::supervisor::stats_file;
+    use crate::stats::file::Owner;
+
+    const SECOND: Span = Span::secs(1);
+
+    #[test]
+    fn a_row_has_what_its_second_added_and_a_restart_goes_on_with_the_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let (order, ingress) = (Owner::in_memory(), Owner::in_memory());
+        let counts = stats_file::views(&order, std::slice::from_ref(&ingress));
+        for life in 1..=2 {
+            let mut stages = Stages::new(dir.path(), 3, 1 << 20).unwrap();
+            let mut now = stages.since;
+            stages.event(now, &format!("life {life}"));
+            for _ in 0..3 {
+                now = now.plus(SECOND);
+                order.ring_wait_ns.record_n(50_000, 10);
+                ingress.answer_wait_ns.record_n(20_000, 5);
+                stages.row(&counts, now);
+            }
+            // Killed while it wrote.
+            let path = dir.path().join("server-3.hlog");
+            fs::write(&path, fs::read_to_string(&path).unwrap() + "Tag=ring,3.000,1.0").unwrap();
+        }
+        let log = Log::read(&dir.path().join("server-3.hlog")).unwrap();
+        let counts = |tag: &str| {
+            let series = log.series.iter().find(|series| series.tag.as_deref() == Some(tag)).unwrap();
+            (series.points.iter().map(|point| point.count).collect::<Vec<_>>(), series.points[1].p50())
+        };
+        // A new incarnation assumes that its metrics start at zero. In this test they do not, hence the 40.
+        assert_eq!(counts("ring").0, [10, 10, 10, 40, 10, 10]);
+        assert!(counts("ring").1.abs_diff(50_000) <= 50_000 / 16 && counts("answer").1.abs_diff(20_000) <= 20_000 / 16);
+        assert_eq!((log.series.len(), log.is_cut), (2, true));
+        assert_eq!(log.events.iter().map(|(_, text)| &text[..]).collect::<Vec<_>>(), ["life 1", "life 2"]);
+    }
+
+    #[test]
+    fn logs_take_no_more_room_than_they_may() {
+        let dir = tempfile::tempdir().unwrap();
+        let (order, ingress) = (Owner::in_memory(), Owner::in_memory());
+        let counts = stats_file::views(&order, std::slice::from_ref(&ingress));
+        let mut stages = Stages::new(dir.path(), 1, 16_384).unwrap();
+        let mut now = stages.since;
+        for second in 0..500 {
+            now = now.plus(SECOND);
+            order.order_ns.record_n(1_000 * (second + 1), 10);
+            stages.row(&counts, now);
+        }
+        let files: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
+        assert_eq!(files.len(), 2);
+        assert!(files.iter().map(|path| fs::metadata(path).unwrap().len()).sum::<u64>() <= 17_000);
+        let rows = |path: &PathBuf| Log::read(path).unwrap().series[0].points.len();
+        assert!(files.iter().map(rows).sum::<usize>() > 30);
+        assert!(Stages::new(dir.path(), 1, 0).is_none());
+    }
+}

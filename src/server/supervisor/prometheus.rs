@@ -1,0 +1,178 @@
+//! `/metrics` for Prometheus: a thread that reads the server's figures in memory when it is asked.
+//!
+//! **Why a thread.** It shares only the processor and the address space with the roles, so a slow or hostile client
+//! delays only itself. The thread's priority is not lowered (`nice`): while it maps memory, other threads block on page
+//! faults, and a low-priority thread could be descheduled for a long time at that moment.
+//! **Why a new connection never waits.** Port scanners, health checks and proxies leave connections idle. When too many
+//! are open, the one that is least likely to be a scraper's is closed.
+//! **Why hyper and tokio**: a port that anybody can reach needs a well-tested HTTP parser.
+//! **Limits**: [`CONNECTIONS_MAX`] connections at once, each for at most [`CONNECTION_MAX`] and with at most
+//! [`HEAD_MAX`] bytes of headers. **Not here**: the page's content ([`exposition`]).
+use std::convert::Infallible;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
+use std::thread;
+use std::time::Duration;
+
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::header::{ALLOW, CONTENT_TYPE};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use nix::sys::socket::{self, Backlog};
+use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
+
+use crate::engine::clock;
+use crate::stats::exposition;
+use crate::stats::file::Owner;
+use crate::stats::metrics::Scrapes;
+use crate::stats::read::{InMemory, ReadError, Snapshot};
+use crate::types::LocalTime;
+
+/// Maximum number of concurrent connections; a further one takes the place of an idle one.
+pub const CONNECTIONS_MAX: usize = 64;
+/// How long a connection may last. Prometheus makes a new one then.
+pub const CONNECTION_MAX: Duration = Duration::from_secs(600);
+/// Timeout for reading a request's headers.
+const HEAD_PATIENCE: Duration = Duration::from_secs(10);
+/// Maximum size of a request's headers.
+pub const HEAD_MAX: usize = 16 << 10;
+
+/// Makes the page for one scrape.
+type Page = Arc<dyn Fn() -> Result<String, ReadError> + Send + Sync>;
+
+/// Serves the figures in `file` at `address`, from a thread of its own, until the process ends.
+///
+/// # Errors
+/// If the port cannot be bound or the thread cannot be started.
+pub fn start(address: SocketAddr, file: PathBuf) -> io::Result<SocketAddr> {
+    let listener = listen(address)?;
+    let (local, page) = (listener.local_addr()?, move || Snapshot::read(&file).map(|read| exposition::page(&read)));
+    spawn(vec![listener], Arc::new(page), Owner::in_memory()).map(|()| local)
+}
+
+/// Binds a port for metrics.
+pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(address)?;
+    // Once std's short backlog is full, a scrape loses a second to a retransmission. Listening again only sets the backlog.
+    let _it_listens_all_the_same = socket::listen(&listener, Backlog::MAXCONN);
+    Ok(listener)
+}
+
+/// Like [`start`], for the figures of this process, at each of the server's addresses.
+pub(crate) fn start_own(listeners: Vec<TcpListener>, figures: InMemory, counts: Owner<Scrapes>) -> io::Result<()> {
+    let page = move || {
+        // Before the figures, so that a pause of this thread does not make the peers look silent.
+        let now = clock::monotonic();
+        Ok(exposition::page_at(&figures.read(), now.get()))
+    };
+    spawn(listeners, Arc::new(page), counts)
+}
+
+fn spawn(listeners: Vec<TcpListener>, page: Page, counts: Owner<Scrapes>) -> io::Result<()> {
+    listeners.iter().try_for_each(|listener| listener.set_nonblocking(true))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
+    thread::Builder::new().name("metrics".to_owned()).spawn(move || {
+        if let Err(cause) = runtime.block_on(serve(listeners, page, counts)) {
+            tracing::warn!("metrics are no longer served: {cause}; restart this server to serve them again");
+        }
+    })?;
+    Ok(())
+}
+
+/// An open connection.
+struct Connection {
+    task: JoinHandle<()>,
+    opened: LocalTime,
+    /// When its last request came; 0: none has.
+    asked_ns: Arc<AtomicU64>,
+}
+
+impl Connection {
+    fn open(stream: TcpStream, page: Page) -> Self {
+        let asked_ns = Arc::new(AtomicU64::new(0));
+        let asked = Arc::clone(&asked_ns);
+        let task = tokio::spawn(async move {
+            let answering = service_fn(move |request| {
+                // Relaxed: all tasks run on one thread; its partner is the load in `asked`.
+                asked.store(clock::monotonic().get(), Ordering::Relaxed);
+                let answer = answer(&request, &page);
+                async { Ok::<_, Infallible>(answer) }
+            });
+            let mut http = http1::Builder::new();
+            http.timer(TokioTimer::new()).header_read_timeout(HEAD_PATIENCE).max_buf_size(HEAD_MAX);
+            // A failed connection affects only its own client.
+            let _ended =
+                tokio::time::timeout(CONNECTION_MAX, http.serve_connection(TokioIo::new(stream), answering)).await;
+        });
+        Self { task, opened: clock::monotonic(), asked_ns }
+    }
+
+    fn asked(&self) -> Option<LocalTime> {
+        // Relaxed: see the store in `open`.
+        Some(self.asked_ns.load(Ordering::Relaxed)).filter(|ns| *ns > 0).map(LocalTime::new)
+    }
+}
+
+/// Closes the connection that was idle longest in the larger group: those that have made a request, or those that have
+/// not. So neither group can displace the other, and a new connection has time for its request.
+fn evict(open: &mut Vec<Connection>) {
+    let have_asked = 2 * open.iter().filter_map(Connection::asked).count() > open.len();
+    let group = open.iter().enumerate().filter(|(_, connection)| connection.asked().is_some() == have_asked);
+    if let Some((at, _)) = group.min_by_key(|(_, connection)| connection.asked().unwrap_or(connection.opened)) {
+        open.swap_remove(at).task.abort();
+    }
+}
+
+async fn serve(listeners: Vec<TcpListener>, page: Page, counts: Owner<Scrapes>) -> io::Result<()> {
+    let mut listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std).collect::<io::Result<Vec<_>>>()?;
+    let mut open: Vec<Connection> = Vec::with_capacity(CONNECTIONS_MAX);
+    loop {
+        // They take turns at being asked first.
+        listeners.rotate_left(1);
+        let accept = std::future::poll_fn(|context| {
+            listeners.iter().map(|listener| listener.poll_accept(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
+        });
+        let Ok((stream, _)) = accept.await else {
+            // Errors such as too many open files are temporary.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        open.retain(|connection| !connection.task.is_finished());
+        if open.len() == CONNECTIONS_MAX {
+            evict(&mut open);
+            counts.scrape_connections_evicted.add(1);
+        }
+        open.push(Connection::open(stream, Arc::clone(&page)));
+        // Requests that have arrived are read before the next connection can displace theirs.
+        tokio::task::yield_now().await;
+    }
+}
+
+fn answer(request: &Request<Incoming>, page: &Page) -> Response<Full<Bytes>> {
+    let text = |status, text: String| {
+        let mut response = Response::new(Full::new(Bytes::from(text)));
+        *response.status_mut() = status;
+        response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(exposition::CONTENT_TYPE));
+        response
+    };
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "GET /metrics\n".to_owned());
+        response.headers_mut().insert(ALLOW, hyper::header::HeaderValue::from_static("GET, HEAD"));
+        return response;
+    }
+    if request.uri().path() != "/metrics" {
+        return text(StatusCode::NOT_FOUND, "The figures of this server are at /metrics\n".to_owned());
+    }
+    match page() {
+        Ok(page) => text(StatusCode::OK, page),
+        Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+    }
+}

@@ -1,0 +1,73 @@
+//! Writes a running server's files again when somebody has removed or damaged them.
+//!
+//! **Why.** The instance file and the lock are written once, so a cleaner of old files takes them for unused. Without the
+//! instance file, a restart of all servers would give number 1 a second time.
+//! **Invariants**: this runs on `house`, and no role waits for it: the server takes requests even while its disk is frozen
+//! or the files cannot be written. Each repair, and each run of failures, is logged once.
+//! **Limits**: a file is missing for up to [`EVERY`]. **Not here**: the interval log, which is rotated on purpose (`stages`).
+use tracing::{error, warn};
+
+use crate::server::startup::Assembly;
+use crate::types::{LocalTime, Span};
+
+/// How often the files are checked.
+const EVERY: Span = Span::millis(500);
+
+/// The state of the periodic check.
+#[derive(Debug, Default)]
+pub(crate) struct Upkeep {
+    next: LocalTime,
+    is_failing: bool,
+}
+
+impl Upkeep {
+    /// Checks the files if that is due.
+    pub(crate) fn look(&mut self, server: &mut Assembly, now: LocalTime) {
+        if now >= self.next {
+            self.next = now.plus(EVERY);
+            self.check(server);
+        }
+    }
+
+    /// Checks the files now.
+    pub(crate) fn check(&mut self, server: &mut Assembly) {
+        let mut restored = Vec::new();
+        let failure = restore(server, &mut restored).err();
+        if !restored.is_empty() {
+            let text = format!(
+                "{}: removed or damaged, and written again: {}. Keep cleaners of old files away from state_dir: if all \
+                 servers restart without the file `instance`, numbers begin again from 1",
+                server.memory.dir().display(),
+                restored.join(", ")
+            );
+            warn!("{text}");
+            server.figures.note("files_restored", &text);
+        }
+        let was_failing = std::mem::replace(&mut self.is_failing, failure.is_some());
+        if let Some(cause) = failure {
+            let text = format!(
+                "a removed or damaged file is not written again yet: {cause}. This server goes on, and retries"
+            );
+            if !was_failing {
+                error!("{text}");
+            }
+            server.figures.note("files_missing", &text);
+        }
+    }
+}
+
+/// Adds the name of each file that it writes to `restored`. The lock comes first: the directory is its holder's.
+fn restore(server: &mut Assembly, restored: &mut Vec<&'static str>) -> Result<(), Box<dyn std::error::Error>> {
+    if server.memory.restore_lock()? {
+        restored.push("lock");
+    }
+    let saved = server.saved();
+    if server.memory.read().ok() != Some(saved) {
+        server.memory.write(&saved)?;
+        restored.push("instance");
+    }
+    if server.figures.restore()? {
+        restored.push("the stats file");
+    }
+    Ok(())
+}

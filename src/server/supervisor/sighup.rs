@@ -1,0 +1,43 @@
+//! SIGHUP, which asks a server to read its keys again and to reopen its logs.
+//!
+//! **Why it never stops a server.** Log rotation and closing terminals send it to all servers at once, and that would
+//! end the order.
+//! **Invariants**: signals that arrive together count as one; one that arrives while the server starts is kept.
+//! **Not here**: what is reloaded (`run`).
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+/// How often this process was asked to reload.
+static COUNT: AtomicUsize = AtomicUsize::new(0);
+
+/// Catches SIGHUP from now on, also where it was ignored, as under `nohup`. Further calls do nothing.
+#[expect(unsafe_code, reason = "installing a signal handler")]
+pub(crate) fn catch() -> io::Result<()> {
+    static IS_CAUGHT: AtomicBool = AtomicBool::new(false);
+    // Relaxed: only the main thread calls this.
+    if !IS_CAUGHT.load(Ordering::Relaxed) {
+        // SAFETY: the handler only adds to an atomic, which is async-signal-safe.
+        unsafe { signal_hook::low_level::register(libc::SIGHUP, raise) }?;
+        IS_CAUGHT.store(true, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+/// Has the effect of a SIGHUP.
+pub(crate) fn raise() {
+    // Relaxed: only a counter; pairs with the load in `Hangups::came`.
+    COUNT.fetch_add(1, Ordering::Relaxed);
+}
+
+/// One reader's view of the signals. Each reader sees all of them.
+#[derive(Debug, Default)]
+pub(crate) struct Hangups(usize);
+
+impl Hangups {
+    /// Whether a SIGHUP has come since the last call.
+    pub(crate) fn came(&mut self) -> bool {
+        // Relaxed: only a counter; pairs with the add in `raise`.
+        let count = COUNT.load(Ordering::Relaxed);
+        std::mem::replace(&mut self.0, count) != count
+    }
+}

@@ -1,0 +1,439 @@
+//! A server's stats file. It is created at start, its blocks go to their owners, and `house` keeps it up to date.
+//!
+//! **Why `house` computes rates.** A reader wants per-second rates from a single read of the file, even if the server
+//! has died, and the roles have no time to compute them.
+//! **Why `recorder` copies.** It may block on a disk; the roles and `house` must not (`stats::file`).
+//! **Invariants**: the file gets its name once everything runs; the rates cover every second of a running server.
+//! **Limits**: the file is refreshed only when `house` polls ([`super::LOOK_EVERY`]). **Not here**: its layout
+//! (`stats`).
+use std::fs;
+use std::path::Path;
+use std::sync::Mutex;
+
+use serde_json::{Value, json};
+
+use super::latency_logs::Stages;
+use super::metrics_view::Counts;
+use super::stats_writer::{Files, Recorder};
+use crate::engine::clock;
+use crate::engine::net::Drops;
+use crate::engine::worker::{CoreReport, CoreStats, Running};
+use crate::protocol::replica::Step;
+use crate::stats::errors::{CHANGES, ErrorLog, Errors, LastWords};
+use crate::stats::file::{BlockSlot, Builder, FileError, Mirror, Owner, Stats, View};
+use crate::stats::file_name;
+use crate::stats::metrics::{self, Ended, State};
+use crate::stats::read::InMemory;
+use crate::stats::recent::{Recent, put};
+use crate::types::{Epoch, LocalTime, SERVERS_MAX, Span, Timestamp};
+
+/// How often rates are computed.
+const RATES_EVERY: Span = Span::secs(1);
+
+/// The blocks of a server's file, before it is made.
+#[derive(Debug)]
+pub(crate) struct Planned {
+    builder: Builder,
+    order: BlockSlot<metrics::Order>,
+    dial: BlockSlot<metrics::Dial>,
+    ingresses: Vec<BlockSlot<metrics::Ingress>>,
+    cores: Vec<(BlockSlot<metrics::WorkerFigures>, BlockSlot<metrics::Io>)>,
+    house: BlockSlot<metrics::House>,
+    scrapes: BlockSlot<metrics::Scrapes>,
+    errors: BlockSlot<Errors>,
+    changes: BlockSlot<Errors>,
+    last_words: BlockSlot<LastWords>,
+}
+
+/// The blocks of a server's file, each for its owner.
+#[derive(Debug)]
+pub(crate) struct Blocks {
+    pub(crate) order: Owner<metrics::Order>,
+    /// Written directly to the file, and only in tests.
+    pub(crate) dial: Owner<metrics::Dial>,
+    pub(crate) ingresses: Vec<Owner<metrics::Ingress>>,
+    pub(crate) cores: Vec<CoreStats>,
+    pub(crate) house: House,
+}
+
+impl Planned {
+    /// Plans the blocks for workers with these names and for this number of ingresses.
+    pub(crate) fn new(cores: &[String], ingresses: usize) -> Self {
+        let mut builder = Builder::default();
+        let (order, dial) = (builder.block(""), builder.block(""));
+        let ingresses = (1..=ingresses).map(|number| builder.block(&number.to_string())).collect();
+        let cores = cores.iter().map(|name| (builder.block(name), builder.block(name))).collect();
+        let (house, errors, last_words) = (builder.block(""), builder.block(""), builder.block(""));
+        let (changes, scrapes) = (builder.block(CHANGES), builder.block(""));
+        Self { builder, order, dial, ingresses, cores, house, scrapes, errors, changes, last_words }
+    }
+
+    /// Memory it takes, in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        self.builder.memory()
+    }
+
+    /// Creates the file of server `id` in `dir`. Falls back to memory if the disk is full, so the server can still
+    /// join.
+    pub(crate) fn make(self, dir: &Path, id: u8) -> Result<Blocks, FileError> {
+        let (name, started_ns, directory) = (file_name(id), clock::realtime().get(), self.builder.in_owners());
+        let create = || self.builder.create(dir, &name, started_ns);
+        let made = create().or_else(|error| {
+            // The previous incarnation's file is replaced anyway, and removing it frees as much space as this one
+            // needs.
+            let freed = error.is_full() && fs::remove_file(dir.join(&name)).is_ok();
+            if freed { create() } else { Err(error) }
+        });
+        let mut stats = match made {
+            Err(error) if error.is_full() => self.builder.in_memory()?,
+            made => made?,
+        };
+        let (order, dial, block) = (stats.owner(self.order), stats.direct(self.dial), stats.owner(self.house));
+        let ingresses = self.ingresses.into_iter().map(|place| stats.owner(place)).collect();
+        let cores = self.cores.into_iter();
+        let cores = cores.map(|(core, io)| CoreStats { core: stats.owner(core), io: stats.owner(io) }).collect();
+        let scrapes = Some(stats.owner(self.scrapes));
+        let last_words = LastBreath { slot: Mutex::new(stats.direct(self.last_words)), mirror: stats.mirror().clone() };
+        let recorder = Recorder::new(Files {
+            mirror: stats.mirror().clone(),
+            file: stats.file(),
+            house: block.view(),
+            errors: ErrorLog::new(stats.direct(self.errors)),
+            changes: ErrorLog::new(stats.direct(self.changes)),
+            stages: None,
+        });
+        let house = House {
+            block,
+            recorder,
+            in_memory: InMemory::new(stats.mirror(), directory, started_ns),
+            scrapes,
+            last_words: Some(last_words),
+            drops: None,
+            stats,
+            since: clock::monotonic(),
+            then: Sums::default(),
+            recent: Default::default(),
+            delays: Default::default(),
+        };
+        Ok(Blocks { order, dial, ingresses, cores, house })
+    }
+}
+
+/// Lets a panicking thread make a last update to the file.
+#[derive(Debug)]
+pub(crate) struct LastBreath {
+    slot: Mutex<Owner<LastWords>>,
+    mirror: Mirror,
+}
+
+impl LastBreath {
+    /// Copies the current metrics to the file, and records why the process ends.
+    pub(crate) fn say(&self, text: &str) {
+        // If two threads panic at once, the first one's reason is kept. A concurrent copy by `recorder` is harmless,
+        // because it copies the same values.
+        if let Ok(slot) = self.slot.try_lock() {
+            self.mirror.copy();
+            slot.say(text, clock::realtime().get());
+        }
+    }
+}
+
+/// The totals from which rates are computed.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sums {
+    /// The last order number, and the cluster time up to which the order is complete; `None` if the server takes no
+    /// part.
+    ordered: Option<(u64, Timestamp)>,
+    stamped: u64,
+    answered: u64,
+    refused: u64,
+    engine: CoreReport,
+}
+
+/// What `house` writes, and the file itself.
+#[derive(Debug)]
+pub struct House {
+    block: Owner<metrics::House>,
+    recorder: Recorder,
+    in_memory: InMemory,
+    scrapes: Option<Owner<metrics::Scrapes>>,
+    last_words: Option<LastBreath>,
+    /// The sockets' own counts of what the kernel dropped there.
+    drops: Option<Drops>,
+    stats: Stats,
+    since: LocalTime,
+    then: Sums,
+    /// Latencies of the last second: ring wait, ordering, its waits for a majority and for promises, and answer wait.
+    recent: [Recent; 5],
+    /// Delays of each peer's datagrams.
+    delays: [Recent; SERVERS_MAX],
+}
+
+impl House {
+    /// Gives the file its final name, replacing the previous incarnation's file.
+    pub(crate) fn publish(&mut self, labels: &Value) -> Result<(), FileError> {
+        self.fresh();
+        self.in_memory.label(labels);
+        self.stats.publish(labels)
+    }
+
+    /// From now on, no call waits for the disk to take figures.
+    pub(crate) fn detach(&mut self) {
+        self.recorder.detach();
+    }
+
+    /// Takes what `/metrics` needs: a reader of the figures, and its own counters. Only the first call returns them.
+    pub(crate) fn take_scrapes(&mut self) -> Option<(InMemory, Owner<metrics::Scrapes>)> {
+        self.scrapes.take().map(|counts| (self.in_memory.clone(), counts))
+    }
+
+    /// Starts polling these sockets for kernel drops, and writing interval logs if they are enabled.
+    pub(crate) fn watch(&mut self, drops: Drops, stages: Option<Stages>) {
+        self.drops = Some(drops);
+        self.recorder.write(|files| files.stages = stages);
+        self.happened("server started".to_owned());
+    }
+
+    /// The metrics of `house`, for those about keys.
+    pub(crate) fn block(&self) -> &metrics::House {
+        &self.block
+    }
+
+    fn happened(&mut self, text: String) {
+        let now = clock::monotonic();
+        self.recorder.write(move |files| files.stages.iter_mut().for_each(|stages| stages.event(now, &text)));
+    }
+
+    /// Reads the sockets' drop counters, which may be ahead of the counts that came with received datagrams.
+    pub(crate) fn ask_sockets(&mut self, engine: &mut CoreReport) {
+        let dropped = self.drops.as_mut().map_or(0, Drops::total);
+        self.block.kernel_drops.set(dropped);
+        engine.io.kernel_drops = engine.io.kernel_drops.max(dropped);
+    }
+
+    /// A read-only view of the metrics of `house`, for other threads.
+    pub(crate) fn view(&self) -> View<metrics::House> {
+        self.block.view()
+    }
+
+    /// Where the file is.
+    #[must_use]
+    pub fn path(&self) -> Option<&Path> {
+        self.stats.path()
+    }
+
+    /// Whether figures are in memory only: somebody truncated the file, or its disk is full.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.stats.is_lost()
+    }
+
+    /// Makes the file again if it was removed or truncated; returns whether it did.
+    pub(crate) fn restore(&mut self) -> Result<bool, FileError> {
+        self.stats.restore()
+    }
+
+    /// Takes the handle that records why the process ends. Only the first call returns it.
+    pub(crate) fn take_last_words(&mut self) -> Option<LastBreath> {
+        self.last_words.take()
+    }
+
+    /// Marks the server as alive, and computes rates once a second.
+    pub(crate) fn look(&mut self, counts: &Counts, engine: &CoreReport, now: LocalTime) {
+        if now.since(self.since) >= RATES_EVERY {
+            self.recorder.write_unless_busy(row(counts, now));
+            self.look_at_rates(counts, engine, now);
+            self.look_at_times(counts);
+        }
+        self.fresh();
+    }
+
+    fn look_at_rates(&mut self, counts: &Counts, engine: &CoreReport, now: LocalTime) {
+        let over = now.since(self.since);
+        let (stamped, answered) = counts.order.look(|order| (order.stamped.get(), order.answered.get()));
+        let (state, known_until) = counts.order.look(|order| (order.state.get(), order.known_until_ns.get()));
+        let ordered = State::takes_part(state).then(|| (counts.ordered(), Timestamp::new(known_until)));
+        let sums = Sums { ordered, stamped, answered, refused: counts.refused(), engine: *engine };
+        let per_s = |now: u64, then: u64| per_second(now.saturating_sub(then), over);
+        let then = &self.then;
+        let (io, io_then) = (&sums.engine.io, &then.engine.io);
+        // A server that catches up reports the rate at which the entries were ordered, not its catch-up speed.
+        let ordered = sums.ordered.zip(then.ordered).map_or(0, |((now, until), (then, until_then))| {
+            per_second(now.saturating_sub(then), over.max(until.since(until_then)))
+        });
+        self.block.ordered_per_s.set(ordered);
+        self.block.stamped_per_s.set(per_s(sums.stamped, then.stamped));
+        self.block.answered_per_s.set(per_s(sums.answered, then.answered));
+        self.block.refused_per_s.set(per_s(sums.refused, then.refused));
+        self.block.received_per_s.set(per_s(io.received, io_then.received));
+        self.block.sent_per_s.set(per_s(io.sent, io_then.sent));
+        self.block.enters_per_s.set(per_s(io.enters, io_then.enters));
+        let busy_ns = per_s(sums.engine.core.busy_ns, then.engine.core.busy_ns);
+        self.block.busy_ms_per_s.set(busy_ns / 1_000_000);
+        (self.since, self.then) = (now, sums);
+    }
+
+    /// Computes the percentiles of the past second.
+    fn look_at_times(&mut self, counts: &Counts) {
+        let Self { block, recent: [ring, order, majority, promise, answer], delays, .. } = self;
+        counts.order.look(|of| {
+            put(&ring.look([&of.ring_wait_ns].into_iter()), &block.recent_ring_wait_ns);
+            put(&order.look([&of.order_ns].into_iter()), &block.recent_order_ns);
+            put(&majority.look([&of.majority_wait_ns].into_iter()), &block.recent_majority_wait_ns);
+            put(&promise.look([&of.promise_wait_ns].into_iter()), &block.recent_promise_wait_ns);
+            for (at, (delay, of)) in delays.iter_mut().zip(&of.delay_ns).enumerate() {
+                let [half, .., most] = delay.look([of].into_iter());
+                block.recent_delay_ns[at].set(half);
+                block.recent_delay_max_ns[at].set(most);
+            }
+        });
+        let waits = counts.ingresses.iter().map(|ingress| ingress.get());
+        put(&answer.look(waits.map(|of| &of.answer_wait_ns)), &block.recent_answer_wait_ns);
+    }
+
+    fn fresh(&mut self) {
+        self.block.written_local_ns.set(clock::monotonic().get());
+        self.block.written_ns.set(clock::realtime().get());
+        self.block.disk_writes_dropped.set(self.recorder.dropped());
+        self.recorder.write_unless_busy(Files::copy);
+    }
+
+    /// Records an error. `key` identifies its kind, without the details that vary.
+    pub(crate) fn note(&mut self, key: &str, text: &str) {
+        let (key, text, now) = (key.to_owned(), text.to_owned(), clock::realtime().get());
+        self.recorder.write(move |files| {
+            files.errors.note(&key, &text, now);
+            files.house.get().errors_forgotten.set(files.errors.forgotten());
+        });
+    }
+
+    /// Notes a change of configuration.
+    pub(crate) fn changed(&mut self, epoch: Epoch, step: Step) {
+        let words = format!("{} {}", step.reason.name(), step.blocked.get());
+        let now = clock::realtime().get();
+        self.recorder.write(move |files| files.changes.note(&epoch.get().to_string(), &words, now));
+        self.happened(format!("epoch {epoch}: {}", step.reason.name()));
+    }
+
+    /// Records how the server ended, and logs the latencies of its unfinished second.
+    pub(crate) fn ended(&mut self, how: Ended, counts: &Counts) {
+        // A log states lengths in milliseconds, and a row must have one.
+        self.recorder.write(row(counts, clock::monotonic().plus(Span::millis(1))));
+        self.block.ended.set(how.number());
+        self.fresh();
+        self.recorder.finish();
+    }
+}
+
+/// The job that logs the latencies since the last row, in a row that ends at `end`.
+fn row(counts: &Counts, end: LocalTime) -> impl FnOnce(&mut Files) + Send + use<> {
+    let counts = counts.clone();
+    move |files| files.stages.iter_mut().for_each(|stages| stages.row(&counts, end))
+}
+
+/// A count over a time as a rate, rounded.
+fn per_second(count: u64, over: Span) -> u64 {
+    let ns = u128::from(over.get().max(1));
+    u64::try_from((u128::from(count) * 1_000_000_000 + ns / 2) / ns).unwrap_or(u64::MAX)
+}
+
+/// Read-only views of the roles' metrics, for other threads.
+pub(crate) fn views(order: &Owner<metrics::Order>, ingresses: &[Owner<metrics::Ingress>]) -> Counts {
+    let ingresses: Vec<View<metrics::Ingress>> = ingresses.iter().map(Owner::view).collect();
+    Counts { order: order.view(), ingresses }
+}
+
+/// Describes a server's workers, for the labels of its stats file.
+pub(crate) fn core_labels(cores: &[Running]) -> Vec<Value> {
+    cores
+        .iter()
+        .map(|core| {
+            json!({
+                "name": core.name(),
+                "engine": core.engine(),
+                "waiting": core.waiting().to_string(),
+                "placed": core.placed().to_string(),
+            })
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stats::read::Snapshot;
+
+    /// Rates cover whole seconds. A panic leaves the latest metrics and its reason in the file.
+    #[test]
+    fn house_keeps_rates_and_a_panic_its_reason() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 2).unwrap();
+        let counts = views(&blocks.order, &blocks.ingresses);
+        blocks.house.publish(&json!({})).unwrap();
+        let path = blocks.house.path().unwrap().to_owned();
+        assert!(path.ends_with("server-2.stats"));
+        let rate = || Snapshot::read(&path).unwrap().block("house").unwrap().value("ordered_per_s").unwrap();
+        let begun = blocks.house.since;
+        let mut look = |ms| blocks.house.look(&counts, &CoreReport::default(), begun.plus(Span::millis(ms)));
+        // Entries taken over from the peers while catching up do not count towards the rate.
+        blocks.order.state.set(State::Learner.number());
+        blocks.order.ordered.set(1_000_000);
+        look(1_000);
+        blocks.order.state.set(State::Member.number());
+        blocks.order.ordered.set(2_000_000);
+        look(2_000);
+        assert_eq!(rate(), 0);
+        blocks.order.ordered.set(2_000_500);
+        look(2_999);
+        assert_eq!(rate(), 0);
+        look(4_000);
+        assert_eq!(rate(), 250);
+        // The server stalled, and now catches up with ten seconds of entries in one second.
+        blocks.order.known_until_ns.set(10_000_000_000);
+        blocks.order.ordered.set(2_005_500);
+        look(5_000);
+        assert_eq!(rate(), 500);
+        blocks.order.ordered.set(501);
+        let last = blocks.house.take_last_words().unwrap();
+        assert!(blocks.house.take_last_words().is_none());
+        last.say("order number 7 after 9");
+        let read = Snapshot::read(&path).unwrap();
+        assert_eq!(read.block("order").unwrap().value("ordered"), Some(501));
+        assert_eq!(read.last_words.unwrap().text, "order number 7 after 9");
+        blocks.house.ended(Ended::Died, &counts);
+        assert_eq!(Snapshot::read(&path).unwrap().block("house").unwrap().value("ended"), Some(Ended::Died.number()));
+    }
+
+    #[test]
+    fn the_file_gets_every_bucket_up_to_the_greatest_value() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 2).unwrap();
+        blocks.house.publish(&json!({})).unwrap();
+        for (count, value) in (1..).zip([0, 1, 50_000, 7, u64::MAX]) {
+            blocks.order.order_ns.record(value);
+            blocks.house.fresh();
+            let read = Snapshot::read(blocks.house.path().unwrap()).unwrap();
+            assert_eq!(read.distribution("order", "order_ns").unwrap().count(), count);
+        }
+    }
+
+    #[test]
+    fn a_server_that_ends_logs_its_last_requests() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 2).unwrap();
+        let stages = Stages::new(dir.path(), 2, 1 << 20);
+        blocks.house.recorder.write(|files| files.stages = stages);
+        blocks.house.detach();
+        blocks.order.order_ns.record_n(50_000, 7);
+        blocks.house.ended(Ended::Drained, &views(&blocks.order, &blocks.ingresses));
+        let log = crate::hist::series::Log::read(&dir.path().join("server-2.hlog")).unwrap();
+        assert_eq!(log.series[0].points[0].count, 7);
+    }
+
+    #[test]
+    fn rates_are_rounded_and_never_overflow() {
+        assert_eq!(per_second(1_500, Span::secs(1)), 1_500);
+        assert_eq!(per_second(1_001, Span::millis(2_000)), 501);
+        assert_eq!(per_second(u64::MAX, Span::new(0)), u64::MAX);
+    }
+}

@@ -1,0 +1,116 @@
+//! The thread `stats`, which writes the stats file and the interval logs for `house`.
+//!
+//! **Why a thread.** A disk may take no writes for minutes, as during a snapshot. `house` must meanwhile go on with the
+//! log, the signals and the figures that other hosts ask for.
+//! **Invariants**: jobs are done in order. Until [`Recorder::detach`], the caller does them itself.
+//! **Limits**: [`JOBS_MAX`] jobs wait; more are dropped and counted. **Not here**: what is written (`figures`).
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, SyncSender};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tracing::warn;
+
+use super::latency_logs::Stages;
+use crate::engine::clock;
+use crate::stats::errors::ErrorLog;
+use crate::stats::file::{Mirror, View};
+use crate::stats::metrics::House;
+
+const JOBS_MAX: usize = 256;
+/// Periodic jobs are skipped while this many wait, because the next one makes up for them.
+const BUSY: usize = 16;
+/// How long a server that ends waits for the disk.
+const END_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Everything whose use may wait for the disk.
+#[derive(Debug)]
+pub(crate) struct Files {
+    pub(crate) mirror: Mirror,
+    /// The stats file, if there is one.
+    pub(crate) file: Option<File>,
+    pub(crate) house: View<House>,
+    pub(crate) errors: ErrorLog,
+    pub(crate) changes: ErrorLog,
+    /// Interval logs, if they are wanted.
+    pub(crate) stages: Option<Stages>,
+}
+
+impl Files {
+    /// Copies the figures into the stats file.
+    pub(crate) fn copy(&mut self) {
+        self.mirror.copy();
+        self.house.get().stored_local_ns.set(clock::monotonic().get());
+    }
+}
+
+type Job = Box<dyn FnOnce(&mut Files) + Send>;
+
+/// Has the files written.
+#[derive(Debug)]
+pub(crate) struct Recorder {
+    files: Arc<Mutex<Files>>,
+    thread: Option<SyncSender<Job>>,
+    waiting: Arc<AtomicUsize>,
+    dropped: u64,
+}
+
+impl Recorder {
+    pub(crate) fn new(files: Files) -> Self {
+        Self { files: Arc::new(Mutex::new(files)), thread: None, waiting: Arc::default(), dropped: 0 }
+    }
+
+    /// Starts the thread. It ends with this value.
+    pub(crate) fn detach(&mut self) {
+        let (to, jobs) = mpsc::sync_channel(JOBS_MAX);
+        let (files, waiting) = (Arc::clone(&self.files), Arc::clone(&self.waiting));
+        let work = move || jobs.into_iter().for_each(|job| run(job, &files, &waiting));
+        match std::thread::Builder::new().name("stats".to_owned()).spawn(work) {
+            Ok(_) => self.thread = Some(to),
+            Err(cause) => warn!(%cause, "no thread to write the stats file: a slow disk will delay the log"),
+        }
+    }
+
+    pub(crate) fn write(&mut self, job: impl FnOnce(&mut Files) + Send + 'static) {
+        // Relaxed, here and below: only a count; the channel orders the jobs.
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let Some(thread) = &self.thread else { return run(Box::new(job), &self.files, &self.waiting) };
+        if thread.try_send(Box::new(job)).is_err() {
+            // Relaxed: as above.
+            self.waiting.fetch_sub(1, Ordering::Relaxed);
+            self.dropped += 1;
+        }
+    }
+
+    /// For a job that comes again and again.
+    pub(crate) fn write_unless_busy(&mut self, job: impl FnOnce(&mut Files) + Send + 'static) {
+        // Relaxed: as in `write`.
+        if self.waiting.load(Ordering::Relaxed) < BUSY {
+            self.write(job);
+        }
+    }
+
+    /// The number of jobs that found no room.
+    pub(crate) const fn dropped(&self) -> u64 {
+        self.dropped
+    }
+
+    /// Waits until all jobs are done, or [`END_PATIENCE`] has passed.
+    pub(crate) fn finish(&mut self) {
+        let (done, told) = mpsc::channel::<()>();
+        self.write(move |_| drop(done));
+        let _the_disk_may_stand_still = told.recv_timeout(END_PATIENCE);
+    }
+}
+
+fn run(job: Job, files: &Mutex<Files>, waiting: &AtomicUsize) {
+    let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
+    // An empty write waits while the file system is frozen. A store to the mapping would wait in a page fault, where
+    // Linux before 6.7 holds a lock that every other thread needs to map memory.
+    let _it_only_waits = files.file.as_ref().map(|file| file.write_at(&[], 0));
+    job(&mut files);
+    // Relaxed: as in `Recorder::write`.
+    waiting.fetch_sub(1, Ordering::Relaxed);
+}

@@ -1,0 +1,136 @@
+//! Reports a server's readiness, status text and liveness to the service manager (systemd).
+//!
+//! **Why a separate thread.** The watchdog kills a server that it does not hear from, and the server's in-memory state
+//! is lost. The thread that writes the log and the metrics may block on a disk for longer than the watchdog waits; this
+//! thread touches no file.
+//! **Invariants**: the watchdog is fed, and the start timeout extended, only if the `order` role has completed a turn
+//! since the last time. A timer alone never feeds it. A server without load or majority still takes turns.
+//! **Limits**: `order` takes a turn at least every [`crate::server::order::TURN_EVERY`], so `WatchdogSec=` must be at least a second.
+//! **Not here**: what the log says (`run`).
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use sd_notify::NotifyState;
+use tracing::warn;
+
+use super::metrics_view::Counts;
+use crate::stats::metrics::State;
+use crate::types::{Instance, LocalTime, Span};
+
+/// The length of each extension of the start timeout, and the interval between extensions.
+const START_AGAIN: Duration = Duration::from_secs(30);
+const START_ASKS: Duration = Duration::from_secs(5);
+/// States shorter than this are not reported, because changes of configuration take only milliseconds.
+const SETTLED: Span = Span::millis(200);
+
+/// The connection with the service manager; it does nothing where there is none.
+#[derive(Debug)]
+pub(crate) struct Manager {
+    ready: Arc<AtomicBool>,
+    /// The status last reported, the current status, and when the current status began.
+    told: String,
+    next: String,
+    since: LocalTime,
+}
+
+impl Manager {
+    /// Starts sending keep-alives to the service manager, if there is one.
+    pub(crate) fn new(counts: &Counts) -> Self {
+        let ready = Arc::new(AtomicBool::new(false));
+        if std::env::var_os("NOTIFY_SOCKET").is_some() {
+            let (counts, ready) = (counts.clone(), Arc::clone(&ready));
+            let thread = std::thread::Builder::new().name("manager".to_owned());
+            if let Err(cause) = thread.spawn(move || keep_alive(&counts, &ready)) {
+                warn!(%cause, "no thread to feed the service manager's watchdog: it will end this server");
+            }
+        }
+        Self { ready, told: String::new(), next: String::new(), since: LocalTime::default() }
+    }
+
+    /// Reports that the server is a member and takes requests.
+    pub(crate) fn ready(&self) {
+        notify(&[NotifyState::Ready]);
+        // Relaxed: the flag guards no other data; its partner is the load in `keep_alive`.
+        self.ready.store(true, Ordering::Relaxed);
+    }
+
+    /// Reports that the server was asked to stop.
+    pub(crate) fn stopping(&self) {
+        notify(&[NotifyState::Stopping]);
+    }
+
+    /// Reports the server's state once it has settled.
+    pub(crate) fn look(&mut self, counts: &Counts, now: LocalTime) {
+        let words = status(counts);
+        if words != self.next {
+            (self.next, self.since) = (words, now);
+        }
+        if self.next != self.told && (self.told.is_empty() || now.since(self.since) >= SETTLED) {
+            notify(&[NotifyState::Status(&self.next)]);
+            self.told.clone_from(&self.next);
+        }
+    }
+}
+
+fn notify(states: &[NotifyState<'_>]) {
+    if let Err(cause) = sd_notify::notify(states) {
+        warn!(%cause, "the service manager could not be notified");
+    }
+}
+
+/// Feeds the watchdog, and asks for more time to start until the server is ready; ends with the process.
+fn keep_alive(counts: &Counts, ready: &AtomicBool) {
+    let watchdog = sd_notify::watchdog_enabled();
+    // Four times per watchdog period, so that one late turn does not get the server killed.
+    let every = watchdog.map_or(START_ASKS, |period| (period / 4).min(START_ASKS));
+    let (mut seen, mut asked) = (0, START_ASKS);
+    loop {
+        let turns = counts.order.look(|order| order.turns.get());
+        // Relaxed: the flag guards no other data; its partner is the store in `ready`.
+        let is_ready = ready.load(Ordering::Relaxed);
+        if turns != seen {
+            seen = turns;
+            if watchdog.is_some() {
+                notify(&[NotifyState::Watchdog]);
+            }
+            if !is_ready && asked >= START_ASKS {
+                notify(&[NotifyState::ExtendTimeoutUsec(u32::try_from(START_AGAIN.as_micros()).unwrap_or(u32::MAX))]);
+                asked = Duration::ZERO;
+            }
+        }
+        if is_ready && watchdog.is_none() {
+            return;
+        }
+        std::thread::park_timeout(every);
+        asked += every;
+    }
+}
+
+/// What the server does, in words for `systemctl status`.
+fn status(counts: &Counts) -> String {
+    let (state, instance, epoch) =
+        counts.order.look(|order| (order.state.get(), order.instance.get(), order.epoch.get()));
+    let (awaited, remembered, safe) =
+        counts.order.look(|order| (order.awaited.get(), order.remembered.get(), order.safe_to_stop.get()));
+    let (instance, remembered) = (Instance::new(instance), Instance::new(remembered));
+    let state = State::ALL.into_iter().find(|known| known.number() == state).unwrap_or_default();
+    match state {
+        State::Member if safe == 1 => format!("orders: member of instance {instance}, epoch {epoch}"),
+        State::Member => {
+            format!("orders: member of instance {instance}, epoch {epoch}; do not stop this server, others are missing")
+        }
+        State::Draining => "stops: finishes what it holds".to_owned(),
+        State::Learner => format!("catches up with instance {instance}: takes no requests yet"),
+        State::Fenced => "orders nothing: waits for a majority of the servers".to_owned(),
+        State::Lost => format!("lost: nothing is ordered any more in instance {instance}; the log says what to do"),
+        State::NoQuorum if remembered != Instance::NONE => {
+            format!("orders nothing: waits for a member of instance {remembered}")
+        }
+        State::NoQuorum if awaited != 0 => {
+            let ids = super::ids(awaited);
+            format!("waits for server{} {}", if ids.len() > 1 { "s" } else { "" }, ids.join(", "))
+        }
+        State::NoQuorum => "waits for the other servers".to_owned(),
+    }
+}

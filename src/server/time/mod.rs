@@ -1,0 +1,463 @@
+//! Keeps cluster time in a running server, by feeding the pure clock the most exact readings that the kernel offers.
+//!
+//! **Readings.** The oscillator is `CLOCK_MONOTONIC_RAW`, which nothing steers, plus any faults from `clock.test`. A
+//! received datagram is stamped by the device or the kernel ([`Stamps`]), or else when it is read. A sent datagram is
+//! stamped by the kernel if possible, or else just before sending. All errors only widen the bound.
+//! **Where.** It runs in the `order` role, whose socket receives the peers' datagrams. The kernel stamps them, so a
+//! separate thread would gain nothing, and the exchange costs a thousandth of a processor.
+//! **Invariants**: clock requests and replies are sent at once, through a separate socket ([`Stamped`]).
+//! **Not here**: which server to follow and which readings to trust (`clock`).
+
+pub mod rx_timestamps;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{Ordering, fence};
+
+use self::rx_timestamps::{ReceiveStamps, Stamps};
+use super::order::peer_resolver::NOWHERE;
+use crate::clock::fault_injection::Hook;
+use crate::clock::line::Line;
+use crate::clock::machine::{self, Clock, Now as ClockNow, Role};
+use crate::engine::clock;
+use crate::engine::tx_timestamps::Stamped;
+use crate::engine::worker::Now as EngineNow;
+use crate::protocol::replica::Sender;
+use crate::protocol::transport::anti_replay::Marker;
+use crate::stats::file::Owner;
+use crate::stats::metrics;
+use crate::types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, Span, Timestamp};
+use crate::wire::anti_replay::Postmark;
+use crate::wire::auth::PeerKey;
+use crate::wire::clock::{ClockMessage, DelayRequest, FollowUp};
+use crate::wire::envelope::{PeerMac, seal_marked};
+use crate::wire::peer::{PeerMessage, messages};
+use crate::wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope};
+
+/// How long the dial stays valid after an update. An idle server sleeps as long.
+const SHOWN_FOR: Span = Span::millis(20);
+/// Longest body of the clock's messages.
+const BODY_MAX: usize = 64;
+/// The value of an envelope's eps that means "not trusted".
+pub const UNTRUSTED: u32 = u32::MAX;
+
+/// Everything needed to create a timekeeper.
+#[derive(Debug)]
+pub struct TimekeeperSetup {
+    /// The pure clock's settings.
+    pub settings: machine::Settings,
+    /// The oscillator's faults.
+    pub hook: Hook,
+    /// The source of datagram time stamps.
+    pub stamps: Stamps,
+    /// The socket that sends and stamps the clock's datagrams; `None` if there is no peer.
+    pub socket: Option<Stamped>,
+    /// Where to publish cluster time at every change, if enabled.
+    pub shown: Option<Owner<metrics::Dial>>,
+}
+
+/// A read-only copy of the clock's state, from which cluster time is computed.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Dial {
+    hook: Hook,
+    line: Option<Line>,
+    floor: Option<(Timestamp, Reading)>,
+    /// The error bound at the last update, the time of that update, and the bound's growth rate in 1e-9.
+    eps_ns: u32,
+    shown: Reading,
+    aging_ppb: i64,
+}
+
+impl Dial {
+    /// Dates, marks and seals a datagram to peers whose body is in place. Returns its length.
+    pub fn seal(
+        &self,
+        marker: &mut Marker,
+        buf: &mut [u8],
+        sender: Sender,
+        to: Option<ServerId>,
+        body_len: usize,
+        key: &impl PeerMac,
+    ) -> usize {
+        let now = clock::oscillator();
+        let (mark, eps_ns) = (marker.mark(self.at(now), self.is_trusted()), self.eps_at(now));
+        let Sender { server, incarnation, instance, speaks } = sender;
+        let envelope = PeerEnvelope { from: server, instance, inc: incarnation, sent: mark.sent, eps_ns };
+        seal_marked(buf, &envelope, speaks, Postmark { to, mark }, body_len, key)
+    }
+
+    /// The error bound at `host`. It grows with the time since the last update.
+    fn eps_at(&self, host: Reading) -> u32 {
+        if self.eps_ns == UNTRUSTED {
+            return UNTRUSTED;
+        }
+        let more = aged(host.since(self.shown), self.aging_ppb);
+        u32::try_from(u64::from(self.eps_ns).saturating_add(more)).unwrap_or(UNTRUSTED).min(UNTRUSTED - 1)
+    }
+
+    /// Cluster time at the oscillator reading `host`. If the clock is not trusted, a time that is certainly past, or
+    /// the servers' guess; zero while there is neither.
+    #[inline]
+    #[must_use]
+    pub fn at(&self, host: Reading) -> Timestamp {
+        let here = self.hook.reading(host);
+        match (self.line, self.floor) {
+            (Some(line), _) => line.at(here),
+            (None, Some((sent, at))) => sent.plus(here.since(at)),
+            (None, None) => Timestamp::default(),
+        }
+    }
+
+    /// Cluster time `age` before the oscillator reading `host`.
+    #[must_use]
+    pub fn ago(&self, host: Reading, age: Span) -> Timestamp {
+        self.at(Reading::new(host.get().saturating_sub(age.get())))
+    }
+
+    /// Whether cluster time is known at all.
+    #[must_use]
+    pub fn shows(&self) -> bool {
+        self.line.is_some() || self.floor.is_some()
+    }
+
+    /// Whether it is trusted.
+    #[must_use]
+    pub fn is_trusted(&self) -> bool {
+        self.line.is_some()
+    }
+}
+
+/// How much an error bound grows during `span`, at a rate of `ppb` (in 1e-9).
+fn aged(span: Span, ppb: i64) -> u64 {
+    // Beyond 18 s a bound says nothing anyway.
+    span.get().checked_mul(ppb.unsigned_abs()).map_or(u64::MAX, |grown| grown / 1_000_000_000)
+}
+
+/// The clock of a running server.
+pub struct Timekeeper {
+    clock: Clock,
+    hook: Hook,
+    stamps: Stamps,
+    socket: Option<Stamped>,
+    shown: Option<Owner<metrics::Dial>>,
+    peers: [Option<SocketAddr>; SERVERS_MAX],
+    /// The address of this host from which each peer is sent to.
+    sources: [Option<IpAddr>; SERVERS_MAX],
+    key: PeerKey,
+    me: ServerId,
+    /// The error bound that each peer last stated, and when that peer was heard.
+    stated: [(u32, LocalTime); SERVERS_MAX],
+    live_for: Span,
+    dial: Dial,
+    /// When the dial expires, and when the clock's next turn is due.
+    shown_until: Reading,
+    again: LocalTime,
+    /// Whether cluster time has ever been known.
+    known: bool,
+    /// The numbers of sent datagrams with and without a kernel time stamp.
+    dated: (u64, u64),
+    /// Whether received datagrams have carried kernel time stamps.
+    received_dated: bool,
+}
+
+impl Timekeeper {
+    /// Seals with `key` from now on.
+    pub(super) const fn replace_key(&mut self, key: PeerKey) {
+        self.key = key;
+    }
+
+    /// A clock that knows nothing yet.
+    #[must_use]
+    pub fn new(parts: TimekeeperSetup, peers: [Option<SocketAddr>; SERVERS_MAX], key: PeerKey) -> Self {
+        let TimekeeperSetup { settings, hook, stamps, socket, shown } = parts;
+        Self {
+            clock: Clock::new(settings),
+            hook,
+            stamps,
+            socket,
+            shown,
+            peers,
+            sources: [None; SERVERS_MAX],
+            key,
+            me: settings.me,
+            stated: [(UNTRUSTED, LocalTime::default()); SERVERS_MAX],
+            live_for: Span::new(4 * settings.silence.get()),
+            dial: Dial { hook, eps_ns: UNTRUSTED, ..Dial::default() },
+            shown_until: Reading::default(),
+            again: LocalTime::default(),
+            known: false,
+            dated: (0, 0),
+            received_dated: false,
+        }
+    }
+
+    /// A copy of the dial, for reading cluster time.
+    #[must_use]
+    pub fn dial(&self) -> Dial {
+        self.dial
+    }
+
+    /// Whether cluster time, or a guess at it, was known here at any time.
+    #[must_use]
+    pub fn is_known(&self) -> bool {
+        self.known
+    }
+
+    pub(super) fn send_from(&mut self, sources: [Option<IpAddr>; SERVERS_MAX]) {
+        self.sources = sources;
+    }
+
+    /// Updates a peer's address.
+    pub fn place(&mut self, at: usize, address: SocketAddr) {
+        self.peers[at] = Some(address);
+    }
+
+    /// Whether `server` is a peer of this server.
+    #[must_use]
+    pub fn has_peer(&self, server: ServerId) -> bool {
+        self.peers.get(server.place()).is_some_and(Option::is_some)
+    }
+
+    /// Samples the other clocks. Called at the start of a turn.
+    pub fn look(&mut self, now: EngineNow) {
+        self.stamps.look(now.oscillator);
+    }
+
+    /// How long ago a datagram arrived according to the kernel; zero if it has no stamp.
+    #[must_use]
+    pub fn age(&mut self, came: ReceiveStamps, now: EngineNow) -> Span {
+        self.stamps.age(came, now.oscillator)
+    }
+
+    /// Records a peer's datagram that is known not to be a replay.
+    pub fn heard(&mut self, now: EngineNow, from: ServerId, inc: Incarnation, sent: Timestamp, eps_ns: u32) {
+        if let Some(stated) = self.stated.get_mut(from.place()) {
+            *stated = (eps_ns, now.local);
+        }
+        let trusted = eps_ns != UNTRUSTED;
+        let here = self.hook.reading(now.oscillator);
+        self.clock.heard(here, from, inc, trusted.then_some(sent));
+        if !trusted {
+            self.clock.heard_guess(here, sent);
+        }
+        if !self.dial.shows() {
+            self.show(now.oscillator);
+            self.again = LocalTime::default();
+        }
+    }
+
+    /// Whether a body is a clock message.
+    #[must_use]
+    pub fn is_its(body: &[u8]) -> bool {
+        body.first().is_some_and(|kind| ClockMessage::is(*kind))
+    }
+
+    /// Handles a clock datagram from a peer of this instance. Returns false if it is malformed.
+    pub fn datagram(
+        &mut self,
+        from: Sender,
+        mine: Sender,
+        marker: &mut Marker,
+        body: &[u8],
+        came: ReceiveStamps,
+    ) -> bool {
+        let Some(Ok(PeerMessage::Clock(message))) = messages(body).next() else { return false };
+        // Read the clock again: the reading from the start of the turn may precede the datagram's arrival.
+        self.received_dated |= came.kernel.is_some();
+        let (now, came) = self.stamps.came(came);
+        let (here, came) = (self.hook.reading(now), self.hook.reading(came));
+        match message {
+            ClockMessage::Request(request) => self.answer(from, mine, marker, request, came),
+            ClockMessage::Sync(sync) => self.clock.take(here, from.server, from.incarnation, &sync, came),
+            ClockMessage::FollowUp(got) => self.clock.follow_up(here, from.server, from.incarnation, &got),
+        }
+        self.show(now);
+        self.again = LocalTime::default();
+        true
+    }
+
+    fn answer(&mut self, from: Sender, mine: Sender, marker: &mut Marker, request: DelayRequest, came: Reading) {
+        let here = self.hook.reading(clock::oscillator());
+        let Some(sync) = self.clock.answer(here, from.server, from.incarnation, request, came) else { return };
+        if let Some(left) = self.send(mine, marker, from.server, ClockMessage::Sync(sync)) {
+            let follow = FollowUp { asker: sync.asker, asked: sync.asked, sent: left.max(sync.sent) };
+            self.send(mine, marker, from.server, ClockMessage::FollowUp(follow));
+        }
+    }
+
+    /// Sends a message. Returns when it left according to the kernel; that time is never too late.
+    fn send(&mut self, mine: Sender, marker: &mut Marker, to: ServerId, message: ClockMessage) -> Option<Reading> {
+        let address = self.peers.get(to.place()).copied().flatten().filter(|address| *address != NOWHERE)?;
+        let mut datagram = [0; OVERHEAD + BODY_MAX];
+        let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + BODY_MAX]);
+        let fits = message.put(&mut body);
+        debug_assert!(fits.is_ok(), "a message of the clock is short");
+        let len = body.len();
+        let len = self.dial.seal(marker, &mut datagram, mine, Some(to), len, &self.key);
+        let socket = self.socket.as_mut()?;
+        let source = self.sources[to.place()];
+        // The host may have lost the source address.
+        let place = socket.send_from(source, address, &datagram[..len]);
+        let place = place.or_else(|| source.and_then(|_| socket.send(address, &datagram[..len])))?;
+        // Skip the unused stamps of earlier follow-ups, which are queued before this one.
+        let mut left = None;
+        while let Some((of, stamp)) = socket.left() {
+            left = if of == place { Some(stamp) } else { left };
+        }
+        let left = left.and_then(|stamp| self.stamps.left(stamp));
+        self.dated.0 += u64::from(left.is_some());
+        self.dated.1 += u64::from(left.is_none());
+        left.map(|left| self.hook.reading(left))
+    }
+
+    /// When the clock's next turn is due, unless it needs one now.
+    #[must_use]
+    pub fn rests_until(&self, now: EngineNow) -> Option<LocalTime> {
+        (now.local < self.again && now.oscillator < self.shown_until).then_some(self.again)
+    }
+
+    /// Runs the clock's timers, after the protocol. Returns when the next turn is due.
+    pub fn turn(&mut self, now: EngineNow, mine: Sender, marker: &mut Marker, is_member: bool) -> LocalTime {
+        if mine.instance == Instance::NONE {
+            return LocalTime::NEVER;
+        }
+        self.clock.set_member(mine.incarnation, is_member);
+        let here = self.hook.reading(now.oscillator);
+        if self.clock.turn(ClockNow { here, wall: self.stamps.wall_at(now.oscillator) }) {
+            for place in 0..SERVERS_MAX {
+                let Some(server) = ServerId::from_place(place).filter(|_| self.peers[place].is_some()) else {
+                    continue;
+                };
+                let request = self.clock.ask(self.hook.reading(clock::oscillator()), server);
+                if let Some(left) = self.send(mine, marker, server, ClockMessage::Request(request)) {
+                    self.clock.left(server, request, left);
+                }
+            }
+        }
+        self.show(now.oscillator);
+        let left = self.clock.due().since(here);
+        // The local clock may be off by a thousandth. If the timer still fires early, another turn follows.
+        self.again = now.local.plus(Span::new(left.get().saturating_add(left.get() / 1_000)));
+        self.again
+    }
+
+    /// Updates the dial from the clock.
+    fn show(&mut self, now: Reading) {
+        let here = self.hook.reading(now);
+        let trusted = self.clock.is_trusted();
+        // The bound keeps growing at its current rate, and at least as fast as oscillators drift apart.
+        let (eps, later) = (self.clock.eps(here).filter(|_| trusted), self.clock.eps(here.plus(SHOWN_FOR)));
+        let grows = later.unwrap_or_default().get().saturating_sub(eps.unwrap_or_default().get());
+        let grows = i64::try_from(grows.saturating_mul(1_000_000_000 / SHOWN_FOR.get())).unwrap_or(i64::MAX);
+        (self.dial.shown, self.dial.aging_ppb) = (now, grows.max(self.clock.aging_ppb()));
+        self.shown_until = now.plus(SHOWN_FOR);
+        self.known |= trusted || self.clock.rough().is_some();
+        self.dial.line = self.clock.line().filter(|_| trusted);
+        self.dial.floor = self.clock.rough();
+        self.dial.eps_ns = eps.map_or(UNTRUSTED, |eps| u32::try_from(eps.get()).unwrap_or(UNTRUSTED - 1));
+        self.show_all(now, here);
+    }
+
+    /// Publishes the whole dial for tests. A read is consistent if the version is even and the same before and after.
+    fn show_all(&self, now: Reading, here: Reading) {
+        let Some(to) = &self.shown else { return };
+        let standing = self.clock.standing(here);
+        let version = to.version.get();
+        to.version.set(version.wrapping_add(1));
+        // Release: none of what follows is seen before the odd version; its partner is the reader's fence.
+        fence(Ordering::Release);
+        to.host_ns.set(now.get());
+        let drift = self.hook.reading(now.plus(Span::secs(1))).less(here) - 1_000_000_000;
+        let (line, shown) = (self.clock.line(), self.clock.cluster(here));
+        to.cluster_ns.set(shown.map_or(0, Timestamp::get));
+        to.rate_ppb.set(line.map_or(0, |line| line.rate_ppb().saturating_add(drift)).cast_unsigned());
+        let (slew, left) = line.map_or((0, Span::default()), |line| line.slew(here));
+        to.slew_ppb.set(slew.cast_unsigned());
+        to.slew_for_ns.set(left.get());
+        to.error_ns.set(standing.eps.filter(|_| standing.distrust.is_none()).map_or(u64::MAX, Span::get));
+        to.aging_ppb.set(self.clock.aging_ppb().cast_unsigned());
+        to.reference.set(self.reference(standing.role));
+        // Release: all of it is seen before the even version; its partner is the reader's fence.
+        fence(Ordering::Release);
+        to.version.set(version.wrapping_add(2));
+    }
+
+    fn reference(&self, role: Role) -> u64 {
+        match role {
+            Role::Free => 0,
+            Role::Reference => u64::from(self.me.id()),
+            Role::Follows(server) => u64::from(server.id()),
+        }
+    }
+
+    /// Maximum difference between cluster time here and at `place`; `None` if either is untrusted or the peer is
+    /// silent.
+    fn pair(&self, now: EngineNow, place: usize) -> Option<Span> {
+        let (eps, at) = self.stated.get(place).copied()?;
+        let (mine, age) = (self.dial.eps_at(now.oscillator), now.local.since(at));
+        let counts = mine != UNTRUSTED && eps != UNTRUSTED && age < self.live_for && at != LocalTime::default();
+        counts.then(|| Span::new((u64::from(mine) + u64::from(eps)).saturating_add(aged(age, self.clock.aging_ppb()))))
+    }
+
+    /// Maximum difference between cluster time here and at any peer heard: the sum of both bounds. Zero while this
+    /// clock is not trusted, because nothing relies on cluster time then.
+    #[must_use]
+    pub fn pairwise(&self, now: EngineNow) -> Span {
+        self.pairwise_among(now, u8::MAX)
+    }
+
+    /// The same for these places only (a bit mask).
+    pub(crate) fn pairwise_among(&self, now: EngineNow, places: u8) -> Span {
+        let mine = Some(self.dial.eps_at(now.oscillator)).filter(|eps| *eps != UNTRUSTED);
+        let pairs =
+            (0..SERVERS_MAX).filter(|place| places & (1 << place) != 0).filter_map(|place| self.pair(now, place));
+        pairs.max().unwrap_or(Span::new(mine.map_or(0, u64::from)))
+    }
+
+    /// Publishes the clock's state as metrics.
+    pub fn publish(&self, now: EngineNow, counts: &metrics::Order) {
+        let here = self.hook.reading(now.oscillator);
+        let standing = self.clock.standing(here);
+        counts.clock_reference.set(self.reference(standing.role));
+        counts.clock_distrust.set(standing.distrust.map_or(0, |why| why as u64));
+        counts.clock_error_ns.set(standing.eps.map_or(u64::MAX, Span::get));
+        counts.clock_drift_ppb.set(standing.drift_ppb.cast_unsigned());
+        let wall = self.stamps.wall_at(now.oscillator).get();
+        let shown = self.clock.cluster(here).map_or(0, Timestamp::get);
+        counts.clock_offset_ns.set(if shown == 0 { 0 } else { wall.wrapping_sub(shown) });
+        counts.clock_cluster_ns.set(shown);
+        let (sent, received) = (self.dated.0 > 0, self.received_dated);
+        counts.clock_stamps.set(u64::from(received) | (u64::from(sent) << 1));
+        let (device, refused) = self.stamps.device();
+        counts.clock_device.set(device as u64);
+        counts.clock_device_refused.set(refused);
+        for (place, cell) in counts.clock_pair_ns.iter().enumerate() {
+            cell.set(self.pair(now, place).map_or(0, Span::get));
+        }
+        for (place, cell) in counts.clock_loss_ppm.iter().enumerate() {
+            let loss = ServerId::from_place(place).and_then(|server| self.clock.loss_ppm(server));
+            cell.set(loss.map_or(u64::MAX, u64::from));
+        }
+        let counted = self.clock.counters();
+        counts.clock_exchanges.set(counted.exchanges);
+        counts.clock_odd.set(counted.odd + counted.jumps);
+        counts.clock_steps_made.set(counted.steps);
+        counts.clock_losses.set(counted.losses);
+        counts.clock_handovers.set(counted.handovers);
+        counts.clock_wall_set.set(self.stamps.wall_set());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A server that slept states its error bound at wake-up, not the one from before it slept.
+    #[test]
+    fn a_bound_grows_while_nobody_looks_at_it() {
+        let shown = Reading::new(1 << 60);
+        let dial = Dial { eps_ns: 1_000, shown, aging_ppb: 100_000, ..Dial::default() };
+        assert_eq!(dial.eps_at(shown), 1_000);
+        assert_eq!(dial.eps_at(shown.plus(Span::secs(1))), 101_000);
+        assert_eq!(dial.eps_at(shown.plus(Span::secs(1_000_000))), UNTRUSTED - 1, "trusted, and worth nothing");
+        assert_eq!(Dial { eps_ns: UNTRUSTED, ..dial }.eps_at(shown.plus(Span::secs(1))), UNTRUSTED);
+    }
+}

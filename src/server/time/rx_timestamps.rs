@@ -1,0 +1,292 @@
+//! Converts the kernel's and the network device's time stamps of datagrams to oscillator time.
+//!
+//! **Why.** If a datagram were timed only when the server reads it, scheduling delays would drown what it says about
+//! the peer's clock. The kernel stamps it on arrival, and a device with its own clock does so before the interrupt.
+//! Other software steers both clocks, so each stamp is converted using samples of its clock from before and after
+//! ([`ForeignClock`]).
+//! **Which stamp to trust.** The kernel's stamp cannot be early, because it is taken after the datagram arrived. The
+//! device's stamp is trusted only if it is not after the kernel's, at most 0.5 ms before it, and not that of an earlier
+//! datagram. If a stamp is rejected or missing, the next best source is used, and the status says which. That can only
+//! widen the error bound.
+//! **Not here**: using the readings (`timekeeper`), reading the clocks (`engine`).
+
+use crate::clock::other_clocks::ForeignClock;
+use crate::engine::clock;
+use crate::engine::device::DeviceClock;
+use crate::types::{Look, Reading, Span, Timestamp};
+
+/// The other clocks are sampled at this interval, and whenever one of their stamps must be exact.
+const LOOK_EVERY: Span = Span::millis(5);
+/// Maximum delay of an interrupt, and so of the kernel's stamp.
+const LEAD_MAX: Span = Span::micros(500);
+/// Allowance for the resolution of a device's clock and the delay in its circuits.
+const CIRCUITS: Span = Span::new(100);
+
+/// The status of the network device's time stamps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Device {
+    /// It offers no stamps.
+    None = 1,
+    /// They are disabled by a setting.
+    Off = 2,
+    /// Its clock cannot be opened.
+    Closed = 3,
+    /// Receive stamps are not enabled on the device, or nothing has arrived yet.
+    Silent = 4,
+    /// Its last stamp contradicted the kernel's.
+    Refused = 5,
+    /// Its receive stamps are in use.
+    Used = 6,
+}
+
+impl Device {
+    /// All, by number.
+    pub const ALL: [Self; 6] = [Self::None, Self::Off, Self::Closed, Self::Silent, Self::Refused, Self::Used];
+
+    /// A short description.
+    #[must_use]
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::None => "not offered",
+            Self::Off => "off (clock.hardware)",
+            Self::Closed => "offered, but its clock (/dev/ptpN) may not be read",
+            Self::Silent => "offered, but not switched on (hwstamp_ctl -i DEVICE -r 1)",
+            Self::Refused => "refused: they contradict the kernel's",
+            Self::Used => "used",
+        }
+    }
+
+    /// From its number.
+    #[must_use]
+    pub fn from_number(number: u64) -> Option<Self> {
+        Self::ALL.into_iter().find(|device| *device as u64 == number)
+    }
+}
+
+/// The stamps that a datagram came with.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReceiveStamps {
+    /// The kernel's stamp, by the wall clock.
+    pub kernel: Option<Timestamp>,
+    /// The device's stamp, by its own clock.
+    pub device: Option<Timestamp>,
+}
+
+/// Determines when datagrams arrived and left.
+#[derive(Debug)]
+pub struct Stamps {
+    wall: ForeignClock,
+    /// The injected fault: how far the wall clock is ahead, and until when.
+    fault: (i64, Option<Reading>),
+    device: Option<DeviceClock>,
+    beside: ForeignClock,
+    part: Device,
+    /// The newest stamp of the device.
+    newest: Timestamp,
+    refused: u64,
+}
+
+impl Stamps {
+    /// `fault` is the injected wall clock fault. `device` is the device's clock, or the reason why there is none.
+    #[must_use]
+    pub fn new(fault: (i64, Option<Reading>), device: Result<DeviceClock, Device>) -> Self {
+        let (device, part) = match device {
+            Ok(device) => (Some(device), Device::Silent),
+            Err(part) => (None, part),
+        };
+        let (wall, beside) = (ForeignClock::default(), ForeignClock::default());
+        let mut made = Self { wall, fault, device, beside, part, newest: Timestamp::default(), refused: 0 };
+        made.look_at_wall();
+        made
+    }
+
+    /// Samples the other clocks if that is due. Called at the start of a turn.
+    pub fn look(&mut self, now: Reading) {
+        if self.wall.looked().is_none_or(|at| now.since(at) >= LOOK_EVERY) {
+            self.look_at_wall();
+            if self.newest.get() > 0 {
+                self.look_at_device();
+            }
+        }
+    }
+
+    fn look_at_wall(&mut self) {
+        let look = clock::wall();
+        self.wall.look(&Look { shown: self.faulty(look.shown, look.after), ..look });
+    }
+
+    fn look_at_device(&mut self) {
+        if let Some(look) = self.device.as_ref().and_then(DeviceClock::look) {
+            self.beside.look(&look);
+        }
+    }
+
+    fn faulty(&self, shown: Timestamp, now: Reading) -> Timestamp {
+        let (by, until) = self.fault;
+        let ahead = if until.is_some_and(|until| now >= until) { 0 } else { by };
+        Timestamp::new(shown.get().wrapping_add_signed(ahead))
+    }
+
+    /// What the wall clock shows at a reading.
+    #[must_use]
+    pub fn wall_at(&self, now: Reading) -> Timestamp {
+        self.wall.shows(now)
+    }
+
+    /// How often the wall clock was set.
+    #[must_use]
+    pub fn wall_set(&self) -> u64 {
+        self.wall.set()
+    }
+
+    /// The status of the device's stamps, and how many of them were rejected.
+    #[must_use]
+    pub fn device(&self) -> (Device, u64) {
+        (self.part, self.refused)
+    }
+
+    /// Roughly how long ago a datagram arrived. For measuring delays; no clock bound depends on it.
+    #[must_use]
+    pub fn age(&mut self, came: ReceiveStamps, now: Reading) -> Span {
+        self.newest = self.newest.max(came.device.unwrap_or_default());
+        let dated = came.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
+        dated.map_or(Span::default(), |(_, late)| now.since(late))
+    }
+
+    /// Returns the current time and the arrival time of a datagram just read. The arrival time is never too early.
+    pub fn came(&mut self, came: ReceiveStamps) -> (Reading, Reading) {
+        self.look_at_wall();
+        let now = clock::oscillator();
+        let kernel = came.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
+        let kernel = kernel.filter(|(early, _)| *early <= now);
+        let device = self.dated_by_device(came.device, kernel);
+        let late = device.or(kernel.map(|(_, late)| late)).unwrap_or(now);
+        (now, late.min(now))
+    }
+
+    fn dated_by_device(&mut self, stamp: Option<Timestamp>, kernel: Option<(Reading, Reading)>) -> Option<Reading> {
+        let (stamp, kernel) = (stamp?, kernel?);
+        self.device.as_ref()?;
+        let is_new = stamp > self.newest || self.newest.get() == 0;
+        let is_first = self.beside.looked().is_none();
+        self.newest = stamp;
+        self.look_at_device();
+        if is_first {
+            return None;
+        }
+        let late = self.beside.date(stamp).filter(|_| is_new).and_then(|device| agreed(kernel, device));
+        self.part = if late.is_some() { Device::Used } else { Device::Refused };
+        self.refused += u64::from(late.is_none());
+        late
+    }
+
+    /// When a datagram just sent left, according to the kernel. The result is never too late.
+    pub fn left(&mut self, stamp: Timestamp) -> Option<Reading> {
+        self.look_at_wall();
+        let now = clock::oscillator();
+        self.wall.date(self.faulty(stamp, now)).map(|(early, _)| early).filter(|early| *early <= now)
+    }
+}
+
+/// The latest possible arrival time of a datagram, if the device's stamp is consistent with the kernel's.
+fn agreed(kernel: (Reading, Reading), device: (Reading, Reading)) -> Option<Reading> {
+    let (early, late) = device;
+    let is_not_after = early <= kernel.1;
+    let is_not_long_before = late.plus(LEAD_MAX) >= kernel.0;
+    (is_not_after && is_not_long_before).then_some(late.plus(CIRCUITS).min(kernel.1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: i64 = 86_400_000_000_000;
+
+    fn wall_now() -> Timestamp {
+        clock::realtime()
+    }
+
+    fn wait(span: Span) {
+        let until = clock::oscillator().plus(span);
+        while clock::oscillator() < until {
+            std::hint::spin_loop();
+        }
+    }
+
+    /// Stepping the wall clock by a day between stamping and reading makes no datagram look a day old, or early.
+    #[test]
+    fn a_stamp_is_never_early_though_the_wall_clock_was_set() {
+        // A stall can hide the step, and the machine's own clock may be set at any time.
+        let mut runs = (0..10).map(|_| stamp_across_a_step()).inspect(|run| println!("{run:?}"));
+        assert!(runs.any(|(steps, closely)| steps == 1 && closely > 100));
+    }
+
+    /// Returns how many steps were seen, and how many of the kernel's stamps were used.
+    fn stamp_across_a_step() -> (u64, u64) {
+        let set = clock::oscillator().plus(Span::millis(20));
+        let mut stamps = Stamps::new((DAY, Some(set)), Err(Device::None));
+        let mut closely = 0;
+        while clock::oscillator() < set.plus(Span::millis(250)) {
+            let before = clock::oscillator();
+            let kernel = Some(wall_now());
+            let (now, came) = stamps.came(ReceiveStamps { kernel, device: None });
+            assert!(before <= came && came <= now, "{before:?} {came:?} {now:?}");
+            closely += u64::from(came < now);
+            let before = clock::oscillator();
+            let stamp = wall_now();
+            let after = clock::oscillator();
+            assert!(stamps.left(stamp).is_none_or(|left| left <= after), "{before:?}");
+        }
+        stamps.look(clock::oscillator());
+        let shown = stamps.wall_at(clock::oscillator());
+        assert!(shown.get().abs_diff(wall_now().get()) < 1_000_000_000);
+        (stamps.wall_set(), closely)
+    }
+
+    /// Another system clock stands in for the device, and stamps datagrams slightly before the kernel does.
+    #[test]
+    fn a_device_is_believed_beside_the_kernel_and_not_against_it() {
+        let device = DeviceClock::played_by(libc::CLOCK_MONOTONIC);
+        let mut stamps = Stamps::new((0, None), Ok(device));
+        let by_device = || Some(Timestamp::new(clock::monotonic().get()));
+        let off = |stamp: Option<Timestamp>, ns: i64| stamp.map(|at| Timestamp::new(at.get().wrapping_add_signed(ns)));
+        assert_eq!(stamps.device(), (Device::Silent, 0));
+        stamps.came(ReceiveStamps { kernel: Some(wall_now()), device: by_device() });
+        let (mut used, mut narrower) = (0, 0);
+        for _ in 0..200 {
+            let before = clock::oscillator();
+            let device = by_device();
+            wait(Span::micros(30));
+            let kernel = Some(wall_now());
+            let (_, came) = stamps.came(ReceiveStamps { kernel, device });
+            assert!(came >= before, "{before:?} {came:?}");
+            used += u64::from(stamps.device().0 == Device::Used);
+            narrower += u64::from(came.since(before) < Span::micros(30));
+        }
+        assert!(used > 150 && narrower > 100, "{used} {narrower}");
+        let refused = stamps.device().1;
+        let mut is_refused = |kernel, device| {
+            let before = clock::oscillator();
+            let (_, came) = stamps.came(ReceiveStamps { kernel, device });
+            came >= before.plus(Span::default()) || stamps.device().0 == Device::Refused
+        };
+        let old = by_device();
+        assert!(is_refused(Some(wall_now()), off(by_device(), -10_000_000)), "long before the kernel");
+        assert!(is_refused(Some(wall_now()), off(by_device(), 10_000_000)), "after it");
+        assert!(is_refused(Some(wall_now()), old), "that of another datagram");
+        assert!(stamps.device().1 >= refused + 3, "{:?}", stamps.device());
+        let (now, came) = stamps.came(ReceiveStamps { kernel: None, device: by_device() });
+        assert_eq!(now, came, "nothing to hold it against");
+    }
+
+    #[test]
+    fn agreement_is_between_early_and_late() {
+        let at = |us: u64| Reading::new(us * 1_000);
+        let kernel = (at(10_000), at(10_001));
+        assert_eq!(agreed(kernel, (at(9_980), at(9_982))), Some(at(9_982).plus(CIRCUITS)));
+        assert_eq!(agreed(kernel, (at(10_000), at(10_005))), Some(at(10_001)), "the kernel's is closer");
+        assert_eq!(agreed(kernel, (at(10_002), at(10_003))), None);
+        assert_eq!(agreed(kernel, (at(9_000), at(9_400))), None);
+    }
+}

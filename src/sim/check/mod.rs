@@ -1,0 +1,715 @@
+//! Checks the invariants I1 to I9, which the documentation of `sim` lists, after every step of a server.
+//!
+//! **Why after every step.** A wrong order is then caught at its origin, with the values that show it.
+//! **Why it is cheap.** A step changes one server, so only its changes are compared: new frames with their author's
+//! originals, new deliveries with one list shared by all servers, and new answers with a reference ledger.
+//! **Invariants**: the reference data comes from the authors' cores, never from what a receiver says about other
+//! servers.
+//! **Limits**: one instance at a time. **Not here**: checking datagrams (`sent`) and answers to clients (`told`), the reference ledger
+//! (`model`).
+use std::collections::BTreeMap;
+
+use crate::protocol::configuration::Configuration;
+use crate::protocol::ledger::Limits;
+use crate::protocol::replica::{Core, Event, SnapshotReason, To};
+use crate::types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, TxId};
+use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
+
+use self::provisional::Given;
+use super::client::SimulatedClients;
+use super::model::{Body, Fate, Key, Model};
+use super::outbox::CoreOutput;
+
+/// A rule that does not hold, and the values that show it.
+#[derive(Clone, Debug)]
+pub struct Broken {
+    /// Which rule.
+    pub rule: &'static str,
+    /// The values.
+    pub what: String,
+}
+
+/// Returns a violation of the rule, with a `format!` message, unless the condition holds.
+macro_rules! hold {
+    ($condition:expr, $rule:expr, $($message:tt)+) => {
+        if !$condition {
+            return Err(Broken { rule: $rule, what: format!($($message)+) });
+        }
+    };
+}
+pub(super) use hold;
+
+pub(crate) mod idempotency;
+pub(crate) mod provisional;
+pub(crate) mod replies;
+mod sent;
+
+/// A frame as its author made it.
+#[derive(Debug)]
+struct Frame {
+    bytes: Box<[u8]>,
+    first_ts: u64,
+}
+
+/// An entry as its author stamped it.
+#[derive(Debug)]
+struct Stamped {
+    /// The percentage of participant ids that its principal must leave.
+    leaves: u8,
+    since: Option<Since>,
+    ts: u64,
+    frame: u64,
+    key: Key,
+    body: Body,
+}
+
+/// A stream as its author made it.
+#[derive(Debug)]
+struct Row {
+    id: StreamId,
+    frames: Vec<Frame>,
+    entries: Vec<Stamped>,
+    /// The largest promise that any server has sent for it.
+    said: u64,
+    /// How many of its entries are in the common order.
+    placed: usize,
+    /// Where it ends, once some server has entered a configuration that closed it.
+    cut: Option<u64>,
+}
+
+impl Row {
+    /// The next entry of it in the order, unless its cut leaves it out.
+    fn next(&self) -> Option<&Stamped> {
+        self.entries.get(self.placed).filter(|entry| self.cut.is_none_or(|cut| entry.frame <= cut))
+    }
+
+    /// The frame of its last entry in the order.
+    fn placed_frame(&self) -> u64 {
+        self.placed.checked_sub(1).and_then(|at| self.entries.get(at)).map_or(0, |entry| entry.frame)
+    }
+}
+
+/// An entry in the common order.
+#[derive(Clone, Copy, Debug)]
+struct Placed {
+    row: usize,
+    server: usize,
+    ts: u64,
+    /// Which entry of the row it is.
+    entry: usize,
+    /// The last number given when it was delivered, and the first that is retained then.
+    last: u64,
+    from: u64,
+    /// How many sessions there are then.
+    sessions: usize,
+}
+
+/// What was seen of a process.
+#[derive(Clone, Debug, Default)]
+struct View {
+    /// By stream: frames held.
+    lens: Vec<u64>,
+    delivered: usize,
+    last: u64,
+    clock: u64,
+    /// The process, and whether its ledger is whole.
+    inc: Incarnation,
+    whole: bool,
+    /// Grows whenever it installs a snapshot.
+    installed: u64,
+    living: bool,
+    epoch: Option<Epoch>,
+    /// The epoch of its last report, and the lengths by row in its first report of that epoch.
+    reported: Option<(Epoch, [u64; ROWS_MAX])>,
+    /// The highest ballot that it promised, in which epoch.
+    fence: (Epoch, u32),
+    /// What it acknowledged, by row, in which epoch.
+    acked: (Epoch, [u64; SERVERS_MAX]),
+}
+
+/// All that is known of a schedule so far.
+#[derive(Debug)]
+pub(super) struct Checks {
+    limits: Limits,
+    /// How many instances were formed.
+    pub(super) instances: u32,
+    /// The first configuration.
+    pub(super) configuration: Option<Configuration>,
+    /// All configurations that any server entered.
+    entered: BTreeMap<Epoch, Configuration>,
+    rows: Vec<Row>,
+    index: BTreeMap<StreamId, usize>,
+    order: Vec<Placed>,
+    pub(super) model: Model,
+    /// Prefix hash by order number.
+    hashes: Vec<u64>,
+    views: [View; SERVERS_MAX],
+    /// The processes that have ended.
+    ended: Vec<Incarnation>,
+    /// By place and stream: the most frames that any process there ever held.
+    ever: [Vec<u64>; SERVERS_MAX],
+    /// The largest order number answered anywhere.
+    pub(super) answered: u64,
+    /// Provisional answers.
+    pub(super) given: Vec<Given>,
+    pub(super) places: idempotency::Places,
+}
+
+impl Checks {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            instances: 0,
+            configuration: None,
+            entered: BTreeMap::new(),
+            rows: Vec::new(),
+            index: BTreeMap::new(),
+            order: Vec::new(),
+            model: Model::new(limits),
+            hashes: Vec::new(),
+            views: Default::default(),
+            ended: Vec::new(),
+            ever: Default::default(),
+            answered: 0,
+            given: Vec::new(),
+            places: Default::default(),
+        }
+    }
+
+    /// Entries in the common order, those without a number included.
+    pub(super) fn ordered(&self) -> usize {
+        self.order.len()
+    }
+
+    /// How many configurations came after the first.
+    pub(super) fn epochs(&self) -> u64 {
+        (self.entered.len() as u64).saturating_sub(1)
+    }
+
+    /// Whether every living member has delivered all that any has, and no entry waits.
+    pub(super) fn is_level(&self) -> bool {
+        let mut living = self.views.iter().filter(|view| view.living);
+        living.all(|view| view.delivered == self.order.len()) && self.rows.iter().all(|row| row.next().is_none())
+    }
+
+    /// Records that the process at this place died. Its acknowledgements stay valid.
+    pub(super) fn died(&mut self, server: usize) {
+        self.ended.push(std::mem::take(&mut self.views[server]).inc);
+    }
+
+    /// Whether a process at this place has entered a configuration and lives.
+    pub(super) fn is_living(&self, server: usize) -> bool {
+        self.views[server].living
+    }
+
+    /// I1: one value per epoch; and never two instances with living members. I5: no configuration cuts off, or leaves
+    /// out of its bases, what any server has delivered.
+    fn enter(&mut self, server: usize, configuration: &Configuration) -> Result<(), Broken> {
+        if self.configuration.is_some_and(|held| held.instance != configuration.instance) {
+            let living = self.views.iter().position(|view| view.living);
+            hold!(
+                living.is_none(),
+                "I1",
+                "server {} entered {configuration:?} while a member of {:?} lives (place {living:?})",
+                server + 1,
+                self.configuration
+            );
+            let inc = self.views[server].inc;
+            *self = Self { instances: self.instances, ..Self::new(self.limits) };
+            self.views[server].inc = inc;
+        }
+        if self.configuration.is_none() {
+            self.configuration = Some(*configuration);
+            self.instances += 1;
+        }
+        self.views[server].epoch = Some(configuration.epoch);
+        if let Some(held) = self.entered.get(&configuration.epoch) {
+            hold!(
+                held == configuration,
+                "I1",
+                "epoch {}: server {} entered {configuration:?}, another {held:?}",
+                configuration.epoch,
+                server + 1
+            );
+            return Ok(());
+        }
+        self.entered.insert(configuration.epoch, *configuration);
+        for of in configuration.rows() {
+            let at = self.row(of.stream);
+            let row = &mut self.rows[at];
+            let placed = row.placed_frame();
+            hold!(
+                of.base.get() >= placed,
+                "I5",
+                "epoch {} has base {} for {}, of which frame {placed} is delivered",
+                configuration.epoch,
+                of.base,
+                of.stream
+            );
+            if !of.open {
+                hold!(row.cut.is_none(), "I1", "{} is closed twice", of.stream);
+                row.cut = Some(of.base.get());
+            }
+        }
+        Ok(())
+    }
+
+    /// The index of a stream in `rows`. Adds the stream if it is new.
+    fn row(&mut self, id: StreamId) -> usize {
+        if let Some(at) = self.index.get(&id) {
+            return *at;
+        }
+        self.rows.push(Row { id, frames: Vec::new(), entries: Vec::new(), said: 0, placed: 0, cut: None });
+        let at = self.rows.len() - 1;
+        self.index.insert(id, at);
+        for (view, ever) in self.views.iter_mut().zip(&mut self.ever) {
+            view.lens.resize(at + 1, 0);
+            ever.resize(at + 1, 0);
+        }
+        at
+    }
+
+    /// Checks a server's state and output after one of its steps.
+    pub(super) fn after(
+        &mut self,
+        server: usize,
+        core: &Core<u32>,
+        said: &CoreOutput,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
+        self.step(server, core, said, desk)?;
+        let is_lost = said.events.iter().any(|event| matches!(event, Event::Lost { .. }));
+        let living = self.views.iter().filter(|view| view.living).count();
+        let lives =
+            self.configuration.is_some_and(|held| living >= held.majority() && held.instance == core.instance());
+        hold!(!is_lost || !lives, "I11", "server {} calls an instance with {living} members lost", server + 1);
+        let defect = said.events.iter().find(|event| matches!(event, Event::PeerDefect { .. }));
+        hold!(defect.is_none(), "defect", "server {} rejects what a peer has sent: {defect:?}", server + 1);
+        Ok(())
+    }
+
+    fn step(
+        &mut self,
+        server: usize,
+        core: &Core<u32>,
+        said: &CoreOutput,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
+        if self.views[server].inc != core.sender().incarnation {
+            let is_new = !self.ended.contains(&core.sender().incarnation);
+            hold!(is_new, "I11", "server {} goes on as a process that has ended", server + 1);
+            let was_unused = said.events.contains(&Event::GaveUp { why: SnapshotReason::Unused });
+            let is_member = self.views[server].living && !was_unused;
+            hold!(!is_member, "I11", "server {} is a member and discards its state: {:?}", server + 1, said.events);
+            self.views[server] = View { inc: core.sender().incarnation, ..View::default() };
+        }
+        let Some(configuration) = core.configuration() else {
+            hold!(said.answers.is_empty(), "membership", "server {} answers without a configuration", server + 1);
+            return Ok(());
+        };
+        let installed = core.counters().catch_ups + core.counters().snapshots_taken;
+        let has_jumped = std::mem::replace(&mut self.views[server].installed, installed) != installed;
+        if has_jumped {
+            self.views[server].whole = false;
+            self.release(server);
+        }
+        if !core.is_member() {
+            return self.learner(server, core, said, desk);
+        }
+        let first = self.views[server].epoch.map_or(0, |epoch| epoch.get() + 1);
+        for epoch in first..=configuration.epoch.get() {
+            match core.kept(Epoch::new(epoch)) {
+                Some(entered) => self.enter(server, entered)?,
+                None => hold!(has_jumped, "I1", "server {} skipped epoch {epoch}", server + 1),
+            }
+        }
+        self.views[server].living = true;
+        self.views[server].lens.resize(self.rows.len(), 0);
+        let (fence, before) = ((configuration.epoch, core.fence()), self.views[server].fence);
+        hold!(fence >= before, "I4", "the fence of server {} falls from {before:?} to {fence:?}", server + 1);
+        self.views[server].fence = fence;
+        self.own_frames(server, core)?;
+        self.frames_held(server, core)?;
+        self.bases_held(server, configuration)?;
+        self.letters(server, said)?;
+        self.promises_held(server, core)?;
+        self.acknowledgements(server, core, configuration)?;
+        self.follow(server, core, said, desk)?;
+        self.told(server, said, core.ledger().retained_from().get(), desk)?;
+        self.provisional(server, core.sender().incarnation, said, desk)
+    }
+
+    /// Checks that a learner, or a member that lacks its bases after a jump, neither answers nor acknowledges, and that
+    /// its frames and deliveries match everybody else's.
+    fn learner(
+        &mut self,
+        server: usize,
+        core: &Core<u32>,
+        said: &CoreOutput,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
+        hold!(said.answers.is_empty(), "membership", "server {} answers as a learner", server + 1);
+        let Some(configuration) = core.configuration() else { return Ok(()) };
+        if self.configuration.is_none_or(|held| held.instance != configuration.instance) {
+            return Ok(());
+        }
+        let held = self.entered.get(&configuration.epoch);
+        hold!(held == Some(configuration), "I1", "server {} follows {configuration:?}, not {held:?}", server + 1);
+        if self.views[server].living {
+            self.own_frames(server, core)?;
+        }
+        self.views[server].epoch = Some(configuration.epoch);
+        self.views[server].lens.resize(self.rows.len(), 0);
+        self.frames_held(server, core)?;
+        self.letters(server, said)?;
+        self.promises_held(server, core)?;
+        self.acknowledgements(server, core, configuration)?;
+        if core.is_taking() {
+            hold!(said.merged.is_empty(), "I6", "server {} delivers before its ledger is whole", server + 1);
+            return Ok(());
+        }
+        self.follow(server, core, said, desk)
+    }
+
+    /// Checks a step's deliveries, counting from the position of the last snapshot that the process installed.
+    fn follow(
+        &mut self,
+        server: usize,
+        core: &Core<u32>,
+        said: &CoreOutput,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
+        let Some(configuration) = core.configuration() else { return Ok(()) };
+        if !self.views[server].whole {
+            let told = said.merged.len() as u64;
+            let taken = core.ledger().delivered() - told;
+            let last = self.order.get(index(taken)).map_or(0, |at| at.last);
+            let view = &mut self.views[server];
+            hold!(taken >= view.delivered as u64, "I6", "server {} goes back to entry {taken}", server + 1);
+            view.whole = true;
+            // Its last record and hash are compared below.
+            (view.delivered, view.last) = (usize::try_from(taken).unwrap_or(usize::MAX), last.saturating_sub(1));
+        }
+        for (stream, ts) in &said.merged {
+            self.delivery(server, *stream, ts.get(), configuration, desk)?;
+        }
+        let (told, seen) = (core.ledger().delivered(), self.views[server].delivered);
+        hold!(seen as u64 == told, "I6", "server {} delivered {told} entries, and told of {seen}", server + 1);
+        self.ledger(server, core)?;
+        self.places.check(server, said, desk)
+    }
+
+    /// I2 and I8 at the author: a new frame's time stamps are above all earlier ones in its stream, above every promise
+    /// and, while the stream is open, above everything delivered anywhere.
+    fn own_frames(&mut self, server: usize, core: &Core<u32>) -> Result<(), Broken> {
+        let clock = core.hlc().get();
+        hold!(clock >= self.views[server].clock, "hlc", "of server {} fell to {clock}", server + 1);
+        self.views[server].clock = clock;
+        for stream in core.streams().iter().filter(|stream| stream.id.server.place() == server) {
+            let at = self.row(stream.id);
+            let row = &mut self.rows[at];
+            // Frames of an earlier incarnation were checked when it made them.
+            while (row.frames.len() as u64) < stream.store.len().get() {
+                let s = FrameNo::new(row.frames.len() as u64 + 1);
+                let frame = stream.store.bytes(s).and_then(|bytes| FrameView::parse(bytes).ok());
+                let Some(frame) = frame else {
+                    return Err(Broken { rule: "I2", what: format!("own frame {s} of {} cannot be read", stream.id) });
+                };
+                let named = frame.stream() == stream.id && frame.number() == s;
+                hold!(named, "I2", "frame {s} of {} names another", stream.id);
+                let first = frame.first_ts().get();
+                hold!(
+                    first > row.said,
+                    "I8",
+                    "frame {s} of {} begins at {first}, though {} was promised",
+                    stream.id,
+                    row.said
+                );
+                let mut offset = FRAME_HEAD_LEN;
+                while let Some((entry, next)) = EntryView::at(frame.bytes(), offset) {
+                    let since = Since::at(frame.bytes(), std::mem::replace(&mut offset, next));
+                    let ts = entry.ts.get();
+                    let before = row.entries.last().map_or(0, |entry| entry.ts);
+                    hold!(ts > before, "I2", "stream {}: {ts} after {before}", stream.id);
+                    let placed = self.order.last().map(|last| (last.ts, last.server));
+                    hold!(
+                        row.cut.is_some() || placed < Some((ts, server)),
+                        "I6",
+                        "server {} stamps {ts}, delivered is {placed:?}",
+                        server + 1
+                    );
+                    let participants = entry.participants.bytes().as_chunks::<4>().0;
+                    row.entries.push(Stamped {
+                        leaves: crate::wire::frame::id_share(frame.bytes()).byte(),
+                        since,
+                        ts,
+                        frame: s.get(),
+                        key: (entry.principal.get(), entry.session, entry.request.get()),
+                        body: Body {
+                            tx: entry.tx,
+                            participants: participants.iter().map(|id| u32::from_le_bytes(*id)).collect(),
+                        },
+                    });
+                }
+                row.frames.push(Frame { bytes: frame.bytes().into(), first_ts: first });
+            }
+        }
+        Ok(())
+    }
+
+    /// I2 at receivers: they hold exactly the author's frames, without a gap, and have discarded only delivered frames.
+    fn frames_held(&mut self, server: usize, core: &Core<u32>) -> Result<(), Broken> {
+        for stream in core.streams() {
+            let at = self.row(stream.id);
+            let row = &self.rows[at];
+            let view = &mut self.views[server];
+            let (before, len) = (view.lens[at], stream.len().get());
+            let closed = stream.fin().is_some();
+            hold!(
+                len >= before || closed,
+                "I2",
+                "server {} held {before} frames of {}, now {len}",
+                server + 1,
+                stream.id
+            );
+            hold!(len <= row.frames.len() as u64, "I2", "server {} holds {len} frames of {}", server + 1, stream.id);
+            view.lens[at] = len;
+            if core.is_member() {
+                self.ever[server][at] = self.ever[server][at].max(len);
+            }
+            for s in before + 1..=len {
+                if let Some(bytes) = stream.store.bytes(FrameNo::new(s)) {
+                    let made = &row.frames[index(s)].bytes;
+                    hold!(*bytes == **made, "I2", "frame {s} of {} differs at server {}", stream.id, server + 1);
+                }
+            }
+            let dropped = stream.store.first().get() - 1;
+            hold!(
+                dropped < stream.head_frame().get(),
+                "R-DISCARD",
+                "server {} dropped {dropped} frames of {}; next is {}",
+                server + 1,
+                stream.id,
+                stream.head_frame()
+            );
+            if let (Some(fin), Some(cut)) = (stream.fin(), row.cut) {
+                hold!(fin.get() == cut, "I1", "server {} ends {} at {fin}, not {cut}", server + 1, stream.id);
+            }
+        }
+        Ok(())
+    }
+
+    /// I3: a server that has entered a configuration holds, or held, all its bases.
+    fn bases_held(&mut self, server: usize, configuration: &Configuration) -> Result<(), Broken> {
+        for of in configuration.rows() {
+            let at = self.row(of.stream);
+            let held = self.views[server].lens[at];
+            hold!(
+                held >= of.base.get(),
+                "I3",
+                "server {} is in epoch {} with {held} frames of {}, whose base is {}",
+                server + 1,
+                configuration.epoch,
+                of.stream,
+                of.base
+            );
+        }
+        Ok(())
+    }
+
+    /// R-TAKE: the promise that a server holds for a stream is below the first frame it lacks.
+    fn promises_held(&self, server: usize, core: &Core<u32>) -> Result<(), Broken> {
+        for stream in core.streams().iter().filter(|stream| stream.fin().is_none()) {
+            let row = self.index.get(&stream.id).and_then(|at| self.rows.get(*at));
+            let next = usize::try_from(stream.len().get()).ok();
+            let next = row.zip(next).and_then(|(row, next)| row.frames.get(next));
+            hold!(
+                next.is_none_or(|next| next.first_ts > stream.promise().get()),
+                "R-TAKE",
+                "server {} holds {} frames of {} and a promise of {}; the next frame begins at {:?}",
+                server + 1,
+                stream.len(),
+                stream.id,
+                stream.promise(),
+                next.map(|next| next.first_ts)
+            );
+        }
+        Ok(())
+    }
+
+    /// I9: no acknowledgement is counted that its author did not make in this configuration.
+    fn acknowledgements(
+        &mut self,
+        server: usize,
+        core: &Core<u32>,
+        configuration: &Configuration,
+    ) -> Result<(), Broken> {
+        let Some(acks) = core.acks() else { return Ok(()) };
+        for id in (0..configuration.servers()).filter_map(ServerId::from_place) {
+            for (counted, of) in acks.of(id).iter().zip(configuration.rows()) {
+                let at = self.row(of.stream);
+                let held = self.ever[id.place()][at];
+                hold!(
+                    counted.get() <= held,
+                    "I9",
+                    "server {} counts {counted} frames of {} for server {id}, which held {held}",
+                    server + 1,
+                    of.stream
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// I6: all servers deliver one sequence, rising in (ts, server).
+    fn delivery(
+        &mut self,
+        server: usize,
+        stream: StreamId,
+        ts: u64,
+        configuration: &Configuration,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
+        let row = self.row(stream);
+        let at = self.views[server].delivered;
+        if let Some(placed) = self.order.get(at) {
+            hold!(
+                (placed.row, placed.ts) == (row, ts),
+                "I6",
+                "two orders: entry {} is {placed:?} of {}; server {} delivers {ts} of {stream}",
+                at + 1,
+                self.rows[placed.row].id,
+                server + 1
+            );
+        } else {
+            self.place(server, row, ts, configuration, desk)?;
+        }
+        self.views[server].delivered += 1;
+        let Placed { row, server: owner, ts, entry, .. } = self.order[at];
+        if owner == server && !self.given.is_empty() {
+            let (inc, key) = (self.views[server].inc, self.rows[row].entries[entry].key);
+            self.own_delivered(server, inc, &key, ts);
+        }
+        Ok(())
+    }
+
+    /// Extends the common order with an entry that this server is the first to deliver.
+    fn place(
+        &mut self,
+        server: usize,
+        row: usize,
+        ts: u64,
+        configuration: &Configuration,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
+        let next = |row: &Row| row.next().map(|entry| (entry.ts, row.id.server.place()));
+        let smallest = self.rows.iter().filter_map(next).min();
+        let (of, stream) = (next(&self.rows[row]), self.rows[row].id);
+        hold!(
+            of.is_some_and(|of| of.0 == ts),
+            "I6",
+            "server {} delivers {ts} of {stream}; next in that is {of:?}",
+            server + 1
+        );
+        hold!(
+            of == smallest,
+            "I6",
+            "server {} delivers {of:?} of {stream} before {smallest:?}, which is stamped and smaller",
+            server + 1
+        );
+        let owner = stream.server.place();
+        let before = self.order.last().map(|last| (last.ts, last.server));
+        hold!(before < Some((ts, owner)), "I6", "server {} delivers {ts} of {stream} after {before:?}", server + 1);
+        for of in configuration.rows().iter().filter(|of| of.open && of.stream.server.place() != server) {
+            let other = self.row(of.stream);
+            let said = self.rows[other].said.max(of.ts0.get());
+            hold!(said >= ts, "R-DELIVER", "server {} delivers {ts}; {} has promised {said}", server + 1, of.stream);
+        }
+        let entry = &self.rows[row].entries[self.rows[row].placed];
+        let frame = entry.frame;
+        let holders = self.ever.iter().filter(|ever| ever.get(row).is_some_and(|held| *held >= frame)).count();
+        let servers = configuration.servers();
+        hold!(holders * 2 > servers, "I5", "frame {frame} of {stream}: delivered, held by {holders} of {servers}");
+        let last = self.model.last();
+        self.model.expect(entry.since.map(|since| last.saturating_sub(since.behind(OrderNo::new(last)))));
+        let fate = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
+        if let Fate::Numbered(order) = fate {
+            let floor = desk.floor(&entry.key, entry.body.tx);
+            hold!(
+                floor.is_some_and(|floor| order > floor),
+                "real time",
+                "{:?} got number {order}, was sent after {floor:?} had been answered",
+                entry.key
+            );
+        }
+        let entry = self.rows[row].placed;
+        let (last, from) = (self.model.last(), self.model.retained_from());
+        self.order.push(Placed { row, server: owner, ts, entry, last, from, sessions: self.model.sessions() });
+        self.rows[row].placed += 1;
+        Ok(())
+    }
+
+    /// The prefix hash of the first server that came to `order`.
+    fn hash(&self, order: u64) -> Option<u64> {
+        self.hashes.get(index(order)).copied()
+    }
+
+    /// I7: at equal N the ledgers are equal, record by record and by their hash.
+    fn ledger(&mut self, server: usize, core: &Core<u32>) -> Result<(), Broken> {
+        let (delivered, before) = (self.views[server].delivered, self.views[server].last);
+        let ledger = core.ledger();
+        let last = ledger.last_order().get();
+        let expected = delivered.checked_sub(1).map_or(0, |at| self.order[at].last);
+        hold!(last == expected, "I7", "server {} gave {last} of {expected} numbers to {delivered} entries", server + 1);
+        let (from, expected) =
+            (ledger.retained_from().get(), delivered.checked_sub(1).map_or(1, |at| self.order[at].from));
+        hold!(from == expected, "I7", "server {} retains from {from}, not {expected}, of {last}", server + 1);
+        for order in before + 1..=last {
+            let number = OrderNo::new(order);
+            let hash = ledger.hash_at(number).unwrap_or_default();
+            match self.hash(order) {
+                Some(known) => hold!(known == hash, "I7", "hash {hash:x} of server {} at {order}", server + 1),
+                None => self.hashes.push(hash),
+            }
+            let Some(record) = ledger.record(number) else { continue };
+            let parts: Vec<(u32, u64)> = record.parts().map(|part| (part.id.get(), part.seq.get())).collect();
+            self.record(order, record.ts().get(), record.tx(), &parts)?;
+        }
+        let (held, expected) =
+            (ledger.sessions_len(), delivered.checked_sub(1).map_or(0, |at| self.order[at].sessions));
+        hold!(held == expected, "I7", "server {} has {held} sessions, not {expected}", server + 1);
+        self.views[server].last = last;
+        Ok(())
+    }
+
+    /// Checks a server's record against the reference ledger.
+    pub(super) fn record(&self, order: u64, ts: u64, tx: TxId, parts: &[(u32, u64)]) -> Result<(), Broken> {
+        let Some(known) = self.model.record(order) else {
+            return Err(Broken { rule: "I7", what: format!("number {order} was never given") });
+        };
+        let same_parts = parts.len() == known.seqs.len()
+            && parts
+                .iter()
+                .zip(known.body.participants.iter().zip(&known.seqs))
+                .all(|(told, (id, seq))| *told == (*id, *seq));
+        hold!(
+            known.ts == ts && known.body.tx == tx && same_parts,
+            "I7",
+            "number {order} is told as {tx} at {ts} with {parts:?}; it is {known:?}"
+        );
+        Ok(())
+    }
+}
+
+/// Converts a number counted from 1 to an index.
+fn index(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX).wrapping_sub(1)
+}
+
+/// The places that a datagram goes to.
+pub(super) fn receivers(to: To, from: usize, servers: usize) -> impl Iterator<Item = usize> {
+    (0..servers).filter(move |place| match to {
+        To::Others => *place != from,
+        To::One(one) => one.place() == *place,
+    })
+}

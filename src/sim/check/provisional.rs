@@ -1,0 +1,107 @@
+//! Checks that a server confirms or corrects each of its provisional answers, and that no client keeps a wrong one.
+//!
+//! **Why separate.** A provisional answer cannot be judged when it is given. So it is stored until the same server
+//! delivers the entry. In that step, the server must confirm or correct it.
+//! **Invariants**: a request gets at most one provisional answer, across all servers and incarnations.
+//! **Not here**: certain answers (`told`), what a client does meanwhile (`client`).
+use super::replies::plain;
+use super::{Broken, Checks};
+use crate::protocol::replica::Standing;
+use crate::protocol::requests::in_flight::RequestKey;
+use crate::sim::client::{Done, SimulatedClients};
+use crate::sim::model::Key;
+use crate::sim::outbox::{Answered, CoreOutput};
+use crate::sim::{STANDS, Tally};
+use crate::types::Incarnation;
+
+/// A provisional answer that was given.
+#[derive(Debug)]
+pub(crate) struct Given {
+    server: usize,
+    inc: Incarnation,
+    ask: usize,
+    answer: Answered,
+    /// Whether the answering server has delivered the entry, and whether it has confirmed or corrected the answer.
+    due: bool,
+    ended: bool,
+}
+
+impl Checks {
+    /// A server has delivered the entry of this request that was stamped `ts` in its own stream.
+    pub(crate) fn own_delivered(&mut self, server: usize, inc: Incarnation, key: &Key, ts: u64) {
+        let is_it = |given: &&mut Given| {
+            let of = given.answer.record.as_ref().map(|record| record.0);
+            (given.server, given.inc, of) == (server, inc, Some(ts)) && plain(&given.answer.key) == *key
+        };
+        self.given.iter_mut().filter(is_it).for_each(|given| given.due = true);
+    }
+
+    /// A server has installed a snapshot. As after a crash, its clients must ask again for what is certain.
+    pub(crate) fn release(&mut self, server: usize) {
+        self.given.iter_mut().filter(|given| given.server == server).for_each(|given| given.ended = true);
+    }
+
+    /// Checks the provisional answers, confirmations and corrections of one step.
+    pub(crate) fn provisional(
+        &mut self,
+        server: usize,
+        inc: Incarnation,
+        said: &CoreOutput,
+        desk: &SimulatedClients,
+    ) -> Result<(), Broken> {
+        for answer in said.answers.iter().filter(|answer| answer.standing == Standing::Provisional) {
+            let ask = desk.ask_of(answer.waiter);
+            let before = self.given.iter().find(|given| given.ask == ask);
+            hold!(before.is_none(), "R-PROVISIONAL", "server {} gives {answer:?} after {before:?}", server + 1);
+            self.given.push(Given { server, inc, ask, answer: answer.clone(), due: false, ended: false });
+        }
+        for (_, key) in &said.confirmed {
+            let right = self.end(server, inc, key, desk);
+            hold!(right == Some(true), STANDS, "server {} confirms {key:?}: {right:?}", server + 1);
+        }
+        for answer in said.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
+            let ended = self.end(server, inc, &answer.key, desk);
+            let corrects = answer.standing == Standing::Corrected;
+            hold!(!corrects || ended.is_some(), "R-CONFIRM", "server {} corrects {answer:?}, never given", server + 1);
+        }
+        for (_, refused) in &said.refusals {
+            self.end(server, inc, &refused.key, desk);
+        }
+        let left =
+            self.given.iter().find(|given| (given.server, given.inc, given.due) == (server, inc, true) && !given.ended);
+        hold!(
+            left.is_none(),
+            STANDS,
+            "server {} has delivered what it answered, and does not say: {left:?}",
+            server + 1
+        );
+        Ok(())
+    }
+
+    /// Marks the provisional answer of a delivered entry as resolved. Returns whether it was right; `None` if there was
+    /// none.
+    fn end(&mut self, server: usize, inc: Incarnation, key: &RequestKey, desk: &SimulatedClients) -> Option<bool> {
+        let is_it = |given: &Given| given.due && !given.ended && given.answer.key == *key;
+        let at = self.given.iter().position(|given| (given.server, given.inc) == (server, inc) && is_it(given))?;
+        self.given[at].ended = true;
+        Some(self.is_right(&self.given[at].answer, desk))
+    }
+
+    fn is_right(&self, answer: &Answered, desk: &SimulatedClients) -> bool {
+        self.judge(answer, desk).is_ok()
+    }
+
+    /// At the end of a schedule, counts the provisional answers and the wrong ones that reached clients. Each of those
+    /// must have been corrected.
+    pub(crate) fn count_provisional(&self, tally: &mut Tally, desk: &SimulatedClients) -> Result<(), Broken> {
+        tally.provisional = self.given.len() as u64;
+        for given in &self.given {
+            let ask = &desk.asks[given.ask];
+            if ask.held_until.is_some() && !self.is_right(&given.answer, desk) {
+                hold!(ask.done != Some(Done::Confirmed), STANDS, "a client believes {given:?}");
+                tally.corrected += 1;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,162 @@
+//! Scenarios of retries that come late, and of first attempts that come last (R-ONCE).
+use crate::protocol::ledger::Limits;
+use crate::protocol::replica::Core;
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::sim::script::{A, B, C, LIMITS, Lab, Letter};
+use crate::types::{OrderNo, Refusal, Span, TxId};
+use crate::wire::Speaks;
+
+const FEW: Limits = Limits { retain_entries: 8, ..LIMITS };
+/// Records go for their participants long before their ids do.
+const WIDE: Limits = Limits { retain_entries: 100, retain_parts: 64, ..LIMITS };
+const CANNOT_TELL: Result<u64, Refusal> = Err(Refusal::WindowExceeded);
+
+/// A cluster, and the last request number of its one session.
+struct Trial(Lab, u32);
+
+impl Trial {
+    fn new(limits: Limits, fault: Option<RemovedRule>) -> Self {
+        let mut lab = Lab::fresh(3, fault);
+        lab.file = Some(limits);
+        (0..3).for_each(|server| lab.restart(server));
+        let mut lab = lab.form();
+        lab.insure(Span::millis(100));
+        lab.settle();
+        Self(lab, 0)
+    }
+
+    /// Sends a new request for a transaction, and returns its number.
+    fn send(&mut self, server: usize, tx: TxId, since: Option<u64>) -> u32 {
+        self.1 += 1;
+        self.0.since = since.map(OrderNo::new);
+        self.0.ask_for(server, tx, self.1.into(), self.1);
+        self.1
+    }
+
+    fn reply(&self, request: u32) -> Result<u64, Refusal> {
+        let answer = self.0.answers.iter().find(|(waiter, _)| *waiter == request).map(|(_, order)| *order);
+        answer.ok_or_else(|| self.0.refusals.iter().find(|(waiter, _)| *waiter == request).expect("a reply").1.why)
+    }
+
+    fn ask_if(&mut self, server: usize, tx: TxId, since: Option<u64>, arrives: Arrives) -> Result<u64, Refusal> {
+        let request = self.send(server, tx, since);
+        self.0.settle_if(arrives);
+        self.reply(request)
+    }
+
+    fn ask(&mut self, server: usize, tx: char, since: Option<u64>) -> Result<u64, Refusal> {
+        self.ask_if(server, id(tx), since, |_| true)
+    }
+
+    /// Orders other transactions, for clients that say nothing.
+    fn others(&mut self, count: usize, arrives: Arrives) {
+        for _ in 0..count {
+            self.ask_if(A, TxId::new((u128::from(self.1) << 8).to_le_bytes()), None, arrives).unwrap();
+        }
+    }
+
+    fn restart(&mut self, server: usize) {
+        self.0.restart(server);
+        let is_whole = (0..100).any(|_| {
+            self.0.settle();
+            self.0.cores.iter().all(Core::is_safe_to_stop)
+        });
+        assert!(is_whole, "server {} is kept out", server + 1);
+    }
+
+    /// Lets seconds pass, and returns whether the servers then check retries.
+    fn checks_retries(&mut self) -> [bool; 3] {
+        (0..20).for_each(|_| self.0.settle());
+        let stands = |server: usize| (self.0.cores[server].ledger().hash(), self.0.cores[server].ledger().ids_from());
+        assert_eq!([stands(B), stands(C)], [stands(A); 2]);
+        [A, B, C].map(|server| self.0.cores[server].ledger().checks_retries())
+    }
+}
+
+type Arrives = fn(&Letter) -> bool;
+
+fn id(tx: char) -> TxId {
+    TxId::new([u8::try_from(tx).unwrap(); 16])
+}
+
+fn s70(fault: Option<RemovedRule>) -> Result<u64, Refusal> {
+    let mut trial = Trial::new(FEW, fault);
+    assert_eq!(trial.ask(A, 'x', Some(0)), Ok(1));
+    trial.others(7, |_| true);
+    assert_eq!(trial.ask(B, 'x', Some(0)), Ok(1));
+    trial.others(1, |_| true);
+    trial.ask(C, 'x', Some(0))
+}
+
+#[test]
+fn s70_a_retry_gets_its_first_place_until_its_id_is_forgotten_and_then_a_refusal() {
+    assert_eq!(s70(None), CANNOT_TELL);
+    assert_eq!(s70(Some(RemovedRule::IgnoreFirstAttempt)), Ok(10));
+}
+
+#[test]
+fn s70_ids_outlive_their_records_also_in_a_snapshot_and_go_when_the_limit_is_lowered() {
+    let mut trial = Trial::new(WIDE, None);
+    assert_eq!(trial.ask(A, 'x', None), Ok(1));
+    trial.others(80, |_| true);
+    trial.restart(C);
+    assert_eq!(trial.0.cores[C].ledger().retained_from().get(), 18);
+    assert_eq!((trial.ask(C, 'x', None), trial.ask(C, 'y', Some(0))), (CANNOT_TELL, Ok(82)));
+    trial.0.file = Some(FEW);
+    (0..3).for_each(|server| trial.restart(server));
+    assert_eq!((trial.checks_retries(), trial.0.cores[A].ledger().ids_from().get()), ([true; 3], 75));
+    assert_eq!((trial.ask(B, 'x', Some(0)), trial.ask(B, 'y', Some(0))), (CANNOT_TELL, Ok(82)));
+}
+
+/// C stamps the first attempt and is cut off. The retry is ordered and forgotten, and then C stamps its entry again.
+fn s71(fault: Option<RemovedRule>, since: Option<u64>) -> Result<u64, Refusal> {
+    let without_c: Arrives = |letter| letter.from != C && letter.to != C;
+    let mut trial = Trial::new(FEW, fault);
+    let first = trial.send(C, id('x'), since);
+    while trial.0.epoch(A) == 0 {
+        trial.0.settle_if(without_c);
+    }
+    assert_eq!(trial.ask_if(A, id('x'), since, without_c), Ok(1));
+    trial.others(8, without_c);
+    assert_eq!(trial.checks_retries(), [true; 3]);
+    assert!(trial.0.cores[C].counters().restamped > 0);
+    trial.reply(first)
+}
+
+#[test]
+fn s71_a_first_attempt_that_comes_last_is_refused_whether_or_not_its_client_says_when_it_was_made() {
+    for since in [Some(0), None] {
+        assert_eq!((s71(None, since), s71(Some(RemovedRule::RestampAsNew), since)), (CANNOT_TELL, Ok(10)));
+    }
+}
+
+#[test]
+fn an_older_build_ends_the_rule_even_in_an_idle_cluster_and_the_last_upgrade_brings_it_back() {
+    let mut trial = Trial::new(WIDE, None);
+    assert_eq!(trial.ask(A, 'x', Some(0)), Ok(1));
+    trial.others(70, |_| true);
+    let newer = trial.0.speaks;
+    trial.0.speaks = newer.without(Speaks::ONCE);
+    trial.restart(C);
+    assert_eq!((trial.checks_retries(), trial.0.cores[A].ledger().ids_from().get()), ([false; 3], 8));
+    assert_eq!((trial.ask(C, 'y', Some(0)), trial.ask(A, 'z', Some(70))), (Ok(72), Ok(73)));
+    assert_eq!(trial.ask(A, 'x', Some(0)), CANNOT_TELL, "a new server checks the token when it takes the request");
+    assert_eq!(trial.checks_retries(), [false; 3]);
+    trial.0.speaks = newer;
+    trial.restart(C);
+    assert_eq!(trial.checks_retries(), [true; 3]);
+    assert_eq!((trial.ask(C, 'x', Some(0)), trial.ask(B, 'y', Some(0))), (CANNOT_TELL, Ok(72)));
+}
+
+/// The features that an older build has stay in use.
+#[test]
+fn limits_change_while_a_member_lacks_only_this_rule() {
+    let mut trial = Trial::new(WIDE, None);
+    trial.0.speaks = trial.0.speaks.without(Speaks::ONCE);
+    trial.restart(C);
+    trial.0.file = Some(FEW);
+    trial.restart(C);
+    trial.0.speaks = trial.0.speaks.with(Speaks::ONCE);
+    [A, B].into_iter().for_each(|server| trial.restart(server));
+    assert_eq!((trial.checks_retries(), trial.0.cores[A].ledger().limits()), ([false; 3], &FEW));
+}

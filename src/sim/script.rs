@@ -1,0 +1,445 @@
+//! A harness for scripted scenarios. The cores' datagrams wait in a queue (`table`) until the script delivers them.
+use std::collections::BTreeMap;
+
+use crate::flow;
+use crate::protocol::ledger::{Ledger, Limits, Participants};
+use crate::protocol::replica::mutations::{Plant, RemovedRule};
+use crate::protocol::replica::{
+    Answer, Core, Differs, Event, Insurance, Now, Outbox, Redundancy, Refused, Request, Sender, Settings, Stamps,
+    Standing, To,
+};
+use crate::protocol::requests::in_flight::RequestKey;
+use crate::types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
+use crate::wire::frame::{FrameView, IdShare};
+use crate::wire::header::Header;
+use crate::wire::peer::{PeerMessage, SETTINGS_MAX, Terms, messages};
+use crate::wire::{Few, Speaks};
+
+pub(super) const A: usize = 0;
+pub(super) const B: usize = 1;
+pub(super) const C: usize = 2;
+pub(super) const D: usize = 3;
+pub(super) const E: usize = 4;
+
+/// A queued datagram, with its sender and receiver.
+#[derive(Clone, Debug)]
+pub(super) struct Letter {
+    pub(super) from: usize,
+    pub(super) to: usize,
+    pub(super) sender: Sender,
+    /// What its sender's clock showed.
+    pub(super) sent: Timestamp,
+    pub(super) body: Vec<u8>,
+}
+
+impl Letter {
+    /// Its header, if it has one.
+    pub(super) fn header(&self) -> Option<Header> {
+        messages(&self.body).find_map(|message| match message {
+            Ok(PeerMessage::Header(header)) => Some(header),
+            _ => None,
+        })
+    }
+
+    /// Whether any of its messages matches `such`.
+    pub(super) fn has(&self, mut such: impl FnMut(&PeerMessage<'_>) -> bool) -> bool {
+        messages(&self.body).flatten().any(|message| such(&message))
+    }
+
+    /// Numbers and first time stamps of the frames in it.
+    pub(super) fn frames(&self) -> Vec<(u64, u64)> {
+        let frame = |frame: FrameView<'_>| (frame.number().get(), frame.first_ts().get());
+        let found = messages(&self.body).filter_map(|message| match message {
+            Ok(PeerMessage::Frame(found)) => Some(frame(found)),
+            _ => None,
+        });
+        found.collect()
+    }
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    letters: Vec<(To, Sender, Vec<u8>)>,
+    answers: Vec<(u32, u64)>,
+    ends: Vec<(u32, End)>,
+    refusals: Vec<(u32, Refused)>,
+    events: Vec<Event>,
+    delivered: Vec<TxId>,
+    is_short: bool,
+}
+
+/// A provisional answer, or its confirmation or correction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// This number, provisionally.
+    Provisional(u64),
+    Confirmed,
+    /// Corrected to this number.
+    Corrected(u64),
+}
+
+impl Outbox<u32> for Table {
+    fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
+        self.letters.push((to, sender, body.to_vec()));
+    }
+    fn answer(&mut self, waiter: u32, answer: &Answer<'_>) {
+        let order = answer.order.get();
+        match answer.standing {
+            Standing::Certain => self.answers.push((waiter, order)),
+            Standing::Provisional => self.ends.push((waiter, End::Provisional(order))),
+            Standing::Corrected => self.ends.push((waiter, End::Corrected(order))),
+        }
+    }
+    fn confirm(&mut self, waiter: u32, _: &RequestKey) {
+        self.ends.push((waiter, End::Confirmed));
+    }
+    fn refuse(&mut self, waiter: u32, refused: &Refused) {
+        self.refusals.push((waiter, *refused));
+    }
+    fn event(&mut self, event: Event) {
+        self.events.push(event);
+    }
+    fn has_memory(&mut self, _: usize) -> bool {
+        !self.is_short
+    }
+    fn delivered(&mut self, order: OrderNo, ledger: &Ledger) {
+        self.delivered.extend(ledger.record(order).map(|record| record.tx()));
+    }
+}
+
+/// The cores, their clocks, and all their output.
+pub(super) struct Lab {
+    pub(super) cores: Vec<Core<u32>>,
+    /// What each server's cluster clock shows.
+    pub(super) clocks: Vec<u64>,
+    /// All servers' local clocks.
+    pub(super) local: u64,
+    pub(super) table: Vec<Letter>,
+    pub(super) answers: Vec<(u32, u64)>,
+    /// Provisional answers, confirmations and corrections, in the order they were sent.
+    pub(super) ends: Vec<(u32, End)>,
+    pub(super) refusals: Vec<(u32, Refused)>,
+    pub(super) events: Vec<(usize, Event)>,
+    /// Of each server, the transactions it gave numbers to, in order.
+    pub(super) delivered: BTreeMap<usize, String>,
+    /// When each server asked to be called again.
+    pub(super) again: Vec<u64>,
+    /// The rule removed in processes made from now on.
+    pub(super) fault: Option<RemovedRule>,
+    /// D of all servers; none: nobody is suspected.
+    pub(super) bound: Option<Span>,
+    /// Maximum number of outstanding provisional answers.
+    provisional_max: usize,
+    /// The limits that new processes offer. With `None` they offer nothing and use `LIMITS`.
+    pub(super) file: Option<Limits>,
+    /// The features of new processes. Path probing is off unless a scenario tests it.
+    pub(super) speaks: Speaks,
+    /// No host has memory for more than its server took at start.
+    pub(super) is_short: bool,
+    /// The share of participant ids for servers that start from now on.
+    pub(super) id_share: IdShare,
+    /// How many requests new processes may have in flight, and their bytes for frames.
+    pub(super) room: (usize, usize),
+    /// Whether new processes have flow control.
+    pub(super) has_flow: bool,
+    /// The order number that requests name from now on (R-ONCE).
+    pub(super) since: Option<OrderNo>,
+    lives: u64,
+}
+
+/// The limits of a server's ledger, if no file says otherwise.
+pub(super) const LIMITS: Limits = Limits {
+    retain_entries: 64,
+    retain_parts: 256,
+    sessions: 8,
+    sessions_per_key: 8,
+    session_ttl: Span::secs(60),
+    participants: 16,
+};
+
+impl Lab {
+    /// Fresh servers before genesis, with a rule removed or none.
+    pub(super) fn fresh(servers: usize, fault: Option<RemovedRule>) -> Self {
+        Self::fresh_with(servers, fault, 0, Speaks::ALL.without(Speaks::PATHS).without(Speaks::QUIET))
+    }
+
+    fn fresh_with(servers: usize, fault: Option<RemovedRule>, provisional_max: usize, speaks: Speaks) -> Self {
+        let mut lab = Self {
+            cores: Vec::new(),
+            clocks: vec![1_000; servers],
+            local: 1_000_000_000,
+            table: Vec::new(),
+            answers: Vec::new(),
+            ends: Vec::new(),
+            refusals: Vec::new(),
+            events: Vec::new(),
+            delivered: (0..servers).map(|server| (server, String::new())).collect(),
+            again: vec![0; servers],
+            fault,
+            bound: None,
+            provisional_max,
+            file: None,
+            speaks,
+            is_short: false,
+            id_share: IdShare::ALL,
+            room: (16, 60_000),
+            has_flow: false,
+            since: None,
+            lives: 0,
+        };
+        for place in 0..servers {
+            let core = lab.process(place, servers);
+            lab.cores.push(core);
+        }
+        lab
+    }
+
+    /// Servers that have formed an instance, and offer these limits.
+    pub(super) fn formed_with(servers: usize, file: Limits) -> Self {
+        let mut lab = Self::fresh(servers, None);
+        lab.file = Some(file);
+        (0..servers).for_each(|server| lab.restart(server));
+        lab.form()
+    }
+
+    /// Servers that have formed an instance, all datagrams of it handed over.
+    pub(super) fn formed(servers: usize, fault: Option<RemovedRule>) -> Self {
+        Self::fresh(servers, fault).form()
+    }
+
+    /// Like `formed`, with provisional answers at time stamp + `bound`.
+    pub(super) fn formed_to_answer_in(bound: Span, fault: Option<RemovedRule>) -> Self {
+        let mut lab = Self::fresh_with(3, fault, 64, Speaks::ALL.without(Speaks::PATHS)).form();
+        lab.insure(bound);
+        lab
+    }
+
+    /// Like `formed`, with path probing.
+    pub(super) fn formed_to_probe(servers: usize) -> Self {
+        Self::fresh_with(servers, None, 0, Speaks::ALL).form()
+    }
+
+    pub(super) fn form(mut self) -> Self {
+        let servers = self.cores.len();
+        let lab = &mut self;
+        (0..servers).for_each(|server| lab.turn(server));
+        lab.pass_all();
+        assert!(lab.cores.iter().all(Core::is_member), "genesis needs no luck here");
+        self
+    }
+
+    fn process(&mut self, place: usize, servers: usize) -> Core<u32> {
+        self.lives += 1;
+        let plant = self.fault.map_or(Plant::NONE, Plant::new);
+        let settings = self.file.and_then(|limits| Few::from_slice(&limits.words())).unwrap_or_default();
+        let mut differ = [Differs::Never; SETTINGS_MAX];
+        (0..settings.len()).for_each(|at| differ[at] = Differs::Limit(at));
+        Core::new(Settings {
+            me: ServerId::from_place(place).unwrap(),
+            servers,
+            seed: self.lives,
+            table_seed: self.lives,
+            body_max: 1_400,
+            beat: Span::millis(10),
+            ack_delay: Span::micros(20),
+            redundancy: Redundancy::Missing,
+            insurance: self.bound.map_or(Insurance::Off, Insurance::Fixed),
+            provisional_max: self.provisional_max,
+            delays: crate::protocol::failure_detector::timeout::Limits::DEFAULT,
+            eps: Span::default(),
+            max_ahead: Span::millis(2),
+            min_gap: Span::millis(50),
+            inflight: self.room.0,
+            frames: self.room.1,
+            limits: self.file.unwrap_or(LIMITS),
+            id_share: self.id_share,
+            participant_ttl: None,
+            flow: flow::Settings { is_on: self.has_flow, ..flow::Settings::default() },
+            speaks: self.speaks,
+            terms: Terms { servers: u8::try_from(servers).unwrap(), settings, ..Terms::default() },
+            differ,
+            remembered: Instance::NONE,
+            plant,
+        })
+    }
+
+    /// The process at this place is replaced by a fresh one that remembers nothing.
+    pub(super) fn restart(&mut self, server: usize) {
+        let servers = self.cores.len();
+        self.cores[server] = self.process(server, servers);
+    }
+
+    pub(super) fn at(&self, server: usize) -> Now {
+        let local = LocalTime::new(self.local);
+        Now { clock: Timestamp::new(self.clocks[server]), local, heard: local }
+    }
+
+    fn with(&mut self, server: usize, act: impl FnOnce(&mut Core<u32>, Now, &mut Table)) {
+        let (now, mut said) = (self.at(server), Table { is_short: self.is_short, ..Table::default() });
+        act(&mut self.cores[server], now, &mut said);
+        for (to, sender, body) in said.letters {
+            for to in super::check::receivers(to, server, self.cores.len()) {
+                self.table.push(Letter { from: server, to, sender, sent: now.clock, body: body.clone() });
+            }
+        }
+        self.answers.extend(said.answers);
+        self.ends.extend(said.ends);
+        self.refusals.extend(said.refusals);
+        self.events.extend(said.events.into_iter().map(|event| (server, event)));
+        let names = said.delivered.iter().map(|tx| char::from(tx.bytes()[0]));
+        self.delivered.entry(server).or_default().extend(names);
+    }
+
+    /// A turn of a server.
+    pub(super) fn turn(&mut self, server: usize) {
+        let mut again = LocalTime::NEVER;
+        self.with(server, |core, now, said| again = core.turn(now, false, said));
+        self.again[server] = again.get();
+    }
+
+    /// Advances all clocks.
+    pub(super) fn wait(&mut self, span: Span) {
+        self.local += span.get();
+        self.clocks.iter_mut().for_each(|clock| *clock += span.get());
+    }
+
+    /// Runs a server's turn one beat later, so that it sends a header.
+    pub(super) fn beat(&mut self, server: usize) {
+        self.local += Span::millis(10).get();
+        self.turn(server);
+    }
+
+    /// Request number `request` of the one session, for the transaction named by a letter; then a turn.
+    pub(super) fn ask(&mut self, server: usize, tx: char, request: u64) {
+        let waiter = u32::try_from(server).unwrap() * 1_000 + u32::try_from(request).unwrap();
+        self.ask_for(server, TxId::new([u8::try_from(tx).unwrap(); 16]), request, waiter);
+    }
+
+    /// Like `ask`, for any transaction. Its answer will be marked with `waiter`.
+    pub(super) fn ask_for(&mut self, server: usize, tx: TxId, request: u64, waiter: u32) {
+        self.ask_without_turn(server, tx, request, waiter);
+        self.turn(server);
+    }
+
+    /// Like `ask_for`, without a turn, so more requests can join the same round.
+    pub(super) fn ask_without_turn(&mut self, server: usize, tx: TxId, request: u64, waiter: u32) {
+        let since = self.since;
+        self.with(server, |core, now, said| {
+            let request = Request {
+                principal: Principal::new(1),
+                session: SessionId { created: Timestamp::new(900), nonce: 7 },
+                request: RequestNo::new(request),
+                tx,
+                participants: Participants::held(&[[1, 0, 0, 0]]),
+                depth: 0,
+                instance: Instance::NONE,
+                is_retry: false,
+            };
+            core.request_since(now, &request, since, waiter, said);
+        });
+    }
+
+    /// Delivers one datagram, then runs its receiver's turn.
+    pub(super) fn hand(&mut self, letter: &Letter) {
+        self.hand_all([letter]);
+    }
+
+    /// Hands several datagrams to one server; then a turn of it.
+    pub(super) fn hand_all<'a>(&mut self, letters: impl IntoIterator<Item = &'a Letter>) {
+        let mut to = None;
+        for letter in letters {
+            self.with(letter.to, |core, now, said| {
+                let stamps = Stamps { sent: letter.sent, received: now.clock };
+                core.datagram(now, letter.sender, stamps, &letter.body, said);
+            });
+            to = Some(letter.to);
+        }
+        self.turn(to.expect("something to hand over"));
+    }
+
+    /// Removes and returns all queued datagrams from one server to another.
+    pub(super) fn take(&mut self, from: usize, to: usize) -> Vec<Letter> {
+        let (taken, left) = self.table.drain(..).partition(|letter| (letter.from, letter.to) == (from, to));
+        self.table = left;
+        taken
+    }
+
+    /// Delivers all queued datagrams from one server to another.
+    pub(super) fn pass(&mut self, from: usize, to: usize) {
+        let letters = self.take(from, to);
+        assert!(!letters.is_empty(), "nothing lies there from server {} to {}", from + 1, to + 1);
+        letters.iter().for_each(|letter| self.hand(letter));
+    }
+
+    /// Drops all queued datagrams from one server to another.
+    pub(super) fn lose(&mut self, from: usize, to: usize) {
+        let lost = self.take(from, to);
+        assert!(!lost.is_empty(), "nothing to lose from server {} to {}", from + 1, to + 1);
+    }
+
+    /// Delivers datagrams, including those sent in response, until the queue is empty.
+    pub(super) fn pass_all(&mut self) {
+        self.pass_if(|_| true);
+    }
+
+    /// Like `pass_all`, but drops the datagrams for which `arrives` is false.
+    pub(super) fn pass_if(&mut self, mut arrives: impl FnMut(&Letter) -> bool) {
+        for _ in 0..10_000 {
+            if self.table.is_empty() {
+                return;
+            }
+            let letter = self.table.remove(0);
+            if arrives(&letter) {
+                self.hand(&letter);
+            }
+        }
+        panic!("the servers never stop talking");
+    }
+
+    /// Advances time by several beats and delivers all datagrams, so that repairs complete.
+    pub(super) fn settle(&mut self) {
+        self.settle_if(|_| true);
+    }
+
+    /// Like `settle`, but drops the datagrams for which `arrives` is false.
+    pub(super) fn settle_if(&mut self, arrives: impl Fn(&Letter) -> bool) {
+        for _ in 0..8 {
+            for server in 0..self.cores.len() {
+                self.clocks[server] += 10_000;
+                self.beat(server);
+            }
+            self.pass_if(&arrives);
+        }
+    }
+
+    /// Sets D on all servers, so that silent servers are suspected from now on.
+    pub(super) fn insure(&mut self, bound: Span) {
+        self.bound = Some(bound);
+        self.cores.iter_mut().for_each(|core| core.set_insurance(Insurance::Fixed(bound)));
+    }
+
+    /// The epoch that a server has entered.
+    pub(super) fn epoch(&self, server: usize) -> u64 {
+        self.cores[server].configuration().map_or(0, |entered| entered.epoch.get().into())
+    }
+
+    /// It has entered or follows a configuration, and its ledger is whole.
+    pub(super) fn has_ledger(&self, server: usize) -> bool {
+        self.cores[server].configuration().is_some() && !self.cores[server].is_taking()
+    }
+
+    /// What a server has given numbers to, in order.
+    pub(super) fn order(&self, server: usize) -> &str {
+        &self.delivered[&server]
+    }
+
+    /// Delivers a body as if the current incarnation of `from` had sent it.
+    pub(super) fn forge(&mut self, from: usize, to: usize, write: impl FnOnce(&mut crate::wire::BodyWriter<'_>)) {
+        let mut bytes = [0; 1_400];
+        let mut body = crate::wire::BodyWriter::new(&mut bytes);
+        write(&mut body);
+        let len = body.len();
+        let sender = self.cores[from].sender();
+        self.hand(&Letter { from, to, sender, sent: Timestamp::new(900), body: bytes[..len].to_vec() });
+    }
+}

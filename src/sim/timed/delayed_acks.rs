@@ -1,0 +1,214 @@
+//! R-QUIET: what it saves, and that nobody pays for it. Most tests play one schedule with the rule and without it.
+use super::{MS, Timed, US};
+use crate::protocol::replica::{Answer, Core, Event, Outbox, Refused, Sender, Stamps, To};
+use crate::protocol::requests::in_flight::RequestKey;
+use crate::sim::script::{A, B, C, Lab};
+use crate::types::Span;
+use crate::wire::Speaks;
+
+const WAY: u64 = 50 * US;
+
+/// A cluster that knows its delays from a light load at `authors`. The first `older` servers do not know the rule.
+fn cluster(servers: usize, older: usize, authors: &[usize]) -> Timed {
+    let mut lab = Lab::fresh(servers, None);
+    lab.speaks = Speaks::ALL.without(Speaks::PATHS);
+    (older..servers).for_each(|server| lab.restart(server));
+    let mut timed = Timed::of(lab.form(), WAY);
+    timed.load(authors, MS, 1_503 * MS);
+    timed.took.clear();
+    timed.sent = 0;
+    timed
+}
+
+fn with_and_without<T>(servers: usize, authors: &[usize], play: impl Fn(&mut Timed) -> T) -> [T; 2] {
+    [0, servers].map(|older| play(&mut cluster(servers, older, authors)))
+}
+
+fn slowest(timed: &Timed) -> u64 {
+    timed.took.iter().map(|(_, took)| *took).max().unwrap()
+}
+
+fn troubles(timed: &Timed) -> u64 {
+    timed.counters(|of| of.asks_sent + of.frames_relayed + of.frames_again + of.pulls_sent + of.suspicions + of.over_d)
+}
+
+fn behind(timed: &Timed, server: usize) -> u64 {
+    timed.asked.len() as u64 - timed.lab.cores[server].ledger().last_order().get()
+}
+
+#[test]
+fn an_entry_costs_two_datagrams_a_peer_and_one_round_trip_and_d_stays() {
+    for (servers, authors, most) in [(3, &[A, B, C][..], 4_100), (3, &[A], 4_500), (5, &[A, B], 9_500)] {
+        let [with, without] = with_and_without(servers, authors, |timed| {
+            let before = troubles(timed);
+            timed.load(authors, MS, 1_000 * MS);
+            assert_eq!((timed.took.len(), slowest(timed), troubles(timed)), (1_000, 2 * WAY, before));
+            (timed.sent, timed.lab.cores.iter().map(Core::bound).collect::<Vec<_>>())
+        });
+        println!("{servers} servers, asked {authors:?}: {} datagrams against {}", with.0, without.0);
+        assert!(with.0 <= most && without.0 >= (1_000 * servers * (servers - 1)) as u64);
+        assert_eq!(with.1, without.1);
+    }
+}
+
+#[test]
+fn one_older_server_makes_all_broadcast() {
+    let mut timed = cluster(3, 1, &[B]);
+    let before = troubles(&timed);
+    for author in [A, B, C, B] {
+        timed.load(&[author], 2 * WAY, 2 * WAY);
+        assert_eq!([A, B, C].map(|server| behind(&timed, server)), [0; 3]);
+    }
+    assert_eq!(troubles(&timed), before);
+}
+
+#[test]
+fn the_others_deliver_within_a_beat() {
+    let mut timed = cluster(3, 0, &[A]);
+    let mut most = 0;
+    for _ in 0..200 {
+        timed.load(&[A], MS, MS);
+        most = most.max(behind(&timed, C));
+    }
+    assert!((2..=10).contains(&most), "{most}");
+    timed.run(timed.now + 10 * MS);
+    assert_eq!(behind(&timed, C), 0);
+}
+
+#[test]
+fn acknowledgements_serve_as_heartbeats_only_if_every_peer_gets_them() {
+    for (authors, beats) in [(&[A, B][..], 0..=10), (&[A], 90..=100)] {
+        let mut timed = cluster(3, 0, authors);
+        let broadcasts =
+            |timed: &Timed| timed.lab.cores[C].counters().headers_beat + timed.lab.cores[C].counters().headers_alone;
+        let before = broadcasts(&timed);
+        // The limit on frames held back still forces one broadcast between two sketches.
+        timed.load(authors, 4 * MS, 1_000 * MS);
+        let sent = broadcasts(&timed) - before;
+        assert!(beats.contains(&sent), "asked {authors:?}: {sent}");
+    }
+}
+
+#[test]
+fn waiting_on_purpose_is_no_lag() {
+    let [with, without] = with_and_without(3, &[A], |timed| {
+        let lags = (0..200).map(|turn| {
+            timed.load(&[turn % 2], MS, (1 + turn as u64 / 100) * MS);
+            timed.lab.cores.iter_mut().map(|core| core.flow().stated()).max()
+        });
+        lags.max().flatten()
+    });
+    // The unit is 16 us. Entries wait for milliseconds here.
+    assert!(with <= without.map(|lag| lag + 1), "{with:?} against {without:?}");
+}
+
+/// The outbox of a server that has no time to deliver.
+struct Busy;
+
+impl Outbox<u32> for Busy {
+    fn datagram(&mut self, _: To, _: Sender, _: &[u8]) {}
+    fn answer(&mut self, _: u32, _: &Answer<'_>) {}
+    fn confirm(&mut self, _: u32, _: &RequestKey) {}
+    fn refuse(&mut self, _: u32, _: &Refused) {}
+    fn event(&mut self, _: Event) {}
+    fn goes_on(&mut self, _: u32) -> bool {
+        false
+    }
+}
+
+#[test]
+fn a_server_that_cannot_keep_up_withdraws_its_consent() {
+    let mut lab = cluster(3, 0, &[A]).lab;
+    lab.wait(Span::millis(10));
+    lab.turn(B);
+    let (letter, now) = (lab.table.iter().find(|letter| letter.to == C).unwrap(), lab.at(C));
+    let core = &mut lab.cores[C];
+    core.datagram(now, letter.sender, Stamps { sent: letter.sent, received: now.clock }, &letter.body, &mut Busy);
+    let consents = [(); 2].map(|()| {
+        core.turn(now, false, &mut Busy);
+        core.sender().speaks.has(Speaks::QUIET)
+    });
+    assert_eq!(consents, [true, false]);
+}
+
+#[test]
+fn a_reader_waits_one_round_trip_and_then_sees_entries_at_once() {
+    let mut timed = cluster(3, 0, &[A]);
+    let waits = |timed: &Timed| timed.lab.cores[C].catches_up_until(timed.lab.at(C).local).is_some();
+    let (now, before) = (timed.lab.at(C).local, troubles(&timed));
+    timed.lab.cores[C].note_reader(now);
+    timed.lab.turn(C);
+    timed.collect();
+    assert!(behind(&timed, C) > 0 && waits(&timed));
+    timed.run(timed.now + 2 * WAY);
+    for _ in 0..20 {
+        assert!(behind(&timed, C) == 0 && !waits(&timed));
+        timed.load(&[A], 2 * WAY, 2 * WAY);
+    }
+    assert_eq!(troubles(&timed), before);
+}
+
+#[test]
+fn a_heavy_load_ends_the_quiet_while_it_lasts() {
+    let mut timed = cluster(3, 0, &[A]);
+    let mut single = |every, length| {
+        timed.load(&[A, B, C], every, length);
+        let before = timed.counters(|of| of.headers_to_author);
+        timed.load(&[A, B, C], every, 20 * MS);
+        timed.counters(|of| of.headers_to_author) - before
+    };
+    assert!(single(40 * US, 20 * MS) > 30);
+    assert_eq!(single(4 * US, 20 * MS), 0);
+    assert!(single(MS, 150 * MS) > 30);
+}
+
+/// B needs a majority for A's entry before it can deliver its own. Three servers get A's entry after they have answered B.
+#[test]
+fn entries_that_cross_do_not_wait_longer() {
+    let [with, without] = with_and_without(5, &[A, B], |timed| {
+        timed.delay[A][2..].fill(Some(WAY + 10 * US));
+        timed.load(&[A, B], US, 2 * US);
+        timed.run(timed.now + MS);
+        timed.took.sort_unstable();
+        timed.took.clone()
+    });
+    assert_eq!((with.len(), with), (2, without));
+}
+
+#[test]
+fn a_crash_costs_no_more() {
+    for (servers, authors) in [(3, &[A][..]), (3, &[A, B, C]), (5, &[A])] {
+        let [with, without] = with_and_without(servers, authors, |timed| {
+            (0..servers).for_each(|other| timed.cut(C, other));
+            timed.load(&[A], 20 * MS, 20 * MS);
+            assert_eq!(timed.lab.epoch(A), 1);
+            slowest(timed)
+        });
+        assert!(with <= without, "{servers} servers: {with} ns against {without}");
+    }
+}
+
+#[test]
+fn a_cut_link_costs_no_epoch_and_answers_come_within_d() {
+    for cuts in [&[(A, B)][..], &[(B, A)], &[(A, B), (B, A)], &[(B, C), (C, B)]] {
+        let [with, without] = with_and_without(3, &[A], |timed| {
+            let bound = timed.lab.cores[A].bound().unwrap().get();
+            cuts.iter().for_each(|(from, to)| timed.delay[*from][*to] = None);
+            timed.load(&[A], 3 * MS, 300 * MS);
+            assert_eq!((timed.took.len(), timed.lab.epoch(A), behind(timed, B)), (100, 0, 0));
+            (slowest(timed), bound)
+        });
+        println!("{cuts:?}: {with:?} against {without:?}");
+        assert!(with.0 <= with.1.max(without.0));
+    }
+}
+
+#[test]
+fn the_entry_of_an_author_that_died_after_one_copy_is_delivered_a_beat_later() {
+    let mut timed = cluster(3, 0, &[A]);
+    timed.cut(A, C);
+    timed.ask(A);
+    timed.cut(A, B);
+    timed.run(timed.now + 12 * MS);
+    assert_eq!([B, C].map(|server| behind(&timed, server)), [0; 2]);
+}

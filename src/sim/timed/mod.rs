@@ -1,0 +1,420 @@
+//! A harness with simulated time, for the scenarios (listed in `super`) that depend on timing. A datagram arrives after
+//! its link's delay or never, and servers are called when they asked to be.
+use std::collections::BTreeMap;
+
+use super::script::{A, B, C, End, Lab, Letter};
+use crate::protocol::replica::{Core, Insurance};
+use crate::types::{Span, TxId};
+
+mod black_holes;
+mod delayed_acks;
+mod distances;
+mod failover;
+mod lagging;
+mod rejoin;
+mod retransmit;
+mod slow;
+mod state_transfer;
+mod stops;
+
+const MS: u64 = 1_000_000;
+const US: u64 = 1_000;
+
+/// A cluster with simulated time.
+struct Timed {
+    lab: Lab,
+    now: u64,
+    /// By sender, by receiver; none: the link is cut.
+    delay: Vec<Vec<Option<u64>>>,
+    /// By sender and receiver: longer datagrams are silently dropped.
+    longest: Vec<Vec<usize>>,
+    /// This percentage of the datagrams is lost. As many are duplicated, and as many are late.
+    faults: (u32, fastrand::Rng),
+    flying: BTreeMap<(u64, u64), Letter>,
+    count: u64,
+    /// By how much each server's clock is ahead; wraps.
+    off: Vec<u64>,
+    /// How often each server reads its input, all in one round, as on a host with too few cores. Zero: immediately.
+    every: Vec<u64>,
+    /// A period, and for how long at its start a server runs. It is stopped for the rest.
+    stutter: Vec<Option<(u64, u64)>>,
+    /// Datagrams sent.
+    sent: u64,
+    /// Each request's send time and server, and each answer's server and latency.
+    asked: Vec<(u64, usize)>,
+    took: Vec<(usize, u64)>,
+}
+
+impl Timed {
+    /// A formed cluster whose links all take `delay`, and that measures D.
+    fn formed(servers: usize, delay: u64) -> Self {
+        Self::of(Lab::formed(servers, None), delay)
+    }
+
+    /// Like `formed`, with existing servers.
+    fn of(mut lab: Lab, delay: u64) -> Self {
+        let servers = lab.cores.len();
+        lab.cores.iter_mut().for_each(|core| core.set_insurance(Insurance::Measured));
+        lab.again = vec![0; servers];
+        Self {
+            lab,
+            now: 0,
+            delay: vec![vec![Some(delay); servers]; servers],
+            longest: vec![vec![usize::MAX; servers]; servers],
+            faults: (0, fastrand::Rng::with_seed(1)),
+            flying: BTreeMap::new(),
+            count: 0,
+            off: vec![0; servers],
+            every: vec![0; servers],
+            stutter: vec![None; servers],
+            sent: 0,
+            asked: Vec::new(),
+            took: Vec::new(),
+        }
+    }
+
+    fn cut(&mut self, from: usize, to: usize) {
+        self.delay[from][to] = None;
+        self.delay[to][from] = None;
+    }
+
+    /// Sets all clocks.
+    fn at(&mut self, now: u64) {
+        self.now = self.now.max(now);
+        self.lab.local = 10_000 * MS + self.now;
+        for (clock, off) in self.lab.clocks.iter_mut().zip(&self.off) {
+            *clock = (20_000 * MS + self.now).wrapping_add(*off);
+        }
+    }
+
+    /// Puts sent datagrams in flight, and records answers.
+    fn collect(&mut self) {
+        for letter in std::mem::take(&mut self.lab.table) {
+            self.sent += 1;
+            let Some(delay) = self.delay[letter.from][letter.to] else { continue };
+            if letter.body.len() + crate::wire::OVERHEAD > self.longest[letter.from][letter.to] {
+                continue;
+            }
+            let [is_lost, is_twice, is_late] = [(); 3].map(|()| self.faults.1.u32(0..100) < self.faults.0);
+            let delay = delay + if is_late { self.faults.1.u64(0..=delay.min(MS)) } else { 0 };
+            let arrival = (self.now + delay).next_multiple_of(self.every[letter.to].max(1));
+            for letter in std::iter::repeat_n(letter, usize::from(!is_lost) << u8::from(is_twice)) {
+                self.count += 1;
+                self.flying.insert((self.runs_at(letter.to, arrival), self.count), letter);
+            }
+        }
+        let early = std::mem::take(&mut self.lab.ends).into_iter();
+        let early = early.filter(|(_, end)| matches!(end, End::Provisional(_))).map(|(waiter, _)| waiter);
+        let certain = std::mem::take(&mut self.lab.answers).into_iter().map(|(waiter, _)| waiter);
+        for waiter in early.chain(certain) {
+            let (since, server) = self.asked[waiter as usize];
+            self.took.push((server, self.now - since));
+        }
+    }
+
+    /// The first time from `at` on at which a server runs.
+    fn runs_at(&self, server: usize, at: u64) -> u64 {
+        match self.stutter[server] {
+            Some((period, runs)) if at % period >= runs => at.checked_next_multiple_of(period).unwrap_or(u64::MAX),
+            _ => at,
+        }
+    }
+
+    /// Time goes on until `until`.
+    fn run(&mut self, until: u64) {
+        loop {
+            let arrival = self.flying.first_key_value().map(|((at, _), _)| *at);
+            let base = 10_000 * MS;
+            let wake = |(server, at): (usize, &u64)| (self.runs_at(server, at.saturating_sub(base)), server);
+            let (wake, server) = self.lab.again.iter().enumerate().map(wake).min().unwrap();
+            let next = arrival.unwrap_or(u64::MAX).min(wake);
+            if next > until {
+                break self.at(until);
+            }
+            self.at(next);
+            match self.flying.pop_first() {
+                Some(((at, _), letter)) if at <= wake => {
+                    let waits = self.every[letter.to] > 0 || self.stutter[letter.to].is_some();
+                    let round = (at, 0)..(at + u64::from(waits), 0);
+                    let together = self.flying.extract_if(round, |_, other| other.to == letter.to);
+                    let more: Vec<Letter> = together.map(|(_, letter)| letter).collect();
+                    self.lab.hand_all(std::iter::once(&letter).chain(&more));
+                }
+                kept => {
+                    self.flying.extend(kept);
+                    self.lab.turn(server);
+                }
+            }
+            self.collect();
+        }
+    }
+
+    fn ask(&mut self, server: usize) {
+        let waiter = u32::try_from(self.asked.len()).unwrap();
+        self.asked.push((self.now, server));
+        self.lab.ask_for(server, Self::tx(waiter), u64::from(waiter) + 1, waiter);
+        self.collect();
+    }
+
+    /// The transaction of a request.
+    fn tx(waiter: u32) -> TxId {
+        let mut tx = [0; 16];
+        tx[..4].copy_from_slice(&waiter.to_le_bytes());
+        TxId::new(tx)
+    }
+
+    /// Requests at all of these servers in turn, one every `every`, for `length`.
+    fn load(&mut self, servers: &[usize], every: u64, length: u64) {
+        let until = self.now + length;
+        for server in servers.iter().cycle() {
+            if self.now >= until {
+                break;
+            }
+            self.ask(*server);
+            self.run(self.now + every);
+        }
+    }
+
+    fn counters(&self, of: impl Fn(&crate::protocol::replica::Counters) -> u64) -> u64 {
+        self.lab.cores.iter().map(|core| of(core.counters())).sum()
+    }
+}
+
+/// D is the ceiling until a link has 100 samples. It then equals both hops plus the timeouts, a few hundred
+/// microseconds on a fast network. Delays are published, so servers also know each other's links.
+#[test]
+fn d_is_the_ceiling_until_delays_are_known_and_then_follows_them() {
+    let mut timed = Timed::formed(3, 50 * US);
+    timed.run(50 * MS);
+    assert!(timed.lab.cores.iter().all(|core| core.bound() == Some(Span::millis(100))));
+    timed.load(&[A, B, C], 500 * US, 1_000 * MS);
+    for core in &timed.lab.cores {
+        let parts = core.bound_parts();
+        let hops = parts.hops.unwrap().get();
+        assert!((100 * US..=110 * US).contains(&hops), "two ways of 50 us each: {parts:?}");
+        assert_eq!(core.bound(), Some(parts.d));
+        assert!(parts.d < Span::millis(1), "{parts:?}");
+        let counters = core.counters();
+        assert!(counters.completions > 1_000 && counters.over_d == 0 && counters.suspicions == 0, "{counters:?}");
+    }
+}
+
+/// A slower link raises D at every server that depends on it.
+#[test]
+fn d_follows_a_link_that_has_become_slow() {
+    let mut timed = Timed::formed(3, 50 * US);
+    timed.load(&[A, B, C], 500 * US, 1_000 * MS);
+    let before = timed.lab.cores[B].bound().unwrap();
+    timed.delay[A][C] = Some(3 * MS);
+    timed.load(&[A, B, C], 500 * US, 2_000 * MS);
+    // B waits for what A sends to C and C passes on.
+    let after = timed.lab.cores[B].bound().unwrap();
+    assert!(after.get() > before.get() + 2 * MS, "{before} then {after}");
+}
+
+/// S45: a clock steps by 10 ms for 50 ms. The statistics of its links restart, and D recovers within a second.
+#[test]
+fn s45_d_is_back_within_a_second_of_a_clock_that_stepped() {
+    let mut timed = Timed::formed(3, 50 * US);
+    timed.load(&[A, B, C], 500 * US, 1_000 * MS);
+    let before: Vec<_> = timed.lab.cores.iter().map(|core| core.bound().unwrap().get()).collect();
+    assert!(before.iter().all(|bound| *bound < MS), "{before:?}");
+    timed.off[A] = 10 * MS;
+    timed.load(&[A, B, C], 500 * US, 50 * MS);
+    timed.off[A] = 0;
+    timed.load(&[A, B, C], 500 * US, 1_000 * MS);
+    for (core, before) in timed.lab.cores.iter().zip(before) {
+        let after = core.bound().unwrap().get();
+        assert!(after <= before + 100 * US, "{before} ns then {after} ns");
+    }
+    assert!(timed.lab.cores[A].counters().clock_steps >= 2);
+}
+
+/// S43 (relays and ASK): A and B cannot hear each other, both reach C, for half a second. Nobody is suspected by a
+/// majority, so there is no epoch; C relays what each of them lacks, and everything is answered within D.
+#[test]
+fn s43_two_that_do_not_hear_each_other_cost_no_epoch_and_answers_come_within_d() {
+    let mut timed = Timed::formed(3, 50 * US);
+    timed.load(&[A, B, C], 500 * US, 1_500 * MS);
+    timed.run(timed.now + 5 * MS);
+    let bounds: Vec<u64> = timed.lab.cores.iter().map(|core| core.bound().unwrap().get()).collect();
+    assert!(bounds.iter().all(|bound| *bound < MS), "{bounds:?}");
+    timed.took.clear();
+    timed.cut(A, B);
+    timed.load(&[A, B, C], 500 * US, 500 * MS);
+    timed.run(timed.now + 5 * MS);
+    assert!(timed.took.len() >= 990, "{} answers", timed.took.len());
+    assert!(timed.counters(|counters| counters.frames_relayed) > 0);
+    assert!(timed.lab.cores.iter().all(|core| core.configuration().unwrap().epoch.get() == 0), "an epoch");
+    let longest = timed.took.iter().map(|(server, took)| (*took, *server)).max().unwrap();
+    let bound = bounds[longest.1];
+    assert!(longest.0 < bound, "{longest:?} of {bounds:?}");
+}
+
+/// S46: eta is each peer's own: one peer whose round trip is above the others' eta gets no second copy of every
+/// frame; at most 7 datagrams an entry.
+#[test]
+fn s46_one_distant_peer_costs_at_most_seven_datagrams_an_entry() {
+    let mut timed = Timed::formed(3, 50 * US);
+    timed.wait_for_the_slowest();
+    for near in [A, B] {
+        timed.delay[near][C] = Some(2 * MS);
+        timed.delay[C][near] = Some(2 * MS);
+    }
+    timed.load(&[A, B], 5 * MS, 1_500 * MS);
+    assert!(timed.lab.cores[A].eta_of(timed.lab.cores[B].sender().server) < Span::millis(1));
+    assert!(timed.lab.cores[A].eta_of(timed.lab.cores[C].sender().server) > Span::millis(4));
+    let (sent, asked) = (timed.sent, timed.asked.len() as u64);
+    timed.load(&[A, B], 5 * MS, 1_000 * MS);
+    let (sent, entries) = (timed.sent - sent, timed.asked.len() as u64 - asked);
+    assert_eq!(entries, 200);
+    assert!(sent <= 7 * entries, "{sent} datagrams, {entries} entries");
+}
+
+/// Case 2 of the paper. A's entry takes 3 ms to reach B, directly or via C. B's D is below 1 ms, so the rule would have
+/// ordered B's next entry too early. There is no miss for the entry that B stamps less than D before A's arrives, or at
+/// C, which had A's entry in time.
+#[test]
+fn what_the_papers_rule_would_have_ordered_too_early_is_counted_where_it_would() {
+    let mut timed = Timed::formed(3, 50 * US);
+    timed.load(&[A, B, C], 500 * US, 1_000 * MS);
+    timed.run(timed.now + 5 * MS);
+    assert!(timed.lab.cores.iter().all(|core| core.bound().unwrap() < Span::millis(1)));
+    let before = timed.lab.cores[B].counters().judged;
+    assert!(before > 1_000 && timed.counters(|counters| counters.case2.iter().sum()) == 0);
+    (timed.delay[A][B], timed.delay[C][B]) = (Some(3 * MS), Some(3 * MS));
+    timed.ask(A);
+    timed.run(timed.now + 200 * US);
+    timed.ask(B);
+    timed.run(timed.now + 2_700 * US);
+    timed.ask(B);
+    (timed.delay[A][B], timed.delay[C][B]) = (Some(50 * US), Some(50 * US));
+    timed.run(timed.now + 10 * MS);
+    assert_eq!(timed.took.len(), timed.asked.len());
+    let found: Vec<_> = timed.lab.cores.iter().map(|core| core.counters().case2).collect();
+    assert_eq!(found, [[0, 0, 0], [0, 1, 0], [0, 0, 0]]);
+    let of_b = timed.lab.cores[B].counters();
+    assert_eq!(of_b.judged, before + 3);
+    assert!((MS..3 * MS).contains(&of_b.case2_late_ns), "{} ns", of_b.case2_late_ns);
+}
+
+/// A frame that one peer has not acknowledged goes to it a second time, eta after the first copy, once.
+#[test]
+fn a_lost_first_copy_is_followed_by_a_second_one_to_who_lacks_it() {
+    let mut timed = Timed::formed(3, 50 * US);
+    timed.load(&[A], 500 * US, 500 * MS);
+    timed.run(timed.now + 5 * MS);
+    let before = (timed.counters(|counters| counters.frames_again), timed.counters(|counters| counters.pulls_sent));
+    assert_eq!(before.0, 0, "nothing was late");
+    timed.delay[A][B] = None;
+    timed.ask(A);
+    timed.delay[A][B] = Some(50 * US);
+    timed.run(timed.now + 5 * MS);
+    let of_a = timed.lab.cores[A].counters();
+    assert_eq!((of_a.frames_again, timed.took.len()), (1, timed.asked.len()));
+}
+
+/// If a sender dies after reaching some peers, one of them relays to the rest. Ranking ensures that only
+/// one does.
+#[test]
+fn one_speaks_for_a_sender_that_died_after_its_first_copy() {
+    let mut timed = Timed::formed(5, 10 * US);
+    timed.load(&[A, B, C, 3, 4], 500 * US, 1_000 * MS);
+    timed.run(timed.now + 5 * MS);
+    let before = timed.counters(|counters| counters.frames_relayed);
+    timed.delay[A][4] = None;
+    timed.ask(A);
+    (0..5).for_each(|other| timed.cut(A, other));
+    // The copies to B, C and the fourth are under way: only what A would say next is lost.
+    timed.run(timed.now + 300 * US);
+    assert_eq!(timed.counters(|counters| counters.frames_relayed) - before, 1);
+    let relayed: Vec<u64> = timed.lab.cores.iter().map(|core| core.counters().frames_relayed).collect();
+    assert!(relayed[B] > 0, "the next after A speaks: {relayed:?}");
+    assert!(timed.lab.cores.iter().all(Core::is_member));
+}
+
+/// R-SUSPECT: a suspicion ends when the awaited message arrives, not when D grows. Otherwise a change that it started
+/// would find no stream to close.
+#[test]
+fn a_suspicion_ends_with_what_is_heard_and_not_with_a_longer_d() {
+    let mut lab = Lab::formed(3, None);
+    lab.insure(Span::millis(50));
+    for _ in 0..19 {
+        lab.local += 5 * MS;
+        lab.turn(A);
+    }
+    assert_eq!(lab.cores[A].suspects(), 0b110);
+    lab.cores[A].set_insurance(Insurance::Fixed(Span::millis(500)));
+    lab.local += 5 * MS;
+    lab.turn(A);
+    assert_eq!(lab.cores[A].suspects(), 0b110);
+    lab.beat(B);
+    lab.pass(B, A);
+    assert_eq!(lab.cores[A].suspects(), 0b100);
+}
+
+/// A leaving server finishes its requests. One change then closes its stream at full length, without
+/// a suspicion or a wait for D. The others continue after it stops.
+#[test]
+fn a_server_that_leaves_is_closed_by_one_change_and_nobody_waits_for_it() {
+    let mut timed = Timed::formed(3, 50 * US);
+    timed.load(&[A, B, C], 500 * US, 1_000 * MS);
+    timed.ask(C);
+    timed.lab.cores[C].drain();
+    timed.lab.turn(C);
+    timed.collect();
+    assert!(!timed.lab.cores[C].is_drained(), "its last entry is under way");
+    let before = timed.took.len();
+    timed.load(&[A, B], 100 * US, 5 * MS);
+    let me = timed.lab.cores[C].sender().server;
+    for core in &timed.lab.cores {
+        let held = core.configuration().unwrap();
+        assert_eq!((held.epoch.get(), held.open_row(me)), (1, None));
+        let cut = held.rows().iter().find(|row| !row.open).unwrap();
+        assert_eq!(
+            (cut.stream.server, cut.base.get()),
+            (me, timed.asked.iter().filter(|(_, at)| *at == C).count() as u64)
+        );
+    }
+    assert!(timed.lab.cores[C].is_drained());
+    assert_eq!(timed.counters(|counters| counters.suspicions), 0);
+    (0..3).for_each(|other| timed.cut(C, other));
+    timed.load(&[A, B], 500 * US, 200 * MS);
+    timed.run(timed.now + 5 * MS);
+    assert_eq!(timed.took.len(), timed.asked.len());
+    // A change adds one and a half round trips to an entry's own round trip.
+    let longest = timed.took[before..].iter().map(|(_, took)| *took).max().unwrap();
+    assert!(longest <= 400 * US, "{longest} ns");
+}
+
+/// A majority of streams stays open. If two of three servers leave at once, only one is closed.
+#[test]
+fn of_servers_that_leave_at_once_only_as_many_are_closed_as_leave_a_majority() {
+    let mut timed = Timed::formed(3, 50 * US);
+    timed.load(&[A, B, C], 500 * US, 1_000 * MS);
+    [B, C].into_iter().for_each(|server| timed.lab.cores[server].drain());
+    timed.run(timed.now + 50 * MS);
+    let held = *timed.lab.cores[A].configuration().unwrap();
+    assert_eq!((held.epoch.get(), held.open_places()), (1, 0b101));
+    timed.load(&[A], 500 * US, 10 * MS);
+    timed.run(timed.now + 5 * MS);
+    assert_eq!(timed.took.len(), timed.asked.len(), "whoever is not closed helps until it goes");
+}
+
+/// R-PROVISIONAL: after a crash clients of the survivors wait for D, and not for the change of configuration that then begins.
+#[test]
+fn at_the_deadline_a_crash_costs_d_and_no_more() {
+    let mut timed = Timed::of(Lab::formed_to_answer_in(Span::millis(50), None), 25 * US);
+    timed.load(&[A, B, C], 200 * US, 1_000 * MS);
+    assert_eq!(timed.counters(|counters| counters.provisional), 0, "nothing took longer than D");
+    (0..3).for_each(|other| timed.cut(C, other));
+    let (before, bound) = (timed.took.len(), timed.lab.cores[A].bound().max(timed.lab.cores[B].bound()).unwrap().get());
+    timed.load(&[A, B], 20 * US, 100 * MS);
+    timed.run(timed.now + 5 * MS);
+    let longest = timed.took[before..].iter().map(|(_, took)| *took).max().unwrap();
+    // The change alone takes two round trips, 100 us.
+    assert!((bound - 20 * US..=bound + 5 * US).contains(&longest), "{longest} ns of {bound}");
+    let ends = |of: fn(&crate::protocol::replica::Counters) -> u64| timed.counters(of);
+    let (given, confirmed) = (ends(|counters| counters.provisional), ends(|counters| counters.confirmed));
+    assert!(given > 1 && given == confirmed && ends(|counters| counters.misorders) == 0, "{given} {confirmed}");
+}

@@ -1,0 +1,225 @@
+//! Conditions that a schedule may have besides its faults: overload, ended sessions, older builds and changing
+//! settings.
+//!
+//! **Load.** Each delivered entry keeps its server busy for a while, so the clients ask for more than the servers can
+//! order. The overload ends with the faults, and recovery must be as fast as after any other fault.
+//! **Ends.** A client that has all its answers ends its session; copies of its requests are still on their way then.
+//! **Older builds.** Every server starts as a build that does not support ending sessions, and restarts as one that
+//! does. No process may ever be sent something it does not understand.
+//! **Settings.** An operator edits the file, and restarts one server after the other; sometimes half-way the file is edited once
+//! more. In the end the limits in it must be in force.
+//! **Quota.** In a quarter of the schedules principals have a share of the participant ids; a restart changes it.
+//! Idle participants are forgotten there.
+//! **Why separate generators.** These conditions use their own random generators, so that the schedules that once found
+//! a bug stay unchanged.
+use super::{Happening, Input, Letter, Server, World};
+use crate::protocol::ledger::Limits;
+use crate::protocol::replica::{Differs, Settings};
+use crate::sim::check::Broken;
+use crate::sim::{Faults, Schedule};
+use crate::types::{ServerId, Span};
+use crate::wire::frame::{FRAME_HEAD_LEN, IdShare, id_share};
+use crate::wire::peer::{PeerMessage, messages};
+use crate::wire::snapshot::LIMITS;
+use crate::wire::{Few, PAYLOAD_MIN, Speaks, body_max};
+
+/// The extra conditions of one schedule.
+#[derive(Debug)]
+pub(super) struct Burden {
+    /// How long a delivered entry keeps its server busy, by place; zero: no time at all.
+    cost_ns: Vec<u64>,
+    /// Maximum number of entries delivered per step; zero for no limit.
+    slice: u32,
+    /// Clients end their sessions.
+    ends: bool,
+    /// Servers begin as an older build.
+    is_upgrade: bool,
+    /// Servers limit the participant ids of each principal.
+    has_quota: bool,
+    /// The configuration file that an operator edits; `None` if settings never change.
+    file: Option<File>,
+}
+
+/// The servers' configuration file, and the progress of the rolling restart.
+#[derive(Debug)]
+struct File {
+    random: fastrand::Rng,
+    limits: Limits,
+    body_max: usize,
+    /// The longest bodies in this schedule.
+    longest: usize,
+    /// The next server to restart after the last edit. Equals the number of servers when all have restarted.
+    next: usize,
+    edits: u32,
+}
+
+impl File {
+    fn edit(&mut self) {
+        let random = &mut self.random;
+        self.limits = Limits {
+            retain_entries: [8, 64, 256][random.usize(0..3)],
+            participants: [10, 64][random.usize(0..2)],
+            sessions: [16, 40][random.usize(0..2)],
+            session_ttl: Span::secs([3_600, 7_200][random.usize(0..2)]),
+            ..self.limits
+        };
+        self.body_max = [body_max(PAYLOAD_MIN), self.longest][random.usize(0..2)];
+        (self.next, self.edits) = (0, self.edits + 1);
+    }
+}
+
+impl Burden {
+    pub(super) fn draw(schedule: &Schedule, settings: &mut Settings) -> Self {
+        let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x6275_7264_656e);
+        let can_be = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
+        let is_loaded = can_be && random.u32(0..4) == 0;
+        // Sometimes one server alone is slow.
+        let (cost, alone) = (random.u64(50_000..2_000_000), random.usize(0..3 * schedule.servers));
+        let cost_of = |place| if is_loaded && (alone >= schedule.servers || alone == place) { cost } else { 0 };
+        let has_quota = can_be && fastrand::Rng::with_seed(!schedule.seed).u32(0..4) == 0;
+        settings.id_share = IdShare::percent(20).filter(|_| has_quota).unwrap_or(IdShare::ALL);
+        settings.participant_ttl = has_quota.then_some(Span::millis(20));
+        Self {
+            cost_ns: (0..schedule.servers).map(cost_of).collect(),
+            slice: if can_be { [0, 1, 3, 16][random.usize(0..4)] } else { 0 },
+            ends: can_be && random.bool(),
+            is_upgrade: can_be && random.u32(0..4) == 0,
+            has_quota,
+            file: None,
+        }
+        .with_settings(can_be && random.u32(0..8) == 0, random, settings)
+    }
+
+    /// Enables changes of settings, except with older builds, which would keep reconfigured servers out.
+    fn with_settings(self, is_wanted: bool, random: fastrand::Rng, settings: &mut Settings) -> Self {
+        if !is_wanted || self.is_upgrade || settings.servers == 1 {
+            return self;
+        }
+        settings.terms.settings = Few::from_slice(&settings.limits.words()).unwrap_or_default();
+        settings.differ[..LIMITS].iter_mut().enumerate().for_each(|(at, differs)| *differs = Differs::Limit(at));
+        let (limits, body_max, longest) = (settings.limits, settings.body_max, settings.body_max);
+        Self { file: Some(File { random, limits, body_max, longest, next: 0, edits: 0 }), ..self }
+    }
+
+    pub(super) const fn edits_settings(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// A server starts and reads the file.
+    pub(super) fn configure(&self, settings: &mut Settings) {
+        if self.has_quota {
+            let percent = [10, 10, 30, 30, 80, 100][fastrand::Rng::with_seed(settings.seed).usize(0..6)];
+            settings.id_share = IdShare::percent(percent).unwrap_or(IdShare::ALL);
+        }
+        let Some(File { limits, body_max, .. }) = self.file else { return };
+        (settings.limits, settings.body_max) = (limits, body_max);
+        settings.terms.settings = Few::from_slice(&limits.words()).unwrap_or_default();
+    }
+
+    /// The features of each server's first incarnation.
+    pub(super) fn first_speech(&self) -> Speaks {
+        if self.is_upgrade { Speaks::NOTHING } else { Speaks::ALL }
+    }
+
+    pub(super) const fn ends_sessions(&self) -> bool {
+        self.ends
+    }
+
+    pub(super) const fn is_upgrade(&self) -> bool {
+        self.is_upgrade
+    }
+
+    pub(super) const fn slice(&self) -> u32 {
+        self.slice
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        self.cost_ns.iter().any(|cost| *cost > 0)
+    }
+
+    /// The load is over.
+    pub(super) fn end(&mut self) {
+        self.cost_ns.fill(0);
+    }
+}
+
+impl World {
+    /// The operator goes on, if no server is missing: restarts the next one, or edits the file once more.
+    pub(super) fn change_settings(&mut self) {
+        let next = self.burden.file.as_ref().map_or(usize::MAX, |file| file.next);
+        let all_there = next < self.servers.len() && self.checks.ordered() > 0 && self.all_back();
+        if all_there
+            && self.can_spare(next)
+            && let Some(file) = &mut self.burden.file
+        {
+            if file.edits == 0 || (file.edits < 3 && file.random.u32(0..8) == 0) {
+                file.edit();
+            }
+            // An edit half-way makes the rolling restart begin again from the first server.
+            file.next = if file.next == next { next + 1 } else { 0 };
+            if file.random.bool() { self.ask_to_leave(next) } else { self.kill(next) }
+        }
+        self.put(self.now + 5_000_000, Happening::Change);
+    }
+
+    /// Whether all servers have read the file and its limits are in force.
+    pub(super) fn is_settled(&self) -> bool {
+        let goes_by = |file: &File| {
+            let limits = |server: &Server| *server.core.ledger().limits() == file.limits;
+            file.next == self.servers.len() && self.servers.iter().all(limits)
+        };
+        self.burden.file.as_ref().is_none_or(goes_by)
+    }
+
+    /// Until when a server is busy with the `delivered` entries of a step.
+    pub(super) fn busy_until(&mut self, server: usize, delivered: usize) -> u64 {
+        let cost = self.burden.cost_ns[server];
+        if cost == 0 || delivered == 0 {
+            return self.now;
+        }
+        let count = u32::try_from(delivered).unwrap_or(u32::MAX);
+        let busy = cost * u64::from(count);
+        self.servers[server].core.note_work(Span::new(busy), count);
+        self.now + busy
+    }
+
+    /// A client that has all its answers ends its session, at any server.
+    pub(super) fn end_session(&mut self, ask: usize) {
+        let client = self.desk.asks[ask].client;
+        let is_open = |ask: &crate::sim::client::Ask| ask.client == client && ask.done.is_none();
+        if !self.burden.ends || self.desk.asks.iter().any(is_open) {
+            return;
+        }
+        if let Some(session) = self.desk.clients[client].session {
+            let server = self.rng.usize(0..self.servers.len());
+            self.ask_server(server, &Input::End { client, session });
+        }
+    }
+
+    /// A process is never sent a quota, a number in an entry, the end of a session or a PING that it would not understand.
+    pub(super) fn understands(&self, server: usize, input: &Input) -> Result<(), Broken> {
+        let Input::Letter(Letter { body, .. }) = input else { return Ok(()) };
+        if self.servers[server].core.sender().speaks.has(Speaks::SESSION_END) {
+            return Ok(());
+        }
+        for message in messages(body) {
+            let is_new = match message {
+                Ok(PeerMessage::Frame(frame)) => {
+                    let plain = FRAME_HEAD_LEN + frame.entries().map(|entry| entry.len()).sum::<usize>();
+                    id_share(frame.bytes()) != IdShare::ALL
+                        || frame.bytes().len() != plain
+                        || frame.entries().any(|entry| entry.participants.is_empty())
+                }
+                other => matches!(other, Ok(PeerMessage::Ping(_) | PeerMessage::Pong(_))),
+            };
+            if is_new {
+                let server = ServerId::from_place(server).unwrap_or_default();
+                return Err(Broken {
+                    rule: "speech",
+                    what: format!("server {server} is sent a message of a newer build"),
+                });
+            }
+        }
+        Ok(())
+    }
+}

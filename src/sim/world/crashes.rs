@@ -1,0 +1,130 @@
+//! Crashes or gracefully stops simulated servers, and restarts them without state.
+//!
+//! **The fault budget.** Only a death counts: a place is down from the end of its process until a successor has entered
+//! a configuration. A server that is paused, cut off or far behind is up. Within that budget no schedule may be stuck.
+//! **Stops are not budgeted.** A member may be asked to stop at any moment, and ends when its core says that it may.
+//! **Not here**: when that happens (`world`), and other faults.
+use super::{Happening, World};
+use crate::protocol::epoch_change::Stays;
+use crate::protocol::replica::{Core, Now, Settings};
+use crate::sim::check::{Broken, hold};
+use crate::types::ServerId;
+
+impl World {
+    /// Kills a server for good, if a majority is left and all of it has entered; sometimes only sets its clock back.
+    pub(super) fn crash(&mut self, server: usize) {
+        if self.rng.u32(0..3) == 0 {
+            self.servers[server].clock.step_back(&mut self.rng);
+            self.tally.clock_jumps += 1;
+            return;
+        }
+        let dead = self.servers.iter().filter(|server| server.dead).count();
+        let entered = (0..self.servers.len()).all(|at| self.servers[at].dead || self.checks.is_living(at));
+        if entered && !self.servers[server].dead && (dead + 1) * 2 < self.servers.len() {
+            self.servers[server].dead = true;
+            self.servers[server].inbox.clear();
+            self.checks.died(server);
+            self.tally.crashes += 1;
+        }
+    }
+
+    /// Kills a server, which later restarts without state, if at most f would then be down. A server counts as down
+    /// until it is a member again.
+    pub(super) fn kill(&mut self, server: usize) {
+        if !self.can_spare(server) {
+            return;
+        }
+        self.tally.crashes += 1;
+        self.end(server);
+    }
+
+    /// Kills as many at once as can be spared.
+    pub(super) fn kill_many(&mut self) {
+        let first = self.rng.usize(0..self.servers.len());
+        for at in 0..self.servers.len() {
+            self.kill((first + at) % self.servers.len());
+        }
+    }
+
+    /// Asks a server to stop, unless all others are stopping: that would ask for the end of the order.
+    pub(super) fn ask_to_leave(&mut self, server: usize) {
+        let is_stopping = |at: usize| !self.servers[at].dead && self.servers[at].core.is_draining();
+        let is_last = (0..self.servers.len()).all(|at| at == server || is_stopping(at));
+        // Any process but a member ends at once, as in a crash.
+        if !is_last && (self.checks.is_living(server) || self.can_spare(server)) {
+            self.servers[server].core.drain();
+            self.wake(server, self.now + 1_000);
+        }
+    }
+
+    /// Ends a stopping server at some step after its core has allowed that, now and then with requests left. R-LEAVE: a
+    /// majority of members must remain.
+    pub(super) fn leave_if_free(&mut self, server: usize, now: Now) -> Result<(), Broken> {
+        let core = &self.servers[server].core;
+        if !core.is_draining() || core.stays(now) != Stays::No {
+            return Ok(());
+        }
+        if self.rng.u32(0..if core.is_drained() { 2 } else { 32 }) == 0 {
+            let left = (0..self.servers.len()).filter(|at| *at != server && self.checks.is_living(*at)).count();
+            let is_enough = left * 2 > self.servers.len() || !self.checks.is_living(server);
+            hold!(is_enough, "R-LEAVE", "server {} ends, and {left} members are left", server + 1);
+            self.tally.drains += 1;
+            self.end(server);
+        }
+        Ok(())
+    }
+
+    /// Whether a majority is up without this server. One that is stopping may end at any moment, so it does not count.
+    pub(super) fn can_spare(&self, server: usize) -> bool {
+        let is_up = |at: &usize| *at != server && self.checks.is_living(*at) && !self.servers[*at].core.is_draining();
+        (0..self.servers.len()).filter(is_up).count() * 2 > self.servers.len() && !self.servers[server].dead
+    }
+
+    pub(super) fn end(&mut self, server: usize) {
+        self.servers[server].dead = true;
+        self.servers[server].inbox.clear();
+        self.count_life(server);
+        self.checks.died(server);
+        let at = self.now + self.rng.u64(100_000..40_000_000);
+        self.put(at, Happening::Restart { server });
+    }
+
+    /// Adds a process's counters to the tally.
+    pub(super) fn count_life(&mut self, server: usize) {
+        let life = &self.servers[server];
+        let counters = life.core.counters();
+        if life.is_restarted && counters.snapshots_taken > 0 {
+            self.tally.restored += 1;
+        } else if life.is_restarted && life.dead && !life.core.is_member() {
+            self.tally.ended_unrestored += 1;
+        }
+        self.tally.snapshots += counters.snapshots_taken;
+        self.tally.given_up += counters.given_up;
+        self.tally.catch_ups += counters.catch_ups;
+        self.tally.set_asides += counters.set_asides;
+    }
+
+    pub(super) fn restart(&mut self, server: usize) {
+        let Some(me) = ServerId::from_place(server) else { return };
+        let seed = self.rng.u64(..);
+        let frames = super::storms::frames(&self.settings, self.storm.is_some(), seed);
+        let mut settings = Settings { me, seed, table_seed: seed, frames, ..self.settings.clone() };
+        // All servers need the same settings to form an instance.
+        if self.checks.ordered() > 0 {
+            self.burden.configure(&mut settings);
+        }
+        self.servers[server].core = Core::new(settings);
+        self.set_slow_policies();
+        self.servers[server].dead = false;
+        self.servers[server].is_restarted = true;
+        self.servers[server].inbox.clear();
+        self.checks.died(server);
+        self.tally.restarts += 1;
+        if let Some(replays) = &mut self.replays {
+            // Only servers that check freshness learn addresses here.
+            let may_move = self.healed_at.is_none() && !self.burden.is_upgrade();
+            self.tally.moves += u64::from(replays.restart(server, self.now, may_move));
+        }
+        self.wake(server, self.now + 1_000);
+    }
+}

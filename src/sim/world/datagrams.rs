@@ -1,0 +1,126 @@
+//! Carries datagrams between servers. Some are really sealed and opened, and those too long for their link are dropped.
+//!
+//! **Holes.** In some schedules, some links start to silently drop every datagram above a length. These black holes
+//! usually remain when the other faults stop, and ordering must continue regardless.
+//! **Why only for some seeds.** Servers probe paths only in these schedules, because probes consume values of the
+//! shared random generator. So the schedules that once found a bug stay unchanged.
+use std::rc::Rc;
+
+use super::replays::Address;
+use super::{Happening, Input, World};
+use crate::protocol::replica::{Sender, To};
+use crate::sim::check::receivers;
+use crate::sim::{Faults, Schedule};
+use crate::types::{SERVERS_MAX, Timestamp};
+use crate::wire::anti_replay::{Mark, Postmark};
+use crate::wire::{ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, PeerEnvelope, Speaks, open_peer, seal_peer_with};
+
+/// A datagram between servers.
+#[derive(Clone, Debug)]
+pub(super) struct Letter {
+    pub(super) sender: Sender,
+    pub(super) postmark: Postmark,
+    pub(super) body: Rc<[u8]>,
+    pub(super) source: Address,
+    /// When it was first sent; none: in an earlier instance.
+    pub(super) written: Option<u64>,
+}
+
+/// A link that drops datagrams longer than `carries`, starting at time `from`.
+#[derive(Clone, Copy, Debug)]
+struct Hole {
+    carries: usize,
+    from: u64,
+}
+
+/// The holes of a schedule.
+#[derive(Debug)]
+pub(super) struct Holes {
+    is_on: bool,
+    stays: bool,
+    of: [[Option<Hole>; SERVERS_MAX]; SERVERS_MAX],
+}
+
+impl Holes {
+    pub(super) fn draw(schedule: &Schedule) -> Self {
+        let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x686f_6c65);
+        let can_be = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
+        let (is_on, stays, often) = (can_be && random.u32(0..4) == 0, random.u32(0..4) > 0, random.u32(1..5));
+        let mut of = [[None; SERVERS_MAX]; SERVERS_MAX];
+        for link in of.iter_mut().flatten().filter(|_| is_on) {
+            let carries = if random.bool() { random.usize(508..PAYLOAD_MIN) } else { random.usize(508..1_472) };
+            let from = random.u64(0..100_000_000);
+            *link = (random.u32(0..4) < often).then_some(Hole { carries, from });
+        }
+        Self { is_on, stays, of }
+    }
+
+    /// The servers' features in this schedule.
+    pub(super) const fn speech(&self) -> Speaks {
+        if self.is_on { Speaks::ALL } else { Speaks::ALL.without(Speaks::PATHS) }
+    }
+
+    /// Called when the other faults stop. An older build cannot detect holes, so none may remain in an upgrade.
+    pub(super) fn heal(&mut self, is_upgrade: bool) {
+        if is_upgrade || !self.stays {
+            self.of = [[None; SERVERS_MAX]; SERVERS_MAX];
+        }
+    }
+
+    fn swallows(&self, from: usize, to: usize, bytes: usize, now: u64) -> bool {
+        self.of[from][to].is_some_and(|hole| bytes > hole.carries && now >= hole.from)
+    }
+}
+
+impl World {
+    /// Passes a server's outgoing datagrams to the network.
+    pub(super) fn post_letters(&mut self, server: usize, sent: Timestamp, letters: &[(To, Sender, Rc<[u8]>)]) {
+        for (to, sender, body) in letters {
+            let letter = self.write(server, *to, *sender, sent, body);
+            for receiver in receivers(*to, server, self.servers.len()) {
+                if self.replays.as_ref().is_none_or(|replays| replays.finds(server, receiver)) {
+                    self.carry(server, receiver, &letter);
+                }
+            }
+        }
+    }
+
+    /// Puts a body in its envelope.
+    pub(super) fn write(&mut self, server: usize, to: To, sender: Sender, sent: Timestamp, body: &Rc<[u8]>) -> Letter {
+        let (sender, sent, body) = self.travel(sender, sent, body);
+        let postmark = Postmark { to: to.one(), mark: Mark { era: 0, sent } };
+        let mut letter = Letter { sender, postmark, body, source: server, written: Some(self.now) };
+        if let Some(replays) = &mut self.replays {
+            replays.mark(server, &mut letter);
+        }
+        letter
+    }
+
+    /// Hands a datagram to one link.
+    pub(super) fn carry(&mut self, server: usize, receiver: usize, letter: &Letter) {
+        if self.holes.swallows(server, receiver, letter.body.len() + OVERHEAD, self.now) {
+            self.tally.too_long += 1;
+            return;
+        }
+        for at in self.network.send(&mut self.rng, &mut self.tally, server, receiver, self.now) {
+            self.put(at, Happening::Arrive { server: receiver, input: Input::Letter(letter.clone()) });
+        }
+    }
+
+    /// Every sixteenth datagram really is sealed and opened.
+    fn travel(&mut self, sender: Sender, sent: Timestamp, body: &Rc<[u8]>) -> (Sender, Timestamp, Rc<[u8]>) {
+        if self.rng.u32(0..16) != 0 {
+            return (sender, sent, Rc::clone(body));
+        }
+        self.sealed.resize(body.len() + OVERHEAD, 0);
+        self.sealed[ENVELOPE_LEN..ENVELOPE_LEN + body.len()].copy_from_slice(body);
+        let envelope =
+            PeerEnvelope { from: sender.server, instance: sender.instance, inc: sender.incarnation, sent, eps_ns: 0 };
+        let len = seal_peer_with(&mut self.sealed, &envelope, sender.speaks, body.len(), &self.key);
+        let opened = open_peer(&self.sealed[..len], &self.key);
+        let (envelope, body) = opened.expect("what was sealed with a key opens with it");
+        let speaks = Speaks::of(&self.sealed);
+        let sender = Sender { server: envelope.from, incarnation: envelope.inc, instance: envelope.instance, speaks };
+        (sender, envelope.sent, body.into())
+    }
+}

@@ -1,0 +1,738 @@
+//! One schedule: servers, network, clients, faults, and the heap of future events.
+//!
+//! **Why like an engine.** A server takes some of the inputs that wait, then has its turn, and is called again at the
+//! time it asked for, as under the real engine; so batching, `more_input` and timers are tried too.
+//! **Invariants**: simultaneous events run in the order they were created; all random values come from one generator.
+//! **Limits**: [`STEPS_MAX`], which a core that never idles would exceed; [`FAULTS_END_NS`]; [`LIVENESS_NS`]. **Not
+//! here**: the checks (`check`, `told`).
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+
+use self::conditions::Burden;
+use self::datagrams::{Holes, Letter};
+use self::distances::Distances;
+pub(super) use self::distances::LIVENESS_MORE_NS;
+use self::replays::Replays;
+use super::check::{Broken, Checks};
+use super::client::{Done, SimulatedClients};
+use super::clock::{Clock, Grain};
+use super::net::{Network, OUTSIDE, chance};
+use super::outbox::CoreOutput;
+use super::{Faults, Mode, Schedule, Tally};
+use crate::flow;
+use crate::protocol::failure_detector::timeout;
+use crate::protocol::ledger::{Limits, Participants};
+use crate::protocol::replica::{Core, Insurance, Now, Redundancy, Request, Settings, Standing};
+use crate::types::{Instance, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Span, Timestamp};
+use crate::wire::auth::{ClusterKey, PeerKey};
+use crate::wire::peer::Terms;
+use crate::wire::{OVERHEAD, PAYLOAD_MIN, Speaks};
+
+mod conditions;
+mod crashes;
+mod datagrams;
+mod distances;
+mod replays;
+mod slow;
+mod storms;
+mod stuck;
+
+/// Faults stop no later than this, unless the servers are far apart (`distances`).
+pub const FAULTS_END_NS: u64 = 2_000_000_000;
+/// After the faults stop, every request must be answered within this time. Distances add to it.
+pub const LIVENESS_NS: u64 = 3_000_000_000;
+/// The insurance settings to draw from. The shortest D (listed twice) is below many datagrams' delay, so all servers
+/// are suspected and many lead changes at once.
+const INSURANCES: [Insurance; 8] = [
+    Insurance::Fixed(Span::micros(300)),
+    Insurance::Fixed(Span::micros(300)),
+    Insurance::Fixed(Span::millis(2)),
+    Insurance::Fixed(Span::millis(10)),
+    Insurance::Fixed(Span::millis(50)),
+    Insurance::Measured,
+    Insurance::Measured,
+    Insurance::Measured,
+];
+/// The insurance settings for deadline mode. D is more often short, and rarely measured, because a schedule ends before
+/// a link has enough samples.
+const DEADLINES: [Insurance; 8] = [
+    Insurance::Fixed(Span::micros(300)),
+    Insurance::Fixed(Span::micros(300)),
+    Insurance::Fixed(Span::millis(1)),
+    Insurance::Fixed(Span::millis(1)),
+    Insurance::Fixed(Span::millis(2)),
+    Insurance::Fixed(Span::millis(2)),
+    Insurance::Fixed(Span::millis(10)),
+    Insurance::Measured,
+];
+/// The least fixed D once the faults are over.
+const CALM: Span = Span::millis(10);
+/// How long a client waits for a provisional answer's confirmation before it asks another server.
+const CONFIRM_WAIT_NS: u64 = 20_000_000;
+/// How long a schedule continues after restarts. Sometimes that is long enough for pledges to expire.
+const AFTER_RESTARTS_NS: [u64; 4] = [300_000_000, 300_000_000, 300_000_000, 7_000_000_000];
+/// More steps than any schedule needs.
+pub const STEPS_MAX: u64 = 1_000_000;
+
+/// A queued input of a server.
+#[derive(Clone, Debug)]
+enum Input {
+    Letter(Letter),
+    Open { client: usize },
+    End { client: usize, session: SessionId },
+    Ask { waiter: u32, depth: u8, session: SessionId, instance: Instance, is_retry: bool },
+}
+
+/// A reply to a client.
+#[derive(Clone, Copy, Debug)]
+enum Reply {
+    Opened { client: usize, session: SessionId },
+    Answered { waiter: u32, standing: Standing },
+    Confirmed { waiter: u32 },
+    Refused { waiter: u32, why: crate::types::Refusal, is_final: bool },
+}
+
+#[derive(Clone, Debug)]
+enum Happening {
+    Arrive {
+        server: usize,
+        input: Input,
+    },
+    Wake {
+        server: usize,
+    },
+    Reply(Reply),
+    /// A client without a session asks for one.
+    Open {
+        client: usize,
+    },
+    /// A request is sent, or sent again, unless it is done.
+    Send {
+        ask: usize,
+    },
+    Fault,
+    Restart {
+        server: usize,
+    },
+    Storm(storms::Gust),
+    Slow(slow::Slowdown),
+    /// An operator changes settings.
+    Change,
+    /// Recorded datagrams are sent again.
+    Replay,
+}
+
+#[derive(Debug)]
+struct Next {
+    at: u64,
+    made: u64,
+    what: Happening,
+}
+
+impl PartialEq for Next {
+    fn eq(&self, other: &Self) -> bool {
+        (self.at, self.made) == (other.at, other.made)
+    }
+}
+impl Eq for Next {}
+impl PartialOrd for Next {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+impl Ord for Next {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        (self.at, self.made).cmp(&(other.at, other.made))
+    }
+}
+
+#[derive(Debug)]
+struct Server {
+    core: Core<u32>,
+    clock: Clock,
+    /// The queued inputs, each with the server's clocks at its arrival.
+    inbox: VecDeque<(Now, Input)>,
+    /// When its loop runs next. A wake event for any other time is stale.
+    wake_at: u64,
+    paused_until: u64,
+    /// Killed, for good.
+    dead: bool,
+    is_restarted: bool,
+    /// Maximum number of inputs per turn.
+    batch_max: usize,
+}
+
+impl Server {
+    fn draw(settings: Settings, rng: &mut fastrand::Rng, grain: Grain) -> Self {
+        Self {
+            core: Core::new(settings),
+            clock: Clock::draw(rng, grain),
+            inbox: VecDeque::new(),
+            wake_at: 0,
+            paused_until: 0,
+            dead: false,
+            is_restarted: false,
+            batch_max: [1, 2, 8][rng.usize(0..3)],
+        }
+    }
+}
+
+/// A schedule under way.
+#[derive(Debug)]
+pub struct World {
+    schedule: Schedule,
+    rng: fastrand::Rng,
+    now: u64,
+    made: u64,
+    heap: BinaryHeap<Reverse<Next>>,
+    network: Network,
+    servers: Vec<Server>,
+    settings: Settings,
+    desk: SimulatedClients,
+    checks: Checks,
+    tally: Tally,
+    said: CoreOutput,
+    key: PeerKey,
+    sealed: Vec<u8>,
+    healed_at: Option<u64>,
+    /// The server that is paused repeatedly.
+    flapping: Option<usize>,
+    /// With restarts: when the schedule ends, answered or not.
+    ends_at: u64,
+    instances: u32,
+    burden: Burden,
+    distances: Distances,
+    holes: Holes,
+    replays: Option<Replays>,
+    /// The generator of a stormy schedule.
+    storm: Option<fastrand::Rng>,
+    slowdowns: Option<slow::Slowdowns>,
+}
+
+impl World {
+    /// Draws everything a schedule begins with.
+    #[must_use]
+    pub fn new(asked: &Schedule) -> Self {
+        // Only `Distances` tells the two apart.
+        let schedule =
+            &Schedule { faults: if asked.faults == Faults::Far { Faults::All } else { asked.faults }, ..*asked };
+        let mut rng = fastrand::Rng::with_seed(schedule.seed);
+        let (holes, mut settings) = (Holes::draw(schedule), draw_settings(&mut rng, schedule));
+        settings.speaks = holes.speech();
+        let mut network = Network::draw(&mut rng, schedule.faults);
+        let grain = Grain::draw(&mut rng);
+        let mut desk = SimulatedClients::draw(&mut rng, schedule.faults);
+        let storm = storms::draw(schedule, &mut settings, &mut desk);
+        let slowdowns = slow::Slowdowns::draw(schedule, &mut desk);
+        let burden = Burden::draw(schedule, &mut settings);
+        desk.meets_older = burden.is_upgrade();
+        let distances = Distances::draw(asked, burden.is_upgrade(), &mut network, &mut settings, &mut desk);
+        let servers = (0..schedule.servers).filter_map(ServerId::from_place).map(|me| {
+            let seed = rng.u64(..);
+            let settings = Settings {
+                me,
+                seed,
+                table_seed: seed,
+                frames: storms::frames(&settings, storm.is_some(), seed),
+                speaks: burden.first_speech().and(settings.speaks),
+                ..settings.clone()
+            };
+            Server::draw(settings, &mut rng, grain)
+        });
+        let mut world = Self {
+            schedule: *schedule,
+            now: 0,
+            made: 0,
+            heap: BinaryHeap::new(),
+            network,
+            servers: servers.collect(),
+            checks: Checks::new(settings.limits),
+            settings,
+            desk,
+            tally: Tally {
+                schedules: 1,
+                overloads: u64::from(burden.is_loaded()),
+                distances: u64::from(distances.are_drawn()),
+                ..Tally::default()
+            },
+            said: CoreOutput::default(),
+            key: ClusterKey::PUBLIC.peer(),
+            sealed: vec![0; OVERHEAD],
+            healed_at: None,
+            ends_at: u64::MAX,
+            instances: 0,
+            burden,
+            distances,
+            holes,
+            replays: Replays::draw(schedule),
+            storm,
+            slowdowns,
+            flapping: None,
+            rng,
+        };
+        if schedule.faults.come_back() && world.rng.u32(0..4) == 0 && world.storm.is_none() {
+            world.flapping = Some(world.rng.usize(0..schedule.servers));
+        }
+        world.begin();
+        world
+    }
+
+    /// Simulated time.
+    #[must_use]
+    pub fn now(&self) -> u64 {
+        self.now
+    }
+
+    fn begin(&mut self) {
+        for server in 0..self.servers.len() {
+            let at = self.rng.u64(0..2_000_000);
+            self.wake(server, at);
+        }
+        for client in 0..self.desk.clients.len() {
+            let at = self.rng.u64(0..4_000_000);
+            self.put(at, Happening::Open { client });
+        }
+        if self.schedule.faults != Faults::None {
+            let at = self.rng.u64(0..4_000_000);
+            self.put(at, Happening::Fault);
+        }
+        if self.replays.is_some() {
+            self.put(0, Happening::Replay);
+        }
+        if self.storm.is_some() {
+            self.put(5_000_000, Happening::Storm(storms::Gust::Begin));
+        }
+        if self.slowdowns.is_some() {
+            self.set_slow_policies();
+            self.put(3_000_000, Happening::Slow(slow::Slowdown::Begin));
+        }
+        if self.burden.edits_settings() {
+            self.put(10_000_000, Happening::Change);
+        }
+        let latest = [2_000_000, 100_000_000, 5_500_000_000][self.rng.usize(0..3)];
+        self.ends_at = latest + AFTER_RESTARTS_NS[self.rng.usize(0..4)];
+        for _ in 0..self.schedule.restarts {
+            let server = self.rng.usize(0..self.servers.len());
+            let at = self.rng.u64(0..latest);
+            self.put(at, Happening::Restart { server });
+        }
+    }
+
+    fn put(&mut self, at: u64, what: Happening) {
+        self.made += 1;
+        self.heap.push(Reverse(Next { at, made: self.made, what }));
+    }
+
+    fn wake(&mut self, server: usize, at: u64) {
+        let at = at.max(self.servers[server].paused_until).max(self.now);
+        self.servers[server].wake_at = at;
+        self.put(at, Happening::Wake { server });
+    }
+
+    /// Plays until every request is answered and all servers have caught up, or until an invariant is violated.
+    ///
+    /// # Errors
+    /// The invariant that does not hold.
+    pub fn play(&mut self) -> Result<Tally, Broken> {
+        while !self.is_over()? {
+            let Some(Reverse(next)) = self.heap.pop() else {
+                return Err(self.stuck("nothing is left to happen"));
+            };
+            self.now = next.at;
+            self.happen(next.what)?;
+        }
+        (0..self.servers.len())
+            .filter(|at| !self.servers[*at].dead)
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|at| self.count_life(at));
+        self.tally.entries = self.checks.model.last();
+        self.tally.epochs = self.checks.epochs();
+        self.tally.settings = self.checks.model.changes();
+        self.tally.recovery_ns = self.healed_at.map_or(0, |at| self.now - at);
+        self.tally.instances = u64::from(self.checks.instances);
+        self.checks.count_provisional(&mut self.tally, &self.desk)?;
+        Ok(self.tally)
+    }
+
+    /// Whether the schedule has come to its end; ends the faults when everything was asked.
+    fn is_over(&mut self) -> Result<bool, Broken> {
+        if self.schedule.restarts > 0 {
+            return Ok(self.now >= self.ends_at || (self.desk.open == 0 && self.checks.is_level()));
+        }
+        let all_back = !self.schedule.faults.come_back() || (self.all_back() && !self.is_any_aside());
+        if self.desk.open == 0 && self.checks.is_level() && all_back && self.is_settled() {
+            return Ok(true);
+        }
+        match self.healed_at {
+            None => {
+                let all_sent = self.desk.asks.iter().all(|ask| ask.floor.is_some());
+                if all_sent || self.now >= self.distances.faults_end() {
+                    self.heal();
+                }
+            }
+            Some(at) if self.now > at + self.distances.liveness() => return Err(self.stuck("faults have ceased")),
+            Some(_) if self.tally.steps > STEPS_MAX => return Err(self.stuck("too many steps")),
+            Some(_) => {}
+        }
+        Ok(false)
+    }
+
+    /// Every server is a member again.
+    fn all_back(&self) -> bool {
+        let is_back = |core: &Core<u32>| self.servers.len() == 1 || (core.is_safe_to_stop() && !core.is_draining());
+        self.servers.iter().all(|server| !server.dead && is_back(&server.core))
+    }
+
+    fn heal(&mut self) {
+        self.healed_at = Some(self.now);
+        self.network.heal();
+        self.burden.end();
+        self.set_slow_policies();
+        self.holes.heal(self.burden.is_upgrade());
+        // A fixed D that is too short for the delays is also a fault, so raise it.
+        if let Insurance::Fixed(bound) = self.settings.insurance {
+            self.settings.insurance = Insurance::Fixed(bound.max(Span::new(CALM.get() + self.distances.trips(4))));
+            self.servers.iter_mut().for_each(|server| server.core.set_insurance(self.settings.insurance));
+        }
+        for server in 0..self.servers.len() {
+            if self.servers[server].paused_until > self.now {
+                self.servers[server].paused_until = self.now;
+                self.wake(server, self.now);
+            }
+        }
+    }
+
+    fn happen(&mut self, what: Happening) -> Result<(), Broken> {
+        match what {
+            Happening::Arrive { server, .. } | Happening::Wake { server } if self.servers[server].dead => {}
+            Happening::Arrive { server, input } => {
+                self.understands(server, &input)?;
+                let node = &mut self.servers[server];
+                node.inbox.push_back((node.clock.read(self.now), input));
+                let soon = self.now + self.rng.u64(0..4_000);
+                if self.servers[server].wake_at > soon {
+                    self.wake(server, soon);
+                }
+            }
+            Happening::Wake { server } => {
+                if self.servers[server].wake_at == self.now {
+                    self.step(server)?;
+                }
+            }
+            Happening::Reply(reply) => self.reply(reply),
+            Happening::Open { client } => self.open(client),
+            Happening::Send { ask } => self.send(ask),
+            Happening::Fault => self.fault(),
+            Happening::Restart { server } => self.restart(server),
+            Happening::Storm(gust) => self.blow(gust),
+            Happening::Slow(what) => self.slow_down(what),
+            Happening::Replay => self.replay(),
+            Happening::Change => self.change_settings(),
+        }
+        Ok(())
+    }
+
+    /// One round of a server's loop, and all checks.
+    fn step(&mut self, server: usize) -> Result<(), Broken> {
+        self.tally.steps += 1;
+        self.said.clear();
+        self.said.slice = self.burden.slice();
+        let node = &mut self.servers[server];
+        let now = node.clock.read(self.now);
+        let batch = self.rng.usize(1..=node.batch_max);
+        let mut opened = Vec::new();
+        for _ in 0..batch {
+            let node = &mut self.servers[server];
+            let Some((came, input)) = node.inbox.pop_front() else { break };
+            match input {
+                Input::End { client, session } => {
+                    node.core.end_session(now, Principal::new(SimulatedClients::principal(client)), session);
+                }
+                Input::Letter(letter) => self.read(server, now, came, &letter)?,
+                Input::Open { client } => opened.extend(node.core.open_session(now).map(|session| (client, session))),
+                Input::Ask { waiter, depth, session, instance, is_retry } => {
+                    let ask = &self.desk.asks[self.desk.ask_of(waiter)];
+                    let mut ids = [[0; 4]; PARTICIPANTS_MAX];
+                    ids.iter_mut().zip(&ask.body.participants).for_each(|(to, id)| *to = id.to_le_bytes());
+                    let request = Request {
+                        principal: Principal::new(SimulatedClients::principal(ask.client)),
+                        session,
+                        request: RequestNo::new(ask.request),
+                        tx: ask.body.tx,
+                        participants: Participants::held(&ids[..ask.body.participants.len()]),
+                        depth,
+                        instance,
+                        is_retry,
+                    };
+                    node.core.request_since(now, &request, self.desk.since(request.tx), waiter, &mut self.said);
+                }
+            }
+        }
+        let node = &mut self.servers[server];
+        // Usually accurate, but a real loop may also expect input that does not come.
+        let more_input = !node.inbox.is_empty() || chance(&mut self.rng, 50_000);
+        let heard = node.inbox.front().map_or(now.local, |(came, _)| came.local);
+        let again = node.core.turn(Now { heard, ..now }, more_input, &mut self.said);
+        let waits = !node.inbox.is_empty();
+        let at = node.clock.when(again).max(self.now + 1);
+        let at = if waits { self.now + self.rng.u64(500..10_000) } else { at.saturating_add(self.rng.u64(0..50_000)) };
+        let at = at.max(self.busy_until(server, self.said.merged.len()));
+        self.wake(server, at);
+        self.checks.after(server, &self.servers[server].core, &self.said, &self.desk)?;
+        if self.checks.instances > self.instances {
+            self.instances = self.checks.instances;
+            if self.instances > 1 {
+                self.desk.forget();
+                self.checks.answered = 0;
+            }
+        }
+        self.post(server, now.clock, opened);
+        self.leave_if_free(server, now)
+    }
+
+    /// Hands what a step put out to the network.
+    fn post(&mut self, server: usize, sent: Timestamp, opened: Vec<(usize, SessionId)>) {
+        let said = std::mem::take(&mut self.said);
+        self.renew_proofs(server);
+        self.post_letters(server, sent, &said.letters);
+        let opened = opened.into_iter().map(|(client, session)| Reply::Opened { client, session });
+        let answers =
+            said.answers.iter().map(|answer| Reply::Answered { waiter: answer.waiter, standing: answer.standing });
+        let confirmed = said.confirmed.iter().map(|(waiter, _)| Reply::Confirmed { waiter: *waiter });
+        let refusals = said.refusals.iter().map(|(waiter, refused)| Reply::Refused {
+            waiter: *waiter,
+            why: refused.why,
+            is_final: refused.is_final,
+        });
+        self.tally.refusals += said.refusals.len() as u64;
+        for reply in opened.chain(answers).chain(refusals).chain(confirmed) {
+            let arrivals = self.network.send(&mut self.rng, &mut self.tally, server, OUTSIDE, self.now);
+            for at in arrivals {
+                self.put(at, Happening::Reply(reply));
+            }
+        }
+        self.said = said;
+    }
+
+    fn ask_server(&mut self, server: usize, input: &Input) {
+        let arrivals = self.network.send(&mut self.rng, &mut self.tally, OUTSIDE, server, self.now);
+        for at in arrivals {
+            self.put(at, Happening::Arrive { server, input: input.clone() });
+        }
+        if self.burden.ends_sessions() && self.healed_at.is_none() && self.rng.u32(0..16) == 0 {
+            // A copy that may come after the end of its session (S50).
+            let at = self.now + self.rng.u64(0..40_000_000);
+            self.put(at, Happening::Arrive { server, input: input.clone() });
+        }
+    }
+
+    fn open(&mut self, client: usize) {
+        if self.desk.clients[client].session.is_some() {
+            return;
+        }
+        let server = self.rng.usize(0..self.servers.len());
+        self.ask_server(server, &Input::Open { client });
+        self.desk.clients[client].tries += 1;
+        let wait = self.patience(self.desk.clients[client].tries);
+        self.put(self.now + wait, Happening::Open { client });
+    }
+
+    /// A client's retry timeout. It is longer in deadline mode, because a retry never gets a provisional answer.
+    fn patience(&mut self, tries: u32) -> u64 {
+        let doublings = if self.schedule.mode == Mode::Deadline { tries.max(3) } else { tries };
+        ((500_000 + self.rng.u64(0..2_000_000)) << doublings.min(5)) + self.distances.trips(2)
+    }
+
+    fn send(&mut self, at: usize) {
+        let ask = &mut self.desk.asks[at];
+        if ask.done.is_some() {
+            return;
+        }
+        if let Some(until) = ask.held_until.filter(|until| *until > self.now) {
+            return self.put(until, Happening::Send { ask: at });
+        }
+        let first = ask.floor.is_none();
+        ask.floor.get_or_insert(self.checks.answered);
+        let tries = ask.tries;
+        let Some(session) = self.desk.clients[ask.client].session else { return };
+        self.tally.retries += u64::from(!first);
+        let (waiter, depth) = self.desk.try_again(at, &mut self.rng);
+        let instance = self.checks.configuration.map_or(Instance::NONE, |held| held.instance);
+        let instance = if self.rng.bool() { instance } else { Instance::NONE };
+        let server = self.rng.usize(0..self.servers.len());
+        self.ask_server(server, &Input::Ask { waiter, depth, session, instance, is_retry: !first });
+        let wait = self.patience(tries);
+        self.put(self.now + wait, Happening::Send { ask: at });
+    }
+
+    fn reply(&mut self, reply: Reply) {
+        match reply {
+            Reply::Opened { client, session } => {
+                if self.desk.clients[client].session.is_some() {
+                    return;
+                }
+                self.desk.clients[client].session = Some(session);
+                for ask in 0..self.desk.asks.len() {
+                    if self.desk.asks[ask].client == client {
+                        let at = self.now + self.desk.asks[ask].start_ns;
+                        self.put(at, Happening::Send { ask });
+                    }
+                }
+            }
+            Reply::Answered { waiter, standing: Standing::Provisional } => {
+                let ask = self.desk.ask_of(waiter);
+                if self.desk.asks[ask].done.is_none() {
+                    self.desk.asks[ask].held_until = Some(self.now + CONFIRM_WAIT_NS + self.distances.trips(4));
+                }
+            }
+            Reply::Answered { waiter, .. } => {
+                let ask = self.desk.ask_of(waiter);
+                self.desk.finish(ask, Done::Answered);
+                self.end_session(ask);
+            }
+            Reply::Confirmed { waiter } => {
+                let ask = self.desk.ask_of(waiter);
+                // Ignore a confirmation whose provisional answer has not arrived.
+                if self.desk.asks[ask].held_until.is_some() {
+                    self.desk.finish(ask, Done::Confirmed);
+                }
+            }
+            Reply::Refused { waiter, why, is_final } => {
+                // A request past retention was numbered once, and further retries would get the same refusal.
+                if is_final || why == crate::types::Refusal::WindowExceeded {
+                    self.desk.finish(self.desk.ask_of(waiter), Done::Refused(why));
+                }
+            }
+        }
+    }
+
+    fn fault(&mut self) {
+        if self.healed_at.is_some() {
+            return;
+        }
+        let server = self.rng.usize(0..self.servers.len());
+        let is_long = self.schedule.faults == Faults::Long && self.rng.usize(0..2) == 1;
+        let until =
+            self.now + self.distances.stretch(self.rng.u64(200_000..if is_long { 300_000_000 } else { 20_000_000 }));
+        if let Some(server) = self.flapping.filter(|_| self.rng.bool()) {
+            self.pause(server, until);
+            let again = until + self.distances.stretch(self.rng.u64(100_000..10_000_000));
+            self.put(again, Happening::Fault);
+            return;
+        }
+        match self.rng.u32(0..4) {
+            _ if self.schedule.faults == Faults::Crash => self.crash(server),
+            _ if self.schedule.faults == Faults::Long && self.rng.u32(0..8) == 0 => self.kill_many(),
+            _ if self.schedule.faults.come_back() && self.rng.u32(0..3) == 0 => {
+                if self.rng.u32(0..3) == 0 {
+                    self.ask_to_leave(server)
+                } else {
+                    self.kill(server)
+                }
+            }
+            // Only for some seeds, so that the schedules that once found a bug stay unchanged.
+            _ if self.schedule.seed.is_multiple_of(5) && self.rng.u32(0..3) == 0 => self.part(),
+            0 => self.pause(server, until),
+            1 => {
+                let ahead = self.schedule.faults.come_back() && self.rng.bool();
+                let clock = &mut self.servers[server].clock;
+                if ahead {
+                    clock.step_ahead(&mut self.rng)
+                } else {
+                    clock.step_back(&mut self.rng)
+                }
+                self.tally.clock_jumps += 1;
+            }
+            _ => {
+                let other = self.rng.usize(0..self.servers.len());
+                self.network.cut(server, other, until);
+                self.tally.cuts += u64::from(other != server);
+            }
+        }
+        // The others must get on, or nobody falls behind in a storm, and no slow server can be spared.
+        let is_sparse = self.storm.is_some() || self.slowdowns.is_some();
+        let pause = self.rng.u64(500_000..8_000_000) * if is_sparse { 16 } else { 1 };
+        self.put(self.now + self.distances.stretch(pause), Happening::Fault);
+    }
+
+    fn pause(&mut self, server: usize, until: u64) {
+        self.servers[server].paused_until = until;
+        self.tally.pauses += 1;
+        self.wake(server, until);
+    }
+
+    /// Partitions the servers into two sides for a while.
+    fn part(&mut self) {
+        let (count, until) =
+            (self.servers.len(), self.now + self.distances.stretch(self.rng.u64(1_000_000..60_000_000)));
+        let side = self.rng.u32(0..1 << count);
+        let is_on_it = |server: usize| side & (1 << server) != 0;
+        for from in 0..count {
+            for to in (0..count).filter(|to| is_on_it(*to) != is_on_it(from)) {
+                self.network.cut(from, to, until);
+            }
+        }
+        self.tally.partitions += u64::from((0..count).any(|server| is_on_it(server) != is_on_it(0)));
+    }
+}
+
+/// Draws the servers' settings. Tables are small, so that they fill up and a schedule is cheap.
+fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
+    let payload = [PAYLOAD_MIN, 640, 1_472][rng.usize(0..3)];
+    let body_max = crate::wire::body_max(payload);
+    let limits = Limits {
+        retain_entries: [8, 64, 256][rng.usize(0..3)],
+        retain_parts: if schedule.seed.is_multiple_of(3) { PARTICIPANTS_MAX } else { 4_096 },
+        sessions: 16,
+        sessions_per_key: 4,
+        session_ttl: Span::secs(3_600),
+        participants: [10, 64, 64, 64][rng.usize(0..4)],
+    };
+    let (servers, is_early) = (schedule.servers, schedule.mode == Mode::Deadline);
+    let terms = Terms { servers: u8::try_from(servers).unwrap_or(0), ..Terms::default() };
+    Settings {
+        me: ServerId::default(),
+        servers,
+        seed: 0,
+        table_seed: 0,
+        body_max,
+        beat: [Span::millis(10), Span::millis(2)][rng.usize(0..2)],
+        delays: timeout::Limits {
+            omega: [Span::micros(100), Span::micros(20), Span::millis(1)][rng.usize(0..3)],
+            floor: Span::millis(1),
+            ceil: Span::millis(50),
+            ..timeout::Limits::DEFAULT
+        },
+        ack_delay: [Span::micros(20), Span::micros(0), Span::micros(200)][rng.usize(0..3)],
+        redundancy: if schedule.seed.is_multiple_of(8) { Redundancy::Always } else { Redundancy::Missing },
+        insurance: match schedule.faults {
+            _ if is_early => DEADLINES[rng.usize(0..DEADLINES.len())],
+            Faults::Crash => INSURANCES[rng.usize(2..INSURANCES.len())],
+            Faults::All | Faults::Long | Faults::Far => INSURANCES[rng.usize(0..INSURANCES.len())],
+            Faults::None | Faults::Loss => Insurance::Off,
+        },
+        provisional_max: if is_early { [4, 64][rng.usize(0..2)] } else { 0 },
+        eps: Span::default(),
+        max_ahead: Span::millis(2),
+        min_gap: Span::millis(50),
+        inflight: [4, 64][rng.usize(0..2)],
+        frames: 2
+            * servers
+            * body_max
+            * match schedule.faults {
+                Faults::Long => [4, 10, 40][rng.usize(0..3)],
+                Faults::None | Faults::Loss if !is_early => [3, 8, 40][rng.usize(0..3)],
+                _ => 80,
+            },
+        limits,
+        flow: flow::Settings::default(),
+        speaks: Speaks::ALL,
+        terms,
+        differ: Default::default(),
+        id_share: Default::default(),
+        participant_ttl: None,
+        remembered: Instance::NONE,
+        plant: schedule.plant,
+    }
+}

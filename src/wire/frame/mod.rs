@@ -1,0 +1,419 @@
+//! FRAME: a numbered piece of one server's stream, one or more entries.
+//!
+//! ```text
+//! offset size field                       entry: offset size field
+//!      0    1 k, place of the writer                  0    4 ts less the frame's base, ns
+//!      1    1 quota, 0..99                            4    8 principal
+//!      2    2 entries, from 1                        12   16 session
+//!      4    4 g, epoch that opened it                28    8 request number, from 1
+//!      8    8 s, frame number, from 1                36   16 tx id
+//!     16    8 base, ts of the first entry, ns        52    1 n, participants, 1..64
+//!     24      entries                                53    1 flags: 1 the end of a session, 2 new limits: n is 0
+//!                                                            4 is added if `since` follows
+//!                                                    54    2 reserved, 0; with flag 4, 6 bytes: `since`
+//!                                              56 or 60   4n participants, distinct
+//! ```
+//!
+//! An entry without participants ends its session. If its request number is 0, it instead sets new limits of the
+//! ledger, encoded in its session and transaction fields. Both kinds go only to servers that support them
+//! ([`super::features`]).
+//!
+//! Flag 3 is like flag 2, but the first half of the session is 0 and the second is an order number: the ledger forgets the
+//! participants that no later record names. It goes only to servers that speak the quota.
+//!
+//! `since` is the low 48 bits of an order number from before the transaction's first attempt ([`super::since`]). It goes only to servers that speak
+//! it.
+//!
+//! `quota` is the [`IdShare`] that applies to the frame's entries. It is 0 unless all servers speak it.
+//!
+//! The first entry's delta is 0, and deltas rise strictly; a frame spans at most 4.29 s, and ends by [`TS_MAX`].
+//!
+//! Replayed: a frame never changes, and a stream takes each number once (R-ACCEPT).
+//!
+//! **Why bytes.** A frame is stored and sent again as the bytes it came in: a relay needs no writer, and an entry is
+//! decoded where it lies, by its offset.
+//! **Invariants**: a [`FrameView`] has been validated whole, so its entries cannot fail to be read.
+//! **Limits**: one datagram. **Not here**: whether a frame is accepted (R-ACCEPT, `protocol`).
+
+use super::WireError;
+use super::bytes::{BodyWriter, Field, Full, Reader};
+use super::participants::Participants;
+use crate::types::{
+    Epoch, FrameNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, StreamId, Timestamp, TxId,
+};
+
+mod share;
+mod since;
+
+pub use share::IdShare;
+pub(crate) use since::Since;
+
+/// Message type of a frame.
+pub const FRAME: u8 = 2;
+/// Bytes before the first entry: where a cursor over a frame starts.
+pub const FRAME_HEAD_LEN: usize = 24;
+/// Flag of an entry: it ends its session.
+const SESSION_END: u8 = 1;
+/// Flag of an entry: it puts new limits in force.
+const LIMITS: u8 = 2;
+/// Flag of an entry: the ledger forgets idle participants.
+const FORGET: u8 = 3;
+/// Bytes of an entry before its participants.
+pub const ENTRY_HEAD_LEN: usize = 56;
+/// The largest valid time stamp, in the year 2262. However wrong a peer's clock is, a server that has accepted its
+/// frame can keep stamping without overflow.
+pub const TS_MAX: u64 = i64::MAX as u64;
+/// Longest entry.
+pub const ENTRY_LEN_MAX: usize = ENTRY_HEAD_LEN + 4 * PARTICIPANTS_MAX + Since::LEN;
+
+const _: () = {
+    let head = 1 + 1 + u16::LEN + Epoch::LEN + FrameNo::LEN + Timestamp::LEN;
+    let entry = u32::LEN + Principal::LEN + SessionId::LEN + RequestNo::LEN + TxId::LEN + 1 + 3;
+    assert!(head == FRAME_HEAD_LEN && entry == ENTRY_HEAD_LEN);
+    // A frame travels beside a header.
+    let heads = 2 * super::bytes::HEAD_LEN + super::header::HEADER_LEN_MAX;
+    assert!(heads + FRAME_HEAD_LEN + ENTRY_LEN_MAX <= super::body_max(super::PAYLOAD_MIN));
+};
+
+/// Bytes of an entry with `participants`, without `since`.
+#[must_use]
+pub const fn entry_len(participants: usize) -> usize {
+    ENTRY_HEAD_LEN + 4 * participants
+}
+
+/// A request as stored in a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EntryView<'a> {
+    /// Its timestamp.
+    pub ts: Timestamp,
+    /// The session's principal.
+    pub principal: Principal,
+    /// Which session.
+    pub session: SessionId,
+    /// The request's number in the session.
+    pub request: RequestNo,
+    /// The transaction.
+    pub tx: TxId,
+    /// Its participants; empty if the entry asks for no number.
+    pub participants: Participants<'a>,
+}
+
+/// What an entry is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// A transaction's place.
+    Order,
+    /// The end of its session.
+    End,
+    /// New limits of the ledger.
+    Limits,
+    /// The ledger forgets idle participants.
+    Forget,
+}
+
+impl Purpose {
+    /// The flag byte on the wire.
+    pub(super) const fn flag(self) -> u8 {
+        match self {
+            Self::Order => 0,
+            Self::End => SESSION_END,
+            Self::Limits => LIMITS,
+            Self::Forget => FORGET,
+        }
+    }
+}
+
+impl<'a> EntryView<'a> {
+    /// What it is for.
+    #[must_use]
+    #[inline]
+    pub const fn purpose(&self) -> Purpose {
+        match (self.participants.is_empty(), self.request.get()) {
+            (false, _) => Purpose::Order,
+            (true, 0) if self.session.created.get() == 0 => Purpose::Forget,
+            (true, 0) => Purpose::Limits,
+            (true, _) => Purpose::End,
+        }
+    }
+
+    /// The entry at `offset` of the frame payload `frame`, and the offset of the next. The first is at
+    /// [`FRAME_HEAD_LEN`]; `None` at the end.
+    ///
+    /// The frame must have been validated ([`FrameView::parse`]), and `offset` must come from this function. Otherwise
+    /// it returns nonsense or `None`, but does not panic.
+    #[must_use]
+    #[inline(always)]
+    pub fn at(frame: &'a [u8], offset: usize) -> Option<(Self, usize)> {
+        let mut entries = Entries::from(frame, offset.max(FRAME_HEAD_LEN));
+        Some((entries.next()?, frame.len() - entries.rest().len()))
+    }
+
+    /// Where the entry after the one at `offset` is, as [`EntryView::at`] gives it.
+    #[must_use]
+    #[inline]
+    pub fn after(frame: &[u8], offset: usize) -> Option<usize> {
+        let [n, flags] = *frame.get(offset + 52..)?.first_chunk()?;
+        let next = offset + entry_len(usize::from(n)) + Since::len(flags);
+        (next <= frame.len()).then_some(next)
+    }
+
+    /// The time stamp of the entry at `offset`, as [`EntryView::at`] gives it.
+    #[must_use]
+    #[inline]
+    pub fn ts_at(frame: &[u8], offset: usize) -> Option<Timestamp> {
+        let base = u64::from_le_bytes(*frame.get(16..FRAME_HEAD_LEN)?.first_chunk()?);
+        let delta = u32::from_le_bytes(*frame.get(offset.max(FRAME_HEAD_LEN)..)?.first_chunk()?);
+        base.checked_add(u64::from(delta)).map(Timestamp::new)
+    }
+
+    /// Bytes it takes in a frame, without `since`.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        entry_len(self.participants.len())
+    }
+
+    /// Always false: an entry has a fixed part.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        false
+    }
+}
+
+/// An entry's time stamp minus the frame's base.
+#[inline]
+fn delta(head: &[u8; ENTRY_HEAD_LEN]) -> u32 {
+    u32::from_le_bytes(part(head, 0))
+}
+
+/// The entry with this fixed part.
+#[inline]
+fn entry<'a>(head: &[u8; ENTRY_HEAD_LEN], ts: u64, participants: Participants<'a>) -> EntryView<'a> {
+    EntryView {
+        ts: Timestamp::new(ts),
+        principal: Principal::new(u64::from_le_bytes(part(head, 4))),
+        session: SessionId::from_bytes(part(head, 12)),
+        request: RequestNo::new(u64::from_le_bytes(part(head, 28))),
+        tx: TxId::new(part(head, 36)),
+        participants,
+    }
+}
+
+/// Reads and validates the next entry of a frame.
+#[inline(always)]
+fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>), WireError> {
+    let head: &[u8; ENTRY_HEAD_LEN] = r.chunk()?;
+    let delta = delta(head);
+    let (n, flags) = (head[52], part::<3>(head, 53));
+    let [flags, zeros @ ..] = flags;
+    let (flag, since_len) = (flags & !Since::FLAG, Since::len(flags));
+    if flag > FORGET || (since_len == 0 && zeros != [0; 2]) {
+        return Err(r.not_zero("reserved"));
+    }
+    if (n == 0) != (flag != 0) || usize::from(n) > PARTICIPANTS_MAX {
+        return Err(r.range("participants", n, 1, PARTICIPANTS_MAX));
+    }
+    let participants = Participants::new(&r.slice(4 * usize::from(n) + since_len)?[since_len..]);
+    let Some(ts) = base.checked_add(u64::from(delta)).filter(|ts| *ts <= TS_MAX) else {
+        return Err(r.range("base ts", base, 0, usize::try_from(TS_MAX).unwrap_or(usize::MAX)));
+    };
+    let entry = entry(head, ts, participants);
+    if (entry.request.get() == 0) != (flag >= LIMITS) {
+        return Err(r.range("request", entry.request.get(), u64::from(flag < LIMITS), usize::MAX));
+    }
+    if flag >= LIMITS && flag != entry.purpose().flag() {
+        return Err(r.not_zero("reserved"));
+    }
+    Ok((delta, entry))
+}
+
+/// `N` bytes of an entry's fixed part, at a constant offset.
+#[inline]
+fn part<const N: usize>(head: &[u8; ENTRY_HEAD_LEN], at: usize) -> [u8; N] {
+    let mut bytes = [0; N];
+    bytes.copy_from_slice(&head[at..at + N]);
+    bytes
+}
+
+/// The share of participant ids that applies to the entries of a validated frame.
+#[must_use]
+#[inline]
+pub fn id_share(frame: &[u8]) -> IdShare {
+    frame.get(1).and_then(|byte| IdShare::from_byte(*byte)).unwrap_or(IdShare::ALL)
+}
+
+/// Whether a payload is seen for the first time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Look {
+    First,
+    Again,
+}
+
+/// A frame payload that has been validated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FrameView<'a> {
+    bytes: &'a [u8],
+    stream: StreamId,
+    s: FrameNo,
+    count: u16,
+    last: Timestamp,
+}
+
+impl<'a> FrameView<'a> {
+    /// Validates a payload.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn parse(payload: &'a [u8]) -> Result<Self, WireError> {
+        Self::read(payload, Look::First)
+    }
+
+    /// The view of a payload that [`FrameView::parse`] has validated before; skips the most expensive check.
+    ///
+    /// # Errors
+    /// Only if it was never validated; even then its entries can be read without a panic.
+    pub fn again(payload: &'a [u8]) -> Result<Self, WireError> {
+        Self::read(payload, Look::Again)
+    }
+
+    /// The view of a payload that this process has built, entry by entry, from what was validated.
+    pub(super) const fn built(bytes: &'a [u8], stream: StreamId, s: FrameNo, count: u16, last: Timestamp) -> Self {
+        Self { bytes, stream, s, count, last }
+    }
+
+    fn read(payload: &'a [u8], look: Look) -> Result<Self, WireError> {
+        let mut r = Reader::new(FRAME, payload);
+        let server: ServerId = r.field("k")?;
+        let quota: u8 = r.field("quota")?;
+        if IdShare::from_byte(quota).is_none() {
+            return Err(r.range("quota", quota, 0, 99));
+        }
+        let count: u16 = r.field("entries")?;
+        let opened = r.field("g")?;
+        let s: FrameNo = r.field("s")?;
+        let base: u64 = r.field("base ts")?;
+        if count == 0 {
+            return Err(r.range("entries", count, 1, usize::from(u16::MAX)));
+        }
+        if s.get() == 0 {
+            return Err(r.range("s", s.get(), 1, usize::MAX));
+        }
+        let mut before = None;
+        let mut last = Timestamp::new(base);
+        for index in 0..count {
+            let (delta, entry) = read_entry(&mut r, base)?;
+            let rises = before.map_or(delta == 0, |before| delta > before);
+            if !rises {
+                return Err(WireError::EntryOrder { index, delta, before: before.unwrap_or(0) });
+            }
+            if look == Look::First
+                && let Some(id) = entry.participants.repeated()
+            {
+                return Err(WireError::ParticipantTwice { index, id: id.get() });
+            }
+            (before, last) = (Some(delta), entry.ts);
+        }
+        r.end()?;
+        Ok(Self { bytes: payload, stream: StreamId { server, opened }, s, count, last })
+    }
+
+    /// The payload: what is stored and sent again.
+    #[must_use]
+    pub const fn bytes(&self) -> &'a [u8] {
+        self.bytes
+    }
+    /// Which stream.
+    #[must_use]
+    pub const fn stream(&self) -> StreamId {
+        self.stream
+    }
+    /// Its number in the stream.
+    #[must_use]
+    pub const fn number(&self) -> FrameNo {
+        self.s
+    }
+    /// How many entries.
+    #[must_use]
+    pub const fn count(&self) -> u16 {
+        self.count
+    }
+    /// Timestamp of the first entry: its delta is 0, so it is the base.
+    #[must_use]
+    pub fn first_ts(&self) -> Timestamp {
+        EntryView::ts_at(self.bytes, FRAME_HEAD_LEN).unwrap_or(self.last)
+    }
+    /// Timestamp of the last entry: the frame's.
+    #[must_use]
+    pub const fn last_ts(&self) -> Timestamp {
+        self.last
+    }
+    /// Its entries in order.
+    #[must_use]
+    pub const fn entries(&self) -> Entries<'a> {
+        Entries::of(self.bytes)
+    }
+    /// Appends it to a body, byte for byte.
+    ///
+    /// # Errors
+    /// [`Full`] if it does not fit; nothing is written then.
+    pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        put_frame(body, self.bytes)
+    }
+}
+
+/// Iterator over the entries of a frame.
+#[derive(Clone, Debug)]
+pub struct Entries<'a> {
+    base: u64,
+    rest: &'a [u8],
+}
+
+impl<'a> Entries<'a> {
+    /// The entries of a payload that [`FrameView::parse`] has validated.
+    #[must_use]
+    pub const fn of(frame: &'a [u8]) -> Self {
+        Self::from(frame, FRAME_HEAD_LEN)
+    }
+
+    /// Those from `offset` on.
+    #[inline(always)]
+    pub(crate) const fn from(frame: &'a [u8], offset: usize) -> Self {
+        match (frame.first_chunk::<FRAME_HEAD_LEN>(), frame.split_at_checked(offset)) {
+            (Some(&[.., a, b, c, d, e, f, g, h]), Some((_, rest))) => {
+                Self { base: u64::from_le_bytes([a, b, c, d, e, f, g, h]), rest }
+            }
+            _ => Self { base: 0, rest: &[] },
+        }
+    }
+
+    /// The time stamp of the next entry.
+    #[inline(always)]
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers deliver"))]
+    pub(crate) fn next_ts(&self) -> Option<Timestamp> {
+        Some(Timestamp::new(self.base.wrapping_add(u32::from_le_bytes(*self.rest.first_chunk()?).into())))
+    }
+
+    /// The bytes of the entries that are left.
+    #[inline(always)]
+    pub(crate) const fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+}
+
+impl<'a> Iterator for Entries<'a> {
+    type Item = EntryView<'a>;
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        let (head, rest) = self.rest.split_first_chunk::<ENTRY_HEAD_LEN>()?;
+        let (ids, rest) = rest.get(Since::len(head[53])..)?.split_at_checked(4 * usize::from(head[52]))?;
+        self.rest = rest;
+        Some(entry(head, self.base.wrapping_add(delta(head).into()), Participants::new(ids)))
+    }
+}
+
+/// Appends a frame payload, as stored, to a body.
+///
+/// # Errors
+/// [`Full`] if it does not fit; nothing is written then.
+pub fn put_frame(body: &mut BodyWriter<'_>, payload: &[u8]) -> Result<(), Full> {
+    body.put_payload(FRAME, 0, payload)
+}

@@ -1,0 +1,555 @@
+//! An open-loop load generator: requests start when they are due, whether or not earlier ones have finished.
+//!
+//! It uses one thread, one ring, and one socket for each server. A [`Generator`] opens its sessions once and then runs
+//! phases. A phase is a warm-up and a measured time at one rate; then it waits for the requests still in flight.
+//!
+//! **Why open.** A closed loop waits for the servers and so hides their stalls. Here latency counts from the intended
+//! start ([`report`]). A request that cannot be sent on time is sent late; one that cannot be sent within the
+//! timeout is `unanswered` and `never_sent`. A request that is due while the servers accept no more is dropped and
+//! counted as refused ([`HELD_BACK`]), as a program under backpressure would do.
+//! **Provisional answers** (`insurance.mode = deadline`) end a user's wait, so latency is measured up to them. A
+//! request is finished and traced only when its place is certain.
+//! **Why parked.** The generator shares processors with what it measures; it sleeps until the next start, an answer or a
+//! retry. At low rates, where a late wake-up would be most of the latency, it wakes early and spins the last stretch.
+//! **Invariants.** After construction a phase allocates nothing but for progress, rows of the log and the trace's file.
+//! **Not here**: the search for the highest rate, printing (`cli::load`).
+
+mod outputs;
+mod recorder;
+pub mod report;
+mod schedule;
+pub(crate) mod timeline;
+
+use std::io;
+
+pub use self::outputs::Files;
+use self::recorder::PhaseRecorder;
+pub use self::recorder::Progress;
+use self::report::{Datagrams, Report, Silent, human, micros};
+pub use self::schedule::{Arrival, Participants, Schedule, Skew};
+use super::output_file::OutputError;
+use crate::client::cluster::{Cluster, SessionRefusals};
+use crate::client::sans_io::{Ask, Choice, Config, Counters, Event, Machine, SubmitError, Verdict};
+use crate::engine::backend::{Backend, Io as _, Received, SocketId};
+use crate::engine::clock;
+use crate::engine::net::{Coalesce, Socket, SocketError, SocketOptions};
+use crate::engine::route::Fragments;
+use crate::engine::uring::{Uring, UringConfig, UringError};
+use crate::engine::wake::Bell;
+use crate::types::{Instance, LocalTime, NodeId, Refusal, ServerId, Span, TxId};
+use crate::wire::auth::NameError;
+pub use report::HELD_BACK;
+
+/// Most requests in flight at once.
+pub const IN_FLIGHT_MAX: usize = 1 << 16;
+/// Maximum number of datagrams handled before checking for due requests again.
+const RECEIVE_BATCH: usize = 64;
+/// Requests started in one turn, so that answers are not left waiting while a backlog is worked off.
+const SUBMIT_BATCH: u32 = 1_024;
+/// Up to this rate the generator spins just before each start.
+const SPIN_RATE_MAX: f64 = 2_000.0;
+/// How early a spinning generator wakes, to cover the timer's lateness.
+const SPIN: Span = Span::micros(40);
+/// From this rate on, due requests are submitted at most once every [`PACE`], so that they share a datagram and a
+/// system call.
+const PACE_RATE_MIN: f64 = 5_000.0;
+/// See [`PACE_RATE_MIN`].
+const PACE: Span = Span::micros(64);
+/// Interval between progress reports.
+const PROGRESS: Span = Span::millis(200);
+/// Requested size of the socket buffers.
+const SOCKET_BYTES: usize = 4 << 20;
+
+/// The settings of a load run.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The cluster.
+    pub cluster: Cluster,
+    /// Sessions.
+    pub sessions: usize,
+    /// Minimum and maximum number of participants of a transaction.
+    pub participants: (usize, usize),
+    /// How many participants there are in all.
+    pub participant_space: u32,
+    /// How they are drawn.
+    pub skew: Skew,
+    /// History depth.
+    pub depth: u8,
+    /// Which server to ask first.
+    pub choice: Choice,
+    /// Requests in one datagram at most.
+    pub per_datagram: usize,
+    /// Whether datagrams to one server are coalesced on their way through the network stack.
+    pub offload: Coalesce,
+    /// How starts are spread.
+    pub arrival: Arrival,
+    /// How long to wait for a server to confirm or correct a provisional answer.
+    pub confirm_wait: Span,
+    /// Time after which a request counts as unanswered.
+    pub timeout: Span,
+    /// Seed for start times and participants; sessions and transactions are new in every run.
+    pub seed: u64,
+    /// A random number that makes this run's transaction ids unique.
+    pub run: u64,
+}
+
+/// A period of load at one rate.
+#[derive(Clone, Copy, Debug)]
+pub struct Phase {
+    /// Requests a second.
+    pub rate: f64,
+    /// Time before measuring begins.
+    pub warmup: Span,
+    /// The measured time.
+    pub duration: Span,
+}
+
+/// Why the load cannot run.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// The principal's name is invalid.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// A socket could not be created.
+    #[error(transparent)]
+    Socket(#[from] SocketError),
+    /// The ring could not be created.
+    #[error(transparent)]
+    Ring(#[from] UringError),
+    /// Another system call failed.
+    #[error("io_uring: {0}")]
+    Io(#[from] io::Error),
+    /// A file cannot be opened.
+    #[error(transparent)]
+    File(#[from] OutputError),
+    /// No session was opened in time.
+    #[error("no answer from any of {servers} in {}: are the servers running, and is the key theirs?", human(*waited))]
+    Unreachable {
+        /// The servers' addresses.
+        servers: String,
+        /// How long the generator waited.
+        waited: Span,
+    },
+    /// Sessions were refused.
+    #[error("sessions are refused: {open} of {wanted} are open; {said}{}", mend(verdict.refusal))]
+    Refused {
+        /// The latest refusal.
+        verdict: Verdict,
+        /// What each server said.
+        said: SessionRefusals,
+        /// Number of open sessions.
+        open: usize,
+        /// Number of sessions wanted.
+        wanted: usize,
+    },
+    /// A server speaks another version of the wire.
+    #[error(
+        "server {server} speaks wire version {version}, this client {}: use the client of the servers' release",
+        crate::wire::VERSION
+    )]
+    Version {
+        /// Which server.
+        server: ServerId,
+        /// Its version.
+        version: u8,
+    },
+    /// Interrupted before anything was measured.
+    #[error("interrupted before the load began")]
+    Interrupted,
+}
+
+/// What to do about refused sessions.
+const fn mend(refusal: Refusal) -> &'static str {
+    match refusal {
+        Refusal::SessionsFull => {
+            "; give fewer --clients than ledger.sessions_per_key, or wait ledger.session_ttl, 60 s if not set, for sessions \
+             of earlier runs to end"
+        }
+        Refusal::NotMember | Refusal::NoQuorum => "; the servers' logs say what they wait for",
+        _ => "",
+    }
+}
+
+/// The generator: its sockets, its sessions, its place in the plan.
+#[derive(Debug)]
+pub struct Generator {
+    plan: Plan,
+    machine: Machine,
+    backend: Ring,
+    participants: Participants,
+    ids: Vec<NodeId>,
+    transactions: u64,
+    phases: u64,
+    files: Files,
+}
+
+/// Whether due requests are still waiting to be submitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Backlog {
+    /// None are waiting.
+    None,
+    /// Some wait until an answer makes room.
+    Blocked,
+    /// Some wait for the next turn.
+    More,
+}
+
+/// The backend, with one socket for each server.
+struct Ring(Uring);
+
+impl std::fmt::Debug for Ring {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0.describe())
+    }
+}
+
+/// Ends the sessions, to make room for those of the next run.
+impl Drop for Generator {
+    fn drop(&mut self) {
+        let Self { machine, backend: Ring(backend), plan, .. } = self;
+        while let Some(server) = machine.ends_at() {
+            let (socket, address) = (SocketId::new(u16::from(server.byte())), plan.cluster.servers[server.place()]);
+            if backend.send(socket, address, &mut |buf| machine.fill_ends(buf)).is_err() {
+                break;
+            }
+        }
+        backend.flush();
+    }
+}
+
+impl Generator {
+    /// Creates the sockets, allocates memory and opens the sessions. Waits at most `patience`.
+    ///
+    /// # Errors
+    /// [`LoadError`], which says what failed and how to fix it.
+    pub fn connect(plan: Plan, files: Files, patience: Span, stop: &dyn Fn() -> bool) -> Result<Self, LoadError> {
+        Self::connect_to(Instance::NONE, plan, files, patience, stop)
+    }
+
+    /// The same, for a caller that knows the instance.
+    pub(crate) fn connect_to(
+        instance: Instance,
+        plan: Plan,
+        files: Files,
+        patience: Span,
+        stop: &dyn Fn() -> bool,
+    ) -> Result<Self, LoadError> {
+        let Cluster { servers, name, key, payload_max } = &plan.cluster;
+        let mut config = Config::new(servers.len(), name.clone(), *key, plan.run);
+        config.instance = instance;
+        config.choice = plan.choice;
+        config.sessions = plan.sessions;
+        config.in_flight_max = IN_FLIGHT_MAX;
+        config.participants_max = plan.participants.1;
+        config.payload_max = *payload_max;
+        config.requests_per_datagram = plan.per_datagram;
+        config.confirm_wait = plan.confirm_wait;
+        config.timeout = plan.timeout;
+        let options = SocketOptions {
+            receive_bytes: Some(SOCKET_BYTES),
+            send_bytes: Some(SOCKET_BYTES),
+            coalesce: plan.offload,
+            shared_port: false,
+        };
+        let bind = |local| Socket::bind_with(local, options, Fragments::LastResort, true);
+        let sockets = servers.iter().copied().map(Cluster::local_for).map(bind);
+        let sockets: Vec<Socket> = sockets.collect::<Result<_, _>>()?;
+        // Keep to one buffer's worth, as the library does with its one socket.
+        config.receive_buffer = sockets.iter().map(|socket| socket.receive_buffer().got).min().unwrap_or(SOCKET_BYTES);
+        let mut machine = Machine::new(config)?;
+        plan.cluster.measure_paths(&mut machine);
+        let uring = UringConfig { receive_buffers: 1024, send_buffers: 256, payload_max: *payload_max };
+        let mut backend = Uring::new(uring, sockets, Bell::new()?)?;
+        backend.start()?;
+        let (least, most) = plan.participants;
+        let participants = Participants::new(plan.seed, least, most, plan.participant_space, plan.skew);
+        let ids = Vec::with_capacity(most);
+        let mut generator =
+            Self { plan, machine, backend: Ring(backend), participants, ids, transactions: 0, phases: 0, files };
+        generator.open_sessions(patience, stop)?;
+        Ok(generator)
+    }
+
+    /// The client that sends the requests.
+    pub(crate) const fn machine(&self) -> &Machine {
+        &self.machine
+    }
+
+    /// Names participants that are reserved for tests from now on, instead of those from 1.
+    pub(crate) const fn use_test_ids(&mut self) {
+        self.participants.use_test_ids();
+    }
+
+    /// The output files and their errors.
+    #[must_use]
+    pub const fn files(&self) -> &Files {
+        &self.files
+    }
+
+    /// The output files, for recording further events of the run.
+    #[must_use]
+    pub const fn files_mut(&mut self) -> &mut Files {
+        &mut self.files
+    }
+
+    /// A description of the I/O backend.
+    #[must_use]
+    pub fn engine(&self) -> String {
+        self.backend.0.describe()
+    }
+
+    /// Datagrams sent and received since the start.
+    fn moved(&self) -> Datagrams {
+        let counters = self.backend.0.counters();
+        Datagrams { sent: counters.sent, received: counters.received, syscalls: counters.enters }
+    }
+
+    fn open_sessions(&mut self, patience: Span, stop: &dyn Fn() -> bool) -> Result<(), LoadError> {
+        let wanted = self.machine.sessions();
+        let give_up = clock::monotonic().plus(patience);
+        let mut version = None;
+        loop {
+            let now = self.take(&mut |_, event| {
+                if let Event::OtherVersion(server, theirs) = event {
+                    version = Some((server, theirs));
+                }
+            });
+            if let Some((server, version)) = version {
+                return Err(LoadError::Version { server, version });
+            }
+            let open = self.machine.sessions_open();
+            if open == wanted {
+                return Ok(());
+            }
+            if let Some(verdict) = self.machine.no_session().filter(|_| now > give_up) {
+                let machine = &self.machine;
+                let said = self.plan.cluster.heard(machine.open_refusals(), machine.census(), machine.instance());
+                return Err(LoadError::Refused { verdict, said, open, wanted });
+            }
+            if now > give_up {
+                let servers: Vec<String> = self.plan.cluster.servers.iter().map(ToString::to_string).collect();
+                return Err(LoadError::Unreachable { servers: servers.join(", "), waited: patience });
+            }
+            if stop() {
+                return Err(LoadError::Interrupted);
+            }
+            self.send(now);
+            self.backend.0.wait(Some(self.machine.deadline().min(now.plus(PROGRESS))));
+        }
+    }
+
+    /// Runs a phase to its end, or until `stop`, and returns its report. Calls `watch` with the progress a few times a
+    /// second.
+    ///
+    /// # Errors
+    /// [`LoadError::File`] if the trace or the log cannot be opened.
+    pub fn run(
+        &mut self,
+        phase: Phase,
+        stop: &dyn Fn() -> bool,
+        watch: &mut dyn FnMut(&Progress),
+    ) -> Result<Report, LoadError> {
+        self.phases += 1;
+        let start = clock::monotonic();
+        self.files.open(start.plus(phase.warmup))?;
+        let mut book = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files));
+        let seed = self.plan.seed.wrapping_add(self.phases);
+        let mut due = Schedule::new(seed, self.plan.arrival, phase.rate, start);
+        let mut handed_over = due.clone();
+        let pace = if phase.rate >= PACE_RATE_MIN { PACE } else { Span::default() };
+        let (mut next_progress, mut next_turn) = (start, start);
+        let before = (self.machine.counters(), self.moved());
+        loop {
+            let now = self.take(&mut |now, event| book.take(now, event));
+            let end = book.end_at(stop(), now);
+            while due.next() <= now && due.next() < end {
+                book.due(due.next());
+                due.advance();
+            }
+            let mut backlog = Backlog::None;
+            if now >= next_turn {
+                backlog = self.hand_over(now, end, &due, &mut handed_over, &mut book);
+                next_turn = now.plus(pace);
+            }
+            self.send(now);
+            book.rows(now);
+            book.servers(&self.machine, self.plan.cluster.servers.len(), now);
+            if now >= next_progress {
+                watch(&book.progress(now, self.machine.in_flight()));
+                next_progress = now.plus(PROGRESS);
+            }
+            let all = handed_over.next() >= due.next().min(end);
+            if now >= end && all && self.machine.in_flight() == 0 {
+                return Ok(self.close(book, now, end, before));
+            }
+            let start = match backlog {
+                Backlog::Blocked => LocalTime::NEVER,
+                Backlog::More => next_turn,
+                Backlog::None if handed_over.next() < end => handed_over.next().max(next_turn),
+                Backlog::None => LocalTime::NEVER,
+            };
+            self.sleep(now, start, end, next_progress, phase.rate);
+        }
+    }
+
+    /// Keeps as many requests in flight as sessions and servers allow, for `duration`. This closed loop finds the highest
+    /// rate. Its latencies count from the moment at which there was room, so they hide stalls.
+    ///
+    /// # Errors
+    /// As [`Generator::run`].
+    pub fn run_closed(&mut self, duration: Span) -> Result<Report, LoadError> {
+        let start = clock::monotonic();
+        self.files.open(start)?;
+        let phase = Phase { rate: f64::INFINITY, warmup: Span::default(), duration };
+        let mut book = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files));
+        let (end, before) = (start.plus(duration), (self.machine.counters(), self.moved()));
+        loop {
+            let now = self.take(&mut |now, event| book.take(now, event));
+            while now < end && self.submit(now, now, &mut book).is_ok() {
+                book.due(now);
+            }
+            self.send(now);
+            book.rows(now);
+            if now >= end && self.machine.in_flight() == 0 {
+                return Ok(self.close(book, now, end, before));
+            }
+            self.sleep(now, LocalTime::NEVER, end, now.plus(PROGRESS), phase.rate);
+        }
+    }
+
+    /// Ends a phase. `before` and `moved_before` are the counts at its start.
+    fn close(
+        &mut self,
+        book: PhaseRecorder,
+        now: LocalTime,
+        end: LocalTime,
+        (before, moved_before): (Counters, Datagrams),
+    ) -> Report {
+        let counters = self.machine.counters();
+        let (files, mut report) = book.close(now, end, self.plan.cluster.servers.len());
+        report.duplicates = counters.duplicates - before.duplicates;
+        report.retries = counters.retries - before.retries;
+        report.silent = Silent {
+            noticed: counters.noticed - before.noticed,
+            notice_max_ms: micros(counters.notice_longest.get()) / 1_000.0,
+        };
+        report.engine = self.engine();
+        let moved = self.moved();
+        report.datagrams = Datagrams {
+            sent: moved.sent - moved_before.sent,
+            received: moved.received - moved_before.received,
+            syscalls: moved.syscalls - moved_before.syscalls,
+        };
+        self.files = files;
+        report
+    }
+
+    /// Sleeps until there is work, or only flushes if work is due now or very soon.
+    fn sleep(&mut self, now: LocalTime, start: LocalTime, end: LocalTime, progress: LocalTime, rate: f64) {
+        let mut until = start.min(self.machine.deadline()).min(progress);
+        if now < end {
+            until = until.min(end);
+        }
+        if rate <= SPIN_RATE_MAX && start.since(now) <= SPIN {
+            return self.backend.0.flush();
+        }
+        if rate <= SPIN_RATE_MAX && start != LocalTime::NEVER {
+            until = until.min(LocalTime::new(start.get() - SPIN.get()));
+        }
+        if until <= now || self.machine.output().is_some() || self.backend.0.more() {
+            self.backend.0.flush();
+        } else {
+            self.backend.0.wait(Some(until));
+        }
+    }
+
+    /// Submits the requests that are due.
+    fn hand_over(
+        &mut self,
+        now: LocalTime,
+        end: LocalTime,
+        due: &Schedule,
+        handed_over: &mut Schedule,
+        book: &mut PhaseRecorder,
+    ) -> Backlog {
+        for _ in 0..SUBMIT_BATCH {
+            let start = handed_over.next();
+            if start >= due.next() || start >= end {
+                return Backlog::None;
+            }
+            if start.plus(self.plan.timeout) < now {
+                book.never_asked(start, now);
+                handed_over.advance();
+                continue;
+            }
+            match self.submit(now, start, book) {
+                Ok(()) => handed_over.advance(),
+                Err(SubmitError::Full) if self.machine.held_back().is_some() => {
+                    // No room can come before the next datagram, so all that is due now is held back.
+                    while handed_over.next() < due.next().min(end) {
+                        book.held_back(handed_over.next(), now);
+                        handed_over.advance();
+                    }
+                }
+                Err(SubmitError::Full | SubmitError::NoSession) => return Backlog::Blocked,
+                Err(error) => unreachable!("the plan was checked: {error}"),
+            }
+        }
+        Backlog::More
+    }
+
+    /// Submits the next transaction, which was due at `start`.
+    #[inline]
+    fn submit(&mut self, now: LocalTime, start: LocalTime, book: &mut PhaseRecorder) -> Result<(), SubmitError> {
+        if self.ids.is_empty() {
+            self.participants.draw(&mut self.ids);
+        }
+        let tx = TxId::new(((u128::from(self.plan.run) << 64) | u128::from(self.transactions)).to_be_bytes());
+        let ask = Ask { tx, participants: &self.ids, depth: self.plan.depth, user: book.mark(start) };
+        let handle = self.machine.submit(now, &ask)?;
+        book.asked(self.machine.first_server(handle), start);
+        self.transactions += 1;
+        self.ids.clear();
+        Ok(())
+    }
+
+    /// Handles received datagrams and the machine's timers. Reads the clock after each datagram has arrived, so that no
+    /// answer is dated too early.
+    fn take(&mut self, sink: &mut impl FnMut(LocalTime, Event<'_>)) -> LocalTime {
+        let Self { machine, backend: Ring(backend), plan, .. } = self;
+        backend.fetch();
+        let mut now = clock::monotonic();
+        while backend.receive(RECEIVE_BATCH, &mut |got: Received<'_>| {
+            let server = ServerId::from_place(got.socket.place());
+            if let Some(server) = server.filter(|server| plan.cluster.servers[server.place()] == got.from) {
+                now = clock::monotonic();
+                machine.receive(now, server, got.data, &mut |event| sink(now, event));
+            }
+        }) == RECEIVE_BATCH
+        {}
+        machine.tick(now, &mut |event| sink(now, event));
+        now
+    }
+
+    /// Queues all there is to send.
+    fn send(&mut self, now: LocalTime) {
+        let Self { machine, backend: Ring(backend), plan, .. } = self;
+        if std::iter::from_fn(|| backend.narrow_path(u64::MAX)).count() > 0 {
+            plan.cluster.measure_paths(machine);
+        }
+        while let Some(server) = machine.output() {
+            let address = plan.cluster.servers[server.place()];
+            let socket = SocketId::new(u16::from(server.byte()));
+            let is_alone = machine.sends_alone(server);
+            let mut fill = |buf: &mut [u8]| machine.fill(now, server, buf);
+            let sent = if is_alone {
+                backend.send_alone(socket, address, &mut fill)
+            } else {
+                backend.send(socket, address, &mut fill)
+            };
+            if sent.is_err() {
+                return;
+            }
+        }
+    }
+}

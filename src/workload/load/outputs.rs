@@ -1,0 +1,221 @@
+//! The outputs of a load run besides its report: a trace, an interval log, and the data for its pictures.
+//!
+//! **Why the load goes on.** A full disk spoils a file, not the measurement. The run stops writing that file, leaves it
+//! ending in a whole line, and reports the failure at the end ([`Files::lost`]).
+//! **Not here**: the files' formats ([`trace`], [`crate::hist`]), which files may be replaced ([`Output`]).
+
+use std::fs::File;
+use std::io;
+
+use hdrhistogram::Histogram;
+
+use super::timeline::{Count, Timeline};
+use crate::client::trace::{self, Line};
+use crate::engine::clock;
+use crate::hist::series::{Log, Point, Series};
+use crate::hist::sum;
+use crate::hist::write::Writer;
+use crate::types::{LocalTime, Span, Timestamp};
+use crate::workload::output_file::{Output, OutputError};
+
+/// A file that is opened when a run begins, and closed when a write fails.
+#[derive(Debug)]
+struct Sink<W> {
+    output: Output,
+    writer: Option<W>,
+}
+
+impl<W> Sink<W> {
+    fn open(&mut self, begin: impl FnOnce(File) -> io::Result<W>) -> Result<(), OutputError> {
+        self.writer = Some(begin(self.output.open()?).map_err(|error| self.output.failed(error))?);
+        Ok(())
+    }
+
+    fn write(&mut self, lost: &mut Vec<OutputError>, write: impl FnOnce(&mut W) -> io::Result<()>) {
+        if let Some(writer) = &mut self.writer
+            && let Err(error) = write(writer)
+        {
+            lost.push(self.output.failed(error));
+            self.writer = None;
+        }
+    }
+}
+
+/// The files of a run.
+#[derive(Debug, Default)]
+pub struct Files {
+    trace: Option<Sink<trace::Writer>>,
+    log: Option<Sink<Writer>>,
+    kept: Option<Log>,
+    /// The latest row of `kept`.
+    last_row: Option<Histogram<u64>>,
+    /// There with `kept`, once the files are open.
+    timeline: Option<Timeline>,
+    /// The log's start time on the monotonic and the wall clock; set when the files are opened.
+    base: Option<(LocalTime, Timestamp)>,
+    lost: Vec<OutputError>,
+}
+
+impl Files {
+    /// A trace, with one line a request.
+    #[must_use]
+    pub fn trace(mut self, output: Option<Output>) -> Self {
+        self.trace = output.map(|output| Sink { output, writer: None });
+        self
+    }
+
+    /// An interval log, with one row a second.
+    #[must_use]
+    pub fn log(mut self, output: Option<Output>) -> Self {
+        self.log = output.map(|output| Sink { output, writer: None });
+        self
+    }
+
+    /// Keeps in memory what the pictures of the run need.
+    #[must_use]
+    pub fn keep(mut self, wanted: bool) -> Self {
+        self.kept = wanted.then(Log::default);
+        self
+    }
+
+    /// The log kept in memory, if that was requested.
+    #[must_use]
+    pub const fn kept(&self) -> Option<&Log> {
+        self.kept.as_ref()
+    }
+
+    /// What happened when, if the log is kept in memory.
+    pub(crate) const fn timeline(&self) -> Option<&Timeline> {
+        self.timeline.as_ref()
+    }
+
+    pub(super) const fn timeline_mut(&mut self) -> Option<&mut Timeline> {
+        self.timeline.as_mut()
+    }
+
+    /// Counts a request in the timeline.
+    #[inline]
+    pub(super) fn count(&mut self, what: Count, at: LocalTime) {
+        if let Some(timeline) = &mut self.timeline {
+            timeline.count(what, at);
+        }
+    }
+
+    /// The errors of files that could not be written to the end.
+    #[must_use]
+    pub fn lost(&self) -> &[OutputError] {
+        &self.lost
+    }
+
+    /// Records an event at a wall-clock time. Ignores events before or after the run.
+    pub fn event(&mut self, at: Timestamp, text: &str) {
+        let Some((base, wall)) = self.base else { return };
+        let after = Span::new(at.get().saturating_sub(wall.get()));
+        if at < wall || base.plus(after) > clock::monotonic() {
+            return;
+        }
+        if let Some(log) = &mut self.log {
+            log.write(&mut self.lost, |writer| writer.event(after, text));
+        }
+        if let Some(kept) = &mut self.kept {
+            kept.events.push((at, text.to_owned()));
+        }
+        if let Some(timeline) = &mut self.timeline {
+            timeline.events.push((after, text.to_owned()));
+        }
+    }
+
+    /// Opens the files unless they are open already; the log's time begins at `base`.
+    pub(super) fn open(&mut self, base: LocalTime) -> Result<(), OutputError> {
+        if self.base.is_some() {
+            return Ok(());
+        }
+        let (now, wall) = (clock::monotonic(), clock::realtime());
+        let ahead = base.since(now).get();
+        let wall = Timestamp::new((wall.get() + ahead).saturating_sub(now.since(base).get()));
+        self.base = Some((base, wall));
+        self.timeline = self.kept.is_some().then(|| Timeline::new(base));
+        if let Some(trace) = &mut self.trace {
+            trace.open(|file| Ok(trace::Writer::begin(file)))?;
+        }
+        self.log.as_mut().map_or(Ok(()), |log| log.open(|file| Writer::begin(file, wall)))
+    }
+
+    /// Whether a trace is being written.
+    pub(super) fn is_traced(&self) -> bool {
+        self.trace.as_ref().is_some_and(|trace| trace.writer.is_some())
+    }
+
+    /// Writes the trace line of a finished request.
+    pub(super) fn line(&mut self, line: &Line) {
+        if let Some(trace) = &mut self.trace {
+            trace.write(&mut self.lost, |writer| writer.push(line));
+        }
+    }
+
+    /// Flushes the trace to the kernel, so that readers see it during the run.
+    pub(super) fn flush(&mut self) {
+        if let Some(trace) = &mut self.trace {
+            trace.write(&mut self.lost, trace::Writer::flush);
+        }
+    }
+
+    /// Whether anything takes the log's rows.
+    pub(super) const fn is_logged(&self) -> bool {
+        self.log.is_some() || self.kept.is_some()
+    }
+
+    /// Writes the log's row for one second.
+    pub(super) fn row(&mut self, from: LocalTime, length: Span, recorded: &Histogram<u64>) {
+        let Self { log, kept, last_row, base, lost, .. } = self;
+        let Some((base, wall)) = *base else { return };
+        let start = from.since(base);
+        if let Some(log) = log {
+            log.write(lost, |writer| writer.row(None, start, length, recorded));
+        }
+        if let Some(kept) = kept {
+            if kept.series.is_empty() {
+                kept.series.push(Series { tag: None, total: sum(), points: Vec::new() });
+            }
+            let series = &mut kept.series[0];
+            series.add(start, Timestamp::new(wall.get() + start.get()), length, recorded);
+            let last_row = last_row.get_or_insert_with(sum);
+            // The percentiles of a few last answers would jump in the picture, so they join the second before them.
+            let joins = |[before, last]: &[Point; 2]| {
+                before.start.get() + before.length.get() == last.start.get() && last.length < before.length
+            };
+            let joined = series.points.last_chunk().copied().filter(joins);
+            if joined.is_none() {
+                last_row.reset();
+            }
+            last_row.add(recorded).expect("a histogram that resizes takes any value");
+            if let Some([before, _]) = joined {
+                let mut both = Series { tag: None, total: sum(), points: Vec::new() };
+                both.add(before.start, before.at, Span::new(before.length.get() + length.get()), last_row);
+                series.points.splice(series.points.len() - 2.., both.points);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hist::histogram;
+
+    #[test]
+    fn last_partial_second_joins_the_one_before_it() {
+        let (mut files, base) = (Files::default().keep(true), clock::monotonic());
+        files.open(base).unwrap();
+        for (start_ms, length_ms, count, ns) in [(0, 1_000, 500, 9), (1_000, 1_000, 500, 100), (2_000, 3, 1, 1_000)] {
+            let mut row = histogram();
+            row.record_n(ns * 1_000, count).unwrap();
+            files.row(base.plus(Span::millis(start_ms)), Span::millis(length_ms), &row);
+        }
+        let series = &files.kept().unwrap().series[0];
+        let points: Vec<_> =
+            series.points.iter().map(|point| (point.length, point.count, point.p99() / 1_000)).collect();
+        assert_eq!(points, [(Span::secs(1), 500, 9), (Span::millis(1_003), 501, 100)]);
+        assert_eq!(series.total.len(), 1_001);
+    }
+}

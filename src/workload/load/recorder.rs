@@ -1,0 +1,244 @@
+//! Records each request of a phase once: always in the trace, and in the figures if it was due in the measured time.
+//!
+//! **Not here**: figures ([`crate::workload::load::report`]), files ([`Files`]).
+
+use hdrhistogram::Histogram;
+
+use super::report::{Recorder, Report, Times};
+use super::timeline::Count;
+use super::{Files, Phase};
+use crate::client::sans_io::{Completion, End, Event, Machine};
+use crate::client::trace::{Line, Outcome};
+use crate::hist::histogram;
+use crate::types::{LocalTime, ServerId, Span};
+
+/// Longest row of the log.
+const ROW: Span = Span::millis(1_000);
+/// Flag in a request's mark, beside its intended start: the request was due in the measured time.
+const MEASURED: u64 = 1 << 63;
+
+/// The progress of a phase, for display.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// Time since the phase started.
+    pub elapsed: Span,
+    /// Planned length: warm-up plus measured time.
+    pub planned: Span,
+    /// Requests due in the measured time so far.
+    pub offered: u64,
+    /// How many of those were ordered.
+    pub ordered: u64,
+    /// How many of those were refused or unanswered.
+    pub failed: u64,
+    /// Requests in flight.
+    pub in_flight: usize,
+    /// 99th percentile of the latency so far.
+    pub latency_p99: Span,
+    /// Requests a second that are offered.
+    pub rate: f64,
+}
+
+pub(super) struct PhaseRecorder {
+    phase: Phase,
+    start: LocalTime,
+    /// When the measured time begins, and when it is to end.
+    measured: (LocalTime, LocalTime),
+    /// When the phase was stopped early, if it was.
+    stopped: Option<LocalTime>,
+    recorder: Recorder,
+    last_answer: LocalTime,
+    row: Histogram<u64>,
+    row_start: LocalTime,
+    line: Line,
+    files: Files,
+    flush_at: LocalTime,
+}
+
+impl PhaseRecorder {
+    pub(super) fn new(phase: Phase, start: LocalTime, files: Files) -> Self {
+        let from = start.plus(phase.warmup);
+        Self {
+            phase,
+            start,
+            measured: (from, from.plus(phase.duration)),
+            stopped: None,
+            recorder: Recorder::new(),
+            last_answer: from,
+            row: histogram(),
+            row_start: from,
+            line: Line::default(),
+            files,
+            flush_at: start.plus(ROW),
+        }
+    }
+
+    /// When no more requests start: the end of the measured time, or now if `stop`.
+    pub(super) fn end_at(&mut self, stop: bool, now: LocalTime) -> LocalTime {
+        if stop && self.stopped.is_none() && now < self.measured.1 {
+            self.stopped = Some(now);
+        }
+        self.stopped.unwrap_or(self.measured.1)
+    }
+
+    /// The mark of a request due at `start`.
+    pub(super) fn mark(&self, start: LocalTime) -> u64 {
+        if start < self.measured.0 { start.get() } else { start.get() | MEASURED }
+    }
+
+    /// Counts a request that became due.
+    pub(super) fn due(&mut self, start: LocalTime) {
+        self.files.count(Count::Offered, start);
+        if start >= self.measured.0 {
+            self.recorder.due(start);
+        }
+    }
+
+    /// Counts a request that was submitted.
+    pub(super) fn asked(&mut self, server: ServerId, start: LocalTime) {
+        if start >= self.measured.0 {
+            self.recorder.asked(server, start);
+        }
+    }
+
+    /// Counts a request that timed out before it could be submitted.
+    pub(super) fn never_asked(&mut self, start: LocalTime, now: LocalTime) {
+        self.files.count(Count::NeverSent, start);
+        if start >= self.measured.0 {
+            self.recorder.never_asked(now);
+        }
+    }
+
+    /// Counts a request that was dropped because the servers accepted no more when it was due.
+    pub(super) fn held_back(&mut self, start: LocalTime, now: LocalTime) {
+        self.files.count(Count::Refused, start);
+        if start >= self.measured.0 {
+            self.recorder.held_back(now);
+        }
+    }
+
+    /// Notes which of the servers the client avoids.
+    pub(super) fn servers(&mut self, machine: &Machine, servers: usize, now: LocalTime) {
+        if let Some(timeline) = self.files.timeline_mut() {
+            for server in (0..servers).filter_map(ServerId::from_place) {
+                timeline.server(server, machine.peer(server).silent, now);
+            }
+        }
+    }
+
+    pub(super) fn take(&mut self, now: LocalTime, event: Event<'_>) {
+        match event {
+            Event::Done(done) => self.done(now, &done),
+            Event::Provisional(done) => self.told(now, &done),
+            Event::InstanceChanged { .. } => self.recorder.forget_numbers(),
+            Event::OtherVersion(..) => {}
+        }
+    }
+
+    /// Records a provisional answer, which ends the user's wait.
+    fn told(&mut self, now: LocalTime, done: &Completion<'_>) {
+        let due = LocalTime::new(done.user & !MEASURED);
+        if done.user & MEASURED != 0 {
+            self.recorder.sent(due, done.sent);
+            self.answered(now, due);
+            self.recorder.provisional(done.server, Times { due, sent: done.sent, done: now });
+        }
+    }
+
+    fn answered(&mut self, now: LocalTime, due: LocalTime) {
+        self.last_answer = now;
+        if self.files.is_logged() {
+            self.row.saturating_record(now.since(due).get());
+        }
+    }
+
+    fn done(&mut self, now: LocalTime, done: &Completion<'_>) {
+        let due = LocalTime::new(done.user & !MEASURED);
+        if let End::Ordered(view) = done.end {
+            self.recorder.number(view.head().order);
+        }
+        match done.end.outcome() {
+            Outcome::Ordered => self.files.count(Count::Ordered, now),
+            Outcome::Refused(_) => self.files.count(Count::Refused, due),
+            Outcome::Unanswered if done.sent == LocalTime::NEVER => self.files.count(Count::NeverSent, due),
+            Outcome::Unanswered => self.files.count(Count::Unanswered, due),
+        }
+        if done.user & MEASURED != 0 {
+            self.record(now, due, done);
+        }
+        if self.files.is_traced() {
+            done.describe(&mut self.line, now);
+            self.line.warmup = done.user & MEASURED == 0;
+            self.files.line(&self.line);
+        }
+    }
+
+    fn record(&mut self, now: LocalTime, due: LocalTime, done: &Completion<'_>) {
+        if let Some(early) = done.early {
+            return self.recorder.settled(done.end.outcome(), early.proof);
+        }
+        if done.sent != LocalTime::NEVER {
+            self.recorder.sent(due, done.sent);
+        }
+        match done.end.outcome() {
+            Outcome::Ordered => {
+                self.answered(now, due);
+                self.recorder.ordered(done.server, Times { due, sent: done.sent, done: now });
+            }
+            Outcome::Refused(refusal) => self.recorder.refused(done.server, refusal, now),
+            Outcome::Unanswered => {
+                self.recorder.unanswered(done.server, now);
+                if done.sent == LocalTime::NEVER {
+                    self.recorder.never_sent();
+                }
+                done.said.into_iter().for_each(|refusal| self.recorder.said(refusal));
+            }
+        }
+    }
+
+    /// Writes the completed rows of the log. Flushes the trace first, so that a reader of a row finds its requests
+    /// there.
+    pub(super) fn rows(&mut self, now: LocalTime) {
+        let is_complete = now >= self.row_start.plus(ROW);
+        if is_complete || now >= self.flush_at {
+            self.files.flush();
+            self.flush_at = now.plus(ROW);
+        }
+        while now >= self.row_start.plus(ROW) {
+            self.write_row(ROW);
+        }
+    }
+
+    fn write_row(&mut self, length: Span) {
+        self.files.row(self.row_start, length, &self.row);
+        self.row_start = self.row_start.plus(length);
+        self.row.reset();
+    }
+
+    pub(super) fn progress(&self, now: LocalTime, in_flight: usize) -> Progress {
+        Progress {
+            elapsed: now.since(self.start),
+            planned: Span::new(self.phase.warmup.get() + self.phase.duration.get()),
+            offered: self.recorder.offered_so_far(),
+            ordered: self.recorder.ordered_so_far(),
+            failed: self.recorder.failed_so_far(),
+            in_flight,
+            latency_p99: self.recorder.latency_p99(),
+            rate: self.phase.rate,
+        }
+    }
+
+    /// Writes the last row, flushes the files and builds the report. The measured time extends to the last answer if
+    /// that came later, so that a backlog worked off after the end does not inflate the throughput.
+    pub(super) fn close(mut self, now: LocalTime, end: LocalTime, servers: usize) -> (Files, Report) {
+        if now > self.row_start && !self.row.is_empty() {
+            self.write_row(now.since(self.row_start));
+        }
+        if let Some(timeline) = self.files.timeline_mut() {
+            timeline.offered_until(end);
+        }
+        let measured = end.max(self.last_answer).since(self.measured.0);
+        let report = self.recorder.report(now, measured, servers);
+        self.files.flush();
+        (self.files, report)
+    }
+}

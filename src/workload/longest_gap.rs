@@ -1,0 +1,117 @@
+//! Finds the longest gap between answers in a trace, around the moment at which the servers were disturbed.
+//!
+//! **Why from the trace.** A report's longest gap covers the whole run, but the cost of a crash is the gap at the
+//! crash.
+//! **Invariants**: a gap counts only while some request is in flight, as in a report. A provisional answer ends a gap,
+//! because its user stops waiting.
+//! **Not here**: judging the result (`cli`, the benchmarks).
+use crate::client::trace::Line;
+use crate::types::{LocalTime, Span};
+
+/// A gap that begins later than this after a loss has another cause.
+const COST: Span = Span::secs(1);
+
+/// The longest gaps that the loss of a server cost, for clients of the others and for its own.
+#[derive(Clone, Copy, Debug)]
+pub struct Stalls {
+    /// For clients of the other servers.
+    pub others: Span,
+    /// For clients of the lost server, which had to ask another.
+    pub own: Span,
+}
+
+/// The gaps caused by the loss of `server` at `at`: those that ended after it, and began at most a second later.
+#[must_use]
+pub fn of_loss(lines: &[Line], server: u8, at: LocalTime) -> Stalls {
+    let gap = |own: bool| {
+        let lines = lines.iter().filter(|line| (line.server == server) == own);
+        longest_gap(lines, at.get(), at.plus(COST).get())
+    };
+    Stalls { others: gap(false), own: gap(true) }
+}
+
+/// The longest time during which some of `lines` waited and none got a place. Counts only gaps that ended after
+/// `from_ns` and began before `until_ns`. Times are those of the lines: `CLOCK_MONOTONIC`.
+#[must_use]
+fn longest_gap<'a>(lines: impl IntoIterator<Item = &'a Line>, from_ns: u64, until_ns: u64) -> Span {
+    // For each line: when it was sent, when its wait ended, and whether an answer ended it.
+    let wait = |line: &Line| {
+        let answered = line.answered_ns();
+        (line.sent_ns, answered.unwrap_or(line.done_ns), answered.is_some())
+    };
+    let mut lines: Vec<_> = lines.into_iter().map(wait).filter(|(sent, ended, _)| sent <= ended).collect();
+    lines.sort_unstable_by_key(|(_, ended, _)| *ended);
+    // For each index: the earliest send time of this line and all that end later.
+    let mut waits: Vec<u64> = lines.iter().map(|(sent, ..)| *sent).collect();
+    for at in (1..waits.len()).rev() {
+        waits[at - 1] = waits[at - 1].min(waits[at]);
+    }
+    let (mut longest, mut answered) = (0, 0);
+    for ((_, ended, is_answer), waits) in lines.into_iter().zip(waits) {
+        let began = waits.max(answered);
+        if ended > from_ns && began < until_ns {
+            longest = longest.max(ended.saturating_sub(began));
+        }
+        if is_answer {
+            answered = ended;
+        }
+    }
+    Span::new(longest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::trace::Outcome;
+
+    fn line(sent_ns: u64, done_ns: u64, outcome: Outcome) -> Line {
+        Line { sent_ns, done_ns, outcome, ..Line::default() }
+    }
+
+    fn gap(lines: &[Line], from: u64, until: u64) -> u64 {
+        longest_gap(lines, from, until).get()
+    }
+
+    #[test]
+    fn gap_is_between_answers_and_counts_only_while_something_waits() {
+        let done = Outcome::Ordered;
+        // Answers at 10, 20, 75 (asked at 25), then nothing asked until 500.
+        let lines = [line(0, 10, done), line(25, 75, done), line(5, 20, done), line(500, 510, done)];
+        assert_eq!(gap(&lines, 0, 1_000), 50);
+        // One that waits all the time: the gap is from answer to answer.
+        let held = [line(0, 10, done), line(5, 20, done), line(25, 75, done), line(12, 510, done)];
+        assert_eq!(gap(&held, 0, 1_000), 435);
+    }
+
+    #[test]
+    fn gaps_that_ended_before_or_began_after_are_others() {
+        let done = Outcome::Ordered;
+        let lines = [line(0, 100, done), line(90, 130, done), line(120, 190, done), line(185, 400, done)];
+        assert_eq!(gap(&lines, 0, 1_000), 210);
+        assert_eq!(gap(&lines, 100, 190), 60, "of 100 to 130 and 130 to 190; 190 to 400 began too late");
+        assert_eq!(gap(&lines, 400, 1_000), 0);
+    }
+
+    #[test]
+    fn loss_costs_its_own_clients_and_those_of_others_apart() {
+        let of = |server, sent_ns, done_ns| Line { server, ..line(sent_ns, done_ns, Outcome::Ordered) };
+        let lines = [of(1, 0, 10), of(2, 0, 10), of(2, 5, 30), of(1, 5, 90), of(2, 25, 40)];
+        let Stalls { others, own } = of_loss(&lines, 1, LocalTime::new(20));
+        assert_eq!((others.get(), own.get()), (20, 80));
+    }
+
+    #[test]
+    fn place_told_before_it_is_certain_ends_a_gap() {
+        let told = Line { told_ns: Some(30), ..line(5, 90, Outcome::Ordered) };
+        let lines = [line(0, 10, Outcome::Ordered), told, line(60, 95, Outcome::Ordered)];
+        assert_eq!(gap(&lines, 0, 1_000), 35);
+    }
+
+    #[test]
+    fn who_gives_up_ends_a_gap_and_is_no_answer() {
+        let lines = [line(0, 10, Outcome::Ordered), line(5, 40, Outcome::Unanswered), line(6, 100, Outcome::Ordered)];
+        assert_eq!(gap(&lines, 0, 1_000), 90);
+        assert_eq!(gap(&lines[..2], 0, 1_000), 30);
+        assert_eq!(gap(&[], 0, 1_000), 0);
+    }
+}

@@ -1,0 +1,387 @@
+//! What traces must satisfy together: the contract with a user, checked from the answers alone.
+//!
+//! Each [`Kind`] is one promise. The order is rebuilt from the answered lines; everything else follows from it.
+//!
+//! **Why with holes.** An unanswered request may have got a number. So missing numbers are a contradiction only if
+//! there are more of them than unanswered requests; the same holds in a participant's sequence. A history may name an
+//! unanswered transaction, but no unknown one. Numbers before the first one seen belong to earlier runs: they are
+//! counted, not checked, unless [`Options::from`] says that the traces begin at a given number.
+//! **Other clients.** Their requests leave the same holes as a number that was skipped, and often nothing in a trace
+//! tells the two apart. [`check`] takes the traces for all there is. `check_among` can instead count such findings as
+//! [`Report::unchecked`]. What no further request could explain stays a contradiction, and so do holes that the traces'
+//! own missing lines account for: a session numbers its requests without gaps.
+//! **Provisional answers.** An answer that never became certain (`insurance.mode = deadline`) proves nothing: its line
+//! counts as unanswered.
+//! **Why equal timestamps pass.** Two servers may stamp the same nanosecond; the order is by (timestamp, server), so as
+//! many equal ones in a row as there are servers are right, and they never fall.
+//! **Invariants.** Sound: a trace of a correct cluster, whole, is never rejected, whatever was lost or retried.
+//! **Why rounded timestamps pass.** They are greater than 2^53, and programs that know only floating-point numbers, such as `jq` 1.6
+//! and JavaScript, round them when they pass a trace on. Rounding never turns an order round, so that is still checked.
+//! **Limits.** All contradictions are counted; the first [`SHOWN_MAX`] of each kind are kept.
+//! **Not here**: reading lines ([`crate::client::trace`]), printing (`cli::verify`).
+
+mod parallel_read;
+mod sequences;
+mod table;
+mod total_order;
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+pub use self::table::Trace;
+use self::table::{End, LineIndex, Lines};
+use crate::client::trace::{Outcome, ReadError};
+use crate::types::{Instance, OrderNo, TxId};
+
+/// Contradictions of one kind that are kept with their lines; more are only counted.
+pub const SHOWN_MAX: u64 = 20;
+
+/// Maximum number of (instance, trace) pairs kept; further ones show only in [`Report::contradiction_counts`].
+pub const INSTANCES_MAX: usize = 32;
+
+/// Facts that the caller knows and the traces do not show.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// The number the traces begin at: all from here on must be there. `None`: the smallest seen.
+    pub from: Option<OrderNo>,
+    /// The traces come from different hosts: times are compared within each only.
+    pub clock_per_trace: bool,
+    /// The minimum number of records that the servers retain. A history may end early if its next entry is further than
+    /// this behind the last number. `None`: no history may end early.
+    pub retained: Option<u64>,
+}
+
+/// What the caller knows of clients whose traces are not given.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Others {
+    /// There were none: every hole is a contradiction.
+    #[default]
+    None,
+    /// There may have been some: a hole is no contradiction, and prevents a proof.
+    Unknown,
+    /// There were some: holes are expected.
+    Expected,
+}
+
+/// The kind of a contradiction: which guarantee was broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    /// The traces contain two instances: the numbering restarted.
+    Instance,
+    /// A request with two transactions, two sets of participants, or two numbers.
+    RequestTwice,
+    /// A transaction with two numbers.
+    TxTwice,
+    /// A number with two transactions, or zero.
+    NumberTwice,
+    /// More numbers missing than there are unanswered requests.
+    NumberHole,
+    /// Two answers for one transaction differ in time stamp, participants or sequence numbers.
+    AnswerDiffers,
+    /// An answer has no participants, too many, a duplicate, or others than requested.
+    Participants,
+    /// A participant's sequence number with two transactions, or zero.
+    SequenceTwice,
+    /// A participant's sequence falls while the order rises.
+    SequenceFalls,
+    /// More numbers of a participant missing than unanswered requests can have taken.
+    SequenceHole,
+    /// A history is not as long as min(depth, sequence - 1).
+    HistoryLength,
+    /// A history does not say what the order says.
+    HistoryWrong,
+    /// A history names a transaction that cannot have been ordered: it was refused, or is in no line.
+    HistoryUnknown,
+    /// A later transaction has an earlier timestamp, or more share one than there can be servers.
+    Timestamp,
+    /// A transaction was answered before another was sent, yet comes after it in the order.
+    RealTime,
+    /// A request ended before it was sent.
+    Backwards,
+}
+
+/// One broken promise.
+#[derive(Clone, Debug, Serialize)]
+pub struct Contradiction {
+    /// Which promise.
+    pub kind: Kind,
+    /// What is wrong, in words.
+    pub what: String,
+    /// The lines that show it, each as `file:line: text`.
+    pub lines: Vec<String>,
+}
+
+/// What the traces hold, and what is wrong with them.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Report {
+    /// Lines in all.
+    pub lines: u64,
+    /// Lines with a number.
+    pub ordered: u64,
+    /// Lines without an answer.
+    pub unanswered: u64,
+    /// Lines refused, by reason.
+    pub refused: BTreeMap<&'static str, u64>,
+    /// Lines whose provisional place never became certain; they also count as unanswered.
+    pub provisional: u64,
+    /// The number the traces are judged from; numbers before it belong to earlier runs.
+    pub order_first: u64,
+    /// The largest number seen.
+    pub order_last: u64,
+    /// Numbers between `order_first` and `order_last` that no line has.
+    pub holes: u64,
+    /// Different participants in the answers.
+    pub participants: u64,
+    /// History entries compared with the order.
+    pub history_entries: u64,
+    /// A trace of the same period seems to be missing: numbers are missing that may be another client's, or histories
+    /// name transactions at them that are in no line.
+    pub seems_incomplete: bool,
+    /// Requests that the traces' own sessions made, as their later request numbers show, and that are in no line.
+    /// Counted only if numbers are missing that unanswered requests do not explain.
+    pub lines_missing: u64,
+    /// Findings that the requests of other clients would explain, by the kind that they have if there were none.
+    pub unchecked: BTreeMap<Kind, u64>,
+    /// The first [`INSTANCES_MAX`] pairs of instance and trace. Numbers of different instances cannot be compared.
+    #[serde(skip)]
+    pub instances: Vec<(Instance, String)>,
+    /// Traces whose timestamps another program has rounded.
+    pub rounded: Vec<String>,
+    /// Traces whose last line was cut short.
+    pub cut: Vec<String>,
+    /// How many contradictions, by kind.
+    pub contradiction_counts: BTreeMap<Kind, u64>,
+    /// The first [`SHOWN_MAX`] of each kind.
+    pub contradictions: Vec<Contradiction>,
+}
+
+impl Report {
+    /// True if nothing contradicts.
+    #[must_use]
+    pub fn verified(&self) -> bool {
+        self.contradiction_counts.is_empty()
+    }
+
+    /// All contradictions, shown or not.
+    #[must_use]
+    pub fn contradictions_total(&self) -> u64 {
+        self.contradiction_counts.values().sum()
+    }
+}
+
+/// Checks traces taken together.
+///
+/// # Errors
+/// If a trace cannot be read, or has a line that is no trace line.
+pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
+    check_among(traces, options, Others::None)
+}
+
+/// Checks traces of a cluster that may have had other clients.
+pub(crate) fn check_among(traces: &[Trace], options: Options, others: Others) -> Result<Report, ReadError> {
+    let mut report = Report::default();
+    let (mut first, mut rounded) = (None, vec![(0_usize, true); traces.len()]);
+    let mut instances: Vec<(Instance, u16)> = Vec::new();
+    let mut lines = Lines::read(traces, &mut |lines, at, line| {
+        report.lines += 1;
+        let here = (line.instance, lines.entry(at).trace);
+        if line.instance != Instance::NONE && instances.len() < INSTANCES_MAX && !instances.contains(&here) {
+            instances.push(here);
+        }
+        match line.certain() {
+            Outcome::Ordered => report.ordered += 1,
+            Outcome::Unanswered => report.unanswered += 1,
+            Outcome::Refused(refusal) => *report.refused.entry(refusal.name()).or_default() += 1,
+        }
+        report.provisional += u64::from(line.provisional);
+        if line.certain() == Outcome::Ordered {
+            let (seen, all) = &mut rounded[usize::from(lines.entry(at).trace)];
+            *seen += 1;
+            *all = *all && total_order::looks_rounded(line.ts.get());
+        }
+        total_order::line(&mut Judge { lines, report: &mut report, others }, at, line, &mut first);
+    })?;
+    // Fewer lines may look rounded by chance, and are too few to break the limit on equal time stamps.
+    let rounded = traces.iter().zip(rounded).filter(|(_, (seen, all))| *all && *seen > crate::types::SERVERS_MAX);
+    report.rounded = rounded.map(|(trace, _)| trace.name().to_owned()).collect();
+    let named = |(instance, trace): (Instance, u16)| (instance, traces[usize::from(trace)].name().to_owned());
+    report.instances = instances.into_iter().map(named).collect();
+    report.cut = std::mem::take(&mut lines.cut);
+    lines.share_times(options.clock_per_trace);
+    let judge = &mut Judge { lines: &lines, report: &mut report, others };
+    let index = Index::build(judge, options);
+    total_order::requests(judge);
+    total_order::dense(judge, &index);
+    total_order::timestamps(judge, &index);
+    total_order::real_time(judge, &index, options);
+    sequences::check(judge, &index)?;
+    let counts = &report.contradiction_counts;
+    report.seems_incomplete = report.unchecked.contains_key(&Kind::NumberHole)
+        || (counts.contains_key(&Kind::NumberHole) && counts.contains_key(&Kind::HistoryUnknown));
+    Ok(report)
+}
+
+/// The lines, and the report being built.
+struct Judge<'a> {
+    lines: &'a Lines<'a>,
+    report: &'a mut Report,
+    others: Others,
+}
+
+impl Judge<'_> {
+    /// Notes what is a contradiction only if there were no other clients.
+    fn against_if_alone(&mut self, kind: Kind, lines: &[LineIndex], what: impl FnOnce() -> String) {
+        if self.others == Others::None {
+            self.against(kind, lines, what);
+        } else {
+            *self.report.unchecked.entry(kind).or_default() += 1;
+        }
+    }
+
+    /// Notes a contradiction; its text is made only if it will be shown.
+    fn against(&mut self, kind: Kind, lines: &[LineIndex], what: impl FnOnce() -> String) {
+        let count = self.report.contradiction_counts.entry(kind).or_default();
+        *count += 1;
+        if *count <= SHOWN_MAX {
+            let lines = lines.iter().map(|at| self.lines.text(*at)).collect();
+            self.report.contradictions.push(Contradiction { kind, what: what(), lines });
+        }
+    }
+}
+
+/// What the lines say of a transaction.
+#[derive(Clone, Copy)]
+struct Known {
+    /// A line with a number.
+    placed: Option<LineIndex>,
+    /// A line without an answer.
+    unanswered: Option<LineIndex>,
+    /// Any line.
+    any: LineIndex,
+}
+
+impl Known {
+    fn of(lines: &Lines<'_>, tx: TxId) -> Option<Self> {
+        let mut known = None;
+        for at in lines.of_tx(tx) {
+            let known = known.get_or_insert(Self { placed: None, unanswered: None, any: at });
+            match lines.entry(at).end {
+                End::Ordered => known.placed = Some(known.placed.map_or(at, |first| first.min(at))),
+                End::Unanswered => known.unanswered = Some(at),
+                End::Refused => {}
+            }
+        }
+        known
+    }
+}
+
+/// The order, rebuilt.
+struct Index {
+    /// The first line with each order number, sorted by number.
+    order: Vec<LineIndex>,
+    /// Numbers before it are not judged.
+    from: u64,
+    /// Number of unanswered transactions, which may have an unreported number.
+    may_be_placed: u64,
+    /// Numbers before it may have left retention.
+    retained_from: u64,
+}
+
+impl Index {
+    fn build(judge: &mut Judge<'_>, options: Options) -> Self {
+        let lines = judge.lines;
+        let number = |at: LineIndex| lines.entry(at).order;
+        let mut may_be_placed = 0;
+        for first in lines.txs() {
+            if lines.is_alone(first) {
+                may_be_placed += u64::from(lines.entry(first).end == End::Unanswered);
+                continue;
+            }
+            let tx = lines.entry(first).tx;
+            let Some(known) = Known::of(lines, tx) else { continue };
+            may_be_placed += u64::from(known.placed.is_none() && known.unanswered.is_some());
+            let Some(placed) = known.placed else { continue };
+            let is_other = |at: &LineIndex| lines.entry(*at).end == End::Ordered && number(*at) != number(placed);
+            for at in lines.of_tx(tx).filter(is_other) {
+                judge.against(Kind::TxTwice, &[placed, at], || {
+                    format!("transaction {tx} has the numbers {} and {}", number(placed), number(at))
+                });
+            }
+        }
+        let mut order: Vec<LineIndex> = lines.all().filter(|at| lines.entry(*at).end == End::Ordered).collect();
+        order.sort_unstable_by_key(|at| (number(*at), *at));
+        order.dedup_by(|again, first| {
+            let is_same = number(*again) == number(*first);
+            if is_same {
+                total_order::same_number(judge, *first, *again);
+            }
+            is_same
+        });
+        let smallest = order.first().map_or(1, |at| number(*at));
+        let last = order.last().map_or(0, |at| number(*at));
+        let from = options.from.map_or(smallest, |from| from.get().min(smallest));
+        (judge.report.order_first, judge.report.order_last) = (from, last);
+        let retained_from = options.retained.map_or(0, |kept| last.saturating_sub(kept) + 1);
+        Self { order, from, may_be_placed, retained_from }
+    }
+
+    /// How many numbers are missing between `from` and the number at `position`.
+    fn holes_before(&self, lines: &Lines<'_>, position: usize) -> u64 {
+        let known = u64::try_from(position).unwrap_or(u64::MAX);
+        lines.entry(self.order[position]).order.saturating_sub(self.from).saturating_sub(known)
+    }
+
+    /// Where a number is in the order.
+    fn position(&self, lines: &Lines<'_>, order: u64) -> Option<usize> {
+        let number = |at: usize| lines.entry(self.order[at]).order;
+        // Where it is if nothing is missing before it.
+        let guess = usize::try_from(order.saturating_sub(self.from)).unwrap_or(usize::MAX);
+        let found = first_not(self.order.len(), guess, |at| number(at) < order);
+        Some(found).filter(|at| *at < self.order.len() && number(*at) == order)
+    }
+}
+
+/// Finds the first index below `len` for which `is_before` is false; it must be true for a prefix only. Fast if the
+/// result is near `guess`.
+fn first_not(len: usize, guess: usize, is_before: impl Fn(usize) -> bool) -> usize {
+    let (guess, mut step) = (guess.min(len), 1);
+    let (mut low, mut high);
+    if guess < len && is_before(guess) {
+        low = guess + 1;
+        while low + step < len && is_before(low + step) {
+            low += step + 1;
+            step *= 2;
+        }
+        high = len.min(low + step);
+    } else {
+        high = guess;
+        while high >= step && !is_before(high - step) {
+            high -= step;
+            step *= 2;
+        }
+        low = (high + 1).saturating_sub(step);
+    }
+    while low < high {
+        let middle = low + (high - low) / 2;
+        if is_before(middle) { low = middle + 1 } else { high = middle }
+    }
+    low
+}
+
+#[cfg(test)]
+mod tests {
+    use super::first_not;
+
+    #[test]
+    fn place_is_found_from_every_guess() {
+        for len in 0..40 {
+            for place in 0..=len {
+                for guess in 0..=len + 2 {
+                    assert_eq!(first_not(len, guess, |at| at < place), place, "{len} places, guess {guess}");
+                }
+            }
+        }
+    }
+}

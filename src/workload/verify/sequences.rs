@@ -1,0 +1,329 @@
+//! What each participant sees of the order: its sequence, and the histories that let it apply in sequence.
+//!
+//! **Why walk.** A participant's transactions are sorted by number, so a history is a walk backwards from its own
+//! place; nothing is looked up for the entries that are known.
+//! **Not here**: the order itself ([`super::total_order`]).
+
+use hashbrown::HashMap;
+
+use super::{End, Index, Judge, Kind, Known, LineIndex, Lines, first_not};
+use crate::client::trace::{Earlier, Line, Outcome, Part, ReadError};
+use crate::types::{NodeId, TxId};
+
+/// A participant's transaction.
+#[derive(Clone, Copy)]
+struct Row {
+    /// Position in [`Index::order`].
+    position: u32,
+    /// Its sequence number minus the participant's smallest; saturates at 32 bits.
+    step: u32,
+}
+
+/// The transactions of one participant, in their order.
+#[derive(Clone, Copy, Default)]
+struct ParticipantRows<'a> {
+    rows: &'a [Row],
+    smallest: u64,
+}
+
+impl ParticipantRows<'_> {
+    fn seq(&self, row: Row) -> u64 {
+        self.smallest.saturating_add(u64::from(row.step))
+    }
+}
+
+/// The transactions of all participants.
+struct Participants {
+    rows: Vec<Row>,
+    /// For each participant: where its rows begin and end, and its smallest sequence number.
+    of: HashMap<NodeId, (u32, u32, u64)>,
+}
+
+impl Participants {
+    fn new(lines: &Lines<'_>, index: &Index) -> Self {
+        let mut of: HashMap<NodeId, (u32, u32, u64)> = HashMap::new();
+        let parts = |at: LineIndex| lines.ids(at).iter().zip(lines.seqs(at));
+        for (id, seq) in index.order.iter().flat_map(|at| parts(*at)) {
+            let (_, count, smallest) = of.entry(*id).or_insert((0, 0, u64::MAX));
+            *count += 1;
+            *smallest = seq.get().min(*smallest);
+        }
+        let mut start = 0;
+        for (from, to, _) in of.values_mut() {
+            let count = *to;
+            (*from, *to) = (start, start);
+            start += count;
+        }
+        let mut rows = vec![Row { position: 0, step: 0 }; start as usize];
+        for (position, at) in (0_u32..).zip(&index.order) {
+            for (id, seq) in parts(*at) {
+                let Some((_, end, smallest)) = of.get_mut(id) else { continue };
+                let step = u32::try_from(seq.get() - *smallest).unwrap_or(u32::MAX);
+                rows[*end as usize] = Row { position, step };
+                *end += 1;
+            }
+        }
+        Self { rows, of }
+    }
+
+    fn own(&self, id: NodeId) -> ParticipantRows<'_> {
+        let found = self.of.get(&id);
+        found.map_or_else(ParticipantRows::default, |(from, to, smallest)| ParticipantRows {
+            rows: &self.rows[*from as usize..*to as usize],
+            smallest: *smallest,
+        })
+    }
+}
+
+/// What histories report about transactions without an answered line: by participant and sequence, and by number.
+#[derive(Default)]
+struct Heard {
+    by_seq: HashMap<(NodeId, u64), (Earlier, LineIndex)>,
+    by_order: HashMap<u64, (TxId, LineIndex)>,
+    by_tx: HashMap<TxId, (u64, LineIndex)>,
+}
+
+pub(super) fn check(judge: &mut Judge<'_>, index: &Index) -> Result<(), ReadError> {
+    let lines = judge.lines;
+    let participants = Participants::new(lines, index);
+    let budget = Budget::new(lines);
+    let mut ids: Vec<NodeId> = participants.of.keys().copied().collect();
+    ids.sort_unstable();
+    judge.report.participants = ids.len() as u64;
+    for id in ids {
+        dense(judge, index, id, participants.own(id), budget.of(id));
+    }
+    let mut heard = Heard::default();
+    lines.again(&mut |at, line| {
+        if line.certain() == Outcome::Ordered {
+            histories(judge, index, &participants, &mut heard, at, line);
+        }
+    })
+}
+
+/// How many unanswered transactions may have taken a number in each participant's sequence.
+struct Budget {
+    by_participant: HashMap<NodeId, u64>,
+    /// Unanswered transactions whose lines list no participants.
+    anybody: u64,
+}
+
+impl Budget {
+    fn new(lines: &Lines<'_>) -> Self {
+        let mut budget = Self { by_participant: HashMap::new(), anybody: 0 };
+        for first in lines.txs().filter(|first| !(lines.is_alone(*first) && lines.entry(*first).end == End::Ordered)) {
+            let known = Known::of(lines, lines.entry(first).tx).filter(|known| known.placed.is_none());
+            let Some(at) = known.and_then(|known| known.unanswered) else { continue };
+            let asked = lines.ids(at);
+            budget.anybody += u64::from(asked.is_empty());
+            for id in asked {
+                *budget.by_participant.entry(*id).or_default() += 1;
+            }
+        }
+        budget
+    }
+
+    fn of(&self, id: NodeId) -> u64 {
+        self.anybody + self.by_participant.get(&id).copied().unwrap_or(0)
+    }
+}
+
+/// A participant's sequence rises with the order, without holes but those that unanswered requests explain.
+fn dense(judge: &mut Judge<'_>, index: &Index, id: NodeId, own: ParticipantRows<'_>, budget: u64) {
+    let lines = judge.lines;
+    let at = |row: Row| index.order[row.position as usize];
+    let holes_before = |row: Row| index.holes_before(lines, row.position as usize);
+    let first = own.rows[0];
+    let first_seq = own.seq(first);
+    if first_seq == 0 {
+        judge.against(Kind::SequenceTwice, &[at(first)], || format!("participant {id} at 0: sequences begin at 1"));
+    }
+    let before = index.from.saturating_sub(1).saturating_add(holes_before(first));
+    if first_seq.saturating_sub(1) > before {
+        judge.against(Kind::SequenceHole, &[at(first)], || {
+            format!("participant {id} begins at {first_seq}, with {before} transactions that could come before")
+        });
+    }
+    let mut missing_total = 0_u64;
+    for pair in own.rows.windows(2) {
+        let (one, two) = (own.seq(pair[0]), own.seq(pair[1]));
+        let both = [at(pair[0]), at(pair[1])];
+        if two == one {
+            judge.against(Kind::SequenceTwice, &both, || format!("participant {id}: {one} has two transactions"));
+        } else if two < one {
+            judge.against(Kind::SequenceFalls, &both, || {
+                format!("participant {id}: from {one} to {two} while the order rises")
+            });
+        } else if two - one > 1 {
+            let missing = two - one - 1;
+            let holes = holes_before(pair[1]) - holes_before(pair[0]);
+            missing_total = missing_total.saturating_add(missing);
+            let what = || {
+                format!(
+                    "participant {id}: {missing} missing between {one} and {two}; {holes} numbers are missing there, and \
+                     {budget} unanswered requests may have named it"
+                )
+            };
+            if missing > holes {
+                judge.against(Kind::SequenceHole, &both, what);
+            } else if missing_total > budget {
+                judge.against_if_alone(Kind::SequenceHole, &both, what);
+            }
+        }
+    }
+}
+
+/// The order number of the transaction with this number in the participant's sequence, if a line has it.
+fn number_of(lines: &Lines<'_>, index: &Index, own: ParticipantRows<'_>, seq: u64) -> Option<u64> {
+    let row = own.rows.partition_point(|row| own.seq(*row) < seq);
+    let known = own.rows.get(row).filter(|row| own.seq(**row) == seq);
+    known.map(|row| lines.entry(index.order[row.position as usize]).order)
+}
+
+/// Checks that a history is as long as was asked for, or ends where retention does.
+fn length(judge: &mut Judge<'_>, index: &Index, own: ParticipantRows<'_>, at: LineIndex, part: Part, h: u8) {
+    let (depth, wanted) = (u64::from(part.depth), u64::from(h).min(part.seq.get().saturating_sub(1)));
+    if depth == wanted {
+        return;
+    }
+    let next = number_of(judge.lines, index, own, part.seq.get().saturating_sub(depth + 1));
+    let what = || {
+        format!("participant {} at {}: {depth} entries of history, not min({h}, {} - 1)", part.id, part.seq, part.seq)
+    };
+    match next {
+        _ if depth > wanted => judge.against(Kind::HistoryLength, &[at], what),
+        Some(next) if next >= index.retained_from => judge.against(Kind::HistoryLength, &[at], what),
+        // Another client's transaction may be of any age.
+        None if index.retained_from == 0 => judge.against_if_alone(Kind::HistoryLength, &[at], what),
+        _ => {}
+    }
+}
+
+fn histories(
+    judge: &mut Judge<'_>,
+    index: &Index,
+    participants: &Participants,
+    heard: &mut Heard,
+    at: LineIndex,
+    line: &Line,
+) {
+    let lines = judge.lines;
+    let position = index.position(lines, line.order.get());
+    for (part, history) in line.parts() {
+        let own = participants.own(part.id);
+        length(judge, index, own, at, part, line.h);
+        let Some(position) = position else { continue };
+        // Where it is if the participant has no holes.
+        let guess = usize::try_from(part.seq.get().saturating_sub(own.smallest)).unwrap_or(usize::MAX);
+        let mut row = first_not(own.rows.len(), guess, |row| (own.rows[row].position as usize) < position);
+        let (mut seq, mut above) = (part.seq.get(), line.order.get());
+        for earlier in history {
+            judge.report.history_entries += 1;
+            seq = seq.saturating_sub(1);
+            while row > 0 && own.seq(own.rows[row - 1]) > seq {
+                row -= 1;
+            }
+            let known = row.checked_sub(1).map(|below| own.rows[below]).filter(|row| own.seq(*row) == seq);
+            if let Some(known) = known {
+                says_the_order(judge, at, (part, seq), *earlier, index.order[known.position as usize]);
+            } else {
+                let before = row.checked_sub(1).map(|below| index.order[own.rows[below].position as usize]);
+                Unplaced { at, part, seq, earlier: *earlier, above, before }.check(judge, index, heard);
+            }
+            above = earlier.order.get();
+        }
+    }
+}
+
+/// Checks a history entry against the line that has its place.
+fn says_the_order(judge: &mut Judge<'_>, at: LineIndex, place: (Part, u64), said: Earlier, truth: LineIndex) {
+    let lines = judge.lines;
+    let line = lines.entry(truth);
+    if said.order.get() == line.order && said.tx == line.tx {
+        return;
+    }
+    let (part, seq) = place;
+    judge.against(Kind::HistoryWrong, &[at, truth], || {
+        let placed = Known::of(lines, said.tx).and_then(|known| known.placed);
+        let own = placed.map_or(String::new(), |at| format!(" (whose own number is {})", lines.entry(at).order));
+        format!(
+            "participant {} at {seq}: the history says number {}, {}{own}; the order says number {}, {}",
+            part.id, said.order, said.tx, line.order, line.tx
+        )
+    });
+}
+
+/// A history entry whose place no line has.
+struct Unplaced {
+    at: LineIndex,
+    part: Part,
+    seq: u64,
+    earlier: Earlier,
+    /// The number it must be below.
+    above: u64,
+    /// The participant's latest line before this place.
+    before: Option<LineIndex>,
+}
+
+impl Unplaced {
+    fn check(&self, judge: &mut Judge<'_>, index: &Index, heard: &mut Heard) {
+        let (order, tx, id, seq) = (self.earlier.order.get(), self.earlier.tx, self.part.id, self.seq);
+        let says = || format!("participant {id} at {seq}: the history says number {order}, {tx}");
+        let lines = judge.lines;
+        let known = Known::of(lines, tx);
+        if order >= self.above || order == 0 {
+            judge.against(Kind::HistoryWrong, &[self.at], || {
+                format!("{}, which is not between 0 and the later number {}", says(), self.above)
+            });
+        } else if let Some(line) = known.and_then(|known| known.placed) {
+            judge.against(Kind::HistoryWrong, &[self.at, line], || {
+                format!("{}, whose own line has number {} and not this place", says(), lines.entry(line).order)
+            });
+        } else if let Some(position) = index.position(lines, order) {
+            judge.against(Kind::HistoryWrong, &[self.at, index.order[position]], || {
+                format!("{}, but this number is another transaction's", says())
+            });
+        } else if let Some(line) = known.filter(|known| known.unanswered.is_none()).map(|known| known.any) {
+            judge.against(Kind::HistoryUnknown, &[self.at, line], || format!("{}, which was refused", says()));
+        } else if let Some(before) = self.before.filter(|before| lines.entry(*before).order > order) {
+            judge.against(Kind::HistoryWrong, &[self.at, before], || {
+                format!("{}, but an earlier place of it has the later number {}", says(), lines.entry(before).order)
+            });
+        } else {
+            if known.is_none() && order >= index.from {
+                judge.against_if_alone(Kind::HistoryUnknown, &[self.at], || {
+                    format!("{}, which no line of these traces asked for", says())
+                });
+            }
+            self.agrees(judge, known.and_then(|known| known.unanswered), heard, &says());
+        }
+    }
+
+    /// Checks a plausible entry against its transaction's participants and against all other histories.
+    fn agrees(&self, judge: &mut Judge<'_>, unanswered: Option<LineIndex>, heard: &mut Heard, says: &str) {
+        if let Some(line) = unanswered {
+            let asked = judge.lines.ids(line);
+            if !asked.is_empty() && !asked.contains(&self.part.id) {
+                judge.against(Kind::HistoryWrong, &[self.at, line], || {
+                    format!("{says}, which did not name this participant")
+                });
+            }
+        }
+        let Earlier { order, tx } = self.earlier;
+        let key = (self.part.id, self.seq);
+        let (said, first) = *heard.by_seq.entry(key).or_insert((self.earlier, self.at));
+        let (tx_said, tx_first) = *heard.by_order.entry(order.get()).or_insert((tx, self.at));
+        let (order_said, order_first) = *heard.by_tx.entry(tx).or_insert((order.get(), self.at));
+        if said != self.earlier {
+            judge.against(Kind::HistoryWrong, &[self.at, first], || {
+                format!("{says}; another history says number {}, {}", said.order, said.tx)
+            });
+        } else if tx_said != tx {
+            judge.against(Kind::HistoryWrong, &[self.at, tx_first], || format!("{says}; another history: {tx_said}"));
+        } else if order_said != order.get() {
+            judge.against(Kind::HistoryWrong, &[self.at, order_first], || {
+                format!("{says}; another history has this transaction at number {order_said}")
+            });
+        }
+    }
+}

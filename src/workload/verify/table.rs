@@ -1,0 +1,348 @@
+//! The lines of all traces as the verifier holds them in memory: without their histories.
+//!
+//! **Why without.** Histories are most of a trace, and are compared with an order that is known only once all lines are. So traces
+//! are read twice: first for the order, then for the histories, line by line. A pipe, which can be read once only, is copied to a
+//! temporary file first.
+//! **Limits.** A line takes 80 bytes, and 12 for each participant; more than 2^32 - 1 lines are refused.
+//! **Not here**: what is wrong with them (`numbers`, `sequences`).
+
+use std::fs::File;
+use std::hash::{BuildHasher as _, Hash};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
+
+use super::parallel_read::Source;
+use crate::client::trace::{Line, Outcome, ReadError, Reader, Reason};
+use crate::hist::tee::{self, Tee};
+use crate::types::{NodeId, ParticipantSeq, SessionId, TxId};
+
+/// A trace and its name.
+#[derive(Debug)]
+pub struct Trace {
+    name: String,
+    source: Source,
+}
+
+impl Trace {
+    /// Opens a file. A pipe is first copied to a temporary file, as long as it holds trace lines.
+    ///
+    /// # Errors
+    /// If it cannot be read, or does not begin as a trace.
+    pub fn open(path: &Path) -> Result<Self, ReadError> {
+        let fail = |source| ReadError::File { path: path.to_owned(), source };
+        let mut file = File::open(path).map_err(fail)?;
+        if file.metadata().map_err(fail)?.is_file() {
+            // The search for pieces would go through all of a file without line ends.
+            Reader::new(path, &file).advance()?;
+        } else {
+            let input = std::mem::replace(&mut file, tee::copy().map_err(fail)?);
+            let copy = file.try_clone().map_err(fail)?;
+            let mut reader = Reader::new(path, Tee { input, copy }).without_histories();
+            while reader.advance()? {}
+        }
+        let len = file.metadata().map_err(fail)?.len();
+        let source = Source::File(file, len);
+        Ok(Self { name: path.display().to_string(), source })
+    }
+
+    /// Lines that are in memory.
+    pub fn of<'a>(name: &str, lines: impl IntoIterator<Item = &'a Line>) -> Self {
+        let mut text = Vec::new();
+        lines.into_iter().for_each(|line| line.write_to(&mut text));
+        Self { name: name.to_owned(), source: Source::Memory(text) }
+    }
+
+    /// The trace's name in reports.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn path(&self) -> &Path {
+        Path::new(&self.name)
+    }
+}
+
+/// The index of a line among the lines of all traces.
+pub(super) type LineIndex = u32;
+
+/// No line.
+const NONE: LineIndex = LineIndex::MAX;
+
+/// A line without its histories.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry {
+    pub(super) tx: TxId,
+    pub(super) order: u64,
+    pub(super) ts: u64,
+    pub(super) sent_ns: u64,
+    pub(super) done_ns: u64,
+    pub(super) req: u64,
+    /// Where in its trace it begins.
+    offset: u64,
+    /// Index of its session; sessions are numbered in order of first appearance.
+    pub(super) session: u32,
+    first_part: u32,
+    /// The next line of the same transaction.
+    next: LineIndex,
+    pub(super) trace: u16,
+    parts: u8,
+    pub(super) end: End,
+}
+
+const _: () = assert!(size_of::<Entry>() == 80);
+
+/// How a request ended, as far as that is certain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    Ordered,
+    Unanswered,
+    Refused,
+}
+
+/// All lines.
+pub(super) struct Lines<'a> {
+    traces: &'a [Trace],
+    pub(super) entries: Vec<Entry>,
+    ids: Vec<NodeId>,
+    seqs: Vec<ParticipantSeq>,
+    /// The first line of each transaction.
+    txs: HashTable<LineIndex>,
+    hasher: DefaultHashBuilder,
+    pub(super) sessions: Vec<SessionId>,
+    /// Requests with several lines, as pairs of the first line and a later one.
+    pub(super) requests_twice: Vec<(LineIndex, LineIndex)>,
+    /// Pairs of a line and a shift: from that line on, line numbers in the file exceed positions in the trace by the
+    /// shift.
+    shifts: Vec<(LineIndex, u64)>,
+    /// The first line of each trace.
+    starts: Vec<LineIndex>,
+    /// Traces whose last line was cut short.
+    pub(super) cut: Vec<String>,
+}
+
+impl<'a> Lines<'a> {
+    /// Reads all traces; `look` sees every line once, mostly without its histories.
+    pub(super) fn read(traces: &'a [Trace], look: &mut dyn FnMut(&Self, LineIndex, &Line)) -> Result<Self, ReadError> {
+        let mut lines = Self {
+            traces,
+            entries: Vec::new(),
+            ids: Vec::new(),
+            seqs: Vec::new(),
+            txs: HashTable::new(),
+            hasher: DefaultHashBuilder::default(),
+            sessions: Vec::new(),
+            requests_twice: Vec::new(),
+            shifts: Vec::new(),
+            starts: Vec::new(),
+            cut: Vec::new(),
+        };
+        let mut sessions = HashMap::new();
+        for (number, trace) in traces.iter().enumerate() {
+            let start = lines.end();
+            lines.starts.push(start);
+            lines.shifts.push((start, 0));
+            let mut last_session = None;
+            let is_cut = trace.source.each_line(trace.path(), false, &mut |place, line| {
+                let session = match last_session {
+                    Some((id, session)) if id == line.session => session,
+                    _ => *sessions.entry(line.session).or_insert_with(|| {
+                        lines.sessions.push(line.session);
+                        u32::try_from(lines.sessions.len() - 1).unwrap_or(u32::MAX)
+                    }),
+                };
+                last_session = Some((line.session, session));
+                let (Ok(trace_number), Some(at)) = (u16::try_from(number), lines.add(line, session, place.offset))
+                else {
+                    let reason = Reason::Text("more lines or traces than can be judged together");
+                    return Err(ReadError::Line { path: trace.path().to_owned(), line: place.number, reason });
+                };
+                lines.entries[at as usize].trace = trace_number;
+                let shift = place.number - u64::from(at - start) - 1;
+                if lines.shifts.last().is_none_or(|(_, last)| *last != shift) {
+                    lines.shifts.push((at, shift));
+                }
+                look(&lines, at, line);
+                Ok(true)
+            })?;
+            if is_cut {
+                lines.cut.push(trace.name.clone());
+            }
+        }
+        lines.connect();
+        Ok(lines)
+    }
+
+    /// Finds the lines of each transaction, and those of each request.
+    fn connect(&mut self) {
+        let Self { entries, hasher, .. } = &*self;
+        let (txs, requests_twice) = thread::scope(|scope| {
+            let txs = || alike(entries, hasher, |entry| entry.tx);
+            let other = thread::Builder::new().spawn_scoped(scope, txs);
+            let (_, requests) = alike(entries, hasher, |entry| (entry.session, entry.req));
+            (other.ok().and_then(|other| other.join().ok()).unwrap_or_else(txs), requests)
+        });
+        let (txs, again) = txs;
+        for (first, again) in again {
+            // Insert after the first line: the order of the others does not matter, and most transactions have no
+            // others.
+            let next = std::mem::replace(&mut self.entries[first as usize].next, again);
+            self.entries[again as usize].next = next;
+        }
+        (self.txs, self.requests_twice) = (txs, requests_twice);
+    }
+
+    fn end(&self) -> LineIndex {
+        LineIndex::try_from(self.entries.len()).unwrap_or(NONE)
+    }
+
+    fn add(&mut self, line: &Line, session: u32, offset: u64) -> Option<LineIndex> {
+        let at = Some(self.end()).filter(|at| *at < NONE)?;
+        let first_part = u32::try_from(self.ids.len()).ok()?;
+        let end = match line.certain() {
+            Outcome::Ordered => End::Ordered,
+            Outcome::Unanswered => End::Unanswered,
+            Outcome::Refused(_) => End::Refused,
+        };
+        if end == End::Ordered {
+            self.ids.extend(line.parts.iter().take(usize::from(u8::MAX)).map(|part| part.id));
+            self.seqs.extend(line.parts.iter().take(usize::from(u8::MAX)).map(|part| part.seq));
+        } else {
+            self.ids.extend(line.asked.iter().take(usize::from(u8::MAX)));
+            self.seqs.resize(self.ids.len(), ParticipantSeq::default());
+        }
+        let parts = u8::try_from(self.ids.len() - first_part as usize).unwrap_or(u8::MAX);
+        self.entries.push(Entry {
+            tx: line.tx,
+            order: line.order.get(),
+            ts: line.ts.get(),
+            sent_ns: line.sent_ns,
+            done_ns: line.done_ns,
+            req: line.req.get(),
+            offset,
+            session,
+            first_part,
+            next: NONE,
+            trace: 0,
+            parts,
+            end,
+        });
+        Some(at)
+    }
+
+    pub(super) fn entry(&self, at: LineIndex) -> &Entry {
+        &self.entries[at as usize]
+    }
+
+    /// Its participants: those of the answer, or those asked for where there is none.
+    pub(super) fn ids(&self, at: LineIndex) -> &[NodeId] {
+        let entry = self.entry(at);
+        &self.ids[entry.first_part as usize..][..usize::from(entry.parts)]
+    }
+
+    /// Their sequence numbers, if it is ordered.
+    pub(super) fn seqs(&self, at: LineIndex) -> &[ParticipantSeq] {
+        let entry = self.entry(at);
+        &self.seqs[entry.first_part as usize..][..usize::from(entry.parts)]
+    }
+
+    /// All lines of a transaction, the first one first.
+    pub(super) fn of_tx(&self, tx: TxId) -> impl Iterator<Item = LineIndex> {
+        let first = self.txs.find(self.hasher.hash_one(tx), |at| self.entry(*at).tx == tx);
+        std::iter::successors(first.copied(), |at| Some(self.entry(*at).next).filter(|next| *next != NONE))
+    }
+
+    /// Whether `first`, the first line of its transaction, is the only one.
+    pub(super) fn is_alone(&self, first: LineIndex) -> bool {
+        self.entry(first).next == NONE
+    }
+
+    /// Every line.
+    pub(super) fn all(&self) -> std::ops::Range<LineIndex> {
+        0..self.end()
+    }
+
+    /// Gives all lines of a transaction its earliest send time and its earliest answer time. Clocks of different hosts
+    /// are not comparable, so a transaction that was sent from several hosts may have been sent at any time.
+    pub(super) fn share_times(&mut self, clock_per_trace: bool) {
+        let several: Vec<LineIndex> = self.txs().filter(|first| !self.is_alone(*first)).collect();
+        for first in several {
+            let all: Vec<LineIndex> = self.of_tx(self.entry(first).tx).collect();
+            let is_spread = clock_per_trace && all.iter().any(|at| self.entry(*at).trace != self.entry(first).trace);
+            let sent = if is_spread { 0 } else { all.iter().map(|at| self.entry(*at).sent_ns).min().unwrap_or(0) };
+            let known = |trace: u16| {
+                let told = all.iter().map(|at| self.entry(*at)).filter(|entry| entry.end == End::Ordered);
+                told.filter(|entry| !clock_per_trace || entry.trace == trace).map(|entry| entry.done_ns).min()
+            };
+            let done: Vec<u64> = all.iter().map(|at| known(self.entry(*at).trace).unwrap_or(u64::MAX)).collect();
+            for (at, done) in all.into_iter().zip(done) {
+                let entry = &mut self.entries[at as usize];
+                (entry.sent_ns, entry.done_ns) = (sent, done);
+            }
+        }
+    }
+
+    /// The first line of each transaction.
+    pub(super) fn txs(&self) -> impl Iterator<Item = LineIndex> {
+        self.txs.iter().copied()
+    }
+
+    /// The line as `file:line: text`.
+    pub(super) fn text(&self, at: LineIndex) -> String {
+        let entry = self.entry(at);
+        let trace = &self.traces[usize::from(entry.trace)];
+        let shift = self.shifts[self.shifts.partition_point(|(from, _)| *from <= at) - 1].1;
+        let number = u64::from(at - self.starts[usize::from(entry.trace)]) + 1 + shift;
+        let mut text = Vec::new();
+        let mut reader = trace.source.reader(trace.path(), entry.offset);
+        match reader.advance() {
+            Ok(true) => reader.line().write_to(&mut text),
+            _ => text.extend_from_slice(b"changed since it was read"),
+        }
+        format!("{}:{number}: {}", trace.name, String::from_utf8_lossy(&text).trim_end())
+    }
+
+    /// Reads all lines once more, with their histories.
+    pub(super) fn again(&self, look: &mut dyn FnMut(LineIndex, &Line)) -> Result<(), ReadError> {
+        for (number, trace) in self.traces.iter().enumerate() {
+            let end = self.starts.get(number + 1).copied().unwrap_or(self.end());
+            let mut all = self.starts[number]..end;
+            let changed = || {
+                let source = io::Error::other("it was changed while it was read: run again");
+                ReadError::File { path: PathBuf::from(&trace.name), source }
+            };
+            trace.source.each_line(trace.path(), true, &mut |_, line| match all.next() {
+                Some(at) if line.tx == self.entry(at).tx => {
+                    look(at, line);
+                    Ok(true)
+                }
+                _ => Err(changed()),
+            })?;
+            if !all.is_empty() {
+                return Err(changed());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the first line with each `key`, and a pair (first line, later line) for each repetition of a key.
+fn alike<K: Hash + Eq>(
+    entries: &[Entry],
+    hasher: &DefaultHashBuilder,
+    key: impl Fn(&Entry) -> K,
+) -> (HashTable<LineIndex>, Vec<(LineIndex, LineIndex)>) {
+    let (mut first, mut found) = (HashTable::with_capacity(entries.len()), Vec::new());
+    for (at, entry) in (0..).zip(entries) {
+        let mine = key(entry);
+        let hash = |at: &LineIndex| hasher.hash_one(key(&entries[*at as usize]));
+        match first.find(hasher.hash_one(&mine), |other| key(&entries[*other as usize]) == mine) {
+            Some(other) => found.push((*other, at)),
+            None => drop(first.insert_unique(hasher.hash_one(&mine), at, hash)),
+        }
+    }
+    (first, found)
+}

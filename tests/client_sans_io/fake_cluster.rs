@@ -1,0 +1,307 @@
+//! A test rig: the client's machine and a scripted cluster that speaks the wire protocol.
+
+use std::collections::BTreeMap;
+
+use ordain::client::sans_io::{Ask, Choice, Config, Counters, End, Event, Machine, Proof, SubmitError};
+use ordain::types::{
+    Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, SessionId, Span,
+    Timestamp, TxId,
+};
+use ordain::wire::answer::{AnswerHead, AnswerKind, AnswerSource, PartHead, put_answer};
+use ordain::wire::auth::{ClusterKey, KeyCache};
+use ordain::wire::bulk::{Extras, Seal};
+use ordain::wire::client::{OpenedSession, Refused, ToServer, parse_to_server};
+use ordain::wire::since::as_session;
+use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, Opened, open_client};
+
+pub(crate) const PAYLOAD: usize = 1472;
+pub(crate) const INSTANCE: Instance = Instance::new(0xabc);
+
+pub(crate) fn place(id: usize) -> ServerId {
+    ServerId::from_place(id - 1).unwrap()
+}
+
+pub(crate) fn tx(number: u64) -> TxId {
+    TxId::new(u128::from(number).to_le_bytes())
+}
+
+/// A REQUEST as a server saw it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Seen {
+    pub(crate) server: ServerId,
+    pub(crate) session: SessionId,
+    pub(crate) request: RequestNo,
+    pub(crate) tx: TxId,
+    pub(crate) retry: bool,
+    pub(crate) ids: Vec<NodeId>,
+    pub(crate) depth: u8,
+    /// The order number that it names.
+    pub(crate) since: Option<u64>,
+}
+
+/// What became of a request, by the caller's mark.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Ended {
+    Ordered(u64, Vec<(u32, u64, usize)>),
+    Unanswered,
+    Refused(Refusal, Span),
+    InstanceChanged(Instance),
+}
+
+pub(crate) struct Places {
+    pub(crate) parts: Vec<PartHead>,
+}
+
+impl AnswerSource for Places {
+    fn total(&self) -> u8 {
+        u8::try_from(self.parts.len()).unwrap()
+    }
+    fn part(&self, index: u8) -> PartHead {
+        self.parts[usize::from(index)]
+    }
+    fn step(&self, index: u8, back: u8) -> (OrderNo, TxId) {
+        (OrderNo::new(100 - u64::from(back)), tx(u64::from(index)))
+    }
+}
+
+pub(crate) struct Rig {
+    pub(crate) machine: Machine,
+    keys: KeyCache,
+    key: ClusterKey,
+    principal: Principal,
+    pub(crate) instance: Instance,
+    /// The notice that the servers send; empty by default, as with older builds.
+    pub(crate) notice: Notice,
+    /// The last order number, if the servers are of a build that tells it.
+    pub(crate) last: Option<u64>,
+    pub(crate) now: LocalTime,
+    /// Datagrams the machine sent and nobody looked at yet.
+    pub(crate) sent: Vec<(ServerId, Vec<u8>)>,
+    /// Sessions for which the client sent END.
+    pub(crate) over: Vec<(ServerId, SessionId)>,
+    pub(crate) notes: Notes,
+    nonce: u64,
+    pub(crate) next_user: u64,
+}
+
+impl Rig {
+    pub(crate) fn new(change: impl FnOnce(&mut Config)) -> Self {
+        let key = ClusterKey::from_bytes([7; 32]);
+        let principal = ordain::wire::auth::principal_id("local").unwrap();
+        let mut config = Config::new(3, "local".to_owned(), key.principal(principal), 1);
+        (config.choice, config.instance) = (Choice::Server(place(1)), INSTANCE);
+        change(&mut config);
+        Self {
+            machine: Machine::new(config).unwrap(),
+            keys: KeyCache::new(&key),
+            key,
+            principal,
+            instance: INSTANCE,
+            notice: Notice::default(),
+            last: None,
+            now: LocalTime::new(1_000_000),
+            sent: Vec::new(),
+            over: Vec::new(),
+            notes: Notes::default(),
+            nonce: 0,
+            next_user: 0,
+        }
+    }
+
+    /// With all its sessions open.
+    pub(crate) fn open(change: impl FnOnce(&mut Config)) -> Self {
+        Self::open_with(Notice::default(), change)
+    }
+
+    /// With all its sessions open, at servers that send this notice.
+    pub(crate) fn open_with(notice: Notice, change: impl FnOnce(&mut Config)) -> Self {
+        let mut rig = Self::new(change);
+        rig.notice = notice;
+        rig.flush();
+        rig.serve_opens();
+        assert_eq!(rig.machine.sessions_open(), rig.machine.sessions());
+        rig
+    }
+
+    pub(crate) fn flush(&mut self) {
+        while let Some(server) = self.machine.output() {
+            let mut buf = vec![0; PAYLOAD];
+            let len = self.machine.fill(self.now, server, &mut buf);
+            assert!(len > 0);
+            buf.truncate(len);
+            self.sent.push((server, buf));
+        }
+    }
+
+    /// The client ends.
+    pub(crate) fn end(&mut self) {
+        while let Some(server) = self.machine.ends_at() {
+            let mut buf = vec![0; PAYLOAD];
+            let len = self.machine.fill_ends(&mut buf);
+            buf.truncate(len);
+            self.sent.push((server, buf));
+        }
+        assert!(self.serve_opens().is_empty());
+    }
+
+    pub(crate) fn pass(&mut self, span: Span) {
+        self.now = self.now.plus(span);
+        let (machine, notes) = (&mut self.machine, &mut self.notes);
+        machine.tick(self.now, &mut |event| notes.take(&event));
+        self.flush();
+    }
+
+    pub(crate) fn submit_with(&mut self, ids: &[u32], depth: u8) -> Result<u64, SubmitError> {
+        let ids: Vec<NodeId> = ids.iter().copied().map(NodeId::new).collect();
+        let user = self.next_user;
+        self.machine.submit(self.now, &Ask { tx: tx(user), participants: &ids, depth, user })?;
+        self.next_user += 1;
+        Ok(user)
+    }
+
+    pub(crate) fn submit(&mut self) -> u64 {
+        self.submit_with(&[1, 2], 0).unwrap()
+    }
+
+    /// Submits a request that its first server does not answer; returns both attempts.
+    pub(crate) fn submit_in_vain(&mut self) -> (u64, Seen, Seen) {
+        let user = self.submit();
+        let first = self.seen().remove(0);
+        self.pass(Span::millis(50));
+        (user, first, self.seen().remove(0))
+    }
+
+    /// Answers every OPEN sent so far; returns the requests.
+    pub(crate) fn serve_opens(&mut self) -> Vec<Seen> {
+        let mut requests = Vec::new();
+        for (server, datagram) in std::mem::take(&mut self.sent) {
+            let Ok(Opened::Body(envelope, body)) = open_client(&datagram, &mut self.keys) else { panic!("no client") };
+            let mut opened = Vec::new();
+            let mut messages = parse_to_server(body, envelope.session).unwrap();
+            while let Some((session, message)) = messages.next() {
+                match message {
+                    ToServer::Open(open) => opened.push(open.nonce),
+                    ToServer::Request(view) => requests.push(Seen {
+                        server,
+                        session,
+                        request: view.request,
+                        tx: view.tx,
+                        retry: view.retry,
+                        ids: view.participants.iter().collect(),
+                        depth: view.depth,
+                        since: messages.since().map(OrderNo::get),
+                    }),
+                    ToServer::End => self.over.push((server, session)),
+                    other => panic!("{other:?}"),
+                }
+            }
+            for nonce in opened {
+                self.nonce += 1;
+                let session = SessionId { created: Timestamp::new(5), nonce: self.nonce };
+                let (id, payload_max) = (server.id(), 1472);
+                let opened =
+                    OpenedSession { nonce, session, window: 64, payload_max, credit: 64, server: id, servers: 3 };
+                let session = self.last.map_or(session, |last| as_session(OrderNo::new(last)));
+                self.say(server, session, |body| opened.put(body).unwrap());
+            }
+        }
+        requests
+    }
+
+    /// Everything sent since the last look.
+    pub(crate) fn seen(&mut self) -> Vec<Seen> {
+        self.flush();
+        self.serve_opens()
+    }
+
+    pub(crate) fn say(&mut self, server: ServerId, session: SessionId, put: impl FnOnce(&mut BodyWriter<'_>)) {
+        let datagram = self.sealed(session, put);
+        self.hear(server, &datagram);
+    }
+
+    pub(crate) fn sealed(&self, session: SessionId, put: impl FnOnce(&mut BodyWriter<'_>)) -> Vec<u8> {
+        let mut buf = vec![0; PAYLOAD];
+        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..PAYLOAD - 16]);
+        put(&mut body);
+        let len = body.len();
+        let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session };
+        let offer = self.last.map_or(Extras::default(), |_| Extras::offer(false));
+        let seal = Seal { key: &self.key.principal(self.principal), aes: None, offer };
+        let len = seal.for_client(&mut buf, &envelope, self.notice, len);
+        buf.truncate(len);
+        buf
+    }
+
+    pub(crate) fn hear(&mut self, server: ServerId, datagram: &[u8]) {
+        let (machine, notes) = (&mut self.machine, &mut self.notes);
+        machine.receive(self.now, server, datagram, &mut |event| notes.take(&event));
+    }
+
+    pub(crate) fn head(&self, seen: &Seen, order: u64) -> AnswerHead {
+        let (order, ts) = (OrderNo::new(order), Timestamp::new(order));
+        AnswerHead { request: seen.request, order, ts, instance: self.instance, provisional: false }
+    }
+
+    pub(crate) fn places(seen: &Seen) -> Places {
+        let part = |id: &NodeId| PartHead { id: *id, seq: ParticipantSeq::new(9), depth: seen.depth };
+        Places { parts: seen.ids.iter().map(part).collect() }
+    }
+
+    pub(crate) fn answer(&mut self, from: ServerId, seen: &Seen, order: u64) {
+        let (head, places) = (self.head(seen, order), Self::places(seen));
+        self.say(from, seen.session, |body| {
+            assert_eq!(put_answer(body, AnswerKind::Answer, &head, &places, 0).unwrap(), places.total());
+        });
+    }
+
+    pub(crate) fn refuse(&mut self, seen: &Seen, reason: Refusal, is_final: bool, retry_after_us: u32) {
+        let refused = Refused { request: seen.request, retry_after_us, reason, is_final, detail: 0 };
+        self.say(seen.server, seen.session, |body| refused.put(body).unwrap());
+    }
+
+    pub(crate) fn counters(&self) -> Counters {
+        self.machine.counters()
+    }
+}
+
+/// The reported results of requests, by the caller's mark.
+#[derive(Debug, Default)]
+pub(crate) struct Notes {
+    pub(crate) ended: BTreeMap<u64, Ended>,
+    /// Provisional order numbers.
+    pub(crate) told: BTreeMap<u64, u64>,
+    /// Whether each provisional answer was confirmed.
+    pub(crate) proofs: BTreeMap<u64, Proof>,
+    pub(crate) instances: Vec<(Instance, Instance)>,
+}
+
+impl Notes {
+    fn take(&mut self, event: &Event<'_>) {
+        match event {
+            Event::Done(done) => {
+                let end = match done.end {
+                    End::Ordered(view) => {
+                        assert!(view.is_whole() && !view.head().provisional);
+                        let parts = view.parts().map(|part| (part.id.get(), part.seq.get(), part.history.len()));
+                        Ended::Ordered(view.head().order.get(), parts.collect())
+                    }
+                    End::Unanswered => Ended::Unanswered,
+                    End::Refused(verdict) => Ended::Refused(verdict.refusal, verdict.retry_after),
+                    End::InstanceChanged(to) => Ended::InstanceChanged(to),
+                };
+                assert!(self.ended.insert(done.user, end).is_none(), "request {} ended twice", done.user);
+                assert_eq!(done.early.is_some(), self.told.contains_key(&done.user));
+                self.proofs.extend(done.early.map(|early| (done.user, early.proof)));
+            }
+            Event::Provisional(done) => {
+                let End::Ordered(view) = done.end else { panic!("{:?}", done.end) };
+                assert!(view.is_whole() && done.early.is_some_and(|early| early.proof == Proof::Open));
+                assert!(!self.ended.contains_key(&done.user), "request {} told after its end", done.user);
+                let told = self.told.insert(done.user, view.head().order.get());
+                assert!(told.is_none(), "request {} told early twice", done.user);
+            }
+            Event::InstanceChanged { from, to } => self.instances.push((*from, *to)),
+            Event::OtherVersion(..) => panic!("{event:?}"),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The order number that requests name: where it comes from, that it never changes, and when a newer one is fetched.
+
+use ordain::RetryToken;
+use ordain::client::sans_io::{Ask, Machine, SubmitError};
+use ordain::types::{Instance, NodeId, OrderNo, Refusal, RequestNo, SessionId, Span};
+use ordain::wire::client::Refused;
+
+use super::fake_cluster::{Ended, INSTANCE, Rig, place, tx};
+
+/// A client whose servers have given 500 numbers, and say so.
+fn told() -> Rig {
+    let mut rig = Rig::new(|_| {});
+    rig.last = Some(500);
+    assert!(rig.seen().is_empty());
+    rig
+}
+
+fn named(rig: &mut Rig) -> Vec<Option<u64>> {
+    rig.seen().iter().map(|seen| seen.since).collect()
+}
+
+fn submit_with(machine: &mut Machine, now: ordain::types::LocalTime, token: RetryToken) -> Result<(), SubmitError> {
+    machine.submit_with(now, &Ask { tx: tx(99), participants: &[NodeId::new(1)], depth: 0, user: 99 }, token).map(drop)
+}
+
+#[test]
+fn a_request_keeps_the_number_of_its_first_attempt_and_later_ones_name_newer_ones() {
+    let mut rig = told();
+    let _both = [rig.submit(), rig.submit()];
+    let seen = rig.seen();
+    assert_eq!([seen[0].since, seen[1].since], [Some(500); 2]);
+    rig.answer(place(1), &seen[1], 700);
+    rig.pass(Span::millis(20));
+    rig.submit();
+    submit_with(&mut rig.machine, rig.now, RetryToken::new(INSTANCE, OrderNo::new(3))).unwrap();
+    let mut seen: Vec<_> = rig.seen().iter().map(|seen| (seen.request.get(), seen.since)).collect();
+    seen.sort_unstable();
+    assert_eq!(seen, [(1, Some(500)), (3, Some(700)), (4, Some(3))]);
+}
+
+#[test]
+fn an_idle_client_first_asks_all_servers_for_a_number_and_asks_again_if_that_is_lost() {
+    let mut rig = told();
+    rig.pass(Span::secs(3_600));
+    rig.last = Some(9_000_000);
+    let _both = [rig.submit(), rig.submit()];
+    rig.flush();
+    assert_eq!(rig.sent.drain(..).map(|(server, _)| server).collect::<Vec<_>>(), [1, 2, 3].map(place));
+    rig.pass(rig.machine.deadline().since(rig.now));
+    assert_eq!((named(&mut rig), named(&mut rig)), (vec![], vec![Some(9_000_000); 2]));
+    assert_eq!((rig.counters().late, rig.counters().retries, rig.machine.sessions_open()), (0, 0, 1));
+}
+
+#[test]
+fn an_answer_that_waited_in_the_socket_is_no_recent_number() {
+    let mut rig = told();
+    rig.submit();
+    let seen = rig.seen().remove(0);
+    rig.now = rig.now.plus(Span::secs(1));
+    rig.answer(place(1), &seen, 501);
+    rig.last = Some(800_000);
+    assert_eq!(rig.machine.retry_token(rig.now), None);
+    assert!(rig.seen().is_empty());
+    assert_eq!(rig.machine.retry_token(rig.now), Some(RetryToken::new(INSTANCE, OrderNo::new(800_000))));
+}
+
+#[test]
+fn requests_go_if_all_servers_refuse_a_number_and_the_asking_ends_with_the_last_request() {
+    let mut rig = told();
+    rig.pass(Span::secs(1));
+    let user = rig.submit();
+    let refused = Refused {
+        request: RequestNo::new(0),
+        retry_after_us: 0,
+        reason: Refusal::NotMember,
+        is_final: false,
+        detail: 0,
+    };
+    rig.flush();
+    rig.sent.clear();
+    (1..=3).for_each(|id| rig.say(place(id), SessionId::default(), |body| refused.put(body).unwrap()));
+    assert_eq!(named(&mut rig), [Some(500)]);
+    (0..60).for_each(|_| rig.pass(Span::millis(100)));
+    assert_eq!(
+        (&rig.notes.ended[&user], rig.machine.deadline()),
+        (&Ended::Unanswered, ordain::types::LocalTime::NEVER)
+    );
+}
+
+#[test]
+fn older_servers_are_not_waited_for_and_a_token_of_another_instance_is_refused() {
+    let mut rig = Rig::open(|_| {});
+    rig.pass(Span::secs(60));
+    rig.submit();
+    assert_eq!(named(&mut rig), [None]);
+    let other = RetryToken::new(Instance::new(1), OrderNo::new(3));
+    assert_eq!(submit_with(&mut rig.machine, rig.now, other), Err(SubmitError::InstanceChanged(INSTANCE)));
+    submit_with(&mut rig.machine, rig.now, RetryToken::new(INSTANCE, OrderNo::new(3))).unwrap();
+    assert_eq!(named(&mut rig), [Some(3)], "they may have been upgraded since");
+}

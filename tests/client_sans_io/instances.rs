@@ -1,0 +1,172 @@
+//! Which instance the machine believes: the majority's, never a stranger's or a replayed one.
+
+use ordain::Choice;
+use ordain::types::{Instance, Refusal, RequestNo, SessionId, Span, Timestamp};
+use ordain::wire::DropReason;
+use ordain::wire::answer::{AnswerKind, put_answer};
+use ordain::wire::client::Refused;
+
+use super::fake_cluster::{Ended, INSTANCE, Rig, place};
+
+const OTHER: Instance = Instance::new(0xdef);
+
+/// A rig whose machine was given no instance, and has sent its first OPENs.
+fn unknowing() -> Rig {
+    let mut rig = Rig::new(|config| config.instance = Instance::NONE);
+    rig.flush();
+    assert_eq!(rig.sent.len(), 3, "all servers are asked at once");
+    rig
+}
+
+/// One server answers the OPENs that it was sent, as a server of `instance`.
+fn serve(rig: &mut Rig, id: usize, instance: Instance) {
+    let (its, others) = std::mem::take(&mut rig.sent).into_iter().partition(|(server, _)| *server == place(id));
+    (rig.sent, rig.instance) = (its, instance);
+    assert!(rig.serve_opens().is_empty());
+    (rig.sent, rig.instance) = (others, INSTANCE);
+}
+
+#[test]
+fn first_instance_takes_a_majority_in_whatever_order_the_servers_answer() {
+    for turn in [[1, 2, 3], [2, 1, 3], [2, 3, 1]] {
+        let mut rig = unknowing();
+        let mut own = 0;
+        for id in turn {
+            serve(&mut rig, id, if id == 1 { OTHER } else { INSTANCE });
+            own += usize::from(id != 1);
+            assert_eq!(rig.machine.instance(), if own == 2 { INSTANCE } else { Instance::NONE });
+            assert_eq!(rig.machine.sessions_open(), own / 2);
+        }
+        assert!(rig.machine.peer(place(1)).silent && rig.notes.instances.is_empty(), "{turn:?}");
+    }
+}
+
+/// All servers were heard when the session was opened, but only one is known to have delivered its request.
+#[test]
+fn session_is_ended_at_the_server_that_answered() {
+    let mut rig = Rig::new(|config| (config.instance, config.choice) = (Instance::NONE, Choice::Server(place(3))));
+    rig.notice.ends_sessions = true;
+    rig.seen();
+    rig.submit();
+    let seen = rig.seen().remove(0);
+    rig.answer(place(3), &seen, 1);
+    assert_eq!(rig.machine.ends_at(), Some(place(3)));
+}
+
+#[test]
+fn one_server_is_not_believed_however_often_it_answers() {
+    let mut rig = unknowing();
+    for _ in 0..20 {
+        serve(&mut rig, 3, OTHER);
+        rig.sent.clear();
+        rig.pass(Span::secs(1));
+        assert_eq!(rig.sent.len(), 3, "retries do not multiply");
+    }
+    assert_eq!((rig.machine.instance(), rig.machine.sessions_open()), (Instance::NONE, 0));
+}
+
+/// A server that is leaving or rejoining opens no session, and may be the only other one that is up.
+#[test]
+fn server_that_refuses_a_session_counts_towards_the_majority() {
+    let mut rig = unknowing();
+    let (request, reason) = (RequestNo::default(), Refusal::NotMember);
+    let refused = Refused { request, retry_after_us: 0, reason, is_final: false, detail: 0 };
+    rig.say(place(2), SessionId::default(), |body| refused.put(body).unwrap());
+    serve(&mut rig, 1, INSTANCE);
+    assert_eq!((rig.machine.instance(), rig.machine.sessions_open()), (INSTANCE, 1));
+}
+
+#[test]
+fn stranger_that_takes_an_address_ends_no_request() {
+    // A real server's refusal names no instance.
+    for named in [Instance::NONE, OTHER] {
+        let mut rig = Rig::open(|_| ());
+        let user = rig.submit();
+        let first = rig.seen().remove(0);
+        rig.pass(Span::millis(1));
+        rig.instance = named;
+        rig.refuse(&first, Refusal::WrongInstance, true, 0);
+        rig.instance = OTHER;
+        rig.answer(place(1), &first, 77);
+        rig.pass(Span::millis(1));
+        assert!(rig.notes.ended.is_empty());
+        rig.instance = INSTANCE;
+        let mut again = rig.seen();
+        again.extend(rig.seen());
+        assert_ne!(again[0].server, place(1));
+        rig.answer(again[0].server, &again[0], 5);
+        assert!(matches!(rig.notes.ended[&user], Ended::Ordered(5, _)) && rig.notes.instances.is_empty());
+    }
+}
+
+#[test]
+fn another_instance_ends_everything_and_the_old_one_is_not_listened_to() {
+    let mut rig = Rig::open(|config| config.sessions = 3);
+    let users = [rig.submit(), rig.submit()];
+    let seen = rig.seen();
+    let stale = {
+        let (head, places) = (rig.head(&seen[0], 1), Rig::places(&seen[0]));
+        rig.sealed(seen[0].session, |body| {
+            put_answer(body, AnswerKind::Answer, &head, &places, 0).unwrap();
+        })
+    };
+    rig.instance = Instance::NONE;
+    rig.refuse(&seen[1], Refusal::WrongInstance, true, 0);
+    rig.flush();
+    serve(&mut rig, 1, OTHER);
+    assert!(rig.notes.ended.is_empty(), "one server may be a stranger");
+    serve(&mut rig, 2, OTHER);
+    rig.instance = OTHER;
+    for user in users {
+        assert_eq!(rig.notes.ended[&user], Ended::InstanceChanged(rig.instance));
+    }
+    assert_eq!(rig.notes.instances, [(INSTANCE, rig.instance)]);
+    assert_eq!(rig.counters().dropped[DropReason::Instance.index()], 1, "the OPENED before the majority");
+    (1..=3).for_each(|id| rig.hear(place(id), &stale));
+    assert_eq!(rig.counters().dropped[DropReason::Instance.index()], 4);
+    assert!(rig.seen().is_empty());
+    assert_eq!(rig.machine.sessions_open(), 3, "sessions are opened anew");
+    let user = rig.submit();
+    let seen = rig.seen().remove(0);
+    assert_eq!(seen.request, RequestNo::new(1));
+    rig.answer(place(1), &seen, 1);
+    assert!(matches!(rig.notes.ended[&user], Ended::Ordered(1, _)));
+}
+
+/// Replays old datagrams of the servers, which name an instance but none of this client's sessions.
+#[test]
+fn instance_is_believed_only_of_what_concerns_this_client() {
+    let mut old = Rig::open(|config| config.seed = 77);
+    old.instance = Instance::new(0x01d);
+    old.submit();
+    let seen = old.seen().remove(0);
+    let (head, places) = (old.head(&seen, 1), Rig::places(&seen));
+    let replayed = old.sealed(SessionId { created: Timestamp::new(4), nonce: 99 }, |body| {
+        put_answer(body, AnswerKind::Answer, &head, &places, 0).unwrap();
+    });
+    let mut fresh = unknowing();
+    (1..=3).for_each(|id| fresh.hear(place(id), &replayed));
+    assert_eq!(fresh.machine.instance(), Instance::NONE);
+    fresh.flush();
+    fresh.serve_opens();
+    assert_eq!(fresh.machine.instance(), INSTANCE);
+    let user = fresh.submit();
+    (1..=3).for_each(|id| fresh.hear(place(id), &replayed));
+    assert_eq!((fresh.machine.instance(), fresh.notes.ended.len()), (INSTANCE, 0));
+    assert_eq!(fresh.counters().dropped[DropReason::Instance.index()], 3);
+    let seen = fresh.seen().remove(0);
+    fresh.answer(place(1), &seen, 1);
+    assert!(matches!(fresh.notes.ended[&user], Ended::Ordered(1, _)));
+}
+
+/// A Tx host that expects a certain instance is notified if the cluster has another.
+#[test]
+fn instance_other_than_the_one_expected_is_told() {
+    let mut rig = Rig::new(|config| config.instance = Instance::new(5));
+    rig.seen();
+    assert!(rig.notes.instances.is_empty(), "one server may be a stranger");
+    rig.pass(Span::millis(10));
+    rig.seen();
+    assert_eq!(rig.notes.instances, [(Instance::new(5), INSTANCE)]);
+    assert!(Rig::open(|config| config.instance = INSTANCE).notes.instances.is_empty());
+}

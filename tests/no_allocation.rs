@@ -1,0 +1,145 @@
+#![cfg(test)]
+#![expect(unsafe_code, reason = "one call of prctl")]
+//! Checks that servers do not allocate after start. Three servers in this process, which may answer provisionally,
+//! serve an outside load and readers while the allocator counts calls from the `order` and `ingress` threads.
+use std::net::UdpSocket;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use ordain::server::config::Config;
+use ordain::server::startup::{Assembly, start};
+use ordain::types::ServerId;
+
+static ARMED: AtomicBool = AtomicBool::new(false);
+static COUNTED: AtomicU64 = AtomicU64::new(0);
+
+#[path = "support/counting_allocator.rs"]
+mod counting;
+
+/// Whether the calling thread is a core's, by the name the kernel has for it. Allocates nothing.
+fn on_a_core() -> bool {
+    let mut name = [0_u8; 16];
+    // SAFETY: the kernel writes at most 16 bytes, including the terminating zero.
+    unsafe { libc::prctl(libc::PR_GET_NAME, name.as_mut_ptr()) };
+    name.starts_with(b"order") || name.starts_with(b"ingress")
+}
+
+fn count() {
+    // Relaxed: figures; the test reads them once the load has ended.
+    if ARMED.load(Ordering::Relaxed) && on_a_core() {
+        COUNTED.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+fn ordain() -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_ordain"));
+    command.stdin(Stdio::null()).stderr(Stdio::null());
+    command
+}
+
+/// A configuration of three servers on ports that are free now.
+fn configuration(dir: &Path) -> PathBuf {
+    let first = 10_000 + u16::try_from(std::process::id() % 1_000).unwrap() * 8;
+    let free = |base: &u16| (*base..base + 6).all(|port| UdpSocket::bind(("127.0.0.1", port)).is_ok());
+    let base = (first..19_000).step_by(6).find(free).expect("six free ports in a row");
+    let made = ordain().arg("init").arg(dir).args(["--base-port", &base.to_string()]).stdout(Stdio::null()).status();
+    assert!(made.unwrap().success());
+    dir.join("ordain.toml")
+}
+
+fn load(config: &Path, duration: &str) {
+    let load = ordain()
+        .args(["load", "--json", "--rate", "25000", "--history", "4", "--participants", "1..3", "--warmup", "0s"])
+        .args(["--participant-space", "50", "--duration", duration, "--config"])
+        .arg(config)
+        .output()
+        .unwrap();
+    assert!(load.status.success(), "{}", String::from_utf8_lossy(&load.stdout));
+}
+
+/// Queries every server for the stream, a participant and an unknown transaction, and asserts that 100 records came.
+fn read(config: &Path) {
+    let unknown = "00".repeat(16);
+    for server in ["1", "2", "3"] {
+        for what in [&["stream", "--limit", "3000"][..], &["participant", "1", "--limit", "100"], &["tx", &unknown]] {
+            let query = ordain().arg("query").args(what).args(["--server", server, "--config"]).arg(config).output();
+            let query = query.unwrap();
+            let lines = query.stdout.iter().filter(|byte| **byte == b'\n').count();
+            assert!(
+                lines >= 100 || what[0] == "tx",
+                "{what:?} at {server}: {}",
+                String::from_utf8_lossy(&query.stderr)
+            );
+        }
+    }
+}
+
+/// Follows the order at a server until killed.
+fn follow(config: &Path, server: &str) -> Child {
+    let mut command = ordain();
+    command.args(["query", "stream", "--follow", "--json", "--server", server, "--config"]).arg(config);
+    command.stdout(Stdio::null()).spawn().unwrap()
+}
+
+fn ordered(servers: &[Assembly]) -> u64 {
+    servers.iter().map(|server| server.counts.ordered()).min().unwrap()
+}
+
+/// Checks the test itself: an allocation on a thread with a core's name must be counted. Resets the count.
+fn canary_is_counted() -> bool {
+    let canary = || drop(std::hint::black_box(vec![1_u8; 100]));
+    std::thread::Builder::new().name("order-canary".to_owned()).spawn(canary).unwrap().join().unwrap();
+    // Relaxed: the thread has been joined.
+    COUNTED.swap(0, Ordering::Relaxed) > 0
+}
+
+#[test]
+fn cores_allocate_nothing_over_a_hundred_thousand_requests() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = configuration(&dir.path().join("c"));
+    let set =
+        ["ledger.profile=laptop", "engine.map=order | ingress+ingress", "insurance.mode=deadline"].map(str::to_owned);
+    let config = Config::load(&path, &set).unwrap();
+    let servers: Vec<Assembly> =
+        (0..3).map(|place| start(&config, ServerId::from_place(place).unwrap()).unwrap()).collect();
+    // Do the house thread's job: a server admits nothing before it has stored which instance it belongs to.
+    while !servers.iter().map(Assembly::keep).all(Result::unwrap) {
+        std::thread::yield_now();
+    }
+    // Warm-up: genesis, sessions, and whatever is made when it is first needed.
+    load(&path, "1s");
+    let begun = ordered(&servers);
+    assert!(begun > 0);
+    let mut followers = ["1", "2"].map(|server| follow(&path, server));
+    // Relaxed: the load that follows starts a process, long after every core sees it.
+    ARMED.store(true, Ordering::Relaxed);
+    assert!(canary_is_counted(), "a thread with a core's name allocated and was not counted");
+    let of_readers =
+        |server: &Assembly| server.counts.order.look(|order| (order.queries.get(), order.pages_followed.get()));
+    let is_read = || {
+        let read: Vec<(u64, u64)> = servers.iter().map(of_readers).collect();
+        read.iter().all(|(queries, _)| *queries >= 100) && read[0].1 > 1_000 && read[1].1 > 1_000
+    };
+    for _ in 0..20 {
+        if ordered(&servers) - begun >= 100_000 && is_read() {
+            break;
+        }
+        load(&path, "4s");
+        read(&path);
+    }
+    ARMED.store(false, Ordering::Relaxed);
+    let (requests, allocations) = (ordered(&servers) - begun, COUNTED.load(Ordering::Relaxed));
+    assert!(requests >= 100_000, "only {requests} requests were ordered");
+    assert_eq!(allocations, 0, "allocations over {requests} requests");
+    assert!(is_read(), "{:?}", servers.iter().map(of_readers).collect::<Vec<_>>());
+    for follower in &mut followers {
+        follower.kill().unwrap();
+        follower.wait().unwrap();
+    }
+    servers.iter().for_each(|server| server.stop.request());
+    for core in servers.into_iter().flat_map(|server| server.cores) {
+        let report = core.join().unwrap();
+        assert!(report.io.received > 0, "{report:?}");
+    }
+}

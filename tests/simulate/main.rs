@@ -1,0 +1,204 @@
+#![cfg(test)]
+//! Thousands of schedules of the real core and ledger under faults, and the seeds that once found a bug.
+//!
+//! The seed is `ORDAIN_SEED`, else made from the test's name, so that the same source gives the same result everywhere. New
+//! schedules are tried with `ordain sim`.
+
+use std::path::Path;
+
+use ordain::protocol::replica::mutations::Plant;
+use ordain::sim::{Campaign, Faults, Mode, Schedule, Tally, run, run_all};
+
+/// Prints the command that reproduces a failed test.
+struct Reproduce {
+    test: &'static str,
+    seed: u64,
+}
+
+impl Drop for Reproduce {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let Self { test, seed } = self;
+            eprintln!("reproduce: ORDAIN_SEED={seed} cargo test --test simulate -- --exact {test}");
+        }
+    }
+}
+
+fn seed(test: &'static str) -> Reproduce {
+    if let Ok(text) = std::env::var("ORDAIN_SEED") {
+        return Reproduce { test, seed: text.parse().expect("ORDAIN_SEED is a number") };
+    }
+    let fold = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01B3);
+    Reproduce { test, seed: test.as_bytes().iter().fold(0xCBF2_9CE4_8422_2325, fold) }
+}
+
+fn play(seed: &Reproduce, schedules: u64, faults: Faults) -> Tally {
+    play_in(Mode::Quorum, seed, schedules, faults)
+}
+
+/// Plays the schedules in halves, side by side.
+fn play_in(mode: Mode, seed: &Reproduce, schedules: u64, faults: Faults) -> Tally {
+    let half = |seed: u64| {
+        let schedules = schedules / 2;
+        let campaign = Campaign { seed, schedules, servers: None, faults, mode, restarts: 0, plant: Plant::NONE };
+        let report = run_all(&campaign, |_| {});
+        if let Some(violation) = report.violation {
+            panic!("{violation}");
+        }
+        report.tally
+    };
+    let tally = std::thread::scope(|scope| {
+        let other = scope.spawn(|| half(!seed.seed));
+        let mut tally = half(seed.seed);
+        tally.add(&other.join().expect("no violation in the other half"));
+        tally
+    });
+    assert_eq!(tally.schedules, schedules);
+    println!("{tally:?}");
+    tally
+}
+
+#[test]
+fn ten_thousand_schedules_with_losses_violate_nothing() {
+    let seed = seed("ten_thousand_schedules_with_losses_violate_nothing");
+    let tally = play(&seed, 10_000, Faults::Loss);
+    // A simulator that does little finds little.
+    assert!(tally.entries >= 20 * tally.schedules, "{} entries", tally.entries);
+    assert!(tally.losses >= 5 * tally.schedules, "{} losses", tally.losses);
+    assert!(tally.duplicated >= tally.schedules && tally.reordered >= tally.schedules, "{tally:?}");
+    assert!(tally.retries >= tally.schedules && tally.pauses >= tally.schedules, "{tally:?}");
+}
+
+/// Up to f servers of each schedule are killed under load and stay away: the others go on, and nothing is ordered twice.
+#[test]
+fn crashes_cost_the_survivors_nothing_but_time() {
+    let seed = seed("crashes_cost_the_survivors_nothing_but_time");
+    let tally = play(&seed, 5_000, Faults::Crash);
+    assert!(tally.entries >= 20 * tally.schedules && tally.losses >= 5 * tally.schedules, "{tally:?}");
+    assert!(tally.crashes >= tally.schedules / 2 && tally.epochs >= tally.crashes * 9 / 10, "{tally:?}");
+}
+
+/// All faults at once: servers pause and go on with what they had, are killed and come back with nothing, are cut off and
+/// cannot hear; after the faults everything is answered and every server is a member again (I1 to I9 after every step).
+#[test]
+fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
+    let seed = seed("twenty_thousand_schedules_with_all_faults_violate_nothing");
+    let tally = play(&seed, 20_000, Faults::All);
+    assert!(tally.entries >= 20 * tally.schedules && tally.losses >= 5 * tally.schedules, "{tally:?}");
+    assert!(tally.crashes >= tally.schedules / 2 && tally.drains >= tally.schedules / 10, "{tally:?}");
+    assert_eq!(tally.restarts, tally.crashes + tally.drains, "whoever ended came back: {tally:?}");
+    assert_eq!(tally.restored + tally.ended_unrestored, tally.restarts, "nobody rejoins without a snapshot: {tally:?}");
+    assert!(tally.epochs >= tally.restarts && tally.snapshots >= tally.restarts * 9 / 10, "{tally:?}");
+    assert!(tally.pauses >= tally.schedules / 2 && tally.cuts >= tally.schedules / 2, "{tally:?}");
+    assert!(tally.replays >= 10 * tally.schedules && tally.moves >= tally.schedules / 1_000, "{tally:?}");
+    assert!(tally.partitions >= tally.schedules / 20 && tally.catch_ups >= tally.schedules / 25, "{tally:?}");
+    assert!(tally.set_asides >= tally.schedules / 20, "{tally:?}");
+    assert!(tally.distances >= tally.schedules / 20, "{tally:?}");
+}
+
+/// The same with round trips of up to 200 ms, equal and unequal.
+#[test]
+fn distances_cost_only_time() {
+    let seed = seed("distances_cost_only_time");
+    let tally = play(&seed, 500, Faults::Far);
+    assert!(tally.distances == tally.schedules && tally.entries >= 10 * tally.schedules, "{tally:?}");
+    assert!(tally.restarts >= tally.schedules / 2 && tally.epochs >= tally.restarts, "{tally:?}");
+}
+
+/// Frame memory fills up repeatedly, also during configuration changes, yet no server gets stuck and nothing is lost.
+#[test]
+fn full_memory_stops_nobody() {
+    let seed = seed("full_memory_stops_nobody");
+    let tally = play(&seed, 400, Faults::Long);
+    assert!(tally.entries >= 100 * tally.schedules && tally.epochs >= tally.schedules, "{tally:?}");
+    assert!(tally.restarts >= tally.schedules / 2 && tally.catch_ups >= tally.schedules / 5, "{tally:?}");
+}
+
+/// Answers at the deadline, with a D that is often too short: every wrong one is corrected at its client, or found by asking
+/// another server; and all else holds as without them.
+#[test]
+fn wrong_answers_at_the_deadline_are_corrected() {
+    let seed = seed("wrong_answers_at_the_deadline_are_corrected");
+    let tally = play_in(Mode::Deadline, &seed, 4_000, Faults::All);
+    assert!(tally.provisional >= tally.schedules / 2 && tally.corrected >= tally.schedules / 200, "{tally:?}");
+    for faults in [Faults::None, Faults::Loss, Faults::Crash] {
+        let tally = play_in(Mode::Deadline, &seed, 500, faults);
+        assert!(tally.provisional > 0, "{tally:?}");
+    }
+}
+
+#[test]
+fn schedules_without_losses_violate_nothing_either() {
+    let seed = seed("schedules_without_losses_violate_nothing_either");
+    let tally = play(&seed, 1_000, Faults::None);
+    assert!(tally.entries >= 20 * tally.schedules, "{} entries", tally.entries);
+    assert_eq!((tally.losses, tally.duplicated, tally.reordered, tally.pauses, tally.clock_jumps), (0, 0, 0, 0, 0));
+}
+
+#[test]
+fn schedule_gives_the_same_again() {
+    let seed = seed("schedule_gives_the_same_again");
+    for servers in [1, 3, 5, 7] {
+        let schedule = Schedule::new(seed.seed, servers, Faults::Loss);
+        assert_eq!(run(&schedule).unwrap(), run(&schedule).unwrap(), "{servers} servers");
+    }
+}
+
+/// Without insurance nobody closes the stream of a restarted server, so it stays a learner; what was answered stays right,
+/// and no two instances live at once.
+#[test]
+fn restarts_while_the_cluster_forms_and_later_misorder_nothing() {
+    let seed = seed("restarts_while_the_cluster_forms_and_later_misorder_nothing");
+    for restarts in [1, 2, 5] {
+        let campaign = Campaign {
+            seed: seed.seed,
+            schedules: 300,
+            servers: None,
+            faults: Faults::Loss,
+            mode: Mode::Quorum,
+            restarts,
+            plant: Plant::NONE,
+        };
+        let report = run_all(&campaign, |_| {});
+        if let Some(violation) = report.violation {
+            panic!("{violation} (with {restarts} restarts)");
+        }
+        // A planned restart may fall after the schedule's end; half of them do.
+        assert!(report.tally.restarts > report.tally.schedules / 4, "{:?}", report.tally);
+        assert!(report.tally.instances > report.tally.schedules / 2, "{:?}", report.tally);
+    }
+}
+
+#[test]
+fn seeds_that_found_a_fault_find_none_now() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/simulate/seeds.txt");
+    let text = std::fs::read_to_string(&path).unwrap();
+    let mut played = 0;
+    for line in text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
+        let mut words = line.split_whitespace();
+        let what = words.next().expect(line);
+        let (faults, mode) =
+            what.strip_suffix("/deadline").map_or((what, Mode::Quorum), |faults| (faults, Mode::Deadline));
+        let faults = match Some(faults) {
+            Some("none") => Faults::None,
+            Some("loss") => Faults::Loss,
+            Some("crash") => Faults::Crash,
+            Some("all") => Faults::All,
+            Some("long") => Faults::Long,
+            Some("far") => Faults::Far,
+            other => panic!("{}: faults {other:?} in {line:?}", path.display()),
+        };
+        let mut number = || words.next().and_then(|word| word.parse::<u64>().ok()).expect(line);
+        let (servers, restarts, seed) = (number(), number(), number());
+        let schedule = Schedule {
+            mode,
+            restarts: u32::try_from(restarts).unwrap(),
+            ..Schedule::new(seed, usize::try_from(servers).unwrap(), faults)
+        };
+        if let Err(violation) = run(&schedule) {
+            panic!("{violation}\n{line}");
+        }
+        played += 1;
+    }
+    assert!(played > 0, "no seed in {}", path.display());
+}

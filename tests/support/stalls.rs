@@ -1,0 +1,42 @@
+//! Measures how long the host stalls.
+//!
+//! **How.** One thread on each processor sleeps a millisecond at a time. A stall is the time by which such a thread
+//! wakes late: other programs had the processor, or the hypervisor had. **Also used** by the benchmarks.
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use ordain::engine::{affinity, clock};
+use ordain::types::Span;
+
+const TICK: Span = Span::millis(1);
+
+/// Runs `work`, and also returns the longest stall meanwhile.
+pub(crate) fn with_longest_stall<T>(work: impl FnOnce() -> T) -> (T, Span) {
+    thread::scope(|scope| {
+        let probe = |cpu| {
+            let (running, ended) = mpsc::channel();
+            (running, scope.spawn(move || longest_stall(cpu, &ended)))
+        };
+        let cpus = place::allowed_cpus().expect("the processors of this process");
+        // The senders are dropped by a panic too, which ends the probes.
+        let (running, probes): (Vec<_>, Vec<_>) = cpus.into_iter().map(probe).unzip();
+        let result = work();
+        drop(running);
+        let stalls = probes.into_iter().map(|probe| probe.join().expect("a probe does not panic"));
+        (result, stalls.max().expect("a processor"))
+    })
+}
+
+fn longest_stall(cpu: usize, ended: &Receiver<()>) -> Span {
+    assert!(affinity::place(Some(cpu), None).is_granted(), "a thread cannot be pinned to processor {cpu}");
+    let (mut longest, mut due) = (Span::default(), clock::monotonic().plus(TICK));
+    loop {
+        let has_ended = ended.recv_timeout(Duration::from_nanos(TICK.get())) != Err(RecvTimeoutError::Timeout);
+        let now = clock::monotonic();
+        (longest, due) = (longest.max(now.since(due)), now.plus(TICK));
+        if has_ended {
+            return longest;
+        }
+    }
+}

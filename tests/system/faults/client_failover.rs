@@ -1,0 +1,68 @@
+//! A Tx host's client notices that its server is paused and asks another; each request is ordered once.
+use ordain::client::cluster::Cluster as Target;
+use ordain::client::tx_host::{Ask, Choice, Client, Done, Options};
+use ordain::keys::Identity;
+use ordain::types::{NodeId, ServerId, Span};
+
+use crate::support::{Cluster, UNLIMITED, tx_id, wait_for};
+
+/// Transactions in all; all but the first 200 are in flight while the server is stopped.
+const ALL: u64 = 3_000;
+
+fn target(cluster: &Cluster) -> Target {
+    let identity = Identity::derive(&cluster.key(), "bank-3").unwrap();
+    Target::new((1..=3).map(|id| cluster.client_address(id)).collect(), &identity)
+}
+
+/// Polls once, and takes what ended.
+fn take(client: &mut Client, done: &mut Vec<Done>) {
+    client.poll(Span::millis(20)).unwrap();
+    done.extend(std::iter::from_fn(|| client.next()));
+}
+
+/// SIGSTOP of the server that a Tx host asks first, with requests of it in flight: it is found silent, all of them are asked
+/// of another server with the number they had, none is lost and none has two places, before and after SIGCONT.
+#[test]
+fn stopped_server_is_noticed_and_costs_no_answer() {
+    let cluster = Cluster::start_with(3, &[UNLIMITED]);
+    let first = Choice::Server(ServerId::from_place(0).unwrap());
+    let options = Options { choice: first, timeout: Span::secs(20), in_flight_max: 3_000, ..Options::default() };
+    // No stall of the host may make the client leave the server before it is stopped.
+    let options = Options { notice: (Span::secs(1), Span::secs(1)), ..options };
+    let mut client = Client::connect(target(&cluster), options).unwrap();
+    let ids = [NodeId::new(7), NodeId::new(8)];
+    let mut done = Vec::new();
+    for number in 0..200 {
+        client.try_submit(&Ask { tx: tx_id(number), participants: &ids, depth: 2, user: number }).unwrap();
+        take(&mut client, &mut done);
+    }
+    wait_for("the first answers", || {
+        take(&mut client, &mut done);
+        (done.len() == 200).then_some(())
+    });
+    cluster.stop(1);
+    for number in 200..ALL {
+        client.try_submit(&Ask { tx: tx_id(number), participants: &ids, depth: 2, user: number }).unwrap();
+    }
+    wait_for("the stopped server to be noticed", || {
+        take(&mut client, &mut done);
+        (client.counters().machine.noticed > 0 && client.counters().machine.retries >= 200).then_some(())
+    });
+    cluster.signal(1, "-CONT");
+    wait_for("all answers", || {
+        take(&mut client, &mut done);
+        (done.len() == usize::try_from(ALL).unwrap()).then_some(())
+    });
+    let mut orders: Vec<u64> = done.iter().map(|done| done.result.as_ref().unwrap().order.get()).collect();
+    orders.sort_unstable();
+    assert!(orders.into_iter().eq(1..=ALL), "each has one place");
+    assert!(done.iter().filter(|done| done.user >= 200).any(|done| done.attempts >= 2));
+    // After a restart it asks again, and gets the same places from any server.
+    let spread = Options { timeout: Span::secs(20), ..Options::default() };
+    let mut again = Client::connect(target(&cluster), spread).unwrap();
+    for told in done.iter().step_by(19) {
+        let place = again.order(told.tx, &ids, 2).unwrap();
+        assert_eq!(&place, told.result.as_ref().unwrap());
+    }
+    assert_eq!(client.counters().machine.duplicates + again.counters().machine.duplicates, 0);
+}

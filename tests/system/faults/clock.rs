@@ -1,0 +1,186 @@
+//! Real servers whose clocks are wrong in a known way: their cluster times stay within their bounds, whatever happens to the
+//! reference, and a wall clock that is set changes nothing.
+//!
+//! All processes share this host's clock, and each publishes its cluster time as a linear function of it, so the true
+//! error is known.
+use std::time::Duration;
+
+use ordain::engine::clock;
+use ordain::stats::clock_probe::Shown;
+use ordain::stats::read::Live;
+use serde_json::Value;
+
+use crate::again::until_undisturbed;
+use crate::monitoring::status::{fresh, of, wait_status};
+use crate::support::load::Load;
+use crate::support::{Cluster, PATIENCE, RawClient, ordain, wait_for};
+
+const FAULTS: [&[&str]; 3] = [
+    &["clock.test.enabled=true", "clock.test.drift_ppm=200"],
+    &["clock.test.enabled=true", "clock.test.offset=10s", "clock.test.drift_ppm=-200"],
+    &["clock.test.enabled=true", "clock.test.offset=-7s", "clock.test.drift_ppm=120"],
+];
+
+/// A cluster with these faults, and what its servers show.
+fn start() -> (Cluster, Vec<Live>) {
+    let mut cluster = Cluster::prepare(3, &["clock.drift_ppm=250", "ledger.profile=laptop"]);
+    (1..).zip(FAULTS).for_each(|(id, faults)| cluster.spawn(id, faults));
+    (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+    let lives: Vec<Live> = (1..=3).map(|id| live(&cluster, id)).collect();
+    wait_for("all clocks to be trusted", || lives.iter().all(trusts).then_some(()));
+    (cluster, lives)
+}
+
+fn live(cluster: &Cluster, id: u8) -> Live {
+    let path = cluster.config().with_file_name(format!("state-{id}/server-{id}.stats"));
+    Live::open(&path, "dial").unwrap()
+}
+
+fn trusts(live: &Live) -> bool {
+    Shown::read(live).is_some_and(|shown| shown.error.is_some())
+}
+
+/// Compares the servers at these places until `over`; how many comparisons there were.
+fn hold(lives: &[Live], places: &[usize], mut over: impl FnMut() -> bool) -> u64 {
+    let mut compared = 0;
+    let mut before = [None; 3];
+    let begun = clock::monotonic();
+    while !over() {
+        let waited = Duration::from_nanos(clock::monotonic().since(begun).get());
+        assert!(waited < PATIENCE, "{:?}", lives.iter().map(Shown::read).collect::<Vec<_>>());
+        let read = clock::oscillator().get();
+        let shown: Vec<Option<Shown>> = lives.iter().map(Shown::read).collect();
+        let now = clock::oscillator().get();
+        if now - read > 200_000 {
+            // This thread stalled, so the servers may have steered their clocks since it read them.
+            continue;
+        }
+        let runs = |at: &usize| shown[*at].and_then(|shown| Some((shown.at(now), shown.bound(now)?)));
+        for (first, at) in places.iter().enumerate() {
+            let Some((cluster, bound)) = runs(at) else {
+                before[*at] = None;
+                continue;
+            };
+            for other in &places[first + 1..] {
+                let Some((theirs, their_bound)) = runs(other) else { continue };
+                let (off, allowed) = (cluster.abs_diff(theirs), bound + their_bound);
+                assert!(off <= allowed, "{at} and {other} are {off} ns apart, stated {allowed}: {shown:?} at {now}");
+                compared += 1;
+            }
+            if let Some((then, was)) = before[*at].replace((now, cluster)) {
+                let parted = (cluster - was).abs_diff(now - then);
+                assert!(parted <= (now - then) / 500 + 3_000, "{at} stepped by {parted} ns in {} ns", now - then);
+            }
+        }
+        std::thread::park_timeout(Duration::from_micros(100));
+    }
+    compared
+}
+
+/// Server 1 is the reference. When it is stopped, server 2 takes over within 100 ms (the test allows more on a busy
+/// machine). When it resumes, it follows or leads again; when it is killed, server 2 takes over again. Throughout, any
+/// two trusted clocks stay within their stated bounds, no clock steps, and a continuous load is ordered exactly once.
+#[test]
+fn wrong_oscillators_stay_within_their_bounds_though_the_reference_is_stopped_and_killed() {
+    let (mut cluster, mut lives) = start();
+    let scratch = tempfile::tempdir().unwrap();
+    let trace = scratch.path().join("trace.jsonl").display().to_string();
+    let load = Load::start(&cluster, &["--rate", "500", "--duration", "8s", "--warmup", "0s", "--trace", &trace]);
+    let references = |lives: &[Live]| lives.iter().map(|live| live.value("reference")).collect::<Vec<_>>();
+    let mut compared = 0;
+    wait_for("a thousand comparisons", || {
+        let since = clock::monotonic();
+        compared += hold(&lives, &[0, 1, 2], || clock::monotonic().since(since).get() > 1_000_000_000);
+        (compared > 1_000).then_some(())
+    });
+    hold(&lives, &[0, 1, 2], || references(&lives) == [1, 1, 1]);
+    for id in [2, 3] {
+        wait_status(&cluster, id, |server| server["clock"]["state"] == "trusted");
+    }
+
+    cluster.stop(1);
+    hold(&lives, &[1, 2], || references(&lives)[1..] == [2, 2]);
+    cluster.signal(1, "-CONT");
+    hold(&lives, &[1, 2], || references(&lives) == [1, 1, 1]);
+    let since = clock::monotonic();
+    hold(&lives, &[0, 1, 2], || clock::monotonic().since(since).get() > 500_000_000);
+
+    cluster.kill(1);
+    hold(&lives, &[1, 2], || references(&lives)[1..] == [2, 2]);
+    cluster.spawn(1, FAULTS[0]);
+    cluster.wait_log(1, "ready: instance");
+    lives[0] = live(&cluster, 1);
+    hold(&lives, &[1, 2], || references(&lives) == [1, 1, 1] && trusts(&lives[0]));
+    let since = clock::monotonic();
+    hold(&lives, &[0, 1, 2], || clock::monotonic().since(since).get() > 500_000_000);
+
+    let report = load.report();
+    assert_eq!((&report["contradictions"], &report["duplicates"]), (&0.into(), &0.into()), "{report}");
+    let verify = ordain().args(["verify", &trace]).output().unwrap();
+    assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&verify.stdout));
+}
+
+/// The time stamp of an order number.
+fn stamp(cluster: &Cluster, number: u64) -> u64 {
+    let from = number.to_string();
+    let mut command = ordain();
+    command.args(["query", "stream", "--server", "3", "--limit", "1", "--json", "--from", &from, "--config"]);
+    let output = command.arg(cluster.config()).output().unwrap();
+    let record: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    record["ts"].as_u64().unwrap_or_else(|| panic!("{output:?}"))
+}
+
+/// Starts a cluster whose third server's wall clock is a day off until `set_at` after its start. Also returns that
+/// server's status from when its clock became trusted, if that was earlier.
+fn day_off(set_at: &str) -> (Cluster, Option<Value>) {
+    const DAY_NS: i64 = 86_400_000_000_000;
+    let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
+    let set_at = format!("clock.test.wall_set_at={set_at}");
+    let wrong = ["clock.test.enabled=true", "clock.test.wall_offset=86400s", &set_at];
+    (1..=3).for_each(|id| cluster.spawn(id, if id == 3 { &wrong } else { &[] }));
+    (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+    let told = wait_for("status to tell the day, or that it is over", || {
+        let told = of(&cluster, 3)["clock"].clone();
+        let day = (told["offset_ns"].as_i64()? - DAY_NS).abs() < 1_000_000_000;
+        (told["state"] == "trusted" && told["reference"] == 1).then_some(day.then_some(told))
+    });
+    (cluster, told)
+}
+
+/// How many more wall-clock steps a server saw than server 1. This excludes real steps of the machine's clock, which
+/// may happen at any time.
+fn planted_sets(cluster: &Cluster, told: &Value) -> i64 {
+    told["wall_set"].as_i64().unwrap() - of(cluster, 1)["clock"]["wall_set"].as_i64().unwrap()
+}
+
+/// One host's wall clock is a day off at boot, and is then set right: cluster time, trust and the order are as they were, and
+/// status tells both.
+#[test]
+fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
+    // On a busy machine it takes longer until the clock is trusted; it is to be set after that.
+    let mut set_at = ["4s", "16s"].into_iter();
+    until_undisturbed(|| {
+        let (cluster, told) = day_off(set_at.next().unwrap_or("50s"));
+        let Some(told) = told else { return (false, "the clock was set before it was trusted".to_owned()) };
+        let mut client = RawClient::new(&cluster, "local");
+        client.open(cluster.client_address(3));
+        let mut order = |number: u64| {
+            drop(client.order(cluster.client_address(3), number, number, &[1, 2], 1));
+            stamp(&cluster, number)
+        };
+        let off = |ts: u64| ts.abs_diff(clock::realtime().get());
+        assert!(off(order(1)) < 10_000_000_000, "stamped a day off");
+        let planted = planted_sets(&cluster, &told);
+        // Until it was trusted first it may have stepped.
+        let before = of(&cluster, 3)["metrics"]["order"].clone();
+        wait_status(&cluster, 3, |server| {
+            let told = &server["clock"];
+            planted_sets(&cluster, told) == 1 && told["offset_ns"].as_i64().is_some_and(|ns| ns.abs() < 1_000_000_000)
+        });
+        assert!(off(order(2)) < 10_000_000_000);
+        let metrics = &fresh(&cluster, 3)["metrics"]["order"];
+        let counts = ["clock_losses", "clock_steps_made", "clock_odd", "clock_steps"];
+        let is_same = counts.iter().all(|count| metrics[count] == before[count]);
+        (planted == 0 && is_same, format!("{told}: {before}, then {metrics}"))
+    });
+}

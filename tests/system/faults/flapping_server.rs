@@ -1,0 +1,52 @@
+//! The back-off for a server that comes and goes never delays the recovery from a crash.
+use ordain::engine::clock;
+use ordain::types::Span;
+
+use crate::again::until_no_stall_explains;
+use crate::monitoring::status::fresh;
+use crate::support::survival::Survival;
+
+/// After so many hiccups a back-off that doubles from 10 ms is longer than [`RECOVERY_MAX`].
+const HICCUPS: usize = 9;
+/// Many times the greatest D.
+const RECOVERY_MAX: Span = Span::millis(1_500);
+
+/// Pauses a server until the others have gone on without it.
+fn hiccup(survival: &Survival, id: u8) {
+    let epoch = || fresh(&survival.cluster, 1)["epoch"].as_u64().unwrap();
+    let before = epoch();
+    survival.cluster.stop(id);
+    survival.wait_for("its stream to be closed", |_| epoch() > before);
+    survival.cluster.signal(id, "-CONT");
+}
+
+fn time_of(work: impl FnOnce()) -> Span {
+    let begun = clock::monotonic();
+    work();
+    clock::monotonic().since(begun)
+}
+
+#[test]
+fn a_crash_after_many_hiccups_of_the_other_two_costs_no_back_off() {
+    until_no_stall_explains(|| {
+        let mut survival = Survival::begin(3, &[]);
+        for id in [2, 3] {
+            for _ in 0..HICCUPS {
+                hiccup(&survival, id);
+                // The next back-off is twice as long, which is enough.
+                if time_of(|| survival.wait_whole()) > Span::secs(1) {
+                    break;
+                }
+            }
+        }
+        [2, 3].into_iter().for_each(|id| hiccup(&survival, id));
+        survival.cluster.kill(1);
+        let begun = clock::monotonic();
+        let load = survival.ask(2, 1);
+        let took = clock::monotonic().since(begun);
+        survival.finish(2, load);
+        survival.cluster.spawn(1, &[]);
+        survival.end();
+        if took < RECOVERY_MAX { Ok(()) } else { Err((Span::millis(250), format!("nothing was ordered for {took}"))) }
+    });
+}

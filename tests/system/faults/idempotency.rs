@@ -1,0 +1,209 @@
+//! A retry gets the first place or a refusal, never a second place: after wide transactions, after many, through other
+//! servers and clients, and when the first attempt comes last.
+use std::net::{SocketAddr, UdpSocket};
+use std::pin::pin;
+use std::process::{Command, Output};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use ordain::client::cluster::Cluster as Target;
+use ordain::wire::client::{ToClient, parse_to_client};
+use ordain::wire::{ENVELOPE_LEN, OVERHEAD};
+use ordain::{
+    Ask, AsyncClient, Client, Identity, Instance, NodeId, Options, OrderError, OrderNo, RetryToken, Span, TxId,
+};
+
+use crate::monitoring::status::{fresh, wait_status};
+use crate::operations::rolling_upgrade::{is_safe, replace};
+use crate::security::peer_replay::metric;
+use crate::support::{Cluster, RawClient, Said, ordain, tx_id, wait_for};
+
+const SMALL: [&str; 2] = ["ledger.retain_entries=1000", "ledger.retain_parts=1000"];
+const MINE: [NodeId; 1] = [NodeId::new(5_001)];
+
+fn start(settings: &[&str]) -> Cluster {
+    let cluster = Cluster::start_with(3, settings);
+    (1..=3).for_each(|id| drop(wait_status(&cluster, id, |server| server["retention"]["retries_checked"] == true)));
+    cluster
+}
+
+fn target(cluster: &Cluster, servers: Vec<SocketAddr>) -> Target {
+    Target::new(servers, &Identity::derive(&cluster.key(), "bank").unwrap())
+}
+
+fn client(cluster: &Cluster, server: u8) -> Client {
+    let options = Options { timeout: Span::secs(30), ..Options::default() };
+    Client::connect(target(cluster, vec![cluster.client_address(server)]), options).unwrap()
+}
+
+/// Orders `count` other transactions of `width` participants each.
+fn others(cluster: &Cluster, server: u8, count: usize, width: u32) {
+    let (mut client, ids) = (client(cluster, server), (1..=width).map(NodeId::new).collect::<Vec<_>>());
+    (0..count).for_each(|_| drop(client.order(TxId::new(fastrand::u128(..).to_le_bytes()), &ids, 0).unwrap()));
+}
+
+/// How many places the transactions of [`MINE`] have got so far. It takes one more to find out.
+fn places(cluster: &Cluster) -> u64 {
+    client(cluster, 1).order(tx_id(u64::MAX), &MINE, 0).unwrap().parts().next().unwrap().seq.get() - 1
+}
+
+#[track_caller]
+fn cannot_tell<T: std::fmt::Debug>(result: Result<T, OrderError>) {
+    let error = result.unwrap_err();
+    assert!(matches!(error, OrderError::WindowExceeded), "{error}");
+}
+
+/// Stands before a server, and loses its answers until it is mended.
+struct Lossy {
+    address: SocketAddr,
+    is_mended: Arc<AtomicBool>,
+}
+
+impl Lossy {
+    fn before(server: SocketAddr) -> Self {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+        let lossy = Self { address: socket.local_addr().unwrap(), is_mended: Arc::default() };
+        let (shared, mut client, mut buf) = (Arc::downgrade(&lossy.is_mended), server, [0; 2_048]);
+        let relay = move || {
+            while let Some(is_mended) = shared.upgrade() {
+                let Ok((len, from)) = socket.recv_from(&mut buf) else { continue };
+                let body = &buf[ENVELOPE_LEN..ENVELOPE_LEN + len - OVERHEAD];
+                let is_answer = parse_to_client(body, Default::default())
+                    .is_ok_and(|mut messages| messages.any(|(_, message)| matches!(message, ToClient::Answer(_))));
+                client = if from == server { client } else { from };
+                // Relaxed: a flag alone.
+                if !is_answer || is_mended.load(Ordering::Relaxed) {
+                    socket.send_to(&buf[..len], if from == server { client } else { server }).unwrap();
+                }
+            }
+        };
+        std::thread::Builder::new().spawn(relay).unwrap();
+        lossy
+    }
+
+    fn mend(&self) {
+        // Relaxed: a flag alone.
+        self.is_mended.store(true, Ordering::Relaxed);
+    }
+}
+
+fn ordered(cluster: &Cluster, server: u8, count: u64) {
+    wait_status(cluster, server, |server| server["n_ordered"] == count);
+}
+
+fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn the_command_that_order_prints_gets_the_first_place_and_later_a_refusal() {
+    let cluster = start(&SMALL);
+    let (lossy, key) = (Lossy::before(cluster.client_address(1)), cluster.config().with_file_name("it's a key"));
+    let keygen = ordain().args(["keygen", "--client", "bank", "--config"]).arg(cluster.config()).arg(&key).output();
+    assert!(keygen.unwrap().status.success());
+    let mut order = ordain();
+    order.args(["order", "--participants", "5001", "--timeout", "2s", "--servers", &lossy.address.to_string()]);
+    let first = order.arg("--key").arg(&key).output().unwrap();
+    assert_eq!(first.status.code(), Some(69), "{}", stderr(&first));
+    let command = stderr(&first).split_once("with the same id: ").unwrap().1.to_owned();
+    let again = || Command::new("sh").args(["-c", &command]).output().unwrap();
+    ordered(&cluster, 1, 1);
+    lossy.mend();
+    others(&cluster, 2, 999, 1);
+    let retry = again();
+    assert!(String::from_utf8_lossy(&retry.stdout).contains("number      1\n"), "{command}: {}", stderr(&retry));
+    others(&cluster, 2, 1, 1);
+    let late = again();
+    assert!(late.status.code() == Some(1) && stderr(&late).contains("can no longer tell"), "{}", stderr(&late));
+    assert_eq!(places(&cluster), 1);
+}
+
+#[test]
+fn clients_name_the_first_attempt_by_themselves_and_a_restarted_program_by_its_saved_token() {
+    let cluster = start(&SMALL);
+    let lossy = [1, 2].map(|server| Lossy::before(cluster.client_address(server)));
+    let options = Options { timeout: Span::secs(2), ..Options::default() };
+    let mut blocking = Client::connect(target(&cluster, vec![lossy[0].address]), options).unwrap();
+    assert!(matches!(blocking.order(tx_id(1), &MINE, 0), Err(OrderError::Deadline(_))));
+    let tasks = AsyncClient::open(target(&cluster, vec![lossy[1].address]), options).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    assert!(matches!(runtime.block_on(tasks.order(tx_id(2), &MINE, 0)), Err(OrderError::Deadline(_))));
+    lossy.iter().for_each(Lossy::mend);
+    // One future is dropped at once, and one when its transaction is ordered.
+    drop(pin!(tasks.order(tx_id(3), &MINE, 0)).poll(&mut Context::from_waker(Waker::noop())));
+    let mut unread = Box::pin(tasks.order(tx_id(4), &MINE, 0));
+    assert!(unread.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    let saved = runtime.block_on(tasks.retry_token()).unwrap().to_string();
+    client(&cluster, 3).order_with(saved.parse().unwrap(), tx_id(5), &MINE, 0).unwrap();
+    ordered(&cluster, 1, 5);
+    drop(unread);
+    assert_eq!(blocking.order(tx_id(1), &MINE, 0).unwrap().order.get(), 1);
+
+    others(&cluster, 3, 1_000, 1);
+    cannot_tell(blocking.order(tx_id(1), &MINE, 0));
+    cannot_tell(client(&cluster, 3).order_with(blocking.retry_token_of(tx_id(1)).unwrap(), tx_id(1), &MINE, 0));
+    (2..=4).for_each(|number| cannot_tell(runtime.block_on(tasks.order(tx_id(number), &MINE, 0))));
+    cannot_tell(runtime.block_on(tasks.order_with(saved.parse().unwrap(), tx_id(5), &MINE, 0)));
+    let foreign = RetryToken::new(Instance::new(1), OrderNo::new(1_005));
+    assert!(matches!(blocking.order_with(foreign, tx_id(5), &MINE, 0), Err(OrderError::InstanceChanged(_))));
+    assert_eq!(places(&cluster), 5);
+    // A client that was idle meanwhile has its new transactions ordered.
+    wait_for("its number to be old", || blocking.try_retry_token().is_none().then_some(()));
+    assert_eq!(blocking.order(tx_id(6), &MINE, 0).unwrap().order.get(), 1_007);
+}
+
+#[test]
+fn wide_transactions_leave_the_ids_at_a_rejoined_server_too_and_the_log_says_what_retention_covers() {
+    let mut cluster = start(&SMALL);
+    let mut silent = RawClient::new(&cluster, "released");
+    silent.open(cluster.client_address(1));
+    assert!(matches!(silent.order(cluster.client_address(1), 1, 1, &[5_001], 0), Said::Ordered { .. }));
+    let token = client(&cluster, 1).retry_token().unwrap();
+    assert!(fresh(&cluster, 1)["retention"]["records_s"].is_null());
+    others(&cluster, 1, 900, 64);
+    cluster.wait_log(1, "Raise ledger.retain_parts on all servers");
+    let retention = &fresh(&cluster, 1)["retention"];
+    assert!(retention["records_s"].as_f64().unwrap() > 0.0 && retention["ids_s"].is_null(), "{retention}");
+    replace(&mut cluster, 3, ordain(), &[]);
+    let said = silent.order(cluster.client_address(3), 2, 1, &[5_001], 0);
+    assert_eq!(said, Said::Refused { why: ordain::types::Refusal::WindowExceeded, is_final: false, detail: 0 });
+    assert_eq!(client(&cluster, 3).order_with(token, tx_id(2), &MINE, 0).unwrap().order.get(), 902);
+    assert_eq!(places(&cluster), 2);
+    others(&cluster, 1, 100, 64);
+    wait_status(&cluster, 3, |server| {
+        server["retention"]["ids_s"].as_f64() > server["retention"]["records_s"].as_f64()
+    });
+}
+
+#[test]
+fn a_first_attempt_that_waits_at_a_paused_server_is_refused_once_its_retry_is_forgotten() {
+    let cluster = start(&SMALL);
+    let mut first = client(&cluster, 3);
+    let token = first.retry_token().unwrap();
+    cluster.stop(3);
+    first.try_submit_with(token, &Ask { tx: tx_id(1), participants: &MINE, depth: 0, user: 0 }).unwrap();
+    first.drive().unwrap();
+    assert_eq!(client(&cluster, 1).order(tx_id(1), &MINE, 0).unwrap().order.get(), 1);
+    others(&cluster, 1, 1_000, 1);
+    cluster.signal(3, "-CONT");
+    cannot_tell(
+        wait_for("the first attempt's end", || first.poll(Span::millis(20)).map(|_| first.next()).unwrap()).result,
+    );
+    assert_eq!((places(&cluster), metric(&cluster, 3, "retries_checked")), (1, 1));
+}
+
+#[test]
+fn a_retry_after_a_lowered_limit_is_refused() {
+    let mut cluster = start(&[]);
+    let token = client(&cluster, 1).retry_token().unwrap();
+    client(&cluster, 1).order_with(token, tx_id(1), &MINE, 0).unwrap();
+    others(&cluster, 1, 1_000, 1);
+    (1..=3).for_each(|id| replace(&mut cluster, id, ordain(), &SMALL));
+    cluster.wait_log(3, "ledger.retain_entries = 1000 is in force");
+    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    cannot_tell(client(&cluster, 3).order_with(token, tx_id(1), &MINE, 0));
+    assert_eq!(places(&cluster), 1);
+}

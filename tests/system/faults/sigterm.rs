@@ -1,0 +1,133 @@
+//! SIGTERM never costs the order, unless every server gets it.
+use std::process::Command;
+
+use ordain::engine::clock;
+use ordain::types::Span;
+
+use super::partitions::in_own_network;
+use crate::again::until_no_stall_explains;
+use crate::monitoring::status::wait_status;
+use crate::support::survival::{Survival, TWO_MIB};
+use crate::support::{Cluster, keep_checking, wait_for};
+
+/// Longer than a server takes to suspect a peer, or to find that it has no quorum: twenty times the greatest D.
+const SILENCE: Span = Span::millis(2_500);
+
+/// Sends SIGTERM to these servers with one command.
+fn terminate_together(cluster: &Cluster, ids: &[u8]) {
+    let pids = ids.iter().map(|id| cluster.pid(*id).to_string());
+    assert!(Command::new("kill").arg("-TERM").args(pids).status().unwrap().success());
+}
+
+#[track_caller]
+fn assert_stay(cluster: &mut Cluster, ids: &[u8], long: Span) {
+    keep_checking(long, || {
+        let ended: Vec<u8> = ids.iter().copied().filter(|id| cluster.has_ended(*id)).collect();
+        assert!(ended.is_empty(), "the order needs the servers {ids:?}, but {ended:?} ended");
+    });
+}
+
+/// Waits until one of these servers has ended in good order, and returns it.
+#[track_caller]
+fn first_to_end(cluster: &mut Cluster, ids: &[u8]) -> u8 {
+    let id = wait_for("a server to end", || ids.iter().copied().find(|id| cluster.has_ended(*id)));
+    assert_eq!(cluster.ended(id).code(), Some(0), "server {id}");
+    id
+}
+
+fn restart_once_ended(cluster: &mut Cluster, id: u8) {
+    first_to_end(cluster, &[id]);
+    cluster.spawn(id, &[]);
+}
+
+/// Servers 2 and 3 were told to stop. One ends, and the other waits until the first has a successor.
+fn end_one_after_the_other(mut survival: Survival) {
+    let first = first_to_end(&mut survival.cluster, &[2, 3]);
+    let second = 5 - first;
+    assert_stay(&mut survival.cluster, &[second], Span::millis(500));
+    survival.cluster.spawn(first, &[]);
+    restart_once_ended(&mut survival.cluster, second);
+    survival.end();
+}
+
+#[test]
+fn a_needed_server_stays_while_its_only_peer_is_silent() {
+    let mut survival = Survival::begin(3, &[]);
+    survival.cluster.kill(1);
+    survival.orders(2, 100);
+    let cluster = &mut survival.cluster;
+    cluster.signal(3, "-TERM");
+    assert_stay(cluster, &[3], Span::millis(200));
+    cluster.stop(2);
+    assert_stay(cluster, &[3], SILENCE);
+    cluster.signal(2, "-CONT");
+    cluster.spawn(1, &[]);
+    restart_once_ended(cluster, 3);
+    survival.end();
+}
+
+#[test]
+fn a_server_stays_while_a_peer_is_heard_but_deaf() {
+    in_own_network(|links| {
+        let mut survival = Survival::begin(3, &[]);
+        [1, 3].into_iter().for_each(|from| links.cut(&survival.cluster, from, 2));
+        // Only servers 1 and 3 hold these.
+        survival.orders(1, 100);
+        let cluster = &mut survival.cluster;
+        cluster.signal(3, "-TERM");
+        assert_stay(cluster, &[3], Span::new(ordain::server::supervisor::DRAIN_MAX.get() + Span::secs(1).get()));
+        links.heal();
+        restart_once_ended(cluster, 3);
+        survival.end();
+    });
+}
+
+#[test]
+fn two_servers_stay_while_the_third_still_copies_the_order() {
+    in_own_network(|links| {
+        let mut survival = Survival::begin(3, &["engine.offload=off"]);
+        survival.orders(1, TWO_MIB / 2);
+        survival.wait_whole();
+        let cluster = &mut survival.cluster;
+        assert_eq!(cluster.terminate(1).code(), Some(0));
+        links.throttle(cluster, 1);
+        cluster.spawn(1, &[]);
+        wait_status(cluster, 1, |server| server["state"] == "learner");
+        cluster.signal(2, "-TERM");
+        assert_stay(cluster, &[2], Span::millis(300));
+        cluster.signal(3, "-TERM");
+        assert_stay(cluster, &[2, 3], Span::secs(1));
+        links.heal();
+        end_one_after_the_other(survival);
+    });
+}
+
+#[test]
+fn of_two_servers_that_stop_together_one_waits_for_the_successor_of_the_other() {
+    let survival = Survival::begin(3, &[]);
+    terminate_together(&survival.cluster, &[2, 3]);
+    end_one_after_the_other(survival);
+}
+
+#[test]
+fn two_servers_that_stop_together_do_not_take_a_silent_third_for_one_that_stops() {
+    let mut survival = Survival::begin(3, &[]);
+    survival.cluster.stop(1);
+    survival.orders(2, 100);
+    terminate_together(&survival.cluster, &[2, 3]);
+    assert_stay(&mut survival.cluster, &[2, 3], SILENCE);
+    survival.cluster.signal(1, "-CONT");
+    end_one_after_the_other(survival);
+}
+
+#[test]
+fn three_servers_that_stop_together_end_at_once() {
+    until_no_stall_explains(|| {
+        let mut cluster = Survival::begin(3, &[]).cluster;
+        let begun = clock::monotonic();
+        terminate_together(&cluster, &[1, 2, 3]);
+        (1..=3).for_each(|id| assert_eq!(cluster.ended(id).code(), Some(0), "server {id}"));
+        let took = clock::monotonic().since(begun);
+        if took < SILENCE { Ok(()) } else { Err((Span::millis(250), format!("the last ended after {took}"))) }
+    });
+}

@@ -1,0 +1,77 @@
+//! One server is far away, or stutters.
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use ordain::types::Span;
+
+use super::partitions::on_wan;
+use crate::again::until_undisturbed;
+use crate::monitoring::status::{wait_status, wait_whole};
+use crate::support::load::{Load, assert_each_ordered_or_shed};
+use crate::support::{Cluster, assert_verified, ordain, wait_for};
+use crate::wan::CLIENTS;
+
+/// Waits until server 3 is set aside for this cause. The cluster must pass its check, and clients that would use any
+/// server must not wait for it.
+fn assert_set_aside(cluster: &Cluster, cause: &str) {
+    wait_status(cluster, 1, |server| server["slow"][0]["set_aside"] == true && server["slow"][0]["cause"] == cause);
+    let line = wait_for("a passed check", || {
+        let check = ordain().args(["status", "--check", "--config"]).arg(cluster.config()).output().unwrap();
+        check.status.success().then(|| String::from_utf8_lossy(&check.stdout).into_owned())
+    });
+    assert!(line.starts_with("orders; any one server may be stopped; server 3 is set aside: its "), "{line}");
+    until_undisturbed(|| {
+        let report = Load::start(cluster, &["--rate", "1000", "--warmup", "500ms", "--duration", "1s"]).report();
+        assert_each_ordered_or_shed(&report);
+        (report["latency_us"]["p90"].as_f64().unwrap() < 10_000.0, report)
+    });
+}
+
+#[test]
+fn a_far_server_is_set_aside_and_returns_when_it_is_near_or_needed() {
+    on_wan(|wan| {
+        let mut cluster = Cluster::start_on(wan, 3, &["ledger.profile=laptop", "bound.floor=50ms"]);
+        let scratch = tempfile::tempdir().unwrap();
+        let trace = scratch.path().join("trace.jsonl");
+        let load = Load::endless(&cluster, 500, &trace, &["--timeout", "30s"]);
+        let move_to = |delay| wan.set(&[3], &[1, 2, CLIENTS], Span::millis(delay), 0.0).unwrap();
+        move_to(20);
+        wait_status(&cluster, 1, |server| server["slow"][0]["id"] == 3);
+        cluster.wait_log(1, "server 3 is set aside: its network is slow");
+        move_to(0);
+        wait_status(&cluster, 1, |server| server["slow"][0].is_null());
+        wait_whole(&cluster);
+        assert_each_ordered_or_shed(&load.finish());
+        assert_verified(&[trace]);
+
+        let load = Load::endless(&cluster, 500, &scratch.path().join("second.jsonl"), &["--timeout", "30s"]);
+        move_to(20);
+        assert_set_aside(&cluster, "network");
+        assert_eq!(cluster.terminate(2).code(), Some(0), "{}", cluster.log(2));
+        cluster.wait_log(1, "server 2 has left in good order");
+        assert_each_ordered_or_shed(&load.finish());
+    });
+}
+
+#[test]
+fn a_server_that_is_stopped_most_of_the_time_is_set_aside() {
+    let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    let scratch = tempfile::tempdir().unwrap();
+    let load = Load::endless(&cluster, 500, &scratch.path().join("trace.jsonl"), &["--timeout", "30s"]);
+    let has_ended = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // Bounded, so that a failed assertion ends the test.
+            for _ in (0..600).take_while(|_| !has_ended.load(Ordering::Relaxed)) {
+                for (signal, millis) in [("-STOP", 80), ("-CONT", 20)] {
+                    cluster.signal(3, signal);
+                    std::thread::park_timeout(Duration::from_millis(millis));
+                }
+            }
+        });
+        assert_set_aside(&cluster, "host");
+        has_ended.store(true, Ordering::Relaxed);
+    });
+    wait_status(&cluster, 1, |server| server["slow"][0].is_null());
+    assert_each_ordered_or_shed(&load.finish());
+}

@@ -1,0 +1,153 @@
+//! `ordain load` as an operator uses it on a cluster that matters: which ids it takes, its thresholds, and its page.
+use std::fs;
+use std::process::{Command, Output};
+
+use ordain::NodeId;
+use ordain::client::trace;
+use serde_json::{Value, json};
+
+use crate::support::load::{Load, command};
+use crate::support::{Cluster, free_ports, ordain};
+
+const BRIEF: [&str; 6] = ["--rate", "200", "--duration", "300ms", "--warmup", "0s"];
+
+fn run(mut command: Command) -> (Option<i32>, Value, String) {
+    let Output { status, stdout, stderr } = command.output().unwrap();
+    let said = String::from_utf8(stderr).unwrap();
+    (status.code(), serde_json::from_slice(&stdout).expect(&said), said)
+}
+
+fn load(cluster: &Cluster, more: &[&str]) -> (Option<i32>, Value, String) {
+    run(command(ordain(), cluster, &[&BRIEF, more].concat()))
+}
+
+/// Orders a transaction of a participant, and returns its number in that participant's sequence.
+fn sequence(cluster: &Cluster, participant: &str) -> Value {
+    let mut order = ordain();
+    order.args(["order", "--json", "--participants", participant, "--config"]).arg(cluster.config());
+    run(order).1["parts"][0]["seq"].clone()
+}
+
+#[test]
+fn load_of_a_cluster_on_real_hosts_leaves_real_participants_alone() {
+    let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop"]);
+    let dir = cluster.config().parent().unwrap().to_owned();
+    fs::remove_dir_all(&dir).unwrap();
+    let port = free_ports(2).to_string();
+    let init = ordain().arg("init").arg(&dir).args(["--hosts", "127.0.0.1", "--base-port", &port]).output().unwrap();
+    assert!(String::from_utf8_lossy(&init.stderr).contains("--participants 4200000001"), "{init:?}");
+    cluster.spawn(1, &[]);
+    cluster.wait_log(1, "ready: instance");
+    let (status, report, said) = load(&cluster, &["--participant-space", "3"]);
+    assert_eq!(
+        (status, &report["participant_ids"]),
+        (Some(0), &json!({"first": 4_200_000_001_u32, "last": 4_200_000_003_u32}))
+    );
+    assert!(!said.contains("uses up"), "{said}");
+    assert_eq!(sequence(&cluster, "1"), 1);
+    assert!(sequence(&cluster, "4200000001").as_u64() > Some(1));
+}
+
+#[test]
+fn load_keeps_its_ids_and_says_so_unless_it_is_told_to_take_test_ids() {
+    let cluster = Cluster::start(1);
+    let path = cluster.config().with_file_name("trace");
+    for test_ids in [false, true] {
+        let mut load = ordain();
+        load.args(["load", "--json", "--servers", &cluster.client_address(1).to_string()]).args(BRIEF);
+        load.arg("--key").arg(cluster.key_file(&format!("tester-{test_ids}"))).arg("--trace").arg(&path);
+        load.args(test_ids.then_some("--test-ids"));
+        let (status, _, said) = run(load);
+        let told = said.lines().filter(|line| line.contains("participants 1 to 1000; give --test-ids")).count();
+        assert_eq!((status, told), (Some(0), usize::from(!test_ids)), "{said}");
+        let ids: Vec<NodeId> =
+            trace::read(&path).unwrap().iter().flat_map(|line| &line.parts).map(|part| part.id).collect();
+        assert!(
+            !ids.is_empty() && ids.iter().all(|id| if test_ids { id.is_test() } else { id.get() <= 1_000 }),
+            "{ids:?}"
+        );
+    }
+}
+
+#[test]
+fn load_says_what_else_it_uses_up() {
+    let limits = ["ledger.retain_entries=1000", "ledger.retain_parts=1000", "ledger.participants=5000"];
+    let cluster = Cluster::start_with(1, &limits);
+    let small: Vec<&str> = limits.into_iter().flat_map(|limit| ["--set", limit]).chain(["--test-ids"]).collect();
+    let (_, _, said) = load(&cluster, &small);
+    assert!(!said.contains("ledger."), "{said}");
+    let (_, _, said) = load(&cluster, &[&small[..], &["--participants", "50"]].concat());
+    assert!(
+        said.contains("up to 1000 of the 5000 participant ids") && said.contains("retain a record for 0.1 s"),
+        "{said}"
+    );
+}
+
+#[test]
+fn thresholds_set_the_exit_status() {
+    let cluster = Cluster::start_with(1, &["ledger.participants=10"]);
+    let (status, report, said) = load(&cluster, &["--participant-space", "3", "--target-ordered", "100%"]);
+    assert_eq!(
+        (status, &report["targets_met"], &report["targets_missed"]),
+        (Some(0), &json!(true), &json!([])),
+        "{said}"
+    );
+    // The table has no room for some of these ids.
+    let crowded = ["--participants", "1", "--participant-space", "20"];
+    let (status, report, _) = load(&cluster, &crowded);
+    assert_eq!((status, &report["targets_met"]), (Some(0), &Value::Null));
+    let (status, report, said) =
+        load(&cluster, &[&crowded[..], &["--target-ordered", "99.5%", "--target-p99", "1us"]].concat());
+    assert_eq!((status, &report["targets_met"]), (Some(1), &json!(false)), "{said}");
+    assert_eq!(report["targets"], json!({"p99_us": 1.0, "ordered_percent": 99.5}));
+    let missed: Vec<&str> = report["targets_missed"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
+    assert!(
+        missed.len() == 2 && missed.iter().all(|why| said.contains(why)) && missed[1].contains("participants_full"),
+        "{said}"
+    );
+}
+
+/// With a timeout of a microsecond, requests expire in the generator.
+#[test]
+fn requests_that_were_never_sent_are_called_so() {
+    let cluster = Cluster::start(1);
+    let page = cluster.config().with_file_name("run.html");
+    let flags = ["--rate", "20000", "--duration", "200ms", "--warmup", "0s", "--timeout", "1us", "--report"];
+    let (_, report, said) = run(command(ordain(), &cluster, &[&flags[..], &[page.to_str().unwrap()]].concat()));
+    let count = |name: &str| report[name].as_u64().unwrap();
+    let refused: u64 = report["refused"].as_object().unwrap().values().filter_map(Value::as_u64).sum();
+    let (never_sent, held_back) = (count("never_sent"), report["refused"]["held_back"].as_u64().unwrap_or(0));
+    assert_eq!(count("offered"), count("ordered") + refused + count("unanswered"), "{report}");
+    assert!(never_sent > 0 && count("offered") == count("sent") + held_back + never_sent, "{report}");
+    assert!(
+        said.contains(&format!("{never_sent} of the {} unanswered requests were never sent", count("unanswered"))),
+        "{said}"
+    );
+    let page = fs::read_to_string(page).unwrap();
+    assert!(page.contains(&format!("<td>{never_sent} never sent")) && page.contains("timed out, never sent"), "{page}");
+}
+
+#[test]
+fn page_shows_a_failover_without_the_servers_files_and_has_no_blank_cell() {
+    let mut cluster = Cluster::start(3);
+    let (page, trace) = (cluster.config().with_file_name("run.html"), cluster.config().with_file_name("trace"));
+    let servers: Vec<String> = cluster.ids().map(|id| cluster.client_address(id).to_string()).collect();
+    let mut load = ordain();
+    load.args(["load", "--json", "--servers", &servers.join(","), "--key"]).arg(cluster.key_file("tester"));
+    load.arg("--report").arg(&page);
+    let load = Load::endless_by(load, 200, &trace);
+    cluster.kill(2);
+    load.assert_nothing_lost();
+    let page = crate::support::wait_for("the page", || {
+        fs::read_to_string(&page).ok().filter(|page| page.ends_with("</html>\n"))
+    });
+    let failover = page.lines().find(|line| line.contains("failover from server 2") && line.contains("until the end"));
+    assert!(
+        failover.is_some() && page.contains("requests a second\n") && page.contains("not ordered, a second"),
+        "{page}"
+    );
+    for row in page.lines().filter(|line| line.starts_with("<tr><td")) {
+        let mut cells = row.trim_end_matches("</tr>").split("<td").skip(1);
+        assert!(cells.all(|cell| !cell.ends_with('>')), "{row}");
+    }
+}

@@ -1,0 +1,21 @@
+//! At light load, real servers acknowledge to the author alone, and the others still deliver everything.
+use crate::security::peer_replay::metric;
+use crate::support::{Cluster, RawClient, Said, wait_for};
+
+#[test]
+fn only_the_author_is_answered_at_once_and_all_deliver() {
+    let cluster = Cluster::start(3);
+    let (mut client, author) = (RawClient::new(&cluster, "local"), cluster.client_address(1));
+    client.open(author);
+    let (mut request, mut last) = (0, 0);
+    wait_for("headers to the author alone", || {
+        for _ in 0..10 {
+            request += 1;
+            let said = client.order(author, request, request, &[5], 0);
+            let Said::Ordered { order, .. } = said else { panic!("{said:?}") };
+            last = order.get();
+        }
+        (2..=3).all(|id| metric(&cluster, id, "headers_to_author") > 0).then_some(())
+    });
+    wait_for("all to deliver", || (2..=3).all(|id| metric(&cluster, id, "ordered") >= last).then_some(()));
+}

@@ -1,0 +1,56 @@
+//! What a cluster costs when nobody asks anything.
+use std::fs;
+
+use ordain::types::Span;
+
+use crate::again::until_no_stall_explains;
+use crate::support::{Cluster, wait_for};
+
+/// The length of one measurement.
+const WINDOW_NS: u64 = 3_000_000_000;
+
+/// Processor time of every thread of a process, in nanoseconds: what ran, not what waited to run.
+fn cpu_ns(pid: u32) -> u64 {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
+    let spent = |task: fs::DirEntry| {
+        let text = fs::read_to_string(task.path().join("schedstat")).unwrap();
+        text.split_whitespace().next().unwrap().parse::<u64>().unwrap()
+    };
+    tasks.flatten().map(spent).sum()
+}
+
+/// Time since the system's start, in nanoseconds.
+fn uptime_ns() -> u64 {
+    ordain::engine::clock::monotonic().since(ordain::types::LocalTime::default()).get()
+}
+
+/// Each server's share of a processor during one idle window.
+fn share_of_a_window(cluster: &Cluster) -> [f64; 3] {
+    let (begun, before) = (uptime_ns(), [1, 2, 3].map(|id| cpu_ns(cluster.pid(id))));
+    wait_for("a window of rest", || (uptime_ns() - begun >= WINDOW_NS).then_some(()));
+    let (elapsed, after) = (uptime_ns() - begun, [1, 2, 3].map(|id| cpu_ns(cluster.pid(id))));
+    [0, 1, 2].map(|place| (after[place] - before[place]) as f64 / elapsed as f64)
+}
+
+/// An idle server costs at most 2 % of a processor, and no role spins: none reports work it has not done, or asks for a turn
+/// at a time that is past.
+#[test]
+fn an_idle_cluster_of_three_costs_at_most_two_percent_a_server() {
+    let mut cluster = Cluster::start(3);
+    until_no_stall_explains(|| {
+        let shares = share_of_a_window(&cluster);
+        // Any other work that keeps a processor for a while leaves the caches cold, which inflates the shares.
+        let miss = (Span::millis(1), format!("shares of a processor: {shares:?}"));
+        if shares.iter().all(|share| *share <= 0.02) { Ok(()) } else { Err(miss) }
+    });
+    (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
+    for id in 1..=3 {
+        assert_eq!(cluster.ended(id).code(), Some(0));
+        let [turns, busy, sleeps, overdue] =
+            ["core_turns", "busy_turns", "sleeps", "overdue"].map(|name| cluster.counted(id, name));
+        let log = cluster.log(id);
+        assert_eq!(overdue, 0, "{log}");
+        // A turn ends in sleep unless its last round did something: then there is one more.
+        assert!(sleeps > 100 && turns <= 2 * sleeps + busy + 100, "{log}");
+    }
+}

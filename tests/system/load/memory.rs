@@ -1,0 +1,81 @@
+//! A server uses the memory that it states at start, however much is ordered.
+use std::process::Stdio;
+
+use crate::support::{Cluster, ordain};
+
+/// The sum of tables, rings and buffers that a server states at start, in bytes.
+fn stated(cluster: &Cluster, id: u8) -> u64 {
+    let log = cluster.log(id);
+    let (_, rest) = log.split_once("tables, rings and buffers: ").unwrap_or_else(|| panic!("no sum in {log}"));
+    rest.split_whitespace().next().unwrap().parse().unwrap()
+}
+
+/// Orders `wanted` requests and more, as fast as the machine at hand allows.
+fn order(cluster: &Cluster, wanted: u64) {
+    let mut ordered = 0;
+    for _ in 0..20 {
+        let load = ordain()
+            .args(["load", "--json", "--rate", "25000", "--duration", "4s", "--warmup", "0s", "--history", "4"])
+            .args(["--clients", "64", "--participants", "3..3", "--participant-space", "50000", "--config"])
+            .arg(cluster.config())
+            .stderr(Stdio::null())
+            .output()
+            .unwrap();
+        let report: serde_json::Value = serde_json::from_slice(&load.stdout).unwrap();
+        ordered += report["ordered"].as_u64().unwrap();
+        if ordered >= wanted {
+            return;
+        }
+    }
+    panic!("only {ordered} of {wanted} ordered");
+}
+
+#[test]
+fn memory_stays_within_the_stated_sum() {
+    let cluster = Cluster::start(3);
+    order(&cluster, 100_000);
+    for id in 1..=3 {
+        let (resident, stated) = (cluster.resident_kib(id) << 10, stated(&cluster, id));
+        assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
+    }
+}
+
+/// The small objects of a server lie in a heap that may have huge pages.
+#[test]
+#[cfg(target_env = "gnu")]
+fn standard_profile_asks_for_huge_pages_for_its_heap() {
+    let cluster = Cluster::start_with(1, &["ledger.profile=standard"]);
+    let maps = std::fs::read_to_string(format!("/proc/{}/smaps", cluster.pid(1))).unwrap();
+    let heap = maps.split_once("[heap]").unwrap().1;
+    let flags = heap.lines().find(|line| line.starts_with("VmFlags:")).unwrap();
+    let has_huge_pages = std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+    assert_eq!(flags.split(' ').any(|flag| flag == "hg"), has_huge_pages, "{flags}");
+}
+
+/// The kernel would move the rest into huge pages later, and stall the server. Whether it has any to give is not tested.
+#[test]
+fn all_that_asks_for_huge_pages_is_prepared_before_the_server_begins() {
+    let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
+    let log = cluster.log(1);
+    let present_mib: usize =
+        log.split_once(" MiB of tables present").unwrap().0.rsplit(' ').next().unwrap().parse().unwrap();
+    let maps = std::fs::read_to_string(format!("/proc/{}/smaps", cluster.pid(1))).unwrap();
+    let fields = |name: &'static str| maps.lines().filter_map(move |line| line.strip_prefix(name));
+    let sizes = fields("Size:").map(|size| size.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10);
+    let asking = sizes.zip(fields("VmFlags:")).filter(|(_, flags)| flags.split(' ').any(|flag| flag == "hg"));
+    let asking: usize = asking.map(|(size, _)| size).filter(|size| *size >= ordain::engine::huge_pages::LEAST).sum();
+    assert!(asking >> 20 <= present_mib, "{asking} bytes ask for huge pages, {present_mib} MiB were prepared");
+}
+
+/// A `laptop` server uses at most 64 MB of its own besides the spare ledger, even when its ledger is full and wraps around.
+#[test]
+fn laptop_profile_takes_at_most_64_mb_and_a_spare_ledger() {
+    let spare = ordain::protocol::ledger::Limits::laptop().bytes() as u64;
+    let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    order(&cluster, 210_000);
+    for id in 1..=3 {
+        let (own, resident, stated) = (cluster.own_kib(id) << 10, cluster.resident_kib(id) << 10, stated(&cluster, id));
+        assert!(own <= 64_000_000 + spare, "server {id}: {own} bytes of its own, {stated} stated");
+        assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
+    }
+}

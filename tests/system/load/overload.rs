@@ -1,0 +1,59 @@
+//! Overload: what is beyond a server's capacity is refused at once, and nothing else suffers.
+use std::process::Stdio;
+
+use crate::again::until_undisturbed;
+use crate::support::{Cluster, ordain};
+
+/// Slows every entry down, so that the servers order only some thousand a second on any machine.
+const SLOW: [&str; 3] = ["engine.test.enabled=true", "engine.test.slow=150us", "ledger.sessions_per_key=64"];
+
+fn load(cluster: &Cluster, args: &[&str]) -> serde_json::Value {
+    let mut load = ordain();
+    load.args(["load", "--json", "--warmup", "500ms", "--config"]).arg(cluster.config()).args(args);
+    let output = load.stderr(Stdio::null()).output().unwrap();
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+fn count(report: &serde_json::Value, field: &str) -> u64 {
+    report[field].as_u64().unwrap_or_else(|| panic!("no {field} in {report}"))
+}
+
+fn refused(report: &serde_json::Value) -> u64 {
+    report["refused"].as_object().unwrap().values().map(|count| count.as_u64().unwrap()).sum()
+}
+
+#[test]
+fn ten_times_the_capacity_costs_the_excess_and_the_next_run_is_served_whole() {
+    let mut cluster = Cluster::start_with(3, &SLOW);
+    until_undisturbed(|| {
+        let flood = load(&cluster, &["--rate", "60000", "--duration", "3s", "--clients", "48"]);
+        assert_eq!(count(&flood, "unanswered"), 0, "{flood}");
+        assert_eq!(count(&flood, "offered"), count(&flood, "ordered") + refused(&flood), "{flood}");
+        assert!(refused(&flood) > count(&flood, "ordered"), "{flood}");
+        let calm = load(&cluster, &["--rate", "200", "--duration", "2s", "--clients", "48"]);
+        assert_eq!(count(&calm, "offered"), count(&calm, "ordered") + refused(&calm), "{calm}");
+        (count(&flood, "ordered") > 1_000 && refused(&calm) == 0, format!("{flood}\n{calm}"))
+    });
+    (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
+    for id in 1..=3 {
+        assert!(cluster.ended(id).success());
+        assert_eq!(cluster.counted(id, "answer_dropped"), 0, "an answer was lost in server {id}");
+    }
+}
+
+/// A session that ended makes room at once: far more runs than a principal may have sessions, one after the other.
+#[test]
+fn runs_of_order_one_after_the_other_never_use_up_the_sessions() {
+    let cluster = Cluster::start_with(3, &["ledger.sessions=16", "ledger.sessions_per_key=4"]);
+    for run in 0..24_u32 {
+        let tx = format!("{run:032x}");
+        until_undisturbed(|| {
+            let mut order = ordain();
+            order.args(["order", "--participants", "1,2", "--tx", &tx, "--config"]).arg(cluster.config());
+            let output = order.output().unwrap();
+            let said = String::from_utf8_lossy(&output.stderr).into_owned();
+            assert!(!said.contains("sessions_full"), "run {run}: {said}");
+            (output.status.success(), said)
+        });
+    }
+}

@@ -1,0 +1,198 @@
+//! Latencies as files: what `ordain load` and servers write, what other programs read of it, and what a full disk or a kill leaves.
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use serde_json::Value;
+
+use crate::support::{Cluster, UNLIMITED, ordain, wait_for};
+use crate::untested::not_tested;
+
+/// Reads a log with the format's reader in Python, and prints of every tag its rows, values, and the greatest.
+const PYTHON: &str = r#"
+import json, sys
+from hdrh.histogram import HdrHistogram
+from hdrh.log import HistogramLogReader
+new = lambda: HdrHistogram(1, 3600000000000, 3)
+reader, found = HistogramLogReader(sys.argv[1], new()), {}
+while (row := reader.get_next_interval_histogram()) is not None:
+    sums = found.setdefault(row.get_tag() or "", [0, new()])
+    sums[0] += 1
+    sums[1].add(row)
+print(json.dumps({tag: [rows, sum.get_total_count(), sum.get_value_at_percentile(100)] for tag, (rows, sum) in found.items()}))
+"#;
+
+/// A Python with the package `hdrhistogram`: `ORDAIN_TEST_PYTHON`, which must have it, or else the system's if that has
+/// it.
+fn python() -> Option<String> {
+    if let Ok(python) = std::env::var("ORDAIN_TEST_PYTHON") {
+        return Some(python);
+    }
+    let found = Command::new("python3").args(["-c", "import hdrh"]).stderr(Stdio::null()).status();
+    found.is_ok_and(|status| status.success()).then(|| "python3".to_owned())
+}
+
+/// `ordain load` of a cluster, in its directory.
+fn load(cluster: &Cluster, args: &[&str]) -> Command {
+    let mut command = ordain();
+    command
+        .current_dir(cluster.config().parent().unwrap())
+        .args(["load", "--config", "ordain.toml", "--json"])
+        .args(args);
+    command
+}
+
+fn done(mut command: Command) -> Output {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    output
+}
+
+/// What `ordain hist show` says of a log: by tag its rows, values, and the greatest in microseconds.
+fn shown(path: &Path) -> BTreeMap<String, (u64, u64, f64)> {
+    let mut command = ordain();
+    command.args(["hist", "show", "--json"]).arg(path);
+    let json: Value = serde_json::from_slice(&done(command).stdout).unwrap();
+    let of = |log: &Value| {
+        let tag = log["tag"].as_str().unwrap_or_default().to_owned();
+        let max = log["latency_us"]["max"].as_f64().unwrap();
+        (tag, (log["intervals"].as_u64().unwrap(), log["count"].as_u64().unwrap(), max))
+    };
+    json["logs"].as_array().unwrap().iter().map(of).collect()
+}
+
+/// A load and the servers write logs that the format's reader in Python reads alike; they are merged, compared, drawn, reported.
+#[test]
+fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
+    let cluster = Cluster::start_with(1, &[]);
+    let dir = cluster.config().parent().unwrap().to_owned();
+    let flags = ["--rate", "500", "--warmup", "100ms", "--duration"];
+    let run = |more: &[&str]| done(load(&cluster, &[&flags[..], more].concat()));
+    let report: Value =
+        serde_json::from_slice(&run(&["2s", "--hist", "a.hlog", "--report", "a.html", "--trace", "a.trace"]).stdout)
+            .unwrap();
+    run(&["1s", "--hist", "b.hlog"]);
+    let own = dir.join("state-1/server-1.hlog");
+    wait_for("rows of every stage", || (shown(&own).len() == 5).then_some(()));
+    let ordered = report["ordered"].as_u64().unwrap();
+    assert_eq!(shown(&dir.join("a.hlog"))[""].1, ordered);
+    let stages = shown(&own);
+    assert_eq!(stages.keys().collect::<Vec<_>>(), ["answer", "majority", "order", "promise", "ring"]);
+    // The stages of one entry can fall into different rows.
+    wait_for("no stage to be longer than the whole", || {
+        let stages = shown(&own);
+        (stages["majority"].2.max(stages["promise"].2) <= stages["order"].2).then_some(())
+    });
+
+    let hist = |args: &[&str]| {
+        let mut command = ordain();
+        command.current_dir(&dir).arg("hist").args(args);
+        command
+    };
+    done(hist(&["merge", "a.hlog", "b.hlog", "-o", "m.hlog"]));
+    assert_eq!(shown(&dir.join("m.hlog"))[""].1, ordered + shown(&dir.join("b.hlog"))[""].1);
+    done(hist(&["plot", "a.hlog", "b.hlog", "state-1/server-1.hlog", "-o", "c.svg"]));
+    let picture = fs::read_to_string(dir.join("c.svg")).unwrap();
+    assert!(["a.hlog", "b.hlog", "server-1.hlog: ring", "latency", "99.9 %"].iter().all(|word| picture.contains(word)));
+    let single = done(hist(&["diff", "a.hlog", "b.hlog"]));
+    assert!(String::from_utf8_lossy(&single.stdout).contains("cannot tell: 1 and 1 runs"), "{single:?}");
+    let page = fs::read_to_string(dir.join("a.html")).unwrap();
+    assert!(page.contains("<svg") && page.contains(&format!("<td>{ordered}<")) && !page.contains("http://ordain"));
+
+    let Some(python) = python() else {
+        return not_tested("there is no other reader: pip install hdrhistogram, or set ORDAIN_TEST_PYTHON");
+    };
+    for path in [dir.join("a.hlog"), dir.join("m.hlog"), own] {
+        let mut command = Command::new(&python);
+        command.args(["-c", PYTHON]).arg(&path);
+        let theirs: BTreeMap<String, (u64, u64, f64)> = serde_json::from_slice(&done(command).stdout).unwrap();
+        let ours = shown(&path);
+        // The server goes on writing: it may have a row more by now.
+        assert_eq!(theirs.keys().collect::<Vec<_>>(), ours.keys().collect::<Vec<_>>());
+        for (tag, (rows, count, max_ns)) in theirs {
+            let (our_rows, our_count, max_us) = ours[&tag];
+            assert!(our_rows - rows <= 2 && our_count >= count, "{tag}: {rows} rows, {our_rows} here");
+            let is_near = (max_ns / 1_000.0 - max_us).abs() <= max_us / 50.0;
+            assert!(our_count > count || is_near, "{tag}: {max_ns} ns, {max_us} us here");
+        }
+    }
+}
+
+/// A load that is killed leaves the seconds it had finished: whole rows, and a trace of whole lines.
+#[test]
+fn what_a_killed_load_had_measured_is_there() {
+    let cluster = Cluster::start_with(1, &[UNLIMITED]);
+    let dir = cluster.config().parent().unwrap().to_owned();
+    let files = ["--hist", "k.hlog", "--trace", "k.trace"];
+    let mut command = load(
+        &cluster,
+        &["--rate", "200", "--warmup", "0s", "--duration", "60s", files[0], files[1], files[2], files[3]],
+    );
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let rows = || fs::read_to_string(dir.join("k.hlog")).unwrap_or_default().matches("HISTF").count();
+    let traced = || fs::read_to_string(dir.join("k.trace")).unwrap_or_default().lines().count();
+    wait_for("two rows, and their trace", || (rows() >= 2 && traced() >= 200).then_some(()));
+    child.kill().unwrap();
+    child.wait().unwrap();
+    let (intervals, count, _) = shown(&dir.join("k.hlog"))[""];
+    assert!(intervals >= 2 && count >= 200, "{intervals} rows, {count} latencies");
+    let trace = fs::read_to_string(dir.join("k.trace")).unwrap();
+    let lines = trace.lines().count();
+    assert!(lines >= 200 && trace.ends_with("}\n"), "{lines} lines, the last: {:?}", trace.lines().last());
+}
+
+/// Runs a command with files limited to `blocks` blocks of 512 bytes, as on a full disk.
+fn with_little_room(command: &Command, blocks: u32) -> Output {
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$@\"")).arg("sh").arg(command.get_program());
+    shell.args(command.get_args()).current_dir(command.get_current_dir().unwrap()).output().unwrap()
+}
+
+/// A full disk truncates the trace but leaves the run's figures intact; a key file is complete or absent.
+#[test]
+fn a_full_disk_spoils_only_what_is_written_to_it() {
+    let cluster = Cluster::start_with(1, &[UNLIMITED]);
+    let dir = cluster.config().parent().unwrap().to_owned();
+    let flags = ["--rate", "1000", "--warmup", "0s", "--duration", "1500ms", "--trace", "f.trace"];
+    let output = with_little_room(&load(&cluster, &flags), 64);
+    let (json, told) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let report: Value = serde_json::from_str(&json).unwrap_or_else(|_| panic!("{json}{told}"));
+    assert!(report["ordered"].as_u64().unwrap() > 1_000 && told.contains("--trace f.trace: "), "{json}{told}");
+    assert_eq!(output.status.code(), Some(1));
+    let trace = fs::read_to_string(dir.join("f.trace")).unwrap();
+    assert!(trace.len() > 10_000 && trace.ends_with("}\n"), "{} bytes", trace.len());
+
+    let mut keygen = ordain();
+    keygen.current_dir(&dir).args(["keygen", "new.key"]);
+    assert!(!with_little_room(&keygen, 0).status.success());
+    assert!(!dir.join("new.key").exists());
+    done(keygen);
+}
+
+/// A load that fails to start, or is given the wrong file, destroys no existing file.
+#[test]
+fn a_load_replaces_only_files_of_its_own_kind_and_only_when_it_runs() {
+    let cluster = Cluster::start_with(1, &[]);
+    let dir = cluster.config().parent().unwrap().to_owned();
+    let flags = ["--rate", "100", "--warmup", "0s", "--duration", "100ms"];
+    let run = |more: &[&str]| load(&cluster, &[&flags[..], more].concat()).output().unwrap();
+    let key = fs::read(dir.join("cluster.key")).unwrap();
+    for flag in ["--trace", "--hist", "--report"] {
+        let refused = run(&[flag, "cluster.key"]);
+        assert_eq!(refused.status.code(), Some(2));
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("cluster.key: this file is not "), "{refused:?}");
+    }
+    assert_eq!(fs::read(dir.join("cluster.key")).unwrap(), key);
+    assert!(run(&["--trace", "a.trace"]).status.success());
+    let earlier = fs::read(dir.join("a.trace")).unwrap();
+    for wrong in [
+        &["--hist", "none/x.hlog"][..],
+        &["--hist", "a.trace"],
+        &["--participants", "3..3", "--participant-space", "1"],
+    ] {
+        assert_eq!(run(&[&["--trace", "a.trace"], wrong].concat()).status.code(), Some(2));
+        assert_eq!(fs::read(dir.join("a.trace")).unwrap(), earlier, "{wrong:?}");
+    }
+    assert!(run(&["--trace", "a.trace"]).status.success(), "a trace is replaced by the next");
+}

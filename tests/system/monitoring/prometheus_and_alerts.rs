@@ -1,0 +1,361 @@
+//! A cluster watched as its operators do: one look from anywhere, a health check, the log, Prometheus with alerts and dashboard.
+//!
+//! **Where `promtool` and `prometheus` are missing** (Debian: `prometheus`), tests that need them say so aloud and check nothing;
+//! with `ORDAIN_TEST_PROMETHEUS=required` in the environment, as `.ci/run` sets it, they fail.
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
+
+use ordain::types::Refusal;
+use ordain::wire::client::ToClient;
+use ordain::wire::status::{Look, STATE_HEAD_LEN};
+use serde_json::Value;
+
+use crate::security::peer_replay::metric;
+use crate::support::{Cluster, RawClient, STEADY, Said, ordain, wait_for};
+use crate::untested::not_tested;
+
+/// Runs `ordain status` for a whole cluster; with `from_afar`, without access to its stats files.
+fn status(cluster: &Cluster, words: &[&str], from_afar: bool) -> Output {
+    let mut command = ordain();
+    command.arg("status").arg("--config").arg(cluster.config()).args(words);
+    if from_afar {
+        command.args(["--set", "state_dir=/nowhere"]);
+    }
+    command.output().unwrap()
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8(bytes.to_vec()).unwrap()
+}
+
+/// The exit status and the line of `status --check`.
+pub(crate) fn check(cluster: &Cluster, from_afar: bool) -> (i32, String) {
+    let output = status(cluster, &["--check"], from_afar);
+    let line = text(&output.stdout);
+    assert_eq!((line.lines().count(), text(&output.stderr)), (1, String::new()), "{line}");
+    (output.status.code().unwrap(), line)
+}
+
+/// Waits until `status --check` ends with `code` and says all of `words`.
+#[track_caller]
+pub(crate) fn wait_check(cluster: &Cluster, from_afar: bool, code: i32, words: &[&str]) {
+    wait_for(&format!("the check to end with {code} and say {words:?}"), || {
+        let (ended, line) = check(cluster, from_afar);
+        (ended == code && words.iter().all(|words| line.contains(words))).then_some(())
+    });
+}
+
+/// The configuration is enough to see all servers, also on other hosts. As they are killed one by one, the check says
+/// what is missing, and the last server logs it once, with advice.
+#[test]
+fn a_look_from_afar_shows_every_server_and_a_lost_majority_is_said_once() {
+    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    let mut client = RawClient::new(&cluster, "local");
+    client.open(cluster.client_address(1));
+    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Said::Ordered { .. }));
+    wait_for("a healthy cluster", || {
+        let looks = [false, true].map(|from_afar| check(&cluster, from_afar));
+        looks.iter().all(|(code, line)| *code == 0 && line.starts_with("orders; any one server")).then_some(())
+    });
+    let lines = wait_for("all to have delivered", || {
+        let output = status(&cluster, &["--json"], true);
+        let lines: Vec<Value> = text(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        (lines.len() == 3 && lines.iter().all(|line| line["n_ordered"] == 1 && line["state"] == "member"))
+            .then_some(lines)
+    });
+    for (id, line) in (1..).zip(&lines) {
+        assert_eq!(
+            (&line["id"], &line["told_by"], &line["file"]),
+            (&Value::from(id), &Value::from("server"), &Value::Null)
+        );
+        assert_eq!((&line["state"], &line["running"]), (&Value::from("member"), &Value::from(true)));
+        assert_eq!(line["instance"], client.instance.to_string());
+        assert_eq!(line["peers"].as_array().unwrap().len(), 2);
+    }
+    let page = wait_for("the page of a healthy cluster", || {
+        Some(text(&status(&cluster, &[], true).stdout)).filter(|page| page.starts_with("orders; any one server"))
+    });
+    assert_eq!(page.lines().count(), 5, "{page}");
+    assert!(page.lines().all(|line| line.len() <= 80), "{page}");
+
+    cluster.kill(2);
+    wait_check(&cluster, false, 1, &["server 2 was killed"]);
+    wait_check(&cluster, true, 1, &["server 2 is down"]);
+    cluster.kill(3);
+    wait_check(&cluster, false, 69, &["server 2 was killed, server 3 was killed"]);
+    wait_check(&cluster, true, 69, &["server 2 is down", "server 3 is down"]);
+    cluster.wait_log(1, "orders nothing");
+    // Refusals for the same reason add no line of their own.
+    for request in 2..300 {
+        cluster_says_no(&mut client, &cluster, request);
+    }
+    // After a stall of its own, a server gives its peers time again, and admits requests that it can never finish.
+    cluster.signal(1, "-TERM");
+    cluster.wait_log(1, "server 1 stays for now");
+    let code = cluster.terminate(1).code();
+    assert_eq!(code, Some(if metric(&cluster, 1, "under_way") == 0 { 0 } else { 69 }));
+    let log = cluster.log(1);
+    let (running, _) = log.split_once("ERROR this server ends although").expect(&log);
+    let errors: Vec<&str> = running.lines().filter(|line| line.contains("ERROR")).collect();
+    let [error] = &errors[..] else { panic!("one line of error, not:\n{log}") };
+    assert!(error.contains("servers 2, 3") && error.contains("start them again"), "{error}");
+}
+
+#[track_caller]
+fn cluster_says_no(client: &mut RawClient, cluster: &Cluster, request: u64) {
+    let said = client.ask(cluster.client_address(1), request, request, &[9], 0);
+    assert_eq!(said, Said::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 });
+}
+
+/// Once most servers have lost their memory, no log may promise that they will catch up or take requests again.
+#[test]
+fn a_lost_instance_is_said_once_and_nothing_is_promised_after_it() {
+    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    let mut client = RawClient::new(&cluster, "local");
+    client.open(cluster.client_address(1));
+    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Said::Ordered { .. }));
+    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    cluster.wait_log(1, "orders nothing");
+    [2, 3].into_iter().for_each(|id| cluster.spawn(id, &[]));
+    (1..=3).for_each(|id| cluster.wait_log(id, " is lost: "));
+    let page = || text(&status(&cluster, &[], false).stdout);
+    wait_for("status to say it", || page().starts_with("does not order: the memory of instance").then_some(()));
+    for id in 1..=3 {
+        assert_eq!(cluster.terminate(id).code(), Some(0));
+        let log = cluster.log(id);
+        let (_, after) = log.split_once(" is lost: ").unwrap();
+        let promises = ["takes requests", "caught up", "is lost: "];
+        assert!(!promises.iter().any(|words| after.contains(words)), "server {id}: {log}");
+    }
+}
+
+/// A user with the wrong key gets no reply, and the error names the key as a possible cause.
+#[test]
+fn a_wrong_key_is_thought_of_when_no_server_answers() {
+    let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
+    let other = cluster.config().with_file_name("other.key");
+    fs::write(&other, "5".repeat(64)).unwrap();
+    fs::set_permissions(&other, fs::Permissions::from_mode(0o600)).unwrap();
+    let key = format!("key={}", other.display());
+    let output = status(&cluster, &["--set", &key], true);
+    let told = text(&output.stderr);
+    assert!(output.status.code() == Some(1) && told.contains("whether the cluster key here is theirs"), "{told}");
+    let output = status(&cluster, &["--check", "--set", &key], true);
+    let line = text(&output.stdout);
+    assert!(output.status.code() == Some(69) && line.contains("whether the cluster key here is theirs"), "{line}");
+}
+
+/// A live view exits when its terminal closes, even if SIGHUP is ignored, because nobody could quit it any more.
+#[test]
+fn a_live_view_ends_when_its_terminal_has_gone() {
+    let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
+    let near = |name: &str| cluster.config().with_file_name(name);
+    let top = format!("{} top --config {}", env!("CARGO_BIN_EXE_ordain"), cluster.config().display());
+    // The shell outlives its terminal if it ignores the signal, and keeps the exit status.
+    for (at, words) in ["exec ", "trap '' HUP; "].into_iter().enumerate() {
+        let (screen, ended) = (near(&format!("screen-{at}")), near(&format!("ended-{at}")));
+        let line = format!("stty rows 24 cols 80; {words}{top}; echo $? > {}", ended.display());
+        let mut terminal = Command::new("script");
+        terminal.args(["--quiet", "--flush", "--command", &line]).arg(&screen).env("SHELL", "/bin/sh");
+        let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        let drawn = || fs::read(&screen).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains("latency"));
+        wait_for("it to draw", || drawn().then_some(()));
+        assert!(!processes_of(&top).is_empty());
+        terminal.kill().unwrap();
+        terminal.wait().unwrap();
+        wait_for("it to end", || processes_of(&top).is_empty().then_some(()));
+        if at == 1 {
+            let status =
+                wait_for("its exit status", || fs::read_to_string(&ended).ok().filter(|status| status.ends_with('\n')));
+            assert_eq!(status.trim(), "0");
+        }
+    }
+}
+
+/// The running processes with this command line.
+fn processes_of(line: &str) -> Vec<PathBuf> {
+    let is_it = |path: &PathBuf| {
+        let words = fs::read(path.join("cmdline")).unwrap_or_default();
+        String::from_utf8_lossy(&words).replace('\0', " ").trim_end() == line
+    };
+    fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).filter(is_it).collect()
+}
+
+/// Losing and regaining a majority are each logged once. (The second server is paused; the third is not there at
+/// first.)
+#[test]
+fn a_majority_that_comes_back_is_said_too() {
+    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    [2, 3].into_iter().for_each(|id| cluster.stop(id));
+    cluster.wait_log(1, "orders nothing");
+    wait_check(&cluster, false, 69, &["server 2 stands still"]);
+    let page = text(&status(&cluster, &["--details"], false).stdout);
+    assert!(page.contains("server 2 of 3: stands still") && page.contains("server 1 of 3: running"), "{page}");
+    [2, 3].into_iter().for_each(|id| cluster.signal(id, "-CONT"));
+    cluster.wait_log(1, "in touch with a majority again");
+    wait_for("a healthy cluster", || (check(&cluster, false).0 == 0).then_some(()));
+    let said = |cluster: &Cluster| cluster.log(1).matches("orders nothing").count();
+    assert_eq!(said(&cluster), 1, "{}", cluster.log(1));
+    cluster.terminate(1);
+}
+
+/// Only a holder of the cluster key gets a server's status, and the reply is never longer than the request.
+#[test]
+fn only_an_operator_is_told_and_no_more_than_was_asked() {
+    let cluster = Cluster::start(1);
+    let ask = |client: &mut RawClient, room: usize| {
+        let question = client.seal(|body| Look { nonce: 7, room }.put(body).unwrap());
+        client.send(cluster.client_address(1), &question);
+        let mut told = None;
+        // Each question is sent once, so that no late reply passes for that of the next.
+        let mut receive = || {
+            client.receive(|_, message| {
+                if let ToClient::State(state) = message {
+                    assert_eq!((state.nonce, state.server, state.servers), (7, 1, 1));
+                    told = Some(STATE_HEAD_LEN + state.figures.len());
+                }
+            })
+        };
+        wait_for("a reply", || receive().then_some(()));
+        told
+    };
+    let mut operator = RawClient::new(&cluster, "local");
+    for room in [STATE_HEAD_LEN, 100, 400, 1_300] {
+        let told = ask(&mut operator, room).unwrap();
+        assert!(told <= room, "{told} bytes for a question of {room}");
+    }
+    assert!(ask(&mut operator, 1_300).unwrap() > 300);
+    assert_eq!(ask(&mut operator, STATE_HEAD_LEN - 1), None);
+    let mut client = RawClient::new(&cluster, "billing-7");
+    client.send(cluster.client_address(1), &client.seal(|body| Look { nonce: 7, room: 1_300 }.put(body).unwrap()));
+    assert!(!client.receive(|_, _| ()), "a client learns nothing of other clients' load");
+}
+
+/// A page by HTTP: its status and its body.
+pub(crate) fn get(port: u16, path: &str) -> Option<(u16, String)> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    let (head, body) = answer.split_once("\r\n\r\n")?;
+    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+}
+
+/// Runs a test if Prometheus and its tool are there.
+fn with_prometheus(test: impl FnOnce()) {
+    let is_there = |program: &str| Command::new(program).arg("--version").output().is_ok();
+    if is_there("promtool") && is_there("prometheus") {
+        return test();
+    }
+    not_tested("promtool or prometheus is missing (Debian: apt-get install prometheus)");
+}
+
+fn monitoring() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/monitoring")
+}
+
+#[track_caller]
+fn promtool(words: &[&str], stdin: &str) {
+    let mut child = Command::new("promtool")
+        .args(words)
+        .current_dir(monitoring())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    child.stdin.take().unwrap().write_all(stdin.as_bytes()).unwrap();
+    let output = child.wait_with_output().unwrap();
+    let said = text(&output.stdout) + &text(&output.stderr);
+    assert!(output.status.success(), "promtool {words:?}: {said}");
+    assert!(!words.contains(&"metrics") || said.is_empty(), "promtool {words:?}: {said}");
+}
+
+/// A process that ends with the test.
+pub(crate) struct Running(pub(crate) Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// What a scrape gives is clean by Prometheus' own tool, the alerts fire when they should and not otherwise, and every query
+/// of the dashboard has an answer once a real Prometheus has watched a load.
+#[test]
+fn prometheus_takes_the_figures_and_every_query_of_the_dashboard_has_an_answer() {
+    let base = 9_464;
+    let cluster =
+        Cluster::start_with(3, &["ledger.profile=laptop", STEADY, &format!("metrics.port={}", port_of_metrics(base))]);
+    let port = metrics_port(&cluster, 1);
+    let (code, page) = get(port, "/metrics").unwrap();
+    assert!(code == 200 && page.contains("ordain_orders{server=\"1\"} 1\n"), "{code}: {page}");
+    assert_eq!((get(port, "/").unwrap().0, metrics_port(&cluster, 3)), (404, port + 2));
+    with_prometheus(|| {
+        promtool(&["check", "metrics"], &page);
+        promtool(&["check", "rules", "alerts.yml"], "");
+        promtool(&["test", "rules", "alerts-test.yml"], "");
+        let dir = tempfile::tempdir().unwrap();
+        let config = fs::read_to_string(monitoring().join("prometheus.yml")).unwrap();
+        let rules = monitoring().join("alerts.yml").display().to_string();
+        let mut config = config.replace("- alerts.yml", &format!("- {rules}"));
+        for at in 0..3 {
+            config = config.replace(&format!(":{}\"", 9_464 + at), &format!(":{}\"", port + at));
+        }
+        fs::write(dir.path().join("prometheus.yml"), config).unwrap();
+        let own = port + 3;
+        let mut prometheus = Command::new("prometheus");
+        prometheus.arg(format!("--web.listen-address=127.0.0.1:{own}")).current_dir(dir.path());
+        prometheus.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=error"]);
+        let _prometheus = Running(prometheus.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+        let mut load = ordain();
+        load.args(["load", "--rate", "500", "--duration", "600s", "--config"]).arg(cluster.config());
+        let _load = Running(load.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+        let dashboard: Value =
+            serde_json::from_str(&fs::read_to_string(monitoring().join("dashboard.json")).unwrap()).unwrap();
+        let panels = dashboard["panels"].as_array().unwrap();
+        let targets = panels.iter().flat_map(|panel| panel["targets"].as_array().unwrap());
+        let mut asked = 0;
+        for query in targets.map(|target| target["expr"].as_str().unwrap()) {
+            let query = query.replace("$job", "ordain").replace("$__rate_interval", "5s");
+            wait_for(&format!("an answer to {query}"), || value_of(own, &query));
+            asked += 1;
+        }
+        let instance = super::status::of(&cluster, 1)["instance"].to_string();
+        assert_eq!(value_of(own, &format!("count(ordain_info{{order_instance={instance}}})")), Some(3.0));
+        assert!(asked >= 20, "only {asked} queries");
+        assert!(value_of(own, "ALERTS{alertstate=\"firing\"}").is_none(), "a healthy cluster wakes nobody");
+    });
+}
+
+/// The first value that Prometheus has for a query; none if there is no series or no numeric value.
+fn value_of(port: u16, query: &str) -> Option<f64> {
+    let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
+    let (_, body) = get(port, &format!("/api/v1/query?query={encoded}"))?;
+    let answer: Value = serde_json::from_str(&body).ok()?;
+    assert_eq!(answer["status"], "success", "{query}: {answer}");
+    let series = answer["data"]["result"].as_array()?;
+    series.iter().find_map(|series| series["value"][1].as_str()?.parse().ok().filter(|value: &f64| value.is_finite()))
+}
+
+/// A port for the figures of the first server, such that the next three are free too.
+fn port_of_metrics(from: u16) -> u16 {
+    let is_free = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
+    (from..from + 400).step_by(4).find(|port| (*port..*port + 4).all(is_free)).expect("four free ports in a row")
+}
+
+/// The metrics port that a server has logged.
+pub(crate) fn metrics_port(cluster: &Cluster, id: u8) -> u16 {
+    wait_for("its word of where its figures are", || {
+        let log = cluster.log(id);
+        let (_, rest) = log.split_once("metrics: http://127.0.0.1:")?;
+        rest.split_once("/metrics")?.0.parse().ok()
+    })
+}

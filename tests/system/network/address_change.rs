@@ -1,0 +1,46 @@
+//! Hosts that come back with another address, and names that do not resolve.
+use crate::monitoring::status::{wait_status, wait_whole};
+use crate::support::load::Load;
+use crate::support::{Cluster, RawClient, Said, assert_verified, ordain};
+
+/// A host dies under load and is replaced at an address that the others' configuration does not have. They accept it
+/// because its datagrams verify. Nothing is lost, and it is a member again.
+#[test]
+fn host_is_replaced_by_one_with_another_address_under_load() {
+    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    let scratch = tempfile::tempdir().unwrap();
+    let trace = scratch.path().join("trace.jsonl");
+    let load = Load::endless(&cluster, 5_000, &trace, &["--history", "2"]);
+    wait_status(&cluster, 1, |server| server["n_ordered"].as_u64() > Some(2_000));
+    cluster.kill(3);
+    cluster.spawn(3, &["server.3.host=127.0.0.9"]);
+    cluster.wait_log(3, "server 3 ready");
+    cluster.wait_log(1, "server 3 is at 127.0.0.9:");
+    wait_whole(&cluster);
+    load.assert_nothing_lost();
+    assert_verified(&[trace]);
+}
+
+/// One host's name does not resolve. The other servers start, order and log that name, and a client works without it
+/// too.
+#[test]
+fn name_without_an_address_costs_only_its_own_server() {
+    let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop", "server.3.host=no-such-host.invalid"]);
+    for id in [1, 2] {
+        let vacant = ["new-instance", "--id", &id.to_string(), "--vacant", "3", "--config"];
+        assert!(ordain().args(vacant).arg(cluster.config()).output().unwrap().status.success());
+        cluster.spawn(id, &[]);
+    }
+    for id in [1, 2] {
+        cluster.wait_log(id, &format!("server {id} ready"));
+        cluster.wait_log(id, "server 3: its name no-such-host.invalid has no address here");
+    }
+    let mut client = RawClient::new(&cluster, "local");
+    client.open(cluster.client_address(2));
+    assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Said::Ordered { .. }));
+    let order = ["order", "--participants", "1-3", "--set", "server.3.host=no-such-host.invalid", "--config"];
+    let output = ordain().args(order).arg(cluster.config()).output().unwrap();
+    let told = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(0), "{told}");
+    assert!(told.contains("server 3: its name no-such-host.invalid has no address here"), "{told}");
+}

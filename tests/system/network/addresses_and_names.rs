@@ -1,0 +1,163 @@
+//! Addresses as hosts have them: several on a host or for a name, the loopback for a host's own name, zones, families.
+use std::process::Command;
+
+use crate::monitoring::status::wait_status;
+use crate::support::releases::{FIRST, each_since};
+use crate::support::routed::{CLIENT, HOSTS, Routed, on_routed, printed, router};
+use crate::support::{Cluster, ordain};
+
+fn name(n: u8) -> String {
+    format!("ord-{n}")
+}
+
+/// Checks that a client gets the metrics of server `id` at an address.
+fn assert_metrics(net: &Routed, cluster: &Cluster, id: u8, address: &str) {
+    cluster.wait_log(id, "metrics: http://");
+    let get = format!("exec 3<>/dev/tcp/{address}/9100; printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3");
+    let page = printed(&mut net.on(CLIENT, Command::new("bash").args(["-ec", &get])));
+    assert!(page.contains("ordain_"), "{page}");
+}
+
+const METRICS: [&str; 2] = ["metrics.port=9100", "metrics.listen=host"];
+
+/// The names lead to each host's second address, but to 127.0.1.1 on the host itself.
+fn answers_from_the_address_that_was_asked(second: fn(u8) -> String) {
+    on_routed(|net| {
+        for host in HOSTS {
+            net.name(host, |n| if n == host { "127.0.1.1".to_owned() } else { second(n) });
+        }
+        // A firewall passes only what comes from the cluster's addresses. Only server 1 knows which is its own.
+        net.name(1, second);
+        router(
+            "nft add rule inet router forward ip saddr { 10.7.1.2, 10.7.2.2, 10.7.3.2 } drop
+             nft add rule inet router forward ip6 saddr { fd07:1::2, fd07:2::2, fd07:3::2 } drop",
+        );
+        let cluster = net.start(name, &METRICS);
+        net.wait_well(CLIENT);
+        for id in cluster.ids() {
+            // The clocks' own datagrams pass too.
+            wait_status(&cluster, id, |server| server["metrics"]["order"]["clock_distrust"] == 0);
+            assert_metrics(net, &cluster, id, &second(id));
+        }
+        net.assert_serves(CLIENT, &ordain);
+        each_since(FIRST, |old| net.assert_serves(CLIENT, old));
+        net.load(ordain());
+        router("nft flush chain inet router forward");
+        net.assert_serves(2, &ordain);
+        printed(&mut net.client(CLIENT, ordain(), "stop --all"));
+        cluster.ids().for_each(|id| cluster.wait_log(id, "ended in good order"));
+    });
+}
+
+#[test]
+fn server_on_all_addresses_answers_from_the_one_that_was_asked() {
+    answers_from_the_address_that_was_asked(|n| format!("10.7.{n}.3"));
+}
+
+#[test]
+fn server_on_all_addresses_answers_from_the_one_that_was_asked_in_ipv6() {
+    answers_from_the_address_that_was_asked(|n| format!("fd07:{n}::3"));
+}
+
+#[test]
+fn single_server_whose_own_name_leads_to_the_loopback_is_reached_from_outside() {
+    on_routed(|net| {
+        net.name(1, |_| "127.0.1.1".to_owned());
+        let mut cluster = Cluster::prepare(1, &["server.1.host=ord-1", "engine.map=order | ingress+ingress"]);
+        cluster.spawn_by(net.on(1, &ordain()), 1, &[]);
+        cluster.wait_log(1, "ready: instance");
+        for address in ["10.7.1.2", "10.7.1.3", "[fd07:1::2]", "[fd07:1::3]", "[fe80::1%lan0]"] {
+            let server = format!("{address}:{}", cluster.client_address(1).port());
+            let mut order = net.on(CLIENT, &ordain());
+            order.args(["order", "--participants", "1", "--timeout", "30s", "--servers", &server, "--key"]);
+            printed(order.arg(cluster.key_file("billing")));
+        }
+    });
+}
+
+#[test]
+fn names_may_have_several_addresses_in_any_order_and_not_the_same_everywhere() {
+    on_routed(|net| {
+        net.name(1, |n| format!("10.7.{n}.2 10.7.{n}.3 fd07:{n}::3"));
+        net.name(2, |n| format!("fd07:{n}::3 10.7.{n}.3 10.7.{n}.2"));
+        // Nobody has the first of these.
+        net.name(3, |n| format!("10.7.{n}.9 10.7.{n}.3 10.7.{n}.2 fd07:{n}::3"));
+        let cluster = net.start(name, &METRICS);
+        cluster.wait_log(3, "this host does not have 10.7.3.9");
+        for address in ["10.7.N.2", "10.7.N.3", "fd07:N::3"] {
+            net.name(CLIENT, |n| address.replace('N', &n.to_string()));
+            net.wait_well(CLIENT);
+            net.assert_serves(CLIENT, &ordain);
+            assert_metrics(net, &cluster, 2, &address.replace('N', "2"));
+        }
+        net.sh(3, "ip addr add 10.7.3.9/24 dev eth0");
+        net.name(CLIENT, |n| if n == 3 { "10.7.3.9".to_owned() } else { format!("10.7.{n}.2") });
+        net.wait_well(CLIENT);
+    });
+}
+
+#[test]
+fn servers_try_the_next_address_of_a_name_that_stays_silent() {
+    on_routed(|net| {
+        HOSTS.into_iter().for_each(|host| net.name(host, |n| format!("10.7.{n}.2 10.7.{n}.3")));
+        router("nft add rule inet router forward ip daddr { 10.7.1.2, 10.7.2.2, 10.7.3.2 } drop");
+        net.name(CLIENT, |n| format!("10.7.{n}.3"));
+        let _cluster = net.start(name, &[]);
+        net.wait_well(CLIENT);
+    });
+}
+
+#[test]
+fn all_use_ipv6_if_one_name_has_nothing_else() {
+    on_routed(|net| {
+        for host in HOSTS {
+            net.name(host, |n| if n == 3 { "fd07:3::2".to_owned() } else { format!("10.7.{n}.2 fd07:{n}::2") });
+        }
+        let _cluster = net.start(name, &[]);
+        net.wait_well(CLIENT);
+        net.assert_serves(CLIENT, &ordain);
+    });
+}
+
+#[test]
+fn link_local_addresses_work_with_their_zone() {
+    on_routed(|net| {
+        let cluster = net.start(|n| format!("fe80::{n}%lan0"), &METRICS);
+        net.wait_well(CLIENT);
+        net.assert_serves(CLIENT, &ordain);
+        net.load(ordain());
+        assert_metrics(net, &cluster, 1, "fe80::1%lan0");
+    });
+}
+
+#[test]
+fn hosts_that_cannot_work_are_refused_with_cause_and_fix() {
+    on_routed(|net| {
+        net.name(1, |n| if n == 3 { "fd07:3::2".to_owned() } else { format!("10.7.{n}.2") });
+        let dir = tempfile::tempdir().unwrap();
+        let run = |args: &str| {
+            let args = args.replace("DIR", dir.path().to_str().unwrap());
+            let output = net.on(1, ordain().args(args.split(' '))).output().unwrap();
+            (output.status.code(), String::from_utf8(output.stderr).unwrap())
+        };
+        assert_eq!(run("init DIR/d --hosts fe80::1%lan0,[fe80::2%lan0],fe80::3%lan0").0, Some(0));
+        assert!(std::fs::read_to_string(dir.path().join("d/ordain.toml")).unwrap().contains("\npayload = 1452"));
+        assert_eq!(run("config check DIR/d/ordain.toml"), (Some(0), String::new()));
+        let (check, serve) = ("config check DIR/d/ordain.toml --set", "serve --id 1 --config DIR/d/ordain.toml --set");
+        for (args, cause) in [
+            ("init DIR/e --hosts fe80::1,fe80::2,fe80::3", "as a zone, like fe80::1%eth0"),
+            ("init DIR/e --hosts 10.7.1.2,fd07:2::2,10.7.3.2", "give every host an IPv4 address"),
+            ("init DIR/e --hosts ord-1,ord-2,ord-3", "server 3 (ord-3) has only fd07:3::2"),
+            (&format!("{check} server.2.host=fe80::2"), "as a zone"),
+            (&format!("{check} server.2.host=fe80::2%eth7"), "eth7 is no interface of this host"),
+            (&format!("{check} server.2.host=ord-2"), "server 2 (ord-2) has only 10.7.2.2"),
+            (&format!("{serve} server.1.host=fe80::1%eth7"), "eth7 is no interface of this host"),
+            (&format!("{serve} server.2.host=10.7.2.2"), "IPv4 and IPv6 are mixed"),
+            ("order --participants 1 --servers [fe80::1]:7101 --key DIR/k", "as a zone"),
+        ] {
+            run("keygen --client k --config DIR/d/ordain.toml DIR/k");
+            let (code, told) = run(args);
+            assert!(code == Some(2) && told.contains(cause), "{args}: {code:?}: {told}");
+        }
+    });
+}

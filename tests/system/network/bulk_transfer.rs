@@ -1,0 +1,61 @@
+//! Snapshots and readers on a network with loss and delay. Time is not judged, except by the patience of the waits.
+use ordain::types::Span;
+
+use crate::faults::partitions::on_wan;
+use crate::monitoring::status::{fresh, wait_status};
+use crate::security::peer_replay::metric;
+use crate::support::load::Load;
+use crate::support::{Cluster, STEADY, ordain, wait_for};
+use crate::wan::{CLIENTS, Wan};
+
+const RECORDS: u64 = 50_000;
+
+/// Three servers with [`RECORDS`] records or more. A participant takes part in half of them.
+fn filled(wan: &Wan) -> Cluster {
+    let cluster = Cluster::start_on(wan, 3, &["ledger.profile=laptop", STEADY]);
+    let flags = "--rate 25000 --duration 600s --warmup 0s --history 0 --participants 2..2 --participant-space 4";
+    let load = Load::start(&cluster, &flags.split(' ').collect::<Vec<_>>());
+    wait_for("the records", || (metric(&cluster, 1, "ordered") >= RECORDS).then_some(()));
+    load.finish();
+    cluster
+}
+
+#[test]
+fn a_server_rejoins_under_load_over_a_long_link_that_loses_a_tenth() {
+    on_wan(|wan| {
+        let mut cluster = filled(wan);
+        cluster.kill(3);
+        wan.set(&[3], &[1, 2], Span::millis(10), 0.1).unwrap();
+        let load = Load::start(&cluster, &["--rate", "1000", "--duration", "600s", "--server", "1"]);
+        cluster.spawn(3, &[]);
+        let pid = cluster.pid(3);
+        wait_status(&cluster, 3, |server| server["pid"] == pid && server["state"] == "member");
+        assert!(metric(&cluster, 3, "snapshot_retransmits") > 0);
+        load.finish();
+        wait_for("the same order", || {
+            (fresh(&cluster, 3)["n_ordered"] == fresh(&cluster, 1)["n_ordered"]).then_some(())
+        });
+        assert!(fresh(&cluster, 3)["n_ordered"].as_u64().unwrap() >= RECORDS);
+    });
+}
+
+#[test]
+fn readers_get_the_same_records_over_a_long_link_that_loses_a_tenth() {
+    on_wan(|wan| {
+        let cluster = filled(wan);
+        let read = |what: &str| {
+            let mut query = ordain();
+            query.arg("query").args(what.split(' ')).args(["--server", "1", "--config"]).arg(cluster.config());
+            let output = query.output().unwrap();
+            assert!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr));
+            String::from_utf8(output.stdout).unwrap()
+        };
+        let ways = ["stream --limit 50000", "stream --follow --limit 50000", "participant 1 --limit 10000"];
+        let expected = ways.map(read);
+        assert_eq!(expected.each_ref().map(|text| text.lines().count()), [50_000, 50_000, 10_000]);
+        wan.set(&[CLIENTS], &[1], Span::millis(10), 0.1).unwrap();
+        for (what, expected) in ways.into_iter().zip(expected) {
+            assert!(read(what) == expected, "{what}");
+        }
+    });
+}

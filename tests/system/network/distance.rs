@@ -1,0 +1,72 @@
+//! Servers and clients that are far apart, with the default timeouts.
+use ordain::types::{Refusal, Span};
+
+use crate::faults::partitions::{in_own_network, lose, on_wan};
+use crate::monitoring::status::of;
+use crate::support::load::{Load, assert_each_ordered_or_shed};
+use crate::support::{Cluster, RawClient, Said, assert_verified, wait_for};
+use crate::wan::CLIENTS;
+
+fn wait_until_whole(cluster: &Cluster) {
+    wait_for("all to be members", || cluster.ids().all(|id| of(cluster, id)["safe_to_stop"] == true).then_some(()));
+}
+
+/// Under load, the reference of cluster time is killed and rejoins. Then another server leaves in good order.
+fn survives_at(round_trip_ms: u64) {
+    on_wan(|wan| {
+        wan.set(&[1, 2, 3], &[1, 2, 3, CLIENTS], Span::millis(round_trip_ms / 2), 0.0).unwrap();
+        let mut cluster = Cluster::start_on(wan, 3, &["ledger.profile=laptop"]);
+        wait_for("trusted clocks", || (1..=3).all(|id| of(&cluster, id)["clock"]["state"] == "trusted").then_some(()));
+        let scratch = tempfile::tempdir().unwrap();
+        let trace = scratch.path().join("trace.jsonl");
+        let load = Load::endless(&cluster, 1_000, &trace, &["--timeout", "30s"]);
+        let orders_on = |cluster: &Cluster| {
+            let ordered = || of(cluster, 3)["metrics"]["order"]["ordered"].as_u64().unwrap();
+            let before = ordered();
+            wait_for("more to be ordered", || (ordered() > before + 1_000).then_some(()));
+        };
+        orders_on(&cluster);
+        cluster.kill(1);
+        orders_on(&cluster);
+        cluster.spawn(1, &[]);
+        cluster.wait_log(1, "server 1 ready");
+        wait_until_whole(&cluster);
+        assert_eq!(cluster.terminate(2).code(), Some(0), "{}", cluster.log(2));
+        cluster.wait_log(3, "server 2 has left in good order");
+        orders_on(&cluster);
+        assert_each_ordered_or_shed(&load.finish());
+        assert_verified(&[trace]);
+    });
+}
+
+#[test]
+fn at_20_ms_a_cluster_forms_orders_and_survives_a_crash() {
+    survives_at(20);
+}
+
+#[test]
+fn at_200_ms_a_cluster_forms_orders_and_survives_a_crash() {
+    survives_at(200);
+}
+
+/// The clock sends from a port of its own, which a firewall may not know.
+#[test]
+fn without_the_clocks_datagrams_a_cluster_orders_all_the_same() {
+    in_own_network(|_| {
+        let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
+        let ports = [1, 2, 3].map(|id| cluster.peer_address(id).port().to_string()).join(", ");
+        lose(&format!("udp dport {{ {ports} }} udp sport != {{ {ports} }}"));
+        cluster.ids().for_each(|id| cluster.spawn(id, &[]));
+        let mut client = RawClient::new(&cluster, "local");
+        client.open(cluster.client_address(3));
+        for id in cluster.ids() {
+            cluster.wait_log(id, "ready: instance");
+            let said = wait_for("a place", || {
+                let said = client.order(cluster.client_address(id), id.into(), id.into(), &[9], 0);
+                (!matches!(said, Said::Refused { why: Refusal::NoQuorum, .. })).then_some(said)
+            });
+            assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == u64::from(id)), "{said:?}");
+            assert_eq!(of(&cluster, id)["clock"]["state"], "not_trusted");
+        }
+    });
+}

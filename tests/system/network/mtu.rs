@@ -1,0 +1,179 @@
+//! Devices and routers with a small MTU: narrow paths are found, and what needs fragments still gets them.
+use std::net::SocketAddr;
+
+use ordain::{Ask, Client, Identity, NodeId, Options, Span};
+
+use crate::faults::partitions::run;
+use crate::support::releases::{FIRST, each_since};
+use crate::support::routed::{CLIENT, HOSTS, Routed, on_routed, router};
+use crate::support::{Cluster, ordain, tx_id, wait_for};
+
+fn ipv4(n: u8) -> String {
+    format!("10.7.{n}.2")
+}
+
+fn ipv6(n: u8) -> String {
+    format!("fd07:{n}::2")
+}
+
+fn set_mtu(net: &Routed, hosts: &[u8], mtu: usize) {
+    for host in hosts {
+        net.sh(*host, &format!("ip link set eth0 mtu {mtu}"));
+        router(&format!("ip link set v{host} mtu {mtu}"));
+    }
+}
+
+/// The router forwards nothing longer than 1300 bytes, and says so by ICMP.
+fn narrow_the_router() {
+    for n in HOSTS {
+        router(&format!(
+            "ip route add 10.7.{n}.2 dev v{n} mtu lock 1300; ip route add fd07:{n}::2 dev v{n} mtu lock 1300"
+        ));
+    }
+}
+
+fn drop_fragments() {
+    router(
+        "nft add rule inet router forward 'ip frag-off & 0x3fff != 0' drop
+         nft add rule inet router forward exthdr frag exists drop",
+    );
+}
+
+fn drop_icmp() {
+    router(
+        "nft add rule inet router output icmp type destination-unreachable drop
+         nft add rule inet router output icmpv6 type packet-too-big drop",
+    );
+}
+
+fn assert_found_and_served(net: &Routed, cluster: &Cluster, payload: usize) {
+    net.load(ordain());
+    cluster.ids().for_each(|id| cluster.wait_log(id, &format!("carries datagrams of {payload} bytes at most")));
+    net.assert_serves(CLIENT, &ordain);
+    net.wait_well(CLIENT);
+}
+
+#[test]
+fn small_mtu_of_the_hosts_is_found_and_nothing_is_fragmented() {
+    for (mtu, host, payload) in [(1_460, ipv4 as fn(u8) -> String, 1_432), (1_280, ipv4, 1_252), (1_280, ipv6, 1_232)] {
+        on_routed(|net| {
+            set_mtu(net, &HOSTS, mtu);
+            drop_fragments();
+            let cluster = net.start(host, &[]);
+            net.load(ordain());
+            assert_eq!(HOSTS.map(|host| net.fragmented(host)), [0; 4], "MTU {mtu}");
+            assert_found_and_served(net, &cluster, payload);
+        });
+    }
+}
+
+#[test]
+fn narrow_router_is_found_with_and_without_icmp_where_fragments_are_dropped() {
+    for (host, payload) in [(ipv4 as fn(u8) -> String, 1_272), (ipv6, 1_252)] {
+        for has_icmp in [true, false] {
+            on_routed(|net| {
+                narrow_the_router();
+                drop_fragments();
+                if !has_icmp {
+                    drop_icmp();
+                }
+                assert_found_and_served(net, &net.start(host, &["wire.payload=1452"]), payload);
+            });
+        }
+    }
+}
+
+#[test]
+fn library_learns_that_its_path_has_become_narrow_and_loses_nothing() {
+    on_routed(|net| {
+        let cluster = net.start(ipv4, &[]);
+        let address = |id| SocketAddr::new(ipv4(id).parse().unwrap(), cluster.client_address(id).port());
+        let identity = Identity::derive(&cluster.key(), "billing").unwrap();
+        let servers = ordain::Cluster::new(cluster.ids().map(address).collect(), &identity);
+        // The client runs on the router. Its requests fill datagrams to within a few bytes.
+        let mut client = Client::connect(servers, Options { timeout: Span::secs(60), ..Options::default() }).unwrap();
+        let mut burst = |first: u64| {
+            let (mut sent, mut done) = (0, 0);
+            wait_for("all answers", || {
+                let ask = |number| Ask { tx: tx_id(number), participants: &IDS, depth: 0, user: 0 };
+                sent += (first + sent..first + 100).take_while(|n| client.try_submit(&ask(*n)).is_ok()).count() as u64;
+                client.poll(Span::millis(10)).unwrap();
+                done += std::iter::from_fn(|| client.next()).inspect(|done| assert!(done.result.is_ok())).count();
+                (done == 100).then_some(())
+            });
+            assert_eq!(client.counters().send_failed, 0);
+        };
+        let has_fragmented = || run("sh", &["-c", "nstat -as IpFragOKs | grep -q Frag"]).is_ok();
+        burst(0);
+        set_mtu(net, &HOSTS, 1_280);
+        let mut firsts = (1..).map(|round| 100 * round);
+        wait_for("a datagram that is too long", || firsts.next().map(&mut burst).filter(|()| has_fragmented()));
+        let count = "nstat -as IpFragOKs | awk '/Frag/ { exit $2 > 1 }'";
+        firsts.take(3).for_each(burst);
+        run("sh", &["-c", count]).expect("only the first such datagram is fragmented");
+    });
+}
+
+const IDS: [NodeId; 2] = [NodeId::new(1), NodeId::new(2)];
+
+#[test]
+fn payload_beyond_the_mtu_works() {
+    on_routed(|net| assert_found_and_served(net, &net.start(ipv4, &["wire.payload=8972"]), 1_472));
+}
+
+#[test]
+fn clients_whose_path_carries_less_than_the_least_payload_get_fragments() {
+    on_routed(|net| {
+        set_mtu(net, &[CLIENT], 576);
+        let _cluster = net.start(ipv4, &[]);
+        net.load(ordain());
+        net.assert_serves(CLIENT, &ordain);
+        net.wait_well(CLIENT);
+    });
+}
+
+#[test]
+fn older_clients_on_a_narrow_path_are_served_and_soon_without_fragments() {
+    each_since(FIRST, |old| {
+        for is_local in [true, false] {
+            on_routed_with(old, |net, old| {
+                if is_local {
+                    set_mtu(net, &HOSTS, 1_460)
+                } else {
+                    narrow_the_router()
+                }
+                let _cluster = net.start(ipv4, &[]);
+                net.load(old());
+                net.assert_serves(CLIENT, old);
+                let before = [1, 2, 3].map(|host| net.fragmented(host));
+                net.assert_serves(CLIENT, old);
+                net.load(old());
+                assert_eq!([1, 2, 3].map(|host| net.fragmented(host)), before);
+            });
+        }
+    });
+}
+
+#[test]
+fn older_servers_on_a_narrow_path_get_what_they_need_until_they_are_upgraded() {
+    each_since(FIRST, |old| {
+        on_routed_with(old, |net, old| {
+            narrow_the_router();
+            let mut cluster = net.start_by(|id| if id == 1 { old() } else { ordain() }, ipv4, &[]);
+            net.load(ordain());
+            net.assert_serves(CLIENT, &ordain);
+            assert!(cluster.terminate(1).success());
+            cluster.spawn_by(net.on(1, &ordain()), 1, &[]);
+            cluster.wait_log(1, "server 1 ready");
+            assert_found_and_served(net, &cluster, 1_272);
+        });
+    });
+}
+
+type Program<'a> = &'a dyn Fn() -> std::process::Command;
+
+/// The network has a thread of its own, which gets the program by its path.
+fn on_routed_with(old: Program<'_>, test: impl FnOnce(&Routed, Program<'_>) + Send) {
+    let path = old().get_program().to_owned();
+    on_routed(|net| test(net, &|| std::process::Command::new(&path)));
+}

@@ -1,0 +1,173 @@
+//! Files that a release stored open in this build, and say the same.
+//!
+//! | since | files |
+//! |---|---|
+//! | 713c5e6 | configuration, keys, instance file, stats file, trace, interval log of a load |
+//! | 13f2b22 | key file with two keys or a revocation, `cluster.principals`, a server's interval log, the record of `tune` |
+use std::fs;
+use std::process::Command;
+
+use ordain::tune::host::{Host, Knob};
+use ordain::tune::record::{self, Record, Undone};
+use ordain::{Forwarding, Identity, NodeId};
+use serde_json::Value;
+
+use crate::support::releases::{FIRST, each_since};
+use crate::support::{Cluster, ordain, wait_for};
+
+const SECOND: &str = "13f2b22";
+
+/// Runs a command in the cluster's directory, and returns what it prints.
+#[track_caller]
+fn run(mut program: Command, cluster: &Cluster, arguments: &str) -> String {
+    let output = program.current_dir(cluster.config().parent().unwrap()).args(arguments.split(' ')).output().unwrap();
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{arguments}: {printed}{}", String::from_utf8_lossy(&output.stderr));
+    printed
+}
+
+fn json(text: &str) -> Value {
+    serde_json::from_str(text).unwrap()
+}
+
+/// Checks that a release and this build print the same for a field. Returns what this build prints.
+#[track_caller]
+fn same(old: &dyn Fn() -> Command, cluster: &Cluster, arguments: &str, field: &str) -> Value {
+    let [was, is] = [old(), ordain()].map(|program| json(&run(program, cluster, arguments)));
+    assert!(was.pointer(field).is_some_and(|value| !value.is_null()), "{arguments}: no {field} in {was}");
+    assert_eq!(is.pointer(field), was.pointer(field), "{arguments}: {field}");
+    is
+}
+
+#[test]
+fn files_of_an_older_build_open_and_say_the_same() {
+    each_since(FIRST, files_say_the_same);
+}
+
+fn files_say_the_same(old: &dyn Fn() -> Command) {
+    let mut cluster = Cluster::prepare_by(old(), 1, &[]);
+    run(ordain(), &cluster, "config check ordain.toml");
+
+    run(old(), &cluster, "keygen --client bank-3 --config ordain.toml host.key");
+    run(old(), &cluster, "keygen --client bank-3 --participant 12 --config ordain.toml 12.key");
+    let host = Identity::read(&cluster.config().with_file_name("host.key")).unwrap();
+    let participant = Forwarding::read(&cluster.config().with_file_name("12.key")).unwrap();
+    assert_eq!(host.key().expose(), Identity::derive(&cluster.key(), "bank-3").unwrap().key().expose());
+    assert_eq!(participant.key().expose(), host.forwarding(NodeId::new(12)).key().expose());
+
+    cluster.spawn_by(old(), 1, &[]);
+    cluster.wait_log(1, "ready: instance");
+    let load = "load --config ordain.toml --rate 200 --duration 1s --timeout 30s --trace run.trace --hist run.hlog";
+    run(old(), &cluster, load);
+    let status = "status --json state-1/server-1.stats";
+    wait_for("figures", || json(&run(old(), &cluster, status))["n_ordered"].as_u64().filter(|count| *count > 0));
+    assert!(cluster.terminate(1).success());
+
+    same(old, &cluster, "verify --json run.trace", "/ordered");
+    same(old, &cluster, "hist show --json run.hlog", "/logs/0/latency_us/p50");
+    same(old, &cluster, status, "/n_ordered");
+    let stats = same(old, &cluster, status, "/instance");
+
+    cluster.spawn(1, &[]);
+    cluster.wait_log(1, &format!("instance {} is lost", stats["instance"].as_str().unwrap()));
+}
+
+/// Starts a server of this build without a past, and checks which of these key files it serves.
+#[track_caller]
+fn serves(cluster: &mut Cluster, keys: &[(&str, bool)]) {
+    cluster.spawn(1, &[]);
+    cluster.wait_log(1, "ready: instance");
+    for (key, is_served) in keys {
+        let mut order = ordain();
+        order.args(["order", "--participants", "1", "--timeout", if *is_served { "60s" } else { "500ms" }]);
+        order.args(["--servers", &cluster.client_address(1).to_string(), "--key"]);
+        let output = order.arg(cluster.config().with_file_name(key)).output().unwrap();
+        assert_eq!(output.status.success(), *is_served, "{key}: {output:?}");
+    }
+    assert!(cluster.terminate(1).success());
+    assert!(cluster.counted(1, "client_dropped_tag") > 0, "no key was refused");
+    fs::remove_dir_all(cluster.config().with_file_name("state-1")).unwrap();
+}
+
+#[test]
+fn key_files_with_a_revocation_and_two_keys_admit_the_same_clients() {
+    each_since(SECOND, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 1, &["ledger.profile=laptop"]);
+        let by_old = |cluster: &Cluster, words: &str| run(old(), cluster, &format!("{words} --config ordain.toml"));
+        by_old(&cluster, "keygen --client billing stolen.key");
+        by_old(&cluster, "key revoke billing");
+        by_old(&cluster, "keygen --client billing first.key");
+        serves(&mut cluster, &[("stolen.key", false), ("first.key", true)]);
+
+        by_old(&cluster, "key add");
+        let file = cluster.config().with_file_name("cluster.key");
+        let added = fs::read(&file).unwrap();
+        by_old(&cluster, "key switch --force");
+        by_old(&cluster, "keygen --client billing second.key");
+        let both = [("stolen.key", false), ("first.key", true), ("second.key", true)];
+        serves(&mut cluster, &both);
+        fs::write(&file, added).unwrap();
+        serves(&mut cluster, &both);
+    });
+}
+
+#[test]
+fn the_list_of_principals_is_read_and_continued() {
+    each_since(SECOND, |old| {
+        let cluster = Cluster::prepare_by(old(), 1, &[]);
+        run(old(), &cluster, "keygen --client billing --config ordain.toml a.key");
+        run(old(), &cluster, "keygen --client shop --config ordain.toml b.key");
+        run(ordain(), &cluster, "keygen --client shop --config ordain.toml c.key");
+        run(ordain(), &cluster, "keygen --client audit --config ordain.toml d.key");
+        let list = fs::read_to_string(cluster.config().with_file_name("cluster.principals")).unwrap();
+        assert_eq!(list, "billing\nshop\naudit\n");
+    });
+}
+
+#[test]
+fn the_interval_log_of_a_server_is_read_and_continued() {
+    each_since(SECOND, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 1, &["ledger.profile=laptop"]);
+        let show = "hist show --json state-1/server-1.hlog";
+        let order_one = |cluster: &mut Cluster, server: Command| {
+            cluster.spawn_by(server, 1, &[]);
+            cluster.wait_log(1, "ready: instance");
+            run(ordain(), cluster, "order --participants 1 --timeout 60s --config ordain.toml");
+            assert!(cluster.terminate(1).success());
+            let shown = json(&run(ordain(), cluster, show));
+            let stage = shown["logs"].as_array().unwrap().iter().find(|log| log["tag"] == "order");
+            stage.unwrap_or_else(|| panic!("{shown}"))["count"].as_u64().unwrap()
+        };
+        let before = order_one(&mut cluster, old());
+        for field in ["/logs/0/tag", "/logs/0/count", "/logs/0/latency_us/max"] {
+            same(old, &cluster, show, field);
+        }
+        fs::remove_file(cluster.config().with_file_name("state-1/instance")).unwrap();
+        let after = order_one(&mut cluster, ordain());
+        assert!(before > 0 && after > before, "{before} values, then {after}");
+    });
+}
+
+/// `ordain tune` works only on the real host. So the record is a kept sample, with a knob of each kind, and the host is a
+/// directory. Devices are always real ones, so their changes are only read.
+#[test]
+fn the_record_of_tune_is_read_and_reverted() {
+    let root = tempfile::tempdir().unwrap();
+    let host = Host::at(root.path());
+    let write = |path: &str, text: &str| host.set(&Knob::File(path.to_owned()), Some(text)).unwrap();
+    let (kernel, unit) = ("/proc/sys/net/core/rmem_max", "/etc/systemd/system/ordain@.service.d/50-tune.conf");
+    write(record::PATH, include_str!("../../cases/tune-13f2b22.json"));
+    write(kernel, "16777216");
+    write(unit, "[Service]\nCPUAffinity=1\n");
+
+    let mut record = Record::load(&host).unwrap().unwrap();
+    assert_eq!((record.profile.as_str(), record.stages.len()), ("dedicated", 5));
+    let is_of_device = |stage: &str| ["rings", "coalescing", "stamps"].contains(&stage);
+    let restored = |_: &_, undone: &Undone| assert!(matches!(undone, Undone::Restored), "{undone:?}");
+    record.revert(&host, |stage| !is_of_device(stage), restored).unwrap();
+    assert_eq!((host.read(kernel).as_deref(), host.has(unit)), (Some("212992"), false));
+    let left: Vec<_> = record.changes.iter().map(|change| (change.knob.clone(), change.before.as_deref())).collect();
+    let device = || "eth0".to_owned();
+    let knobs = [Knob::Rings(device()), Knob::Coalescing(device()), Knob::Stamps(device())];
+    assert_eq!(left, knobs.into_iter().zip(["256 256", "50 50", "0 0"].map(Some)).collect::<Vec<_>>());
+}

@@ -1,0 +1,120 @@
+#![expect(unsafe_code, reason = "installs a seccomp filter, as a container does")]
+//! What Ordain needs from a host, and gives it: io_uring, locked memory, isolated processors, man pages, one program.
+use std::fs;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
+use crate::support::{Cluster, ordain};
+use crate::untested::not_tested;
+
+/// The program, under a filter that answers one system call with `errno`.
+fn refusing(call: libc::c_long, errno: i32) -> Command {
+    let step = |code: u32, jf, k| libc::sock_filter { code: code.try_into().unwrap(), jt: 0, jf, k };
+    let mut steps = [
+        step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        step(libc::BPF_JMP | libc::BPF_JEQ, 1, call.try_into().unwrap()),
+        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ERRNO | errno.unsigned_abs()),
+        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+    ];
+    let install = move || {
+        let filter = libc::sock_fprog { len: 4, filter: steps.as_mut_ptr() };
+        nix::sys::prctl::set_no_new_privs()?;
+        // SAFETY: the filter points to as many steps as it says.
+        let status = unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const filter) };
+        if status == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+    };
+    let mut command = ordain();
+    // SAFETY: it makes two system calls and allocates nothing.
+    unsafe { command.pre_exec(install) };
+    command
+}
+
+#[test]
+fn without_io_uring_the_cause_and_the_fix_are_told() {
+    for errno in [libc::EPERM, libc::ENOSYS] {
+        let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop"]);
+        cluster.spawn_by(refusing(libc::SYS_io_uring_setup, errno), 1, &[]);
+        assert!(!cluster.ended(1).success());
+        assert!(cluster.log(1).contains("a seccomp filter is in force; allow io_uring_setup"), "{}", cluster.log(1));
+    }
+    let demo = refusing(libc::SYS_io_uring_setup, libc::EPERM).arg("demo").output().unwrap();
+    let told = String::from_utf8(demo.stderr).unwrap();
+    assert!(!demo.status.success() && told.contains("allow io_uring_setup"), "{told}");
+}
+
+#[test]
+fn a_server_locks_what_it_uses_and_takes_no_more_for_that() {
+    let [mut locked, mut refused] = [(); 2].map(|()| Cluster::prepare(1, &["ledger.profile=laptop"]));
+    refused.spawn_by(refusing(libc::SYS_mlockall, libc::ENOMEM), 1, &[]);
+    refused.wait_log(1, "memory is not locked");
+    assert!(refused.log(1).contains("LimitMEMLOCK=infinity"), "{}", refused.log(1));
+    locked.spawn(1, &[]);
+    locked.wait_log(1, "figures: ");
+    if locked.log(1).contains("memory is not locked") {
+        return not_tested("memory cannot be locked: `ulimit -l unlimited`, or run as root");
+    }
+    let maps = fs::read_to_string(format!("/proc/{}/smaps", locked.pid(1))).unwrap();
+    let heap = maps.split_once("[heap]").unwrap().1.lines().find(|line| line.starts_with("VmFlags:")).unwrap();
+    assert!(heap.contains(" lo ") && heap.contains(" lf "), "{heap}");
+    let (with, without) = (locked.own_kib(1), refused.own_kib(1));
+    assert!(with <= without + 2_048, "{with} KiB locked, {without} KiB not");
+}
+
+/// `isolcpus` takes processors out of the mask that a process starts with. `taskset` does the same.
+#[test]
+fn a_worker_on_an_isolated_processor_spins_before_it_sleeps() {
+    let [first, second, ..] = ordain::engine::place::allowed_cpus().unwrap()[..] else {
+        return not_tested("it needs two processors");
+    };
+    for (map, waiting) in [
+        (format!("order+ingress@{second}"), "hybrid"),
+        (format!("order+ingress@{first}"), "park"),
+        (format!("order@{second}|ingress@{second}"), "park"),
+        ("order+ingress@1000".to_owned(), "park"),
+    ] {
+        let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop"]);
+        let mut command = Command::new("taskset");
+        command.args(["-c", &first.to_string(), env!("CARGO_BIN_EXE_ordain")]);
+        cluster.spawn_by(command, 1, &[&format!("engine.map={map}")]);
+        cluster.wait_log(1, "tables, rings and buffers");
+        assert!(cluster.log(1).contains(&format!(", {waiting}")), "{map}: {}", cluster.log(1));
+    }
+}
+
+#[test]
+fn man_pages_read_well_at_80_columns() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(ordain().arg("manual").arg(dir.path()).output().unwrap().status.success());
+    let pages: Vec<_> = fs::read_dir(dir.path().join("man/man1")).unwrap().map(|page| page.unwrap().path()).collect();
+    assert!(pages.len() > 30, "{pages:?}");
+    for page in pages {
+        let mut man = Command::new("man");
+        man.args(["--warnings", "-l"]).arg(&page).env("MANWIDTH", "80").env("LC_ALL", "C.UTF-8");
+        let Ok(shown) = man.output() else { return not_tested("there is no man: apt-get install man-db") };
+        let text = String::from_utf8(shown.stdout).unwrap();
+        assert_eq!(String::from_utf8_lossy(&shown.stderr), "", "{page:?}");
+        assert!(text.lines().all(|line| line.chars().count() <= 80 && !line.ends_with('\u{2010}')), "{text}");
+        // A shell must read the examples as the commands of --help.
+        let name = page.file_stem().unwrap().to_str().unwrap().replace('-', " ").replace("new inst", "new-inst");
+        let help = ordain().args(name.split(' ').skip(1)).arg("--help").output().unwrap().stdout;
+        let words = |text: &str| text.replace("\\\n", " ").split_whitespace().collect::<Vec<_>>().join(" ");
+        let help = words(&String::from_utf8(help).unwrap());
+        let examples = text.split_once("\nEXAMPLES\n").unwrap().1.replace("\\\n", " ");
+        let lines = examples.lines().take_while(|line| !line.starts_with(char::is_uppercase)).map(words);
+        let commands: Vec<_> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+        assert!(!commands.is_empty(), "{text}");
+        assert!(commands.iter().all(|line| line.contains("ordain ") && help.contains(line)), "{text}");
+        assert!(name != "ordain load" || text.contains("ordain load [OPTIONS] --rate R|max"), "{text}");
+    }
+}
+
+/// With a second one, `cargo install --git URL` asks for the name of a package.
+#[test]
+fn only_one_package_has_a_program() {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["metadata", "--no-deps", "--offline", "--format-version=1"]).current_dir(env!("CARGO_MANIFEST_DIR"));
+    let all: serde_json::Value = serde_json::from_slice(&cargo.output().unwrap().stdout).unwrap();
+    let targets = all["packages"].as_array().unwrap().iter().flat_map(|package| package["targets"].as_array().unwrap());
+    let programs: Vec<_> = targets.filter(|target| target["kind"][0] == "bin").map(|target| &target["name"]).collect();
+    assert_eq!(programs, ["ordain"]);
+}

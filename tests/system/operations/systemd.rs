@@ -1,0 +1,133 @@
+#![expect(unsafe_code, reason = "system calls that halt one thread of another process")]
+//! A server under a service manager: its notifications, its watchdog, and stopping it while it starts.
+use std::fs;
+use std::os::unix::net::UnixDatagram;
+use std::time::{Duration, Instant};
+
+use crate::again::until_undisturbed;
+use crate::support::{Cluster, ordain, wait_for};
+
+/// A service manager's socket, and all that came so far.
+pub(crate) struct Manager {
+    socket: UnixDatagram,
+    told: Vec<String>,
+    _dir: tempfile::TempDir,
+}
+
+/// The watchdog's period.
+const PERIOD: Duration = Duration::from_millis(800);
+
+impl Manager {
+    pub(crate) fn new() -> (Self, std::process::Command) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
+        let socket = UnixDatagram::bind(&path).unwrap();
+        socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
+        let mut server = ordain();
+        server.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", PERIOD.as_micros().to_string());
+        (Self { socket, told: Vec::new(), _dir: dir }, server)
+    }
+
+    /// Reads pending notifications; returns whether any so far begins with `what`.
+    pub(crate) fn hears(&mut self, what: &str) -> bool {
+        let mut buffer = [0; 4_096];
+        while let Ok(len) = self.socket.recv(&mut buffer) {
+            let text = String::from_utf8(buffer[..len].to_vec()).unwrap();
+            self.told.extend(text.lines().map(str::to_owned));
+        }
+        self.told.iter().any(|line| line.starts_with(what))
+    }
+
+    #[track_caller]
+    pub(crate) fn wait(&mut self, what: &str) {
+        wait_for(what, || self.hears(what).then_some(()));
+    }
+
+    /// How often `what` comes within a few periods of the watchdog.
+    #[expect(clippy::disallowed_methods, reason = "silence can only be seen for some time")]
+    pub(crate) fn count(&mut self, what: &str) -> usize {
+        let (begun, from) = (Instant::now(), self.told.len());
+        while begun.elapsed() < 2 * PERIOD {
+            self.hears(what);
+        }
+        self.told[from..].iter().filter(|line| line.starts_with(what)).count()
+    }
+}
+
+/// Halts one thread of a process, and lets the others run.
+fn halt(pid: u32, name: &str) -> i32 {
+    let is_it =
+        |task: &fs::DirEntry| fs::read_to_string(task.path().join("comm")).is_ok_and(|comm| comm.trim() == name);
+    let task = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten().find(is_it).expect("the thread");
+    let thread: i32 = task.file_name().to_string_lossy().parse().unwrap();
+    // SAFETY: takes numbers only; the thread belongs to a child of this process.
+    let status = unsafe { libc::ptrace(libc::PTRACE_ATTACH, thread, 0, 0) };
+    assert_eq!(status, 0, "{}", std::io::Error::last_os_error());
+    let mut stopped = 0;
+    // SAFETY: `stopped` is a place for the answer.
+    assert_eq!(unsafe { libc::waitpid(thread, &raw mut stopped, libc::__WALL) }, thread);
+    thread
+}
+
+fn go_on(thread: i32) {
+    // SAFETY: takes numbers only; the thread was halted by this one.
+    let status = unsafe { libc::ptrace(libc::PTRACE_DETACH, thread, 0, 0) };
+    assert_eq!(status, 0, "{}", std::io::Error::last_os_error());
+}
+
+#[test]
+fn service_manager_is_told_the_truth_and_the_watchdog_is_fed_by_turns_alone() {
+    let mut cluster = Cluster::prepare(3, &[]);
+    let (mut manager, server) = Manager::new();
+    cluster.spawn_by(server, 1, &[]);
+    // Without a majority it asks for more time, and stays alive.
+    manager.wait("EXTEND_TIMEOUT_USEC=");
+    manager.wait("STATUS=waits for");
+    until_undisturbed(|| (manager.count("WATCHDOG=1") >= 4, manager.told.join(" ")));
+    assert!(!manager.told.iter().any(|line| line == "READY=1"), "{:?}", manager.told);
+    (2..=3).for_each(|id| cluster.spawn(id, &[]));
+    manager.wait("READY=1");
+    manager.wait("STATUS=orders: member");
+    until_undisturbed(|| (manager.count("WATCHDOG=1") >= 4, manager.told.join(" ")));
+    // The ordering loop hangs, and every other thread is well.
+    let thread = halt(cluster.pid(1), "order-1");
+    manager.count("WATCHDOG=1");
+    let fed = manager.count("WATCHDOG=1");
+    manager.told.clear();
+    go_on(thread);
+    assert_eq!(fed, 0, "fed without a turn");
+    manager.wait("WATCHDOG=1");
+    cluster.signal(1, "-TERM");
+    manager.wait("STOPPING=1");
+    assert!(cluster.ended(1).success());
+}
+
+/// The main thread writes all files, so a frozen disk halts it as this test does.
+#[test]
+fn order_and_watchdog_go_on_while_removed_files_cannot_be_written() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let (mut manager, server) = Manager::new();
+    cluster.spawn_by(server, 1, &[]);
+    manager.wait("READY=1");
+    let (thread, dir) = (halt(cluster.pid(1), "ordain"), cluster.config().with_file_name("state-1"));
+    fs::remove_dir_all(&dir).unwrap();
+    manager.count("WATCHDOG=1");
+    let fed = manager.count("WATCHDOG=1");
+    let order = ordain().args(["order", "--participants", "1", "--config"]).arg(cluster.config()).output().unwrap();
+    go_on(thread);
+    assert!(fed > 0 && order.status.success(), "fed {fed} times; {order:?}");
+    wait_for("the instance file", || dir.join("instance").exists().then_some(()));
+}
+
+#[test]
+fn server_that_waits_for_a_port_ends_when_asked_to() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let _taken = std::net::UdpSocket::bind(cluster.client_address(1)).unwrap();
+    cluster.spawn(1, &[]);
+    cluster.wait_log(1, "is in use");
+    #[expect(clippy::disallowed_methods, reason = "how long the end takes is what is tested")]
+    let asked = Instant::now();
+    assert!(cluster.terminate(1).success(), "{}", cluster.log(1));
+    assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
+    assert!(cluster.log(1).contains("before it had started"), "{}", cluster.log(1));
+}

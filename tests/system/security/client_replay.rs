@@ -1,0 +1,248 @@
+//! Recorded datagrams of clients, sent again from other addresses: they take nothing, and bring little back.
+use std::net::{SocketAddr, UdpSocket};
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use ordain::client::cluster::Cluster as Servers;
+use ordain::client::query::Reader;
+use ordain::client::tx_host::{Client, Options};
+use ordain::keys::Identity;
+use ordain::types::{Instance, NodeId, OrderNo, RequestNo, SessionId, Span};
+use ordain::wire::address_validation::Challenge;
+use ordain::wire::auth::{ClusterKey, KeyCache};
+use ordain::wire::client::{RequestView, ToClient, ToServer, parse_to_server};
+use ordain::wire::records::{Follow, Lookup, Page, Query, RecordsWriter};
+use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Opened, Participants, open_client, seal_server};
+
+use crate::monitoring::status::of;
+use crate::support::releases::{FIRST, each_since};
+use crate::support::{Cluster, PATIENCE, RawClient, Said, ordain, tx_id, wait_for};
+
+const TIMEOUT: Span = Span::secs(60);
+
+fn socket(wait_ms: u64) -> UdpSocket {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(wait_ms))).unwrap();
+    socket
+}
+
+fn receive(socket: &UdpSocket) -> Option<(Vec<u8>, SocketAddr)> {
+    let mut buffer = [0; 2_048];
+    socket.recv_from(&mut buffer).ok().map(|(len, from)| (buffer[..len].to_vec(), from))
+}
+
+/// Sends datagrams, and returns what comes back: one datagram at least, and all that follow it closely.
+fn replay(stranger: &UdpSocket, to: SocketAddr, datagrams: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    for datagram in datagrams {
+        stranger.send_to(datagram, to).unwrap();
+    }
+    let first = wait_for("something to come back", || receive(stranger));
+    std::iter::successors(Some(first), |_| receive(stranger)).map(|(datagram, _)| datagram).collect()
+}
+
+/// Runs `client` behind a NAT, which shows the server the one of `outside` that the client's second argument chooses. With
+/// `echo`, each datagram arrives again after that many others. Returns what the client sent.
+fn behind_nat(
+    server: SocketAddr,
+    outside: &[UdpSocket],
+    echo: Option<usize>,
+    client: impl FnOnce(SocketAddr, &AtomicUsize) + Send,
+) -> Vec<Vec<u8>> {
+    let (inside, chosen) = (socket(1), AtomicUsize::new(0));
+    outside.iter().for_each(|socket| socket.set_nonblocking(true).unwrap());
+    std::thread::scope(|scope| {
+        let running = scope.spawn(|| client(inside.local_addr().unwrap(), &chosen));
+        let (mut recorded, mut last) = (Vec::new(), None);
+        while !running.is_finished() {
+            let came = receive(&inside);
+            // Relaxed: a number alone, which the client stores.
+            let outside = &outside[chosen.load(Ordering::Relaxed)];
+            if let Some((datagram, from)) = came {
+                outside.send_to(&datagram, server).unwrap();
+                recorded.push(datagram);
+                if let Some(copy) = echo.and_then(|later| recorded.iter().nth_back(later)) {
+                    outside.send_to(copy, server).unwrap();
+                }
+                last = Some(from);
+            }
+            while let Some(((datagram, _), to)) = receive(outside).zip(last) {
+                inside.send_to(&datagram, to).unwrap();
+            }
+        }
+        recorded
+    })
+}
+
+#[test]
+fn library_proves_each_new_address_and_its_recorded_datagrams_bring_only_challenges() {
+    let cluster = Cluster::start(1);
+    let (to, identity) = (cluster.client_address(1), Identity::derive(&cluster.key(), "billing").unwrap());
+    let outside = [1; 3].map(socket);
+    let recorded = behind_nat(to, &outside, None, |nat, chosen| {
+        // Relaxed: a number alone, which the NAT loads.
+        let choose = |which| chosen.store(which, Ordering::Relaxed);
+        let servers = Servers::new(vec![nat], &identity);
+        let mut client = Client::connect(servers.clone(), Options { timeout: TIMEOUT, ..Options::default() }).unwrap();
+        let ids: Vec<_> = (0..64).map(NodeId::new).collect();
+        for number in 1..=10 {
+            choose(usize::from(number > 5));
+            assert_eq!(client.order(tx_id(number), &ids, 16).unwrap().order.get(), number);
+        }
+        choose(2);
+        let mut reader = Reader::new(servers, None, TIMEOUT).unwrap();
+        assert!(reader.tx(tx_id(3)).unwrap().is_some());
+        let (mut follower, mut records) = (reader.follow(None).unwrap(), Vec::new());
+        while records.len() < 10 {
+            follower.poll(&mut records).unwrap();
+        }
+    });
+    let back = replay(&socket(200), to, &recorded);
+    assert!(back.iter().all(|datagram| datagram[ENVELOPE_LEN] == Challenge::KIND), "{back:?}");
+    assert!(back.concat().len() <= recorded.concat().len());
+}
+
+#[test]
+fn refused_request_gets_no_place_from_a_copy_that_the_network_made() {
+    let slow = ["engine.test.enabled=true", "engine.test.slow=150us", "limits.requests_in_flight=64"];
+    let cluster = Cluster::start_with(1, &slow);
+    let (to, mut report) = (cluster.client_address(1), serde_json::Value::Null);
+    behind_nat(to, &[socket(1)], Some(8), |nat, _| {
+        let mut load = ordain();
+        load.args("load --json --rate 50000 --duration 1s --warmup 0s --timeout 60s --servers".split(' '));
+        let output = load.arg(nat.to_string()).arg("--key").arg(cluster.key_file("billing")).output().unwrap();
+        report = serde_json::from_slice(&output.stdout).unwrap();
+    });
+    assert!(report["refused"]["overloaded"].as_u64() > Some(0) && report["unanswered"] == 0, "{report}");
+    let mut last = RawClient::new(&cluster, "last");
+    last.open(to);
+    let Said::Ordered { order, .. } = last.order(to, 1, 1, &[1], 0) else { panic!("refused") };
+    assert_eq!(report["ordered"], order.get() - 1, "places that nobody was told of: {report}");
+}
+
+/// Sends a request until its answers have told of `all` participants.
+fn wait_for_whole_answer(client: &mut RawClient, to: SocketAddr, datagram: &[u8], request: u64, all: usize) {
+    let mut ids = std::collections::BTreeSet::new();
+    wait_for("the whole answer", || {
+        client.send(to, datagram);
+        while ids.len() < all
+            && client.receive(|_, message| match message {
+                ToClient::Answer(answer) if answer.head().request.get() == request => {
+                    ids.extend(answer.parts().map(|part| part.id.get()));
+                }
+                _ => {}
+            })
+        {}
+        (ids.len() == all).then_some(())
+    });
+}
+
+#[test]
+fn version_1_gets_long_answers_whole_and_its_recorded_datagrams_bring_one_for_one() {
+    let cluster = Cluster::start(3);
+    let (to, mut client) = (cluster.client_address(1), RawClient::new(&cluster, "billing"));
+    client.open(to);
+    let ids: Vec<u32> = (0..64).collect();
+    for number in 1..=20 {
+        let datagram = client.request(number, number, &ids, 16);
+        wait_for_whole_answer(&mut client, to, &datagram, number, 64);
+    }
+    let from = OrderNo::new(1);
+    let query = Query { id: 1, limit: 100, lookup: Lookup::Order(from) };
+    let recorded = [
+        client.request(20, 20, &ids, 16),
+        client.seal(|body| Follow { id: 1, credit: 100_000, from }.put(body).unwrap()),
+        client.seal(|body| (0..5).for_each(|_| query.put(body).unwrap())),
+    ];
+    for (datagram, stranger) in recorded.into_iter().zip(&[200; 3].map(socket)) {
+        let back = replay(stranger, to, &vec![datagram; 3]);
+        assert!(back.len() <= 3, "{} datagrams for 3", back.len());
+    }
+    // A retry gets all of its answer at a server that has never heard of this client.
+    let bytes: Vec<u8> = ids.iter().flat_map(|id| id.to_le_bytes()).collect();
+    let (request, participants) = (RequestNo::new(19), Participants::new(&bytes));
+    let retry = RequestView { request, tx: tx_id(19), depth: 16, retry: true, participants };
+    let datagram = client.seal(|body| retry.put(body).unwrap());
+    wait_for_whole_answer(&mut client, cluster.client_address(2), &datagram, 19, 64);
+}
+
+#[test]
+fn copy_of_a_request_under_way_does_not_take_its_answer() {
+    // Without insurance the request stays under way for as long as one server stands still.
+    let cluster = Cluster::start_with(3, &["insurance.mode=off"]);
+    let (to, mut client) = (cluster.client_address(1), RawClient::new(&cluster, "billing"));
+    client.open(to);
+    cluster.stop(3);
+    let counted = |name: &str| (of(&cluster, 1)["metrics"]["order"][name].as_u64().unwrap() > 0).then_some(());
+    let (datagram, stranger) = (client.request(1, 1, &[7], 0), socket(100));
+    wait_for("the request to be under way", || {
+        client.send(to, &datagram);
+        counted("retries_joined")
+    });
+    stranger.send_to(&datagram, to).unwrap();
+    wait_for("the copy to be ignored", || counted("copies_from_elsewhere"));
+    cluster.signal(3, "-CONT");
+    while !matches!(client.said_within(1, PATIENCE).unwrap(), Said::Ordered { .. }) {}
+    assert_eq!(receive(&stranger), None);
+}
+
+#[test]
+fn reader_ignores_a_recorded_page_of_an_earlier_instance() {
+    let (server, key) = (socket(10), ClusterKey::PUBLIC);
+    let identity = Identity::derive(&key, "audit").unwrap();
+    let mut reader = Reader::new(Servers::new(vec![server.local_addr().unwrap()], &identity), None, TIMEOUT).unwrap();
+    std::thread::scope(|scope| {
+        let asking = scope.spawn(|| reader.tx(tx_id(1)).unwrap());
+        while !asking.is_finished() {
+            let Some((datagram, from)) = receive(&server) else { continue };
+            let Ok(Opened::Body(asked, body)) = open_client(&datagram, &mut KeyCache::new(&key)) else { continue };
+            let Some((_, ToServer::Query(query))) = parse_to_server(body, asked.session).unwrap().next() else {
+                continue;
+            };
+            for (instance, session) in [(1, SessionId::default()), (2, asked.session)] {
+                let mut page = [0; 200];
+                let len = RecordsWriter::message(&mut page[ENVELOPE_LEN..], query.id).finish(&Page::default());
+                let envelope = ClientEnvelope { instance: Instance::new(instance), session, ..asked };
+                let len = seal_server(&mut page, &envelope, len, identity.key());
+                server.send_to(&page[..len], from).unwrap();
+            }
+        }
+    });
+    assert_eq!(reader.instance(), Instance::new(2));
+}
+
+#[test]
+fn older_program_orders_queries_and_follows() {
+    each_since(FIRST, orders_queries_and_follows);
+}
+
+fn orders_queries_and_follows(old: &dyn Fn() -> Command) {
+    // In the shortest datagrams, each of these records is cut in two.
+    let mut cluster = Cluster::prepare_by(old(), 1, &["wire.payload=592"]);
+    cluster.spawn(1, &[]);
+    cluster.wait_log(1, "ready: instance");
+    let lines = |args: &[&str]| {
+        let mut command = old();
+        let output =
+            command.args(args).args(["--timeout", "60s", "--json", "--config"]).arg(cluster.config()).output().unwrap();
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).lines().count()
+    };
+    let ids = (1..=64).map(|id| id.to_string()).collect::<Vec<_>>().join(",");
+    (0..20).for_each(|_| assert_eq!(lines(&["order", "--participants", &ids, "--history", "16"]), 1));
+    assert_eq!(lines(&["query", "stream"]), 20);
+    assert_eq!(lines(&["query", "stream", "--follow", "--limit", "20"]), 20);
+}
+
+#[test]
+fn library_reads_at_an_older_server() {
+    each_since(FIRST, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 1, &[]);
+        cluster.spawn_by(old(), 1, &[]);
+        cluster.wait_log(1, "ready: instance");
+        let servers =
+            Servers::new(vec![cluster.client_address(1)], &Identity::derive(&cluster.key(), "audit").unwrap());
+        let mut reader = Reader::new(servers, None, TIMEOUT).unwrap();
+        assert_eq!(reader.tx(tx_id(1)).unwrap(), None);
+    });
+}

@@ -1,0 +1,237 @@
+//! Floods a server with ten times more invalid datagrams than its receive rings hold, while it orders; and tests a
+//! noisy client.
+use std::net::{SocketAddr, UdpSocket};
+
+use ordain::engine::clock;
+use ordain::types::{Incarnation, Instance, ServerId, Span, Timestamp};
+use ordain::wire::auth::{ClusterKey, principal_id};
+use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, PeerEnvelope, seal_client, seal_peer};
+
+use crate::again::until_undisturbed;
+use crate::monitoring::status::{fresh, of, wait_status};
+use crate::support::load::{Load, assert_each_ordered_or_shed};
+use crate::support::{Cluster, RawClient, STEADY, Said, assert_verified, keep_checking, ordain, wait_for};
+
+/// What each ring of the default configuration holds.
+const RING: u64 = 1_024;
+
+/// Two datagrams for each port that a server must drop: garbage, and one that is right in everything but its key.
+struct Enemy {
+    socket: UdpSocket,
+    targets: [(SocketAddr, [Vec<u8>; 2]); 2],
+    sent: u64,
+}
+
+impl Enemy {
+    fn of(cluster: &Cluster, id: u8) -> Self {
+        let key = ClusterKey::from_bytes([9; 32]);
+        let garbage: Vec<u8> = (0..200_u8).collect();
+        let principal = principal_id("local").unwrap();
+        let mut client = vec![0; 300];
+        let envelope = ClientEnvelope { instance: Instance::new(1), principal, session: Default::default() };
+        let len = seal_client(&mut client, &envelope, 300 - ENVELOPE_LEN - 16, &key.principal(principal));
+        client.truncate(len);
+        let mut peer = vec![0; 300];
+        let from = ServerId::from_place(usize::from(id % 3)).unwrap();
+        let (inc, sent) = (Incarnation::new(5), Timestamp::new(1));
+        let envelope = PeerEnvelope { from, instance: Instance::new(1), inc, sent, eps_ns: 0 };
+        let len = seal_peer(&mut peer, &envelope, 300 - ENVELOPE_LEN - 16, &key.peer());
+        peer.truncate(len);
+        let targets =
+            [(cluster.client_address(id), [garbage.clone(), client]), (cluster.peer_address(id), [garbage, peer])];
+        Self { socket: UdpSocket::bind("127.0.0.1:0").unwrap(), targets, sent: 0 }
+    }
+
+    /// Sends `count` datagrams to each port.
+    fn flood(&mut self, count: u64) {
+        for _ in 0..count / 2 {
+            for (to, datagrams) in &self.targets {
+                for datagram in datagrams {
+                    self.socket.send_to(datagram, to).unwrap();
+                    self.sent += 1;
+                }
+            }
+        }
+    }
+}
+
+fn dropped(cluster: &Cluster, id: u8) -> u64 {
+    let reasons = ["magic", "tag", "kind", "too_short", "version", "principal", "place", "own"];
+    let of = |socket: &str, reason: &str| cluster.counted(id, &format!("{socket}_dropped_{reason}"));
+    reasons.iter().map(|reason| of("client", reason) + of("peer", reason)).sum()
+}
+
+fn number(report: &serde_json::Value, field: &str) -> u64 {
+    report[field].as_u64().unwrap_or_else(|| panic!("no {field} in {report}"))
+}
+
+/// Garbage and mis-keyed datagrams, ten times the receive ring and more at both ports of a server, while 5,000 requests a
+/// second are ordered there: none is lost, memory does not grow, each drop is counted by its reason.
+#[test]
+fn a_flood_while_ordering_costs_no_request_and_no_memory() {
+    until_undisturbed(|| {
+        let report = flood_while_ordering();
+        (number(&report, "ordered") == number(&report, "offered"), report)
+    });
+}
+
+fn flood_while_ordering() -> serde_json::Value {
+    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", "engine.receive_buffers=1024"]);
+    let warm = Load::start(&cluster, &["--rate", "5000", "--duration", "1s", "--warmup", "100ms", "--server", "1"]);
+    assert!(number(&warm.report(), "ordered") > 0);
+    let before = cluster.resident_kib(1);
+    let mut load = Load::start(&cluster, &["--rate", "5000", "--duration", "4s", "--warmup", "100ms", "--server", "1"]);
+    let mut enemy = Enemy::of(&cluster, 1);
+    while enemy.sent < 2 * 10 * RING || (load.is_running() && enemy.sent < 8 * 10 * RING) {
+        enemy.flood(RING);
+    }
+    let report = load.report();
+    assert_each_ordered_or_shed(&report);
+    let after = cluster.resident_kib(1);
+    // Allow for the second load's records, which each touch about 100 bytes of the preallocated tables.
+    assert!(after < before + 8_192, "memory grew from {before} to {after} KiB");
+    assert_eq!(cluster.terminate(1).code(), Some(0), "{}", cluster.log(1));
+    let (dropped, kernel) = (dropped(&cluster, 1), cluster.counted(1, "kernel_drops"));
+    assert!(cluster.counted(1, "client_dropped_tag") > 100, "{}", cluster.log(1));
+    assert!(cluster.counted(1, "peer_dropped_tag") > 100, "{}", cluster.log(1));
+    assert!(dropped <= enemy.sent, "{dropped} dropped of {}", enemy.sent);
+    assert!(dropped + kernel + 64 >= enemy.sent, "{dropped} and {kernel} by the kernel of {}", enemy.sent);
+    report
+}
+
+/// A burst of ten times the provided buffers at each port ends the multishot receives (ENOBUFS). The server rearms
+/// them, counts that, and resumes ordering at once.
+#[test]
+fn receive_buffers_that_run_dry_do_not_silence_a_server() {
+    let mut cluster = Cluster::start_with(3, &["engine.receive_buffers=64", "ledger.profile=laptop", STEADY]);
+    let to = cluster.client_address(1);
+    let mut client = RawClient::new(&cluster, "local");
+    client.open(to);
+    let mut enemy = Enemy::of(&cluster, 1);
+    let mut round = 0;
+    // A fast server refills buffers while the kernel uses them, so repeat until they have run out.
+    wait_for("the buffers to run dry", || {
+        until_undisturbed(|| {
+            round += 1;
+            cluster.stop(1);
+            enemy.flood(640);
+            cluster.signal(1, "-CONT");
+            let begun = clock::monotonic();
+            let said = client.order(to, round, round, &[7], 0);
+            let took = clock::monotonic().since(begun);
+            assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == round), "{said:?}");
+            (took < Span::millis(100), format!("ordering resumed after {took}"))
+        });
+        (round >= 5 && of(&cluster, 1)["metrics"]["io.order"]["no_buffers"].as_u64().unwrap() >= 2).then_some(())
+    });
+    assert_eq!(cluster.terminate(1).code(), Some(0));
+    let [dry, rearmed, lost] = ["no_buffers", "rearmed", "kernel_drops"].map(|name| cluster.counted(1, name));
+    assert!(dry >= 2 && rearmed >= dry && lost == 0, "{}", cluster.log(1));
+    assert_eq!(dropped(&cluster, 1), enemy.sent);
+}
+
+/// A socket whose own queue overflows: the kernel's drops are seen and counted.
+#[test]
+fn drops_by_the_kernel_are_counted() {
+    let settings = ["engine.socket_buffer=65536", "engine.receive_buffers=64", "ledger.profile=laptop"];
+    let mut cluster = Cluster::start_with(3, &settings);
+    cluster.stop(1);
+    let mut enemy = Enemy::of(&cluster, 1);
+    enemy.flood(RING);
+    cluster.signal(1, "-CONT");
+    let mut client = RawClient::new(&cluster, "local");
+    client.open(cluster.client_address(1));
+    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[7], 0), Said::Ordered { .. }));
+    assert_eq!(cluster.terminate(1).code(), Some(0));
+    let (dropped, kernel) = (dropped(&cluster, 1), cluster.counted(1, "kernel_drops"));
+    assert!(kernel > 100, "{}", cluster.log(1));
+    assert!(dropped < enemy.sent && dropped + kernel >= enemy.sent, "{dropped} + {kernel} of {}", enemy.sent);
+}
+
+/// What the kernel says it dropped at a UDP port.
+fn drops_at(port: u16) -> u64 {
+    let local = format!(":{port:04X}");
+    // The table can skip a row while other sockets close.
+    wait_for("the port's row", || {
+        let table = std::fs::read_to_string("/proc/net/udp").unwrap();
+        let mut lines = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let line = lines.find(|line| line.get(1).is_some_and(|address| address.ends_with(&local)))?;
+        line.last()?.parse().ok()
+    })
+}
+
+/// The last drops of a burst show in status, though no datagram follows at that port to tell of them.
+#[test]
+fn drops_by_the_kernel_show_though_nothing_comes_after_them() {
+    let settings = ["engine.socket_buffer=65536", "engine.receive_buffers=64", "ledger.profile=laptop"];
+    let cluster = Cluster::start_with(3, &settings);
+    let to = cluster.client_address(1);
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    cluster.stop(1);
+    (0..4 * RING).for_each(|_| assert_eq!(socket.send_to(&[7; 200], to).unwrap(), 200));
+    let dropped = drops_at(to.port());
+    assert!(dropped > 100, "{dropped}");
+    cluster.signal(1, "-CONT");
+    // Its peer port may have lost some meanwhile, too.
+    wait_for("all of them in status", || (of(&cluster, 1)["kernel_drops"].as_u64().unwrap() >= dropped).then_some(()));
+    assert_eq!(drops_at(to.port()), dropped, "nothing came after");
+}
+
+/// Situation 6: a principal that sends 20 times as much as another, within what the servers carry, costs it nothing: all that
+/// the calm one asks meanwhile is ordered. A stall of the host can turn its requests into a burst, too.
+#[test]
+fn a_noisy_principal_within_capacity_leaves_a_calm_one_its_answers() {
+    let cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
+    let keys = tempfile::tempdir().unwrap();
+    let key = |name: &str| {
+        let file = keys.path().join(name).to_str().unwrap().to_owned();
+        let made =
+            ordain().args(["keygen", "--client", name, &file, "--config"]).arg(cluster.config()).output().unwrap();
+        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        file
+    };
+    let (calm, noisy) = (key("calm"), key("noisy"));
+    let mut noisy = Load::start(&cluster, &["--key", &noisy, "--rate", "2000", "--duration", "60s", "--warmup", "0s"]);
+    let ordered = || of(&cluster, 1)["n_ordered"].as_u64().unwrap();
+    wait_for("noise", || (ordered() > 200).then_some(()));
+    until_undisturbed(|| {
+        let before = ordered();
+        let calm = ["--key", &calm, "--rate", "100", "--duration", "3s", "--warmup", "0s"];
+        let report = Load::start(&cluster, &calm).report();
+        let both = ordered() - before;
+        assert!(noisy.is_running());
+        assert_eq!((number(&report, "unanswered"), number(&report, "contradictions")), (0, 0), "{report}");
+        let served = number(&report, "ordered");
+        (served == number(&report, "offered") && both > 10 * served, format!("{both} in all, {report}"))
+    });
+    for id in 1..=3 {
+        let mut refused = of(&cluster, id)["refused"].clone();
+        refused["overloaded"] = 0.into();
+        assert!(refused.as_object().unwrap().values().all(|count| *count == 0), "server {id}: {refused}");
+    }
+}
+
+/// Numbers stay dense across pauses of each server, the retries they cause, and a flood, so no reader waits at a gap.
+/// `ordain verify` checks every answer.
+#[test]
+fn numbers_have_no_gap_across_pauses_retries_and_a_flood() {
+    let cluster = Cluster::start_with(3, &["engine.receive_buffers=64", "ledger.profile=laptop"]);
+    let scratch = tempfile::tempdir().unwrap();
+    let trace = scratch.path().join("trace.jsonl");
+    let load = Load::endless(&cluster, 3_000, &trace, &["--history", "4"]);
+    let mut enemy = Enemy::of(&cluster, 2);
+    let goes_on = |id| {
+        let before = fresh(&cluster, id)["n_ordered"].as_u64().unwrap();
+        wait_status(&cluster, id, |server| server["n_ordered"].as_u64() > Some(before + 1_000));
+    };
+    goes_on(1);
+    for id in [1, 2, 3] {
+        cluster.stop(id);
+        enemy.flood(640);
+        keep_checking(Span::millis(200), || ());
+        cluster.signal(id, "-CONT");
+        goes_on(id);
+    }
+    load.assert_nothing_lost();
+    assert_verified(&[trace]);
+}

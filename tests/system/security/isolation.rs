@@ -1,0 +1,137 @@
+//! What one principal can take from the others, and what it may read.
+use std::time::Duration;
+
+use ordain::client::cluster::Cluster as Servers;
+use ordain::client::query::{QueryError, Reader};
+use ordain::client::tx_host::{Client, Options};
+use ordain::keys::Identity;
+use ordain::types::{NodeId, OrderNo, ParticipantSeq, Refusal, Span};
+use ordain::wire::client::ToClient;
+use ordain::wire::records::{Follow, Lookup, Query};
+
+use crate::again::until_undisturbed;
+use crate::support::load::{Load, assert_each_ordered_or_shed};
+use crate::support::{Cluster, RawClient, Said, ordain, tx_id, wait_for};
+
+const TIMEOUT: Span = Span::secs(60);
+const START: Lookup = Lookup::Order(OrderNo::new(1));
+
+fn servers(cluster: &Cluster, name: &str) -> Servers {
+    Servers::new(vec![cluster.client_address(1)], &Identity::derive(&cluster.key(), name).unwrap())
+}
+
+fn connect(cluster: &Cluster, name: &str) -> Client {
+    Client::connect(servers(cluster, name), Options { timeout: TIMEOUT, ..Options::default() }).unwrap()
+}
+
+/// Where the next page ends, or why there is none.
+fn next_page(client: &mut RawClient) -> Result<u64, Refusal> {
+    wait_for("a page or a refusal", || {
+        let mut told = None;
+        client.receive(|_, message| match message {
+            ToClient::Records(view) => told = Some(Ok(view.page().next)),
+            ToClient::Refused(refused) => told = Some(Err(refused.reason)),
+            _ => {}
+        });
+        told
+    })
+}
+
+/// Takes a follower's place, without a retry that would hide a refusal.
+fn follow(cluster: &Cluster, name: &str) -> Result<RawClient, Refusal> {
+    let (mut client, mut from) = (RawClient::new(cluster, name), 1);
+    for _ in 0..2 {
+        let follow = Follow { id: 1, credit: 1, from: OrderNo::new(from) };
+        client.send(cluster.client_address(1), &client.seal(|body| follow.put(body).unwrap()));
+        from = next_page(&mut client)?;
+    }
+    Ok(client)
+}
+
+#[test]
+fn greedy_principal_is_refused_and_another_notices_nothing() {
+    let small = ["ledger.participants=50", "ledger.sessions=16", "ledger.sessions_per_key=4", "ledger.session_ttl=1h"];
+    let cluster = Cluster::start_with(1, &small);
+    let (to, mut greedy) = (cluster.client_address(1), RawClient::new(&cluster, "greedy"));
+    greedy.open(to);
+    let is_refused = |said: Said, reason| matches!(said, Said::Refused { why, .. } if why == reason);
+
+    // It asks for more participant ids and more sessions than the cluster has.
+    let refused = (1..=60).filter(|id: &u32| {
+        is_refused(greedy.order(to, u64::from(*id), u64::from(*id), &[*id], 0), Refusal::ParticipantsFull)
+    });
+    assert!(refused.count() > 0);
+    let refused = (100..120).filter(|number| {
+        greedy.session.nonce = *number;
+        is_refused(greedy.order(to, *number, *number, &[1], 0), Refusal::SessionsFull)
+    });
+    assert!(refused.count() > 0);
+    connect(&cluster, "modest").order(tx_id(1_000), &[NodeId::new(1_000_000)], 0).unwrap();
+
+    // It takes followers' places until it is refused.
+    let mut places = Vec::new();
+    let why = wait_for("a refusal", || follow(&cluster, "greedy").map(|place| places.push(place)).err());
+    assert_eq!((why, follow(&cluster, "modest").err()), (Refusal::Overloaded, None));
+
+    // The server finds more of its queries than may wait, and the other's query behind them.
+    let (mut modest, query) = (RawClient::new(&cluster, "modest"), Query { id: 1, limit: 1, lookup: START });
+    let flood = greedy.seal(|body| (0..45).for_each(|_| query.put(body).unwrap()));
+    wait_for("queries to be refused", || {
+        cluster.stop(1);
+        (0..10).for_each(|_| greedy.send(to, &flood));
+        modest.send(to, &modest.seal(|body| query.put(body).unwrap()));
+        cluster.signal(1, "-CONT");
+        assert_eq!(next_page(&mut modest), Ok(2));
+        is_refused(greedy.said_within(0, Duration::from_secs(1))?, Refusal::Overloaded).then_some(())
+    });
+}
+
+/// The modest principal sends more requests than are ordered of the flood, but they cost a small part of them.
+#[test]
+fn a_flood_of_the_largest_requests_leaves_a_modest_principal_its_rate() {
+    let cluster = Cluster::start(3);
+    let start = |name, args: &str| Load::start_as(&cluster, name, &args.split(' ').collect::<Vec<_>>());
+    until_undisturbed(|| {
+        let flood = start("greedy", "--rate 200000 --duration 600s --warmup 0s --participants 64..64 --history 16");
+        let modest = start("modest", "--rate 10000 --duration 2s --warmup 1s").report();
+        let flood = flood.finish();
+        assert_each_ordered_or_shed(&modest);
+        let [offered, ordered] =
+            ["offered", "ordered"].map(|field| [&modest, &flood].map(|of| of[field].as_u64().unwrap()));
+        assert!(ordered[1] > 100 && ordered[1] < offered[1] / 2, "no flood: {flood}");
+        assert_eq!(flood["contradictions"], 0, "{flood}");
+        (ordered[0] * 10 >= offered[0] * 9, format!("{modest}\n{flood}"))
+    });
+}
+
+#[test]
+fn principals_read_what_the_setting_allows_and_are_refused_the_rest() {
+    let cluster = Cluster::start_with(1, &["read.allowed=audit=all, shard=3+10..12"]);
+    let mut client = connect(&cluster, "billing");
+    client.order(tx_id(1), &[NodeId::new(5), NodeId::new(12)], 0).unwrap();
+    client.order(tx_id(2), &[NodeId::new(13)], 0).unwrap();
+    let sequence = |id| Lookup::Participant(NodeId::new(id), ParticipantSeq::new(1));
+    let tx = |number| Lookup::Tx(tx_id(number));
+    let all = [1, 1, 1, 1, 0, 2].map(Some);
+    let own = [Some(1), None, Some(1), None, Some(0), None];
+    for (name, expected) in [("local", all), ("audit", all), ("shard", own), ("billing", [None; 6])] {
+        let mut reader = Reader::new(servers(&cluster, name), None, TIMEOUT).unwrap();
+        let read = [sequence(12), sequence(13), tx(1), tx(2), tx(3), START].map(|lookup| {
+            let mut records = Vec::new();
+            match reader.page(lookup, 10, &mut records) {
+                Ok(_) => Some(records.len()),
+                Err(QueryError::Refused(_, Refusal::Malformed)) => None,
+                Err(other) => panic!("{other}"),
+            }
+        });
+        assert_eq!((read, follow(&cluster, name).is_ok()), (expected, expected == all), "{name}");
+    }
+    let address = cluster.client_address(1).to_string();
+    let output = ordain()
+        .args(["query", "stream", "--timeout", "60s", "--servers", &address, "--key"])
+        .arg(cluster.key_file("shard"))
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(77), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("read.allowed"), "{output:?}");
+}

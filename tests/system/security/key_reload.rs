@@ -1,0 +1,291 @@
+//! Servers take new keys and revocations while they run, refuse those that would do harm, and `status` compares them.
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::PathBuf;
+use std::process::Command;
+
+use ordain::types::{OrderNo, Refusal, Span};
+use ordain::wire::client::{Fault, ToClient};
+use ordain::wire::records::Follow;
+use ordain::wire::stop::Stop;
+
+use super::key_rotation::{REMOTE, assert_refused, assert_served, client, command, expect, has_dropped, load, orders};
+use crate::monitoring::status::{of, wait_status};
+use crate::support::releases::each_since;
+use crate::support::{Cluster, RawClient, STEADY, Said, assert_verified, keep_checking, ordain, wait_for};
+
+const SMALL: &str = "ledger.profile=laptop";
+
+fn file(cluster: &Cluster, name: &str) -> PathBuf {
+    cluster.config().with_file_name(name)
+}
+
+fn reload(cluster: &Cluster, id: u8, more: &str, status: i32, text: &str) {
+    expect(cluster, &format!("key reload --pid {}{more}", cluster.pid(id)), status, text);
+}
+
+#[test]
+fn the_cluster_key_is_changed_under_load_without_a_restart() {
+    let mut cluster = Cluster::start_with(3, &[SMALL, STEADY]);
+    expect(&cluster, "keygen --client billing old", 0, "");
+    let (old, epoch) = (load(&cluster, "old"), of(&cluster, 1)["epoch"].clone());
+
+    expect(&cluster, "key add", 0, "reload each server");
+    cluster.signal(1, "-HUP");
+    expect(&cluster, "status --check", 0, "rollout is under way, and has yet to reach server 2, server 3");
+    cluster.ids().for_each(|id| cluster.signal(id, "-HUP"));
+    expect(&cluster, "key switch", 0, "switched");
+    expect(&cluster, "keygen --client billing new", 0, "");
+    let new = load(&cluster, "new");
+    expect(&cluster, "key reload", 0, "server 3: keys reloaded");
+    expect(&cluster, "status", 0, "old keys were used by billing (");
+    expect(&cluster, "key end --quiet-for 30s", 1, "old keys were used by billing (");
+    assert_eq!(old.assert_nothing_lost()["unanswered"], 0);
+
+    expect(&cluster, "key end --quiet-for 1s", 0, "removed the old key");
+    expect(&cluster, "key reload", 0, "server 3: keys reloaded");
+    assert_eq!(new.assert_nothing_lost()["unanswered"], 0);
+    assert!(!has_dropped(&cluster, "peer_tag") && !has_dropped(&cluster, "client_tag"));
+    assert_verified(&["old.trace", "new.trace"].map(|name| file(&cluster, name)));
+    assert_refused(&cluster, "old");
+    assert_eq!(of(&cluster, 1)["epoch"], epoch);
+
+    // The instance file has followed the key.
+    cluster.kill(3);
+    cluster.spawn(3, &[]);
+    cluster.wait_log(3, "ready: instance");
+}
+
+#[test]
+fn a_revoked_follower_gets_nothing_more_and_no_reload_brings_its_key_back() {
+    let cluster = Cluster::start_with(1, &[SMALL]);
+    let (to, mut thief) = (cluster.client_address(1), RawClient::new(&cluster, "billing"));
+    expect(&cluster, "keygen --client billing stolen", 0, "");
+    expect(&cluster, "keygen --client shop other", 0, "");
+    assert_served(&cluster, "stolen");
+    let mut next = 1;
+    // It gets a follower's slot by asking on from where its first page ended.
+    wait_for("a follower", || {
+        let from = next;
+        thief
+            .send(to, &thief.seal(|body| Follow { id: 1, credit: 1_000, from: OrderNo::new(next) }.put(body).unwrap()));
+        let is_answered = thief.receive(|_, message| {
+            if let ToClient::Records(page) = message {
+                next += page.records().count() as u64;
+            }
+        });
+        (is_answered && from > 1).then_some(())
+    });
+
+    expect(&cluster, "key revoke billing", 0, "revoked the key of billing");
+    expect(&cluster, "key reload", 0, "revocations 1");
+    while thief.receive(|_, _| {}) {}
+    assert_served(&cluster, "other");
+    assert!(!thief.receive(|_, _| {}));
+    assert_refused(&cluster, "stolen");
+
+    fs::rename(file(&cluster, "cluster.key.previous"), file(&cluster, "cluster.key")).unwrap();
+    expect(&cluster, "key reload", 1, "lacks a revocation of billing");
+    assert!(!orders(&cluster, "stolen"));
+    expect(&cluster, "key reload --force", 0, "revocations 0");
+    assert_served(&cluster, "stolen");
+}
+
+#[test]
+fn a_bad_key_file_changes_nothing_and_is_named_once() {
+    let cluster = Cluster::start_with(1, &[SMALL]);
+    let (path, key) = (file(&cluster, "cluster.key"), cluster.key_file("billing"));
+    let (good, aside) = (fs::read_to_string(&path).unwrap(), file(&cluster, "good.key"));
+    fs::rename(&path, &aside).unwrap();
+    let write = |text: &str, mode| {
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+    };
+    let cases: [(&dyn Fn(), &str); 5] = [
+        (&|| {}, "copy it from another host"),
+        (&|| write(&good[..40], 0o600), "40 characters"),
+        (&|| write(&good, 0o644), "chmod 600"),
+        (&|| write(&"ab".repeat(32), 0o600), "another cluster's"),
+        (&|| assert!(Command::new("mkfifo").arg(&path).status().unwrap().success()), "a pipe"),
+    ];
+    for (spoil, said) in cases {
+        spoil();
+        cluster.signal(1, "-HUP");
+        cluster.wait_log(1, said);
+        keep_checking(Span::millis(200), || cluster.signal(1, "-HUP"));
+        expect(&cluster, "status --check", 1, "orders, but");
+        assert_served(&cluster, key.to_str().unwrap());
+        assert_eq!(cluster.log(1).matches(said).count(), 1, "{}", cluster.log(1));
+        reload(&cluster, 1, " --set key=good.key", 0, "keys are unchanged");
+        drop(fs::remove_file(&path));
+    }
+    cluster.signal(1, "-HUP");
+    let check = || command(&cluster, "status --check --config ordain.toml").output().unwrap();
+    wait_for("the server to act on the signal", || (!check().status.success()).then_some(()));
+    expect(&cluster, "status --check", 1, "server 1 has refused its key file");
+    fs::rename(&aside, &path).unwrap();
+    expect(&cluster, "status --check", 0, "orders");
+}
+
+#[test]
+fn a_server_that_is_starting_survives_sighup() {
+    let mut cluster = Cluster::prepare(1, &[SMALL]);
+    // It waits for this port.
+    let taken = std::net::UdpSocket::bind(cluster.client_address(1)).unwrap();
+    cluster.spawn(1, &[]);
+    wait_for("the handler", || {
+        let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"))?;
+        (u64::from_str_radix(caught.trim(), 16).unwrap() & 1 == 1).then_some(())
+    });
+    (0..3).for_each(|_| cluster.signal(1, "-HUP"));
+    drop(taken);
+    cluster.wait_log(1, "ready: instance");
+    cluster.wait_log(1, "keys are unchanged");
+}
+
+#[test]
+fn a_skipped_step_is_refused_and_a_server_that_missed_all_catches_up() {
+    let cluster = Cluster::start_with(3, &[SMALL]);
+    expect(&cluster, "key add", 0, "");
+    expect(&cluster, "key switch --force", 0, "");
+    reload(&cluster, 1, "", 1, "would cut this server off from server 2");
+    for step in [" --set key=cluster.key.previous", ""] {
+        reload(&cluster, 1, step, 0, "keys reloaded");
+        reload(&cluster, 2, step, 0, "keys reloaded");
+        if !step.is_empty() {
+            reload(&cluster, 1, "", 1, "would cut this server off from server 3");
+            reload(&cluster, 3, step, 0, "keys reloaded");
+        }
+    }
+    expect(&cluster, "key end --force", 0, "");
+    reload(&cluster, 1, "", 1, "would cut this server off from server 3");
+    reload(&cluster, 1, " --force", 0, "keys reloaded");
+    reload(&cluster, 2, " --force", 0, "keys reloaded");
+    expect(&cluster, "status --check", 1, "have diverged");
+    cluster.signal(3, "-HUP");
+    expect(&cluster, "status --check", 0, "any one server may be stopped");
+}
+
+#[test]
+fn status_tells_a_rollout_from_key_files_that_have_diverged() {
+    let cluster = Cluster::start_with(3, &[SMALL]);
+    fs::copy(file(&cluster, "cluster.key"), file(&cluster, "two.key")).unwrap();
+    let checks = ["status --check".to_owned(), format!("status --check {REMOTE}")];
+    let check = |status, text| checks.iter().for_each(|words| expect(&cluster, words, status, text));
+    expect(&cluster, "key revoke a --force", 0, "");
+    check(0, "has yet to reach server 1, server 2, server 3");
+    reload(&cluster, 1, "", 0, "");
+    check(0, "has yet to reach server 2, server 3");
+    expect(&cluster, "key revoke b --force --set key=two.key", 0, "");
+    reload(&cluster, 2, " --set key=two.key", 0, "");
+    check(1, "the revocations of server 1 and of server 2 have diverged");
+    expect(&cluster, "key revoke b --force", 0, "");
+    expect(&cluster, "key reload", 0, "");
+    wait_status(&cluster, 1, |one| one["keys"]["digest"] == of(&cluster, 2)["keys"]["digest"]);
+
+    fs::copy(file(&cluster, "cluster.key"), file(&cluster, "two.key")).unwrap();
+    expect(&cluster, "key add --set key=two.key", 0, "");
+    reload(&cluster, 3, " --set key=two.key", 0, "");
+    expect(&cluster, "key add", 0, "");
+    check(1, "the keys of server 3 and of the key file here have diverged");
+}
+
+#[test]
+fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
+    let cluster = Cluster::start_with(3, &[SMALL]);
+    expect(&cluster, "keygen --monitor nagios watch", 0, "can only read status");
+    let run = |key: &str, words, status, text: &str| {
+        wait_for(&format!("`{words}` to end with {status} and say `{text}`"), || {
+            let output = client(&cluster, key, words).output().unwrap();
+            let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            (output.status.code() == Some(status) && said.contains(text)).then_some(())
+        });
+    };
+    run("watch", "status --check", 0, "any one server may be stopped");
+    run("watch", "top --pages 1", 0, "member");
+    expect(&cluster, &format!("status --check --key watch --set key=none {REMOTE}"), 0, "any one server");
+    run("watch", "order --participants 1", 77, "a monitor's key can only read status");
+    run("watch", "query stream", 77, "can only read status");
+    run("watch", "load --rate 1 --duration 1s", 77, "may only read status");
+    run(cluster.key_file("billing").to_str().unwrap(), "status", 77, "keygen --monitor");
+
+    let (to, mut raw) = (cluster.client_address(1), RawClient::new(&cluster, "monitor:nagios"));
+    let refused = Said::Refused { why: Refusal::Malformed, is_final: true, detail: Fault::Monitor.code() };
+    let stop = raw.seal(|body| Stop { word: 0 }.put(body).unwrap());
+    let said = wait_for("an answer to STOP", || {
+        raw.send(to, &stop);
+        raw.said_within(0, std::time::Duration::from_secs(1))
+    });
+    assert_eq!(said, refused);
+
+    fs::copy(file(&cluster, "watch"), file(&cluster, "edited")).unwrap();
+    let text = fs::read_to_string(file(&cluster, "watch")).unwrap();
+    fs::write(file(&cluster, "edited"), text.replace("monitor:", "")).unwrap();
+    assert_refused(&cluster, "edited");
+    assert_eq!(of(&cluster, 1)["n_ordered"], 0);
+
+    expect(&cluster, "key revoke nagios", 0, "revoked the key of monitor:nagios");
+    expect(&cluster, "key reload", 0, "");
+    run("watch", "status --check", 69, "no server answers");
+    expect(&cluster, "status --check --key watch", 69, "a revoked key");
+}
+
+/// As on a full disk, where a server cannot write its stats file.
+#[test]
+fn a_reload_names_a_server_of_this_host_that_it_cannot_find() {
+    let cluster = Cluster::start_with(1, &[SMALL]);
+    expect(&cluster, "key reload --set state_dir=elsewhere", 69, "server 1 runs on this host, but no stats file");
+}
+
+#[test]
+fn an_older_server_gets_no_sighup_drops_a_monitor_and_has_not_diverged() {
+    each_since("13f2b22", |older| {
+        let mut cluster = Cluster::prepare_by(older(), 3, &[SMALL]);
+        expect(&cluster, "key revoke a --force", 0, "");
+        expect(&cluster, "keygen --monitor nagios watch", 0, "");
+        cluster.spawn_by(older(), 1, &[]);
+        [2, 3].into_iter().for_each(|id| cluster.spawn(id, &[]));
+        expect(&cluster, "status --check", 0, "any one server may be stopped");
+        reload(&cluster, 1, "", 69, "restart it instead");
+        let raw = RawClient::new(&cluster, "monitor:nagios");
+        wait_for("the older server to drop a monitor's request", || {
+            raw.send(cluster.client_address(1), &raw.request(1, 1, &[1], 0));
+            has_dropped(&cluster, "client_tag").then_some(())
+        });
+        assert!(!cluster.has_ended(1));
+    });
+}
+
+#[test]
+fn a_step_keeps_the_previous_file_and_the_owner_and_mode_of_both() {
+    let cluster = Cluster::prepare(3, &[]);
+    let (path, previous) = (file(&cluster, "cluster.key"), file(&cluster, "cluster.key.previous"));
+    let _only_root_may = std::os::unix::fs::chown(&path, Some(1234), Some(2345));
+    let access = |path: &PathBuf| fs::metadata(path).map(|file| (file.uid(), file.gid(), file.mode())).unwrap();
+    for (mode, umask, step) in [(0o400, "027", "add"), (0o600, "277", "switch --force")] {
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+        let (before, text) = (access(&path), fs::read(&path).unwrap());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("umask {umask}; exec \"$0\" key {step} --config \"$1\"")]);
+        assert!(shell.arg(ordain().get_program()).arg(cluster.config()).output().unwrap().status.success());
+        assert_eq!((access(&path), access(&previous)), (before, before));
+        assert!(fs::read(&previous).unwrap() == text && fs::read(&path).unwrap() != text);
+    }
+}
+
+#[test]
+fn a_name_is_revoked_only_if_somebody_is_known_to_have_it() {
+    let cluster = Cluster::start_with(1, &[SMALL]);
+    expect(&cluster, "keygen --client billing --participant 12 forwarding", 0, "");
+    expect(&cluster, "keygen --client shop shop", 0, "");
+    let before = fs::read(file(&cluster, "cluster.key")).unwrap();
+    let misspelt = command(&cluster, "key revoke biling --config ordain.toml").output().unwrap();
+    assert!(String::from_utf8(misspelt.stderr).unwrap().contains("did you mean billing?"));
+    assert!(misspelt.status.code() == Some(2) && fs::read(file(&cluster, "cluster.key")).unwrap() == before);
+
+    fs::write(file(&cluster, "cluster.principals"), "\u{feff}billing\r\n").unwrap();
+    expect(&cluster, "key revoke billing", 0, "revoked");
+    let _at_work = load(&cluster, "shop");
+    expect(&cluster, "key revoke shop", 0, "revoked");
+}

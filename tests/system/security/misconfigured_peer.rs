@@ -1,0 +1,120 @@
+//! Processes that are not the ones they say: on another host with the same id, or with a copied configuration.
+use std::fs::{self, File};
+use std::net::UdpSocket;
+use std::path::Path;
+use std::process::{Child, Stdio};
+
+use ordain::types::{Incarnation, Instance, ServerId, Timestamp};
+use ordain::wire::auth::ClusterKey;
+use ordain::wire::{PeerEnvelope, seal_peer};
+
+use crate::monitoring::status::of;
+use crate::support::{Cluster, RawClient, STEADY, Said, free_ports, ordain, wait_for};
+
+/// A process that ends with the test.
+struct Stranger(Child);
+
+impl Stranger {
+    /// A server by a configuration of its own.
+    fn start(config: &Path, id: u8, log: &Path) -> Self {
+        let mut command = ordain();
+        command.args(["serve", "--id", &id.to_string(), "--set", "ledger.profile=laptop", "--config"]).arg(config);
+        Self(command.stdout(Stdio::null()).stderr(File::create(log).unwrap()).spawn().unwrap())
+    }
+}
+
+impl Drop for Stranger {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// One server has another cluster key. Both sides name, by its address, the server whose datagrams do not verify, and
+/// say where the key is probably wrong. Datagrams from other addresses blame no server, whatever sender they claim.
+#[test]
+fn a_wrong_cluster_key_is_told_on_both_sides_with_the_server_that_has_it() {
+    let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
+    let key = cluster.config().with_file_name("other.key");
+    fs::copy(cluster.config().with_file_name("cluster.key"), &key).unwrap();
+    let mut text = fs::read_to_string(&key).unwrap();
+    let first = if text.starts_with('0') { "1" } else { "0" };
+    text.replace_range(..1, first);
+    fs::write(&key, text).unwrap();
+    [1, 2].into_iter().for_each(|id| cluster.spawn(id, &[]));
+    cluster.spawn(3, &[&format!("key={}", key.display())]);
+    let elsewhere = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mut forged = vec![0; 400];
+    let from = ServerId::from_place(1).unwrap();
+    let (instance, inc, sent) = (Instance::NONE, Incarnation::new(5), Timestamp::new(1));
+    let envelope = PeerEnvelope { from, instance, inc, sent, eps_ns: 0 };
+    let len = seal_peer(&mut forged, &envelope, 0, &ClusterKey::from_bytes([9; 32]).peer());
+    for _ in 0..100 {
+        elsewhere.send_to(&forged[..len], cluster.peer_address(1)).unwrap();
+    }
+    let named = |id: u8| format!("server {id} ({}) is not listened to", cluster.peer_address(id));
+    cluster.wait_log(1, &named(3));
+    cluster.wait_log(1, "probably there");
+    cluster.wait_log(3, &named(1));
+    cluster.wait_log(3, "probably here");
+    assert!(!cluster.log(1).contains(&named(2)), "{}", cluster.log(1));
+    let errors = of(&cluster, 1)["errors"].to_string();
+    assert!(errors.contains(&named(3)) && !errors.contains(&named(2)), "{errors}");
+}
+
+/// An operator copies configuration and key to another host, changes the address of server 3 there, and starts it, so
+/// two processes have one id. The cluster keeps the second out, both sides log that, and the first is unharmed.
+#[test]
+fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_say_so() {
+    let cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
+    let mut client = RawClient::new(&cluster, "local");
+    client.open(cluster.client_address(3));
+    assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Said::Ordered { .. }));
+    let copy = tempfile::tempdir().unwrap();
+    let mut text = fs::read_to_string(cluster.config()).unwrap();
+    for address in [cluster.peer_address(3), cluster.client_address(3)] {
+        let free = free_ports(1);
+        text = text.replace(&format!("_port = {}", address.port()), &format!("_port = {free}"));
+    }
+    let (config, log) = (copy.path().join("ordain.toml"), copy.path().join("log"));
+    fs::write(&config, text).unwrap();
+    fs::copy(cluster.config().with_file_name("cluster.key"), copy.path().join("cluster.key")).unwrap();
+    let _ends = Stranger::start(&config, 3, &log);
+    let said = || fs::read_to_string(&log).unwrap();
+    for id in [1, 2] {
+        cluster.wait_log(id, "says that it is server 3, which is alive: it is kept out");
+    }
+    let words = |id| format!("server {id} keeps this process out: another one is the server with this id, and lives");
+    wait_for("it to say who keeps it out", || [1, 2].iter().all(|id| said().contains(&words(id))).then_some(()));
+    assert!(!said().contains("server 3 ready"), "{}", said());
+    wait_for("all three to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true).then_some(()));
+    assert!(!cluster.log(3).contains("begins anew"), "{}", cluster.log(3));
+    let said = client.order(cluster.client_address(3), 2, 2, &[9], 0);
+    assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 2), "{said:?}");
+}
+
+/// A host has a file with more servers than the cluster, and an id that the others do not know. Both sides log the
+/// number of servers at once, and ordering continues.
+#[test]
+fn a_server_that_the_others_do_not_have_is_named_by_both_sides() {
+    let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    let copy = tempfile::tempdir().unwrap();
+    let mut text = fs::read_to_string(cluster.config()).unwrap();
+    for id in [4, 5] {
+        let (peer, client) = (free_ports(1), free_ports(1));
+        text += &format!("[[server]]\nid = {id}\nhost = \"127.0.0.1\"\npeer_port = {peer}\nclient_port = {client}\n");
+    }
+    let (config, log) = (copy.path().join("ordain.toml"), copy.path().join("log"));
+    fs::write(&config, text).unwrap();
+    fs::copy(cluster.config().with_file_name("cluster.key"), copy.path().join("cluster.key")).unwrap();
+    let _ends = Stranger::start(&config, 4, &log);
+    for id in 1..=3 {
+        cluster.wait_log(id, "server 4 is configured differently: the number of servers is 3 here and 5 there");
+    }
+    let said = || fs::read_to_string(&log).unwrap();
+    let words = |id| format!("server {id} is configured differently: the number of servers is 5 here and 3 there");
+    wait_for("it to name all three", || (1..=3).all(|id| said().contains(&words(id))).then_some(()));
+    let mut client = RawClient::new(&cluster, "local");
+    client.open(cluster.client_address(3));
+    assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Said::Ordered { .. }));
+}

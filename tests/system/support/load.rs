@@ -1,0 +1,180 @@
+//! `ordain load` beside a test, and the checks of what it got: service is back after a fault, and nothing is lost.
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use ordain::client::trace::{Line, Outcome};
+use ordain::engine::clock;
+use ordain::types::{LocalTime, Span};
+use serde_json::Value;
+
+use super::{Cluster, ordain, wait_for};
+use crate::again::until_undisturbed;
+
+/// Service is judged in slices of this length.
+const SLICE: Span = Span::millis(250);
+/// It must be back within so many slices, and then stay for so many.
+const BACK_WITHIN: usize = 8;
+const STAYS_FOR: usize = 4;
+/// The share of a slice's requests, in percent, that must be ordered. The rest allows for a generator that is late.
+const SERVED: u64 = 95;
+
+/// A load under way; it ends with the test.
+pub(crate) struct Load {
+    child: Child,
+    /// The trace and the rate of an endless load.
+    steady: Option<(PathBuf, u64)>,
+}
+
+impl Load {
+    pub(crate) fn start(cluster: &Cluster, more: &[&str]) -> Self {
+        Self::spawn(command(ordain(), cluster, more), None)
+    }
+
+    /// One of the principal `name`, with its own key.
+    pub(crate) fn start_as(cluster: &Cluster, name: &str, more: &[&str]) -> Self {
+        let servers: Vec<String> = cluster.ids().map(|id| cluster.client_address(id).to_string()).collect();
+        let mut load = ordain();
+        load.args(["load", "--json", "--servers", &servers.join(","), "--key"]).arg(cluster.key_file(name)).args(more);
+        Self::spawn(load, None)
+    }
+
+    /// One that asks at even intervals until it is told to end.
+    pub(crate) fn endless(cluster: &Cluster, rate: u64, trace: &Path, more: &[&str]) -> Self {
+        Self::endless_by(command(ordain(), cluster, more), rate, trace)
+    }
+
+    /// The same, from a `load --json` command that names its servers.
+    pub(crate) fn endless_by(mut load: Command, rate: u64, trace: &Path) -> Self {
+        load.args(["--duration", "600s", "--warmup", "0s", "--arrival", "uniform", "--rate", &rate.to_string()]);
+        load.arg("--trace").arg(trace);
+        let load = Self::spawn(load, Some((trace.to_owned(), rate)));
+        wait_for("the load to begin", || fs::metadata(trace).ok().filter(|file| file.len() > 0));
+        load
+    }
+
+    fn spawn(mut load: Command, steady: Option<(PathBuf, u64)>) -> Self {
+        Self { child: load.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap(), steady }
+    }
+
+    pub(crate) fn is_running(&mut self) -> bool {
+        self.child.try_wait().unwrap().is_none()
+    }
+
+    /// Waits for the load to end and returns its report.
+    pub(crate) fn report(mut self) -> Value {
+        serde_json::from_reader(BufReader::new(self.child.stdout.take().unwrap())).unwrap()
+    }
+
+    /// Ends the load, letting its requests in flight finish.
+    pub(crate) fn finish(self) -> Value {
+        assert!(Command::new("kill").args(["-INT", &self.child.id().to_string()]).status().unwrap().success());
+        self.report()
+    }
+
+    /// Checks that an endless load is served, ends it, and checks its report, which it returns.
+    #[track_caller]
+    pub(crate) fn assert_nothing_lost(self) -> Value {
+        assert_served(std::slice::from_ref(&self));
+        let report = self.finish();
+        assert_each_ordered_or_shed(&report);
+        report
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+/// `load --json` of this program against a cluster.
+pub(crate) fn command(mut program: Command, cluster: &Cluster, more: &[&str]) -> Command {
+    program.args(["load", "--json", "--config"]).arg(cluster.config()).args(more);
+    program
+}
+
+/// Checks a report: every request was ordered once, except those that flow control refused by name. It rightly refuses
+/// even most of a high rate while the test's host is busy, but a load that is hardly ordered at all proves nothing.
+#[track_caller]
+pub(crate) fn assert_each_ordered_or_shed(report: &Value) {
+    let reasons = report["refused"].as_object().unwrap().iter();
+    let shed = reasons.filter(|(reason, _)| ["overloaded", "held_back"].contains(&reason.as_str()));
+    let shed: u64 = shed.map(|(_, count)| count.as_u64().unwrap()).sum();
+    let ordered = report["ordered"].as_u64().unwrap();
+    assert_eq!(report["offered"], ordered + shed, "{report}");
+    assert!(ordered > 100 && shed < 9 * ordered, "{report}");
+    assert_eq!((&report["duplicates"], &report["contradictions"]), (&0.into(), &0.into()), "{report}");
+}
+
+/// Checks that each of these endless loads gets its whole rate again within two seconds, and keeps it for a second.
+#[track_caller]
+pub(crate) fn assert_served(loads: &[Load]) {
+    until_undisturbed(|| {
+        let services: Vec<Service> = loads.iter().map(Service::from_now).collect();
+        let verdicts: Vec<(bool, String)> = services.into_iter().map(Service::judge).collect();
+        let seen: Vec<&str> = verdicts.iter().map(|(_, seen)| seen.as_str()).collect();
+        (verdicts.iter().all(|(is_served, _)| *is_served), seen.join("; "))
+    });
+}
+
+/// What a load gets from one moment on, as its trace grows.
+struct Service {
+    trace: BufReader<File>,
+    /// The line that is being read.
+    text: String,
+    from: LocalTime,
+    /// Requests that are due in one slice.
+    due: u64,
+    /// Requests that were ordered, by the slice in which they were sent.
+    ordered: [u64; BACK_WITHIN + STAYS_FOR],
+    /// When the last request that was read ended.
+    read_until: LocalTime,
+}
+
+impl Service {
+    fn from_now(load: &Load) -> Self {
+        let (path, rate) = load.steady.as_ref().expect("an endless load");
+        let mut trace = BufReader::new(File::open(path).unwrap());
+        trace.seek(SeekFrom::End(-1)).unwrap();
+        let (from, due) = (clock::monotonic(), rate * SLICE.get() / Span::secs(1).get());
+        wait_for("a line of the trace to end", || {
+            let mut rest = String::new();
+            trace.read_line(&mut rest).unwrap();
+            rest.ends_with('\n').then_some(())
+        });
+        Self { trace, text: String::new(), from, due, ordered: Default::default(), read_until: from }
+    }
+
+    /// Whether service came back and stayed, and what was seen.
+    fn judge(mut self) -> (bool, String) {
+        let back = (0..BACK_WITHIN).find(|slice| self.is_served(*slice));
+        let stays = back.is_some_and(|back| (back..back + STAYS_FOR).all(|slice| self.is_served(slice)));
+        let judged = &self.ordered[..back.map_or(BACK_WITHIN, |back| back + STAYS_FOR)];
+        (stays, format!("of {} requests in each slice, these were ordered: {judged:?}", self.due))
+    }
+
+    fn is_served(&mut self, slice: usize) -> bool {
+        let least = self.due * SERVED / 100;
+        // The last requests of a slice have another slice to be answered.
+        let answered_by = self.from.plus(Span::new((slice as u64 + 2) * SLICE.get()));
+        wait_for("requests to end, with or without an answer", || {
+            self.read();
+            (self.ordered[slice] >= least || self.read_until >= answered_by).then_some(())
+        });
+        self.ordered[slice] >= least
+    }
+
+    fn read(&mut self) {
+        while self.trace.read_line(&mut self.text).unwrap() > 0 && self.text.ends_with('\n') {
+            let line = Line::parse(&std::mem::take(&mut self.text)).unwrap();
+            self.read_until = LocalTime::new(line.done_ns);
+            let slice = line.sent_ns.checked_sub(self.from.get()).map(|ns| usize::try_from(ns / SLICE.get()).unwrap());
+            if let Some(ordered) = slice.and_then(|slice| self.ordered.get_mut(slice)) {
+                *ordered += u64::from(line.certain() == Outcome::Ordered);
+            }
+        }
+    }
+}

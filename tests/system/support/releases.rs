@@ -1,0 +1,28 @@
+//! The programs of the released commits, which `tests/releases.txt` lists, oldest first.
+//!
+//! `ORDAIN_TEST_RELEASES` names a directory that has each program under the name of its commit; `.ci/releases` fills it.
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::untested::not_tested;
+
+const COMMITS: &str = include_str!("../../releases.txt");
+/// The first release.
+pub(crate) const FIRST: &str = "713c5e6";
+
+/// Runs `test` for `first` and every later release. It gets a function that makes a command of that release.
+#[track_caller]
+pub(crate) fn each_since(first: &str, test: impl Fn(&dyn Fn() -> Command)) {
+    let commits: Vec<&str> = COMMITS.lines().skip_while(|commit| *commit != first).collect();
+    assert!(!commits.is_empty(), "{first} is not in tests/releases.txt");
+    let Some(dir) = std::env::var_os("ORDAIN_TEST_RELEASES").map(PathBuf::from) else {
+        let mend = "run .ci/releases, and set ORDAIN_TEST_RELEASES=target/releases";
+        return not_tested(&format!("there is no program of {}: {mend}", commits.join(" and ")));
+    };
+    for commit in commits {
+        let path = dir.join(commit);
+        let program = path.canonicalize().unwrap_or_else(|cause| panic!("{}: {cause}", path.display()));
+        println!("with release {commit}");
+        test(&|| Command::new(&program));
+    }
+}

@@ -1,0 +1,8 @@
+//! The wire format: golden bytes, authentication, and malformed input.
+#![cfg(test)]
+
+mod auth;
+mod forward;
+mod golden;
+mod malformed;
+mod samples;
