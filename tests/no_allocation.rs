@@ -102,7 +102,7 @@ fn cores_allocate_nothing_over_a_hundred_thousand_requests() {
         ["ledger.profile=laptop", "engine.map=order | ingress+ingress", "insurance.mode=deadline"].map(str::to_owned);
     let config = Config::load(&path, &set).unwrap();
     let servers: Vec<Assembly> =
-        (0..3).map(|place| start(&config, ServerId::from_place(place).unwrap()).unwrap()).collect();
+        (0..3).map(|place| start(&config, ServerId::from_index(place).unwrap()).unwrap()).collect();
     // Do the house thread's job: a server admits nothing before it has stored which instance it belongs to.
     while !servers.iter().map(Assembly::keep).all(Result::unwrap) {
         std::thread::yield_now();

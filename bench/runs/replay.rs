@@ -198,7 +198,7 @@ impl World {
         for from in 0..SERVERS {
             let told: Vec<_> = servers[from].bound.sketches().map(|(link, n, points)| (link, n, *points)).collect();
             for (to, server) in servers.iter_mut().enumerate().filter(|(to, _)| *to != from) {
-                for (link, samples, points) in told.iter().filter(|(link, ..)| link.place() != to) {
+                for (link, samples, points) in told.iter().filter(|(link, ..)| link.index() != to) {
                     let taken = server.bound.take_sketch(place(from), *link, *samples, points, now);
                     assert!(taken.is_ok(), "a server's own sketch is refused: {taken:?}");
                 }
@@ -279,7 +279,7 @@ impl World {
 }
 
 fn place(at: usize) -> ServerId {
-    ServerId::from_place(at).expect("there are three servers")
+    ServerId::from_index(at).expect("there are three servers")
 }
 
 /// Simulates `entries` entries, using all processors.

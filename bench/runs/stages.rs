@@ -29,7 +29,7 @@ use ordain::keys::keyring::Keyring;
 use ordain::keys::{Identity, LOCAL};
 use ordain::protocol::failure_detector::timeout;
 use ordain::protocol::ledger::Limits;
-use ordain::protocol::replica::mutations::Plant;
+use ordain::protocol::replica::mutations::Mutation;
 use ordain::protocol::replica::{Event as CoreEvent, Insurance, Redundancy, Settings};
 use ordain::server::ingress::{self, About, Ingress};
 use ordain::server::messages::{Done, SavedInstance};
@@ -43,7 +43,7 @@ use ordain::stats::metrics;
 use ordain::types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, Span, TxId};
 use ordain::wire::auth::ClusterKey;
 use ordain::wire::peer::Terms;
-use ordain::wire::{Few, PAYLOAD_DEFAULT, Speaks, body_max};
+use ordain::wire::{Features, Few, PAYLOAD_DEFAULT, body_max};
 use serde_json::{Map, Value, json};
 
 use super::{callgrind, parts};
@@ -139,7 +139,7 @@ fn peer_address(place: usize) -> SocketAddr {
 
 /// A timekeeper for a single host, which needs to read no other clock.
 fn clock_alone(me: ServerId) -> time::TimekeeperSetup {
-    let plant = ordain::clock::mutations::Plant::NONE;
+    let plant = ordain::clock::mutations::Mutation::NONE;
     let settings = ordain::clock::Settings {
         me,
         servers: 1,
@@ -177,11 +177,11 @@ fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Sett
         // Callgrind is about fifty times slower. That would look like overload, and smaller batches cost more per
         // entry.
         flow: flow::Settings { target: Some(Span::secs(1)), ..flow::Settings::default() },
-        speaks: Speaks::ALL,
+        speaks: Features::ALL,
         terms: Terms { servers: u8::try_from(servers)?, vacant: 0, settings: Few::new() },
         differ: Default::default(),
         remembered: Instance::NONE,
-        plant: Plant::NONE,
+        plant: Mutation::NONE,
     })
 }
 
@@ -197,7 +197,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
     let (sheets_in, sheets) = link(queries::SHEETS, ingress_bell.waker());
     let (events_in, events) = ring(64);
     let settings = protocol_settings(me, servers, insured)?;
-    let is_peer = |place: usize| place < servers && place != me.place();
+    let is_peer = |place: usize| place < servers && place != me.index();
     let peers: [_; SERVERS_MAX] = std::array::from_fn(|place| is_peer(place).then(|| peer_address(place)));
     let kept = SavedInstance::of(Instance::NONE);
     let order = Order::new(order::OrderSetup {
@@ -245,7 +245,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
 
 impl Driver {
     fn new(plan: Plan) -> Result<Self, Failure> {
-        let places = (0..plan.servers).filter_map(ServerId::from_place);
+        let places = (0..plan.servers).filter_map(ServerId::from_index);
         let hosts: Result<Vec<_>, _> = places.map(|me| host(me, plan.servers, plan.insured)).collect();
         let identity = Identity::derive(&ClusterKey::PUBLIC, LOCAL)?;
         let mut config = Config::new(plan.servers, identity.name().to_owned(), *identity.key(), 11);
@@ -368,7 +368,7 @@ fn client_ask(driver: &mut Driver, now: LocalTime, requests: usize) {
         *asked += 1;
     }
     while let Some(server) = client.output() {
-        let to = SocketAddr::new(peer_address(server.place()).ip(), 2);
+        let to = SocketAddr::new(peer_address(server.index()).ip(), 2);
         let sent = net.send(CLIENTS, to, &mut |buffer| client.fill(now, server, buffer));
         debug_assert!(sent.is_ok(), "memory takes all");
     }
@@ -410,7 +410,7 @@ fn order_turn(host: &mut Host, now: Now, net: &mut Net) {
 fn client_answer(driver: &mut Driver, now: LocalTime) {
     let Driver { client, answers, net, answered, plan, .. } = driver;
     for (place, datagram) in answers.drain(..) {
-        let server = ServerId::from_place(place % plan.servers).expect("at most seven servers");
+        let server = ServerId::from_index(place % plan.servers).expect("at most seven servers");
         client.receive(now, server, &datagram, &mut |event| *answered += usize::from(matches!(event, Event::Done(_))));
         net.spare.push(datagram);
     }

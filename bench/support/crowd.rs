@@ -227,7 +227,7 @@ impl Crowd {
         while ring.receive(BATCH, &mut |got: Received<'_>| {
             let principal = got.data.get(PRINCIPAL).and_then(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes);
             let client = principal.and_then(|principal| places.get(&principal));
-            let server = servers.iter().position(|server| *server == got.from).and_then(ServerId::from_place);
+            let server = servers.iter().position(|server| *server == got.from).and_then(ServerId::from_index);
             if let (Some(client), Some(server)) = (client, server) {
                 now = clock::monotonic();
                 clients[*client].receive(now, server, got.data, &mut |event| sink(now, event));
@@ -241,7 +241,7 @@ impl Crowd {
         let Self { clients, servers, ring, .. } = self;
         for client in clients {
             while let Some(server) = client.output() {
-                let to = servers[server.place()];
+                let to = servers[server.index()];
                 if ring.send(SocketId::new(0), to, &mut |buffer| client.fill(now, server, buffer)).is_err() {
                     return;
                 }

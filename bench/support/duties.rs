@@ -94,7 +94,7 @@ impl Duties {
     /// Reads the header of the peer with this index, and samples the datagram's delay.
     pub(super) fn hear(&mut self, now: LocalTime, peer: usize, datagram: &[u8], delay: Span) {
         assert!(black_box(messages(&datagram[ENVELOPE_LEN..]).next()).is_some_and(|header| header.is_ok()));
-        self.bound.sample(ServerId::from_place(peer + 1).unwrap_or_default(), delay, None, now);
+        self.bound.sample(ServerId::from_index(peer + 1).unwrap_or_default(), delay, None, now);
     }
 
     /// An acknowledgement serves as a heartbeat.

@@ -317,7 +317,7 @@ impl Floor {
         self.recorder.asked(server, due);
         let message = Message { kind: REQUEST, slot: u16::try_from(slot)?, number };
         self.awaited[slot] = Some((number, due, now));
-        let to = self.addresses[server.place()];
+        let to = self.addresses[server.index()];
         let sent = self.ring.send(ONE, to, &mut |buffer| message.write(buffer, self.mode));
         if sent.is_err() {
             self.ring.flush();
@@ -414,7 +414,7 @@ impl Floor {
 
 fn server(number: u64, servers: usize) -> ServerId {
     let place = usize::try_from(number).unwrap_or(0) % servers;
-    ServerId::from_place(place).expect("the floor has at most seven servers")
+    ServerId::from_index(place).expect("the floor has at most seven servers")
 }
 
 fn ready(log: &Path) -> Result<(), Failure> {

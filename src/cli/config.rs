@@ -167,7 +167,7 @@ fn check(file: &File) -> Result<ExitCode, Error> {
 fn check_hosts(config: &Config) -> Result<(), Error> {
     let (path, mut names) = (config.path().display(), names(config.servers(), |server| server.peer_port));
     for (server, found) in config.servers().iter().zip(names.all(NAMES_PATIENCE)) {
-        let (id, host, known) = (server.id, &server.host, names.known(server.id.place()));
+        let (id, host, known) = (server.id, &server.host, names.known(server.id.index()));
         match found {
             Err(cause) if host.contains('%') => {
                 return Err(Error::usage(format!("{path}: server {id}: {host}: {cause}")));

@@ -76,7 +76,7 @@ fn vacant(places: &[u32], config: &Config, id: ServerId) -> Result<u8, Refused> 
         if place >= servers {
             return Err(Refused::NoSuchPlace { got: *got, servers });
         }
-        if place == id.place() {
+        if place == id.index() {
             return Err(Refused::Itself(*got));
         }
         bits |= 1 << place;

@@ -108,7 +108,7 @@ fn first(text: &str) -> Result<u64, String> {
 }
 
 fn server(text: &str) -> Result<ServerId, String> {
-    let id = text.parse::<usize>().ok().and_then(|id| id.checked_sub(1)).and_then(ServerId::from_place);
+    let id = text.parse::<usize>().ok().and_then(|id| id.checked_sub(1)).and_then(ServerId::from_index);
     id.ok_or_else(|| "allowed: a server's id from 1".to_owned())
 }
 
@@ -141,7 +141,7 @@ impl Limit {
 impl At {
     fn reader(&self) -> Result<Reader, Error> {
         let (cluster, config) = self.target.cluster_and_config()?;
-        if let Some(server) = self.server.filter(|server| server.place() >= cluster.servers.len()) {
+        if let Some(server) = self.server.filter(|server| server.index() >= cluster.servers.len()) {
             return Err(Error::usage(format!(
                 "--server {server}: the cluster has servers 1..{}",
                 cluster.servers.len()

@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::target::number;
 use super::{Error, Status, out};
 use crate::engine::clock;
-use crate::protocol::replica::mutations::Plant;
+use crate::protocol::replica::mutations::Mutation;
 use crate::sim::{self, Campaign, Report, Tally, Violation};
 
 const EXAMPLES: &str = "Examples:
@@ -133,7 +133,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         None => seed_of_environment()?.unwrap_or_else(|| clock::realtime().get() % 1_000_000_000),
     };
     let campaign =
-        Campaign { seed, schedules, servers: Some(args.servers), faults, mode, restarts: 0, plant: Plant::NONE };
+        Campaign { seed, schedules, servers: Some(args.servers), faults, mode, restarts: 0, plant: Mutation::NONE };
     tell_of_assertions(args.json);
     let started = clock::monotonic();
     let bar = ProgressBar::new(schedules);

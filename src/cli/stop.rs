@@ -75,7 +75,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
              begin again from 1 after `ordain new-instance`",
         );
     }
-    let outcomes = stop_only(&cluster, |server| is_own(&seen[server.place()], own));
+    let outcomes = stop_only(&cluster, |server| is_own(&seen[server.index()], own));
     let outcomes = outcomes.map_err(|cause| Error::io("socket", &cause))?;
     let mut left = Vec::new();
     for (id, (outcome, (server, address))) in (1..).zip(outcomes.iter().zip(seen.iter().zip(&cluster.servers))) {

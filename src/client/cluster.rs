@@ -96,7 +96,7 @@ impl Cluster {
     pub(crate) fn heard(&self, refusals: &[Option<RefusedSession>], census: &Census, own: Instance) -> SessionRefusals {
         let mut all = self.said(refusals);
         for (server, named) in census.strangers(own) {
-            if let Some((_, said @ Said::Nothing)) = all.0.get_mut(server.place()) {
+            if let Some((_, said @ Said::Nothing)) = all.0.get_mut(server.index()) {
                 *said = Said::Instance(named);
             }
         }
@@ -106,13 +106,13 @@ impl Cluster {
     /// The server that listens at this address.
     #[must_use]
     pub fn server_at(&self, address: SocketAddr) -> Option<ServerId> {
-        self.servers.iter().position(|server| *server == address).and_then(ServerId::from_place)
+        self.servers.iter().position(|server| *server == address).and_then(ServerId::from_index)
     }
 
     /// Tells a client's machine how long its datagrams to each server may be, as far as the kernel knows.
     pub(crate) fn measure_paths(&self, machine: &mut Machine) {
         for (place, address) in self.servers.iter().enumerate() {
-            if let Some((server, bytes)) = ServerId::from_place(place).zip(route::carries(*address)) {
+            if let Some((server, bytes)) = ServerId::from_index(place).zip(route::carries(*address)) {
                 machine.path_carries(server, bytes, clock::monotonic());
             }
         }

@@ -22,7 +22,7 @@ impl Census {
 
     #[inline]
     pub(crate) const fn note(&mut self, server: ServerId, instance: Instance) {
-        self.named[server.place()] = Some(instance);
+        self.named[server.index()] = Some(instance);
     }
 
     /// Forgets who named an instance that is over.
@@ -32,12 +32,12 @@ impl Census {
 
     /// The servers that were heard.
     pub(crate) fn heard(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
-        self.named.iter().enumerate().filter_map(|(place, named)| ServerId::from_place(place).zip(*named))
+        self.named.iter().enumerate().filter_map(|(place, named)| ServerId::from_index(place).zip(*named))
     }
 
     /// The instance that this server named, if it belongs to one.
     pub(crate) fn of(&self, server: ServerId) -> Option<Instance> {
-        self.named[server.place()].filter(|named| *named != Instance::NONE)
+        self.named[server.index()].filter(|named| *named != Instance::NONE)
     }
 
     /// The instance that a majority of the servers names.
@@ -52,7 +52,7 @@ impl Census {
     }
 
     pub(crate) const fn has_heard(&self, server: ServerId) -> bool {
-        self.named[server.place()].is_some()
+        self.named[server.index()].is_some()
     }
 
     /// Whether every server was heard.
@@ -68,7 +68,7 @@ mod tests {
     fn census(servers: usize, named: &[u64]) -> Census {
         let mut census = Census::new(servers);
         for (place, instance) in named.iter().enumerate() {
-            census.note(ServerId::from_place(place).unwrap(), Instance::new(*instance));
+            census.note(ServerId::from_index(place).unwrap(), Instance::new(*instance));
         }
         census
     }
@@ -92,6 +92,6 @@ mod tests {
     #[test]
     fn server_without_an_instance_is_no_stranger() {
         let strangers: Vec<_> = census(3, &[7, 0, 8]).strangers(Instance::new(7)).collect();
-        assert_eq!(strangers, [(ServerId::from_place(2).unwrap(), Instance::new(8))]);
+        assert_eq!(strangers, [(ServerId::from_index(2).unwrap(), Instance::new(8))]);
     }
 }

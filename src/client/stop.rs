@@ -76,7 +76,7 @@ pub(crate) fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) ->
     let mut told = [StopReplies::default(); SERVERS_MAX];
     let told = &mut told[..cluster.servers.len().min(SERVERS_MAX)];
     for (place, server) in told.iter_mut().enumerate() {
-        server.is_spared = !ServerId::from_place(place).is_some_and(&is_own);
+        server.is_spared = !ServerId::from_index(place).is_some_and(&is_own);
     }
     let (begun, mut ask_at, mut buffer) = (clock::monotonic(), LocalTime::default(), vec![0; PAYLOAD_MAX]);
     // Servers echo the session, so a recorded STOP_WORD of another run is not believed.
@@ -111,7 +111,7 @@ pub(crate) fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) ->
             }
         }
         let Ok((len, from)) = socket.recv_from(&mut buffer) else { continue };
-        let Some(server) = cluster.server_at(from).and_then(|server| told.get_mut(server.place())) else { continue };
+        let Some(server) = cluster.server_at(from).and_then(|server| told.get_mut(server.index())) else { continue };
         let Ok(Opened::Body(envelope, body)) = open_server(&buffer[..len], principal, &cluster.key) else { continue };
         for (of, message) in parse_to_client(body, envelope.session).into_iter().flatten() {
             if let ToClient::StopWord(got) = message

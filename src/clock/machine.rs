@@ -145,7 +145,7 @@ impl Clock {
     /// Records a peer's datagram. `sent` is its send stamp in cluster time, if the peer trusts its clock. A datagram
     /// from a new, unmeasured incarnation does not prove that the followed one is alive.
     pub fn heard(&mut self, now: Reading, from: ServerId, inc: Incarnation, sent: Option<Timestamp>) {
-        let Some(peer) = self.peers.get_mut(from.place()) else { return };
+        let Some(peer) = self.peers.get_mut(from.index()) else { return };
         if peer.told.is_some() && peer.inc != inc {
             return;
         }
@@ -191,11 +191,11 @@ impl Clock {
     }
 
     fn is_live(&self, now: Reading, place: usize) -> bool {
-        place == self.settings.me.place() || self.peers[place].heard.is_some_and(|at| now.since(at) < self.live_for())
+        place == self.settings.me.index() || self.peers[place].heard.is_some_and(|at| now.since(at) < self.live_for())
     }
 
     fn others(&self) -> impl Iterator<Item = usize> + use<> {
-        let me = self.settings.me.place();
+        let me = self.settings.me.index();
         (0..self.settings.servers).filter(move |place| *place != me)
     }
 
@@ -250,13 +250,13 @@ impl Clock {
     /// Bounds on this server's oscillator minus a peer's.
     #[must_use]
     pub fn apart(&self, now: Reading, server: ServerId) -> Option<(i64, i64)> {
-        self.peers.get(server.place())?.pair.bounds(now)
+        self.peers.get(server.index())?.pair.bounds(now)
     }
 
     /// Unanswered requests per million recent requests to a peer; `None` if there were too few.
     #[must_use]
     pub fn loss_ppm(&self, server: ServerId) -> Option<u32> {
-        self.peers.get(server.place())?.requests.loss.ppm()
+        self.peers.get(server.index())?.requests.loss.ppm()
     }
 
     /// The clock's status at a reading.
@@ -275,7 +275,7 @@ impl Clock {
     pub fn eps(&self, now: Reading) -> Option<Span> {
         self.line?;
         let whole = match self.role {
-            Role::Follows(server) => self.error_against(now, server.place())?.max(self.as_before(now)),
+            Role::Follows(server) => self.error_against(now, server.index())?.max(self.as_before(now)),
             Role::Reference if self.settings.servers == 1 => Span::default(),
             Role::Reference if self.is_sure(now) => Span::default(),
             Role::Reference | Role::Free => {
@@ -335,7 +335,7 @@ impl Clock {
     fn error_against(&self, now: Reading, place: usize) -> Option<Span> {
         let told = self.peers[place].told?;
         let (stated, age) = (told.eps?, now.since(told.since));
-        let is_reference = told.reference.is_some_and(|server| server.place() == place);
+        let is_reference = told.reference.is_some_and(|server| server.index() == place);
         let mut more = 0;
         if !is_reference || stated.get() > 0 {
             more = stated.get().saturating_add(self.apart_after(age));
@@ -395,7 +395,7 @@ impl Clock {
             return self.last;
         }
         let silent = match self.role {
-            Role::Follows(server) => self.peers[server.place()].heard.map(|at| at.plus(self.live_for())),
+            Role::Follows(server) => self.peers[server.index()].heard.map(|at| at.plus(self.live_for())),
             _ => None,
         };
         let next = if self.settings.servers == 1 { Reading::new(u64::MAX) } else { self.ask_at };
@@ -407,9 +407,9 @@ impl Clock {
         let peer = &self.peers[place];
         let Some(told) = peer.told else { return false };
         let (me, tied) = (self.settings.me, self.is_trusted() && self.is_member);
-        let lower = place < me.place() && told.is_member;
+        let lower = place < me.index() && told.is_member;
         // Do not start following a peer because of a report from before it fell silent.
-        let followed = self.role == ServerId::from_place(place).map_or(Role::Free, Role::Follows);
+        let followed = self.role == ServerId::from_index(place).map_or(Role::Free, Role::Follows);
         let recent = if followed { self.fresh_for() } else { self.settings.interval.max(self.live_for()) };
         self.is_live(now, place)
             && self.age(now, place, &told) < recent
@@ -435,7 +435,7 @@ impl Clock {
         let found = self.others().find(|place| self.is_candidate(here, *place));
         if let Some(place) = found {
             self.able_since = None;
-            let Some(server) = ServerId::from_place(place) else { return };
+            let Some(server) = ServerId::from_index(place) else { return };
             if self.role != Role::Follows(server) {
                 self.counters.handovers += u64::from(self.line.is_some());
                 self.left = self.eps(here).filter(|_| self.is_trusted()).map(|eps| (eps, here));
@@ -467,7 +467,7 @@ impl Clock {
 
     /// Whether a lower place is heard that may be trusted, though it cannot be followed now.
     fn should_follow(&self, here: Reading) -> bool {
-        (0..self.settings.me.place()).filter(|place| self.is_live(here, *place)).any(|place| {
+        (0..self.settings.me.index()).filter(|place| self.is_live(here, *place)).any(|place| {
             !self.doubts(here, place)
                 && self.fresh_report(here, place).is_some_and(|told| told.eps.is_some() && told.is_member)
         })
@@ -528,7 +528,7 @@ impl Clock {
     /// place does.
     fn begin(&mut self, now: Now, able: bool) {
         let here = now.here;
-        let lowest = (0..self.settings.me.place()).all(|place| !self.is_live(here, place));
+        let lowest = (0..self.settings.me.index()).all(|place| !self.is_live(here, place));
         if !(able && lowest) {
             self.able_since = None;
             self.distrust = self.distrust.map(|why| if why == Reason::Gathering { Reason::Alone } else { why });
@@ -549,7 +549,7 @@ impl Clock {
         }
         // An untrusted peer may still become trusted through a formerly trusted server's report. Wait until such
         // reports have expired.
-        let unheard = if ever || self.settings.me.place() > 0 { self.known_after() } else { Span::default() };
+        let unheard = if ever || self.settings.me.index() > 0 { self.known_after() } else { Span::default() };
         let settled = self
             .others()
             .filter(|place| self.is_live(here, *place))
@@ -585,8 +585,8 @@ impl Clock {
     /// Builds the next request to a peer.
     pub fn ask(&mut self, now: Reading, server: ServerId) -> DelayRequest {
         // Count no loss while untrusted, when requests go out faster than busy servers reply, or if the peer is silent.
-        let counts = self.is_trusted() && self.is_live(now, server.place());
-        if let Some(peer) = self.peers.get_mut(server.place()) {
+        let counts = self.is_trusted() && self.is_live(now, server.index());
+        if let Some(peer) = self.peers.get_mut(server.index()) {
             peer.requests.add(now, counts);
         }
         DelayRequest { sent: now }
@@ -594,7 +594,7 @@ impl Clock {
 
     /// Records the kernel's send stamp of a request.
     pub fn left(&mut self, server: ServerId, request: DelayRequest, left: Reading) {
-        if let Some(peer) = self.peers.get_mut(server.place()) {
+        if let Some(peer) = self.peers.get_mut(server.index()) {
             peer.requests.left(request.sent, left);
         }
     }
@@ -611,7 +611,7 @@ impl Clock {
         let (trusted, is_member, role) = (self.is_trusted(), self.is_member, self.role);
         let (cluster, rate) = self.line.map_or((Timestamp::default(), 0), |line| (line.at(now), line.rate_at(now)));
         let eps = self.eps(now).filter(|_| trusted);
-        let peer = self.peers.get_mut(from.place())?;
+        let peer = self.peers.get_mut(from.index())?;
         if from == self.settings.me || peer.answered.is_some_and(|at| now.since(at) < ANSWER_EVERY) {
             return None;
         }
@@ -636,7 +636,7 @@ impl Clock {
     /// Handles a reply that arrived at `received`.
     pub fn take(&mut self, now: Reading, from: ServerId, inc: Incarnation, sync: &Sync, received: Reading) {
         let mine = self.inc;
-        let Some(peer) = self.peers.get_mut(from.place()) else { return };
+        let Some(peer) = self.peers.get_mut(from.index()) else { return };
         let Some(left) = (sync.asker == mine).then(|| peer.requests.answered(sync.asked)).flatten() else {
             self.counters.refused += 1;
             return;
@@ -646,14 +646,14 @@ impl Clock {
                 let before = self.eps(now);
                 self.leave(now, before);
             }
-            let peer = &mut self.peers[from.place()];
+            let peer = &mut self.peers[from.index()];
             peer.inc = inc;
             peer.pair.forget();
             peer.told = None;
         }
         let exchange = Exchange { t1: left, t2: sync.received, t3: sync.sent, t4: received.min(now) };
-        let (before, is_false) = (self.eps(now), self.is_false(from.place(), sync));
-        let peer = &mut self.peers[from.place()];
+        let (before, is_false) = (self.eps(now), self.is_false(from.index(), sync));
+        let peer = &mut self.peers[from.index()];
         let outcome = peer.pair.take(&exchange, false);
         self.note(outcome);
         if outcome == Outcome::Impossible {
@@ -661,14 +661,14 @@ impl Clock {
         }
         if is_false {
             // The peer's previous report stays valid until it expires. Meanwhile other peers are preferred.
-            (self.peers[from.place()].odd_at, self.counters.odd) = (Some(now), self.counters.odd + 1);
+            (self.peers[from.index()].odd_at, self.counters.odd) = (Some(now), self.counters.odd + 1);
             return;
         }
         if self.role == Role::Follows(from) && (sync.eps_ns.is_none() || sync.reference.is_none()) {
             // The followed peer no longer states an error bound. Continue with the last known bound.
             self.leave(now, before);
         }
-        let peer = &mut self.peers[from.place()];
+        let peer = &mut self.peers[from.index()];
         peer.round_trip.note(exchange.round_trip());
         peer.taken = Some((exchange, sync.asked));
         peer.told = Some(PeerTime {
@@ -682,7 +682,7 @@ impl Clock {
         });
         peer.heard = Some(now);
         (self.counters.exchanges, self.stirred) = (self.counters.exchanges + 1, true);
-        self.read(now, from.place(), outcome);
+        self.read(now, from.index(), outcome);
     }
 
     /// Whether a peer's report is impossible: a trusted clock neither steps nor exceeds the maximum rate.
@@ -705,7 +705,7 @@ impl Clock {
     /// Refines the last exchange with the send stamp that the peer's kernel took for the reply.
     pub fn follow_up(&mut self, now: Reading, from: ServerId, inc: Incarnation, got: &FollowUp) {
         let mine = self.inc;
-        let Some(peer) = self.peers.get_mut(from.place()).filter(|peer| peer.inc == inc) else { return };
+        let Some(peer) = self.peers.get_mut(from.index()).filter(|peer| peer.inc == inc) else { return };
         let Some((exchange, _)) = peer.taken.filter(|(_, asked)| *asked == got.asked && got.asker == mine) else {
             return;
         };
@@ -717,7 +717,7 @@ impl Clock {
         }
         let outcome = peer.pair.take(&exact, true);
         self.note(outcome);
-        self.read(now, from.place(), outcome);
+        self.read(now, from.index(), outcome);
     }
 
     fn note(&mut self, outcome: Outcome) {
@@ -738,7 +738,7 @@ impl Clock {
         if odd && self.is_trusted() && self.most_are_odd(now) {
             self.distrust(now, Reason::Jumped);
         }
-        if self.role == ServerId::from_place(place).map_or(Role::Free, Role::Follows) {
+        if self.role == ServerId::from_index(place).map_or(Role::Free, Role::Follows) {
             self.steer(now, place);
         }
     }

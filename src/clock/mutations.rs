@@ -15,4 +15,4 @@ pub enum OmittedTerm {
 }
 
 /// Which part, if any, is left out.
-pub type Plant = crate::types::Planted<OmittedTerm>;
+pub type Mutation = crate::types::Mutated<OmittedTerm>;

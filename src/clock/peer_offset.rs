@@ -15,7 +15,7 @@
 //! **Not here**: who is followed, what time it is (`machine`).
 
 use super::line::BILLION;
-use super::mutations::{OmittedTerm, Plant};
+use super::mutations::{Mutation, OmittedTerm};
 use crate::types::{Reading, Span};
 
 /// Readings through which the line is fitted.
@@ -35,13 +35,13 @@ const OLD: Span = Span::secs(10);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Drift {
     pub(super) pair_ppb: i64,
-    pub(super) plant: Plant,
+    pub(super) plant: Mutation,
 }
 
 impl Drift {
     /// The drift of two oscillators that are each within r = `ppm` of the true rate: one runs at most (1 + r) / (1 - r)
     /// times as fast as the other. Rounded up by less than 1 ppm.
-    pub(super) fn of(ppm: u32, plant: Plant) -> Self {
+    pub(super) fn of(ppm: u32, plant: Mutation) -> Self {
         let one = i64::from(ppm) * 1_000;
         Self { pair_ppb: 2 * one + 2 * one * one / (BILLION_PPB - one) + 1, plant }
     }
@@ -129,7 +129,7 @@ impl Exchange {
     }
 
     /// The bounds that this exchange gives. The planted fault assumes symmetric delays.
-    fn interval(&self, plant: Plant) -> Interval {
+    fn interval(&self, plant: Mutation) -> Interval {
         if plant.is(OmittedTerm::Symmetric) {
             let middle = self.sample().offset;
             return Interval { low: middle - 500, low_at: self.t1, high: middle + 500, high_at: self.t4 };
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn bounds_contain_the_truth_whatever_the_asymmetry_and_the_estimate_follows_the_drift() {
-        let mut pair = Pair::new(Drift::of(50, Plant::NONE));
+        let mut pair = Pair::new(Drift::of(50, Mutation::NONE));
         for n in 0..40_u64 {
             let (there, back) = [(3, 3), (900, 3), (3, 700), (4, 2)][usize::try_from(n % 4).expect("small")];
             let at = START + n * 50_000;
@@ -383,7 +383,7 @@ mod tests {
     /// An inconsistent reading widens the bounds at once to cover both intervals. Three that agree are believed.
     #[test]
     fn a_jump_is_held_possible_and_then_believed() {
-        let mut pair = Pair::new(Drift::of(50, Plant::NONE));
+        let mut pair = Pair::new(Drift::of(50, Mutation::NONE));
         for n in 0..10 {
             pair.take(&exchange(START + n * 50_000, 5, 5, 0), false);
         }
@@ -406,7 +406,7 @@ mod tests {
 
     #[test]
     fn readings_that_cannot_be_are_refused() {
-        let mut pair = Pair::new(Drift::of(50, Plant::NONE));
+        let mut pair = Pair::new(Drift::of(50, Mutation::NONE));
         let plain = exchange(START, 5, 5, 0);
         let longer = Exchange { t3: plain.t3.plus(Span::millis(1)), ..plain };
         assert_eq!(pair.take(&longer, false), Outcome::Impossible, "held for longer than it was away");

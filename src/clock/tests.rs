@@ -10,7 +10,7 @@
 
 use super::fault_injection::Hook;
 use super::machine::{Clock, Now, Role, Settings};
-use super::mutations::{OmittedTerm, Plant};
+use super::mutations::{Mutation, OmittedTerm};
 use crate::types::{Incarnation, Reading, ServerId, Span, Timestamp};
 use crate::wire::clock::{DelayRequest, FollowUp, Sync};
 use std::cmp::Reverse;
@@ -151,7 +151,7 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64, count: usize, trouble: Trouble, plant: Plant) -> Self {
+    fn new(seed: u64, count: usize, trouble: Trouble, plant: Mutation) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let servers = (0..count).map(|place| Server::new(&mut rng, place, count, plant)).collect();
         let liar = (trouble == Trouble::Noise).then(|| rng.usize(0..count));
@@ -291,7 +291,7 @@ impl World {
         let wall = Timestamp::new(1_700_000_000_000_000_000 + here.get());
         let asks = self.servers[place].clock.turn(Now { here, wall });
         for to in (0..self.servers.len()).filter(|to| asks && *to != place) {
-            let server = ServerId::from_place(to).expect("a place");
+            let server = ServerId::from_index(to).expect("a place");
             let request = self.servers[place].clock.ask(here, server);
             if let Some(leaves) = self.send(place, to, Letter::Request(request)) {
                 let left = self.here(place, leaves);
@@ -323,7 +323,7 @@ impl World {
         }
         let here = self.here(to, self.now);
         let received = stamp.unwrap_or(here);
-        let (peer, inc) = (ServerId::from_place(from).expect("a place"), Incarnation::new(inc));
+        let (peer, inc) = (ServerId::from_index(from).expect("a place"), Incarnation::new(inc));
         let clock = &mut self.servers[to].clock;
         match letter {
             Letter::Beat(sent) => clock.heard(here, peer, inc, sent),
@@ -417,7 +417,7 @@ impl World {
         }
         if server.inc != inc {
             server.inc = inc;
-            server.clock = Server::clock(place, count, Plant::NONE);
+            server.clock = Server::clock(place, count, Mutation::NONE);
             server.clock.set_member(Incarnation::new(inc), true);
             server.seen = None;
         }
@@ -462,11 +462,11 @@ impl World {
     fn against_reference(&mut self, place: usize, cluster: u64, eps: u64) {
         let here = self.here(place, self.now);
         let Role::Follows(followed) = self.servers[place].clock.standing(here).role else { return };
-        let reference = &self.servers[followed.place()];
-        let there = self.here(followed.place(), self.now);
+        let reference = &self.servers[followed.index()];
+        let there = self.here(followed.index(), self.now);
         let leads = reference.clock.standing(there).role == Role::Reference && reference.clock.is_trusted();
         let Some(truth) = reference.clock.cluster(there).filter(|_| leads && !reference.deceived) else { return };
-        if self.liar != Some(followed.place()) {
+        if self.liar != Some(followed.index()) {
             let error = cluster.abs_diff(truth.get());
             self.found.errors.push(error);
             self.found.eps.push(eps);
@@ -504,9 +504,9 @@ impl World {
 }
 
 impl Server {
-    fn clock(place: usize, servers: usize, plant: Plant) -> Clock {
+    fn clock(place: usize, servers: usize, plant: Mutation) -> Clock {
         Clock::new(Settings {
-            me: ServerId::from_place(place).expect("a place"),
+            me: ServerId::from_index(place).expect("a place"),
             servers,
             drift_ppm: DRIFT_PPM,
             interval: Span::millis(if servers == 5 { 100 } else { 50 }),
@@ -516,7 +516,7 @@ impl Server {
         })
     }
 
-    fn new(rng: &mut fastrand::Rng, place: usize, count: usize, plant: Plant) -> Self {
+    fn new(rng: &mut fastrand::Rng, place: usize, count: usize, plant: Mutation) -> Self {
         let mut clock = Self::clock(place, count, plant);
         let inc = rng.u64(1..);
         clock.set_member(Incarnation::new(inc), true);
@@ -526,7 +526,7 @@ impl Server {
     }
 }
 
-fn run(trouble: Trouble, plant: Plant, seeds: std::ops::Range<u64>, secs: u64) -> Found {
+fn run(trouble: Trouble, plant: Mutation, seeds: std::ops::Range<u64>, secs: u64) -> Found {
     let mut all = Found::default();
     for seed in seeds {
         let mut world = World::new(seed, [3, 3, 5][usize::try_from(seed % 3).expect("small")], trouble, plant);
@@ -554,7 +554,7 @@ fn quantile(values: &mut [u64], percent: usize) -> u64 {
 }
 
 fn holds(trouble: Trouble, seeds: std::ops::Range<u64>) -> Found {
-    let mut found = run(trouble, Plant::NONE, seeds, 12);
+    let mut found = run(trouble, Mutation::NONE, seeds, 12);
     let eps = [50, 99].map(|percent| quantile(&mut found.eps, percent));
     let errors = [50, 99].map(|percent| quantile(&mut found.errors, percent));
     println!(
@@ -619,7 +619,7 @@ fn distant_clocks_become_trusted_and_truth_is_within_eps() {
     let layouts = [[10; 3], [100; 3], [0, 0, 100], [100, 0, 0], [0, 30, 60]];
     for (seed, millis) in (0..).zip(layouts) {
         for trouble in [Trouble::None, Trouble::KillReference] {
-            let mut world = World::new(seed, 3, trouble, Plant::NONE);
+            let mut world = World::new(seed, 3, trouble, Mutation::NONE);
             world.distances = millis.map(|millis| millis * MS).to_vec();
             world.run(8_000 * MS);
             let Found { violations, steps, trusted_after, first, .. } = world.found;
@@ -634,7 +634,7 @@ fn distant_clocks_become_trusted_and_truth_is_within_eps() {
 /// The reference goes on from its guess, so time does not step when the readings come at last.
 #[test]
 fn without_any_reading_the_lowest_server_guesses_the_time() {
-    let mut world = World::new(1, 3, Trouble::None, Plant::NONE);
+    let mut world = World::new(1, 3, Trouble::None, Mutation::NONE);
     world.is_blocked = true;
     world.run(500 * MS);
     let guesses: Vec<_> = world.servers.iter().map(|server| server.clock.rough()).collect();
@@ -661,7 +661,7 @@ fn an_oscillator_further_off_than_any_may_be_is_noticed() {
 /// n = 1: cluster time is the host's own, and cannot be wrong.
 #[test]
 fn one_server_alone_is_its_own_reference_at_once() {
-    let mut clock = Server::clock(0, 1, Plant::NONE);
+    let mut clock = Server::clock(0, 1, Mutation::NONE);
     clock.set_member(Incarnation::new(1), true);
     let (here, wall) = (Reading::new(1 << 60), Timestamp::new(77));
     assert!(!clock.turn(Now { here, wall }) && clock.is_trusted());
@@ -673,10 +673,10 @@ fn one_server_alone_is_its_own_reference_at_once() {
 /// Whatever wall clocks show, cluster time is the one that the first reference began with.
 #[test]
 fn a_wall_clock_that_is_a_day_off_changes_nothing() {
-    let mut clock = Server::clock(1, 3, Plant::NONE);
+    let mut clock = Server::clock(1, 3, Mutation::NONE);
     clock.set_member(Incarnation::new(5), true);
     let mut here = Reading::new(1 << 60);
-    let (sent, lead) = (1_700_000_000_000_000_000_u64, ServerId::from_place(0).expect("a place"));
+    let (sent, lead) = (1_700_000_000_000_000_000_u64, ServerId::from_index(0).expect("a place"));
     for n in 1..10_u64 {
         here = here.plus(Span::millis(10));
         clock.turn(Now { here, wall: Timestamp::new(sent + 86_400_000_000_000) });
@@ -706,7 +706,7 @@ fn a_wall_clock_that_is_a_day_off_changes_nothing() {
 #[test]
 fn planted_overconfidence_is_caught() {
     for fault in [OmittedTerm::HalvedBound, OmittedTerm::NoDrift, OmittedTerm::Symmetric] {
-        let found = run(Trouble::None, Plant::new(fault), 0..4, 6);
+        let found = run(Trouble::None, Mutation::new(fault), 0..4, 6);
         println!("{fault:?}: {} of {}: {:?}", found.violations, found.samples, found.first);
         assert!(found.violations > 0, "{fault:?} was not noticed in {} samples", found.samples);
     }

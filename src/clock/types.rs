@@ -2,7 +2,7 @@
 //!
 //! **Not here**: what it does (`machine`).
 
-use super::mutations::Plant;
+use super::mutations::Mutation;
 use crate::types::{Reading, ServerId, Span, Timestamp};
 
 /// The settings that a clock is constructed with.
@@ -22,7 +22,7 @@ pub struct Settings {
     /// Past this eps, or two round trips if that is more, the clock is not trusted.
     pub limit: Span,
     /// A part of the bound left out, in tests.
-    pub plant: Plant,
+    pub plant: Mutation,
 }
 
 /// The own oscillator and the host's wall clock, read together.

@@ -189,7 +189,7 @@ mod tests {
     use crate::wire::anti_replay::Postmark;
     use crate::wire::bulk::{Extras, Seal};
     use crate::wire::envelope::seal_marked;
-    use crate::wire::{ClientEnvelope, OVERHEAD, Speaks, seal_client, seal_peer};
+    use crate::wire::{ClientEnvelope, Features, OVERHEAD, seal_client, seal_peer};
 
     /// The keyring before a change, and after each of its steps.
     fn steps() -> [Keyring; 4] {
@@ -206,7 +206,7 @@ mod tests {
         let len = seal_peer(&mut datagram, &envelope, 0, &PeerKeys::new(sender).current());
         let (keys, aes) = (PeerKeys::new(receiver), PeerKeys::new(sender).current_aes());
         let hears = keys.open(&datagram[..len]).is_ok();
-        let len = seal_marked(&mut datagram, &envelope, Speaks::ALL, Postmark::default(), 0, &aes);
+        let len = seal_marked(&mut datagram, &envelope, Features::ALL, Postmark::default(), 0, &aes);
         assert_eq!(keys.open(&datagram[..len]).is_ok(), hears, "both tags follow the keyring");
         for bit in 0..len * 8 {
             let mut changed = datagram;

@@ -1,9 +1,9 @@
 //! Paths that released programs use. Unit tests are built without them, so our own code cannot.
+#![expect(missing_docs, reason = "hidden from the documentation")]
 
 pub use crate::protocol::replication::acks;
 pub use crate::protocol::transport::peer_addresses as addresses;
 
-#[expect(missing_docs, reason = "hidden")]
 pub mod bound {
     pub use crate::protocol::failure_detector::histogram;
     pub use crate::protocol::failure_detector::quantile;
@@ -16,10 +16,18 @@ pub use crate::protocol::failure_detector::deadline_misses as case2;
 pub use crate::protocol::log::frame_ring as store;
 pub use crate::protocol::log::stream;
 pub use crate::protocol::membership::bootstrap as genesis;
-pub use crate::protocol::replica as machine;
-pub use crate::protocol::replica::mutations as plant;
 pub use crate::protocol::replication::delivery as merge;
 pub use crate::protocol::replication::hlc;
 pub use crate::protocol::requests::in_flight as inflight;
 pub use crate::protocol::transport::anti_replay as fresh;
 pub use crate::protocol::transport::path_mtu as path;
+pub use crate::types::*;
+
+pub mod machine {
+    pub use crate::protocol::replica::*;
+    pub use crate::protocol::replica::{Replica as Core, SnapshotReason as GaveUp};
+}
+
+pub mod plant {
+    pub use crate::protocol::replica::mutations::{Mutation as Plant, *};
+}

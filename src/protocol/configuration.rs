@@ -54,7 +54,7 @@ impl Configuration {
             open_places: rows
                 .iter()
                 .filter(|row| row.open)
-                .fold(0, |bits, row| bits | (1 << row.stream.server.place())),
+                .fold(0, |bits, row| bits | (1 << row.stream.server.index())),
         };
         held.incarnations.iter_mut().zip(incarnations).for_each(|(to, from)| *to = *from);
         held.rows.iter_mut().zip(rows).for_each(|(to, from)| *to = *from);
@@ -68,7 +68,7 @@ impl Configuration {
         let mut rows = [Row::default(); SERVERS_MAX];
         let mut count = 0;
         for (place, _) in incarnations.iter().enumerate().filter(|(_, inc)| inc.get() != 0) {
-            let stream = StreamId { server: ServerId::from_place(place)?, opened: Epoch::new(0) };
+            let stream = StreamId { server: ServerId::from_index(place)?, opened: Epoch::new(0) };
             *rows.get_mut(count)? = Row { stream, open: true, ..Row::default() };
             count += 1;
         }
@@ -84,7 +84,7 @@ impl Configuration {
     /// The size of a majority: f + 1 of all n places, including those that are down.
     #[must_use]
     pub fn majority(&self) -> usize {
-        self.servers() / 2 + 1
+        crate::types::majority_of(self.servers())
     }
 
     /// The incarnations, by place.
@@ -96,7 +96,7 @@ impl Configuration {
     /// The incarnation that fills `server`'s place, if there is such a place.
     #[must_use]
     pub fn incarnation(&self, server: ServerId) -> Option<Incarnation> {
-        self.incarnations().get(server.place()).copied()
+        self.incarnations().get(server.index()).copied()
     }
 
     /// The streams, in the order that acknowledgements use.

@@ -99,6 +99,3 @@ mod compat;
 #[cfg(not(test))]
 #[doc(hidden)]
 pub use compat::*;
-
-// Re-exported, because programs also import the shared types from here.
-pub use crate::types::*;

@@ -1,9 +1,49 @@
-//! Sorts one value for each place, without a branch.
+//! The servers of the cluster as one of them sees it: how many there are, and what a majority is.
 //!
-//! **Why.** Every header causes such a sort, and the processor mispredicts the branches of a general one.
-use crate::types::SERVERS_MAX;
+//! **Invariants**: n is fixed for the life of an instance, and a majority is a majority of all n, also of those that are
+//! down. So any two majorities intersect, within an epoch and across epochs.
+use crate::types::{SERVERS_MAX, ServerId, ServerSet, majority_of};
 
-/// The values in ascending order, by a sorting network of 16 comparisons.
+/// This server's id and the size of its cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Quorum {
+    me: ServerId,
+    servers: usize,
+}
+
+impl Quorum {
+    pub(crate) const fn new(me: ServerId, servers: usize) -> Self {
+        Self { me, servers }
+    }
+
+    pub(crate) const fn me(self) -> ServerId {
+        self.me
+    }
+
+    /// n.
+    pub(crate) const fn servers(self) -> usize {
+        self.servers
+    }
+
+    pub(crate) const fn majority(self) -> usize {
+        majority_of(self.servers)
+    }
+
+    pub(crate) const fn is_majority(self, set: ServerSet) -> bool {
+        set.len() >= self.majority()
+    }
+
+    pub(crate) const fn all(self) -> ServerSet {
+        ServerSet::all(self.servers)
+    }
+
+    /// All servers but this one.
+    pub(crate) const fn peers(self) -> ServerSet {
+        self.all().without(self.me)
+    }
+}
+
+/// The values in ascending order, by a sorting network: every header causes a sort, and a general one mispredicts.
 #[inline]
 pub(super) fn sorted<T: Copy + Ord>(mut values: [T; SERVERS_MAX]) -> [T; SERVERS_MAX] {
     macro_rules! order {

@@ -1,5 +1,6 @@
 //! Paths that released programs use. Unit tests are built without them, so our own code cannot.
 
+pub use crate::keys;
 pub use crate::server::config::error as fault;
 pub use crate::server::config::flow_weights as weights;
 pub use crate::server::config::read_acl as allowed;

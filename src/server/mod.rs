@@ -42,6 +42,3 @@ mod compat;
 #[cfg(not(test))]
 #[doc(hidden)]
 pub use compat::*;
-
-// Re-exported, because programs also import `keys` from here.
-pub use crate::keys;

@@ -125,7 +125,7 @@ mod timed;
 pub use check::Broken;
 pub use runs::{Campaign, Report, playing, recovery_times, run_all, schedule_seed, servers_of};
 
-use crate::protocol::replica::mutations::Plant;
+use crate::protocol::replica::mutations::Mutation;
 
 /// How many servers a cluster may have.
 pub const SERVERS: [usize; 4] = [1, 3, 5, 7];
@@ -214,14 +214,14 @@ pub struct Schedule {
     /// go unanswered, but no answer may be wrong.
     pub restarts: u32,
     /// A rule removed from every server, in tests.
-    pub plant: Plant,
+    pub plant: Mutation,
 }
 
 impl Schedule {
     /// A schedule without restarts and provisional answers, with all rules.
     #[must_use]
     pub const fn new(seed: u64, servers: usize, faults: Faults) -> Self {
-        Self { seed, servers, faults, mode: Mode::Quorum, restarts: 0, plant: Plant::NONE }
+        Self { seed, servers, faults, mode: Mode::Quorum, restarts: 0, plant: Mutation::NONE }
     }
 }
 

@@ -24,7 +24,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::{Faults, Mode, Schedule, run, schedule_seed, servers_of};
-use crate::protocol::replica::mutations::{Plant, RemovedRule};
+use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 
 const SEED: u64 = 20_260_701;
 
@@ -47,7 +47,7 @@ fn is_caught(fault: RemovedRule, faults: Faults, most: u64, check: &str, words: 
         let servers = if faults == Faults::Loss { servers_of(seed) } else { [3, 5][usize::from(at % 4 == 3)] };
         let mode = if fault == RemovedRule::WithholdCorrections { Mode::Deadline } else { Mode::Quorum };
         let control = Schedule { mode, ..Schedule::new(seed, servers, faults) };
-        let Some(seen) = violation(&Schedule { plant: Plant::new(fault), ..control }) else { continue };
+        let Some(seen) = violation(&Schedule { plant: Mutation::new(fault), ..control }) else { continue };
         assert_eq!(violation(&control), None, "the control run of {control:?}");
         if seen.split_once(": ").is_some_and(|(rule, what)| rule == check && what.contains(words)) {
             return println!("{fault:?}: after {} schedules, {seen:.200}", at + 1);

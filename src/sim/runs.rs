@@ -13,7 +13,7 @@ use hdrhistogram::Histogram;
 
 use super::world::{LIVENESS_MORE_NS, LIVENESS_NS};
 use super::{Faults, Mode, Schedule, Tally, Violation, replay, run};
-use crate::protocol::replica::mutations::Plant;
+use crate::protocol::replica::mutations::Mutation;
 
 /// Many schedules from one seed.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +31,7 @@ pub struct Campaign {
     /// How many restarts in each.
     pub restarts: u32,
     /// A rule removed, in tests.
-    pub plant: Plant,
+    pub plant: Mutation,
 }
 
 impl Campaign {

@@ -3,9 +3,9 @@ use std::collections::BTreeMap;
 
 use crate::flow;
 use crate::protocol::ledger::{Ledger, Limits, Participants};
-use crate::protocol::replica::mutations::{Plant, RemovedRule};
+use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::protocol::replica::{
-    Answer, Core, Differs, Event, Insurance, Now, Outbox, Redundancy, Refused, Request, Sender, Settings, Stamps,
+    Answer, Differs, Event, Insurance, Now, Outbox, Redundancy, Refused, Replica, Request, Sender, Settings, Stamps,
     Standing, To,
 };
 use crate::protocol::requests::in_flight::RequestKey;
@@ -13,7 +13,7 @@ use crate::types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId,
 use crate::wire::frame::{FrameView, IdShare};
 use crate::wire::header::Header;
 use crate::wire::peer::{PeerMessage, SETTINGS_MAX, Terms, messages};
-use crate::wire::{Few, Speaks};
+use crate::wire::{Features, Few};
 
 pub(super) const A: usize = 0;
 pub(super) const B: usize = 1;
@@ -109,7 +109,7 @@ impl Outbox<u32> for Table {
 
 /// The cores, their clocks, and all their output.
 pub(super) struct Lab {
-    pub(super) cores: Vec<Core<u32>>,
+    pub(super) cores: Vec<Replica<u32>>,
     /// What each server's cluster clock shows.
     pub(super) clocks: Vec<u64>,
     /// All servers' local clocks.
@@ -133,7 +133,7 @@ pub(super) struct Lab {
     /// The limits that new processes offer. With `None` they offer nothing and use `LIMITS`.
     pub(super) file: Option<Limits>,
     /// The features of new processes. Path probing is off unless a scenario tests it.
-    pub(super) speaks: Speaks,
+    pub(super) speaks: Features,
     /// No host has memory for more than its server took at start.
     pub(super) is_short: bool,
     /// The share of participant ids for servers that start from now on.
@@ -160,10 +160,10 @@ pub(super) const LIMITS: Limits = Limits {
 impl Lab {
     /// Fresh servers before genesis, with a rule removed or none.
     pub(super) fn fresh(servers: usize, fault: Option<RemovedRule>) -> Self {
-        Self::fresh_with(servers, fault, 0, Speaks::ALL.without(Speaks::PATHS).without(Speaks::QUIET))
+        Self::fresh_with(servers, fault, 0, Features::ALL.without(Features::PATHS).without(Features::QUIET))
     }
 
-    fn fresh_with(servers: usize, fault: Option<RemovedRule>, provisional_max: usize, speaks: Speaks) -> Self {
+    fn fresh_with(servers: usize, fault: Option<RemovedRule>, provisional_max: usize, speaks: Features) -> Self {
         let mut lab = Self {
             cores: Vec::new(),
             clocks: vec![1_000; servers],
@@ -209,14 +209,14 @@ impl Lab {
 
     /// Like `formed`, with provisional answers at time stamp + `bound`.
     pub(super) fn formed_to_answer_in(bound: Span, fault: Option<RemovedRule>) -> Self {
-        let mut lab = Self::fresh_with(3, fault, 64, Speaks::ALL.without(Speaks::PATHS)).form();
+        let mut lab = Self::fresh_with(3, fault, 64, Features::ALL.without(Features::PATHS)).form();
         lab.insure(bound);
         lab
     }
 
     /// Like `formed`, with path probing.
     pub(super) fn formed_to_probe(servers: usize) -> Self {
-        Self::fresh_with(servers, None, 0, Speaks::ALL).form()
+        Self::fresh_with(servers, None, 0, Features::ALL).form()
     }
 
     pub(super) fn form(mut self) -> Self {
@@ -224,18 +224,18 @@ impl Lab {
         let lab = &mut self;
         (0..servers).for_each(|server| lab.turn(server));
         lab.pass_all();
-        assert!(lab.cores.iter().all(Core::is_member), "genesis needs no luck here");
+        assert!(lab.cores.iter().all(Replica::is_member), "genesis needs no luck here");
         self
     }
 
-    fn process(&mut self, place: usize, servers: usize) -> Core<u32> {
+    fn process(&mut self, place: usize, servers: usize) -> Replica<u32> {
         self.lives += 1;
-        let plant = self.fault.map_or(Plant::NONE, Plant::new);
+        let plant = self.fault.map_or(Mutation::NONE, Mutation::new);
         let settings = self.file.and_then(|limits| Few::from_slice(&limits.words())).unwrap_or_default();
         let mut differ = [Differs::Never; SETTINGS_MAX];
         (0..settings.len()).for_each(|at| differ[at] = Differs::Limit(at));
-        Core::new(Settings {
-            me: ServerId::from_place(place).unwrap(),
+        Replica::new(Settings {
+            me: ServerId::from_index(place).unwrap(),
             servers,
             seed: self.lives,
             table_seed: self.lives,
@@ -274,7 +274,7 @@ impl Lab {
         Now { clock: Timestamp::new(self.clocks[server]), local, heard: local }
     }
 
-    fn with(&mut self, server: usize, act: impl FnOnce(&mut Core<u32>, Now, &mut Table)) {
+    fn with(&mut self, server: usize, act: impl FnOnce(&mut Replica<u32>, Now, &mut Table)) {
         let (now, mut said) = (self.at(server), Table { is_short: self.is_short, ..Table::default() });
         act(&mut self.cores[server], now, &mut said);
         for (to, sender, body) in said.letters {

@@ -102,7 +102,7 @@ mod tests {
         let read = |now_ns| SecondProcess::read(figures.read().block("order").unwrap(), now_ns);
         assert_eq!(read(5), None);
         for address in ["10.1.2.3:7100", "[2001:db8::9]:65535"].map(|text| text.parse().unwrap()) {
-            SecondProcess::publish(ServerId::from_place(2).unwrap(), address, LocalTime::new(9), &order);
+            SecondProcess::publish(ServerId::from_index(2).unwrap(), address, LocalTime::new(9), &order);
             assert_eq!((read(10), read(9 + SECOND_GONE.get())), (Some(SecondProcess { id: 3, address }), None));
         }
     }

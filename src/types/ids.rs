@@ -5,22 +5,22 @@ use core::fmt;
 use super::numbers::number;
 use super::{Epoch, SERVERS_MAX, Timestamp};
 
-/// A server's place in the configuration, 0..n-1. People see ids 1..n, and so does `Display`.
+/// A server's index in the configuration, 0..n-1. People see ids 1..n, and so does `Display`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerId(u8);
 
 impl ServerId {
-    /// From a place, 0..[`SERVERS_MAX`]; `None` beyond.
+    /// The server with this index; `None` for 7 or more.
     #[must_use]
-    pub fn from_place(place: usize) -> Option<Self> {
-        if place < SERVERS_MAX { u8::try_from(place).ok().map(Self) } else { None }
+    pub fn from_index(index: usize) -> Option<Self> {
+        if index < SERVERS_MAX { u8::try_from(index).ok().map(Self) } else { None }
     }
-    /// The place, 0..n-1: an index.
+    /// The server's index, 0..n-1.
     #[must_use]
-    pub const fn place(self) -> usize {
+    pub const fn index(self) -> usize {
         self.0 as usize
     }
-    /// The place as encoded on the wire.
+    /// The index as encoded on the wire.
     #[must_use]
     pub const fn byte(self) -> u8 {
         self.0
@@ -38,7 +38,7 @@ impl fmt::Display for ServerId {
     }
 }
 
-/// Identifies one run of a server process: a random non-zero number. In a configuration, zero marks a vacant place.
+/// Identifies one run of a server process: a random non-zero number. In a configuration, zero marks a server that is absent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(u64);
 

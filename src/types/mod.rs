@@ -10,9 +10,17 @@ mod prefetch;
 mod refusal;
 #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "clients use only its limit"))]
 mod round_trip;
+#[cfg_attr(not(feature = "server"), expect(dead_code, reason = "clients use a part of it"))]
+mod server_set;
+
+#[cfg(not(test))]
+mod compat;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use compat::*;
 
 pub use ids::{Incarnation, Instance, Principal, ServerId, SessionId, StreamId, TxId};
-pub use mutation::Planted;
+pub use mutation::Mutated;
 pub use numbers::{
     Epoch, FrameNo, LocalTime, Look, NodeId, OrderNo, ParticipantSeq, Reading, RequestNo, Span, Timestamp,
 };
@@ -20,10 +28,11 @@ pub use participants::{Participants, ParticipantsError, ParticipantsIter};
 pub use prefetch::prefetch;
 pub use refusal::Refusal;
 pub(crate) use round_trip::RoundTrip;
+pub(crate) use server_set::{ServerSet, majority_of};
 
 /// Maximum number of servers in a cluster (which has 1, 3, 5 or 7).
 pub const SERVERS_MAX: usize = 7;
-/// Maximum number of rows in a configuration: one closed and one newly opened stream per place.
+/// Maximum number of rows in a configuration: one closed and one newly opened stream per server.
 pub const ROWS_MAX: usize = 2 * SERVERS_MAX;
 /// Maximum number of participants of a transaction.
 pub const PARTICIPANTS_MAX: usize = 64;

@@ -4,13 +4,13 @@ use core::marker::PhantomData;
 
 /// Which fault of kind `F`, if any, is planted.
 #[derive(Clone, Copy, Debug)]
-pub struct Planted<F> {
+pub struct Mutated<F> {
     #[cfg(test)]
     fault: Option<F>,
     kind: PhantomData<F>,
 }
 
-impl<F: Copy + PartialEq> Planted<F> {
+impl<F: Copy + PartialEq> Mutated<F> {
     /// No fault.
     pub const NONE: Self = Self {
         #[cfg(test)]
@@ -41,7 +41,7 @@ impl<F: Copy + PartialEq> Planted<F> {
     }
 }
 
-impl<F: Copy + PartialEq> Default for Planted<F> {
+impl<F: Copy + PartialEq> Default for Mutated<F> {
     fn default() -> Self {
         Self::NONE
     }

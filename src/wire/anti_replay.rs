@@ -1,6 +1,6 @@
 //! Replay protection between servers: the mark in a datagram's envelope, and CHECK.
 //!
-//! A server that speaks [`Speaks::FRESH`] fills the three bytes of the envelope that version 1 reserves:
+//! A server that speaks [`Features::FRESH`] fills the three bytes of the envelope that version 1 reserves:
 //!
 //! ```text
 //! bytes 5..7, little-endian      bits 0..2: id of the addressee, 0: all servers      bits 3..23: era
@@ -13,7 +13,7 @@
 //! **Not here**: which datagrams a server takes (R-FRESH, `protocol::fresh`).
 
 use super::bytes::{RawMessages, fixed_message};
-use super::{PeerEnvelope, Speaks};
+use super::{Features, PeerEnvelope};
 use crate::types::{Incarnation, ServerId, Timestamp};
 
 /// The largest era.
@@ -40,20 +40,20 @@ pub struct Postmark {
 }
 
 impl Postmark {
-    /// Reads it from a datagram that was opened. It means something only if the sender speaks [`Speaks::FRESH`].
+    /// Reads it from a datagram that was opened. It means something only if the sender speaks [`Features::FRESH`].
     #[must_use]
     pub fn of(datagram: &[u8], envelope: &PeerEnvelope) -> Self {
         let bytes = datagram.get(AT..).and_then(<[u8]>::first_chunk);
         let [low, middle, high] = bytes.copied().unwrap_or_default();
-        let to = usize::from(low & 7).checked_sub(1).and_then(ServerId::from_place);
+        let to = usize::from(low & 7).checked_sub(1).and_then(ServerId::from_index);
         Self { to, mark: Mark { era: u32::from_le_bytes([low, middle, high, 0]) >> 3, sent: envelope.sent } }
     }
 
     /// Addressee and era as they travel; zeros from a sender that does not mark its datagrams.
-    pub(super) fn bytes(self, speaks: Speaks) -> [u8; 3] {
+    pub(super) fn bytes(self, speaks: Features) -> [u8; 3] {
         let word = self.mark.era << 3 | u32::from(self.to.map_or(0, ServerId::id));
         let [low, middle, high, _] = word.to_le_bytes();
-        if speaks.has(Speaks::FRESH) { [low, middle, high] } else { [0; 3] }
+        if speaks.has(Features::FRESH) { [low, middle, high] } else { [0; 3] }
     }
 }
 
@@ -111,9 +111,9 @@ mod tests {
         let (from, instance, inc) = (ServerId::default(), Instance::new(5), Incarnation::new(6));
         let envelope = PeerEnvelope { from, instance, inc, sent, eps_ns: 8 };
         for (place, era, bytes) in [(9, 1, [8, 0, 0]), (0, 32, [1, 1, 0]), (6, ERA_MAX, [255; 3])] {
-            let postmark = Postmark { to: ServerId::from_place(place), mark: Mark { era, sent } };
+            let postmark = Postmark { to: ServerId::from_index(place), mark: Mark { era, sent } };
             let mut datagram = [0; OVERHEAD];
-            let _len = seal_marked(&mut datagram, &envelope, Speaks::ALL, postmark, 0, &key);
+            let _len = seal_marked(&mut datagram, &envelope, Features::ALL, postmark, 0, &key);
             assert_eq!(datagram[5..8], bytes);
             assert_eq!(open_peer(&datagram, &key), Ok((envelope, &[][..])));
             assert_eq!(Postmark::of(&datagram, &envelope), postmark);

@@ -430,7 +430,7 @@ impl Field for ServerId {
     #[inline]
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let place: u8 = r.field(name)?;
-        Self::from_place(usize::from(place)).ok_or_else(|| r.range(name, place, 0, crate::types::SERVERS_MAX - 1))
+        Self::from_index(usize::from(place)).ok_or_else(|| r.range(name, place, 0, crate::types::SERVERS_MAX - 1))
     }
     #[inline]
     fn write(self, f: &mut Fields<'_>) {

@@ -105,7 +105,7 @@ impl Sync {
         let eps_ns = Some(r.field("eps")?).filter(|eps| *eps != UNTRUSTED);
         let reference = match r.field::<u8>("ref")? {
             NOBODY => None,
-            place => match ServerId::from_place(usize::from(place)) {
+            place => match ServerId::from_index(usize::from(place)) {
                 Some(server) => Some(server),
                 None => return Err(r.range("ref", place, 0, crate::types::SERVERS_MAX - 1)),
             },

@@ -34,7 +34,7 @@ use super::address_validation::PROVES;
 use super::anti_replay::Postmark;
 use super::auth::{self, KeyCache, PeerKey, PrincipalKey, TAG_LEN};
 use super::bytes::{Field, Fields, Reader};
-use super::features::{Notice, Speaks};
+use super::features::{Features, Notice};
 use super::{DropReason, ENVELOPE_LEN, MAGIC, OVERHEAD, PAYLOAD_MAX, VERSION};
 use crate::types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
 
@@ -113,7 +113,7 @@ pub enum Opened<'a> {
 /// If `buf` is shorter than body and [`OVERHEAD`].
 #[must_use]
 pub fn seal_peer(buf: &mut [u8], envelope: &PeerEnvelope, body_len: usize, key: &PeerKey) -> usize {
-    seal_peer_with(buf, envelope, Speaks::NOTHING, body_len, key)
+    seal_peer_with(buf, envelope, Features::NOTHING, body_len, key)
 }
 
 /// Like `seal_peer`, and announces the features that the sender supports beyond version 1.
@@ -124,7 +124,7 @@ pub fn seal_peer(buf: &mut [u8], envelope: &PeerEnvelope, body_len: usize, key: 
 pub fn seal_peer_with(
     buf: &mut [u8],
     envelope: &PeerEnvelope,
-    speaks: Speaks,
+    speaks: Features,
     body_len: usize,
     key: &PeerKey,
 ) -> usize {
@@ -139,7 +139,7 @@ pub fn seal_peer_with(
 pub fn seal_marked<M: PeerMac>(
     buf: &mut [u8],
     envelope: &PeerEnvelope,
-    speaks: Speaks,
+    speaks: Features,
     postmark: Postmark,
     body_len: usize,
     key: &M,

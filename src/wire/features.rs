@@ -42,9 +42,9 @@ const TO_PEER: usize = 36;
 
 /// The features between servers that a server supports beyond version 1, one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Speaks(u32);
+pub struct Features(u32);
 
-impl Speaks {
+impl Features {
     /// Version 1 and nothing more.
     pub const NOTHING: Self = Self(0);
     /// An entry without participants ends its session.
@@ -172,11 +172,11 @@ mod tests {
             eps_ns: 8,
         };
         let mut datagram = [0; OVERHEAD];
-        let _len = envelope::seal_peer_with(&mut datagram, &peer, Speaks::ALL, 0, &key.peer());
+        let _len = envelope::seal_peer_with(&mut datagram, &peer, Features::ALL, 0, &key.peer());
         assert_eq!(open_peer(&datagram, &key.peer()), Ok((peer, &[][..])));
-        assert_eq!(Speaks::of(&datagram), Speaks::ALL);
+        assert_eq!(Features::of(&datagram), Features::ALL);
         let _len = crate::wire::seal_peer(&mut datagram, &peer, 0, &key.peer());
-        assert_eq!(Speaks::of(&datagram), Speaks::NOTHING);
+        assert_eq!(Features::of(&datagram), Features::NOTHING);
 
         let principal = Principal::new(3);
         let keys = KeyCache::new(&key);

@@ -75,7 +75,7 @@ pub use envelope::{
     seal_client_with, seal_peer, seal_peer_with, seal_server, seal_server_with,
 };
 pub use error::{DropReason, WireError};
-pub use features::{Notice, Speaks};
+pub use features::{Features, Notice};
 pub use participants::Participants;
 
 /// First two bytes of every datagram: `4f 44`, "OD".

@@ -1,6 +1,6 @@
 //! PING and PONG: how soon a server responds, and whether its peers find it slow.
 //!
-//! They are sent only while all servers speak [`Speaks::SLOW`](super::Speaks::SLOW).
+//! They are sent only while all servers speak [`Features::SLOW`](super::Features::SLOW).
 //! **Not here**: how servers are judged, and what follows (`protocol::slow`).
 
 use super::WireError;

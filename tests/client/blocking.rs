@@ -232,7 +232,7 @@ fn impossible_clients_are_refused_by_name() {
         Options { in_flight_max: 0, ..Options::default() },
         Options { in_flight_max: 1 << 20, ..Options::default() },
         Options { participants_max: 65, ..Options::default() },
-        Options { choice: Choice::Server(ServerId::from_place(3).unwrap()), ..Options::default() },
+        Options { choice: Choice::Server(ServerId::from_index(3).unwrap()), ..Options::default() },
     ];
     for options in limits {
         let error = Client::open(good.clone(), options).unwrap_err();
@@ -389,7 +389,7 @@ fn silent_server_is_noticed_and_its_requests_ask_another_with_the_same_number() 
         let local = LocalCluster::start(3).unwrap();
         let network = Network::before(&local);
         network.during(|network| {
-            let nearest = Choice::Server(ServerId::from_place(0).unwrap());
+            let nearest = Choice::Server(ServerId::from_index(0).unwrap());
             let mut client =
                 Client::connect(network.cluster(&local), Options { choice: nearest, ..patient() }).unwrap();
             let ids = nodes(&[1]);

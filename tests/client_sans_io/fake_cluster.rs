@@ -18,7 +18,7 @@ pub(crate) const PAYLOAD: usize = 1472;
 pub(crate) const INSTANCE: Instance = Instance::new(0xabc);
 
 pub(crate) fn place(id: usize) -> ServerId {
-    ServerId::from_place(id - 1).unwrap()
+    ServerId::from_index(id - 1).unwrap()
 }
 
 pub(crate) fn tx(number: u64) -> TxId {

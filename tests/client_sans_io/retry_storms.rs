@@ -77,21 +77,21 @@ impl Crowd {
 
     /// A client's grant: its share of the window among the clients with requests in flight.
     fn grant(&self, server: ServerId) -> Notice {
-        let busy: HashSet<usize> = self.under_way[server.place()].iter().map(|(site, _)| *site).collect();
+        let busy: HashSet<usize> = self.under_way[server.index()].iter().map(|(site, _)| *site).collect();
         let grant = u16::try_from(WINDOW / busy.len().max(1)).unwrap().max(1);
         Notice { grant, ends_sessions: true }
     }
 
     fn take(&mut self, at: usize, seen: Seen) {
         let (server, tx) = (seen.server, (at, seen.tx));
-        let under_way = &mut self.under_way[server.place()];
+        let under_way = &mut self.under_way[server.index()];
         if under_way.contains(&tx) {
             return; // It joins the first.
         }
         let notice = self.grant(server);
         self.sites[at].rig.notice = notice;
-        if self.under_way[server.place()].len() < WINDOW {
-            self.under_way[server.place()].insert(tx);
+        if self.under_way[server.index()].len() < WINDOW {
+            self.under_way[server.index()].insert(tx);
             return self.order.push_back((at, seen));
         }
         self.refused += 1;
@@ -124,7 +124,7 @@ impl Crowd {
         }
         for _ in 0..CAPACITY {
             let Some((at, seen)) = self.order.pop_front() else { break };
-            self.under_way[seen.server.place()].remove(&(at, seen.tx));
+            self.under_way[seen.server.index()].remove(&(at, seen.tx));
             if !self.known.insert((at, seen.tx)) {
                 self.copies += 1;
                 continue;

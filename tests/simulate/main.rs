@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use ordain::protocol::replica::mutations::Plant;
+use ordain::protocol::replica::mutations::Mutation;
 use ordain::sim::{Campaign, Faults, Mode, Schedule, Tally, run, run_all};
 
 /// Prints the command that reproduces a failed test.
@@ -40,7 +40,7 @@ fn play(seed: &Reproduce, schedules: u64, faults: Faults) -> Tally {
 fn play_in(mode: Mode, seed: &Reproduce, schedules: u64, faults: Faults) -> Tally {
     let half = |seed: u64| {
         let schedules = schedules / 2;
-        let campaign = Campaign { seed, schedules, servers: None, faults, mode, restarts: 0, plant: Plant::NONE };
+        let campaign = Campaign { seed, schedules, servers: None, faults, mode, restarts: 0, plant: Mutation::NONE };
         let report = run_all(&campaign, |_| {});
         if let Some(violation) = report.violation {
             panic!("{violation}");
@@ -157,7 +157,7 @@ fn restarts_while_the_cluster_forms_and_later_misorder_nothing() {
             faults: Faults::Loss,
             mode: Mode::Quorum,
             restarts,
-            plant: Plant::NONE,
+            plant: Mutation::NONE,
         };
         let report = run_all(&campaign, |_| {});
         if let Some(violation) = report.violation {

@@ -16,7 +16,7 @@ fn cluster() -> ClusterKey {
 
 fn peer_envelope() -> PeerEnvelope {
     PeerEnvelope {
-        from: ServerId::from_place(1).unwrap(),
+        from: ServerId::from_index(1).unwrap(),
         instance: Instance::new(5),
         inc: Incarnation::new(6),
         sent: Timestamp::new(7),

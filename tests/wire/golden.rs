@@ -434,7 +434,7 @@ fn value_is_named_by_its_digest() {
 
 #[test]
 fn places_and_numbers_are_what_the_samples_say() {
-    assert_eq!(server(2), ServerId::from_place(2).unwrap());
+    assert_eq!(server(2), ServerId::from_index(2).unwrap());
     assert_eq!(request(&[]).request, RequestNo::new(41));
     assert!(principal_id("tx-host.7").is_ok());
 }

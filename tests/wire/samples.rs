@@ -27,7 +27,7 @@ use ordain::wire::stop::{Stop, StopWord};
 use ordain::wire::{BodyWriter, Few, PAYLOAD_DEFAULT, PAYLOAD_MAX, Participants, body_max};
 
 pub(crate) fn server(place: usize) -> ServerId {
-    ServerId::from_place(place).unwrap()
+    ServerId::from_index(place).unwrap()
 }
 
 pub(crate) fn stream(place: usize, opened: u32) -> StreamId {

@@ -72,7 +72,7 @@ impl Service {
         let options = Options {
             in_flight_max: usize::from(IN_FLIGHT),
             participants_max: usize::from(NODES),
-            choice: Choice::Server(ServerId::from_place(usize::from(me) % servers.len()).ok_or("no such server")?),
+            choice: Choice::Server(ServerId::from_index(usize::from(me) % servers.len()).ok_or("no such server")?),
             ..Options::default()
         };
         let key = |host: &Identity, node| host.key().forward(participant(trial, node));

@@ -174,7 +174,7 @@ fn skew(text: &str) -> Result<Skew, String> {
 }
 
 fn choice(text: &str) -> Result<Choice, String> {
-    let id = text.parse::<usize>().ok().and_then(|id| id.checked_sub(1)).and_then(ServerId::from_place);
+    let id = text.parse::<usize>().ok().and_then(|id| id.checked_sub(1)).and_then(ServerId::from_index);
     match id {
         Some(server) => Ok(Choice::Server(server)),
         None if text == "spread" => Ok(Choice::Spread),
@@ -306,7 +306,7 @@ fn plan(args: &Args) -> Result<(Plan, Option<Config>), Error> {
         return Err(Error::usage(format!("--participant-space {space}: fewer than the {most} of --participants")));
     }
     if let Choice::Server(server) = args.server
-        && server.place() >= cluster.servers.len()
+        && server.index() >= cluster.servers.len()
     {
         return Err(Error::usage(format!("--server {server}: the cluster has servers 1..{}", cluster.servers.len())));
     }

@@ -18,19 +18,19 @@ fn named(server: &Report) -> Option<Instance> {
 /// Replaces the reports of strangers. Returns the cluster's own instance: the majority's, or else the one that is `known`.
 pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<Instance> {
     let mut census = Census::new(servers.len());
-    for (id, server) in (0..).map_while(ServerId::from_place).zip(&*servers) {
+    for (id, server) in (0..).map_while(ServerId::from_index).zip(&*servers) {
         named(server).into_iter().for_each(|named| census.note(id, named));
     }
     let own = census.majority().or(known);
     for (id, named) in census.strangers(own.unwrap_or(Instance::NONE)) {
-        let server = &servers[id.place()];
+        let server = &servers[id.index()];
         // A member is in touch with a majority, which must then be elsewhere.
         let is_outvoted = 2 * census.heard().filter(|(_, other)| *other != named).count() > servers.len();
         let is_disputed = census.strangers(named).next().is_some() || (is_outvoted && is_member(server));
         let state = server.state.filter(|state| *state == "lost");
         if own.is_some() || (is_disputed && state.is_none()) {
             let stranger = Report::untold(id.id(), servers.len(), "stranger");
-            servers[id.place()] = Report { stranger: Some(named.to_string()), state, ..stranger };
+            servers[id.index()] = Report { stranger: Some(named.to_string()), state, ..stranger };
         }
     }
     own

@@ -37,7 +37,7 @@ impl Reader {
         while !is_enough(census) && waited < patience {
             let now = clock::monotonic();
             if now >= again {
-                let servers = (0..).map_while(ServerId::from_place).zip(&self.cluster.servers);
+                let servers = (0..).map_while(ServerId::from_index).zip(&self.cluster.servers);
                 for (_, address) in servers.filter(|(server, _)| census.of(*server).is_none()) {
                     // A server that cannot be sent to is silent, and the others may be enough.
                     drop(self.send_to(*address, |body| open.put(body)));

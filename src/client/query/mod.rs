@@ -220,7 +220,7 @@ impl Reader {
     /// # Errors
     /// If no socket can be created, the server does not exist, or the principal's name is invalid.
     pub fn new(cluster: Cluster, server: Option<ServerId>, timeout: Span) -> Result<Self, QueryError> {
-        let place = server.map_or(0, ServerId::place);
+        let place = server.map_or(0, ServerId::index);
         let address = *cluster.servers.get(place).ok_or(QueryError::Unreachable)?;
         let local = outermost(&cluster.servers).unwrap_or(address);
         let socket = UdpSocket::bind(Cluster::local_for(local))?;
@@ -411,7 +411,7 @@ impl Reader {
     }
 
     fn server(&self) -> ServerId {
-        ServerId::from_place(self.server).unwrap_or_default()
+        ServerId::from_index(self.server).unwrap_or_default()
     }
 
     fn refusal(&self, refused: &Refused) -> QueryError {

@@ -9,14 +9,14 @@ use crate::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, PAYLOAD_MIN, seal_cl
 
 impl Machine {
     pub(super) fn challenged(&mut self, now: LocalTime, server: ServerId, challenge: Challenge) {
-        self.challenges[server.place()] = Some(challenge);
-        self.heard(now, server.place());
+        self.challenges[server.index()] = Some(challenge);
+        self.heard(now, server.index());
     }
 
     /// Writes the PROOF that this server waits for, if there is one. Returns the datagram's length.
     pub(super) fn fill_proof(&mut self, server: ServerId, buf: &mut [u8]) -> Option<usize> {
         let mut body = BodyWriter::new(buf.get_mut(ENVELOPE_LEN..PAYLOAD_MIN)?);
-        self.challenges[server.place()].take()?.proof().put(&mut body).ok()?;
+        self.challenges[server.index()].take()?.proof().put(&mut body).ok()?;
         let (len, session) = (body.len(), SessionId::default());
         let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session };
         self.counters.sent += 1;

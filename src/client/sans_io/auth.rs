@@ -33,12 +33,12 @@ impl Seals {
 
     /// Takes a server's offer from an opened datagram.
     pub(super) fn note(&mut self, now: LocalTime, server: ServerId, datagram: &[u8]) {
-        self.offers[server.place()] = (Extras::of(datagram), now.plus(OFFER_HOLDS));
+        self.offers[server.index()] = (Extras::of(datagram), now.plus(OFFER_HOLDS));
     }
 
     /// What a server is known to read.
     pub(super) fn offered(&self, now: LocalTime, server: ServerId) -> Extras {
-        let (extras, until) = self.offers[server.place()];
+        let (extras, until) = self.offers[server.index()];
         if now < until { extras } else { Extras::default() }
     }
 

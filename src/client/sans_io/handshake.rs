@@ -43,7 +43,7 @@ impl Machine {
     fn queue_open(&mut self, session: u32) {
         let servers = if self.instance == Instance::NONE { self.config.servers } else { 1 };
         for server in self.turn_from(self.sessions.get(session).opens_at).take(servers) {
-            self.opens[server.place()].push_back(session);
+            self.opens[server.index()].push_back(session);
         }
     }
 
@@ -128,10 +128,10 @@ impl Machine {
     /// expires by itself (`ledger.session_ttl`).
     #[must_use]
     pub fn ends_at(&self) -> Option<ServerId> {
-        let takes = |server: &ServerId| self.rooms[server.place()].ends_sessions;
+        let takes = |server: &ServerId| self.rooms[server.index()].ends_sessions;
         // A server ignores the END of a session that it has delivered nothing of yet, so take the one that answered last.
         let server = self.turn_from(ServerId::default()).filter(takes).min_by_key(|server| {
-            let peer = &self.peers[server.place()];
+            let peer = &self.peers[server.index()];
             (peer.avoid, Reverse(peer.answered))
         })?;
         self.sessions.all().any(|session| self.sessions.may_end(session)).then_some(server)

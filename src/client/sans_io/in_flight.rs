@@ -113,13 +113,13 @@ impl Servers {
         Self((1 << servers) - 1)
     }
     pub(super) const fn remove(&mut self, server: ServerId) {
-        self.0 &= !(1 << server.place());
+        self.0 &= !(1 << server.index());
     }
     pub(super) const fn has(self, server: ServerId) -> bool {
-        self.0 & (1 << server.place()) != 0
+        self.0 & (1 << server.index()) != 0
     }
     pub(super) const fn add(&mut self, server: ServerId) {
-        self.0 |= 1 << server.place();
+        self.0 |= 1 << server.index();
     }
     pub(super) const fn is_empty(self) -> bool {
         self.0 == 0
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn attempt_counts_as_refused_only_if_it_was_the_only_one_there() {
-        let server = |place| ServerId::from_place(place).unwrap();
+        let server = |place| ServerId::from_index(place).unwrap();
         let mut flight = Flight::default();
         flight.once.add(server(0));
         flight.once.add(server(1));

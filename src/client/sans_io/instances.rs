@@ -73,7 +73,7 @@ impl Machine {
     }
 
     fn pass_over(&mut self, now: LocalTime, server: ServerId) {
-        self.peers[server.place()].fall_silent(now);
+        self.peers[server.index()].fall_silent(now);
         self.learnt.refused(server);
     }
 
@@ -89,7 +89,7 @@ impl Machine {
         let from = std::mem::replace(&mut self.instance, to);
         self.census.forget(from);
         let census = self.census;
-        census.heard().for_each(|(server, _)| self.peers[server.place()].hear(now));
+        census.heard().for_each(|(server, _)| self.peers[server.index()].hear(now));
         census.strangers(to).for_each(|(server, _)| self.pass_over(now, server));
         if from == Instance::NONE {
             return;

@@ -160,7 +160,7 @@ impl Machine {
         assert!(config.payload_max >= PAYLOAD_MIN, "datagrams of {} bytes", config.payload_max);
         assert!(config.requests_per_datagram > 0 && config.sessions > 0, "no requests or no sessions");
         if let Choice::Server(server) = config.choice {
-            assert!(server.place() < config.servers, "server {server} of {}", config.servers);
+            assert!(server.index() < config.servers, "server {server} of {}", config.servers);
         }
         let principal = principal_id(&config.name)?;
         let mut random = fastrand::Rng::with_seed(config.seed);
@@ -293,7 +293,7 @@ impl Machine {
         if is_own && self.instance != Instance::NONE {
             self.census.note(server, self.instance);
         }
-        let (at, notice) = (server.place(), Notice::of(datagram));
+        let (at, notice) = (server.index(), Notice::of(datagram));
         self.heard(now, at);
         self.rooms[at].pipe.look(now, self.peers[at].round_trip());
         self.rooms[at].hear(now, notice);
@@ -316,7 +316,7 @@ impl Machine {
                 }
                 ToClient::Refused(refused) => self.refused(now, server, session, &refused, sink),
                 ToClient::Confirmed(confirmed) => self.confirmed(server, session, confirmed.request, sink),
-                ToClient::Draining => self.peers[server.place()].avoid(now),
+                ToClient::Draining => self.peers[server.index()].avoid(now),
                 ToClient::Credit(_) | ToClient::Records(_) | ToClient::State(_) | ToClient::StopWord(_) => {}
             }
         }
@@ -387,16 +387,16 @@ impl Machine {
             return 0;
         }
         let is_held = self.learnt.holds_requests(self.config.servers);
-        let opens = !self.opens[server.place()].is_empty() || self.learnt.asks(server) || is_held;
-        let is_again = self.out[server.place()].first().is_some_and(|slot| self.pool.get(slot).attempts > 0);
-        let sizes = &mut self.sizes[server.place()];
+        let opens = !self.opens[server.index()].is_empty() || self.learnt.asks(server) || is_held;
+        let is_again = self.out[server.index()].first().is_some_and(|slot| self.pool.get(slot).attempts > 0);
+        let sizes = &mut self.sizes[server.index()];
         sizes.there.look(now);
         sizes.back.look(now);
         // OPENs that stay unanswered may have shared too long a datagram, and so may their answers.
         let steps = if opens { self.open_attempts.div_ceil(2).max(is_again.into()) } else { is_again.into() };
         let (payload, room) = (sizes.there.below(full, steps), sizes.back.below(full, steps));
         let room = if room < full { u16::try_from(room).unwrap_or(0) } else { 0 };
-        let session = match self.out[server.place()].first() {
+        let session = match self.out[server.index()].first() {
             Some(slot) if !opens => self.sessions.get(self.pool.get(slot).session).id,
             _ => SessionId::default(),
         };
@@ -406,10 +406,10 @@ impl Machine {
         let offered = if is_again { Extras::default() } else { self.seals.offered(now, server) };
         if opens {
             self.put_question(server, &mut body);
-            self.put_opens(now, server.place(), &mut body);
+            self.put_opens(now, server.index(), &mut body);
         } else {
             self.put_requests(now, server, session, &mut body);
-            if offered.reads_pad() && self.out[server.place()].first().is_some() && !self.sends_alone(server) {
+            if offered.reads_pad() && self.out[server.index()].first().is_some() && !self.sends_alone(server) {
                 pad(&mut body, body_max(payload));
             }
         }
@@ -480,7 +480,7 @@ impl Machine {
     /// What is known of a server.
     #[must_use]
     pub fn peer(&self, server: ServerId) -> PeerView {
-        let peer = &self.peers[server.place()];
+        let peer = &self.peers[server.index()];
         PeerView {
             heard: (peer.heard != LocalTime::default()).then_some(peer.heard),
             silent: peer.avoid,
@@ -544,7 +544,7 @@ impl Machine {
     fn enqueue(&mut self, slot: u32, queue: Queue) {
         let flight = self.pool.get_mut(slot);
         flight.queue = queue;
-        let (at, answer_room) = (flight.asked.place(), flight.answer_room);
+        let (at, answer_room) = (flight.asked.index(), flight.answer_room);
         let Some((links, list)) = self.list(queue, at) else { return };
         links.push_back(list, slot);
         if let Queue::Wait(level) = queue {
@@ -559,7 +559,7 @@ impl Machine {
     #[inline(always)]
     fn dequeue(&mut self, slot: u32) {
         let flight = self.pool.get_mut(slot);
-        let (queue, at, answer_room) = (std::mem::take(&mut flight.queue), flight.asked.place(), flight.answer_room);
+        let (queue, at, answer_room) = (std::mem::take(&mut flight.queue), flight.asked.index(), flight.answer_room);
         let Some((links, list)) = self.list(queue, at) else { return };
         links.remove(list, slot);
         if queue.is_at_server() {
@@ -599,7 +599,7 @@ impl Machine {
             self.measure(now, server, slot);
             self.got_through(server, slot);
             self.budget.answered();
-            self.rooms[server.place()].answered();
+            self.rooms[server.index()].answered();
         }
         if view.is_whole() || (head.provisional && was_told) {
             return self.take_answer(now, server, slot, view, sink);
@@ -645,7 +645,7 @@ impl Machine {
             let may_be_lost = flight.attempts > 1 && !flight.refused.has(at);
             flight.asked_at(at).filter(|sent| !(may_be_lost && peer.has_answered_past(*sent)))
         };
-        let peer = &mut self.peers[server.place()];
+        let peer = &mut self.peers[server.index()];
         if let Some(sent) = asked_unless_lost(server, peer) {
             peer.measure(now, now.since(sent));
         }
@@ -653,7 +653,7 @@ impl Machine {
             return;
         }
         for outrun in [flight.first, flight.asked].into_iter().filter(|outrun| *outrun != server) {
-            let peer = &mut self.peers[outrun.place()];
+            let peer = &mut self.peers[outrun.index()];
             if let Some(sent) = asked_unless_lost(outrun, peer) {
                 // A silent server was only probed for liveness, which says nothing about its response time.
                 let was_silent = peer.silent_since.is_some_and(|since| since <= sent);
@@ -730,12 +730,12 @@ impl Machine {
 
 /// The server at a place.
 fn server(place: usize) -> ServerId {
-    ServerId::from_place(place).expect("below SERVERS_MAX")
+    ServerId::from_index(place).expect("below SERVERS_MAX")
 }
 
 /// The server after this one.
 fn next(after: ServerId, servers: usize) -> ServerId {
-    server((after.place() + 1) % servers)
+    server((after.index() + 1) % servers)
 }
 
 /// The timeout of an attempt at this backoff level.

@@ -112,7 +112,7 @@ impl Machine {
     /// Records the longest datagram that the kernel sends to a server without fragments.
     pub(crate) fn path_carries(&mut self, server: ServerId, bytes: usize, now: LocalTime) {
         let ceiling = (bytes < self.config.payload_max).then(|| (bytes.max(PAYLOAD_MIN), now.plus(PAUSE_MAX)));
-        let Sizes { there, back, .. } = &mut self.sizes[server.place()];
+        let Sizes { there, back, .. } = &mut self.sizes[server.index()];
         (there.ceiling, back.ceiling) = (ceiling, ceiling);
     }
 
@@ -120,8 +120,8 @@ impl Machine {
     /// coalesced ones.
     #[must_use]
     pub fn sends_alone(&self, server: ServerId) -> bool {
-        let Sizes { there, back, .. } = &self.sizes[server.place()];
-        let is_again = || self.out[server.place()].first().is_some_and(|slot| self.pool.get(slot).attempts > 0);
+        let Sizes { there, back, .. } = &self.sizes[server.index()];
+        let is_again = || self.out[server.index()].first().is_some_and(|slot| self.pool.get(slot).attempts > 0);
         there.level + back.level > 0 || is_again()
     }
 
@@ -130,8 +130,8 @@ impl Machine {
     pub(super) fn got_through(&mut self, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
         if flight.attempts == 1 && flight.asked == server {
-            self.peers[server.place()].note_answer(flight.resent);
-            let sizes = &mut self.sizes[server.place()];
+            self.peers[server.index()].note_answer(flight.resent);
+            let sizes = &mut self.sizes[server.index()];
             sizes.doubted = None;
             sizes.there.came(flight.reach.into(), self.config.payload_max);
         }
@@ -140,7 +140,7 @@ impl Machine {
     /// Records a retry because a live server did not answer: the datagram may have been too long in either direction.
     pub(super) fn may_be_too_long(&mut self, slot: u32, now: LocalTime) {
         let flight = self.pool.get(slot);
-        let at = flight.asked.place();
+        let at = flight.asked.index();
         if !self.peers[at].avoid && self.sizes[at].is_lost(&self.peers[at], flight.resent, now) {
             self.sizes[at].there.missed(flight.reach.into(), now);
             self.sizes[at].back.missed(usize::MAX, now);

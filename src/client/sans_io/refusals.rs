@@ -25,7 +25,7 @@ impl Machine {
     pub(super) fn refused_session(&mut self, server: ServerId, instance: Instance, refused: &Refused) {
         self.open_refused = Some(verdict(refused));
         self.learnt.refused(server);
-        self.refusals[server.place()] = Some((refused.reason, refused.tells_loss().then_some(instance)));
+        self.refusals[server.index()] = Some((refused.reason, refused.tells_loss().then_some(instance)));
     }
 
     pub(super) fn refused(
@@ -39,7 +39,7 @@ impl Machine {
         let verdict = verdict(refused);
         if refused.reason == Refusal::NotMember {
             // Also if the request has moved on: a server that stutters refuses late.
-            self.peers[server.place()].avoid(now);
+            self.peers[server.index()].avoid(now);
         }
         let flight = self.sessions.find(session).and_then(|known| self.sessions.flight(known, refused.request));
         let Some(slot) = flight else {
@@ -99,7 +99,7 @@ impl Machine {
         }
         if refused.reason == Refusal::Overloaded {
             let until = now.plus(wait);
-            self.rooms[server.place()].refused(until);
+            self.rooms[server.index()].refused(until);
             if self.rooms.iter().all(ServerGrant::is_empty) {
                 self.rooms.iter_mut().for_each(|room| room.close(until));
             }
@@ -130,7 +130,7 @@ impl Machine {
         let servers = self.config.servers;
         let others = std::iter::successors(Some(next(flight.asked, servers)), |server| Some(next(*server, servers)));
         let Some(fresh) = others.take(servers).find(|server| !flight.once.has(*server)) else { return false };
-        self.peers[flight.asked.place()].avoid(now);
+        self.peers[flight.asked.index()].avoid(now);
         self.ask(slot, fresh);
         true
     }
@@ -139,7 +139,7 @@ impl Machine {
     /// none, so for such a server the pauses double.
     fn wait_after(&mut self, slot: u32, server: ServerId, advice: Span) -> Span {
         let reached = match self.pool.get(slot).queue {
-            Queue::Wait(level) if !self.rooms[server.place()].is_told() => level,
+            Queue::Wait(level) if !self.rooms[server.index()].is_told() => level,
             _ => 0,
         };
         let least = if reached > 0 || advice == Span::default() { self.attempt_pause(server, reached) } else { advice };

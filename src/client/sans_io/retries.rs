@@ -31,12 +31,12 @@ impl Machine {
     /// All servers, this one first.
     pub(super) fn turn_from(&self, first: ServerId) -> impl Iterator<Item = ServerId> + use<> {
         let servers = self.config.servers;
-        (0..servers).map(move |step| server((first.place() + step) % servers))
+        (0..servers).map(move |step| server((first.index() + step) % servers))
     }
 
     /// `server`, or the next one that is not to be avoided; `server` if all are.
     pub(super) fn up_from(&self, server: ServerId) -> ServerId {
-        self.turn_from(server).find(|server| !self.peers[server.place()].avoid).unwrap_or(server)
+        self.turn_from(server).find(|server| !self.peers[server.index()].avoid).unwrap_or(server)
     }
 
     /// The server to ask, `home` if it has room.
@@ -45,10 +45,10 @@ impl Machine {
     /// If no server has room: the time at which one will, unless a datagram changes that.
     #[inline]
     pub(super) fn pick(&mut self, home: ServerId, now: LocalTime) -> Result<ServerId, LocalTime> {
-        self.rooms[home.place()].refresh(now);
-        let home_opens = self.rooms[home.place()].opens_at();
+        self.rooms[home.index()].refresh(now);
+        let home_opens = self.rooms[home.index()].opens_at();
         let is_choice = self.config.choice != Choice::Spread;
-        if home_opens <= now && (is_choice || !self.peers[home.place()].avoid || self.peers[home.place()].probe(now)) {
+        if home_opens <= now && (is_choice || !self.peers[home.index()].avoid || self.peers[home.index()].probe(now)) {
             return Ok(home);
         }
         self.pick_another(home, now)
@@ -57,26 +57,26 @@ impl Machine {
     #[inline(never)]
     fn pick_another(&mut self, home: ServerId, now: LocalTime) -> Result<ServerId, LocalTime> {
         self.rooms[..self.config.servers].iter_mut().for_each(|room| room.refresh(now));
-        let open = |server: &ServerId| self.is_eligible(*server) && self.rooms[server.place()].opens_at() <= now;
+        let open = |server: &ServerId| self.is_eligible(*server) && self.rooms[server.index()].opens_at() <= now;
         self.turn_from(home).find(open).ok_or_else(|| self.opens_at())
     }
 
     /// Whether requests may go to this server: it is not avoided, or all servers are.
     fn is_eligible(&self, server: ServerId) -> bool {
-        let avoid = |server: ServerId| self.peers[server.place()].avoid;
+        let avoid = |server: ServerId| self.peers[server.index()].avoid;
         !avoid(server) || self.turn_from(server).all(avoid)
     }
 
     /// When some server will have room for one more request, unless a datagram changes that.
     pub(super) fn opens_at(&self) -> LocalTime {
         let eligible = self.turn_from(ServerId::default()).filter(|server| self.is_eligible(*server));
-        eligible.map(|server| self.rooms[server.place()].opens_at()).min().unwrap_or(LocalTime::NEVER)
+        eligible.map(|server| self.rooms[server.index()].opens_at()).min().unwrap_or(LocalTime::NEVER)
     }
 
     /// The timeout of an attempt of this level at this server. (It may change between two requests of a level; they are
     /// still retried in the order they were sent.)
     pub(super) fn attempt_pause(&self, server: ServerId, level: u8) -> Span {
-        pause(self.peers[server.place()].notice(&self.config), level)
+        pause(self.peers[server.index()].notice(&self.config), level)
     }
 
     /// For each backoff level at this server: since when its oldest request has heard nothing from the server, and the
@@ -159,24 +159,24 @@ impl Machine {
     /// The server to ask when another has neither confirmed nor corrected its provisional answer.
     fn settler(&mut self, slot: u32, now: LocalTime) -> Result<ServerId, LocalTime> {
         let to = self.up_from(next(self.pool.get(slot).asked, self.config.servers));
-        self.peers[to.place()].takes_retry(now).map(|()| to)
+        self.peers[to.index()].takes_retry(now).map(|()| to)
     }
 
     /// The server to ask for an answer that did not come.
     fn helper(&mut self, slot: u32, now: LocalTime) -> Result<ServerId, LocalTime> {
         let flight = self.pool.get(slot);
         let (asked, here) = (flight.asked, flight.here);
-        let lives = !self.peers[asked.place()].avoid;
+        let lives = !self.peers[asked.index()].avoid;
         let moves_freely = !lives && flight.is_asked_of_one();
         if lives && here < ATTEMPTS_HERE {
-            if flight.resent >= self.peers[asked.place()].back {
+            if flight.resent >= self.peers[asked.index()].back {
                 self.budget.pay(now, HERE)?;
             }
             return Ok(asked);
         }
         let mut opens = None;
         for other in self.turn_from(asked).skip(1) {
-            let (peer, at) = (&self.peers[other.place()], other.place());
+            let (peer, at) = (&self.peers[other.index()], other.index());
             if peer.avoid || self.is_quiet(at, now) {
                 continue;
             }
@@ -195,7 +195,7 @@ impl Machine {
         // No other server is responding.
         let to = self.up_from(next(asked, self.config.servers));
         self.budget.pay(now, if to == asked { HERE } else { ELSEWHERE })?;
-        self.peers[to.place()].takes_retry(now).map(|()| to)
+        self.peers[to.index()].takes_retry(now).map(|()| to)
     }
 
     /// Queues a request to be sent again, to this server.

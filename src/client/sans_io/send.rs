@@ -17,10 +17,10 @@ impl Machine {
         mut in_force: SessionId,
         body: &mut BodyWriter<'_>,
     ) {
-        let longest = self.sizes[server.place()].there.limit(self.config.payload_max, true);
+        let longest = self.sizes[server.index()].there.limit(self.config.payload_max, true);
         let mut named = None;
         for _ in 0..self.config.requests_per_datagram {
-            let Some(slot) = self.out[server.place()].first() else { return };
+            let Some(slot) = self.out[server.index()].first() else { return };
             let since = *self.pool.get_mut(slot).since.get_or_insert(self.learnt.last);
             let flight = self.pool.get(slot);
             let session = self.sessions.get(flight.session).id;
@@ -54,7 +54,7 @@ impl Machine {
         let attempts = self.pool.get(slot).attempts;
         self.counters.retries += u64::from(attempts > 0);
         // The first retry at a live server does not raise the backoff level.
-        let is_copy = self.pool.get(slot).here > 0 && !self.peers[server.place()].avoid;
+        let is_copy = self.pool.get(slot).here > 0 && !self.peers[server.index()].avoid;
         let level = u8::try_from(attempts - u32::from(is_copy)).unwrap_or(LEVELS).min(LEVELS - 1);
         let expires = now.plus(self.attempt_pause(server, level));
         let flight = self.pool.get_mut(slot);

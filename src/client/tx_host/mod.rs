@@ -629,7 +629,7 @@ impl Client {
     /// What is known of each server, server 1 first.
     #[must_use]
     pub fn servers(&self) -> impl ExactSizeIterator<Item = PeerView> {
-        let server = |place| ServerId::from_place(place).unwrap_or_default();
+        let server = |place| ServerId::from_index(place).unwrap_or_default();
         (0..self.cluster.servers.len()).map(move |place| self.machine.peer(server(place)))
     }
 
@@ -701,7 +701,7 @@ impl Client {
                 (None, Some(server)) => (server, machine.fill(now, server, out)),
                 (None, None) => return,
             };
-            match socket.plain().send_to(&out[..len], cluster.servers[server.place()]) {
+            match socket.plain().send_to(&out[..len], cluster.servers[server.index()]) {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     *unsent = Some((server, len, now.plus(SEND_AGAIN)));
@@ -709,7 +709,7 @@ impl Client {
                 }
                 Err(error) if route::is_too_long(&error) => {
                     cluster.measure_paths(machine);
-                    let sent = socket.send_in_fragments(None, cluster.servers[server.place()], [&out[..len]]);
+                    let sent = socket.send_in_fragments(None, cluster.servers[server.index()], [&out[..len]]);
                     counters.send_failed += u64::from(sent.is_err());
                 }
                 Err(_) => counters.send_failed += 1,
@@ -723,7 +723,7 @@ impl Drop for Client {
     fn drop(&mut self) {
         while let Some(server) = self.machine.ends_at() {
             let len = self.machine.fill_ends(&mut self.out);
-            if len == 0 || self.socket.plain().send_to(&self.out[..len], self.cluster.servers[server.place()]).is_err()
+            if len == 0 || self.socket.plain().send_to(&self.out[..len], self.cluster.servers[server.index()]).is_err()
             {
                 return;
             }
@@ -774,7 +774,7 @@ mod tests {
             let text = error(cluster, usual);
             assert!(text.contains(want), "{text}: {want}");
         }
-        let server = ServerId::from_place(3).unwrap();
+        let server = ServerId::from_index(3).unwrap();
         let options = [
             (Options { in_flight_max: 0, ..usual }, "in_flight_max = 0; allowed: 1 to 65536"),
             (Options { in_flight_max: 65_537, ..usual }, "in_flight_max = 65537; allowed: 1 to 65536"),

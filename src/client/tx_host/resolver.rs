@@ -42,10 +42,10 @@ impl Client {
             return;
         }
         lookout.again = now.plus(LOOK_UP_EVERY);
-        for server in (0..cluster.servers.len()).filter_map(ServerId::from_place) {
+        for server in (0..cluster.servers.len()).filter_map(ServerId::from_index) {
             let known = machine.peer(server);
             if known.silent || known.heard.is_none() {
-                lookout.names.look_up(server.place());
+                lookout.names.look_up(server.index());
             }
         }
     }

@@ -10,7 +10,7 @@
 //!
 //! **Why a fixed nonce.** A restored virtual machine would repeat any other. The page on security says why this one is safe.
 //! **Why not the crate `aes-gcm-siv`.** It derives the two inner keys for every tag, which takes away most of the gain.
-//! **Negotiation.** A server that has the instructions says [`Speaks::AES_TAG`]. Short datagrams always have the SipHash tag,
+//! **Negotiation.** A server that has the instructions says [`Features::AES_TAG`]. Short datagrams always have the SipHash tag,
 //! so servers of any two builds hear each other, whatever they believe of each other. Every server of this build opens both.
 //! **Not here**: the envelope ([`crate::wire::envelope`]).
 use std::fmt;
@@ -21,7 +21,7 @@ use polyval::Polyval;
 use polyval::universal_hash::UniversalHash as _;
 
 use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span};
-use crate::wire::Speaks;
+use crate::wire::Features;
 use crate::wire::auth::{ClusterKey, PrincipalKey, TAG_LEN};
 use crate::wire::bulk::{AES_BODY_MIN as BODY_MIN, AesMac};
 use crate::wire::envelope::{KIND_PEER_AES, PeerMac};
@@ -137,7 +137,7 @@ impl TagChoice {
     /// Creates the state for server `me`, before any peer has been heard.
     #[must_use]
     pub fn new(key: Option<AesKey>, me: ServerId, servers: usize) -> Self {
-        let peers = (0..servers).filter(|place| *place != me.place()).fold(0, |peers, place| peers | 1 << place);
+        let peers = (0..servers).filter(|place| *place != me.index()).fold(0, |peers, place| peers | 1 << place);
         Self { key, plain: u8::MAX, plain_until: Default::default(), peers }
     }
 
@@ -148,15 +148,15 @@ impl TagChoice {
 
     /// What this server adds to the features that it speaks.
     #[must_use]
-    pub const fn offer(&self) -> Speaks {
-        if self.key.is_some() { Speaks::AES_TAG } else { Speaks::NOTHING }
+    pub const fn offer(&self) -> Features {
+        if self.key.is_some() { Features::AES_TAG } else { Features::NOTHING }
     }
 
     /// Takes a peer's offer from a fresh datagram.
     #[inline]
-    pub fn note(&mut self, now: LocalTime, from: ServerId, speaks: Speaks) {
-        let place = from.place();
-        if !speaks.has(Speaks::AES_TAG) {
+    pub fn note(&mut self, now: LocalTime, from: ServerId, speaks: Features) {
+        let place = from.index();
+        if !speaks.has(Features::AES_TAG) {
             self.plain |= 1 << place;
             self.plain_until[place] = now.plus(HOLD);
         } else if now >= self.plain_until[place] {
@@ -168,7 +168,7 @@ impl TagChoice {
     #[inline]
     #[must_use]
     pub fn key(&self, to: Option<ServerId>, body_len: usize) -> Option<&AesKey> {
-        let addressees = to.map_or(self.peers, |to| 1 << to.place());
+        let addressees = to.map_or(self.peers, |to| 1 << to.index());
         self.key.as_ref().filter(|_| body_len >= BODY_MIN && addressees & self.plain == 0)
     }
 }
@@ -222,19 +222,19 @@ mod tests {
 
     #[test]
     fn only_long_datagrams_get_it_and_only_if_every_addressee_offers_it() {
-        let [me, b, c] = [0, 1, 2].map(|place| ServerId::from_place(place).unwrap());
+        let [me, b, c] = [0, 1, 2].map(|place| ServerId::from_index(place).unwrap());
         let (mut choice, now) = (TagChoice::new(Some(AesKey::expand([7; 16])), me, 3), LocalTime::new(1));
         let chosen = |choice: &TagChoice| [Some(b), Some(c), None].map(|to| choice.key(to, BODY_MIN).is_some());
         assert_eq!(chosen(&choice), [false; 3]);
-        choice.note(now, b, Speaks::AES_TAG);
+        choice.note(now, b, Features::AES_TAG);
         assert_eq!(chosen(&choice), [true, false, false]);
-        choice.note(now, c, Speaks::AES_TAG);
+        choice.note(now, c, Features::AES_TAG);
         assert!(chosen(&choice) == [true; 3] && choice.key(None, BODY_MIN - 1).is_none());
-        choice.note(now, b, Speaks::NOTHING);
-        choice.note(now, b, Speaks::AES_TAG);
+        choice.note(now, b, Features::NOTHING);
+        choice.note(now, b, Features::AES_TAG);
         assert_eq!(chosen(&choice), [false, true, false]);
-        choice.note(now.plus(HOLD), b, Speaks::AES_TAG);
+        choice.note(now.plus(HOLD), b, Features::AES_TAG);
         assert_eq!(chosen(&choice), [true; 3]);
-        assert_eq!(TagChoice::new(None, me, 3).offer(), Speaks::NOTHING);
+        assert_eq!(TagChoice::new(None, me, 3).offer(), Features::NOTHING);
     }
 }

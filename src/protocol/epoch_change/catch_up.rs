@@ -33,7 +33,7 @@ impl Behind {
 
     /// This server has entered `epoch`. It stops asking, unless the peer has shown a still later one.
     pub(crate) fn enter(&mut self, epoch: Epoch, peers: &[Peer]) {
-        self.of = self.of.filter(|of| peers[of.place()].later.is_some_and(|later| later.epoch > epoch));
+        self.of = self.of.filter(|of| peers[of.index()].later.is_some_and(|later| later.epoch > epoch));
     }
 }
 
@@ -48,9 +48,5 @@ impl Chain {
 
     pub(crate) fn get(&self, epoch: Epoch) -> Option<&Configuration> {
         self.0[epoch.get() as usize % CHAIN].as_ref().filter(|held| held.epoch == epoch)
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.0.fill(None);
     }
 }

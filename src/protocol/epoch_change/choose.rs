@@ -8,7 +8,7 @@
 //! **Not here**: values adopted from an earlier ballot (`agree`).
 use super::Reported;
 use crate::protocol::configuration::{Configuration, Row};
-use crate::protocol::replica::mutations::{Plant, RemovedRule};
+use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{FrameNo, Incarnation, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp};
 
 /// What members ask for.
@@ -29,7 +29,7 @@ pub fn choose(
     reports: &[Option<Reported>],
     wishes: &Wishes,
     proposer: usize,
-    plant: Plant,
+    plant: Mutation,
 ) -> Option<Configuration> {
     let epoch = current.epoch.next();
     let given = || reports.iter().flatten();
@@ -42,10 +42,10 @@ pub fn choose(
     let has_reported = |place: usize| reports.get(place).is_some_and(Option::is_some);
     let admitted = |place: usize| wishes.admit.get(place).is_some_and(|inc| inc.get() != 0) && !has_reported(place);
     let closes = |server: ServerId| {
-        let bit = 1 << server.place();
+        let bit = 1 << server.index();
         let suspected = given().filter(|report| report.suspects & bit != 0).count() >= current.majority();
-        let replaced = admitted(server.place()) && !plant.is(RemovedRule::ContinueStream);
-        (suspected && !has_reported(server.place())) || wishes.drain & bit != 0 || replaced
+        let replaced = admitted(server.index()) && !plant.is(RemovedRule::ContinueStream);
+        (suspected && !has_reported(server.index())) || wishes.drain & bit != 0 || replaced
     };
     let mut rows = [Row::default(); ROWS_MAX];
     let mut count = 0;
@@ -57,12 +57,12 @@ pub fn choose(
     let ts0 = given().map(|report| report.max_ts).max().unwrap_or_default();
     let anywhere = plant.is(RemovedRule::OpenFromZero) || plant.is(RemovedRule::StampAnywhere);
     let ts0 = if anywhere { Timestamp::default() } else { ts0 };
-    for server in (0..current.servers()).filter_map(ServerId::from_place) {
+    for server in (0..current.servers()).filter_map(ServerId::from_index) {
         let going_on = listed().find(|(_, row)| row.stream.server == server && !closes(server));
         if let Some((at, row)) = going_on {
             let base = if plant.is(RemovedRule::NoBaseForOpen) { row.base } else { longest(at) };
             push(Row { base, ..*row });
-        } else if admitted(server.place()) || wishes.open & (1 << server.place()) != 0 {
+        } else if admitted(server.index()) || wishes.open & (1 << server.index()) != 0 {
             let stream = StreamId { server, opened: epoch };
             push(Row { stream, ts0, open: true, base: FrameNo::default() });
         }
@@ -104,13 +104,13 @@ mod tests {
     #[test]
     fn s6_s7_cut_and_bases_are_the_largest_lengths_reported() {
         let reports = [None, report([4, 9, 2], 50, 1), report([6, 8, 3], 70, 1)];
-        let value = choose(&genesis(), &reports, &Wishes::default(), 1, Plant::NONE).unwrap();
+        let value = choose(&genesis(), &reports, &Wishes::default(), 1, Mutation::NONE).unwrap();
         let rows: Vec<_> =
-            value.rows().iter().map(|row| (row.stream.server.place(), row.open, row.base.get())).collect();
+            value.rows().iter().map(|row| (row.stream.server.index(), row.open, row.base.get())).collect();
         assert_eq!(rows, [(1, true, 9), (2, true, 3), (0, false, 6)]);
         assert!(value.follows(&genesis()) && !is_idle(&genesis(), &value));
         let planted =
-            choose(&genesis(), &reports, &Wishes::default(), 1, Plant::new(RemovedRule::CutAtOwnLength)).unwrap();
+            choose(&genesis(), &reports, &Wishes::default(), 1, Mutation::new(RemovedRule::CutAtOwnLength)).unwrap();
         assert_eq!(planted.rows()[2].base, FrameNo::new(4), "with the rule removed: what the proposer holds");
     }
 
@@ -118,10 +118,10 @@ mod tests {
     #[test]
     fn a_stream_whose_owner_reported_stays_open() {
         let reports = [report([1, 1, 1], 9, 0), report([1, 1, 1], 9, 1), report([1, 1, 1], 9, 1)];
-        let value = choose(&genesis(), &reports, &Wishes::default(), 1, Plant::NONE).unwrap();
+        let value = choose(&genesis(), &reports, &Wishes::default(), 1, Mutation::NONE).unwrap();
         assert!(is_idle(&genesis(), &value));
         let one = [None, report([1, 1, 1], 9, 1), report([1, 1, 1], 9, 0)];
-        assert!(is_idle(&genesis(), &choose(&genesis(), &one, &Wishes::default(), 1, Plant::NONE).unwrap()));
+        assert!(is_idle(&genesis(), &choose(&genesis(), &one, &Wishes::default(), 1, Mutation::NONE).unwrap()));
     }
 
     /// S5: a stream opened anew begins above every time stamp that any reporter accepted.
@@ -132,16 +132,16 @@ mod tests {
             &[None, report([0, 0, 0], 3, 1), report([0, 0, 0], 3, 1)],
             &Wishes::default(),
             1,
-            Plant::NONE,
+            Mutation::NONE,
         )
         .unwrap();
         let wishes = Wishes { open: 1, ..Wishes::default() };
         let reports = [report([0, 1, 1], 90, 0), report([0, 1, 1], 80, 0), None];
-        let value = choose(&closed, &reports, &wishes, 0, Plant::NONE).unwrap();
-        let row = value.rows()[value.open_row(ServerId::from_place(0).unwrap()).unwrap()];
+        let value = choose(&closed, &reports, &wishes, 0, Mutation::NONE).unwrap();
+        let row = value.rows()[value.open_row(ServerId::from_index(0).unwrap()).unwrap()];
         assert_eq!((row.stream.opened.get(), row.ts0.get(), row.base.get()), (2, 90, 0));
         assert!(value.follows(&closed));
-        let planted = choose(&closed, &reports, &wishes, 0, Plant::new(RemovedRule::OpenFromZero)).unwrap();
+        let planted = choose(&closed, &reports, &wishes, 0, Mutation::new(RemovedRule::OpenFromZero)).unwrap();
         assert!(
             planted.rows().iter().any(|row| row.stream.opened.get() == 2 && row.ts0.get() == 0),
             "the rule removed"

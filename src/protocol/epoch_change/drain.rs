@@ -11,7 +11,7 @@
 //! has left may have a successor that is not heard here.
 //! **Limits**: none here; the caller decides how long a server may stay.
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Core, Now, Sender};
+use crate::protocol::replica::{Now, Replica, Sender};
 use crate::types::{Incarnation, SERVERS_MAX, Timestamp};
 
 /// Why a server that was asked to leave must keep running for now.
@@ -45,17 +45,17 @@ impl Leaving {
 
     /// Notes that a process says that it stops. `last_sent` is that of this server's last header.
     pub(crate) fn note_stops(&mut self, who: Sender, last_sent: Timestamp) {
-        if core::mem::replace(&mut self.stops[who.server.place()], who.incarnation) != who.incarnation {
+        if core::mem::replace(&mut self.stops[who.server.index()], who.incarnation) != who.incarnation {
             self.last_news = last_sent;
         }
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Stops admitting requests. Requests in flight are still completed.
     pub fn drain(&mut self) {
         if !core::mem::replace(&mut self.draining, true) {
-            self.leaving.asked = self.broadcast.last_sent();
+            self.leaving.asked = self.state.heartbeat.last_sent();
         }
     }
 
@@ -75,7 +75,7 @@ impl<W: Copy> Core<W> {
     /// peers' requests wait for.
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        self.draining && self.inflight.is_empty() && !self.broadcast.is_header_waiting()
+        self.draining && self.in_flight.is_empty() && !self.state.heartbeat.is_header_waiting()
     }
 
     /// Whether this server was asked to leave and has delivered all its own entries. Its stream may then be closed at
@@ -87,13 +87,13 @@ impl<W: Copy> Core<W> {
     /// Whether this server has delivered all its own entries.
     pub(crate) fn is_finished(&self) -> bool {
         let is_delivered = || self.streams.own().is_none_or(|own| own.head().is_none());
-        self.inflight.is_empty() && !self.streams.has_backlog() && is_delivered()
+        self.in_flight.is_empty() && !self.streams.has_backlog() && is_delivered()
     }
 
     /// Bit k: place k says that it leaves.
     pub(crate) fn leavers(&self) -> u8 {
         let leaves = |place: &usize| {
-            if *place == self.settings.me.place() { self.leaves() } else { self.peers[*place].news.leaves }
+            if *place == self.settings.me.index() { self.leaves() } else { self.state.peers[*place].news.leaves }
         };
         (0..self.settings.servers).filter(leaves).fold(0, |bits, place| bits | (1 << place))
     }
@@ -105,14 +105,17 @@ impl<W: Copy> Core<W> {
     }
 
     fn sound(&self, places: u8, lagging: u8) -> u8 {
-        places & !self.watch.suspects & self.acks.as_ref().map_or(0, |acks| acks.entered()) & !lagging
+        places
+            & !self.state.failure_detector.suspects
+            & self.state.acks.as_ref().map_or(0, |acks| acks.entered())
+            & !lagging
     }
 
     /// The places that leave or step aside and whose open streams may be closed now, as a bit mask: a majority of sound
     /// writers must remain. If there are several, the lowest places go first.
     pub(crate) fn drains(&self) -> u8 {
         let leavers = (self.leavers() | self.aside()) & self.open_places();
-        let sound = self.sound_writers(self.watch.lagging);
+        let sound = self.sound_writers(self.state.failure_detector.lagging);
         let places = (0..self.settings.servers).map(|place| 1 << place).filter(|place| leavers & place != 0);
         places.fold(0, |drains, place| if self.is_majority(sound & !drains & !place) { drains | place } else { drains })
     }
@@ -123,8 +126,8 @@ impl<W: Copy> Core<W> {
     pub fn is_safe_to_stop(&self) -> bool {
         self.bound().is_some()
             && self.is_member()
-            && self.sound(self.open_places() | self.aside(), self.watch.lagging) == self.everybody()
-            && self.change.fence() == 0
+            && self.sound(self.open_places() | self.aside(), self.state.failure_detector.lagging) == self.everybody()
+            && self.state.change.fence() == 0
             && !self.is_behind()
             && !self.is_catching_up()
     }
@@ -133,12 +136,12 @@ impl<W: Copy> Core<W> {
     #[must_use]
     pub fn stays(&self, now: Now) -> Stays {
         // No majority counts on a learner. Without insurance, no server is ever replaced.
-        let counts = self.is_member() || self.join.was_member;
+        let counts = self.is_member() || self.state.was_member;
         if !counts || self.bound().is_none() || self.is_lost() || self.do_all_stop() {
             return Stays::No;
         }
-        let me = 1 << self.settings.me.place();
-        let has_answered = |place: &usize| self.peers[*place].echoed > self.leaving.asked;
+        let me = 1 << self.settings.me.index();
+        let has_answered = |place: &usize| self.state.peers[*place].echoed > self.leaving.asked;
         let answered = (0..self.settings.servers).filter(has_answered).fold(0, |bits, place| bits | (1 << place));
         let stay = match self.settings.plant.is(RemovedRule::LeaveOnOldNews) {
             false => self.sound_writers(self.lagging(now.local)) & answered & !me,
@@ -159,15 +162,15 @@ impl<W: Copy> Core<W> {
 
     fn do_all_stop(&self) -> bool {
         let stops = |(place, named): (usize, &Incarnation)| {
-            let is_silent = self.watch.silent_now() & (1 << place) != 0;
-            let is_there = place == self.settings.me.place() || self.peers[place].echoed > self.leaving.last_news;
+            let is_silent = self.state.failure_detector.silent_now() & (1 << place) != 0;
+            let is_there = place == self.settings.me.index() || self.state.peers[place].echoed > self.leaving.last_news;
             match named.get() {
-                0 => !self.memory.was_asked_for(place),
+                0 => !self.instance_loss.was_asked_for(place),
                 _ if is_silent && self.settings.plant.is(RemovedRule::SilenceMeansStop) => true,
                 _ => self.leaving.stops[place] == *named && is_there,
             }
         };
         self.leaving.is_for_all
-            || self.configuration.as_ref().is_some_and(|held| held.incarnations().iter().enumerate().all(stops))
+            || self.state.configuration.as_ref().is_some_and(|held| held.incarnations().iter().enumerate().all(stops))
     }
 }

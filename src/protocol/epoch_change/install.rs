@@ -10,17 +10,17 @@ use crate::protocol::configuration::{Configuration, Row};
 use crate::protocol::ledger::Participants;
 use crate::protocol::log::stream::Stream;
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Core, Event, Now, Outbox, Request, Step, To};
+use crate::protocol::replica::{Event, Now, Outbox, Replica, Request, Step, To};
 use crate::protocol::replication::acks::Acks;
 use crate::types::{Epoch, Instance, PARTICIPANTS_MAX, ServerId, Span};
 use crate::wire::config::ConfigBody;
 use crate::wire::epoch_change::Reason;
 use crate::wire::peer::ConfigRequest;
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// R-ENTER, if the next configuration is decided and every base of it is held. True if it was entered.
     pub(crate) fn try_enter(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
-        let Some(&next) = self.change.next() else { return false };
+        let Some(&next) = self.state.change.next() else { return false };
         if !self.streams.holds(&next) && !self.settings.plant.is(RemovedRule::EnterWithoutBase) {
             return false;
         }
@@ -39,54 +39,54 @@ impl<W: Copy> Core<W> {
         }
         // Entries that are already stamped belong to the old stream.
         self.streams.close_frame(now.local);
-        let step = self.configuration.as_ref().map(|before| self.step_to(now, before, &entered));
+        let step = self.state.configuration.as_ref().map(|before| self.step_to(now, before, &entered));
         let own_before = self.streams.own_id();
         self.streams.enter(&entered, is_named);
         let votes_at_once = [RemovedRule::JumpWithoutBase, RemovedRule::EnterWithoutBase];
         self.join.lacks_bases =
             !self.streams.holds(&entered) && !votes_at_once.into_iter().any(|rule| self.settings.plant.is(rule));
         if self.streams.own_id() != own_before {
-            self.broadcast.begin_stream();
+            self.state.heartbeat.begin_stream();
         }
         for row in entered.rows().iter().filter(|row| row.open) {
             self.hlc.raise(row.ts0);
         }
-        self.acks = Some(Acks::new(&entered));
-        *self.change = Change::default();
-        self.chain.keep(entered);
+        self.state.acks = Some(Acks::new(&entered));
+        self.state.change = Change::default();
+        self.state.chain.keep(entered);
         self.note_change(now, &entered);
         self.note_openings(now, &entered);
-        let waits = self.watch;
+        let waits = self.state.failure_detector;
         let leaving = (0..self.settings.servers)
-            .filter_map(ServerId::from_place)
+            .filter_map(ServerId::from_index)
             .filter(|server| self.is_leaving(*server))
-            .fold(0_u8, |bits, server| bits | 1 << server.place());
-        self.watch.enter(now.local, !entered.open_places());
-        self.reopening.note_left(leaving & !entered.open_places(), entered.open_places());
-        self.leaving.enter(self.broadcast.last_sent());
-        self.measure.enter(&entered);
-        self.copies.enter(&entered);
-        self.slowness.enter(Some(&entered));
+            .fold(0_u8, |bits, server| bits | 1 << server.index());
+        self.state.failure_detector.enter(now.local, !entered.open_places());
+        self.state.reopening.note_left(leaving & !entered.open_places(), entered.open_places());
+        self.leaving.enter(self.state.heartbeat.last_sent());
+        self.delays.enter(&entered);
+        self.state.retransmit.enter(&entered);
+        self.slow_servers.enter(Some(&entered));
         if !self.is_taking() {
-            self.memory.goes_on();
+            self.instance_loss.goes_on();
         }
-        let before = self.configuration.replace(entered);
+        let before = self.state.configuration.replace(entered);
         self.update_bound(now);
         // Acknowledge now: a ballot may be promised in this same round, and peers must know that the bases are held
         // here.
         self.acknowledge();
         self.counters.epochs += 1;
         self.flow.excuse(now.local);
-        self.peers.iter_mut().for_each(|peer| peer.news = Default::default());
-        self.behind.enter(entered.epoch, &self.peers);
+        self.state.peers.iter_mut().for_each(|peer| peer.news = Default::default());
+        self.state.behind.enter(entered.epoch, &self.state.peers);
         out.event(Event::Entered { epoch: entered.epoch, instance: entered.instance, step });
         if before.is_some() {
             for row in entered.rows() {
                 let server = row.stream.server;
-                if !row.open && leaving & (1 << server.place()) != 0 {
+                if !row.open && leaving & (1 << server.index()) != 0 {
                     out.event(Event::Left { server, epoch: entered.epoch });
-                } else if !row.open && self.aside() & (1 << server.place()) == 0 {
-                    let waited = waits.waited_for(server.place());
+                } else if !row.open && self.aside() & (1 << server.index()) == 0 {
+                    let waited = waits.waited_for(server.index());
                     out.event(Event::Closed { server, epoch: entered.epoch, waited });
                 } else if row.open && row.stream.opened == entered.epoch {
                     out.event(Event::Opened { server, epoch: entered.epoch });
@@ -101,7 +101,7 @@ impl<W: Copy> Core<W> {
 
     /// Whether a server said that it leaves, as far as this one heard.
     fn is_leaving(&self, server: ServerId) -> bool {
-        if server == self.settings.me { self.draining } else { self.peers[server.place()].news.leaves }
+        if server == self.settings.me { self.draining } else { self.state.peers[server.index()].news.leaves }
     }
 
     /// The reason for a change, and how long entries had waited for it here.
@@ -110,7 +110,7 @@ impl<W: Copy> Core<W> {
         let is_replaced = entered.rows().iter().any(is_admitted);
         let closed = || entered.rows().iter().filter(|row| !row.open && !is_admitted(row));
         let staying = || closed().filter(|row| !self.is_leaving(row.stream.server));
-        let reason = match staying().any(|row| self.aside() & (1 << row.stream.server.place()) == 0) {
+        let reason = match staying().any(|row| self.aside() & (1 << row.stream.server.index()) == 0) {
             true => Reason::Suspected,
             false if staying().next().is_some() => Reason::Slow,
             false if closed().next().is_some() => Reason::Drain,
@@ -125,7 +125,7 @@ impl<W: Copy> Core<W> {
     /// The configuration of an epoch, if it is recent enough to be kept.
     #[must_use]
     pub fn kept(&self, epoch: Epoch) -> Option<&Configuration> {
-        self.chain.get(epoch)
+        self.state.chain.get(epoch)
     }
 
     /// Stamps this server's entries that lie past a cut again, into its open stream. Entries of the latest closed
@@ -168,8 +168,8 @@ impl<W: Copy> Core<W> {
     fn take_later(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
         for place in 0..self.settings.servers {
-            let Some(later) = self.peers[place].later.filter(|later| later.epoch <= epoch) else { continue };
-            self.peers[place].later = None;
+            let Some(later) = self.state.peers[place].later.filter(|later| later.epoch <= epoch) else { continue };
+            self.state.peers[place].later = None;
             if later.epoch == epoch {
                 self.take(now, &later, true, out);
             }
@@ -178,14 +178,18 @@ impl<W: Copy> Core<W> {
 
     /// Requests the next configuration from a peer that is in a later epoch, and retries until it arrives.
     pub(crate) fn ask_configuration(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let Some(of) = self.behind.of().filter(|_| self.change.next().is_none() && now.local >= self.behind.due())
+        let Some(of) = self
+            .state
+            .behind
+            .of()
+            .filter(|_| self.state.change.next().is_none() && now.local >= self.state.behind.due())
         else {
             return;
         };
         // Others may know it too: next time another is asked.
         let next = self.others().find(|other| *other > of).or(self.others().next()).unwrap_or(of);
-        self.behind.ask_next(next, now.local.plus(self.again()));
-        let have = self.configuration.as_ref().map(|held| held.epoch);
+        self.state.behind.ask_next(next, now.local.plus(self.again()));
+        let have = self.state.configuration.as_ref().map(|held| held.epoch);
         self.send(To::One(of), out, |body, _| {
             let fits = ConfigRequest { have }.put(body);
             assert!(fits.is_ok(), "a CONFIG_REQ must fit a datagram");
@@ -214,7 +218,7 @@ impl<W: Copy> Core<W> {
             return;
         }
         let Some(value) = self.valid(body) else { return self.defect(from, out) };
-        self.change.decide(value);
-        self.change.note_holder(from);
+        self.state.change.decide(value);
+        self.state.change.note_holder(from);
     }
 }

@@ -6,7 +6,7 @@
 //! ballot stops acknowledging in e, so a majority's reports cover everything decided in e.
 //! **Phases**: `suspect` (detects silent servers), `fence` (R-FENCE: ballots, reports), `choose` (R-CHOOSE), `agree`
 //! (R-PROPOSE, R-AGREE, R-LEARN), `enter` (R-ENTER), `reopen` (when a server gets a new stream), `leave` (R-LEAVE).
-//! Incoming messages only change state, and [`Core::turn`] sends the resulting messages, so a report is always built
+//! Incoming messages only change state, and [`Replica::turn`] sends the resulting messages, so a report is always built
 //! after its fence.
 //! **Invariants**: a ballot has one owner; a fence never falls within an epoch; a server accepts, proposes or enters a
 //! value only if it holds the value's bases.
@@ -15,7 +15,7 @@
 //! snapshot (`join`).
 use super::configuration::Configuration;
 use super::replica::mutations::RemovedRule;
-use super::replica::{Core, Event, Now, Outbox, Sender};
+use super::replica::{Event, Now, Outbox, Replica, Sender};
 use crate::types::{Epoch, FrameNo, LocalTime, ROWS_MAX, ServerId, Span, Timestamp};
 use crate::wire::peer::PeerMessage;
 use alloc::string::String;
@@ -29,7 +29,6 @@ pub(crate) mod paxos;
 pub(crate) mod prepare;
 pub(crate) mod reopen;
 
-pub(super) use super::failure_detector::FailureDetector;
 pub use super::failure_detector::Waited;
 pub(super) use catch_up::{Behind, Chain};
 pub(super) use drain::Leaving;
@@ -53,11 +52,11 @@ pub struct Reported {
     pub accepted: Option<(u32, Configuration)>,
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// The highest ballot promised in the configuration entered; 0: none.
     #[must_use]
     pub fn fence(&self) -> u32 {
-        self.change.fence()
+        self.state.change.fence()
     }
 
     /// A human-readable description of the change in progress.
@@ -67,10 +66,10 @@ impl<W: Copy> Core<W> {
             "epoch {} suspects {:#b} {} behind {:?} seek {:?} joiners {:?}",
             self.epoch(),
             self.suspects(),
-            self.change,
-            self.behind.of(),
-            self.join.seek,
-            self.join.admission,
+            self.state.change,
+            self.state.behind.of(),
+            self.state.receiving,
+            self.state.promotion,
         )
     }
 
@@ -89,12 +88,12 @@ impl<W: Copy> Core<W> {
 
     /// Whether the current configuration names the sender's incarnation at its place (I9).
     pub(super) fn is_named(&self, from: Sender) -> bool {
-        self.configuration.as_ref().and_then(|held| held.incarnation(from.server)) == Some(from.incarnation)
+        self.state.configuration.as_ref().and_then(|held| held.incarnation(from.server)) == Some(from.incarnation)
     }
 
     /// Whether this process has a say in a change: a learner has none (S17).
     fn votes(&self) -> bool {
-        let is_learner = self.configuration.is_some() && !self.is_taking();
+        let is_learner = self.state.configuration.is_some() && !self.is_taking();
         self.is_member() || (is_learner && self.settings.plant.is(RemovedRule::LearnerVotes))
     }
 
@@ -135,11 +134,11 @@ impl<W: Copy> Core<W> {
             PeerMessage::Prepare(got) => self.prepare(now, from.server, got, out),
             PeerMessage::Report(got) => self.report(now, from.server, got, out),
             PeerMessage::Accept(got) => self.accept_value(now, from.server, got, out),
-            PeerMessage::Accepted(got) => self.change.vote(from.server, got.ballot, got.digest),
+            PeerMessage::Accepted(got) => self.state.change.vote(from.server, got.ballot, got.digest),
             PeerMessage::ValueRequest(got) => self.tell_value(from.server, got.digest, out),
             PeerMessage::Value(got) => self.take_value(from.server, &got.value.body(), out),
             PeerMessage::Refuse(got) => {
-                self.change.note_ballot(got.ballot);
+                self.state.change.note_ballot(got.ballot);
                 if got.entered > entered {
                     self.lags(from.server);
                 }
@@ -150,7 +149,7 @@ impl<W: Copy> Core<W> {
 
     /// The number of the configuration entered.
     pub(super) fn epoch(&self) -> Epoch {
-        self.configuration.as_ref().map(|held| held.epoch).unwrap_or_default()
+        self.state.configuration.as_ref().map(|held| held.epoch).unwrap_or_default()
     }
 
     /// Runs every round, and advances the change as far as possible: suspects, fences, reports, proposes, accepts,
@@ -166,7 +165,7 @@ impl<W: Copy> Core<W> {
             self.try_accept(now);
             self.learn(now, out);
             self.consider_handover(now);
-            if self.change.fence() != 0 && self.change.is_repeat_due(now.local) {
+            if self.state.change.fence() != 0 && self.state.change.is_repeat_due(now.local) {
                 self.say_again(now, out);
             }
         }
@@ -175,30 +174,30 @@ impl<W: Copy> Core<W> {
             self.want_bases(now);
         }
         let room_at = self.watch_room(now, self.pair(), out);
-        let ask_at = if self.change.next().is_none() { self.behind.due() } else { LocalTime::NEVER };
-        watch_at.min(self.change.due()).min(ask_at).min(room_at).min(self.reopening_due(now))
+        let ask_at = if self.state.change.next().is_none() { self.state.behind.due() } else { LocalTime::NEVER };
+        watch_at.min(self.state.change.due()).min(ask_at).min(room_at).min(self.reopening_due(now))
     }
 
     /// Notes that a peer is in a later epoch, so that the next configuration will be requested.
     pub(super) fn lags(&mut self, of: ServerId) {
-        self.behind.note(of);
+        self.state.behind.note(of);
     }
 
     /// Whether others are in a later epoch, which this server cannot enter yet.
     pub(super) fn is_behind(&self) -> bool {
-        self.behind.of().is_some() || self.change.next().is_some()
+        self.state.behind.of().is_some() || self.state.change.next().is_some()
     }
 
     /// Whether this server takes part in a change, or has yet to complete one.
     pub(super) fn is_changing(&self) -> bool {
-        self.change.is_under_way() || self.join.lacks_bases
+        self.state.change.is_under_way() || self.join.lacks_bases
     }
 
     /// Whether a change needs frames or streams for which there is no room here.
     pub(super) fn lacks_room(&self) -> bool {
         self.is_changing()
             && ((0..self.streams.live().len()).any(|row| self.is_too_full(row))
-                || self.change.next().is_some_and(|next| !self.streams.has_room_for(next)))
+                || self.state.change.next().is_some_and(|next| !self.streams.has_room_for(next)))
     }
 
     /// Whether frames of a stream are [needed](Self::needed), and its store is full of undelivered ones.
@@ -208,7 +207,7 @@ impl<W: Copy> Core<W> {
 
     /// The length of a stream that the current configuration, or a value for the next, requires.
     pub(super) fn needed(&self, row: usize) -> FrameNo {
-        let base = self.configuration.as_ref().and_then(|held| held.rows().get(row)).map(|row| row.base);
+        let base = self.state.configuration.as_ref().and_then(|held| held.rows().get(row)).map(|row| row.base);
         self.wanted_base(row).max(self.streams[row].fin().or(base).unwrap_or_default())
     }
 
@@ -224,15 +223,15 @@ impl<W: Copy> Core<W> {
     /// Begins a change although nothing asks for one, which any member may do. For simulations.
     #[doc(hidden)]
     pub fn change_for_nothing(&mut self, now: Now) {
-        if self.is_member() && !self.change.is_under_way() {
-            self.chores.call();
+        if self.is_member() && !self.state.change.is_under_way() {
+            self.fast_turn.call();
             self.fence_under(now, self.own_ballot(), crate::wire::peer::Reason::Reopen);
         }
     }
 
     /// The base of the open stream `row` in the decided next configuration; zero if there is none.
     pub(super) fn next_base(&self, row: usize) -> FrameNo {
-        let next = self.change.next().zip(self.streams.open().get(row));
+        let next = self.state.change.next().zip(self.streams.open().get(row));
         let listed = next.and_then(|(next, stream)| next.rows().get(next.row_of(stream.id)?));
         listed.map_or(FrameNo::default(), |row| row.base)
     }
@@ -240,10 +239,10 @@ impl<W: Copy> Core<W> {
     /// The servers that may hold frame `s` of `row`, judging by the change: those that reported it and, if it is within
     /// a base, those that proposed, accepted or entered that configuration.
     pub(super) fn base_holders(&self, row: usize, s: FrameNo) -> u8 {
-        let mut places = self.change.reporters_of(row, s);
+        let mut places = self.state.change.reporters_of(row, s);
         if s <= self.wanted_base(row) {
-            places |= self.change.holders();
-            for (place, peer) in self.peers.iter().enumerate() {
+            places |= self.state.change.holders();
+            for (place, peer) in self.state.peers.iter().enumerate() {
                 places |= u8::from(peer.later.is_some_and(|later| later.epoch > self.epoch())) << place;
             }
         }

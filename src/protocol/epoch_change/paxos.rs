@@ -4,7 +4,7 @@
 //! **Not here**: the messages, and when they are sent (`fence`, `agree`).
 use super::Reported;
 use crate::protocol::configuration::Configuration;
-use crate::protocol::replica::mutations::{Plant, RemovedRule};
+use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId};
 use crate::wire::peer::Reason;
 use core::fmt;
@@ -110,7 +110,11 @@ impl Change {
 
     /// Takes the waiting proposal once this server holds its bases. Drops it if the fence has risen above it.
     #[inline]
-    pub(crate) fn take_acceptable(&mut self, holds: impl Fn(&Configuration) -> bool, plant: Plant) -> Option<Accepted> {
+    pub(crate) fn take_acceptable(
+        &mut self,
+        holds: impl Fn(&Configuration) -> bool,
+        plant: Mutation,
+    ) -> Option<Accepted> {
         self.asked.take_if(|asked| asked.accepted.ballot < self.fence && !plant.is(RemovedRule::TakeLowerBallots));
         let asked = self.asked.take_if(|asked| holds(&asked.accepted.value))?;
         self.holder = Some(asked.from);
@@ -147,13 +151,13 @@ impl Change {
     pub(crate) fn lead(&mut self, me: ServerId, report: Reported) {
         (self.mine, self.value, self.proposed) = (self.fence, None, false);
         self.reports = Default::default();
-        self.reports[me.place()] = Some(report);
+        self.reports[me.index()] = Some(report);
     }
 
     /// Keeps a report if it is for the ballot that this server leads.
     pub(crate) fn take_report(&mut self, from: ServerId, ballot: u32, report: Reported) {
         if self.mine == ballot {
-            self.reports[from.place()] = Some(report);
+            self.reports[from.index()] = Some(report);
         }
     }
 
@@ -187,18 +191,18 @@ impl Change {
 
     /// Records an ACCEPTED. Only the highest ballot of each place counts.
     pub(crate) fn vote(&mut self, from: ServerId, ballot: u32, digest: u64) {
-        let vote = &mut self.votes[from.place()];
+        let vote = &mut self.votes[from.index()];
         if ballot >= vote.0 {
             *vote = (ballot, digest);
         }
     }
 
     pub(crate) fn has_voted(&self, server: ServerId, ballot: u32) -> bool {
-        self.votes[server.place()].0 == ballot
+        self.votes[server.index()].0 == ballot
     }
 
     /// If a majority accepted one value under one ballot, returns the place of one voter and the value's digest.
-    pub(crate) fn majority_vote(&self, servers: usize, plant: Plant) -> Option<(usize, u64)> {
+    pub(crate) fn majority_vote(&self, servers: usize, plant: Mutation) -> Option<(usize, u64)> {
         let majority = servers / 2 + 1;
         let votes = &self.votes[..servers];
         let alike = |vote: &(u32, u64)| {
@@ -243,7 +247,7 @@ impl Change {
 
     /// The servers that proposed, accepted or sent a value, and so hold its bases (bit k: place k).
     pub(crate) fn holders(&self) -> u8 {
-        self.holder.map_or(0, |holder| 1 << holder.place()) | places(|place| self.votes[place].0 != 0)
+        self.holder.map_or(0, |holder| 1 << holder.index()) | places(|place| self.votes[place].0 != 0)
     }
 
     /// The servers whose reports include this frame (bit k: place k).

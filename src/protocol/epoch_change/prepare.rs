@@ -7,7 +7,7 @@
 //! **Limits**: at most [`FRAMES_MAX`] frames per stream accompany a report; the rest is pulled.
 use super::Reported;
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Core, Now, Outbox, To};
+use crate::protocol::replica::{Now, Outbox, Replica, To};
 use crate::types::{FrameNo, ROWS_MAX, ServerId, Span};
 use crate::wire::Few;
 use crate::wire::config::CONFIG_LEN_MAX;
@@ -22,11 +22,11 @@ fn first_ballot(place: usize, servers: usize) -> u32 {
     u32::try_from(servers + place).unwrap_or(u32::MAX)
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// The server that owns a ballot. Only it may lead a change under that ballot.
     pub(crate) fn owner(&self, ballot: u32) -> Option<ServerId> {
         let place = usize::try_from(ballot).unwrap_or(0) % self.settings.servers;
-        ServerId::from_place(place)
+        ServerId::from_index(place)
     }
 
     /// The smallest ballot above `ballot` that `place` owns.
@@ -38,22 +38,27 @@ impl<W: Copy> Core<W> {
 
     /// The smallest ballot of this server above all it has heard of.
     pub(crate) fn own_ballot(&self) -> u32 {
-        self.ballot_above(self.change.highest_ballot(), self.settings.me.place())
+        self.ballot_above(self.state.change.highest_ballot(), self.settings.me.index())
     }
 
     /// If a majority suspects the writer of an open stream, promises the smallest ballot whose owner none of that
     /// majority suspects, and is not slow if there is a choice. Every member that sees the suspicion does the same.
     pub(crate) fn consider_fence(&mut self, now: Now) {
-        if self.change.fence() != 0 || self.change.next().is_some() {
+        if self.state.change.fence() != 0 || self.state.change.next().is_some() {
             return;
         }
-        if self.peers.iter().take(self.settings.servers).fold(self.suspects(), |all, peer| all | peer.news.suspects)
+        if self
+            .state
+            .peers
+            .iter()
+            .take(self.settings.servers)
+            .fold(self.suspects(), |all, peer| all | peer.news.suspects)
             == 0
         {
             return;
         }
         for row in self.streams.open_rows() {
-            let (count, whom) = self.suspected_by(1 << self.streams[row].id.server.place());
+            let (count, whom) = self.suspected_by(1 << self.streams[row].id.server.index());
             if count < self.majority() {
                 continue;
             }
@@ -66,7 +71,7 @@ impl<W: Copy> Core<W> {
     }
 
     pub(crate) fn majority(&self) -> usize {
-        self.settings.servers / 2 + 1
+        self.quorum.majority()
     }
 
     /// Whether the places in this bit mask are a majority.
@@ -79,10 +84,10 @@ impl<W: Copy> Core<W> {
     /// # Panics
     /// If the fence would fall: what was promised must stand.
     pub(crate) fn fence_under(&mut self, now: Now, ballot: u32, reason: Reason) {
-        self.change.promise(now.local, ballot, reason);
+        self.state.change.promise(now.local, ballot, reason);
         if self.owner(ballot) == Some(self.settings.me) {
             let report = self.own_report();
-            self.change.lead(self.settings.me, report);
+            self.state.change.lead(self.settings.me, report);
             self.counters.ballots += 1;
         }
         self.set_handover(now);
@@ -91,8 +96,8 @@ impl<W: Copy> Core<W> {
     fn own_report(&self) -> Reported {
         let mut lens = [FrameNo::default(); ROWS_MAX];
         lens.iter_mut().zip(self.streams.listed()).for_each(|(to, stream)| *to = stream.len());
-        let accepted = self.change.accepted().map(|acc| (acc.ballot, acc.value));
-        Reported { lens, max_ts: self.streams.max_ts(), suspects: self.watch.suspects, accepted }
+        let accepted = self.state.change.accepted().map(|acc| (acc.ballot, acc.value));
+        Reported { lens, max_ts: self.streams.max_ts(), suspects: self.state.failure_detector.suspects, accepted }
     }
 
     /// Handles PREPARE: promises the ballot if it is the highest, and reports. A repeated PREPARE gets a fresh report.
@@ -101,19 +106,19 @@ impl<W: Copy> Core<W> {
             self.defect(from, out);
             return;
         }
-        if got.ballot < self.change.fence() && !self.settings.plant.is(RemovedRule::TakeLowerBallots) {
+        if got.ballot < self.state.change.fence() && !self.settings.plant.is(RemovedRule::TakeLowerBallots) {
             self.refuse_ballot(from, out);
-        } else if got.ballot > self.change.fence() {
+        } else if got.ballot > self.state.change.fence() {
             self.fence_under(now, got.ballot, got.reason);
         } else {
-            self.change.repeat_at(now.local);
+            self.state.change.repeat_at(now.local);
         }
     }
 
     /// Sends REFUSE, because this server has promised a higher ballot.
     pub(crate) fn refuse_ballot(&mut self, to: ServerId, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
-        let refuse = Refuse { epoch, ballot: self.change.fence(), entered: epoch };
+        let refuse = Refuse { epoch, ballot: self.state.change.fence(), entered: epoch };
         self.send(To::One(to), out, |body, _| {
             let fits = refuse.put(body);
             assert!(fits.is_ok(), "a REFUSE must fit a datagram");
@@ -127,11 +132,11 @@ impl<W: Copy> Core<W> {
             self.defect(from, out);
             return;
         }
-        if got.ballot < self.change.fence() {
+        if got.ballot < self.state.change.fence() {
             self.refuse_ballot(from, out);
             return;
         }
-        if got.ballot > self.change.fence() {
+        if got.ballot > self.state.change.fence() {
             self.fence_under(now, got.ballot, Reason::Suspected);
         }
         let accepted = match got.accepted {
@@ -144,30 +149,30 @@ impl<W: Copy> Core<W> {
         let mut lens = [FrameNo::default(); ROWS_MAX];
         lens.iter_mut().zip(got.lens.as_slice()).for_each(|(to, from)| *to = *from);
         let reported = Reported { lens, max_ts: got.max_ts, suspects: got.suspects, accepted };
-        self.change.take_report(from, got.ballot, reported);
+        self.state.change.take_report(from, got.ballot, reported);
     }
 
     /// Sets when this server takes over the change: after two round trips, plus one for each place it is behind the
     /// owner. The timeout doubles on retries and has random jitter, so that two servers do not stay in lockstep.
     fn set_handover(&mut self, now: Now) {
-        let (n, me) = (self.settings.servers, self.settings.me.place());
-        let owner = self.owner(self.change.fence()).map_or(0, ServerId::place);
+        let (n, me) = (self.settings.servers, self.settings.me.index());
+        let owner = self.owner(self.state.change.fence()).map_or(0, ServerId::index);
         let distance = if owner == me { n } else { (me + n - owner) % n };
         let pair = self.pair().get();
         let jitter = self.rng.u64(0..=pair);
-        self.change.set_handover(now.local, Span::new((2 + distance as u64) * pair), Span::new(jitter));
+        self.state.change.set_handover(now.local, Span::new((2 + distance as u64) * pair), Span::new(jitter));
     }
 
     /// Takes over the change at once if a majority suspects the ballot's owner and this server has the next ballot
     /// among the unsuspected servers; otherwise on timeout. Never takes over unless a majority is reachable.
     pub(crate) fn consider_handover(&mut self, now: Now) {
-        if self.change.fence() == 0 || self.change.next().is_some() {
+        if self.state.change.fence() == 0 || self.state.change.next().is_some() {
             return;
         }
-        let me = self.settings.me.place();
-        let owner = self.owner(self.change.fence()).map_or(0, ServerId::place);
+        let me = self.settings.me.index();
+        let owner = self.owner(self.state.change.fence()).map_or(0, ServerId::index);
         let (count, whom) = self.suspected_by(1 << owner);
-        let above = self.change.highest_ballot();
+        let above = self.state.change.highest_ballot();
         let mine = self.ballot_above(above, me);
         if count >= self.majority() && whom & (1 << me) == 0 {
             let others = (0..self.settings.servers).filter(|place| whom & (1 << place) == 0);
@@ -177,11 +182,11 @@ impl<W: Copy> Core<W> {
                 return;
             }
         }
-        if !self.change.times_out(now.local) {
+        if !self.state.change.times_out(now.local) {
             return;
         }
         if self.has_quorum(now) {
-            let reason = self.change.reason();
+            let reason = self.state.change.reason();
             self.fence_under(now, mine, reason);
         } else {
             self.set_handover(now);
@@ -191,9 +196,11 @@ impl<W: Copy> Core<W> {
     /// Sends or repeats the message of the current phase: PREPARE or ACCEPT to the members that have not replied,
     /// ACCEPTED to all, or else a fresh REPORT.
     pub(crate) fn say_again(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        self.change.repeat_at(now.local.plus(self.again()));
-        let (epoch, ballot) = (self.epoch(), self.change.fence());
-        if let Some(acc) = self.change.accepted().filter(|acc| acc.ballot == ballot && self.change.mine() != ballot) {
+        self.state.change.repeat_at(now.local.plus(self.again()));
+        let (epoch, ballot) = (self.epoch(), self.state.change.fence());
+        if let Some(acc) =
+            self.state.change.accepted().filter(|acc| acc.ballot == ballot && self.state.change.mine() != ballot)
+        {
             let message = Accepted { epoch, ballot, digest: acc.digest };
             self.send(To::Others, out, |body, _| {
                 let fits = message.put(body);
@@ -201,15 +208,15 @@ impl<W: Copy> Core<W> {
             });
             return;
         }
-        if self.change.mine() != ballot {
+        if self.state.change.mine() != ballot {
             self.send_report(now, out);
-        } else if self.change.is_proposed() {
+        } else if self.state.change.is_proposed() {
             self.send_accepts(now, out);
-        } else if self.change.value().is_none() {
-            let reason = self.change.reason();
+        } else if self.state.change.value().is_none() {
+            let reason = self.state.change.reason();
             let message = Prepare { epoch, ballot, reason };
             for server in self.others() {
-                if self.change.reports()[server.place()].is_some() {
+                if self.state.change.reports()[server.index()].is_some() {
                     continue;
                 }
                 self.send(To::One(server), out, |body, _| {
@@ -223,12 +230,12 @@ impl<W: Copy> Core<W> {
     /// Every other place.
     pub(crate) fn others(&self) -> impl Iterator<Item = ServerId> + use<W> {
         let me = self.settings.me;
-        (0..self.settings.servers).filter_map(ServerId::from_place).filter(move |server| *server != me)
+        (0..self.settings.servers).filter_map(ServerId::from_index).filter(move |server| *server != me)
     }
 
     /// REPORT to the owner of the ballot promised, and the frames that it has not acknowledged.
     fn send_report(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let (epoch, ballot) = (self.epoch(), self.change.fence());
+        let (epoch, ballot) = (self.epoch(), self.state.change.fence());
         let Some(owner) = self.owner(ballot) else { return };
         let own = self.own_report();
         self.send(To::One(owner), out, |body, core| {
@@ -241,7 +248,7 @@ impl<W: Copy> Core<W> {
             assert!(fits.is_ok(), "a REPORT must fit a datagram");
         });
         for row in self.streams.open_rows() {
-            let acked = self.acks.as_ref().and_then(|acks| acks.of(owner).get(row).copied()).unwrap_or_default();
+            let acked = self.state.acks.as_ref().and_then(|acks| acks.of(owner).get(row).copied()).unwrap_or_default();
             self.send_along(now, owner, row, acked, out);
         }
     }
@@ -256,10 +263,10 @@ impl<W: Copy> Core<W> {
 
     /// ACCEPT to all who have not accepted, and the frames of its bases that their reports lack.
     pub(crate) fn send_accepts(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let Some(&value) = self.change.value() else { return };
-        let (epoch, ballot) = (self.epoch(), self.change.mine());
+        let Some(&value) = self.state.change.value() else { return };
+        let (epoch, ballot) = (self.epoch(), self.state.change.mine());
         for server in self.others() {
-            if self.change.has_voted(server, ballot) {
+            if self.state.change.has_voted(server, ballot) {
                 continue;
             }
             self.send(To::One(server), out, |body, _| {
@@ -268,7 +275,7 @@ impl<W: Copy> Core<W> {
                 let fits = accept.put(body);
                 assert!(fits.is_ok(), "an ACCEPT must fit a datagram");
             });
-            let Some(report) = self.change.reports()[server.place()] else { continue };
+            let Some(report) = self.state.change.reports()[server.index()] else { continue };
             for row in self.streams.open_rows() {
                 let wanted = value.row_of(self.streams[row].id).and_then(|at| value.rows().get(at));
                 if wanted.is_some_and(|wanted| wanted.base > report.lens[row]) {
@@ -280,6 +287,6 @@ impl<W: Copy> Core<W> {
 
     /// The fence is up: nothing is acknowledged in this epoch any more.
     pub(crate) fn is_fenced(&self) -> bool {
-        self.change.fence() != 0 && !self.settings.plant.is(RemovedRule::AcknowledgeFenced)
+        self.state.change.fence() != 0 && !self.settings.plant.is(RemovedRule::AcknowledgeFenced)
     }
 }

@@ -10,7 +10,7 @@
 use super::choose::Wishes;
 use crate::protocol::configuration::Configuration;
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Core, Now};
+use crate::protocol::replica::{Now, Replica};
 use crate::types::{LocalTime, SERVERS_MAX, Span};
 use crate::wire::peer::Reason;
 
@@ -48,12 +48,12 @@ impl Reopening {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Records which streams a newly entered configuration opened and closed.
     pub(crate) fn note_openings(&mut self, now: Now, entered: &Configuration) {
-        self.reopening.wished = None;
+        self.state.reopening.wished = None;
         for row in entered.rows() {
-            let Some(of) = self.reopening.of.get_mut(row.stream.server.place()) else { continue };
+            let Some(of) = self.state.reopening.of.get_mut(row.stream.server.index()) else { continue };
             if !row.open {
                 of.closed = now.local;
             } else if row.stream.opened == entered.epoch && entered.epoch.get() > 0 {
@@ -71,37 +71,37 @@ impl<W: Copy> Core<W> {
     /// requests, or so that another can leave first.
     pub(crate) fn wants_open(&self) -> bool {
         let takes_requests = || !self.draining && !self.steps_aside();
-        let is_useful = || takes_requests() || !self.inflight.is_empty() || !self.is_majority(self.open_places());
+        let is_useful = || takes_requests() || !self.in_flight.is_empty() || !self.is_majority(self.open_places());
         self.streams.own_row().is_none() && self.is_member() && !self.is_catching_up() && is_useful()
     }
 
     /// When `place` may have a stream, if it asks for one.
     fn may_open(&self, place: usize) -> Option<LocalTime> {
-        let asks = if place == self.settings.me.place() {
+        let asks = if place == self.settings.me.index() {
             self.wants_open()
         } else {
-            self.peers[place].news.want_open && self.watch.suspects & (1 << place) == 0
+            self.state.peers[place].news.want_open && self.state.failure_detector.suspects & (1 << place) == 0
         };
         if !asks || self.open_places() & (1 << place) != 0 {
             return None;
         }
-        let of = &self.reopening.of[place];
-        let is_needed = !self.is_majority(self.writers() & !self.watch.lagging & !self.leavers());
+        let of = &self.state.reopening.of[place];
+        let is_needed = !self.is_majority(self.writers() & !self.state.failure_detector.lagging & !self.leavers());
         if is_needed && !self.settings.plant.is(RemovedRule::BackOffAlways) {
             return Some(of.closed);
         }
         // All would wait for the first promise of a server that still has much to pull.
-        (self.watch.lagging & (1 << place) == 0).then(|| of.closed.plus(of.wait))
+        (self.state.failure_detector.lagging & (1 << place) == 0).then(|| of.closed.plus(of.wait))
     }
 
     /// Bit k: place k has an open stream.
     pub(crate) fn open_places(&self) -> u8 {
-        self.configuration.as_ref().map_or(0, Configuration::open_places)
+        self.state.configuration.as_ref().map_or(0, Configuration::open_places)
     }
 
     /// Bit k: place k writes, and is not suspected.
     pub(crate) fn writers(&self) -> u8 {
-        self.open_places() & !self.watch.suspects
+        self.open_places() & !self.state.failure_detector.suspects
     }
 
     /// The openings, departures and admissions that a change proposed now should include.
@@ -118,26 +118,30 @@ impl<W: Copy> Core<W> {
 
     /// How many members would propose before this one. Slow ones come last, because all wait for the proposer.
     fn rank(&self) -> u64 {
-        let (me, writers) = (1 << self.settings.me.place(), self.writers() & !self.aside());
-        let lower = (me - 1) & !self.watch.suspects & !self.reopening.left() & !self.aside();
+        let (me, writers) = (1 << self.settings.me.index(), self.writers() & !self.aside());
+        let lower = (me - 1) & !self.state.failure_detector.suspects & !self.state.reopening.left() & !self.aside();
         let before = if writers & me == 0 { writers | lower } else { writers & lower };
         before.count_ones().into()
     }
 
     /// When this server will propose the requested openings and closings, unless another does first.
     pub(crate) fn reopening_due(&self, now: Now) -> LocalTime {
-        if self.change.fence() != 0 || self.change.next().is_some() || !self.is_member() || self.bound().is_none() {
+        if self.state.change.fence() != 0
+            || self.state.change.next().is_some()
+            || !self.is_member()
+            || self.bound().is_none()
+        {
             return LocalTime::NEVER;
         }
         // Every round asks, and nearly always every place writes and none wants to leave or join.
-        if self.writers() == self.everybody() && self.reopening.left() | self.leavers() | self.aside() == 0 {
+        if self.writers() == self.everybody() && self.state.reopening.left() | self.leavers() | self.aside() == 0 {
             return LocalTime::NEVER;
         }
         let asked = |place| self.may_open(place).or(self.admissible(now, place).map(|(_, at)| at));
         let leaving = (self.drains() != 0).then(LocalTime::default);
         let first = (0..self.settings.servers).filter_map(asked).chain(leaving).min();
         let Some(first) = first else { return LocalTime::NEVER };
-        let since = self.reopening.wished.unwrap_or(now.local).max(first);
+        let since = self.state.reopening.wished.unwrap_or(now.local).max(first);
         since.plus(Span::new(4 * self.rank() * self.pair().get()))
     }
 
@@ -145,14 +149,14 @@ impl<W: Copy> Core<W> {
     pub(crate) fn consider_reopening(&mut self, now: Now) {
         let due = self.reopening_due(now);
         if due == LocalTime::NEVER {
-            self.reopening.wished = None;
+            self.state.reopening.wished = None;
             return;
         }
-        self.reopening.wished.get_or_insert(now.local);
+        self.state.reopening.wished.get_or_insert(now.local);
         let wishes = self.wishes(now);
         let admits = wishes.admit.iter().any(|inc| inc.get() != 0);
         if due <= now.local && (wishes.open != 0 || wishes.drain != 0 || admits) {
-            self.reopening.wished = None;
+            self.state.reopening.wished = None;
             let ballot = self.own_ballot();
             let reason = match wishes.drain {
                 0 if admits => Reason::Admit,

@@ -13,7 +13,7 @@ pub mod quantile;
 pub(crate) mod sampling;
 pub mod timeout;
 use super::log::stream::Stream;
-use super::replica::{Core, Event, Now, Outbox};
+use super::replica::{Event, Now, Outbox, Replica};
 use super::replication::heartbeat::REST_BEATS;
 use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span};
 
@@ -41,7 +41,7 @@ pub struct Waited {
 
 /// The state of the failure detector.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct FailureDetector {
+pub(crate) struct FailureDetector {
     /// Bit k: this server suspects place k.
     pub(super) suspects: u8,
     /// Bit k: it suspects place k, and does not hear it either.
@@ -125,11 +125,11 @@ impl FailureDetector {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Whom this server suspects; bit k: place k.
     #[must_use]
     pub fn suspects(&self) -> u8 {
-        self.watch.suspects
+        self.state.failure_detector.suspects
     }
 
     /// How old news of a peer may be, and still count as recent: twice as long as an idle server may be silent.
@@ -140,20 +140,20 @@ impl<W: Copy> Core<W> {
     /// The peers that do not keep up, as a bit mask: they have not [recently](Self::recently) shown that they hear this
     /// server, or have not acknowledged a frame that arrived before that and is delivered here.
     pub(super) fn lagging(&self, now: LocalTime) -> u8 {
-        let Some(acks) = &self.acks else { return 0 };
+        let Some(acks) = &self.state.acks else { return 0 };
         let recently = self.recently();
         let lags = |peer: &ServerId| {
-            let allowed = self.round_trip(*peer).unwrap_or_default().max(self.grace(peer.place()));
+            let allowed = self.round_trip(*peer).unwrap_or_default().max(self.grace(peer.index()));
             let is_old = |at: LocalTime| now.since(at.plus(allowed)) > recently;
             let lacks = |(stream, acked): (&Stream, &FrameNo)| {
                 acked.next() < stream.head_frame()
                     && stream.store.held(acked.next()).is_none_or(|held| is_old(held.accepted))
             };
-            let has_entered = acks.entered() & (1 << peer.place()) != 0;
+            let has_entered = acks.entered() & (1 << peer.index()) != 0;
             is_old(self.last_heard_by(*peer))
                 || (has_entered && self.streams.open().iter().zip(acks.of(*peer)).any(lacks))
         };
-        self.others().filter(lags).fold(0, |bits, peer| bits | (1 << peer.place()))
+        self.others().filter(lags).fold(0, |bits, peer| bits | (1 << peer.index()))
     }
 
     /// The timeout: D plus the clock error. D is doubled if this server's clock is not trusted.
@@ -166,8 +166,10 @@ impl<W: Copy> Core<W> {
     /// links decide nothing, and their clients must be told so.)
     #[must_use]
     pub fn has_quorum(&self, now: Now) -> bool {
-        let Some(long) = self.watch.quorum_lapse else { return true };
-        let heard = |server: &ServerId| self.peers[server.place()].heard.unwrap_or_default().max(self.watch.since);
+        let Some(long) = self.state.failure_detector.quorum_lapse else { return true };
+        let heard = |server: &ServerId| {
+            self.state.peers[server.index()].heard.unwrap_or_default().max(self.state.failure_detector.since)
+        };
         let of_late = |server: &ServerId| now.local.since(heard(server).min(self.heard_by(*server))) < long;
         self.others().filter(of_late).count() >= self.settings.servers / 2
     }
@@ -177,45 +179,48 @@ impl<W: Copy> Core<W> {
     pub(super) fn set_quorum_lapse(&mut self, round_trip: Span) {
         let distance = 3 * round_trip.max(self.majority_round_trip()).get();
         let varies = |bound: Span| bound.get().saturating_sub(distance).max(self.settings.beat.get());
-        self.watch.quorum_lapse = self.bound().map(|bound| Span::new(varies(bound) * QUORUM_BOUNDS + distance));
+        self.state.failure_detector.quorum_lapse =
+            self.bound().map(|bound| Span::new(varies(bound) * QUORUM_BOUNDS + distance));
     }
 
     /// When a peer last showed that it hears this server; not before the configuration was entered.
     #[must_use]
     pub fn heard_by(&self, server: ServerId) -> LocalTime {
-        self.peers[server.place()].hears.unwrap_or_default().max(self.watch.since)
+        self.state.peers[server.index()].hears.unwrap_or_default().max(self.state.failure_detector.since)
     }
 
     /// When a peer last showed that it hears this server, without allowance for stalls of this process. If it never
     /// did, when the configuration was entered.
     #[must_use]
     pub fn last_heard_by(&self, server: ServerId) -> LocalTime {
-        self.peers[server.place()].hears.unwrap_or(self.watch.since)
+        self.state.peers[server.index()].hears.unwrap_or(self.state.failure_detector.since)
     }
 
     /// Checks all deadlines, and returns the next one.
     pub(super) fn watch(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Some(bound) = self.bound().filter(|_| self.is_member()) else { return LocalTime::NEVER };
-        let slept = self.watch.expected.is_some_and(|at| now.local.since(at).get() * 2 > bound.get());
+        let slept = self.state.failure_detector.expected.is_some_and(|at| now.local.since(at).get() * 2 > bound.get());
         if slept {
-            self.watch.restart(now.local);
-            self.watch.stalls.rotate_left(1);
-            self.watch.stalls[STALLS_EXCUSED - 1] = now.local;
+            self.state.failure_detector.restart(now.local);
+            self.state.failure_detector.stalls.rotate_left(1);
+            self.state.failure_detector.stalls[STALLS_EXCUSED - 1] = now.local;
         }
-        if self.watch.suspects | self.watch.lagging == 0 && now.local < self.watch.check_at {
+        if self.state.failure_detector.suspects | self.state.failure_detector.lagging == 0
+            && now.local < self.state.failure_detector.check_at
+        {
             return self.watch_again_at();
         }
         // This time never moves backwards.
-        self.watch.heard = self.watch.heard.max(now.heard);
-        let heard = self.watch.heard;
-        self.watch.lagging = self.lagging(heard);
-        let Some(configuration) = &self.configuration else { return LocalTime::NEVER };
+        self.state.failure_detector.heard = self.state.failure_detector.heard.max(now.heard);
+        let heard = self.state.failure_detector.heard;
+        self.state.failure_detector.lagging = self.lagging(heard);
+        let Some(configuration) = &self.state.configuration else { return LocalTime::NEVER };
         let vacant = configuration.vacant_places();
-        let kept = self.watch.suspects & !configuration.open_places();
+        let kept = self.state.failure_detector.suspects & !configuration.open_places();
         let (mut suspects, mut next) = (kept | vacant, LocalTime::NEVER);
         let mut silent = suspects;
         for row in self.streams.open_rows().filter(|row| Some(*row) != self.streams.own_row()) {
-            let place = self.streams[row].id.server.place();
+            let place = self.streams[row].id.server.index();
             let Some(bound) = self.unheard_since(place, bound) else {
                 suspects |= 1 << place;
                 silent |= 1 << place;
@@ -228,53 +233,57 @@ impl<W: Copy> Core<W> {
                 silent |= u8::from(silence <= heard) << place;
                 let allowed = self.patience(if silence <= promise { self.silence_bound(bound) } else { bound });
                 let waited = Span::new(now.local.since(due).get() + allowed.get());
-                self.watch.waits[place].get_or_insert(Waited { waited, bound: allowed, silent: silence <= promise });
+                self.state.failure_detector.waits[place].get_or_insert(Waited {
+                    waited,
+                    bound: allowed,
+                    silent: silence <= promise,
+                });
             } else {
                 next = next.min(due);
             }
         }
         // A server without a stream blocks no entry, but admitting a successor depends on whether it is alive.
         let without =
-            self.others().filter(|server| !configuration.open_places() & !vacant & (1 << server.place()) != 0);
+            self.others().filter(|server| !configuration.open_places() & !vacant & (1 << server.index()) != 0);
         for server in without {
-            let due = self.silence_of(server.place(), bound).plus(self.grace(server.place()));
+            let due = self.silence_of(server.index(), bound).plus(self.grace(server.index()));
             if due <= heard {
-                suspects |= 1 << server.place();
-                silent |= 1 << server.place();
+                suspects |= 1 << server.index();
+                silent |= 1 << server.index();
             } else {
                 next = next.min(due);
             }
         }
-        for server in (0..SERVERS_MAX).filter_map(ServerId::from_place) {
-            if suspects & !self.watch.suspects & !vacant & (1 << server.place()) != 0 {
+        for server in (0..SERVERS_MAX).filter_map(ServerId::from_index) {
+            if suspects & !self.state.failure_detector.suspects & !vacant & (1 << server.index()) != 0 {
                 self.counters.suspicions += 1;
-                self.watch.raised[server.place()] = (now.local, bound);
-                out.event(Event::Suspected { server, waited: self.watch.waited_for(server.place()) });
+                self.state.failure_detector.raised[server.index()] = (now.local, bound);
+                out.event(Event::Suspected { server, waited: self.state.failure_detector.waited_for(server.index()) });
             }
         }
-        (self.watch.suspects, self.watch.silent) = (suspects, silent);
+        (self.state.failure_detector.suspects, self.state.failure_detector.silent) = (suspects, silent);
         // An entry accepted later cannot time out before D from now.
-        self.watch.silent_at = next;
-        self.watch.check_at = next.min(now.local.plus(self.patience(bound)));
+        self.state.failure_detector.silent_at = next;
+        self.state.failure_detector.check_at = next.min(now.local.plus(self.patience(bound)));
         self.watch_again_at()
     }
 
     /// When to check the deadlines again. While no entry waits, only silence can time out, so an idle server is not
     /// woken for entries that may never arrive.
     fn watch_again_at(&self) -> LocalTime {
-        let waits = self.streams.has_undelivered() && !self.quiet.is_on();
-        if waits { self.watch.check_at } else { self.watch.silent_at }
+        let waits = self.streams.has_undelivered() && !self.delayed_acks.is_on();
+        if waits { self.state.failure_detector.check_at } else { self.state.failure_detector.silent_at }
     }
 
     /// The D that applies to a place; `None` if it is suspected and has not been heard since. Only a message ends a
     /// suspicion, not a grown D or a stall of this process. Otherwise a change that is already running would find no
     /// stream to close, and all servers would wait for D again.
     fn unheard_since(&self, place: usize, bound: Span) -> Option<Span> {
-        if self.watch.suspects & (1 << place) == 0 {
+        if self.state.failure_detector.suspects & (1 << place) == 0 {
             return Some(bound);
         }
-        let (raised, under) = self.watch.raised[place];
-        let heard = self.peers.get(place).and_then(|peer| peer.heard).unwrap_or_default();
+        let (raised, under) = self.state.failure_detector.raised[place];
+        let heard = self.state.peers.get(place).and_then(|peer| peer.heard).unwrap_or_default();
         (heard > raised).then(|| bound.min(under))
     }
 
@@ -285,8 +294,12 @@ impl<W: Copy> Core<W> {
 
     /// When the silence of a place has lasted too long.
     fn silence_of(&self, place: usize, bound: Span) -> LocalTime {
-        let heard = self.peers.get(place).and_then(|peer| peer.heard).unwrap_or_default();
-        let from = if heard < self.watch.stalls[0] { self.watch.stalls[0] } else { heard.max(self.watch.since) };
+        let heard = self.state.peers.get(place).and_then(|peer| peer.heard).unwrap_or_default();
+        let from = if heard < self.state.failure_detector.stalls[0] {
+            self.state.failure_detector.stalls[0]
+        } else {
+            heard.max(self.state.failure_detector.since)
+        };
         from.plus(self.patience(self.silence_bound(bound)))
     }
 
@@ -294,7 +307,7 @@ impl<W: Copy> Core<W> {
     /// second crash must not hide behind the first.
     fn promise_due(&self, now: Now, row: usize, bound: Span) -> LocalTime {
         // A server that is far behind cannot take promises, which is nobody else's fault.
-        if self.quiet.is_on() || self.is_catching_up() {
+        if self.delayed_acks.is_on() || self.is_catching_up() {
             return LocalTime::NEVER;
         }
         let promise = self.streams[row].promise();
@@ -307,8 +320,8 @@ impl<W: Copy> Core<W> {
                 if self.clock_is_trusted() { self.settings.max_ahead.get() + self.settings.eps.get() } else { 0 };
             let ahead = accepted.plus(Span::new(most));
             let shown = now.local.plus(ts.since(now.clock)).get().saturating_sub(now.clock.since(ts).get());
-            let begins = accepted.max(LocalTime::new(shown).min(ahead)).max(self.watch.since);
-            due = due.min(begins.max(self.quiet.waits_from()).plus(self.patience(bound)));
+            let begins = accepted.max(LocalTime::new(shown).min(ahead)).max(self.state.failure_detector.since);
+            due = due.min(begins.max(self.delayed_acks.waits_from()).plus(self.patience(bound)));
         }
         due
     }
@@ -316,8 +329,12 @@ impl<W: Copy> Core<W> {
     /// How many members are known to suspect the place `bit`, and the union of their suspects.
     pub(super) fn suspected_by(&self, bit: u8) -> (usize, u8) {
         let (mut count, mut whom) = (0, 0);
-        for (place, peer) in self.peers.iter().enumerate().take(self.settings.servers) {
-            let bits = if place == self.settings.me.place() { self.watch.suspects } else { peer.news.suspects };
+        for (place, peer) in self.state.peers.iter().enumerate().take(self.settings.servers) {
+            let bits = if place == self.settings.me.index() {
+                self.state.failure_detector.suspects
+            } else {
+                peer.news.suspects
+            };
             if bits & bit != 0 {
                 count += 1;
                 whom |= bits;

@@ -6,7 +6,7 @@
 //! longer.
 //! **Not sampled.** A datagram that is not the newest from its process: it was replayed or overtaken. Unread time above
 //! the maximum D: the process was stalled, the others continued without it, and no D could have covered that. Any
-//! datagram while either clock is untrusted, because the caller says so ([`Core::set_clock`]), it stepped ([`Steady`]),
+//! datagram while either clock is untrusted, because the caller says so ([`Replica::set_clock`]), it stepped ([`Steady`]),
 //! or its owner says so. A link's statistics restart when trust returns.
 //! **Cost**: a few divisions and one counter per datagram. Every 100 ms a server computes the sketches of its links and
 //! the worst pair of them. That takes 30 us with three servers and 130 us with seven, on a 2.6 GHz virtual processor.
@@ -19,7 +19,7 @@ use super::quantile::SAMPLES_MIN;
 use super::timeout::{Bound, BoundTerms, Hops, PUBLISH_EVERY};
 use crate::protocol::configuration::Configuration;
 use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::{Core, Now, Outbox, Sender, Settings, To};
+use crate::protocol::replica::{Now, Outbox, Replica, Sender, Settings, To};
 use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::FrameView;
@@ -202,7 +202,7 @@ impl Measure {
     /// On entering a configuration, resets the link statistics of every place that has a new incarnation.
     pub(crate) fn enter(&mut self, entered: &Configuration) {
         for (place, of) in self.of.iter_mut().enumerate().take(entered.servers()) {
-            let Some(server) = ServerId::from_place(place) else { continue };
+            let Some(server) = ServerId::from_index(place) else { continue };
             let standing = entered.incarnation(server).unwrap_or_default();
             if *of != standing {
                 *of = standing;
@@ -231,14 +231,14 @@ pub(crate) struct Timing {
     is_quiet: bool,
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// D: the time within which all but one in ten thousand promises arrive. `None` if servers are never suspected.
     #[must_use]
     pub fn bound(&self) -> Option<Span> {
         let bound = match self.settings.insurance {
             Insurance::Off => None,
             Insurance::Fixed(bound) => Some(bound),
-            Insurance::Measured => Some(self.measure.parts.d),
+            Insurance::Measured => Some(self.delays.parts.d),
         };
         bound.filter(|_| self.settings.servers > 1)
     }
@@ -246,18 +246,18 @@ impl<W: Copy> Core<W> {
     /// The latest computed D and its terms, whether or not it is used as the timeout.
     #[must_use]
     pub fn bound_parts(&self) -> BoundTerms {
-        self.measure.parts
+        self.delays.parts
     }
 
     /// Whether D is as long as it may be.
     pub(crate) fn is_at_ceiling(&self) -> bool {
-        self.measure.parts.d >= self.measure.bound.ceiling()
+        self.delays.parts.d >= self.delays.bound.ceiling()
     }
 
     /// This server's own worst delay, in ns, as its headers state it; 0: unknown.
     #[must_use]
     pub fn own_delay(&self) -> u32 {
-        self.measure.bound.own_d()
+        self.delays.bound.own_d()
     }
 
     /// By how much clocks may differ: counted once, on top of D.
@@ -269,35 +269,35 @@ impl<W: Copy> Core<W> {
     /// Sets what is done about silent servers.
     pub fn set_insurance(&mut self, insurance: Insurance) {
         self.settings.insurance = insurance;
-        self.set_quorum_lapse(self.measure.bound.round_trip());
+        self.set_quorum_lapse(self.delays.bound.round_trip());
     }
 
     /// Sets whether cluster time is trusted here, and its maximum difference from a peer's. While it is untrusted,
     /// timeouts use the local clock alone and are doubled.
     pub fn set_clock(&mut self, trusted: bool, eps: Span) {
-        if trusted && !self.measure.trusted {
-            self.measure.bound.restart();
+        if trusted && !self.delays.trusted {
+            self.delays.bound.restart();
         }
-        self.measure.trusted = trusted;
+        self.delays.trusted = trusted;
         self.settings.eps = eps;
     }
 
     /// Whether the caller trusts cluster time here.
     pub(crate) fn clock_is_trusted(&self) -> bool {
-        self.measure.trusted
+        self.delays.trusted
     }
 
     /// Whether the caller trusts the cluster clock, and the clock has not stepped recently.
     pub(crate) fn trusts_clock(&self, now: Now) -> bool {
-        self.measure.trusted && self.measure.steady.is_trusted(now.local)
+        self.delays.trusted && self.delays.steady.is_trusted(now.local)
     }
 
     /// Checks whether the cluster clock has stepped. Returns whether this reading can be trusted.
     pub(crate) fn look_at_clock(&mut self, now: Now) -> bool {
-        let look = self.measure.steady.look(now);
+        let look = self.delays.steady.look(now);
         if look == Look::Stepped {
             self.counters.clock_steps += 1;
-            self.measure.bound.restart();
+            self.delays.bound.restart();
             self.update_bound(now);
         }
         look == Look::Fits && self.trusts_clock(now)
@@ -305,17 +305,17 @@ impl<W: Copy> Core<W> {
 
     /// Samples the delay of a member's datagram. Its header must be the newest from that member so far.
     pub(crate) fn sample(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) {
-        let me = self.settings.me.place();
+        let me = self.settings.me.index();
         let trusted = self.look_at_clock(now);
-        let is_news = || self.measure.parts.hops.is_none() || header.d_ns != self.measure.bound.stated(from);
+        let is_news = || self.delays.parts.hops.is_none() || header.d_ns != self.delays.bound.stated(from);
         if self.own_delay() == 0 && header.d_ns > 0 && is_news() {
-            self.measure.is_hinted = true;
-            self.chores.call();
+            self.delays.is_hinted = true;
+            self.fast_turn.call();
         }
-        let Measure { bound, distrusted, etas, away, .. } = &mut *self.measure;
-        let bit = 1 << from.place();
+        let Measure { bound, distrusted, etas, away, .. } = &mut *self.delays;
+        let bit = 1 << from.index();
         bound.take_stated(from, header.d_ns);
-        etas[from.place()] = Span::new(u64::from(header.eta_ns));
+        etas[from.index()] = Span::new(u64::from(header.eta_ns));
         if header.flags.clock_ok {
             *distrusted &= !bit;
         } else if *distrusted & bit == 0 {
@@ -346,16 +346,16 @@ impl<W: Copy> Core<W> {
     /// all frames it covers, so each one counts. Skips a peer that was suspected or has no stream: it was absent, not
     /// slow, and a flapping server would otherwise lengthen the timeouts of all (S35).
     pub(crate) fn note_acknowledged(&mut self, now: Now, from: ServerId, held: &[FrameNo]) {
-        let (Some(own), Some(acks)) = (self.streams.own_row(), &self.acks) else { return };
+        let (Some(own), Some(acks)) = (self.streams.own_row(), &self.state.acks) else { return };
         let before = acks.of(from).get(own).copied().unwrap_or_default();
         let through = held.get(own).copied().unwrap_or_default();
-        let Some(delays) = self.measure.acknowledged.get_mut(from.place()) else { return };
-        let open = self.configuration.as_ref().map_or(0, Configuration::open_places);
-        if open & (1 << from.place()) == 0 {
+        let Some(delays) = self.delays.acknowledged.get_mut(from.index()) else { return };
+        let open = self.state.configuration.as_ref().map_or(0, Configuration::open_places);
+        if open & (1 << from.index()) == 0 {
             return;
         }
         // Frames stamped before the configuration was entered could not be acknowledged in it until then.
-        let since = self.watch.since().max(self.peers[from.place()].back);
+        let since = self.state.failure_detector.since().max(self.state.peers[from.index()].back);
         let mut s = before.max(FrameNo::new(through.get().saturating_sub(ACKNOWLEDGED_MAX))).next();
         while s <= through {
             let stamped = self.streams[own].store.held(s).map(|held| held.accepted);
@@ -368,7 +368,7 @@ impl<W: Copy> Core<W> {
 
     /// The 99th percentile of a peer's acknowledgement delay, if there are enough samples.
     pub(crate) fn acknowledged_in(&self, server: ServerId) -> Option<Span> {
-        self.measure.waits.get(server.place()).copied().flatten()
+        self.delays.waits.get(server.index()).copied().flatten()
     }
 
     /// Handles SKETCH.
@@ -377,26 +377,26 @@ impl<W: Copy> Core<W> {
             return;
         }
         let samples = u64::from(got.samples);
-        if self.measure.bound.take_sketch(from.server, got.link, samples, &got.points, now.local).is_err() {
+        if self.delays.bound.take_sketch(from.server, got.link, samples, &got.points, now.local).is_err() {
             self.counters.messages_refused += 1;
         }
     }
 
     pub(crate) fn update_bound(&mut self, now: Now) {
-        let counted = self.configuration.as_ref().map_or(0, Configuration::open_places);
-        let others = self.measure.etas.iter().enumerate().filter(|(place, _)| counted & (1 << place) != 0);
+        let counted = self.state.configuration.as_ref().map_or(0, Configuration::open_places);
+        let others = self.delays.etas.iter().enumerate().filter(|(place, _)| counted & (1 << place) != 0);
         let eta = others.map(|(_, eta)| *eta).max().unwrap_or_default().max(self.eta());
         // Entries also wait for links between other servers. No measured eta is a beat longer than two round trips.
         let theirs =
             if self.settings.delays.eta.is_some() { 0 } else { eta.get().saturating_sub(self.settings.beat.get()) };
         let round_trip = self.ordering_round_trip(now.local).max(Span::new(theirs / 2));
-        self.measure.bound.set_round_trip(round_trip);
-        let parts = self.measure.bound.parts(counted, eta, now.local);
-        if parts.d < self.measure.parts.d {
-            self.watch.look_again();
-            self.chores.call();
+        self.delays.bound.set_round_trip(round_trip);
+        let parts = self.delays.bound.parts(counted, eta, now.local);
+        if parts.d < self.delays.parts.d {
+            self.state.failure_detector.look_again();
+            self.fast_turn.call();
         }
-        self.measure.parts = parts;
+        self.delays.parts = parts;
         self.set_quorum_lapse(round_trip);
         self.flow.set_round_trip(now.local, round_trip);
     }
@@ -408,14 +408,14 @@ impl<W: Copy> Core<W> {
         }
         self.look_at_clock(now);
         // Until D is known it is the ceiling, and with three servers a crash would pause the order for that long.
-        if core::mem::take(&mut self.measure.is_hinted) {
+        if core::mem::take(&mut self.delays.is_hinted) {
             self.update_bound(now);
         }
-        if now.local < self.measure.bound.due() {
-            return self.measure.bound.due();
+        if now.local < self.delays.bound.due() {
+            return self.delays.bound.due();
         }
-        self.measure.bound.refresh(now.local);
-        let Measure { acknowledged, waits, .. } = &mut *self.measure;
+        self.delays.bound.refresh(now.local);
+        let Measure { acknowledged, waits, .. } = &mut *self.delays;
         for (wait, delays) in waits.iter_mut().zip(acknowledged) {
             let samples = delays.samples();
             let [late] = delays.exceeded_by(&[samples / 100]);
@@ -432,13 +432,13 @@ impl<W: Copy> Core<W> {
     fn tell_sketches(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let mut header = self.header(now);
         let room = self.settings.body_max.saturating_sub(header.len() + HEAD_LEN) / (Sketch::LEN + HEAD_LEN);
-        let told = self.measure.bound.sketches().count();
+        let told = self.delays.bound.sketches().count();
         for first in (0..told).step_by(room.max(1)) {
             // Each datagram needs its own `sent`, because receivers ignore one that is not newer than the last.
             header = if first == 0 { header } else { self.header(now) };
             self.send(To::Others, out, |body, core| {
                 let mut fits = header.put(body);
-                for (link, samples, points) in core.measure.bound.sketches().skip(first).take(room) {
+                for (link, samples, points) in core.delays.bound.sketches().skip(first).take(room) {
                     let samples = u32::try_from(samples).unwrap_or(u32::MAX);
                     fits = fits.and_then(|()| Sketch { link, samples, points: *points }.put(body));
                 }
@@ -453,26 +453,26 @@ impl<W: Copy> Core<W> {
     /// Updates the Case 2 counter once per round, before delivery. The paper's rule is in force at any member that
     /// trusts its clock and knows D, in every insurance mode.
     pub(crate) fn set_rule(&mut self, now: Now) {
-        self.measure.end_round();
-        let known = self.measure.parts.hops.is_some() || matches!(self.settings.insurance, Insurance::Fixed(_));
+        self.delays.end_round();
+        let known = self.delays.parts.hops.is_some() || matches!(self.settings.insurance, Insurance::Fixed(_));
         let usable = known && self.settings.servers > 1 && self.is_member() && self.trusts_clock(now);
-        let ruling = usable.then(|| self.bound().unwrap_or(self.measure.parts.d));
-        if ruling != self.measure.ruling {
-            self.measure.ruling = ruling;
+        let ruling = usable.then(|| self.bound().unwrap_or(self.delays.parts.d));
+        if ruling != self.delays.ruling {
+            self.delays.ruling = ruling;
             let patience = ruling.map(|bound| Span::new(bound.get().saturating_add(self.settings.eps.get())));
-            self.measure.case2.set(now.local, patience);
+            self.delays.case2.set(now.local, patience);
         }
     }
 
     /// Works out what the entries of one frame share, if they are delivered now.
     pub(crate) fn timing(&self, now: Now, came: FrameArrival, is_own: bool) -> Timing {
-        let bound = self.bound().unwrap_or(self.measure.parts.d);
+        let bound = self.bound().unwrap_or(self.delays.parts.d);
         Timing {
             came,
             patience: bound.get().saturating_add(self.settings.eps.get()),
             here: now.local.since(came.at).get(),
             clock: if self.trusts_clock(now) { now.clock } else { Timestamp::default() },
-            is_quiet: !is_own && self.quiet.covers(came.at),
+            is_quiet: !is_own && self.delayed_acks.covers(came.at),
         }
     }
 
@@ -486,18 +486,18 @@ impl<W: Copy> Core<W> {
         let mut took = Span::new(here.max(there));
         if timing.is_quiet {
             // R-QUIET: it has waited on purpose, which says nothing about load or D.
-            took = took.min(self.quiet.waited(now.local));
+            took = took.min(self.delayed_acks.waited(now.local));
         } else {
             self.flow.delivered(now.local, took, count);
-            self.slowness.note_delivered(took);
+            self.slow_servers.note_delivered(took);
         }
         let count = u64::from(count);
         self.counters.completions += count;
         self.counters.over_d += count * u64::from(took.get() > patience);
-        self.counters.judged += count * u64::from(self.measure.case2.is_in_force());
-        if self.measure.case2.is_late(Span::new(there)) {
+        self.counters.judged += count * u64::from(self.delays.case2.is_in_force());
+        if self.delays.case2.is_late(Span::new(there)) {
             let shown = LocalTime::new(now.local.get().saturating_sub(there));
-            if let Some(miss) = self.measure.case2.delivered(shown, timing.came) {
+            if let Some(miss) = self.delays.case2.delivered(shown, timing.came) {
                 self.counters.case2[miss.cause as usize] += count;
                 self.counters.case2_late_ns = self.counters.case2_late_ns.max(miss.late.get());
             }

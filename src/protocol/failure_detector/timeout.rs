@@ -181,7 +181,7 @@ impl Bound {
             return;
         }
         let delay = round_trip.map_or(delay, |most| delay.min(most));
-        if let Some(link) = self.links.get_mut(from.place()) {
+        if let Some(link) = self.links.get_mut(from.index()) {
             link.record(delay, now);
         }
     }
@@ -197,7 +197,7 @@ impl Bound {
 
     /// Discards the measurements of all links to and from a server that has restarted or whose clock was stepped.
     pub fn restart_link(&mut self, server: ServerId) {
-        let place = server.place();
+        let place = server.index();
         if let Some(link) = self.links.get_mut(place) {
             link.restart();
         }
@@ -217,7 +217,7 @@ impl Bound {
 
     /// `from` states d in a header, in ns; 0: unknown.
     pub fn take_stated(&mut self, from: ServerId, d: u32) {
-        if let Some(stated) = self.stated.get_mut(from.place()) {
+        if let Some(stated) = self.stated.get_mut(from.index()) {
             *stated = d;
         }
     }
@@ -225,7 +225,7 @@ impl Bound {
     /// The d that `server` last stated.
     #[must_use]
     pub fn stated(&self, server: ServerId) -> u32 {
-        self.stated[server.place()]
+        self.stated[server.index()]
     }
 
     /// Stores the sketch that `from` published for its incoming link from `link`.
@@ -240,7 +240,7 @@ impl Bound {
         points: &Points,
         now: LocalTime,
     ) -> Result<(), SketchRefused> {
-        if from == self.me || from == link || from.place().max(link.place()) >= self.servers {
+        if from == self.me || from == link || from.index().max(link.index()) >= self.servers {
             return Err(SketchRefused::NoSuchLink);
         }
         if samples < SAMPLES_MIN {
@@ -249,7 +249,7 @@ impl Bound {
         if !points.is_sorted() {
             return Err(SketchRefused::NotRising);
         }
-        self.told[from.place()][link.place()] = Some(PeerSketch { points: *points, at: now });
+        self.told[from.index()][link.index()] = Some(PeerSketch { points: *points, at: now });
         Ok(())
     }
 
@@ -275,7 +275,7 @@ impl Bound {
             .iter()
             .zip(&self.links)
             .enumerate()
-            .filter_map(|(place, (mine, link))| Some((ServerId::from_place(place)?, link.samples(), mine.as_ref()?)))
+            .filter_map(|(place, (mine, link))| Some((ServerId::from_index(place)?, link.samples(), mine.as_ref()?)))
     }
 
     /// This server's d for its headers, in ns: the configured quantile (99.99 % by default) of its worst link; 0 if
@@ -294,7 +294,7 @@ impl Bound {
     pub fn parts(&self, counted: u8, eta: Span, now: LocalTime) -> BoundTerms {
         let (Limits { floor, omega, .. }, ceil) = (self.limits, self.ceiling());
         let put_off = self.limits.put_off(self.servers);
-        let counts = |place: usize| place != self.me.place() && counted & (1 << place) != 0;
+        let counts = |place: usize| place != self.me.index() && counted & (1 << place) != 0;
         let others = || (0..self.servers).filter(|place| counts(*place));
         let mut hops: Option<Span> = None;
         for relay in others() {
@@ -338,7 +338,7 @@ mod tests {
     use super::*;
 
     fn server(place: usize) -> ServerId {
-        ServerId::from_place(place).unwrap()
+        ServerId::from_index(place).unwrap()
     }
 
     fn at(ms: u64) -> LocalTime {

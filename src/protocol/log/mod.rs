@@ -19,7 +19,7 @@ use self::stream::{Acceptance, Stream, is_possible};
 use super::configuration::{Configuration, Row};
 use super::failure_detector::deadline_misses::FrameArrival;
 use super::replica::Settings;
-use super::replica::mutations::{Plant, RemovedRule};
+use super::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
 use crate::wire::Few;
 use crate::wire::builder::FrameBuilder;
@@ -46,7 +46,7 @@ pub(crate) struct Streams {
     released: Timestamp,
     max_ts: Timestamp,
     merged: (Timestamp, ServerId),
-    plant: Plant,
+    plant: Mutation,
 }
 
 impl Streams {

@@ -10,7 +10,7 @@
 //! **Budget**: 450 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
 use super::frame_ring::{Held, Store};
 use crate::protocol::failure_detector::deadline_misses::FrameArrival;
-use crate::protocol::replica::mutations::{Plant, RemovedRule};
+use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
 use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
 use crate::wire::snapshot::StreamRow;
@@ -137,13 +137,13 @@ pub struct Stream {
     pub(crate) early: Early,
     /// The largest known frame size. Other servers may be configured for longer frames than this one.
     longest: usize,
-    plant: Plant,
+    plant: Mutation,
 }
 
 impl Stream {
     /// An empty stream whose time stamps will be above `ts0`, with `bytes` of room for frames of at most `frame_max`.
     #[must_use]
-    pub fn new(id: StreamId, ts0: Timestamp, bytes: usize, frame_max: usize, plant: Plant) -> Self {
+    pub fn new(id: StreamId, ts0: Timestamp, bytes: usize, frame_max: usize, plant: Mutation) -> Self {
         Self {
             id,
             store: Store::new(bytes),
@@ -252,7 +252,7 @@ impl Stream {
         if missing != Some(s) {
             return 0;
         }
-        let (known, place) = (self.gone_from(s), 1 << server.place());
+        let (known, place) = (self.gone_from(s), 1 << server.index());
         self.gone = (s, known | place);
         if let Pulling::Asked { due, tries, .. } = &mut self.gap.pulling
             && known & place == 0
@@ -755,7 +755,7 @@ mod tests {
 
     #[test]
     fn what_became_known_of_late_is_not_pulled_while_it_may_be_on_its_way() {
-        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Plant::NONE);
+        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Mutation::NONE);
         let at = |us| LocalTime::new(0).plus(Span::micros(us));
         let known = |stream: &mut Stream, s, us| stream.note_known(FrameNo::new(s), at(us), OMEGA);
         known(&mut stream, 1, 0);
@@ -777,7 +777,7 @@ mod tests {
     /// A pull is repeated after the measured reply time, with backoff, and not while the reply is arriving.
     #[test]
     fn a_pull_is_not_repeated_while_its_answer_comes() {
-        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Plant::NONE);
+        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Mutation::NONE);
         let at = |us| LocalTime::new(0).plus(Span::micros(us));
         stream.note_known(FrameNo::new(9), at(0), OMEGA);
         stream.pulled(FrameNo::new(9), at(100), OMEGA);
@@ -802,9 +802,9 @@ mod tests {
     /// the only holder among seven servers took seconds.
     #[test]
     fn after_a_gone_the_next_holder_is_asked_at_once() {
-        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Plant::NONE);
+        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Mutation::NONE);
         let at = |us| LocalTime::new(0).plus(Span::micros(us));
-        let (one, server) = (FrameNo::new(1), |place| ServerId::from_place(place).unwrap());
+        let (one, server) = (FrameNo::new(1), |place| ServerId::from_index(place).unwrap());
         stream.note_known(one, at(0), OMEGA);
         stream.pulled(one, at(100), OMEGA);
         let silent = stream.pull_due().unwrap();
@@ -823,7 +823,7 @@ mod tests {
     /// A claimed stream length is capped at what a store could hold.
     #[test]
     fn an_impossible_length_is_neither_pulled_for_ever_nor_hides_a_true_promise() {
-        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Plant::NONE);
+        let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Mutation::NONE);
         let now = LocalTime::new(0);
         stream.take_promise(FrameNo::new(u64::MAX), Timestamp::new(90), now, OMEGA);
         stream.take_promise(FrameNo::new(1), Timestamp::new(70), now, OMEGA);

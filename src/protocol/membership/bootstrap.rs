@@ -12,7 +12,7 @@
 //! **Limits**: one HELLO every [`ASK_EVERY`]. **Not here**: joining a running instance.
 use crate::protocol::configuration::Configuration;
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Core, Event, Now, Outbox, Sender, To};
+use crate::protocol::replica::{Event, Now, Outbox, Replica, Sender, To};
 use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 use crate::wire::config::ConfigBody;
 use crate::wire::peer::{Exists, Hello, PeerMessage, Pledge, messages};
@@ -31,27 +31,27 @@ pub struct Genesis {
     not_named: Option<Instance>,
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// The place that forms an instance: the lowest that is not left out.
     fn coordinator(&self) -> usize {
         let counts = |server: &ServerId| !self.left_out(*server);
-        (0..self.settings.servers).filter_map(ServerId::from_place).find(counts).map_or(0, ServerId::place)
+        (0..self.settings.servers).filter_map(ServerId::from_index).find(counts).map_or(0, ServerId::index)
     }
 
     fn coordinates(&self) -> bool {
-        self.settings.me.place() == self.coordinator()
+        self.settings.me.index() == self.coordinator()
     }
 
     /// Which peers have not pledged yet (at the coordinator), or not been heard (elsewhere); for the log.
     pub fn awaited(&self) -> impl Iterator<Item = ServerId> + '_ {
-        (0..self.settings.servers).filter_map(ServerId::from_place).filter(|server| {
-            let place = server.place();
+        (0..self.settings.servers).filter_map(ServerId::from_index).filter(|server| {
+            let place = server.index();
             *server != self.settings.me
                 && !self.left_out(*server)
                 && if self.coordinates() {
-                    self.genesis.pledges[place].is_none()
+                    self.state.bootstrap.pledges[place].is_none()
                 } else {
-                    place == self.coordinator() && self.genesis.pledged.is_none()
+                    place == self.coordinator() && self.state.bootstrap.pledged.is_none()
                 }
         })
     }
@@ -59,12 +59,12 @@ impl<W: Copy> Core<W> {
     /// The running instance in which this process has no place yet, if a member has reported one.
     #[must_use]
     pub fn not_named(&self) -> Option<Instance> {
-        self.genesis.not_named.filter(|_| !self.is_member())
+        self.state.bootstrap.not_named.filter(|_| !self.is_member())
     }
 
     /// A peer has just begun to listen (R-FRESH). A process without a configuration says HELLO again at once.
     pub fn greet_again(&mut self) {
-        self.genesis.ask_due = LocalTime::default();
+        self.state.bootstrap.ask_due = LocalTime::default();
     }
 
     /// A round without a configuration.
@@ -77,41 +77,41 @@ impl<W: Copy> Core<W> {
         if self.remembered() == Instance::NONE && self.coordinates() {
             // A pledge that was not repeated recently may have been abandoned.
             let stale = |at: LocalTime| now.local.since(at).get() * 2 > PLEDGE_TTL.get();
-            for pledge in &mut self.genesis.pledges {
+            for pledge in &mut self.state.bootstrap.pledges {
                 *pledge = pledge.filter(|(_, at)| !stale(*at));
             }
             self.form(now, out);
-        } else if let Some((_, renewed)) = self.genesis.pledged
+        } else if let Some((_, renewed)) = self.state.bootstrap.pledged
             && now.local.since(renewed) >= PLEDGE_TTL
         {
             self.incarnation = Incarnation::new(self.rng.u64(1..));
-            self.genesis.pledged = None;
+            self.state.bootstrap.pledged = None;
         }
-        if self.configuration.is_some() {
+        if self.state.configuration.is_some() {
             return self.begin_turn(now, false, out);
         }
-        if now.local >= self.genesis.ask_due {
-            self.genesis.ask_due = now.local.plus(ASK_EVERY);
+        if now.local >= self.state.bootstrap.ask_due {
+            self.state.bootstrap.ask_due = now.local.plus(ASK_EVERY);
             let hello = Hello { inc: self.incarnation, terms: self.settings.terms };
             self.send(To::Others, out, |body, _| {
                 let fits = hello.put(body);
                 assert!(fits.is_ok(), "a HELLO must fit a datagram");
             });
         }
-        self.genesis.ask_due
+        self.state.bootstrap.ask_due
     }
 
     /// Once all other servers have pledged, forms `C_0` with a random instance and an open stream for each incarnation.
     fn form(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let mut incarnations = [Incarnation::default(); SERVERS_MAX];
         for (place, incarnation) in incarnations.iter_mut().enumerate().take(self.settings.servers) {
-            let Some(server) = ServerId::from_place(place).filter(|server| !self.left_out(*server)) else { continue };
+            let Some(server) = ServerId::from_index(place).filter(|server| !self.left_out(*server)) else { continue };
             *incarnation = if server == self.settings.me {
                 self.incarnation
-            } else if let Some((pledged, _)) = self.genesis.pledges[place] {
+            } else if let Some((pledged, _)) = self.state.bootstrap.pledges[place] {
                 pledged
             } else if self.settings.plant.is(RemovedRule::FormByMajority)
-                && self.genesis.pledges.iter().flatten().count() + 1 >= self.majority()
+                && self.state.bootstrap.pledges.iter().flatten().count() + 1 >= self.majority()
             {
                 continue;
             } else {
@@ -131,16 +131,16 @@ impl<W: Copy> Core<W> {
 
     /// Enters a first configuration that names this process.
     fn enter_first(&mut self, now: Now, configuration: Configuration, out: &mut impl Outbox<W>) {
-        assert!(self.configuration.is_none(), "a first configuration is entered once");
+        assert!(self.state.configuration.is_none(), "a first configuration is entered once");
         assert_eq!(
             configuration.incarnation(self.settings.me),
             Some(self.incarnation),
             "only a configuration that names this process may be entered"
         );
-        self.genesis = Genesis::default();
+        self.state.bootstrap = Genesis::default();
         // A late EXISTS may have begun a search for a snapshot, and nothing is delivered during one.
-        self.join.seek = None;
-        self.broadcast.restart_beat(now.local);
+        self.state.receiving = None;
+        self.state.heartbeat.restart_beat(now.local);
         let placed = self.install(now, configuration, out);
         assert!(placed, "a first configuration finds all streams unused");
     }
@@ -166,7 +166,7 @@ impl<W: Copy> Core<W> {
                 PeerMessage::Challenge(challenge) => self.challenged(now, from.server, challenge),
                 PeerMessage::Snap(snap) => {
                     self.snapshot_came(now, from, &snap, out);
-                    if self.configuration.is_some() {
+                    if self.state.configuration.is_some() {
                         return;
                     }
                 }
@@ -202,11 +202,11 @@ impl<W: Copy> Core<W> {
         if self.terms_differ(now, from, &hello.terms, out) {
             return;
         }
-        if self.configuration.is_some() {
+        if self.state.configuration.is_some() {
             self.tell_configuration(from, out);
             return;
         }
-        let forms = from.instance == Instance::NONE && from.server.place() == self.coordinator();
+        let forms = from.instance == Instance::NONE && from.server.index() == self.coordinator();
         if !forms || self.remembered() != Instance::NONE {
             return;
         }
@@ -215,13 +215,13 @@ impl<W: Copy> Core<W> {
             return;
         }
         if self.settings.plant.is(RemovedRule::PledgeToAnyone) {
-            self.genesis.pledged = None;
+            self.state.bootstrap.pledged = None;
         }
-        let (pledged, _) = *self.genesis.pledged.get_or_insert((hello.inc, now.local));
+        let (pledged, _) = *self.state.bootstrap.pledged.get_or_insert((hello.inc, now.local));
         if pledged != hello.inc {
             return;
         }
-        self.genesis.pledged = Some((pledged, now.local));
+        self.state.bootstrap.pledged = Some((pledged, now.local));
         let pledge = Pledge { inc: self.incarnation, to: pledged, terms: self.settings.terms };
         self.send(To::One(from.server), out, |body, _| {
             let fits = pledge.put(body);
@@ -234,10 +234,10 @@ impl<W: Copy> Core<W> {
             return;
         }
         let mine = self.coordinates() && pledge.to == self.incarnation && pledge.inc == from.incarnation;
-        if self.configuration.is_some() || self.remembered() != Instance::NONE || !mine {
+        if self.state.configuration.is_some() || self.remembered() != Instance::NONE || !mine {
             return;
         }
-        self.genesis.pledges[from.server.place()] = Some((pledge.inc, now.local));
+        self.state.bootstrap.pledges[from.server.index()] = Some((pledge.inc, now.local));
         self.form(now, out);
     }
 
@@ -245,7 +245,7 @@ impl<W: Copy> Core<W> {
     /// place.
     pub(crate) fn tell_configuration(&mut self, from: Sender, out: &mut impl Outbox<W>) {
         // Only a member can vouch for the configuration.
-        let Some(configuration) = self.configuration.filter(|_| self.is_member()) else { return };
+        let Some(configuration) = self.state.configuration.filter(|_| self.is_member()) else { return };
         let standing = configuration.incarnation(from.server).unwrap_or_default();
         if standing != from.incarnation {
             let is_second = self.is_second(from);
@@ -261,9 +261,9 @@ impl<W: Copy> Core<W> {
 
     /// Handles CONFIG. A fresh process enters it only if it is a `C_0` that names the process's incarnation.
     fn config(&mut self, now: Now, from: Sender, config: &ConfigBody, out: &mut impl Outbox<W>) {
-        let named = config.incs.as_slice().get(self.settings.me.place()) == Some(&self.incarnation);
+        let named = config.incs.as_slice().get(self.settings.me.index()) == Some(&self.incarnation);
         let fits = config.epoch == Epoch::new(0) && config.incs.len() == self.settings.servers;
-        if self.configuration.is_some() || !named || !fits || !self.may_join(config.instance, out) {
+        if self.state.configuration.is_some() || !named || !fits || !self.may_join(config.instance, out) {
             return;
         }
         let Some(configuration) = Configuration::from_body(config) else {
@@ -280,7 +280,7 @@ impl<W: Copy> Core<W> {
     }
 
     fn exists(&mut self, now: Now, from: Sender, exists: &Exists, out: &mut impl Outbox<W>) {
-        if self.configuration.is_some() {
+        if self.state.configuration.is_some() {
             self.counters.other_instance += 1;
             return;
         }
@@ -291,7 +291,7 @@ impl<W: Copy> Core<W> {
             return;
         }
         // Every member replies to every HELLO, so report the event only once.
-        let is_news = self.genesis.not_named != Some(exists.instance);
+        let is_news = self.state.bootstrap.not_named != Some(exists.instance);
         if exists.standing == self.incarnation {
             if exists.epoch == Epoch::new(0) {
                 // Its CONFIG is in the same datagram.
@@ -300,9 +300,9 @@ impl<W: Copy> Core<W> {
             // The others changed epoch before this process entered. It has contributed nothing yet, so it starts over
             // as a new incarnation.
             self.incarnation = Incarnation::new(self.rng.u64(1..));
-            self.genesis = Genesis::default();
+            self.state.bootstrap = Genesis::default();
         }
-        self.genesis.not_named = Some(exists.instance);
+        self.state.bootstrap.not_named = Some(exists.instance);
         if is_news {
             out.event(Event::NotNamed { instance: exists.instance, standing: exists.standing });
         }

@@ -6,9 +6,9 @@
 //! snapshot covers everything earlier. So a cluster can be upgraded and downgraded one server at a time.
 //! **Not here**: how features are advertised ([`crate::wire::features`]).
 use crate::protocol::replica::peer::Peer;
-use crate::protocol::replica::{Core, Now, Sender};
+use crate::protocol::replica::{Now, Replica, Sender};
 use crate::types::{Incarnation, ServerId, Span};
-use crate::wire::Speaks;
+use crate::wire::Features;
 use crate::wire::frame::IdShare;
 
 /// The maximum interval between the messages of a joining process.
@@ -16,23 +16,23 @@ pub(crate) const HEARD: Span = Span::secs(1);
 
 impl Peer {
     /// The features that any process heard recently from this place has lacked.
-    fn lacked(&self, now: Now) -> Speaks {
+    fn lacked(&self, now: Now) -> Features {
         let (at, lacked) = self.spoke_less;
-        if now.local.since(at) < HEARD { lacked } else { Speaks::NOTHING }
+        if now.local.since(at) < HEARD { lacked } else { Features::NOTHING }
     }
 
-    fn has_lacked(&self, feature: Speaks, now: Now) -> bool {
-        self.lacked(now).and(feature) != Speaks::NOTHING
+    fn has_lacked(&self, feature: Features, now: Now) -> bool {
+        self.lacked(now).and(feature) != Features::NOTHING
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Records the features of the sender of an authentic datagram.
     #[inline]
     pub(crate) fn note_speech(&mut self, now: Now, from: Sender) {
         // A missing R-QUIET bit does not indicate an older build: the process may only be withholding its consent.
-        let mine = self.settings.speaks.without(Speaks::QUIET);
-        if let Some(peer) = self.peers.get_mut(from.server.place()) {
+        let mine = self.settings.speaks.without(Features::QUIET);
+        if let Some(peer) = self.state.peers.get_mut(from.server.index()) {
             peer.speaks = (from.incarnation, from.speaks);
             if !from.speaks.has(mine) {
                 peer.spoke_less = (now.local, peer.lacked(now).with(mine.without(from.speaks)));
@@ -42,20 +42,21 @@ impl<W: Copy> Core<W> {
     }
 
     /// Whether every member is known to support `feature`, and no process without it was heard recently.
-    pub(crate) fn all_speak(&self, feature: Speaks, now: Now) -> bool {
+    pub(crate) fn all_speak(&self, feature: Features, now: Now) -> bool {
         self.places_speak(feature, now, |standing, (of, speaks)| of == standing && speaks.has(feature))
     }
 
     /// Like `all_speak`. `is_known` judges a member by the process that was last heard at its place, and its features.
     pub(crate) fn places_speak(
         &self,
-        feature: Speaks,
+        feature: Features,
         now: Now,
-        is_known: impl Fn(Incarnation, (Incarnation, Speaks)) -> bool,
+        is_known: impl Fn(Incarnation, (Incarnation, Features)) -> bool,
     ) -> bool {
-        let Some(entered) = &self.configuration else { return false };
+        let Some(entered) = &self.state.configuration else { return false };
         let speaks = |server: ServerId| {
-            let (Some(standing), Some(peer)) = (entered.incarnation(server), self.peers.get(server.place())) else {
+            let (Some(standing), Some(peer)) = (entered.incarnation(server), self.state.peers.get(server.index()))
+            else {
                 return false;
             };
             (standing.get() == 0 || is_known(standing, peer.speaks)) && !peer.has_lacked(feature, now)
@@ -68,20 +69,20 @@ impl<W: Copy> Core<W> {
     #[inline]
     pub(crate) fn id_share(&self, now: Now) -> IdShare {
         let share = self.settings.id_share;
-        let applies = share != IdShare::ALL && (self.ledger.has_quota() || self.all_speak(Speaks::QUOTA, now));
+        let applies = share != IdShare::ALL && (self.ledger.has_quota() || self.all_speak(Features::QUOTA, now));
         if applies { share } else { IdShare::ALL }
     }
 
     /// Whether a process must stay out because it does not know the quota that is in force.
     pub(crate) fn lacks_quota(&self, from: Sender) -> bool {
-        self.ledger.has_quota() && !from.speaks.has(Speaks::QUOTA)
+        self.ledger.has_quota() && !from.speaks.has(Features::QUOTA)
     }
 
     /// Whether all peers except `joins` support `feature`; `None` if that is not known yet. A peer not heard since the
     /// last change of configuration counts as down and is ignored.
-    pub(crate) fn others_speak(&self, feature: Speaks, joins: ServerId, now: Now) -> Option<bool> {
+    pub(crate) fn others_speak(&self, feature: Features, joins: ServerId, now: Now) -> Option<bool> {
         let speaks = |server: ServerId| {
-            let peer = self.peers.get(server.place())?;
+            let peer = self.state.peers.get(server.index())?;
             let (of, speaks) = peer.speaks;
             let spoke_less = peer.has_lacked(feature, now);
             let is_gone = now.local.since(self.changed_at()) >= HEARD;

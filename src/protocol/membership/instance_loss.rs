@@ -7,7 +7,7 @@
 //! **Refinement**: a server remembers an instance only once a majority has entered one of its epochs. Nothing can have
 //! been ordered before that, so a server that loses its peers earlier starts over by itself.
 //! **Limits**: a process counts as fresh for [`FRESH_TTL`] after it said so. **Not here**: the file (`server::memory`).
-use crate::protocol::replica::{Core, Event, Now, Outbox, Sender, SnapshotReason};
+use crate::protocol::replica::{Event, Now, Outbox, Replica, Sender, SnapshotReason};
 use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 
 /// How long a process counts as having no state after it last said so.
@@ -64,31 +64,31 @@ impl Memory {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// The instance this server belongs to, and leaves only on an operator's command; none until that is certain.
     #[must_use]
     pub fn remembered(&self) -> Instance {
-        self.memory.remembered
+        self.instance_loss.remembered
     }
 
     /// Whether this server's instance is lost, or another instance is running. The server then stops ordering, and an
     /// operator decides.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.memory.lost || self.memory.other.is_some()
+        self.instance_loss.lost || self.instance_loss.other.is_some()
     }
 
     /// Records a message from a process that has no place in the configuration.
     pub(crate) fn note_fresh(&mut self, now: Now, from: Sender, out: &mut impl Outbox<W>) {
-        let place = from.server.place();
-        self.memory.fresh[place] = Some((from.incarnation, now.local));
-        if self.memory.appeared[place].0 != from.incarnation {
-            self.memory.appeared[place] = (from.incarnation, now.local);
+        let place = from.server.index();
+        self.instance_loss.fresh[place] = Some((from.incarnation, now.local));
+        if self.instance_loss.appeared[place].0 != from.incarnation {
+            self.instance_loss.appeared[place] = (from.incarnation, now.local);
         }
-        let news = from.instance != Instance::NONE && from.instance != self.memory.theirs[place];
-        if news && self.configuration.is_none() {
-            self.memory.theirs[place] = from.instance;
-            if from.instance != self.memory.remembered {
+        let news = from.instance != Instance::NONE && from.instance != self.instance_loss.theirs[place];
+        if news && self.state.configuration.is_none() {
+            self.instance_loss.theirs[place] = from.instance;
+            if from.instance != self.instance_loss.remembered {
                 out.event(Event::PeerRemembers { server: from.server, instance: from.instance });
             }
         }
@@ -96,12 +96,12 @@ impl<W: Copy> Core<W> {
 
     /// Whether this process may join the instance that a member has reported.
     pub(crate) fn may_join(&mut self, instance: Instance, out: &mut impl Outbox<W>) -> bool {
-        let remembered = self.memory.remembered;
+        let remembered = self.instance_loss.remembered;
         if remembered == Instance::NONE || remembered == instance {
-            self.memory.other = None;
+            self.instance_loss.other = None;
             return true;
         }
-        if self.memory.other.replace(instance) != Some(instance) {
+        if self.instance_loss.other.replace(instance) != Some(instance) {
             out.event(Event::OtherInstance { remembered, living: instance });
         }
         false
@@ -109,24 +109,25 @@ impl<W: Copy> Core<W> {
 
     /// Whether a process without a place is a duplicate: the member at that place was heard after the process appeared.
     pub(crate) fn is_second(&self, from: Sender) -> bool {
-        let (inc, since) = self.memory.appeared[from.server.place()];
-        inc == from.incarnation && self.peers[from.server.place()].heard > Some(since)
+        let (inc, since) = self.instance_loss.appeared[from.server.index()];
+        inc == from.incarnation && self.state.peers[from.server.index()].heard > Some(since)
     }
 
     /// How many places are known to be without their memory at the same time.
     fn forgetful(&self, now: Now) -> usize {
-        let named = |place: usize| self.configuration.as_ref().and_then(|held| held.incarnations().get(place).copied());
-        let peers = || self.others().map(ServerId::place);
+        let named =
+            |place: usize| self.state.configuration.as_ref().and_then(|held| held.incarnations().get(place).copied());
+        let peers = || self.others().map(ServerId::index);
         let is_vacant = |place: &usize| named(*place) == Some(Incarnation::default());
         let last_fresh = |place: usize| {
-            let (inc, at) = self.memory.fresh[place].filter(|_| !is_vacant(&place))?;
-            let heard = self.peers[place].heard.filter(|_| named(place).is_some());
+            let (inc, at) = self.instance_loss.fresh[place].filter(|_| !is_vacant(&place))?;
+            let heard = self.state.peers[place].heard.filter(|_| named(place).is_some());
             let is_dead = heard.is_none_or(|heard| at.since(heard) >= ALIVE);
             (Some(inc) != named(place) && now.local.since(at) < FRESH_TTL && is_dead).then_some(at)
         };
         // One may have become a member before the next one died, so each must still be fresh after the last appeared.
         let fresh = peers().filter(|place| last_fresh(*place).is_some());
-        let appeared = fresh.map(|place| self.memory.appeared[place].1).max().unwrap_or_default();
+        let appeared = fresh.map(|place| self.instance_loss.appeared[place].1).max().unwrap_or_default();
         let is_later = |at: &LocalTime| at.since(appeared.plus(self.farthest(u8::MAX, now.local))) >= TOGETHER;
         let together = peers().filter_map(last_fresh).filter(is_later).count();
         together + peers().filter(is_vacant).count() + usize::from(!self.has_place())
@@ -135,33 +136,33 @@ impl<W: Copy> Core<W> {
     /// Runs every round, and detects when the instance becomes certain or is lost.
     pub(crate) fn remember(&mut self, now: Now, out: &mut impl Outbox<W>) {
         if self.is_member() {
-            let entered = self.acks.as_ref().map_or(0, |acks| acks.entered()) | (1 << self.settings.me.place());
+            let entered = self.state.acks.as_ref().map_or(0, |acks| acks.entered()) | (1 << self.settings.me.index());
             if entered.count_ones() as usize >= self.majority() {
-                self.memory.remembered = self.instance();
+                self.instance_loss.remembered = self.instance();
             }
         }
-        let knows = self.configuration.is_some() || self.memory.remembered != Instance::NONE;
-        if self.memory.lost || !knows || self.forgetful(now) <= self.settings.servers / 2 {
+        let knows = self.state.configuration.is_some() || self.instance_loss.remembered != Instance::NONE;
+        if self.instance_loss.lost || !knows || self.forgetful(now) <= self.settings.servers / 2 {
             return;
         }
         // A member that knows more may know a successor that was admitted.
         let hears_later =
-            self.peers.iter().filter_map(|peer| peer.heard_later).any(|at| now.local.since(at) < FRESH_TTL);
-        let is_outdated = hears_later || (self.configuration.is_none() && self.sought().is_some());
+            self.state.peers.iter().filter_map(|peer| peer.heard_later).any(|at| now.local.since(at) < FRESH_TTL);
+        let is_outdated = hears_later || (self.state.configuration.is_none() && self.sought().is_some());
         if is_outdated {
             return;
         }
-        if self.is_member() && self.memory.remembered == Instance::NONE && self.ledger.delivered() == 0 {
+        if self.is_member() && self.instance_loss.remembered == Instance::NONE && self.ledger.delivered() == 0 {
             // No server has ordered anything in this instance.
             self.give_up(SnapshotReason::Unused, out);
             return;
         }
-        self.memory.lost = true;
+        self.instance_loss.lost = true;
         out.event(Event::Lost { instance: self.instance() });
     }
 
     /// Whether `server` is left out of genesis.
     pub(crate) fn left_out(&self, server: ServerId) -> bool {
-        self.settings.terms.vacant & (1 << server.place()) != 0
+        self.settings.terms.vacant & (1 << server.index()) != 0
     }
 }

@@ -7,20 +7,17 @@
 //! predecessor proposes it (`admit`). A server that has state fetches the same snapshot, and stays who it is
 //! (`catch_up`).
 //! **Invariants**: a learner acknowledges, reports and accepts nothing; it delivers nothing before its ledger is whole.
-//! Only four kinds of process discard their state ([`Core::give_up`]).
+//! Only four kinds of process discard their state ([`Replica::give_up`]).
 //! **Limits**: one snapshot is given at a time. **Not here**: genesis.
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec;
 
 use crate::protocol::ledger::Ledger;
-use crate::protocol::replica::{Core, Event, Now, Outbox, Sender, Settings};
+use crate::protocol::replica::state::State;
+use crate::protocol::replica::{Event, Now, Outbox, Replica, Sender, Settings};
 use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, StreamId};
 use crate::wire::peer::SnapRange;
-
-pub(crate) use super::promotion::Admission;
-pub(crate) use crate::protocol::state_transfer::receiver::SnapshotFetch;
-pub(crate) use crate::protocol::state_transfer::sender::Giving;
 
 /// Why a process needs a snapshot, or another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,27 +64,19 @@ pub enum SnapshotReason {
 /// The state of joining, on both the learner's and the member's side.
 #[derive(Debug)]
 pub(crate) struct Join {
-    /// The snapshot being received. A process without state begins one as soon as it hears of a running instance.
-    pub(crate) seek: Option<SnapshotFetch>,
     pub(crate) pieces: crate::protocol::state_transfer::ranges::Pieces,
     pub(crate) taking: crate::protocol::ledger::Taking,
     /// The ledger that a snapshot is written into; a cluster of one has none. It holds leftovers if it `is_used`.
     pub(crate) spare: Option<Ledger>,
     pub(crate) is_spare_used: bool,
-    pub(crate) catch_up: crate::protocol::state_transfer::lagging::CatchUp,
     /// The configuration came with a snapshot, and its bases are not all held yet.
     pub(crate) lacks_bases: bool,
-    /// The snapshot being given.
-    pub(crate) giving: Option<Giving>,
     /// The ranges of it that are still to be sent.
     pub(crate) wanted: VecDeque<SnapRange>,
     /// For each place: when a snapshot for it last made progress.
     pub(crate) gave: [Option<LocalTime>; SERVERS_MAX],
-    pub(crate) admission: Admission,
     /// Rows of the datagram being made.
     pub(crate) rows: Box<[u8]>,
-    /// This process was named by the configuration it had entered.
-    pub(crate) was_member: bool,
     /// No snapshot is requested before this time.
     pub(crate) rests_until: LocalTime,
 }
@@ -95,19 +84,14 @@ pub(crate) struct Join {
 impl Join {
     pub(crate) fn new(settings: &Settings, spare: Option<Ledger>) -> Self {
         Self {
-            seek: None,
             pieces: crate::protocol::state_transfer::ranges::Pieces::new(settings),
             taking: crate::protocol::ledger::Taking::new(),
             spare,
             is_spare_used: false,
-            catch_up: crate::protocol::state_transfer::lagging::CatchUp::default(),
             lacks_bases: false,
-            giving: None,
             wanted: VecDeque::with_capacity(crate::protocol::state_transfer::sender::WANTED_MAX),
             gave: [None; SERVERS_MAX],
-            admission: Admission::default(),
             rows: vec![0; settings.body_max].into_boxed_slice(),
-            was_member: false,
             rests_until: LocalTime::default(),
         }
     }
@@ -128,39 +112,39 @@ impl Join {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Whether this process has no ledger yet, because its first snapshot is still arriving.
     #[must_use]
     pub fn is_taking(&self) -> bool {
-        self.join.seek.as_ref().is_some_and(|seek| seek.lag.is_none())
+        self.state.receiving.as_ref().is_some_and(|seek| seek.lag.is_none())
     }
 
     /// The instance that this process follows, or is about to.
     pub(crate) fn sought(&self) -> Option<Instance> {
-        self.join.seek.as_ref().map(|seek| seek.instance)
+        self.state.receiving.as_ref().map(|seek| seek.instance)
     }
 
     /// Runs every round: receives or sends a snapshot, or asks for admission. Returns when to call again.
     pub(crate) fn join_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if self.join.was_member && !self.has_place() {
+        if self.state.was_member && !self.has_place() {
             // R-REMOVED: a decided configuration names another in its place.
             self.give_up(SnapshotReason::Replaced, out);
             return now.local;
         }
-        if self.join.lacks_bases && self.configuration.as_ref().is_some_and(|held| self.streams.holds(held)) {
+        if self.join.lacks_bases && self.state.configuration.as_ref().is_some_and(|held| self.streams.holds(held)) {
             self.join.lacks_bases = false;
-            self.watch.restart(now.local);
+            self.state.failure_detector.restart(now.local);
         }
         let mut again = LocalTime::NEVER;
-        if self.join.seek.is_some() {
+        if self.state.receiving.is_some() {
             self.review_catch_up(now, out);
             again = self.seek_turn(now, out);
         }
         if self.is_member() {
-            self.join.was_member = true;
+            self.state.was_member = true;
             self.note_progress(now);
             again.min(self.give(now, out))
-        } else if self.configuration.is_some() && self.join.seek.is_none() && !self.has_place() {
+        } else if self.state.configuration.is_some() && self.state.receiving.is_none() && !self.has_place() {
             self.ask_admission(now, out)
         } else {
             again
@@ -180,47 +164,30 @@ impl<W: Copy> Core<W> {
         out.event(Event::GaveUp { why });
         self.release_clients();
         self.incarnation = Incarnation::new(self.rng.u64(1..));
-        self.genesis = Default::default();
-        if let Some(left) = self.configuration.take() {
-            self.memory.forget_members(left.incarnations());
+        if let Some(left) = &self.state.configuration {
+            self.instance_loss.forget_members(left.incarnations());
         }
-        self.acks = None;
+        self.state = State::default();
         self.streams.clear();
-        *self.change = Default::default();
-        self.chain.clear();
-        self.watch = Default::default();
-        self.behind = Default::default();
-        self.reopening = Default::default();
-        self.slowness.enter(None);
         self.ledger.clear();
-        self.broadcast = Default::default();
-        self.ask = Default::default();
-        *self.copies = Default::default();
-        self.peers = Default::default();
-        *self.offers = Default::default();
-        self.idle = Default::default();
-        self.join.seek = None;
-        self.join.catch_up = crate::protocol::state_transfer::lagging::CatchUp::default();
-        self.join.giving = None;
-        self.join.admission = Admission::default();
-        self.join.was_member = false;
+        self.slow_servers.enter(None);
         self.counters.given_up += 1;
     }
 
     /// All places; bit k: place k.
     pub(crate) fn everybody(&self) -> u8 {
-        u8::MAX >> (SERVERS_MAX + 1 - self.settings.servers)
+        self.quorum.all().bits()
     }
 
     /// All other places.
     pub(crate) fn everybody_else(&self) -> u8 {
-        self.everybody() & !(1 << self.settings.me.place())
+        self.quorum.peers().bits()
     }
 
     /// Handles an EXISTS of this instance, which is the reply when a requested configuration is no longer kept.
     pub(crate) fn outrun(&mut self, now: Now, from: Sender, got: &crate::wire::peer::Exists, out: &mut impl Outbox<W>) {
         if got.instance == self.instance() && got.epoch > self.epoch().next() {
-            self.fall_behind(now, SnapshotReason::Outrun { epoch: got.epoch }, 1 << from.server.place(), out);
+            self.fall_behind(now, SnapshotReason::Outrun { epoch: got.epoch }, 1 << from.server.index(), out);
         }
     }
 }

@@ -14,11 +14,11 @@
 //! **Limits**: one offer per place. A member whose offer is unknown is asked every [`ASK_EVERY`].
 //! **Not here**: what limits do (`ledger::force`).
 use crate::protocol::ledger::{Entry, Limits};
-use crate::protocol::replica::{Core, Event, Now, Outbox, Request, Sender, To};
+use crate::protocol::replica::{Event, Now, Outbox, Replica, Request, Sender, To};
 use crate::protocol::requests::admission::unasked;
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
-use crate::wire::Speaks;
+use crate::wire::Features;
 use crate::wire::peer::{Offer, SettingsMismatch, Terms};
 
 /// How often offers are checked. They rarely change, so most rounds skip the check.
@@ -71,23 +71,23 @@ pub(crate) struct Offers {
     due: Option<(Limits, LocalTime)>,
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Notes what a process is configured with.
     pub(crate) fn note_offer(&mut self, from: Sender, terms: &Terms) {
-        if let Some(of) = self.offers.of.get_mut(from.server.place()) {
+        if let Some(of) = self.state.settings_exchange.of.get_mut(from.server.index()) {
             *of = (from.incarnation, *terms);
         }
     }
 
     /// What a member offers, if it is known; an empty place offers nothing.
     fn offer_of(&self, server: ServerId) -> Option<&Terms> {
-        let standing = self.configuration.as_ref()?.incarnation(server)?;
-        let (of, terms) = self.offers.of.get(server.place())?;
+        let standing = self.state.configuration.as_ref()?.incarnation(server)?;
+        let (of, terms) = self.state.settings_exchange.of.get(server.index())?;
         (*of == standing && standing.get() != 0).then_some(terms)
     }
 
     fn is_vacant(&self, server: ServerId) -> bool {
-        self.configuration.as_ref().and_then(|held| held.incarnation(server)) == Some(Incarnation::default())
+        self.state.configuration.as_ref().and_then(|held| held.incarnation(server)) == Some(Incarnation::default())
     }
 
     /// The limits in force, updated with every value that all members offer.
@@ -112,12 +112,13 @@ impl<W: Copy> Core<W> {
     /// to call again.
     #[inline]
     pub(crate) fn offers_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if now.local >= self.offers.look_at {
-            self.offers.look_at = now.local.plus(LOOK_EVERY);
+        if now.local >= self.state.settings_exchange.look_at {
+            self.state.settings_exchange.look_at = now.local.plus(LOOK_EVERY);
             self.once_turn(now);
-            self.offers.again = self.look_at_offers(now, out).max(self.offers.look_at);
+            self.state.settings_exchange.again =
+                self.look_at_offers(now, out).max(self.state.settings_exchange.look_at);
         }
-        self.offers.again
+        self.state.settings_exchange.again
     }
 
     fn look_at_offers(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
@@ -126,25 +127,25 @@ impl<W: Copy> Core<W> {
         }
         let ask_at = self.ask_offers(now, out);
         let agreed = self.agreed().filter(|limits| limits != self.ledger.limits());
-        let Some(limits) = agreed.filter(|_| self.all_speak(Speaks::SETTINGS, now)) else {
-            self.offers.due = None;
+        let Some(limits) = agreed.filter(|_| self.all_speak(Features::SETTINGS, now)) else {
+            self.state.settings_exchange.due = None;
             return ask_at;
         };
-        let place = self.settings.me.place() as u64;
-        let due = match self.offers.due {
+        let place = self.settings.me.index() as u64;
+        let due = match self.state.settings_exchange.due {
             Some((of, due)) if of == limits => due,
             _ => now.local.plus(Span::new(TURN.get() * place)),
         };
-        self.offers.due = Some((limits, due));
+        self.state.settings_exchange.due = Some((limits, due));
         if now.local < due {
             return ask_at.min(due);
         }
         let is_ready = self.streams.own_row().is_some()
             && !self.draining
             && !self.streams.has_backlog()
-            && !self.inflight.is_full();
+            && !self.in_flight.is_full();
         if is_ready && self.has_quorum(now) && self.put_unasked(now, &bringing(&limits)) {
-            self.offers.due = Some((limits, now.local.plus(AGAIN)));
+            self.state.settings_exchange.due = Some((limits, now.local.plus(AGAIN)));
             return ask_at;
         }
         ask_at.min(now.local.plus(TURN))
@@ -153,21 +154,21 @@ impl<W: Copy> Core<W> {
     /// Requests the offer of each member that supports offers and has not sent one.
     fn ask_offers(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let lacks = |server: &ServerId| {
-            let standing = self.configuration.as_ref().and_then(|held| held.incarnation(*server));
-            let (of, speaks) = self.peers[server.place()].speaks;
-            Some(of) == standing && speaks.has(Speaks::SETTINGS) && self.offer_of(*server).is_none()
+            let standing = self.state.configuration.as_ref().and_then(|held| held.incarnation(*server));
+            let (of, speaks) = self.state.peers[server.index()].speaks;
+            Some(of) == standing && speaks.has(Features::SETTINGS) && self.offer_of(*server).is_none()
         };
-        let lacking = self.others().filter(lacks).fold(0_u8, |bits, server| bits | (1 << server.place()));
+        let lacking = self.others().filter(lacks).fold(0_u8, |bits, server| bits | (1 << server.index()));
         if lacking == 0 {
             return LocalTime::NEVER;
         }
-        if now.local >= self.offers.ask_at {
-            self.offers.ask_at = now.local.plus(ASK_EVERY);
-            for server in self.others().filter(|server| lacking & (1 << server.place()) != 0) {
+        if now.local >= self.state.settings_exchange.ask_at {
+            self.state.settings_exchange.ask_at = now.local.plus(ASK_EVERY);
+            for server in self.others().filter(|server| lacking & (1 << server.index()) != 0) {
                 self.send_offer(server, 1, out);
             }
         }
-        self.offers.ask_at
+        self.state.settings_exchange.ask_at
     }
 
     fn send_offer(&mut self, to: ServerId, wanted: u8, out: &mut impl Outbox<W>) {
@@ -199,10 +200,10 @@ impl<W: Copy> Core<W> {
         let Some((differs, why)) = self.difference(now, from, terms) else {
             // An older build cannot learn of changed limits, so it must wait until the ledger holds no trace of a
             // change.
-            let has_changed = self.is_member() && !from.speaks.has(Speaks::SETTINGS) && !self.ledger.is_plain();
+            let has_changed = self.is_member() && !from.speaks.has(Features::SETTINGS) && !self.ledger.is_plain();
             return has_changed || self.make_way(now, from);
         };
-        if why == Apart::Older && self.others_speak(Speaks::SETTINGS, from.server, now).is_none() {
+        if why == Apart::Older && self.others_speak(Features::SETTINGS, from.server, now).is_none() {
             // The peers' features are not known yet. The sender will ask again.
             return true;
         }
@@ -217,11 +218,11 @@ impl<W: Copy> Core<W> {
 
     /// The first difference that matters, and why it does.
     fn difference(&self, now: Now, from: Sender, terms: &Terms) -> Option<(SettingsMismatch, Apart)> {
-        let belongs = self.configuration.is_some() || self.remembered() != Instance::NONE;
+        let belongs = self.state.configuration.is_some() || self.remembered() != Instance::NONE;
         let forms = !belongs && from.instance == Instance::NONE;
-        let both = from.speaks.has(Speaks::SETTINGS) && self.settings.speaks.has(Speaks::SETTINGS);
+        let both = from.speaks.has(Features::SETTINGS) && self.settings.speaks.has(Features::SETTINGS);
         let is_free =
-            both && (!self.is_member() || self.others_speak(Speaks::SETTINGS, from.server, now) == Some(true));
+            both && (!self.is_member() || self.others_speak(Features::SETTINGS, from.server, now) == Some(true));
         let mut own = self.settings.terms;
         if !forms {
             // The list of omitted places matters only during genesis.
@@ -263,7 +264,7 @@ impl<W: Copy> Core<W> {
     pub(crate) fn apart(&self, from: Sender, index: u8) -> Apart {
         match self.settings.differ.get(usize::from(index)) {
             None | Some(Differs::Never) => Apart::Always,
-            Some(_) if from.instance == Instance::NONE && from.speaks.has(Speaks::SETTINGS) => Apart::Forming,
+            Some(_) if from.instance == Instance::NONE && from.speaks.has(Features::SETTINGS) => Apart::Forming,
             Some(_) => Apart::Older,
         }
     }

@@ -9,7 +9,7 @@
 use crate::protocol::configuration::Configuration;
 use crate::protocol::log::stream::Burst;
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Core, Now, Outbox, Sender, SnapshotReason, To};
+use crate::protocol::replica::{Now, Outbox, Replica, Sender, SnapshotReason, To};
 use crate::protocol::replication::delivery::Blocked;
 use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId};
 use crate::wire::bytes::HEAD_LEN;
@@ -34,7 +34,7 @@ pub struct Ask {
     tries: u32,
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// How long a peer's acknowledgement may take before it counts as late, unless eta is configured: the 99th
     /// percentile of its recent acknowledgements plus `ack_delay`. With too few samples, the smoothed delay provides
     /// the estimate. It is at least 100 us and a little more than the round trip, and at most a beat and two round trips.
@@ -43,7 +43,7 @@ impl<W: Copy> Core<W> {
         if let Some(eta) = self.settings.delays.eta {
             return eta;
         }
-        let delay = self.peers.get(server.place()).and_then(|peer| peer.delay);
+        let delay = self.state.peers.get(server.index()).and_then(|peer| peer.delay);
         let smoothed = delay.map_or(0, |(mean, off)| 2 * (mean.get() + 4 * off.get()));
         let usual = self.acknowledged_in(server).map_or(smoothed, Span::get);
         let trip = self.round_trip(server).unwrap_or_default().get();
@@ -54,8 +54,8 @@ impl<W: Copy> Core<W> {
     /// The largest eta of a peer that ordering waits for: one with an open stream that is not suspected.
     #[must_use]
     pub fn eta(&self) -> Span {
-        let awaited = self.configuration.as_ref().map_or(u8::MAX, Configuration::open_places) & !self.suspects();
-        let awaited = self.others().filter(|server| awaited & (1 << server.place()) != 0);
+        let awaited = self.state.configuration.as_ref().map_or(u8::MAX, Configuration::open_places) & !self.suspects();
+        let awaited = self.others().filter(|server| awaited & (1 << server.index()) != 0);
         awaited.map(|server| self.eta_of(server)).max().unwrap_or(ETA_MIN)
     }
 
@@ -71,13 +71,13 @@ impl<W: Copy> Core<W> {
             let Some(due) = self.streams[row].pull_due() else { continue };
             if due <= now.local {
                 self.pull(now, row, out);
-                if self.configuration.is_none() {
+                if self.state.configuration.is_none() {
                     // A learner without a ledger has started over.
                     return now.local;
                 }
             }
             if let Some(bound) = self.bound() {
-                let answered = Span::new(2 * self.farthest(!self.watch.silent_now(), now.local).get());
+                let answered = Span::new(2 * self.farthest(!self.state.failure_detector.silent_now(), now.local).get());
                 self.streams[row].pull_again_by(now.local.plus(bound.max(self.settings.beat).max(answered)));
             }
             next = next.min(self.streams[row].pull_due().unwrap_or(LocalTime::NEVER));
@@ -137,8 +137,8 @@ impl<W: Copy> Core<W> {
         // GONE if not. Otherwise a dead peer would be asked for ever.
         let left = places & !without;
         let places = if left & !self.suspects() == 0 { places } else { left };
-        let holders = || self.others().filter(|server| places & (1 << server.place()) != 0);
-        let suspected = |server: &ServerId| self.suspects() & (1 << server.place()) != 0;
+        let holders = || self.others().filter(|server| places & (1 << server.index()) != 0);
+        let suspected = |server: &ServerId| self.suspects() & (1 << server.index()) != 0;
         // Cycle through the owner, the other holders in order of place, and then the silent ones.
         let turn = usize::try_from(tries).unwrap_or(0) % holders().count().max(1);
         let living = || holders().filter(|server| !suspected(server));
@@ -157,34 +157,35 @@ impl<W: Copy> Core<W> {
             return self.everybody_else();
         }
         let owner = self.streams[row].id.server;
-        let told = self.base_holders(row, s) | (1 << owner.place());
-        let Some(acks) = self.acks.as_ref() else { return told };
+        let told = self.base_holders(row, s) | (1 << owner.index());
+        let Some(acks) = self.state.acks.as_ref() else { return told };
         if !self.streams.is_open(row) {
             // Whoever has entered this configuration holds, or held, all of its closed streams.
             return told | acks.entered();
         }
         let acked = |server: &ServerId| acks.of(*server).get(row).is_some_and(|held| *held >= s);
-        self.others().filter(acked).fold(told, |places, server| places | (1 << server.place()))
+        self.others().filter(acked).fold(told, |places, server| places | (1 << server.index()))
     }
 
     /// Sends ASK once the blocked entry has waited eta + omega since it was accepted. Requests a missing promise from
     /// its owner and from all peers that may have heard it, and a missing acknowledgement from the peers that owe it.
     fn ask(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Blocked::Head { row, ts, unpromised, undecided } = self.blocked() else { return LocalTime::NEVER };
-        if (unpromised == 0 && !undecided) || self.quiet.is_on() {
+        if (unpromised == 0 && !undecided) || self.delayed_acks.is_on() {
             return LocalTime::NEVER;
         }
         let accepted = self.streams[row].head_accepted().unwrap_or(now.local);
         // R-QUIET: all peers must learn that such an entry is late, because they have not watched it.
-        let was_quiet = self.quiet.covers(accepted);
-        if self.ask.head != (ts, row) {
+        let was_quiet = self.delayed_acks.covers(accepted);
+        if self.state.nack.head != (ts, row) {
             let eta = self.eta();
             let first =
                 if was_quiet { self.late_after(eta) } else { Span::new(eta.get() + self.settings.delays.omega.get()) };
-            self.ask = Ask { head: (ts, row), due: accepted.max(self.quiet.waits_from()).plus(first), tries: 0 };
+            self.state.nack =
+                Ask { head: (ts, row), due: accepted.max(self.delayed_acks.waits_from()).plus(first), tries: 0 };
         }
-        if now.local < self.ask.due {
-            return self.ask.due;
+        if now.local < self.state.nack.due {
+            return self.state.nack.due;
         }
         let header = self.header(now);
         for at in self.streams.open_rows() {
@@ -196,8 +197,9 @@ impl<W: Copy> Core<W> {
             let id = self.streams[at].id;
             // First ask only the owner, if it was heard since the entry arrived. Later ask all peers, because the owner
             // may be unreachable from here.
-            let heard = self.peers[id.server.place()].heard >= Some(accepted);
-            let alone = ((self.ask.tries == 0 && heard && !was_quiet) || !missing) && id.server != self.settings.me;
+            let heard = self.state.peers[id.server.index()].heard >= Some(accepted);
+            let alone =
+                ((self.state.nack.tries == 0 && heard && !was_quiet) || !missing) && id.server != self.settings.me;
             let to = if alone { To::One(id.server) } else { To::Others };
             self.counters.asks_sent += 1;
             self.send(to, out, |body, _| {
@@ -205,15 +207,15 @@ impl<W: Copy> Core<W> {
                 assert!(fits.is_ok(), "a header and an ASK must fit a datagram");
             });
         }
-        let wait = self.wait(self.ask.tries);
-        self.ask.tries = self.ask.tries.saturating_add(1);
-        self.ask.due = now.local.plus(wait);
-        self.ask.due
+        let wait = self.wait(self.state.nack.tries);
+        self.state.nack.tries = self.state.nack.tries.saturating_add(1);
+        self.state.nack.due = now.local.plus(wait);
+        self.state.nack.due
     }
 
     /// Whether the owner of the stream in row `at` has not acknowledged the undelivered head frame of `row`.
     fn owes_acknowledgement(&self, at: usize, row: usize) -> bool {
-        let Some(acks) = self.acks.as_ref() else { return false };
+        let Some(acks) = self.state.acks.as_ref() else { return false };
         let held = acks.of(self.streams[at].id.server).get(row).copied().unwrap_or_default();
         held < self.streams[row].head_frame()
     }
@@ -325,11 +327,11 @@ impl<W: Copy> Core<W> {
 
     /// Answers an ASK: with a header for this server's own stream, otherwise with the newest own-part held.
     fn answer_ask(&mut self, now: Now, to: ServerId, stream: StreamId, out: &mut impl Outbox<W>) {
-        self.quiet.note_ask();
+        self.delayed_acks.note_ask();
         self.streams.close_frame(now.local);
         let Some(held) = self.streams.open().iter().find(|held| held.id == stream) else { return };
         if self.streams.writes(stream) {
-            self.broadcast.owe_header(to);
+            self.state.heartbeat.owe_header(to);
             return;
         }
         // A promise for one prefix of the stream also holds for any longer prefix.

@@ -18,7 +18,7 @@
 //! **Not here**: pulling missing frames (`repair`); frames sent during a change of epoch (`epoch`).
 use crate::protocol::configuration::Configuration;
 use crate::protocol::log::frame_ring::Held;
-use crate::protocol::replica::{Core, Now, Outbox};
+use crate::protocol::replica::{Now, Outbox, Replica};
 use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
 
 /// Maximum number of frames of one stream that are resent to a peer in one round.
@@ -82,7 +82,7 @@ impl Copies {
     pub(crate) fn enter(&mut self, entered: &Configuration) {
         let mut of = [None; SERVERS_MAX];
         for row in entered.rows().iter().filter(|row| row.open) {
-            let place = row.stream.server.place();
+            let place = row.stream.server.index();
             of[place] = Some(row.stream);
             if self.of[place] != of[place] {
                 self.through[place] = [FrameNo::default(); SERVERS_MAX];
@@ -96,8 +96,8 @@ impl Copies {
 
     /// Forgets which frames of `writer` (this server) were resent to `peer`, so that resending begins anew with a probe.
     pub(crate) fn anew(&mut self, writer: ServerId, peer: ServerId) {
-        self.through[writer.place()][peer.place()] = FrameNo::default();
-        self.probes[peer.place()] = Probe::default();
+        self.through[writer.index()][peer.index()] = FrameNo::default();
+        self.probes[peer.index()] = Probe::default();
         self.look_again();
     }
 
@@ -105,9 +105,9 @@ impl Copies {
     /// `echoes`.
     #[inline]
     pub(crate) fn note_echoes(&mut self, peer: ServerId, mine: Timestamp, echoes: &[Timestamp]) {
-        let Some((_, until)) = self.probes[peer.place()].began.filter(|(sent, _)| *sent <= mine) else { return };
+        let Some((_, until)) = self.probes[peer.index()].began.filter(|(sent, _)| *sent <= mine) else { return };
         let heard = core::array::from_fn(|place| echoes.get(place).copied().unwrap_or_default());
-        (self.probes[peer.place()], self.probed[peer.place()]) = (Probe::default(), Probed { until, heard });
+        (self.probes[peer.index()], self.probed[peer.index()]) = (Probe::default(), Probed { until, heard });
         self.look_again();
     }
 
@@ -118,33 +118,36 @@ impl Copies {
 
     /// How far the stream of `writer` has gone to all peers a second time.
     pub(crate) fn least(&self, writer: ServerId, servers: usize) -> FrameNo {
-        let through = self.through[writer.place()].iter().enumerate().take(servers);
+        let through = self.through[writer.index()].iter().enumerate().take(servers);
         let living = through.filter(|(place, _)| self.live & (1 << place) != 0);
         living.map(|(_, through)| *through).min().unwrap_or(FrameNo::new(u64::MAX))
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// The peers that get second copies, as a bit mask of places.
     fn copied_to(&self) -> u8 {
-        let Some(acks) = &self.acks else { return 0 };
+        let Some(acks) = &self.state.acks else { return 0 };
         acks.entered() & self.everybody_else() & !self.suspects()
     }
 
     /// R-QUIET: in a quiet cluster, only the author knows who lacks a frame.
     fn is_copied(&self, row: usize) -> bool {
-        !self.quiet.is_on() || Some(row) == self.streams.own_row()
+        !self.delayed_acks.is_on() || Some(row) == self.streams.own_row()
     }
 
     /// Whether somebody has yet to acknowledge something.
     fn is_owed_acks(&self) -> bool {
-        let (Some(acks), live) = (&self.acks, self.copies.live) else { return false };
+        let (Some(acks), live) = (&self.state.acks, self.state.retransmit.live) else { return false };
         let always = self.settings.redundancy == Redundancy::Always;
         let behind = |row: usize| {
             let stream = &self.streams[row];
             let twice = Some(row) == self.streams.own_row() && always;
-            let through =
-                if twice { self.copies.least(stream.id.server, self.settings.servers) } else { acks.among(row, live) };
+            let through = if twice {
+                self.state.retransmit.least(stream.id.server, self.settings.servers)
+            } else {
+                acks.among(row, live)
+            };
             through < stream.len() && self.is_copied(row)
         };
         live != 0 && self.streams.open_rows().any(behind)
@@ -157,14 +160,18 @@ impl<W: Copy> Core<W> {
             return LocalTime::NEVER;
         }
         let held = self.streams.open().iter().map(|stream| stream.len().get()).sum();
-        let newer = self.copies.looked.plus(self.copies.least);
-        let due = if held == self.copies.held { self.copies.due } else { self.copies.due.min(newer) };
+        let newer = self.state.retransmit.looked.plus(self.state.retransmit.least);
+        let due = if held == self.state.retransmit.held {
+            self.state.retransmit.due
+        } else {
+            self.state.retransmit.due.min(newer)
+        };
         if now.local < due {
             return if self.is_owed_acks() { due } else { LocalTime::NEVER };
         }
         let live = self.copied_to();
         let (mut least, mut next) = (self.settings.beat, LocalTime::NEVER);
-        for peer in self.others().filter(|peer| live & (1 << peer.place()) != 0) {
+        for peer in self.others().filter(|peer| live & (1 << peer.index()) != 0) {
             let eta = self.eta_of(peer);
             least = least.min(eta);
             for row in self.streams.open_rows() {
@@ -173,7 +180,7 @@ impl<W: Copy> Core<W> {
                 }
             }
         }
-        let copies = &mut *self.copies;
+        let copies = &mut self.state.retransmit;
         (copies.live, copies.due, copies.looked, copies.held, copies.least) = (live, next, now.local, held, least);
         next
     }
@@ -184,17 +191,17 @@ impl<W: Copy> Core<W> {
         if writer == me {
             return eta;
         }
-        let rank = (me.place() + n - writer.place()) % n - 1;
+        let rank = (me.index() + n - writer.index()) % n - 1;
         let slots = self.settings.delays.slot.get() * rank as u64;
-        let put_off = self.settings.delays.omega.get() + slots + self.copies.jitter[writer.place()].get();
+        let put_off = self.settings.delays.omega.get() + slots + self.state.retransmit.jitter[writer.index()].get();
         Span::new(eta.get() + put_off)
     }
 
     /// Whether a probe has shown that `peer` lacks this frame, and must get it from this server. `due` is when the frame
     /// became late.
     fn is_lost_at(&self, peer: ServerId, writer: ServerId, frame: &Held, due: LocalTime) -> bool {
-        let Probed { until, heard } = &self.copies.probed[peer.place()];
-        let is_cut_off = heard[writer.place()] < frame.last_ts || self.suspects() & (1 << writer.place()) != 0;
+        let Probed { until, heard } = &self.state.retransmit.probed[peer.index()];
+        let is_cut_off = heard[writer.index()] < frame.last_ts || self.suspects() & (1 << writer.index()) != 0;
         due <= *until && (writer == self.settings.me || is_cut_off)
     }
 
@@ -203,16 +210,20 @@ impl<W: Copy> Core<W> {
         let stream = &self.streams[row];
         let writer = stream.id.server;
         let is_own = Some(row) == self.streams.own_row();
-        let acked = self.acks.as_ref().and_then(|acks| acks.of(peer).get(row).copied()).unwrap_or_default();
-        let done = self.copies.through[writer.place()][peer.place()];
+        let acked = self.state.acks.as_ref().and_then(|acks| acks.of(peer).get(row).copied()).unwrap_or_default();
+        let done = self.state.retransmit.through[writer.index()][peer.index()];
         let always = is_own && self.settings.redundancy == Redundancy::Always;
         let known = if always { done } else { done.max(acked) };
         let first = known.next().max(stream.store.first());
-        let mut last = if is_own { self.broadcast.sent_through() } else { stream.len() };
+        let mut last = if is_own { self.state.heartbeat.sent_through() } else { stream.len() };
         let wait = self.copy_wait(writer, eta);
-        let since = if is_own { self.watch.since() } else { self.watch.since().max(self.quiet.waits_from()) };
+        let since = if is_own {
+            self.state.failure_detector.since()
+        } else {
+            self.state.failure_detector.since().max(self.delayed_acks.waits_from())
+        };
         let (mut through, mut next) = (None, LocalTime::NEVER);
-        let (mut s, mut probe_bytes) = (first, self.copies.probes[peer.place()].bytes[writer.place()]);
+        let (mut s, mut probe_bytes) = (first, self.state.retransmit.probes[peer.index()].bytes[writer.index()]);
         while s <= last && s.get() - first.get() < FRAMES_MAX {
             let Some(held) = stream.store.held(s) else { break };
             // A frame could not be acknowledged in this epoch before the epoch was entered.
@@ -238,16 +249,17 @@ impl<W: Copy> Core<W> {
             self.counters.frames_again += sent;
         } else {
             self.counters.frames_relayed += sent;
-            self.copies.jitter[writer.place()] = Span::new(self.rng.u64(0..=self.settings.delays.jitter_max.get()));
+            self.state.retransmit.jitter[writer.index()] =
+                Span::new(self.rng.u64(0..=self.settings.delays.jitter_max.get()));
         }
         let copied = FrameNo::new(first.get() + sent - u64::from(sent > 0));
         if sent > 0 {
-            self.copies.through[writer.place()][peer.place()] = copied;
+            self.state.retransmit.through[writer.index()][peer.index()] = copied;
         }
         if sent > 0 && probe_bytes > 0 {
-            let probe = &mut self.copies.probes[peer.place()];
-            probe.began.get_or_insert((self.broadcast.last_sent(), now.local));
-            probe.bytes[writer.place()] = probe_bytes;
+            let probe = &mut self.state.retransmit.probes[peer.index()];
+            probe.began.get_or_insert((self.state.heartbeat.last_sent(), now.local));
+            probe.bytes[writer.index()] = probe_bytes;
         }
         if sent == 0 || copied < through || s <= last { next.min(now.local.plus(ROOM_WAIT)) } else { next }
     }

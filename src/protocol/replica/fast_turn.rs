@@ -8,7 +8,7 @@
 //! **Limits**: a round is not brief if the chores are [`BEATS_MAX`] beats or [`ENTRIES_MAX`] entries old.
 //!
 //! **Budget**: 100 instructions an entry for all that is not on an entry's way (`bench/budget.rs`).
-use super::{Core, Now};
+use super::{Now, Replica};
 use crate::types::{LocalTime, Span};
 
 const BEATS_MAX: u64 = 3;
@@ -48,25 +48,25 @@ impl Chores {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Records that the chores were done in this round, and are next `due` then.
     pub(crate) fn note_chores(&mut self, now: Now, due: LocalTime) {
-        self.chores = Chores { due, were_done: true, ..Chores::default() };
+        self.fast_turn = Chores { due, were_done: true, ..Chores::default() };
         // The chores themselves may have raised a suspicion.
-        if self.quiet.is_on() && self.may_be_quiet() {
+        if self.delayed_acks.is_on() && self.may_be_quiet() {
             // Until eta is measured, it changes with every datagram. After that, whatever lowers it or D calls the chores.
             let is_measured = |peer| self.settings.delays.eta.or(self.acknowledged_in(peer)).is_some();
             let eta = |peer| if is_measured(peer) { self.eta_of(peer) } else { Span::default() };
             let eta = self.others().map(eta).min().unwrap_or_default();
             let latest = now.local.plus(Span::new(self.settings.beat.get() * BEATS_MAX));
-            self.chores.patience = eta.min(self.late_after(eta));
-            self.chores.until = (latest, self.counters.completions + ENTRIES_MAX);
+            self.fast_turn.patience = eta.min(self.late_after(eta));
+            self.fast_turn.until = (latest, self.counters.completions + ENTRIES_MAX);
         }
     }
 
     /// Whether this round may be brief.
     pub(crate) fn chores_can_wait(&mut self, now: Now) -> bool {
-        let Chores { until, wake, .. } = self.chores;
+        let Chores { until, wake, .. } = self.fast_turn;
         now.local < until.0.min(wake)
             && self.counters.completions < until.1
             && !self.streams.has_backlog()
@@ -75,10 +75,10 @@ impl<W: Copy> Core<W> {
 
     /// Before this time, no frame must be pulled or sent again, and no entry is late.
     pub(crate) fn repair_rests_until(&self) -> LocalTime {
-        let (patience, mut first) = (self.chores.patience, LocalTime::NEVER);
+        let (patience, mut first) = (self.fast_turn.patience, LocalTime::NEVER);
         for (row, stream) in self.streams.live().iter().enumerate() {
             let since = if Some(row) == self.streams.own_row() {
-                let everywhere = self.acks.as_ref().map(|acks| acks.everywhere(row)).unwrap_or_default();
+                let everywhere = self.state.acks.as_ref().map(|acks| acks.everywhere(row)).unwrap_or_default();
                 let oldest = everywhere.next().min(stream.head_frame()).max(stream.store.first());
                 stream.store.held(oldest).map(|held| held.accepted)
             } else {

@@ -6,7 +6,7 @@ use crate::types::{
     Incarnation, Instance, LocalTime, OrderNo, Participants, Principal, Refusal, RequestNo, ServerId, SessionId, Span,
     StreamId, Timestamp, TxId,
 };
-use crate::wire::Speaks;
+use crate::wire::Features;
 
 /// The two clocks, read once per round.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,7 +29,7 @@ pub struct Sender {
     /// The instance it belongs to; none before genesis.
     pub instance: Instance,
     /// The features it supports beyond wire version 1.
-    pub speaks: Speaks,
+    pub speaks: Features,
 }
 
 /// Who a datagram goes to.

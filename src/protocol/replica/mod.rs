@@ -1,31 +1,39 @@
 //! The protocol core of one server: datagrams, requests and time in; datagrams, answers and timers out.
 //!
 //! **Why.** The core does no I/O, so the same code runs under the engine and under the simulator, and every run can be
-//! replayed. The caller passes in authenticated datagrams and validated requests. It then calls [`Core::turn`] once per
+//! replayed. The caller passes in authenticated datagrams and validated requests. It then calls [`Replica::turn`] once per
 //! round of its loop, and no later than the time that the previous call returned.
 //! **Invariants**: the entries stamped in a round are in a closed frame before that round sends a header or delivers,
-//! so a promise never overtakes the entries it covers. Nothing is allocated after [`Core::new`], unless peers
+//! so a promise never overtakes the entries it covers. Nothing is allocated after [`Replica::new`], unless peers
 //! are configured for more memory than this server.
 //! **Limits**: [`Settings::inflight`] own requests in flight, [`Settings::frames`] bytes of frames. Beyond that,
 //! requests are refused as `overloaded` and counted.
 //! **Not here**: which requests are taken (`admit`); the rules themselves: `normal` (R-STAMP to R-TAKE), `merge` (R-DELIVER), `repair` (PULL, ASK),
 //! `genesis`, `epoch` (what changes when a server falls silent).
 use self::fast_turn::Chores;
-use self::peer::Peer;
+use self::state::State;
 use super::configuration::Configuration;
+use super::epoch_change::Leaving;
+use super::failure_detector::sampling::Measure;
 use super::ledger::{Ledger, Overlay};
 use super::log::Streams;
 use super::log::stream::{Acceptance, Stream};
-use super::membership::bootstrap;
+use super::membership::instance_loss::Memory;
+use super::membership::rejoin::Join;
+use super::quorum::Quorum;
 use super::replication::acks::Acks;
-use super::replication::heartbeat::Broadcast;
+use super::replication::delayed_acks::Quiet;
 use super::replication::hlc::{Hlc, Pace};
+use super::requests::idempotency::Once;
 use super::requests::in_flight::Inflight;
+use super::slow_servers::Slowness;
+use super::transport::Paths;
+use super::transport::round_trip::Distance;
 use crate::flow;
 use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, Timestamp};
 use crate::wire::path::PathMessage;
 use crate::wire::peer::{PeerMessage, messages};
-use crate::wire::{BodyWriter, PAYLOAD_MAX, Speaks, body_max};
+use crate::wire::{BodyWriter, Features, PAYLOAD_MAX, body_max};
 use alloc::boxed::Box;
 use alloc::vec;
 
@@ -36,12 +44,11 @@ mod io;
 pub mod mutations;
 pub(crate) mod peer;
 mod settings;
+pub(crate) mod state;
 
 pub use super::epoch_change::Waited;
 pub use super::failure_detector::sampling::{Insurance, Stamps};
 pub use super::membership::rejoin::SnapshotReason;
-#[doc(hidden)]
-pub use super::membership::rejoin::SnapshotReason as GaveUp;
 pub use super::membership::settings_exchange::{Apart, Differs};
 pub use super::repair::retransmit::Redundancy;
 pub use super::requests::answer::{Answer, Standing};
@@ -63,48 +70,38 @@ pub use settings::Settings;
 ///
 /// The next round begins when there is input, and at the latest at the time that `turn` returned.
 #[derive(Debug)]
-pub struct Core<W> {
+pub struct Replica<W> {
     pub(super) settings: Settings,
+    pub(super) quorum: Quorum,
     pub(super) rng: fastrand::Rng,
     pub(super) incarnation: Incarnation,
-    pub(super) genesis: bootstrap::Genesis,
-    pub(super) memory: super::membership::instance_loss::Memory,
-    pub(super) configuration: Option<Configuration>,
+    /// What belongs to this incarnation. A reset replaces it whole.
+    pub(super) state: State,
+    /// Allocated at start, so a reset clears them in place.
     pub(super) streams: Streams,
-    pub(super) broadcast: Broadcast,
-    pub(super) quiet: super::replication::delayed_acks::Quiet,
-    pub(super) change: Box<super::epoch_change::Change>,
-    pub(super) chain: Box<super::epoch_change::Chain>,
-    pub(super) watch: super::epoch_change::FailureDetector,
-    pub(super) measure: Box<super::failure_detector::sampling::Measure>,
-    pub(super) copies: Box<super::repair::retransmit::Copies>,
-    pub(super) paths: Box<super::transport::Paths>,
-    pub(super) behind: super::epoch_change::Behind,
-    pub(super) reopening: super::epoch_change::Reopening,
-    pub(super) join: Box<super::membership::rejoin::Join>,
-    pub(super) offers: Box<super::membership::settings_exchange::Offers>,
-    pub(super) idle: super::requests::participant_expiry::Idle,
-    pub(super) once: super::requests::idempotency::Once,
-    pub(super) acks: Option<Acks>,
-    pub(super) hlc: Hlc,
-    pub(super) pace: Pace,
     pub(super) ledger: Ledger,
     /// The predicted records behind provisional answers, if those are enabled.
-    pub(super) overlay: Option<Box<Overlay>>,
-    pub(super) inflight: Inflight<W>,
+    pub(super) speculation: Option<Box<Overlay>>,
+    pub(super) in_flight: Inflight<W>,
+    pub(super) join: Box<Join>,
+    pub(super) instance_loss: Memory,
+    pub(super) delayed_acks: Quiet,
+    pub(super) delays: Box<Measure>,
+    pub(super) transport: Box<Paths>,
+    pub(super) round_trips: [Distance; SERVERS_MAX],
+    pub(super) idempotency: Once,
+    pub(super) hlc: Hlc,
+    pub(super) pace: Pace,
     pub(super) flow: Box<flow::Control>,
-    pub(super) ask: super::repair::nack::Ask,
-    pub(super) peers: [Peer; SERVERS_MAX],
-    pub(super) distances: [super::transport::round_trip::Distance; SERVERS_MAX],
     pub(super) draining: bool,
-    pub(super) leaving: super::epoch_change::Leaving,
-    pub(super) slowness: Box<super::slow_servers::Slowness>,
-    pub(super) chores: Chores,
+    pub(super) leaving: Leaving,
+    pub(super) slow_servers: Box<Slowness>,
+    pub(super) fast_turn: Chores,
     pub(super) scratch: Box<[u8]>,
     pub(super) counters: Counters,
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Handles a client's request. Answers at once if the ledger has the answer, attaches a retry to the request in
     /// flight, and otherwise stamps the request (R-STAMP) into this round's frame.
     ///
@@ -121,7 +118,7 @@ impl<W: Copy> Core<W> {
     /// Returns true if the datagram proves its sender alive: its header is the newest from that process, or there is no
     /// configuration yet in which a server could be suspected. A replayed or overtaken datagram proves nothing.
     pub fn datagram(&mut self, now: Now, from: Sender, stamps: Stamps, body: &[u8], out: &mut impl Outbox<W>) -> bool {
-        if from.server == self.settings.me || from.server.place() >= self.settings.servers {
+        if from.server == self.settings.me || from.server.index() >= self.settings.servers {
             self.stranger(now, from, body, out);
             return false;
         }
@@ -131,14 +128,14 @@ impl<W: Copy> Core<W> {
         if PathMessage::is_all_of(body) {
             return self.path_datagram(now, from, stamps, body, out);
         }
-        if from.instance != self.instance() || self.configuration.is_none() {
-            self.chores.call();
+        if from.instance != self.instance() || self.state.configuration.is_none() {
+            self.fast_turn.call();
             self.foreign_datagram(now, from, body, out);
-            return self.configuration.is_none();
+            return self.state.configuration.is_none();
         }
         let (mut header, mut heard) = (None, false);
         let mut repeated = false;
-        self.measure.note_read(now, stamps);
+        self.delays.note_read(now, stamps);
         for message in messages(body) {
             match message {
                 Ok(PeerMessage::Header(got)) => {
@@ -151,11 +148,11 @@ impl<W: Copy> Core<W> {
                     repeated |= self.accept(now, from.server, stamps, &frame, out) == Some(Acceptance::Duplicate)
                 }
                 Ok(ping @ (PeerMessage::Ping(_) | PeerMessage::Pong(_))) => {
-                    self.chores.call();
+                    self.fast_turn.call();
                     self.ping_message(now, from, stamps, &ping, out);
                 }
                 Ok(other) => {
-                    self.chores.call();
+                    self.fast_turn.call();
                     self.request_of_peer(now, from, &other, out);
                 }
                 Err(_) => {
@@ -169,14 +166,14 @@ impl<W: Copy> Core<W> {
         }
         if let Some(header) = header {
             if header.epoch != self.epoch() {
-                self.chores.call();
+                self.fast_turn.call();
             }
             self.take(now, &header, header.from == from.server, out);
         }
         if repeated {
             // R-ACCEPT: the sender has missed the acknowledgement. Send one header, however many frames were
             // duplicates.
-            self.broadcast.owe_header(from.server);
+            self.state.heartbeat.owe_header(from.server);
         }
         heard
     }
@@ -197,18 +194,18 @@ impl<W: Copy> Core<W> {
             return self.begin_with_chores(now, more_input, out);
         }
         self.streams.close_frame(now.local);
-        self.measure.end_round();
-        self.send_due(now, more_input, out).min(self.chores.due())
+        self.delays.end_round();
+        self.send_due(now, more_input, out).min(self.fast_turn.due())
     }
 
     #[inline(never)]
     fn begin_with_chores(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         self.remember(now, out);
-        if self.configuration.is_none() {
+        if self.state.configuration.is_none() {
             return self.genesis_turn(now, out);
         }
         let join_at = self.join_turn(now, out);
-        if self.configuration.is_none() {
+        if self.state.configuration.is_none() {
             // The process has discarded its state.
             return now.local;
         }
@@ -218,7 +215,7 @@ impl<W: Copy> Core<W> {
         self.set_rule(now);
         self.quiet_turn(now);
         let change_at = self.change_turn(now, out);
-        if self.configuration.is_none() {
+        if self.state.configuration.is_none() {
             return now.local;
         }
         if self.streams.has_backlog() {
@@ -240,27 +237,27 @@ impl<W: Copy> Core<W> {
 
     /// The second half of [`turn`](Self::turn): it delivers and repairs.
     pub fn end_turn(&mut self, now: Now, again: LocalTime, out: &mut impl Outbox<W>) -> LocalTime {
-        if self.configuration.is_none() {
+        if self.state.configuration.is_none() {
             return again.min(self.paths_turn(now, out));
         }
         // Discard only frames that earlier rounds delivered, so that an observer between rounds sees every frame at
         // least once.
-        let is_brief = !self.chores.take_done();
+        let is_brief = !self.fast_turn.take_done();
         if !is_brief {
             self.discard();
         }
         let deliver_at = if self.deliver(now, out) {
             LocalTime::NEVER
         } else {
-            self.quiet.note_backlog(now.local);
+            self.delayed_acks.note_backlog(now.local);
             now.local
         };
         self.control_flow(now);
         let rests_until = if is_brief { self.repair_rests_until() } else { now.local };
         let repair_at = if rests_until > now.local { rests_until } else { self.tend_waiting(now, out) };
         let again = again.min(repair_at).min(deliver_at).min(self.fetch_due());
-        self.chores.expect(again);
-        self.watch.expect(again.max(now.local));
+        self.fast_turn.expect(again);
+        self.state.failure_detector.expect(again.max(now.local));
         again.min(self.paths_turn(now, out))
     }
 
@@ -281,39 +278,27 @@ impl<W: Copy> Core<W> {
         let spare = (settings.servers > 1).then(|| planted_ledger(&settings));
         Self {
             incarnation,
-            genesis: bootstrap::Genesis::default(),
-            memory: super::membership::instance_loss::Memory::new(settings.remembered),
-            configuration: None,
+            quorum: Quorum::new(settings.me, settings.servers),
+            state: State::default(),
             streams: Streams::new(&settings, Self::frame_room(settings.body_max)),
-            broadcast: Broadcast::default(),
-            quiet: super::replication::delayed_acks::Quiet::default(),
-            change: Box::default(),
-            chain: Box::default(),
-            watch: super::epoch_change::FailureDetector::default(),
-            measure: Box::new(super::failure_detector::sampling::Measure::new(&settings)),
-            copies: Box::default(),
-            paths: Box::new(super::transport::Paths::new(settings.servers, settings.body_max, &mut paths_rng)),
-            behind: super::epoch_change::Behind::default(),
-            reopening: super::epoch_change::Reopening::default(),
-            join: Box::new(super::membership::rejoin::Join::new(&settings, spare)),
-            offers: Box::default(),
-            idle: super::requests::participant_expiry::Idle::default(),
-            once: super::requests::idempotency::Once::default(),
-            acks: None,
+            ledger: planted_ledger(&settings),
+            speculation: (settings.provisional_max > 0)
+                .then(|| Box::new(Overlay::new(settings.provisional_max, settings.table_seed))),
+            in_flight: Inflight::new(settings.inflight, settings.table_seed),
+            join: Box::new(Join::new(&settings, spare)),
+            instance_loss: Memory::new(settings.remembered),
+            delayed_acks: Quiet::default(),
+            delays: Box::new(Measure::new(&settings)),
+            transport: Box::new(Paths::new(settings.servers, settings.body_max, &mut paths_rng)),
+            round_trips: Default::default(),
+            idempotency: Once::default(),
             hlc: Hlc::new(settings.plant),
             pace: Pace::default(),
-            ledger: planted_ledger(&settings),
-            overlay: (settings.provisional_max > 0)
-                .then(|| Box::new(Overlay::new(settings.provisional_max, settings.table_seed))),
-            inflight: Inflight::new(settings.inflight, settings.table_seed),
             flow: Box::new(flow::Control::new(&settings.flow, settings.inflight, settings.me.byte())),
-            ask: super::repair::nack::Ask::default(),
-            peers: [Peer::default(); SERVERS_MAX],
-            distances: Default::default(),
             draining: false,
-            leaving: super::epoch_change::Leaving::default(),
-            slowness: Box::new(super::slow_servers::Slowness::new(&settings)),
-            chores: Chores::default(),
+            leaving: Leaving::default(),
+            slow_servers: Box::new(Slowness::new(&settings)),
+            fast_turn: Chores::default(),
             scratch: vec![0; body_max(PAYLOAD_MAX)].into_boxed_slice(),
             counters: Counters::default(),
             rng,
@@ -326,35 +311,39 @@ impl<W: Copy> Core<W> {
     pub fn memory(settings: &Settings) -> usize {
         Streams::memory(settings)
             + settings.limits.bytes() * if settings.servers > 1 { 2 } else { 1 }
-            + super::failure_detector::sampling::Measure::memory(settings.servers)
-            + super::transport::Paths::memory(settings.servers, settings.body_max)
+            + Measure::memory(settings.servers)
+            + Paths::memory(settings.servers, settings.body_max)
             + Inflight::<W>::memory(settings.inflight)
             + flow::Control::memory()
             + if settings.provisional_max > 0 { Overlay::bytes(settings.provisional_max) } else { 0 }
-            + super::membership::rejoin::Join::memory(settings)
+            + Join::memory(settings)
             + body_max(PAYLOAD_MAX)
     }
 
     /// The sender fields that this server puts in every envelope.
     #[must_use]
     pub fn sender(&self) -> Sender {
-        let speaks = self.settings.speaks.without(if self.quiet.consents() { Speaks::NOTHING } else { Speaks::QUIET });
+        let speaks = self.settings.speaks.without(if self.delayed_acks.consents() {
+            Features::NOTHING
+        } else {
+            Features::QUIET
+        });
         let speaks =
-            speaks.with(self.once_speech()).with(if self.is_aside() { Speaks::ASIDE } else { Speaks::NOTHING });
+            speaks.with(self.once_speech()).with(if self.is_aside() { Features::ASIDE } else { Features::NOTHING });
         Sender { server: self.settings.me, incarnation: self.incarnation, instance: self.instance(), speaks }
     }
 
     /// The instance this server belongs to; none before genesis.
     #[must_use]
     pub fn instance(&self) -> Instance {
-        let entered = self.configuration.as_ref().map(|configuration| configuration.instance);
+        let entered = self.state.configuration.as_ref().map(|configuration| configuration.instance);
         entered.or_else(|| self.sought()).unwrap_or_else(|| self.remembered())
     }
 
     /// The configuration entered.
     #[must_use]
     pub fn configuration(&self) -> Option<&Configuration> {
-        self.configuration.as_ref()
+        self.state.configuration.as_ref()
     }
 
     /// Whether this process has entered a configuration that names it, so that it may acknowledge and order.
@@ -365,7 +354,7 @@ impl<W: Copy> Core<W> {
 
     /// Whether the current configuration names this process.
     pub(crate) fn has_place(&self) -> bool {
-        let held = self.configuration.as_ref();
+        let held = self.state.configuration.as_ref();
         held.is_some_and(|held| held.incarnation(self.settings.me) == Some(self.incarnation))
     }
 
@@ -384,7 +373,7 @@ impl<W: Copy> Core<W> {
     /// What each place acknowledged in the configuration entered.
     #[must_use]
     pub fn acks(&self) -> Option<&Acks> {
-        self.acks.as_ref()
+        self.state.acks.as_ref()
     }
 
     /// The counters.
@@ -402,7 +391,7 @@ impl<W: Copy> Core<W> {
     /// Requests stamped here and not delivered yet.
     #[must_use]
     pub fn under_way(&self) -> usize {
-        self.inflight.len()
+        self.in_flight.len()
     }
 
     /// Writes a body into the scratch memory and sends it.

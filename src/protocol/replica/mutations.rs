@@ -109,4 +109,4 @@ pub enum RemovedRule {
 }
 
 /// Which fault, if any, is planted in a server.
-pub type Plant = crate::types::Planted<RemovedRule>;
+pub type Mutation = crate::types::Mutated<RemovedRule>;

@@ -1,11 +1,11 @@
 //! The settings of one server's core.
-use super::mutations::Plant;
+use super::mutations::Mutation;
 use super::{Differs, Insurance, Redundancy};
 use crate::flow;
 use crate::protocol::failure_detector::timeout;
 use crate::protocol::ledger::Limits;
 use crate::types::{Instance, ServerId, Span};
-use crate::wire::Speaks;
+use crate::wire::Features;
 use crate::wire::frame::IdShare;
 use crate::wire::peer::{SETTINGS_MAX, Terms};
 
@@ -54,7 +54,7 @@ pub struct Settings {
     /// The settings of flow control.
     pub flow: flow::Settings,
     /// The features beyond wire version 1 that this server advertises.
-    pub speaks: Speaks,
+    pub speaks: Features,
     /// The settings that this server sends to its peers.
     pub terms: Terms,
     /// For each setting in `terms`: the consequence if a peer has a different value.
@@ -62,5 +62,5 @@ pub struct Settings {
     /// The instance that an earlier incarnation recorded. If there is none, this server may take part in genesis.
     pub remembered: Instance,
     /// A rule removed, in tests.
-    pub plant: Plant,
+    pub plant: Mutation,
 }

@@ -41,15 +41,15 @@ impl Acks {
 
     /// R-TAKE: `ack[k] := max`, element by element. True if anything grew.
     pub fn take(&mut self, server: ServerId, vector: &[FrameNo]) -> bool {
-        if server.place() >= self.servers {
+        if server.index() >= self.servers {
             return false;
         }
         if !vector.is_empty() {
-            self.entered |= 1 << server.place();
+            self.entered |= 1 << server.index();
         }
         let mut grew = false;
         for (row, got) in vector.iter().enumerate().take(self.rows) {
-            let held = &mut self.held[server.place()][row];
+            let held = &mut self.held[server.index()][row];
             if *got > *held {
                 (*held, grew) = (*got, true);
                 self.recount(row);
@@ -106,7 +106,7 @@ impl Acks {
     /// that `me` holds all frames in question, even those it has not acknowledged.
     #[must_use]
     pub fn by_majority(&self, row: usize, places: u8, me: ServerId) -> FrameNo {
-        let others = self.column(row, places & !(1 << me.place()));
+        let others = self.column(row, places & !(1 << me.index()));
         others[..self.servers].get(self.servers + 1 - self.majority).copied().unwrap_or(FrameNo::new(u64::MAX))
     }
 
@@ -119,7 +119,7 @@ impl Acks {
     /// What `server` acknowledged, by row.
     #[must_use]
     pub fn of(&self, server: ServerId) -> &[FrameNo] {
-        self.held.get(server.place()).map_or(&[], |vector| &vector[..self.rows])
+        self.held.get(server.index()).map_or(&[], |vector| &vector[..self.rows])
     }
 }
 
@@ -136,7 +136,7 @@ mod tests {
     fn decided_is_what_a_majority_holds_and_late_vectors_change_nothing() {
         let incs = [1, 2, 3].map(Incarnation::new);
         let mut acks = Acks::new(&Configuration::genesis(Instance::new(1), &incs).unwrap());
-        let server = |place| ServerId::from_place(place).unwrap();
+        let server = |place| ServerId::from_index(place).unwrap();
         assert!(acks.take(server(0), &frames([5, 1, 0])));
         assert_eq!(acks.decided(0), FrameNo::new(0));
         assert!(acks.take(server(2), &frames([3, 0, 0])));

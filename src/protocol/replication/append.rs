@@ -6,12 +6,12 @@ use super::heartbeat::REST_BEATS;
 use crate::protocol::log::stream::Acceptance;
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::peer::{News, Peer};
-use crate::protocol::replica::{Core, Event, Now, Outbox, Request, Sender, Stamps};
+use crate::protocol::replica::{Event, Now, Outbox, Replica, Request, Sender, Stamps};
 use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId};
 use crate::wire::frame::{EntryView, FrameView};
 use crate::wire::header::Header;
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Records that a peer is alive, whether it hears this server, its clock, and its datagram's delay. Returns false
     /// if the configuration does not name the sender, or if the header is not its newest (it was replayed or
     /// overtaken).
@@ -19,18 +19,19 @@ impl<W: Copy> Core<W> {
         if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
             return false;
         }
-        let open = self.configuration.as_ref().map_or(0, crate::protocol::configuration::Configuration::open_places);
+        let open =
+            self.state.configuration.as_ref().map_or(0, crate::protocol::configuration::Configuration::open_places);
         let way = self.round_trip(from.server).unwrap_or_default().get() / 2;
-        let Some(peer) = self.peers.get_mut(from.server.place()) else { return false };
+        let Some(peer) = self.state.peers.get_mut(from.server.index()) else { return false };
         let (of, newest) = peer.heard_of;
         if of == header.inc && header.sent <= newest {
             return false;
         }
         peer.heard_of = (header.inc, header.sent);
-        self.quiet.note_peer(from);
-        self.slowness.note_peer(from);
+        self.delayed_acks.note_peer(from);
+        self.slow_servers.note_peer(from);
         let before = peer.heard.replace(now.local).unwrap_or_default();
-        if self.watch.suspects_now() & (1 << from.server.place()) != 0 {
+        if self.state.failure_detector.suspects_now() & (1 << from.server.index()) != 0 {
             peer.back = now.local;
         }
         if now.local.since(before) >= Span::new(self.settings.beat.get() * REST_BEATS * 2) {
@@ -38,20 +39,20 @@ impl<W: Copy> Core<W> {
             // off and move on to other peers.
             self.streams.live_mut().iter_mut().for_each(|stream| stream.pull_anew(now.local));
         }
-        let echo = header.echo.as_slice().get(self.settings.me.place()).copied().unwrap_or_default();
+        let echo = header.echo.as_slice().get(self.settings.me.index()).copied().unwrap_or_default();
         if echo > peer.echoed {
             (peer.echoed, peer.hears) = (echo, Some(now.local));
         }
         if header.flags.draining {
-            self.leaving.note_stops(from, self.broadcast.last_sent());
+            self.leaving.note_stops(from, self.state.heartbeat.last_sent());
         }
-        self.copies.note_echoes(from.server, echo, header.echo.as_slice());
+        self.state.retransmit.note_echoes(from.server, echo, header.echo.as_slice());
         let age = now.clock.since(stamps.received).get().saturating_add(way);
         let left = LocalTime::new(now.local.get().saturating_sub(age));
         let shown = header.flags.clock_ok.then_some(stamps.sent);
         self.pace.heard(from.server, shown, left, self.settings.servers);
-        if open & (1 << from.server.place()) == 0 {
-            self.watch.heard(from.server.place());
+        if open & (1 << from.server.index()) == 0 {
+            self.state.failure_detector.heard(from.server.index());
         }
         // Smooth the one-way delay as in RFC 6298. Only timeouts depend on it. Clock offsets look like long delays, so
         // the timeouts are clamped where they are used.
@@ -126,7 +127,7 @@ impl<W: Copy> Core<W> {
             self.counters.frames_past_cut += 1;
             return None;
         }
-        let came = self.measure.came(now, from, stamps, frame, stream);
+        let came = self.delays.came(now, from, stamps, frame, stream);
         // R-QUIET: a server that relayed this frame also waits for its acknowledgement, as does the author of a later
         // entry.
         let concerns_all = from != id.server || frame.first_ts() <= self.streams.max_ts();
@@ -137,7 +138,7 @@ impl<W: Copy> Core<W> {
                 if !self.settings.plant.is(RemovedRule::StampAnywhere) {
                     self.hlc.raise(stream.last_ts());
                 }
-                self.quiet.note_frame(id.server, concerns_all);
+                self.delayed_acks.note_frame(id.server, concerns_all);
                 self.counters.frames_accepted += 1;
             }
             Acceptance::Duplicate => {
@@ -165,7 +166,7 @@ impl<W: Copy> Core<W> {
             return;
         }
         let mine = self.streams.lens();
-        if let Some(acks) = self.acks.as_mut() {
+        if let Some(acks) = self.state.acks.as_mut() {
             acks.take(self.settings.me, mine.as_slice());
         }
     }
@@ -174,9 +175,9 @@ impl<W: Copy> Core<W> {
     /// promise counts only if that same stream is open here and the prefix is held (S16, S29). Missing frames that the
     /// header reveals will be pulled.
     pub(crate) fn take(&mut self, now: Now, header: &Header, first_hand: bool, out: &mut impl Outbox<W>) {
-        let Some(configuration) = &self.configuration else { return };
+        let Some(configuration) = &self.state.configuration else { return };
         let epoch = configuration.epoch;
-        if header.from == self.settings.me || header.from.place() >= self.settings.servers {
+        if header.from == self.settings.me || header.from.index() >= self.settings.servers {
             return;
         }
         self.counters.headers_taken += 1;
@@ -185,7 +186,7 @@ impl<W: Copy> Core<W> {
             if first_hand {
                 self.note_acknowledged(now, header.from, header.acks.as_slice());
             }
-            if let Some(acks) = self.acks.as_mut() {
+            if let Some(acks) = self.state.acks.as_mut() {
                 acks.take(header.from, header.acks.as_slice());
             }
             let own = self.streams.own_row();
@@ -201,7 +202,7 @@ impl<W: Copy> Core<W> {
         }
         if header.epoch > epoch && first_hand {
             self.lags(header.from);
-            let Peer { later, heard_later, .. } = &mut self.peers[header.from.place()];
+            let Peer { later, heard_later, .. } = &mut self.state.peers[header.from.index()];
             *heard_later = header.flags.member.then_some(now.local);
             if later.is_none_or(|held| (held.epoch, held.sent) <= (header.epoch, header.sent)) {
                 *later = Some(*header);
@@ -209,7 +210,7 @@ impl<W: Copy> Core<W> {
         }
         // Take the status and the prefix hash only from their author, not from a relay.
         if named && first_hand {
-            self.broadcast.note_woken();
+            self.state.heartbeat.note_woken();
             self.take_news(now, header, out);
         }
     }
@@ -240,7 +241,7 @@ impl<W: Copy> Core<W> {
         // While a snapshot is still arriving, the ledger has no order to compare.
         let differs = !self.is_taking() && self.ledger.hash_at(header.ordered).is_some_and(|hash| hash != header.hash);
         self.note_reported(header.ordered);
-        let Some(peer) = self.peers.get_mut(header.from.place()) else { return };
+        let Some(peer) = self.state.peers.get_mut(header.from.index()) else { return };
         // A send time far in the future would make all later headers look stale.
         let sent = header.sent.min(now.clock.plus(Span::secs(1)));
         if sent >= peer.newest {
@@ -256,8 +257,8 @@ impl<W: Copy> Core<W> {
             peer.hash_differs = true;
             out.event(Event::PeerDefect { server: header.from });
         }
-        let against = self.peers.iter().filter(|peer| peer.hash_differs).count();
-        let majority = self.settings.servers / 2 + 1;
+        let against = self.state.peers.iter().filter(|peer| peer.hash_differs).count();
+        let majority = self.quorum.majority();
         // A server whose hash differs from f + 1 others' is the one that erred, and stops.
         assert!(against < majority, "this server's order differs from a majority's at number {}", header.ordered);
     }
@@ -266,13 +267,13 @@ impl<W: Copy> Core<W> {
     /// unsuspected places are enough; when it is exhausted, a majority is. A server that lacks the frame then needs a
     /// snapshot, so the order would wait for that if it were one of the last f + 1.
     pub(crate) fn discard(&mut self) {
-        let Some(acks) = self.acks.as_ref() else { return };
-        let left = self.reopening.left();
-        let living = !self.watch.suspects_now() & !left;
+        let Some(acks) = self.state.acks.as_ref() else { return };
+        let left = self.state.reopening.left();
+        let living = !self.state.failure_detector.suspects_now() & !left;
         // A peer that is still heard holds what it acknowledged, even while it is suspected for a late promise: the
         // promise may be late because this server has no room for the preceding frames. A leaving peer counts only if
         // there is no majority without it.
-        let heard = self.everybody() & !self.watch.silent_now();
+        let heard = self.everybody() & !self.state.failure_detector.silent_now();
         let stay = heard & !left;
         let me = self.settings.me;
         let in_touch = if stay.count_ones() as usize >= self.majority() { stay } else { heard };
@@ -284,7 +285,7 @@ impl<W: Copy> Core<W> {
         let goes_on_without = self.bound().is_some();
         // If every frame is sent twice, keep it until all second copies have gone out.
         let always = self.settings.redundancy == crate::protocol::replica::Redundancy::Always;
-        let twice = self.copies.least(self.settings.me, self.settings.servers);
+        let twice = self.state.retransmit.least(self.settings.me, self.settings.servers);
         let own = self.streams.own_row();
         let streams = if is_learner { self.streams.live_mut() } else { self.streams.listed_mut() };
         for (row, stream) in streams.iter_mut().enumerate() {

@@ -3,7 +3,7 @@
 //! **Why.** Only the author has a waiting client. The other servers get the acknowledgement with their next header from
 //! this server, at most a beat later. Their own entries are not delayed: the header that acknowledges one also covers
 //! all earlier entries.
-//! **Consent.** Every datagram says whether its sender can wait for acknowledgements ([`Speaks::QUIET`]). The cluster
+//! **Consent.** Every datagram says whether its sender can wait for acknowledgements ([`Features::QUIET`]). The cluster
 //! is *quiet* while all servers can. A server that withdraws its consent broadcasts that, and its peers then broadcast
 //! the headers that they have held back.
 //! **Timers.** In a quiet cluster, only an entry's author expects prompt promises. So a missing promise causes no ASK,
@@ -15,9 +15,9 @@
 //! **Not here**: sending headers (`speak`).
 use crate::protocol::configuration::Configuration;
 use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::{Core, Now, Redundancy, Sender};
+use crate::protocol::replica::{Now, Redundancy, Replica, Sender};
 use crate::types::{LocalTime, ServerId, Span};
-use crate::wire::Speaks;
+use crate::wire::Features;
 
 /// Maximum number of entries per [`PERIOD`] at light load. Above it, flow control needs the lag of every server.
 const LIGHT: u64 = 2_048;
@@ -89,8 +89,8 @@ impl Quiet {
 
     /// Takes a peer's consent from the datagram with its newest header.
     pub(crate) fn note_peer(&mut self, from: Sender) {
-        let place = from.server.place();
-        self.peers = self.peers & !(1 << place) | u8::from(from.speaks.has(Speaks::QUIET)) << place;
+        let place = from.server.index();
+        self.peers = self.peers & !(1 << place) | u8::from(from.speaks.has(Features::QUIET)) << place;
     }
 
     pub(crate) fn note_ask(&mut self) {
@@ -136,25 +136,26 @@ impl Quiet {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Withdraws consent to R-QUIET, because a client reads the order here and needs it up to date. Call it before
     /// [`turn`](Self::turn).
     pub fn note_reader(&mut self, now: LocalTime) {
-        self.quiet.refuse(now, AFTER_READER);
+        self.delayed_acks.refuse(now, AFTER_READER);
     }
 
     /// Whether the cluster is quiet, and has delivered only a few entries of late.
     #[must_use]
     pub fn is_nearly_idle(&self) -> bool {
-        self.quiet.is_on && self.counters.completions.saturating_sub(self.quiet.period.1) <= SPARSE
+        self.delayed_acks.is_on && self.counters.completions.saturating_sub(self.delayed_acks.period.1) <= SPARSE
     }
 
     /// The latest time until which readers should wait, if entries from a quiet period that just ended are still
     /// undelivered.
     #[must_use]
     pub fn catches_up_until(&self, now: LocalTime) -> Option<LocalTime> {
-        let until = self.quiet.ended.plus(CATCH_UP).plus(self.ordering_round_trip(now));
-        (now < until && self.oldest_waiting().is_some_and(|accepted| accepted <= self.quiet.ended)).then_some(until)
+        let until = self.delayed_acks.ended.plus(CATCH_UP).plus(self.ordering_round_trip(now));
+        (now < until && self.oldest_waiting().is_some_and(|accepted| accepted <= self.delayed_acks.ended))
+            .then_some(until)
     }
 
     fn oldest_waiting(&self) -> Option<LocalTime> {
@@ -166,9 +167,9 @@ impl<W: Copy> Core<W> {
     pub(crate) fn may_be_quiet(&self) -> bool {
         let settings = &self.settings;
         let is_allowed = settings.provisional_max == 0 && settings.redundancy == Redundancy::Missing;
-        let is_whole = || self.configuration.as_ref().map(Configuration::open_places) == Some(self.everybody());
+        let is_whole = || self.state.configuration.as_ref().map(Configuration::open_places) == Some(self.everybody());
         let is_calm = || self.is_member() && !self.draining && !self.is_fenced() && self.suspects() == 0;
-        settings.speaks.has(Speaks::QUIET) && settings.servers > 1 && is_allowed && is_calm() && is_whole()
+        settings.speaks.has(Features::QUIET) && settings.servers > 1 && is_allowed && is_calm() && is_whole()
     }
 
     /// How long an author with this eta waits before it ends the quiet. At least half of D is left for the peers' answers.
@@ -187,23 +188,23 @@ impl<W: Copy> Core<W> {
 
     /// Whether a quiet cluster still is, given that only requests, frames and headers have come and no timer is due.
     pub(crate) fn stays_quiet(&mut self, now: Now) -> bool {
-        self.quiet.note_load(now.local, self.counters.completions);
+        self.delayed_acks.note_load(now.local, self.counters.completions);
         let others = self.everybody_else();
-        let stays = self.quiet.peers & others == others
-            && now.local >= self.quiet.refuses_until
+        let stays = self.delayed_acks.peers & others == others
+            && now.local >= self.delayed_acks.refuses_until
             && !self.draining
             && self.is_member();
-        debug_assert!(!stays || (self.quiet.is_on && self.may_be_quiet()));
+        debug_assert!(!stays || (self.delayed_acks.is_on && self.may_be_quiet()));
         stays
     }
 
     /// Decides whether the cluster is quiet in this round.
     pub(crate) fn quiet_turn(&mut self, now: Now) {
-        self.quiet.note_load(now.local, self.counters.completions);
-        let is_willing = now.local >= self.quiet.refuses_until && self.may_be_quiet();
-        let is_late = is_willing && now.local >= self.late_at() && (!self.quiet.is_on || self.is_held_up());
+        self.delayed_acks.note_load(now.local, self.counters.completions);
+        let is_willing = now.local >= self.delayed_acks.refuses_until && self.may_be_quiet();
+        let is_late = is_willing && now.local >= self.late_at() && (!self.delayed_acks.is_on || self.is_held_up());
         let others = self.everybody_else();
-        let quiet = &mut self.quiet;
+        let quiet = &mut self.delayed_acks;
         let (was_on, before) = (quiet.is_on, quiet.waits_from);
         if is_late {
             quiet.refuse(now.local, AFTER_LATE);
@@ -216,12 +217,12 @@ impl<W: Copy> Core<W> {
         if core::mem::take(&mut quiet.is_asked) || is_late {
             let waited = self.late_after(self.eta().max(self.bound_parts().eta));
             let began = LocalTime::new(now.local.get().saturating_sub(waited.get()));
-            self.quiet.waits_from = self.quiet.waits_from.min(began);
+            self.delayed_acks.waits_from = self.delayed_acks.waits_from.min(began);
         }
-        if (was_on, before) != (self.quiet.is_on, self.quiet.waits_from) {
-            self.watch.look_again();
-            self.copies.look_again();
-            self.ask = crate::protocol::repair::nack::Ask::default();
+        if (was_on, before) != (self.delayed_acks.is_on, self.delayed_acks.waits_from) {
+            self.state.failure_detector.look_again();
+            self.state.retransmit.look_again();
+            self.state.nack = crate::protocol::repair::nack::Ask::default();
         }
     }
 
@@ -232,6 +233,6 @@ impl<W: Copy> Core<W> {
 
     /// When the quiet ends unless something is delivered first.
     pub(crate) fn quiet_until(&self) -> LocalTime {
-        if self.quiet.is_on { self.late_at() } else { LocalTime::NEVER }
+        if self.delayed_acks.is_on { self.late_at() } else { LocalTime::NEVER }
     }
 }

@@ -11,7 +11,7 @@
 //! **Budget**: 2,100 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use crate::protocol::ledger::{Ledger, Limits, Outcome};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Core, Event, Now, Outbox, Refused};
+use crate::protocol::replica::{Event, Now, Outbox, Refused, Replica};
 use crate::protocol::requests::answer::{Answer, Standing};
 use crate::protocol::requests::in_flight::{AnswerState, Waiting};
 use crate::types::{FrameNo, Refusal, RequestNo, Span, Timestamp};
@@ -40,7 +40,7 @@ pub enum Blocked {
     },
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// A closed or carried stream whose next frame is not held.
     fn lacking(&self) -> Option<usize> {
         let plain = self.settings.plant.is(RemovedRule::DeliverPastLacking);
@@ -87,7 +87,7 @@ impl<W: Copy> Core<W> {
     /// next configuration, which matters because servers that have entered it no longer acknowledge in this one.
     pub(crate) fn is_decided(&self, row: usize, frame: FrameNo) -> bool {
         !self.streams.is_open(row)
-            || self.acks.as_ref().is_some_and(|acks| frame <= acks.decided(row))
+            || self.state.acks.as_ref().is_some_and(|acks| frame <= acks.decided(row))
             || frame <= self.next_base(row)
     }
 
@@ -137,7 +137,7 @@ impl<W: Copy> Core<W> {
         }
         let share = id_share(frame);
         let timing = self.timing(now, held.came(), id.server == self.settings.me);
-        let (mut left, mut so_far, has_overlay) = (Entries::from(frame, first), *delivered, self.overlay.is_some());
+        let (mut left, mut so_far, has_overlay) = (Entries::from(frame, first), *delivered, self.speculation.is_some());
         let is_own = self.streams.is_awaited(id, oldest);
         // Time stamps rise within a frame, so the ends of a run stand for all of it.
         self.streams.note_merged((oldest, id.server));
@@ -199,7 +199,7 @@ impl<W: Copy> Core<W> {
     /// Ends the oldest request under way, whose entry has just been delivered.
     #[inline(never)]
     fn finish_own(&mut self, request: RequestNo, outcome: Outcome, foreseen: bool, out: &mut impl Outbox<W>) {
-        let Some(waiting) = self.inflight.pop() else {
+        let Some(waiting) = self.in_flight.pop() else {
             panic!("own entry of request {request} is missing from the in-flight table");
         };
         assert_eq!(waiting.key.request, request, "own entries and those under way are out of step");
@@ -230,7 +230,7 @@ impl<W: Copy> Core<W> {
                 self.counters.answered += u64::from(!was_told);
             }
             Outcome::Refused(why) => {
-                self.idle.note_refusal(why);
+                self.state.participant_expiry.note_refusal(why);
                 // Three refusals are not final: a full session table may have room later, a session from the future
                 // becomes valid, and a request that has left the window may have been numbered.
                 let session = waiting.key.session;

@@ -6,15 +6,15 @@
 use super::delayed_acks::Audience;
 use super::heartbeat::Stance;
 use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::{Core, Now, Outbox, To};
+use crate::protocol::replica::{Now, Outbox, Replica, To};
 use crate::types::{FrameNo, LocalTime, OrderNo, SERVERS_MAX, ServerId, Span};
 use crate::wire::bulk::pad;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;
 use crate::wire::header::{Header, HeaderFlags, OwnPart};
-use crate::wire::{Few, Speaks};
+use crate::wire::{Features, Few};
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Broadcasts unsent own frames together with a header. Without frames, sends a header *now* if acknowledgements or
     /// flags changed since the last broadcast, or if an accepted undelivered time stamp exceeds the last broadcast
     /// promise; otherwise at the next beat. So an acknowledgement is never itself acknowledged. Under load
@@ -27,23 +27,23 @@ impl<W: Copy> Core<W> {
     /// In a quiet cluster, a header that is due goes only to the author that waits for it (R-QUIET).
     pub(crate) fn speak(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         let beat = self.present_beat(now);
-        let (beat_at, is_beat_due) = self.broadcast.next_beat(now.local, beat);
+        let (beat_at, is_beat_due) = self.state.heartbeat.next_beat(now.local, beat);
         if self.settings.servers == 1 {
-            self.broadcast.note_frames(self.streams.own().map(Stream::len).unwrap_or_default());
+            self.state.heartbeat.note_frames(self.streams.own().map(Stream::len).unwrap_or_default());
             return LocalTime::NEVER;
         }
         if !self.is_member() {
             // A learner's headers would not count.
             return LocalTime::NEVER;
         }
-        if self.streams.own().is_some_and(|own| own.len() > self.broadcast.sent_through()) {
+        if self.streams.own().is_some_and(|own| own.len() > self.state.heartbeat.sent_through()) {
             let all = self.broadcast_frames(now, out);
             return if all { now.local.plus(beat) } else { now.local };
         }
         let stance = self.stance();
-        let audience = if self.broadcast.has_told(stance) { self.quiet.audience() } else { Audience::All };
-        if audience != Audience::Nobody && self.broadcast.is_outdated(stance, &self.streams) {
-            let until = self.broadcast.waiting_since(now.local).plus(self.settings.ack_delay);
+        let audience = if self.state.heartbeat.has_told(stance) { self.delayed_acks.audience() } else { Audience::All };
+        if audience != Audience::Nobody && self.state.heartbeat.is_outdated(stance, &self.streams) {
+            let until = self.state.heartbeat.waiting_since(now.local).plus(self.settings.ack_delay);
             if more_input && now.local < until.min(beat_at) {
                 return until.min(beat_at);
             }
@@ -52,8 +52,8 @@ impl<W: Copy> Core<W> {
             {
                 self.counters.headers_to_author += 1;
                 self.send_header(now, To::One(author), out);
-                self.quiet.note_answered();
-                return self.broadcast.note_answered(now.local, author, self.others()).plus(beat);
+                self.delayed_acks.note_answered();
+                return self.state.heartbeat.note_answered(now.local, author, self.others()).plus(beat);
             }
             self.counters.headers_alone += 1;
         } else if is_beat_due {
@@ -70,7 +70,7 @@ impl<W: Copy> Core<W> {
         let waits = self.streams.has_undelivered();
         let moves = waits || self.draining || self.wants_open() || self.is_fenced() || self.suspects() != 0;
         let is_busy = moves || self.own_delay() == 0;
-        self.broadcast.beat(now.local, self.settings.beat, is_busy, self.streams.merged().0)
+        self.state.heartbeat.beat(now.local, self.settings.beat, is_busy, self.streams.merged().0)
     }
 
     /// Broadcasts the unsent own frames, as many per datagram as fit beside the header. Returns false if the outbox is
@@ -85,13 +85,13 @@ impl<W: Copy> Core<W> {
         let (last, promised) = (self.streams[row].len(), header.own);
         // After a jump, peers may have pulled frames that were then delivered and discarded before any broadcast.
         let discarded = FrameNo::new(self.streams[row].store.first().get() - 1);
-        self.broadcast.note_frames(self.broadcast.sent_through().max(discarded));
+        self.state.heartbeat.note_frames(self.state.heartbeat.sent_through().max(discarded));
         let room = self.room_for_all() - header.len() - HEAD_LEN;
-        while self.broadcast.sent_through() < last {
+        while self.state.heartbeat.sent_through() < last {
             if out.room(To::Others) == 0 {
                 return false;
             }
-            let first = self.broadcast.sent_through().next();
+            let first = self.state.heartbeat.sent_through().next();
             let through = self.fitting(row, first, room);
             let held = self.streams[row].store.held(through).map(|held| held.last_ts);
             let (Some(opened), Some(promise)) = (promised.map(|own| own.opened), held) else { return true };
@@ -105,13 +105,13 @@ impl<W: Copy> Core<W> {
                     next = next.next();
                 }
                 assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
-                if through < last && core.all_speak(Speaks::PAD, now) {
+                if through < last && core.all_speak(Features::PAD, now) {
                     pad(body, core.room_for_all());
                 }
             });
-            self.counters.frames_sent += through.get() - self.broadcast.sent_through().get();
+            self.counters.frames_sent += through.get() - self.state.heartbeat.sent_through().get();
             self.counters.frame_datagrams += 1;
-            self.broadcast.note_frames(through);
+            self.state.heartbeat.note_frames(through);
         }
         self.note_spoken(now, &header);
         true
@@ -132,9 +132,9 @@ impl<W: Copy> Core<W> {
 
     /// Sends the headers scheduled for single peers, unless this round has broadcast one.
     pub(crate) fn pay_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let owed = self.broadcast.take_owed();
-        for server in (0..SERVERS_MAX).take_while(|place| owed >> place != 0).filter_map(ServerId::from_place) {
-            if owed & (1 << server.place()) != 0 {
+        let owed = self.state.heartbeat.take_owed();
+        for server in (0..SERVERS_MAX).take_while(|place| owed >> place != 0).filter_map(ServerId::from_index) {
+            if owed & (1 << server.index()) != 0 {
                 self.send_header(now, To::One(server), out);
             }
         }
@@ -164,18 +164,18 @@ impl<W: Copy> Core<W> {
             OwnPart { opened: own.id.opened, last: own.len(), promise }
         });
         let (is_member, fenced) = (self.is_member(), self.is_fenced());
-        let sent = self.broadcast.next_sent(now.clock);
+        let sent = self.state.heartbeat.next_sent(now.clock);
         let mut echo = Few::new();
-        for peer in self.peers.iter().take(self.settings.servers) {
+        for peer in self.state.peers.iter().take(self.settings.servers) {
             let fits = echo.push(peer.heard_of.1);
             assert!(fits.is_ok(), "more peers than servers");
         }
         Header {
             from: self.settings.me,
             inc: self.incarnation,
-            epoch: self.configuration.as_ref().map(|held| held.epoch).unwrap_or_default(),
+            epoch: self.state.configuration.as_ref().map(|held| held.epoch).unwrap_or_default(),
             own,
-            acks: match (is_member, self.acks.as_ref()) {
+            acks: match (is_member, self.state.acks.as_ref()) {
                 (true, _) if !fenced => self.streams.lens(),
                 // Repeat the acknowledgements from before the fence: peers may have missed them, and the entries they
                 // decided are still delivered.
@@ -204,8 +204,8 @@ impl<W: Copy> Core<W> {
     /// Records that `header` went to all peers.
     pub(crate) fn note_spoken(&mut self, now: Now, header: &Header) {
         let stance = Stance { leaves: header.flags.draining, ..self.stance() };
-        self.broadcast.note_header(now.local, stance, self.hlc.last(), header.acks.as_slice());
-        self.quiet.note_broadcast();
+        self.state.heartbeat.note_header(now.local, stance, self.hlc.last(), header.acks.as_slice());
+        self.delayed_acks.note_broadcast();
         if header.flags.draining {
             self.leaving.note_stops(self.sender(), header.sent);
         }
@@ -218,7 +218,7 @@ impl<W: Copy> Core<W> {
             suspects: self.suspects(),
             wants_open: self.wants_open(),
             leaves: self.leaves(),
-            can_wait: self.quiet.consents(),
+            can_wait: self.delayed_acks.consents(),
         }
     }
 }

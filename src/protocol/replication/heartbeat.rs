@@ -82,9 +82,9 @@ impl Broadcast {
         peers: impl Iterator<Item = ServerId>,
     ) -> LocalTime {
         self.waiting = None;
-        self.owed_to &= !(1 << author.place());
-        self.answered[author.place()] = now;
-        self.at = self.at.max(peers.map(|peer| self.answered[peer.place()]).min().unwrap_or_default());
+        self.owed_to &= !(1 << author.index());
+        self.answered[author.index()] = now;
+        self.at = self.at.max(peers.map(|peer| self.answered[peer.index()]).min().unwrap_or_default());
         self.at
     }
 
@@ -100,7 +100,7 @@ impl Broadcast {
     /// Schedules a header to a peer for the end of the round. Repeated calls yield one header, and a broadcast replaces
     /// it.
     pub(crate) fn owe_header(&mut self, to: ServerId) {
-        self.owed_to |= 1 << to.place();
+        self.owed_to |= 1 << to.index();
     }
 
     /// Returns the peers that are owed a header (bit k: place k), and forgets them.

@@ -6,20 +6,20 @@
 //! moves nobody's value further than `max_ahead` past the others' clocks ([`Pace`], S36).
 //! **Not here**: cluster time itself (an argument).
 use crate::protocol::quorum::sorted;
-use crate::protocol::replica::mutations::{Plant, RemovedRule};
+use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
 /// The largest time stamp given, accepted or promised.
 #[derive(Debug, Default)]
 pub struct Hlc {
     last: Timestamp,
-    plant: Plant,
+    plant: Mutation,
 }
 
 impl Hlc {
     /// A clock that has seen nothing.
     #[must_use]
-    pub fn new(plant: Plant) -> Self {
+    pub fn new(plant: Mutation) -> Self {
         Self { last: Timestamp::default(), plant }
     }
 
@@ -78,7 +78,7 @@ impl Pace {
     /// Records a datagram that was sent at `sent` by the peer's clock. `received` is its arrival, less half the round
     /// trip. `sent` is `None` if the peer does not trust its clock.
     pub fn heard(&mut self, from: ServerId, sent: Option<Timestamp>, received: LocalTime, servers: usize) {
-        let held = &mut self.ahead[from.place()];
+        let held = &mut self.ahead[from.index()];
         *held = sent.map(|sent| {
             let shown = sent.get().wrapping_sub(received.get()).cast_signed();
             let before = held.filter(|(_, at)| received.since(*at) < HEARD_FOR).map_or(shown, |(ahead, _)| ahead);
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     fn server(place: usize) -> ServerId {
-        ServerId::from_place(place).unwrap()
+        ServerId::from_index(place).unwrap()
     }
 
     /// Two of five clocks may be wrong, so the peer clock second furthest ahead sets the cap. Late datagrams have
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn s14_a_stamp_is_above_a_promise_though_the_clock_went_back() {
-        let mut hlc = Hlc::new(Plant::NONE);
+        let mut hlc = Hlc::new(Mutation::NONE);
         assert_eq!(hlc.promise(ns(6)), ns(6));
         assert_eq!(hlc.stamp(ns(2)), ns(7));
         assert_eq!(hlc.stamp(ns(7)), ns(8));
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn an_accepted_time_stamp_raises_the_next_one() {
-        let mut hlc = Hlc::new(Plant::NONE);
+        let mut hlc = Hlc::new(Mutation::NONE);
         hlc.raise(ns(50));
         hlc.raise(ns(40));
         assert_eq!(hlc.stamp(ns(10)), ns(51));

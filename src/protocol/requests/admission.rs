@@ -14,9 +14,9 @@ use super::in_flight::{AnswerState, RequestKey, Waiting};
 use crate::flow::Cost;
 use crate::protocol::ledger::{Lookup, Participants, hash};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Core, Now, Outbox, Refused, Request};
+use crate::protocol::replica::{Now, Outbox, Refused, Replica, Request};
 use crate::types::{Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
-use crate::wire::Speaks;
+use crate::wire::Features;
 
 /// The retry delay given to a client when there is no room for a frame.
 const NO_ROOM: Span = Span::millis(5);
@@ -35,7 +35,7 @@ fn cost(request: &Request<'_>) -> Cost {
     Cost::of(request.participants.len(), request.depth)
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Creates a session id. Its creation time is the server's cluster time, never the client's clock.
     #[must_use]
     pub fn open_session(&mut self, now: Now) -> Option<SessionId> {
@@ -47,7 +47,7 @@ impl<W: Copy> Core<W> {
         Some(SessionId { created, nonce: self.rng.u64(..) })
     }
 
-    /// Like [`Core::request`], for a client that may name an order number from before its first attempt (R-ONCE).
+    /// Like [`Replica::request`], for a client that may name an order number from before its first attempt (R-ONCE).
     pub(crate) fn request_since(
         &mut self,
         now: Now,
@@ -66,7 +66,7 @@ impl<W: Copy> Core<W> {
                 |since: OrderNo| since.next() < self.ledger.ids_from() && self.ledger.by_tx(request.tx).is_none();
             if !self.ledger.checks_retries() {
                 core::hint::cold_path();
-                if self.settings.speaks.has(Speaks::ONCE) && since.is_some_and(is_late) {
+                if self.settings.speaks.has(Features::ONCE) && since.is_some_and(is_late) {
                     return self.refuse(key, waiter, Refusal::WindowExceeded, false, Span::default(), out);
                 }
             }
@@ -117,7 +117,7 @@ impl<W: Copy> Core<W> {
     ) {
         let body = hash::participants(0, request.participants);
         let has_quorum = self.has_quorum(now);
-        if let Some(waiting) = self.inflight.find(&key) {
+        if let Some(waiting) = self.in_flight.find(&key) {
             if waiting.tx == request.tx && waiting.body == body {
                 waiting.waiter = Some(waiter);
                 if core::mem::replace(&mut waiting.depth, request.depth) != request.depth {
@@ -139,7 +139,7 @@ impl<W: Copy> Core<W> {
             self.refuse(key, waiter, Refusal::NoQuorum, false, Span::millis(50), out);
             return;
         }
-        if self.streams.has_backlog() || self.inflight.is_full() {
+        if self.streams.has_backlog() || self.in_flight.is_full() {
             // Older requests have priority and are still waiting for room.
             self.refuse(key, waiter, Refusal::Overloaded, false, NO_ROOM, out);
             return;
@@ -157,7 +157,7 @@ impl<W: Copy> Core<W> {
 
     /// Who waits for the answer to this request, if it is under way here.
     pub fn waiter(&mut self, key: &RequestKey) -> Option<W> {
-        self.inflight.find(key)?.waiter
+        self.in_flight.find(key)?.waiter
     }
 
     /// Stamps a request and records its waiter. Returns false if there is no room for its frame.
@@ -167,7 +167,7 @@ impl<W: Copy> Core<W> {
             self.flow.leave(waiting.share);
             return false;
         }
-        let pushed = self.inflight.push_since(waiting, since);
+        let pushed = self.in_flight.push_since(waiting, since);
         assert!(pushed, "a stamped request must fit into the in-flight table");
         true
     }
@@ -176,21 +176,21 @@ impl<W: Copy> Core<W> {
     pub(crate) fn stamp(&mut self, now: Now, request: &Request<'_>) -> bool {
         let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
         let as_new = self.settings.plant.is(RemovedRule::RestampAsNew);
-        let since = if as_new { self.last_given() } else { self.inflight.since(&key).unwrap_or_default() };
+        let since = if as_new { self.last_given() } else { self.in_flight.since(&key).unwrap_or_default() };
         self.stamp_since(now, request, since)
     }
 
     /// Ends a client's session by putting an entry into the order, if all members support that. If they do not, or
     /// there is no room now, the session expires once it has been unused for long enough.
     pub fn end_session(&mut self, now: Now, principal: Principal, session: SessionId) {
-        if self.all_speak(Speaks::SESSION_END, now) && self.ledger.has_session(principal, session) {
+        if self.all_speak(Features::SESSION_END, now) && self.ledger.has_session(principal, session) {
             self.put_end(now, principal, session);
         }
     }
 
     /// Stamps the entry that ends a session, if there is a quorum and room.
     pub(crate) fn put_end(&mut self, now: Now, principal: Principal, session: SessionId) {
-        let is_ready = self.is_member() && !self.draining && !self.streams.has_backlog() && !self.inflight.is_full();
+        let is_ready = self.is_member() && !self.draining && !self.streams.has_backlog() && !self.in_flight.is_full();
         if is_ready && self.has_quorum(now) {
             self.put_unasked(now, &unasked(RequestKey { principal, session, request: END }, TxId::default()));
         }
@@ -200,7 +200,7 @@ impl<W: Copy> Core<W> {
     pub(crate) fn put_unasked(&mut self, now: Now, request: &Request<'_>) -> bool {
         let &Request { principal, session, request: number, tx, .. } = request;
         let key = RequestKey { principal, session, request: number };
-        if self.steps_aside() || self.inflight.find(&key).is_some() {
+        if self.steps_aside() || self.in_flight.find(&key).is_some() {
             return false;
         }
         let share = self.flow.enter_always(now.local, principal);
@@ -238,9 +238,9 @@ impl<W: Copy> Core<W> {
 
     /// Passes the lags of live members that are not set aside to flow control, at the end of a round.
     pub(crate) fn control_flow(&mut self, now: Now) {
-        let ignored = self.watch.silent_now() | self.aside();
-        let me = self.settings.me.place();
-        let peers = self.peers.iter().enumerate().take(self.settings.servers);
+        let ignored = self.state.failure_detector.silent_now() | self.aside();
+        let me = self.settings.me.index();
+        let peers = self.state.peers.iter().enumerate().take(self.settings.servers);
         let living = peers.filter(|(place, _)| *place != me && ignored & (1 << place) == 0);
         let lags = living.map(|(place, peer)| (u8::try_from(place).unwrap_or(u8::MAX), peer.news.lag));
         let bound = self.bound();

@@ -7,9 +7,9 @@
 //! can go back to an older build one server at a time.
 //! **Not here**: what the ledger does with the number (`ledger::once`).
 use crate::protocol::membership::features::HEARD;
-use crate::protocol::replica::{Core, Now, Sender};
+use crate::protocol::replica::{Now, Replica, Sender};
 use crate::types::{Instance, LocalTime, OrderNo, Principal, SessionId, Span};
-use crate::wire::Speaks;
+use crate::wire::Features;
 use crate::wire::frame::Since;
 
 /// How long an older build waits after the rule has ended here, for entries that other members stamped before.
@@ -26,34 +26,34 @@ pub(crate) struct Once {
     reported: (Instance, OrderNo),
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// The number as this server's next entry names it; `None` while the rule is not in force.
     #[inline]
     pub(crate) fn named(&self, now: Now, since: OrderNo) -> Option<Since> {
         let applies = self.ledger.checks_retries() || self.may_begin(now);
-        (applies && now.local >= self.once.off_until).then(|| Since::of(since))
+        (applies && now.local >= self.idempotency.off_until).then(|| Since::of(since))
     }
 
     /// Whether all members can follow the rule. A member that has just died must not keep it from beginning. So its
     /// successor speaks for it, and if it was never heard here, a peer that has the rule in force does.
     fn may_begin(&self, now: Now) -> bool {
-        let is_vouched = || self.peers.iter().any(|peer| peer.speaks.1.has(Speaks::ONCE_IN_FORCE));
-        self.places_speak(Speaks::ONCE, now, |_, (of, speaks)| {
-            speaks.has(Speaks::ONCE) || (of.get() == 0 && is_vouched())
+        let is_vouched = || self.state.peers.iter().any(|peer| peer.speaks.1.has(Features::ONCE_IN_FORCE));
+        self.places_speak(Features::ONCE, now, |_, (of, speaks)| {
+            speaks.has(Features::ONCE) || (of.get() == 0 && is_vouched())
         })
     }
 
     /// The feature that tells peers whether the rule is in force here.
     #[inline]
-    pub(crate) fn once_speech(&self) -> Speaks {
-        if self.ledger.checks_retries() { Speaks::ONCE_IN_FORCE } else { Speaks::NOTHING }
+    pub(crate) fn once_speech(&self) -> Features {
+        if self.ledger.checks_retries() { Features::ONCE_IN_FORCE } else { Features::NOTHING }
     }
 
     /// Stops naming numbers if a member does not know the rule. This server may have been paused while that one joined.
     #[cold]
     pub(crate) fn note_older(&mut self, now: Now, from: Sender) {
-        if !from.speaks.has(Speaks::ONCE) && self.is_named(from) {
-            self.once.off_until = now.local.plus(HEARD);
+        if !from.speaks.has(Features::ONCE) && self.is_named(from) {
+            self.idempotency.off_until = now.local.plus(HEARD);
         }
     }
 
@@ -66,17 +66,17 @@ impl<W: Copy> Core<W> {
 
     /// Whether a process must wait for its snapshot, because its build could not follow the ledger or the frames.
     pub(crate) fn lacks_once(&self, now: Now, from: Sender) -> bool {
-        !from.speaks.has(Speaks::ONCE) && (self.ledger.checks_retries() || now.local < self.once.barred_until)
+        !from.speaks.has(Features::ONCE) && (self.ledger.checks_retries() || now.local < self.idempotency.barred_until)
     }
 
     /// Ends the rule if a process that may join otherwise does not know it. Returns whether that process must wait.
     pub(crate) fn make_way(&mut self, now: Now, from: Sender) -> bool {
-        if from.speaks.has(Speaks::ONCE) || !self.is_member() {
+        if from.speaks.has(Features::ONCE) || !self.is_member() {
             return false;
         }
-        self.once.off_until = now.local.plus(HEARD);
+        self.idempotency.off_until = now.local.plus(HEARD);
         if self.ledger.checks_retries() {
-            self.once.barred_until = now.local.plus(SETTLE);
+            self.idempotency.barred_until = now.local.plus(SETTLE);
             // Any entry without a number ends the rule, and an idle cluster has none. The end of no session has no
             // other effect.
             self.put_end(now, Principal::default(), SessionId::default());
@@ -87,12 +87,12 @@ impl<W: Copy> Core<W> {
     /// Records the last number of a member.
     #[inline]
     pub(crate) fn note_reported(&mut self, order: OrderNo) {
-        self.once.reported = (self.instance(), order.max(self.last_reported()));
+        self.idempotency.reported = (self.instance(), order.max(self.last_reported()));
     }
 
     #[inline]
     fn last_reported(&self) -> OrderNo {
-        let (instance, order) = self.once.reported;
+        let (instance, order) = self.idempotency.reported;
         if instance == self.instance() { order } else { OrderNo::default() }
     }
 

@@ -8,9 +8,9 @@
 //! **Limits**: [`STEPS`] entries of a server in a time to live, because each makes all ledgers pass over their participants.
 use super::admission::unasked;
 use super::in_flight::RequestKey;
-use crate::protocol::replica::{Core, Now};
+use crate::protocol::replica::{Now, Replica};
 use crate::types::{LocalTime, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId};
-use crate::wire::Speaks;
+use crate::wire::Features;
 
 const STEPS: usize = 4;
 
@@ -40,20 +40,23 @@ impl Idle {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// A part of every round. Returns when to look again.
     #[inline]
     pub(crate) fn idle_turn(&mut self, now: Now) -> LocalTime {
         let Some(ttl) = self.settings.participant_ttl.filter(|_| self.is_member()) else { return LocalTime::NEVER };
-        let Some(through) = self.idle.due(now.local, ttl, self.ledger.last_order()) else { return self.idle.step_at };
+        let Some(through) = self.state.participant_expiry.due(now.local, ttl, self.ledger.last_order()) else {
+            return self.state.participant_expiry.step_at;
+        };
         let session = SessionId { created: Timestamp::default(), nonce: through.get() };
         let key = RequestKey { principal: Principal::default(), session, request: RequestNo::default() };
-        let has_room = !self.draining && !self.streams.has_backlog() && !self.inflight.is_full();
-        let is_ready = has_room && self.all_speak(Speaks::QUOTA, now) && self.has_quorum(now);
+        let has_room = !self.draining && !self.streams.has_backlog() && !self.in_flight.is_full();
+        let is_ready = has_room && self.all_speak(Features::QUOTA, now) && self.has_quorum(now);
         if is_ready && self.put_unasked(now, &unasked(key, TxId::default())) {
-            (self.idle.is_short, self.idle.marks[0]) = (false, OrderNo::default());
+            (self.state.participant_expiry.is_short, self.state.participant_expiry.marks[0]) =
+                (false, OrderNo::default());
         }
-        self.idle.step_at
+        self.state.participant_expiry.step_at
     }
 }
 

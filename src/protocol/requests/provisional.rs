@@ -19,7 +19,7 @@ use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey};
 use crate::protocol::ledger::{Outcome, Overlay};
 use crate::protocol::log::stream::Next;
-use crate::protocol::replica::{Core, Insurance, Now, Outbox};
+use crate::protocol::replica::{Insurance, Now, Outbox, Replica};
 use crate::types::{LocalTime, OrderNo, ServerId, Span, Timestamp};
 use crate::wire::frame::Since;
 
@@ -60,7 +60,7 @@ impl InForce {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// The insurance currently in effect.
     #[must_use]
     pub fn in_force(&self, now: Now) -> InForce {
@@ -68,7 +68,7 @@ impl<W: Copy> Core<W> {
             return InForce::Off;
         }
         let is_measured = self.settings.insurance == Insurance::Measured;
-        match self.overlay {
+        match self.speculation {
             None => InForce::Quorum,
             Some(_) if !self.trusts_clock(now) => InForce::DeadlineWithoutClock,
             Some(_) if is_measured && self.is_at_ceiling() => InForce::DeadlineWithoutBound,
@@ -78,12 +78,12 @@ impl<W: Copy> Core<W> {
 
     /// Applies R-PROVISIONAL to as many entries as possible. Returns the next deadline.
     pub(crate) fn answer_early(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if self.overlay.is_none() || !self.is_member() || self.in_force(now) != InForce::Deadline {
+        if self.speculation.is_none() || !self.is_member() || self.in_force(now) != InForce::Deadline {
             return LocalTime::NEVER;
         }
-        let Some(mut overlay) = self.overlay.take() else { return LocalTime::NEVER };
+        let Some(mut overlay) = self.speculation.take() else { return LocalTime::NEVER };
         let again = self.foresee(now, &mut overlay, out);
-        self.overlay = Some(overlay);
+        self.speculation = Some(overlay);
         again
     }
 
@@ -149,7 +149,7 @@ impl<W: Copy> Core<W> {
 
     fn tell_early(&mut self, overlay: &mut Overlay, key: RequestKey, order: OrderNo, out: &mut impl Outbox<W>) {
         let instance = self.instance();
-        let Some(waiting) = self.inflight.find(&key) else {
+        let Some(waiting) = self.in_flight.find(&key) else {
             panic!("own entry of request {} is missing from the in-flight table", key.request);
         };
         let Some(waiter) = waiting.waiter.filter(|_| waiting.told == AnswerState::Nothing) else { return };
@@ -167,7 +167,7 @@ impl<W: Copy> Core<W> {
     /// answer: this entry and all numbered entries before it came in the predicted order, with the predicted outcomes.
     #[inline]
     pub(crate) fn was_foreseen(&mut self, place: (Timestamp, ServerId), outcome: Outcome) -> bool {
-        let Some(overlay) = self.overlay.as_deref_mut() else { return false };
+        let Some(overlay) = self.speculation.as_deref_mut() else { return false };
         let Some(first) = overlay.first().copied() else { return false };
         assert!(
             place <= first.place,
@@ -188,7 +188,7 @@ impl<W: Copy> Core<W> {
 
     /// Discards all predictions. Clients with provisional answers get the correct ones on delivery.
     pub(crate) fn forget_foreseen(&mut self) {
-        if let Some(overlay) = self.overlay.as_deref_mut() {
+        if let Some(overlay) = self.speculation.as_deref_mut() {
             overlay.clear();
             self.streams.forget_foreseen();
         }

@@ -3,7 +3,7 @@
 //! **Why.** An entry needs the promise of every open stream, but the acknowledgements of only a majority. So the order is
 //! as slow as its slowest writer, and a member without a stream delays nobody.
 //! **How.** Every PING and PONG carries the sender's verdict on the receiver ([`detector`]). A server that a majority
-//! finds slow refuses new requests, finishes those that it has, and says so ([`Speaks::ASIDE`]). An epoch then closes its
+//! finds slow refuses new requests, finishes those that it has, and says so ([`Features::ASIDE`]). An epoch then closes its
 //! stream, as for a server that stops. It asks for a new one when the majority is gone.
 //! **Why the slow server decides.** It must send its clients away and finish their requests in any case. And a verdict
 //! that is lost or stale can then only cost time: closing and opening streams is safe at any moment.
@@ -14,10 +14,10 @@
 use self::detector::{Circumstances, Detector, Load};
 use super::configuration::Configuration;
 use super::replica::mutations::RemovedRule;
-use super::replica::{Core, Event, Now, Outbox, Sender, Settings, Stamps, To};
+use super::replica::{Event, Now, Outbox, Replica, Sender, Settings, Stamps, To};
 use crate::flow::window::UNIT;
 use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span};
-use crate::wire::Speaks;
+use crate::wire::Features;
 use crate::wire::peer::PeerMessage;
 use crate::wire::ping::{Ping, Pong, Slow};
 
@@ -117,28 +117,28 @@ impl Slowness {
     /// Takes from the datagram with a peer's newest header whether it is set aside.
     #[inline]
     pub(super) fn note_peer(&mut self, from: Sender) {
-        let place = from.server.place();
-        self.aside = self.aside & !(1 << place) | u8::from(from.speaks.has(Speaks::ASIDE)) << place;
+        let place = from.server.index();
+        self.aside = self.aside & !(1 << place) | u8::from(from.speaks.has(Features::ASIDE)) << place;
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     pub(crate) fn set_slow_policy(&mut self, policy: Policy) {
-        self.slowness.detector.policy = policy;
+        self.slow_servers.detector.policy = policy;
     }
 
     /// Records that delivering `count` entries in one turn kept the processor busy for `busy`.
     #[inline]
     pub(crate) fn note_work(&mut self, busy: Span, count: u32) {
         self.flow.took(busy, count);
-        let before = core::mem::replace(&mut self.slowness.answered, self.counters.answered);
-        self.slowness.detector.note_work(busy, count, before != self.counters.answered);
+        let before = core::mem::replace(&mut self.slow_servers.answered, self.counters.answered);
+        self.slow_servers.detector.note_work(busy, count, before != self.counters.answered);
     }
 
     /// Whether a majority finds this server slow, so that it takes no new requests.
     #[inline]
     pub(crate) fn steps_aside(&self) -> bool {
-        self.slowness.own.is_some()
+        self.slow_servers.own.is_some()
     }
 
     /// Whether this server's stream may be closed, or stay closed, because it is slow.
@@ -150,7 +150,7 @@ impl<W: Copy> Core<W> {
     /// Bit k: place k says that it is set aside, or ready for that.
     #[inline]
     pub(super) fn aside(&self) -> u8 {
-        self.slowness.aside | u8::from(self.is_aside()) << self.settings.me.place()
+        self.slow_servers.aside | u8::from(self.is_aside()) << self.settings.me.index()
     }
 
     /// Bit k: place k is a voter without a stream, because it is slow.
@@ -160,46 +160,47 @@ impl<W: Copy> Core<W> {
 
     /// How much longer than others this place may be silent or behind.
     pub(super) fn grace(&self, place: usize) -> Span {
-        if self.slowness.aside != 0 && self.set_aside() & (1 << place) != 0 { GRACE } else { Span::default() }
+        if self.slow_servers.aside != 0 && self.set_aside() & (1 << place) != 0 { GRACE } else { Span::default() }
     }
 
     /// Whether clients may be held back so that this peer can catch up.
     pub(super) fn slows_down_for(&self, server: ServerId) -> bool {
-        self.slowness.detector.policy.keeps_vote || self.set_aside() & (1 << server.place()) == 0
+        self.slow_servers.detector.policy.keeps_vote || self.set_aside() & (1 << server.index()) == 0
     }
 
     /// Why this server is set aside, if it is, as far as is known here.
     pub(crate) fn why_set_aside(&self, server: ServerId) -> Option<Slow> {
-        let Slowness { detector, own, .. } = &*self.slowness;
-        let cause = if server == self.settings.me { *own } else { Some(detector.cause(server.place())) };
-        cause.filter(|_| self.set_aside() & !self.watch.silent_now() & (1 << server.place()) != 0)
+        let Slowness { detector, own, .. } = &*self.slow_servers;
+        let cause = if server == self.settings.me { *own } else { Some(detector.cause(server.index())) };
+        cause.filter(|_| self.set_aside() & !self.state.failure_detector.silent_now() & (1 << server.index()) != 0)
     }
 
     /// What is given up because this peer cannot keep up, if it cannot.
     pub(crate) fn given_up_for(&self, server: ServerId) -> Option<GivenUp> {
-        let (detector, place) = (&self.slowness.detector, server.place());
+        let (detector, place) = (&self.slow_servers.detector, server.index());
         let has = |places: u8| places & (1 << place) != 0;
         let is_overwhelmed = detector.is_overwhelmed(place);
-        if has(self.watch.silent_now()) {
+        if has(self.state.failure_detector.silent_now()) {
             None
         } else if has(self.open_places()) {
             is_overwhelmed.then_some(GivenUp::Speed)
         } else {
-            (is_overwhelmed || has(self.set_aside() & self.watch.lagging_now())).then_some(GivenUp::SpareVote)
+            (is_overwhelmed || has(self.set_aside() & self.state.failure_detector.lagging_now()))
+                .then_some(GivenUp::SpareVote)
         }
     }
 
     /// How long this peer's replies to a PING take; zero if unknown.
     pub(crate) fn response_of(&self, server: ServerId) -> Span {
-        self.slowness.detector.response(server.place())
+        self.slow_servers.detector.response(server.index())
     }
 
     /// Reports the servers that are newly set aside. That is not always when an epoch begins: a slow server may have lost
     /// its stream to a suspicion before.
     fn report_set_aside(&mut self, out: &mut impl Outbox<W>) {
         let set_aside = self.set_aside();
-        let new = set_aside & !core::mem::replace(&mut self.slowness.reported, set_aside);
-        for server in (0..SERVERS_MAX).filter(|place| new & (1 << place) != 0).filter_map(ServerId::from_place) {
+        let new = set_aside & !core::mem::replace(&mut self.slow_servers.reported, set_aside);
+        for server in (0..SERVERS_MAX).filter(|place| new & (1 << place) != 0).filter_map(ServerId::from_index) {
             let Some(cause) = self.why_set_aside(server) else { continue };
             let others = self.others().filter(|other| *other != server).map(|other| self.response_of(other));
             let quickest = others.min().filter(|_| server != self.settings.me);
@@ -212,12 +213,12 @@ impl<W: Copy> Core<W> {
     /// The verdict that this server tells a peer. There is none while the slow servers are needed. A mere suspicion does
     /// not make them needed, because one server's suspicions are often wrong.
     fn verdict_on(&self, server: ServerId) -> Option<Slow> {
-        let detector = &self.slowness.detector;
-        let slow = self.others().filter(|peer| detector.verdict(peer.place()).is_some());
-        let slow = slow.fold(0, |bits, peer| bits | (1 << peer.place()));
-        let quick = self.open_places() & !slow & !self.watch.silent_now() & !self.leavers();
+        let detector = &self.slow_servers.detector;
+        let slow = self.others().filter(|peer| detector.verdict(peer.index()).is_some());
+        let slow = slow.fold(0, |bits, peer| bits | (1 << peer.index()));
+        let quick = self.open_places() & !slow & !self.state.failure_detector.silent_now() & !self.leavers();
         let can_spare = self.is_majority(quick) || self.settings.plant.is(RemovedRule::AsideThoughNeeded);
-        detector.verdict(server.place()).filter(|_| can_spare)
+        detector.verdict(server.index()).filter(|_| can_spare)
     }
 
     /// Handles PING and PONG.
@@ -232,19 +233,19 @@ impl<W: Copy> Core<W> {
         if !self.is_named(from) {
             return;
         }
-        let place = from.server.place();
+        let place = from.server.index();
         match *message {
             PeerMessage::Ping(Ping { sent, verdict, doubts }) => {
-                self.slowness.is_asked |= doubts != 0;
-                self.slowness.verdicts[place] = verdict;
+                self.slow_servers.is_asked |= doubts != 0;
+                self.slow_servers.verdicts[place] = verdict;
                 let unread_us = u32::try_from(now.clock.since(stamps.received).get() / 1_000).unwrap_or(u32::MAX);
-                let Load { cost_ns, busy } = self.slowness.detector.load();
+                let Load { cost_ns, busy } = self.slow_servers.detector.load();
                 let pong = Pong { sent, verdict: self.verdict_on(from.server), unread_us, cost_ns, busy };
                 self.send_message(from.server, &PeerMessage::Pong(pong), out);
             }
             PeerMessage::Pong(pong) => {
-                self.slowness.verdicts[place] = pong.verdict;
-                self.slowness.detector.take_pong(now.local, place, &pong);
+                self.slow_servers.verdicts[place] = pong.verdict;
+                self.slow_servers.detector.take_pong(now.local, place, &pong);
             }
             _ => {}
         }
@@ -261,10 +262,10 @@ impl<W: Copy> Core<W> {
     /// A part of every round. Returns when to call again.
     #[inline]
     pub(super) fn slow_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if now.local >= self.slowness.due {
+        if now.local >= self.slow_servers.due {
             self.judge_and_ping(now, out);
         }
-        if self.slowness.is_idle { LocalTime::NEVER } else { self.slowness.due }
+        if self.slow_servers.is_idle { LocalTime::NEVER } else { self.slow_servers.due }
     }
 
     #[inline(never)]
@@ -273,7 +274,7 @@ impl<W: Copy> Core<W> {
         self.report_set_aside(out);
         let known = self.circumstances(now);
         let takes_part = self.minds_slowness(now);
-        let slowness = &mut *self.slowness;
+        let slowness = &mut *self.slow_servers;
         slowness.detector.update_load(now.local);
         slowness.due = slowness.detector.judge(now.heard, known);
         let doubts = slowness.detector.doubts(known.in_touch);
@@ -293,24 +294,24 @@ impl<W: Copy> Core<W> {
 
     /// Whether this server judges its peers, and heeds their verdicts.
     fn minds_slowness(&self, now: Now) -> bool {
-        let is_wanted = self.slowness.detector.policy.margin.is_some() && self.bound().is_some();
-        is_wanted && self.is_member() && self.all_speak(Speaks::SLOW, now)
+        let is_wanted = self.slow_servers.detector.policy.margin.is_some() && self.bound().is_some();
+        is_wanted && self.is_member() && self.all_speak(Features::SLOW, now)
     }
 
     /// Steps aside if a majority finds this server slow, and steps back if not.
     fn heed_verdicts(&mut self, now: Now) {
-        let mut told = self.slowness.verdicts.iter().flatten();
+        let mut told = self.slow_servers.verdicts.iter().flatten();
         let verdict = told.nth(self.majority() - 1).copied();
-        self.slowness.own = verdict.filter(|_| self.minds_slowness(now));
+        self.slow_servers.own = verdict.filter(|_| self.minds_slowness(now));
     }
 
     fn circumstances(&self, now: Now) -> Circumstances {
         let long = self.flow.view().target.get() / 2;
         let those = |are: &dyn Fn(ServerId) -> bool| {
-            self.others().filter(|peer| are(*peer)).fold(0, |bits, peer| bits | (1 << peer.place()))
+            self.others().filter(|peer| are(*peer)).fold(0, |bits, peer| bits | (1 << peer.index()))
         };
-        let lag = |peer: ServerId| u64::from(self.peers[peer.place()].news.lag) * UNIT;
-        let policy = &self.slowness.detector.policy;
+        let lag = |peer: ServerId| u64::from(self.state.peers[peer.index()].news.lag) * UNIT;
+        let policy = &self.slow_servers.detector.policy;
         // Less than half of the rounds of a verdict, but more than an idle peer is silent.
         let of_late = Span::new(policy.interval.get() * u64::from(policy.rounds) * 2 / 5)
             .max(Span::new(4 * self.settings.beat.get()));

@@ -9,12 +9,13 @@
 //! it lies past a cut (S25); after a jump the server does not vote until it holds the bases (I3).
 //! **Limits**: one snapshot at a time, into the spare ledger that is allocated at start.
 //! **Not here**: the transfer (`take`, `give`).
+use super::receiver::SnapshotFetch;
 use super::receiver::WAIT_MIN;
 use crate::protocol::log::frame_ring::Store;
-use crate::protocol::membership::rejoin::{SnapshotFetch, SnapshotReason};
+use crate::protocol::membership::rejoin::SnapshotReason;
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::peer::Peer;
-use crate::protocol::replica::{Core, Event, Now, Outbox};
+use crate::protocol::replica::{Event, Now, Outbox, Replica};
 use crate::types::{Epoch, LocalTime, ServerId, Span};
 
 /// Why a snapshot was requested, and where the server stood then.
@@ -39,7 +40,7 @@ pub(crate) struct CatchUp {
 impl CatchUp {
     /// Prefers other sources from now on.
     pub(crate) fn pass_over(&mut self, now: LocalTime, source: ServerId) {
-        self.failed |= 1 << source.place();
+        self.failed |= 1 << source.index();
         self.rests_until = now.plus(WAIT_MIN);
     }
 
@@ -48,14 +49,14 @@ impl CatchUp {
         if candidates & !self.failed == 0 {
             self.failed &= !candidates;
         }
-        ServerId::from_place((candidates & !self.failed).trailing_zeros() as usize)
+        ServerId::from_index((candidates & !self.failed).trailing_zeros() as usize)
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Whether this server has state, and is copying a snapshot because it is too far behind.
     pub(crate) fn is_catching_up(&self) -> bool {
-        self.join.seek.as_ref().is_some_and(|seek| seek.lag.is_some())
+        self.state.receiving.as_ref().is_some_and(|seek| seek.lag.is_some())
     }
 
     /// Begins to copy a snapshot from one of the places in `sources`. The cause shows again if that fails.
@@ -67,14 +68,14 @@ impl<W: Copy> Core<W> {
         if self.settings.plant.is(RemovedRule::ForgetWhenBehind) {
             return self.give_up(why, out);
         }
-        if self.is_catching_up() || now.local < self.join.rests_until.max(self.join.catch_up.rests_until) {
+        if self.is_catching_up() || now.local < self.join.rests_until.max(self.state.lagging.rests_until) {
             return;
         }
         let lag = Lag { why, epoch: self.epoch(), delivered: self.ledger.delivered() };
         let sources = sources & self.members_heard(now);
-        let Some(source) = self.join.catch_up.source(sources) else { return };
-        self.join.seek = Some(SnapshotFetch::new(self.instance(), source, Some(lag)));
-        self.chores.call();
+        let Some(source) = self.state.lagging.source(sources) else { return };
+        self.state.receiving = Some(SnapshotFetch::new(self.instance(), source, Some(lag)));
+        self.fast_turn.call();
         out.event(Event::CatchesUp { why, source });
     }
 
@@ -83,12 +84,12 @@ impl<W: Copy> Core<W> {
     fn members_heard(&self, now: Now) -> u8 {
         let is_heard =
             |peer: &Peer| peer.heard.max(peer.heard_later).is_some_and(|at| now.heard.since(at) <= self.recently());
-        self.peers.iter().enumerate().fold(0, |bits, (place, peer)| bits | u8::from(is_heard(peer)) << place)
+        self.state.peers.iter().enumerate().fold(0, |bits, (place, peer)| bits | u8::from(is_heard(peer)) << place)
     }
 
     /// Ends a copy that is not needed any more, or whose source has fallen silent.
     pub(crate) fn review_catch_up(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let Some(SnapshotFetch { lag: Some(lag), source, .. }) = self.join.seek else { return };
+        let Some(SnapshotFetch { lag: Some(lag), source, .. }) = self.state.receiving else { return };
         let is_needed = match lag.why {
             SnapshotReason::Gone { stream, frame } => self.streams.row_of(stream).is_some_and(|row| {
                 self.streams[row].len() < frame && self.streams[row].fin().is_none_or(|fin| frame <= fin)
@@ -98,7 +99,7 @@ impl<W: Copy> Core<W> {
         };
         if !is_needed {
             self.end_fetch(out);
-        } else if self.members_heard(now) & (1 << source.place()) == 0 {
+        } else if self.members_heard(now) & (1 << source.index()) == 0 {
             self.fetch_failed(now, SnapshotReason::Unanswered, out);
         }
     }
@@ -107,7 +108,7 @@ impl<W: Copy> Core<W> {
     /// without progress, a peer that has delivered more has to help. Returns when to look again.
     pub(crate) fn watch_room(&mut self, now: Now, patience: Span, out: &mut impl Outbox<W>) -> LocalTime {
         let lacks_room = self.lacks_room();
-        let (stalled, delivered) = (&mut self.join.catch_up.stalled, self.ledger.delivered());
+        let (stalled, delivered) = (&mut self.state.lagging.stalled, self.ledger.delivered());
         stalled.take_if(|(then, _)| !lacks_room || *then != delivered);
         if !lacks_room {
             return LocalTime::NEVER;
@@ -124,9 +125,9 @@ impl<W: Copy> Core<W> {
     /// Installs the snapshot that has arrived; its ledger only if that `is_further`. Returns `None`, and changes
     /// nothing, if it contradicts what is held here.
     pub(crate) fn catch_up(&mut self, now: Now, is_further: bool, out: &mut impl Outbox<W>) -> Option<()> {
-        let seek = self.join.seek.as_ref()?;
+        let seek = self.state.receiving.as_ref()?;
         if !is_further && seek.configuration?.epoch <= self.epoch() {
-            self.join.catch_up.pass_over(now.local, seek.source);
+            self.state.lagging.pass_over(now.local, seek.source);
             self.enlarge_stores(out);
             return Some(());
         }
@@ -134,9 +135,9 @@ impl<W: Copy> Core<W> {
         if is_further {
             self.adopt_spare();
         }
-        self.join.catch_up = CatchUp::default();
+        self.state.lagging = CatchUp::default();
         self.counters.catch_ups += 1;
-        self.watch.restart(now.local);
+        self.state.failure_detector.restart(now.local);
         out.event(Event::CaughtUp { epoch: self.epoch(), order: self.ledger.last_order() });
         Some(())
     }
@@ -154,9 +155,9 @@ impl<W: Copy> Core<W> {
 
     /// Takes the snapshot's configuration if that is later, and its delivery positions if it `is_further`.
     pub(crate) fn install_streams(&mut self, now: Now, is_further: bool, out: &mut impl Outbox<W>) -> Option<()> {
-        let SnapshotFetch { configuration, moment, streams, .. } = self.join.seek.as_ref()?.clone();
+        let SnapshotFetch { configuration, moment, streams, .. } = self.state.receiving.as_ref()?.clone();
         let (theirs, moment) = (configuration?, moment?);
-        let mine = self.configuration.as_ref().map(|held| held.epoch);
+        let mine = self.state.configuration.as_ref().map(|held| held.epoch);
         if !self.streams.fits_snapshot(mine, &theirs, streams.as_slice(), is_further) {
             return None;
         }
@@ -170,7 +171,7 @@ impl<W: Copy> Core<W> {
             let has_room = self.install(now, theirs, out);
             assert!(has_room, "the streams of a snapshot's configuration are held");
         } else if self.settings.plant.is(RemovedRule::SnapshotWithoutFence) {
-            *self.change = Default::default();
+            self.state.change = Default::default();
         }
         // The entries that follow the snapshot are old, which says nothing about load.
         self.flow.excuse(now.local);
@@ -181,7 +182,7 @@ impl<W: Copy> Core<W> {
     pub(crate) fn adopt_spare(&mut self) {
         if let Some(spare) = self.join.spare.as_mut() {
             self.ledger.trade_places(spare);
-            self.join.giving = None;
+            self.state.sending = None;
             self.counters.snapshots_taken += 1;
         }
     }
@@ -189,7 +190,7 @@ impl<W: Copy> Core<W> {
     /// Forgets the clients of all requests in flight: their entries may be delivered within a snapshot, where no answer is
     /// made. They get no refusal, since that would say that nothing was ordered. A retry finds the answer in the ledger.
     pub(crate) fn release_clients(&mut self) {
-        while self.inflight.pop().is_some() {}
+        while self.in_flight.pop().is_some() {}
         self.flow.clear();
         self.forget_foreseen();
         self.streams.release_through(self.hlc.last());

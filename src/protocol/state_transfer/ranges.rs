@@ -6,7 +6,7 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use crate::protocol::replica::{Core, Now, Outbox, Settings, To};
+use crate::protocol::replica::{Now, Outbox, Replica, Settings, To};
 use crate::types::{LocalTime, ServerId, Span};
 use crate::wire::Few;
 use crate::wire::peer::{Snap, SnapRange};
@@ -75,7 +75,7 @@ impl Pieces {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Sends a datagram with the requests that are due. Returns when to call again.
     pub(crate) fn request_ranges(&mut self, now: Now, to: ServerId, id: u64, out: &mut impl Outbox<W>) -> LocalTime {
         let narrow = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);

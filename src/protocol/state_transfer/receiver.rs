@@ -10,12 +10,12 @@ use super::lagging::Lag;
 use crate::protocol::configuration::Configuration;
 use crate::protocol::membership::rejoin::SnapshotReason;
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Core, Event, Now, Outbox, Sender, To};
+use crate::protocol::replica::{Event, Now, Outbox, Replica, Sender, To};
 use crate::types::{Incarnation, Instance, LocalTime, ServerId, Span};
 use crate::wire::peer::{Exists, Snap, SnapRequest};
 use crate::wire::snapshot::{Moment, Row, StreamRow, rows};
 use crate::wire::transfer::RoundTrip;
-use crate::wire::{Few, Speaks};
+use crate::wire::{Features, Few};
 
 /// The bytes of one credit. At most one and a half are in flight, which fits a default socket buffer.
 const CREDIT: u32 = 96 * 1024;
@@ -74,30 +74,30 @@ impl SnapshotFetch {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Starts fetching a snapshot from a member whose EXISTS shows a running instance without this process.
     pub(crate) fn seek(&mut self, now: Now, from: Sender, exists: &Exists) {
-        if self.join.seek.is_none() && self.configuration.is_none() && now.local >= self.join.rests_until {
+        if self.state.receiving.is_none() && self.state.configuration.is_none() && now.local >= self.join.rests_until {
             let fetch = SnapshotFetch::new(exists.instance, from.server, None);
-            self.join.seek = Some(SnapshotFetch { incarnation: Some(from.incarnation), ..fetch });
+            self.state.receiving = Some(SnapshotFetch { incarnation: Some(from.incarnation), ..fetch });
         }
     }
 
     /// When the next request for rows is due.
     pub(crate) fn fetch_due(&self) -> LocalTime {
-        self.join.seek.as_ref().map_or(LocalTime::NEVER, |seek| seek.ask_at)
+        self.state.receiving.as_ref().map_or(LocalTime::NEVER, |seek| seek.ask_at)
     }
 
     /// Applies pieces that have waited, and asks for more when it is due.
     pub(crate) fn seek_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         self.apply_pieces(now, out);
-        let Some(seek) = self.join.seek.as_ref() else { return now.local };
+        let Some(seek) = self.state.receiving.as_ref() else { return now.local };
         if seek.heard.is_none() {
             let guess = self.eta_of(seek.source).max(WAIT_MIN);
             self.join.pieces.transfer.round_trip = RoundTrip::new(guess);
         }
         let patience = SILENCE.max(Span::new(self.join.pieces.transfer.round_trip.timeout(0).get() * SILENT_TIMEOUTS));
-        let Some(seek) = self.join.seek.as_mut() else { return now.local };
+        let Some(seek) = self.state.receiving.as_mut() else { return now.local };
         let fails_at = seek.heard.get_or_insert(now.local).plus(patience);
         if now.heard >= fails_at {
             self.fetch_failed(now, SnapshotReason::Unanswered, out);
@@ -112,13 +112,13 @@ impl<W: Copy> Core<W> {
         let (source, id) = (seek.source, seek.id);
         let again =
             if seek.has_ranges { self.request_ranges(now, source, id, out) } else { self.give_credit(now, out) };
-        self.join.seek.iter_mut().for_each(|seek| seek.ask_at = again);
+        self.state.receiving.iter_mut().for_each(|seek| seek.ask_at = again);
         again
     }
 
     /// Sends the first request, or a later one to an older source, if that is due. Returns when the next is.
     fn give_credit(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let Some(seek) = self.join.seek.as_mut() else { return LocalTime::NEVER };
+        let Some(seek) = self.state.receiving.as_mut() else { return LocalTime::NEVER };
         if now.local < seek.ask_at {
             return seek.ask_at;
         }
@@ -142,10 +142,10 @@ impl<W: Copy> Core<W> {
 
     /// Ends the fetch. A request for the snapshot's end frees the source for another server.
     pub(crate) fn end_fetch(&mut self, out: &mut impl Outbox<W>) -> Option<SnapshotFetch> {
-        if let Some(SnapshotFetch { source, id: id @ 1.., end, .. }) = self.join.seek {
+        if let Some(SnapshotFetch { source, id: id @ 1.., end, .. }) = self.state.receiving {
             self.request_rows(source, SnapRequest { id, from: end, credit: 0 }, out);
         }
-        self.join.seek.take()
+        self.state.receiving.take()
     }
 
     /// A process without state starts over. Any other keeps what it has, and will try another source.
@@ -155,7 +155,7 @@ impl<W: Copy> Core<W> {
         if seek.lag.is_none() {
             self.give_up(why, out);
         } else {
-            self.join.catch_up.pass_over(now.local, seek.source);
+            self.state.lagging.pass_over(now.local, seek.source);
             out.event(Event::CopyFailed { why });
         }
         if is_short {
@@ -167,14 +167,14 @@ impl<W: Copy> Core<W> {
     /// Repeats the first request at once when the source sends a CHALLENGE with a new nonce, which must be echoed.
     pub(crate) fn seek_again(&mut self, now: Now, from: ServerId, nonce: u64) {
         let is_news = |seek: &&mut SnapshotFetch| seek.id == 0 && seek.source == from && seek.nonce != nonce;
-        let Some(seek) = self.join.seek.as_mut().filter(is_news) else { return };
+        let Some(seek) = self.state.receiving.as_mut().filter(is_news) else { return };
         (seek.ask_at, seek.tries, seek.nonce, seek.heard) = (now.local, 0, nonce, None);
     }
 
     /// Handles SNAP, which carries rows or says that the snapshot was aborted.
     pub(crate) fn snapshot_came(&mut self, now: Now, from: Sender, got: &Snap<'_>, out: &mut impl Outbox<W>) {
-        let speaks_ranges = self.settings.speaks.and(from.speaks).has(Speaks::RANGES);
-        let Some(seek) = self.join.seek.as_mut().filter(|seek| seek.comes_from(from)) else { return };
+        let speaks_ranges = self.settings.speaks.and(from.speaks).has(Features::RANGES);
+        let Some(seek) = self.state.receiving.as_mut().filter(|seek| seek.comes_from(from)) else { return };
         if got.end == 0 {
             if got.id == seek.id {
                 self.fetch_failed(now, SnapshotReason::Overtaken, out);
@@ -209,7 +209,7 @@ impl<W: Copy> Core<W> {
     fn apply_pieces(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let mut rows = core::mem::take(&mut self.join.rows);
         for _ in 0..PIECES {
-            let has_ranges = self.join.seek.as_ref().is_some_and(|seek| seek.has_ranges);
+            let has_ranges = self.state.receiving.as_ref().is_some_and(|seek| seek.has_ranges);
             let Some(len) = has_ranges.then(|| self.join.pieces.pop(&mut rows)).flatten() else { break };
             self.apply_rows(now, &rows[..len], self.join.pieces.transfer.next(), out);
         }
@@ -218,7 +218,7 @@ impl<W: Copy> Core<W> {
 
     /// Applies the next rows, which end at position `to`.
     fn apply_rows(&mut self, now: Now, got: &[u8], to: u64, out: &mut impl Outbox<W>) {
-        let Some(seek) = self.join.seek.as_mut() else { return };
+        let Some(seek) = self.state.receiving.as_mut() else { return };
         seek.at = to;
         // The limits come before the head, so later rows need not be read twice.
         let (server, before_head) = (seek.source, if seek.delivered.is_none() { got } else { &[] });
@@ -243,7 +243,7 @@ impl<W: Copy> Core<W> {
     /// Installs the snapshot if it is whole, or if its ledger is no further than this server's and so is not needed.
     /// Returns `None` if it contradicts itself.
     fn finish_if_whole(&mut self, now: Now, out: &mut impl Outbox<W>) -> Option<()> {
-        let seek = self.join.seek.as_ref()?;
+        let seek = self.state.receiving.as_ref()?;
         let needs_ledger = seek.lag.is_none() || seek.delivered.is_none_or(|there| there > self.ledger.delivered());
         if needs_ledger && seek.at != seek.end {
             return Some(());
@@ -257,7 +257,7 @@ impl<W: Copy> Core<W> {
         }
         self.end_fetch(out);
         if self.settings.plant.is(RemovedRule::ResumePlace) {
-            let standing = self.configuration.as_ref().and_then(|held| held.incarnation(self.settings.me));
+            let standing = self.state.configuration.as_ref().and_then(|held| held.incarnation(self.settings.me));
             self.incarnation = standing.unwrap_or(self.incarnation);
         }
         Some(())
@@ -265,7 +265,7 @@ impl<W: Copy> Core<W> {
 
     fn take_row(&mut self, now: Now, row: &Row, out: &mut impl Outbox<W>) -> Option<()> {
         let servers = self.settings.servers;
-        let (seek, spare) = (self.join.seek.as_mut()?, self.join.spare.as_mut()?);
+        let (seek, spare) = (self.state.receiving.as_mut()?, self.join.spare.as_mut()?);
         let begun = seek.delivered.is_some();
         let plant = self.settings.plant;
         match row {

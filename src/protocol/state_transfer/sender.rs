@@ -15,14 +15,14 @@ use core::ops::Range;
 
 use crate::protocol::configuration::Configuration;
 use crate::protocol::ledger::Snapshot;
-use crate::protocol::replica::{Core, Now, Outbox, Sender, To};
+use crate::protocol::replica::{Now, Outbox, Replica, Sender, To};
 use crate::types::{LocalTime, SERVERS_MAX, Span};
 use crate::wire::bulk::pad;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::peer::{Snap, SnapRange, SnapRequest};
 use crate::wire::snapshot::{LimitsRow, Moment, Row, StreamRow};
 use crate::wire::transfer::STRIDE_MAX;
-use crate::wire::{Few, PAYLOAD_MIN, Speaks, body_max};
+use crate::wire::{Features, Few, PAYLOAD_MIN, body_max};
 
 /// Maximum number of snapshot datagrams per round.
 const DATAGRAMS: usize = 8;
@@ -84,7 +84,7 @@ impl Giving {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Handles SNAP_REQ.
     pub(crate) fn snapshot_wanted(&mut self, now: Now, from: Sender, got: &SnapRequest, out: &mut impl Outbox<W>) {
         if !self.is_member() || self.lacks_quota(from) || self.lacks_once(now, from) {
@@ -95,11 +95,11 @@ impl<W: Copy> Core<W> {
             let gives_way = self.is_named(from) && !self.is_named(giving.to);
             giving.to.server != from.server && now.local.since(giving.asked) < PATIENCE && !gives_way
         };
-        let is_busy = self.join.giving.as_ref().is_some_and(another);
+        let is_busy = self.state.sending.as_ref().is_some_and(another);
         let of_this = |giving: &&mut Giving| {
             giving.goes_to(from) && got.id == giving.snapshot.number() && got.from <= giving.end()
         };
-        if let Some(giving) = self.join.giving.as_mut().filter(of_this) {
+        if let Some(giving) = self.state.sending.as_mut().filter(of_this) {
             if got.from == giving.end() {
                 self.snapshot_taken(from);
             } else if got.from > giving.furthest {
@@ -115,7 +115,8 @@ impl<W: Copy> Core<W> {
             self.snapshot_over(from, got.id, out);
         } else if is_busy {
             // The requester will retry soon.
-        } else if let Some(giving) = self.join.giving.as_mut().filter(|held| held.goes_to(from) && held.furthest == 0) {
+        } else if let Some(giving) = self.state.sending.as_mut().filter(|held| held.goes_to(from) && held.furthest == 0)
+        {
             // The first request was delayed, or the rows are in transit. A new snapshot would abort the current one.
             (giving.at, giving.credit) = (0, credit);
         } else if self.spends_nonce(now, from.server, got.from) {
@@ -130,7 +131,7 @@ impl<W: Copy> Core<W> {
     /// Handles SNAP_RANGE.
     pub(crate) fn range_wanted(&mut self, now: Now, from: Sender, got: &SnapRange, out: &mut impl Outbox<W>) {
         let of_this = |giving: &&mut Giving| giving.goes_to(from) && got.id == giving.snapshot.number();
-        let Some(giving) = self.join.giving.as_mut().filter(of_this) else {
+        let Some(giving) = self.state.sending.as_mut().filter(of_this) else {
             return self.snapshot_over(from, got.id, out);
         };
         if got.from >= giving.end() || usize::from(got.room) < body_max(PAYLOAD_MIN) {
@@ -151,12 +152,12 @@ impl<W: Copy> Core<W> {
 
     /// The receiver has made progress.
     fn note_given(&mut self, now: Now, to: Sender) {
-        self.join.gave[to.server.place()] = Some(now.local);
+        self.join.gave[to.server.index()] = Some(now.local);
         self.set_brake(now);
     }
 
     fn begin_giving(&mut self, now: Now, to: Sender, got: &SnapRequest) {
-        let Some(configuration) = self.configuration else { return };
+        let Some(configuration) = self.state.configuration else { return };
         let mut streams = Few::new();
         for (row, stream) in self.streams.live().iter().enumerate() {
             // Include all rows, because they are addressed by index, and other streams only if they have undelivered
@@ -167,12 +168,12 @@ impl<W: Copy> Core<W> {
             }
         }
         let moment = Moment { hlc: self.hlc.last(), max_ts: self.streams.max_ts(), merged: self.streams.merged() };
-        let limits = to.speaks.has(Speaks::SETTINGS).then(|| self.ledger.limits_row());
+        let limits = to.speaks.has(Features::SETTINGS).then(|| self.ledger.limits_row());
         let snapshot = self.ledger.begin_snapshot();
         let credit = usize::try_from(got.credit).unwrap_or(0);
         let asked = now.local;
-        let is_again = self.join.gave[to.server.place()].is_some_and(|at| asked.since(at) < AGAIN_WITHIN);
-        self.join.giving = Some(Giving {
+        let is_again = self.join.gave[to.server.index()].is_some_and(|at| asked.since(at) < AGAIN_WITHIN);
+        self.state.sending = Some(Giving {
             to,
             snapshot,
             configuration,
@@ -191,8 +192,8 @@ impl<W: Copy> Core<W> {
 
     /// Ends the snapshot for a process that needs no more of it. Another may then request one.
     pub(crate) fn snapshot_taken(&mut self, by: Sender) {
-        if self.join.giving.as_ref().is_some_and(|giving| giving.goes_to(by)) {
-            self.join.giving = None;
+        if self.state.sending.as_ref().is_some_and(|giving| giving.goes_to(by)) {
+            self.state.sending = None;
             self.ledger.end_snapshot();
         }
     }
@@ -207,7 +208,7 @@ impl<W: Copy> Core<W> {
 
     /// Sends the requested part of the snapshot, a little in each round. Returns when to continue.
     pub(crate) fn give(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let Some(mut giving) = self.join.giving.take() else { return LocalTime::NEVER };
+        let Some(mut giving) = self.state.sending.take() else { return LocalTime::NEVER };
         if now.local.since(giving.asked) >= PATIENCE {
             self.ledger.end_snapshot();
             return LocalTime::NEVER;
@@ -221,7 +222,7 @@ impl<W: Copy> Core<W> {
         }
         let more = giving.has_credit() || !self.join.wanted.is_empty();
         let again = if more { now.local } else { giving.asked.plus(PATIENCE) };
-        self.join.giving = Some(giving);
+        self.state.sending = Some(giving);
         again
     }
 
@@ -252,7 +253,7 @@ impl<W: Copy> Core<W> {
             self.send(To::One(giving.to.server), out, |body, _| {
                 let fits = Snap { id, from, to, end, rows: &rows[..len] }.put(body);
                 assert!(fits.is_ok(), "the rows were cut to what fits a datagram");
-                if giving.to.speaks.has(Speaks::PAD) {
+                if giving.to.speaks.has(Features::PAD) {
                     pad(body, room);
                 }
             });

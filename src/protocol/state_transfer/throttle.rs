@@ -5,15 +5,15 @@
 //! brakes while the order is past it, and no longer. Clients thus keep the rate at which the copy just succeeds.
 //! **Limits**: only a copy that follows a failed one brakes, so a receiver that is merely slow costs the clients nothing.
 //! **Not here**: what the brake does (`flow`).
+use super::sender::Giving;
 use crate::protocol::log::frame_ring::FRAME_BYTES_MIN;
-use crate::protocol::membership::rejoin::Giving;
-use crate::protocol::replica::{Core, Now};
+use crate::protocol::replica::{Now, Replica};
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// Runs whenever the snapshot that is being given makes progress.
     pub(crate) fn set_brake(&mut self, now: Now) {
         let may_brake = |giving: &&Giving| giving.is_again && self.slows_down_for(giving.to.server);
-        let Some(giving) = self.join.giving.as_ref().filter(may_brake) else { return };
+        let Some(giving) = self.state.sending.as_ref().filter(may_brake) else { return };
         if self.has_too_many_records(giving) || self.has_too_many_frames(giving) {
             self.flow.brake(now.local);
         } else {

@@ -1,11 +1,11 @@
 //! The paths to all peers: sends and answers probes, and splits datagrams that are too large.
 //!
-//! **Why here.** Every message to a peer goes through [`Core::send`], so no other code needs to know about sizes. A
+//! **Why here.** Every message to a peer goes through [`Replica::send`], so no other code needs to know about sizes. A
 //! datagram that is too large for a path (an existing frame, a snapshot, a report) is sent in pieces. New frames are
 //! built and packed so that they fit every path whole.
 //! **Why smaller frames are not enough.** A frame has the same bytes for all servers, and a server that lacks one
 //! cannot continue.
-//! **Versions.** A peer that does not support [`Speaks::PATHS`] is sent no probes and no pieces.
+//! **Versions.** A peer that does not support [`Features::PATHS`] is sent no probes and no pieces.
 //! **Limits**: those of `path` and `pieces`. **Not here**: how a size is found (`path`).
 
 pub mod anti_replay;
@@ -16,13 +16,13 @@ pub(crate) mod round_trip;
 use self::path_mtu::{LEAST, Path, Round};
 use self::reassembly::Pieces;
 use self::round_trip::PING_LEN;
-use super::replica::{Core, Event, Now, Outbox, Sender, Stamps, To};
+use super::replica::{Event, Now, Outbox, Replica, Sender, Stamps, To};
 use crate::types::{LocalTime, SERVERS_MAX, ServerId};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::header::HEADER_LEN_MAX;
 use crate::wire::path::{PARTS_MAX, PathMessage, Piece, Probe, Probed};
 use crate::wire::peer::{PeerMessage, messages};
-use crate::wire::{BodyWriter, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, Speaks, body_max};
+use crate::wire::{BodyWriter, Features, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
 use alloc::boxed::Box;
 use alloc::vec;
 
@@ -81,26 +81,26 @@ impl Paths {
 fn bits(to: To, everybody_else: u8) -> u8 {
     match to {
         To::Others => everybody_else,
-        To::One(server) => 1 << server.place(),
+        To::One(server) => 1 << server.index(),
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// The largest datagram that the path to a peer carries, as far as is known.
     #[must_use]
     pub fn carried_to(&self, server: ServerId) -> usize {
-        self.paths.of.get(server.place()).map_or(0, Path::carries)
+        self.transport.of.get(server.index()).map_or(0, Path::carries)
     }
 
     /// The peers whose paths carry less than the configured size, as a bit mask of places.
     #[must_use]
     pub fn narrow_paths(&self) -> u8 {
-        self.paths.narrow
+        self.transport.narrow
     }
 
     /// The maximum length of a broadcast body. It fits every path whole, unless a path is too narrow for a frame.
     pub(super) fn room_for_all(&self) -> usize {
-        self.paths.whole.max(body_max(PAYLOAD_MIN)).min(self.settings.body_max)
+        self.transport.whole.max(body_max(PAYLOAD_MIN)).min(self.settings.body_max)
     }
 
     /// The maximum length of a body for one peer.
@@ -114,21 +114,21 @@ impl<W: Copy> Core<W> {
     }
 
     fn speaks_of_paths(&self, server: ServerId) -> bool {
-        let peer = self.peers.get(server.place()).is_some_and(|peer| peer.speaks.1.has(Speaks::PATHS));
-        peer && self.settings.speaks.has(Speaks::PATHS)
+        let peer = self.state.peers.get(server.index()).is_some_and(|peer| peer.speaks.1.has(Features::PATHS));
+        peer && self.settings.speaks.has(Features::PATHS)
     }
 
     /// Sends a body: whole where its path carries it, else in pieces.
     pub(super) fn post(&mut self, to: To, body: &[u8], out: &mut impl Outbox<W>) {
         if body.len() > body_max(LEAST) {
-            self.paths.used |= bits(to, self.everybody_else());
+            self.transport.used |= bits(to, self.everybody_else());
         }
-        if body.len() <= self.paths.whole {
+        if body.len() <= self.transport.whole {
             return out.datagram(to, self.sender(), body);
         }
         let places = bits(to, self.everybody_else());
-        for server in (0..self.settings.servers).filter_map(ServerId::from_place) {
-            if places & (1 << server.place()) == 0 {
+        for server in (0..self.settings.servers).filter_map(ServerId::from_index) {
+            if places & (1 << server.index()) == 0 {
                 continue;
             }
             let carried = body_max(self.carried_to(server));
@@ -143,9 +143,9 @@ impl<W: Copy> Core<W> {
     fn post_pieces(&mut self, to: ServerId, body: &[u8], carried: usize, out: &mut impl Outbox<W>) {
         let parts = body.len().div_ceil(carried - Piece::BEFORE);
         let narrow = |number: usize| u8::try_from(number).unwrap_or(u8::MAX);
-        self.paths.cut += 1;
+        self.transport.cut += 1;
         self.counters.datagrams_cut += 1;
-        let (id, whole) = (self.paths.cut, u16::try_from(body.len()).unwrap_or(u16::MAX));
+        let (id, whole) = (self.transport.cut, u16::try_from(body.len()).unwrap_or(u16::MAX));
         for part in 0..parts {
             let bytes = body.get(Piece::place(part, parts, body.len())).unwrap_or_default();
             let piece = Piece { id, part: narrow(part), parts: narrow(parts), whole, bytes };
@@ -155,50 +155,50 @@ impl<W: Copy> Core<W> {
 
     /// Sends a path message without splitting it.
     pub(super) fn say(&mut self, to: ServerId, message: &PathMessage<'_>, out: &mut impl Outbox<W>) {
-        let mut scratch = core::mem::take(&mut self.paths.scratch);
+        let mut scratch = core::mem::take(&mut self.transport.scratch);
         let mut body = BodyWriter::new(&mut scratch);
         let fits = message.put(&mut body);
         assert!(fits.is_ok(), "a path's messages are no longer than datagrams may be");
         out.datagram(To::One(to), self.sender(), body.bytes());
-        self.paths.scratch = scratch;
+        self.transport.scratch = scratch;
     }
 
     /// Schedules a probe if the sender is a new incarnation that supports probes.
     pub(super) fn meet(&mut self, now: Now, from: &Sender) {
-        let known = self.peers.get(from.server.place()).is_some_and(|peer| peer.speaks.0 == from.incarnation);
-        if !known && self.settings.speaks.and(from.speaks).has(Speaks::PATHS) {
-            if let Some(path) = self.paths.of.get_mut(from.server.place()) {
+        let known = self.state.peers.get(from.server.index()).is_some_and(|peer| peer.speaks.0 == from.incarnation);
+        if !known && self.settings.speaks.and(from.speaks).has(Features::PATHS) {
+            if let Some(path) = self.transport.of.get_mut(from.server.index()) {
                 path.met(now.local);
             }
-            self.paths.look_again();
+            self.transport.look_again();
         }
     }
 
     /// Sends the probes that are due. Returns when to look again.
     pub(super) fn paths_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let used = core::mem::take(&mut self.paths.used);
-        if used == 0 && now.local < self.paths.due {
-            return self.paths.due;
+        let used = core::mem::take(&mut self.transport.used);
+        if used == 0 && now.local < self.transport.due {
+            return self.transport.due;
         }
-        for server in (0..self.settings.servers).filter_map(ServerId::from_place) {
-            let place = server.place();
+        for server in (0..self.settings.servers).filter_map(ServerId::from_index) {
+            let place = server.index();
             if !self.speaks_of_paths(server) {
                 continue;
             }
             if used & (1 << place) != 0 {
-                self.paths.of[place].used(now.local);
+                self.transport.of[place].used(now.local);
             }
-            let Some(Round { first, sizes }) = self.paths.of[place].round(now.local) else { continue };
+            let Some(Round { first, sizes }) = self.transport.of[place].round(now.local) else { continue };
             let trip = self.farthest(1 << place, now.local);
-            self.paths.of[place].allow_for(trip);
+            self.transport.of[place].allow_for(trip);
             for (at, size) in (0..).zip(sizes.as_slice()) {
                 let padding = body_max(usize::from(*size)).saturating_sub(Probe::BODY_MIN);
                 self.counters.probes_sent += 1;
                 self.say(server, &PathMessage::Probe(Probe { nonce: first.wrapping_add(at), padding }), out);
             }
         }
-        self.paths.look_again();
-        self.paths.due
+        self.transport.look_again();
+        self.transport.due
     }
 
     /// Handles a probe, a probe's reply, or a piece. Returns true if a reassembled datagram proves its sender alive.
@@ -218,12 +218,14 @@ impl<W: Copy> Core<W> {
             }
             Some(Ok(PeerMessage::Path(PathMessage::Probed(probed)))) => self.probed(now, from.server, probed, out),
             Some(Ok(PeerMessage::Path(PathMessage::Piece(piece)))) => {
-                let Some(whole) = self.paths.pieces.take(from.server, from.incarnation, &piece) else { return false };
+                let Some(whole) = self.transport.pieces.take(from.server, from.incarnation, &piece) else {
+                    return false;
+                };
                 // Nested pieces violate the protocol, and would allow unbounded recursion.
                 let is_plain = !PathMessage::is_all_of(whole.body());
                 let lives = is_plain && self.datagram(now, from, stamps, whole.body(), out);
                 self.counters.messages_refused += u64::from(!is_plain);
-                self.paths.pieces.give_back(whole);
+                self.transport.pieces.give_back(whole);
                 return lives;
             }
             _ => self.counters.messages_refused += 1,
@@ -236,17 +238,17 @@ impl<W: Copy> Core<W> {
         if bytes == PING_LEN {
             return self.pinged(now, from, probed.nonce);
         }
-        let Some(path) = self.paths.of.get_mut(from.place()) else { return };
+        let Some(path) = self.transport.of.get_mut(from.index()) else { return };
         let before = path.carries();
         let is_news = path.came(probed.nonce, bytes, now.local);
         let carries = path.carries();
-        self.paths.look_again();
+        self.transport.look_again();
         if carries != before {
             self.streams.limit_frames(Self::frame_room(self.room_for_all()));
         }
         if carries < before {
             // The large datagrams were lost. Resend their frames, now in pieces.
-            self.copies.anew(self.settings.me, from);
+            self.state.retransmit.anew(self.settings.me, from);
         }
         if is_news {
             let configured = self.settings.body_max + OVERHEAD;

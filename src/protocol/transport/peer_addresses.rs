@@ -53,7 +53,7 @@ impl<A: Copy + Eq> Addresses<A> {
         lives: bool,
         now: LocalTime,
     ) -> Option<A> {
-        let at = server.place();
+        let at = server.index();
         let known = self.known.get_mut(at).filter(|known| known.address.is_some())?;
         if known.address == Some(from) {
             known.spoke = now;

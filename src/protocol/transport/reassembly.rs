@@ -45,7 +45,7 @@ impl Pieces {
     /// Stores a piece. If that completes the datagram, returns the whole body, whose buffer must be returned with
     /// [`Pieces::give_back`].
     pub(crate) fn take(&mut self, from: ServerId, process: Incarnation, piece: &Piece<'_>) -> Option<Whole> {
-        let (place, of) = (from.place(), Some((process, piece.id)));
+        let (place, of) = (from.index(), Some((process, piece.id)));
         let own = place * SLOTS..(place + 1) * SLOTS;
         let slots = self.slots.get_mut(own)?;
         let at = slots.iter().position(|slot| slot.of == of).unwrap_or_else(|| {
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn whole_comes_once_in_any_order_and_mixes_no_two() {
-        let (from, process) = (ServerId::from_place(1).unwrap(), Incarnation::new(9));
+        let (from, process) = (ServerId::from_index(1).unwrap(), Incarnation::new(9));
         let (one, two) = ([1; 100], [2; 100]);
         let mut pieces = Pieces::new(3, 100);
         let mut take = |id, part, body: &[u8]| {

@@ -4,14 +4,14 @@
 //! not, and only the local clock is read. So the result depends neither on cluster time nor on an open stream.
 //! **Cost.** A ping is sent only when a datagram of that peer arrives, so it wakes nobody, and a dead peer gets none.
 //! **Limits**: one ping to a peer in [`EVERY`], or in [`AT_FIRST`] while there are few samples. A peer that does not
-//! support [`Speaks::PATHS`] is not measured, and counts as near.
+//! support [`Features::PATHS`] is not measured, and counts as near.
 //! **Not here**: the variation of delays, which D and eta cover (`measure`).
 use crate::protocol::configuration::Configuration;
 use crate::protocol::quorum::sorted;
-use crate::protocol::replica::{Core, Now, Outbox, Sender};
+use crate::protocol::replica::{Now, Outbox, Replica, Sender};
 use crate::types::{LocalTime, RoundTrip, SERVERS_MAX, ServerId, Span};
 use crate::wire::path::{PathMessage, Probe};
-use crate::wire::{OVERHEAD, Speaks};
+use crate::wire::{Features, OVERHEAD};
 
 const EVERY: Span = Span::millis(250);
 const AT_FIRST: Span = Span::millis(50);
@@ -37,33 +37,33 @@ impl Distance {
     }
 }
 
-impl<W: Copy> Core<W> {
+impl<W: Copy> Replica<W> {
     /// The recent minimum of the round trip to a peer; `None` until it has answered a ping.
     pub(crate) fn round_trip(&self, server: ServerId) -> Option<Span> {
-        self.distances.get(server.place())?.round_trip.get()
+        self.round_trips.get(server.index())?.round_trip.get()
     }
 
     /// The longest round trip to a server with an open stream: what ordering an entry takes at least.
     pub(crate) fn ordering_round_trip(&self, now: LocalTime) -> Span {
-        self.farthest(self.configuration.as_ref().map_or(0, Configuration::open_places), now)
+        self.farthest(self.state.configuration.as_ref().map_or(0, Configuration::open_places), now)
     }
 
     /// The longest round trip to these places (a bit mask).
     pub(crate) fn farthest(&self, places: u8, now: LocalTime) -> Span {
-        let among = self.others().filter(|server| places & (1 << server.place()) != 0);
-        among.map(|server| self.distances[server.place()].assumed(now)).max().unwrap_or_default()
+        let among = self.others().filter(|server| places & (1 << server.index()) != 0);
+        among.map(|server| self.round_trips[server.index()].assumed(now)).max().unwrap_or_default()
     }
 
     /// The round trip to the nearest majority that is not silent: what a phase of a change takes at least. Without such
     /// a majority, the longest round trip.
     pub(crate) fn majority_round_trip(&self) -> Span {
         let (mut heard, mut longest) = ([Span::new(u64::MAX); SERVERS_MAX], Span::default());
-        heard[self.settings.me.place()] = Span::default();
+        heard[self.settings.me.index()] = Span::default();
         for server in self.others() {
             let trip = self.round_trip(server).unwrap_or_default();
             longest = longest.max(trip);
-            if self.watch.silent_now() & (1 << server.place()) == 0 {
-                heard[server.place()] = trip;
+            if self.state.failure_detector.silent_now() & (1 << server.index()) == 0 {
+                heard[server.index()] = trip;
             }
         }
         sorted(heard)[self.settings.servers / 2].min(longest)
@@ -72,16 +72,16 @@ impl<W: Copy> Core<W> {
     /// Pings the sender of a datagram, if that is due.
     #[inline]
     pub(crate) fn ping_when_due(&mut self, now: Now, from: &Sender, out: &mut impl Outbox<W>) {
-        if now.local >= self.distances[from.server.place()].ping_at {
+        if now.local >= self.round_trips[from.server.index()].ping_at {
             self.ping(now.local, from, out);
         }
     }
 
     #[cold]
     fn ping(&mut self, now: LocalTime, to: &Sender, out: &mut impl Outbox<W>) {
-        let distance = &mut self.distances[to.server.place()];
+        let distance = &mut self.round_trips[to.server.index()];
         distance.ping_at = now.plus(if distance.round_trip.is_settled() { EVERY } else { AT_FIRST });
-        if self.settings.speaks.and(to.speaks).has(Speaks::PATHS) {
+        if self.settings.speaks.and(to.speaks).has(Features::PATHS) {
             distance.first_ping.get_or_insert(now);
             self.say(to.server, &PathMessage::Probe(Probe { nonce: now.get(), padding: 0 }), out);
         }
@@ -89,12 +89,12 @@ impl<W: Copy> Core<W> {
 
     /// Handles the answer to a ping. One to an earlier process of this server may name any time.
     pub(crate) fn pinged(&mut self, now: Now, from: ServerId, nonce: u64) {
-        let (distance, sent) = (&mut self.distances[from.place()], LocalTime::new(nonce));
+        let (distance, sent) = (&mut self.round_trips[from.index()], LocalTime::new(nonce));
         if distance.first_ping.is_some_and(|first| (first..=now.local).contains(&sent)) {
             let (was_settled, before) = (distance.round_trip.is_settled(), distance.round_trip.get());
             distance.round_trip.note(now.local.since(sent));
             if distance.round_trip.get() < before {
-                self.chores.call();
+                self.fast_turn.call();
             }
             if !was_settled {
                 self.update_bound(now);

@@ -152,7 +152,7 @@ impl Config {
     /// If `id` belongs to another configuration.
     #[must_use]
     pub fn server(&self, id: ServerId) -> &Server {
-        &self.servers[id.place()]
+        &self.servers[id.index()]
     }
 
     /// Which server runs here: `id` (1..n) if given, else the only one whose host is an address of this host.

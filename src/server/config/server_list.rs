@@ -88,7 +88,7 @@ pub(crate) fn whoami(path: &Path, servers: &[Server], id: Option<u8>) -> Result<
     let (mut here, mut unresolved, mut names) = (Vec::new(), None, names(servers, |_| 0));
     for (server, address) in servers.iter().zip(names.all(NAMES_PATIENCE)) {
         match address {
-            Ok(_) if names.known(server.id.place()).iter().copied().any(is_here) => here.push(server.id),
+            Ok(_) if names.known(server.id.index()).iter().copied().any(is_here) => here.push(server.id),
             Ok(_) => {}
             Err(source) => {
                 let (id, host) = (server.id.id(), server.host.clone());
@@ -229,7 +229,7 @@ impl Entry {
             return None;
         };
         let server = Server {
-            id: ServerId::from_place(usize::try_from(id.checked_sub(1)?).ok()?)?,
+            id: ServerId::from_index(usize::try_from(id.checked_sub(1)?).ok()?)?,
             host: host.clone(),
             peer_port: u16::try_from(*peer).ok()?,
             client_port: u16::try_from(*client).ok()?,

@@ -83,7 +83,7 @@ impl Order {
     /// Whether the sender of a fresh datagram has proved that it is reachable at the source address.
     #[inline]
     pub(super) fn is_at_source(&mut self, now: LocalTime, got: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
-        if self.out.peers[got.from.server.place()] == Some(got.source) {
+        if self.out.peers[got.from.server.index()] == Some(got.source) {
             return true;
         }
         let (receives, question) = self.out.freshness.receives_at(now, self.core.sender(), got);
@@ -93,7 +93,7 @@ impl Order {
 
     fn reply(&mut self, socket: SocketId, to: SocketAddr, reply: &Reply) {
         let out = &mut self.out;
-        let most = if out.peers[reply.to.place()] == Some(to) { REPLIES_MAX } else { REPLIES_MAX / 2 };
+        let most = if out.peers[reply.to.index()] == Some(to) { REPLIES_MAX } else { REPLIES_MAX / 2 };
         let has_room = self.replies.push(most, (socket, to), reply, (&out.dial, out.freshness.marker(), &out.key));
         out.counts.checks_dropped.add(u64::from(!has_room));
     }
@@ -105,8 +105,8 @@ impl Order {
         }
         let Self { out, replies, core, .. } = self;
         out.freshness.renew(now, core.sender(), |marker, reply| {
-            if let Some(to) = out.peers[reply.to.place()].filter(|to| *to != NOWHERE) {
-                let to = (out.sources.of(reply.to.place()), to);
+            if let Some(to) = out.peers[reply.to.index()].filter(|to| *to != NOWHERE) {
+                let to = (out.sources.of(reply.to.index()), to);
                 let has_room = replies.push(REPLIES_MAX, to, reply, (&out.dial, marker, &out.key));
                 out.counts.checks_dropped.add(u64::from(!has_room));
             }

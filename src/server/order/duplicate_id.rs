@@ -44,7 +44,7 @@ impl Order {
         }
         let member = self.core.configuration().and_then(|held| held.incarnation(from.server));
         let Some(member) = member.filter(|member| *member != from.incarnation) else { return };
-        let (at, counts) = (from.server.place(), &self.out.counts);
+        let (at, counts) = (from.server.index(), &self.out.counts);
         if self.claims[at].note(member, LocalTime::new(counts.heard_ns[at].get()), now) {
             SecondProcess::publish(from.server, source, now, counts);
         }

@@ -27,7 +27,7 @@ use crate::keys::accepted::PeerKeys;
 use crate::keys::aes_mac::{self, TagChoice};
 use crate::protocol::epoch_change::Stays;
 use crate::protocol::ledger::Participants;
-use crate::protocol::replica::{Core, Event, Now, Request, Sender, Settings, Stamps, To};
+use crate::protocol::replica::{Event, Now, Replica, Request, Sender, Settings, Stamps, To};
 use crate::protocol::replication::delivery::Blocked;
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::protocol::transport::anti_replay::{Arrival, Freshness};
@@ -37,7 +37,7 @@ use crate::types::{Instance, LocalTime, RequestNo, SERVERS_MAX, Span, Timestamp,
 use crate::wire::anti_replay::Postmark;
 use crate::wire::auth::PeerKey;
 use crate::wire::client::OpenedSession;
-use crate::wire::{DropReason, PAYLOAD_MAX, Speaks, since};
+use crate::wire::{DropReason, Features, PAYLOAD_MAX, since};
 
 mod anti_replay;
 pub(crate) mod delivery_budget;
@@ -133,7 +133,7 @@ pub struct OrderSetup {
 
 /// The role.
 pub struct Order {
-    core: Core<Waiter>,
+    core: Replica<Waiter>,
     out: Out,
     gates: Vec<Consumer<RequestSlot>>,
     readers: Readers,
@@ -222,7 +222,7 @@ impl Order {
         let clock = Timekeeper::new(clock, peers, keys.current());
         let (asked, told, desks) = gates.into_iter().map(|gate| (gate.asked, gate.told, gate.desk)).collect();
         let (me, servers) = (settings.me, settings.servers);
-        let mut core = Core::new(settings);
+        let mut core = Replica::new(settings);
         core.set_clock(false, Span::default());
         let out = Out {
             waiting: Vec::with_capacity(OUT_MAX),
@@ -234,7 +234,7 @@ impl Order {
             told,
             events,
             counts,
-            place: me.place(),
+            place: me.index(),
             others: core.everybody_else(),
             instance: Instance::NONE,
             lost: Instance::NONE,
@@ -422,7 +422,7 @@ fn wide(count: usize) -> u64 {
 
 /// Handles one client request. `kept` means that the instance is saved on disk, so numbers may be assigned.
 fn take(
-    core: &mut Core<Waiter>,
+    core: &mut Replica<Waiter>,
     now: Now,
     asked: &RequestSlot,
     waiter: Waiter,
@@ -444,7 +444,7 @@ fn take(
     }
 }
 
-fn place(core: &mut Core<Waiter>, now: Now, asked: &RequestSlot, waiter: Waiter, out: &mut Out) {
+fn place(core: &mut Replica<Waiter>, now: Now, asked: &RequestSlot, waiter: Waiter, out: &mut Out) {
     let Reply { address, principal, session, trust, .. } = asked.reply;
     let key = RequestKey { principal, session, request: asked.request() };
     if trust != Trust::Proved && core.waiter(&key).is_some_and(|first| first.reply.address != address) {
@@ -465,13 +465,20 @@ fn place(core: &mut Core<Waiter>, now: Now, asked: &RequestSlot, waiter: Waiter,
 }
 
 /// Refuses a request because this server is not a member yet, or no longer.
-fn turn_away(core: &mut Core<Waiter>, asked: &RequestSlot, waiter: Waiter, out: &mut Out) {
+fn turn_away(core: &mut Replica<Waiter>, asked: &RequestSlot, waiter: Waiter, out: &mut Out) {
     let Reply { principal, session, .. } = asked.reply;
     let request = if asked.want == Want::Open { RequestNo::default() } else { asked.request() };
     core.turn_away(RequestKey { principal, session, request }, waiter, out);
 }
 
-fn open(core: &mut Core<Waiter>, now: Now, asked: &RequestSlot, mut waiter: Waiter, payload_max: usize, out: &mut Out) {
+fn open(
+    core: &mut Replica<Waiter>,
+    now: Now,
+    asked: &RequestSlot,
+    mut waiter: Waiter,
+    payload_max: usize,
+    out: &mut Out,
+) {
     let Some(session) = core.open_session(now).filter(|_| !core.is_lost()) else {
         return turn_away(core, asked, waiter, out);
     };
@@ -515,11 +522,11 @@ impl Role for Order {
                 return;
             }
         };
-        if envelope.from.place() == self.out.place {
+        if envelope.from.index() == self.out.place {
             self.out.counts.peer_dropped[DropReason::Own.index()].add(1);
             return;
         }
-        let speaks = Speaks::of(got.data);
+        let speaks = Features::of(got.data);
         let from = Sender { server: envelope.from, incarnation: envelope.inc, instance: envelope.instance, speaks };
         let came = ReceiveStamps { kernel: got.stamp, device: got.device_stamp };
         let (engine, age) = (now, self.clock.age(came, now));
@@ -535,7 +542,7 @@ impl Role for Order {
         }
         self.received = arrival.came;
         self.out.tags.note(now.local, from.server, speaks);
-        let at = envelope.from.place();
+        let at = envelope.from.index();
         self.out.sources.asked(at, got.socket, got.from, speaks, now.local);
         let dial = self.clock.dial();
         let received = dial.ago(now.oscillator, age);

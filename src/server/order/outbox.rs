@@ -169,7 +169,7 @@ impl Out {
     /// replayed from any address.
     #[inline(never)]
     pub(super) fn tell_second(&mut self, me: Sender, server: ServerId, socket: SocketId, from: SocketAddr) {
-        if self.astray.is_some() || self.peers.get(server.place()).copied().flatten() == Some(from) {
+        if self.astray.is_some() || self.peers.get(server.index()).copied().flatten() == Some(from) {
             return;
         }
         self.astray = Some((self.waiting.len(), socket, from));
@@ -189,7 +189,7 @@ impl Out {
             let astray = self.astray.filter(|(which, ..)| *which == at).map(|(_, socket, to)| (socket, to));
             let wanted: u8 = match to {
                 To::Others => self.others,
-                To::One(server) => 1 << server.place(),
+                To::One(server) => 1 << server.index(),
             };
             let mut left = wanted.rotate_right(self.heard);
             while left != 0 {

@@ -47,7 +47,7 @@ impl Whereabouts {
         lives: bool,
         now: LocalTime,
     ) -> Option<At> {
-        let (at, from) = (server.place(), self.known.came(from, (server, process, sent), lives, now)?);
+        let (at, from) = (server.index(), self.known.came(from, (server, process, sent), lives, now)?);
         let _the_log_is_full = self.moved.push(Some((at, from)));
         Some((at, from))
     }
@@ -175,7 +175,7 @@ mod tests {
     }
 
     fn of(process: u64, sent: u64) -> (ServerId, Incarnation, Timestamp) {
-        (ServerId::from_place(1).unwrap(), Incarnation::new(process), Timestamp::new(sent))
+        (ServerId::from_index(1).unwrap(), Incarnation::new(process), Timestamp::new(sent))
     }
 
     fn at(ms: u64) -> LocalTime {
@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn places_without_a_server_stay_empty() {
         let (mut order, _lookout) = two();
-        let stranger = (ServerId::from_place(4).unwrap(), Incarnation::new(1), Timestamp::new(1));
+        let stranger = (ServerId::from_index(4).unwrap(), Incarnation::new(1), Timestamp::new(1));
         assert_eq!(order.came(address(9), stranger, false, at(5_000)), None);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! **Not here**: counters updated where the event happens, and what the metrics mean
 //! ([`metrics`](crate::stats::metrics)).
-use super::{Core, Now, Order, Waiter, wide};
+use super::{Now, Order, Replica, Waiter, wide};
 use crate::engine::worker::Now as EngineNow;
 use crate::flow::shares::Asker;
 use crate::stats::metrics::{NAME_WORDS, SHARES, State};
@@ -86,20 +86,20 @@ impl Order {
         counts.follower_silent.set(read.silent);
         let mut known_until = None;
         for stream in core.streams().iter().filter(|stream| stream.fin().is_none()) {
-            let (at, promise) = (stream.id.server.place(), stream.promise());
+            let (at, promise) = (stream.id.server.index(), stream.promise());
             counts.stream_frames[at].set(stream.len().get());
             counts.stream_promise_ns[at].set(promise.get());
             known_until = Some(known_until.map_or(promise, |least: Timestamp| least.min(promise)));
         }
         counts.known_until_ns.set(known_until.map_or(0, Timestamp::get));
         for (at, cell) in counts.path_bytes.iter().enumerate() {
-            let server = ServerId::from_place(at).unwrap_or_default();
+            let server = ServerId::from_index(at).unwrap_or_default();
             cell.set(wide(core.carried_to(server)));
             counts.set_aside[at].set(Slow::code(core.why_set_aside(server)).into());
             counts.given_up_for[at].set(core.given_up_for(server).map_or(0, |what| what as u64));
             counts.response_ns[at].set(core.response_of(server).get());
         }
-        let awaited = core.awaited().fold(0, |bits, server| bits | (1 << server.place()));
+        let awaited = core.awaited().fold(0, |bits, server| bits | (1 << server.index()));
         counts.awaited.set(if core.configuration().is_some() { 0 } else { awaited });
     }
 
@@ -163,7 +163,7 @@ impl Order {
 }
 
 /// This server's state, as far as it knows.
-fn state(core: &Core<Waiter>, is_stopping: bool) -> State {
+fn state(core: &Replica<Waiter>, is_stopping: bool) -> State {
     match (core.not_named(), core.is_member()) {
         _ if core.is_lost() => State::Lost,
         (Some(_), _) => State::Learner,

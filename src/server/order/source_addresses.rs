@@ -11,7 +11,7 @@ use crate::engine::backend::{Io, SocketId};
 use crate::protocol::transport::peer_addresses::SILENT;
 use crate::server::time::Timekeeper;
 use crate::types::{LocalTime, SERVERS_MAX};
-use crate::wire::Speaks;
+use crate::wire::Features;
 
 /// One of the role's sockets.
 #[derive(Clone, Copy, Debug)]
@@ -87,8 +87,8 @@ impl Sources {
 
     /// Records that a fresh datagram of a peer came in at `socket`.
     #[inline]
-    pub(super) fn asked(&mut self, at: usize, socket: SocketId, from: SocketAddr, speaks: Speaks, now: LocalTime) {
-        if speaks.has(Speaks::PATHS) == (self.older & (1 << at) != 0) {
+    pub(super) fn asked(&mut self, at: usize, socket: SocketId, from: SocketAddr, speaks: Features, now: LocalTime) {
+        if speaks.has(Features::PATHS) == (self.older & (1 << at) != 0) {
             (self.older, self.is_changed) = (self.older ^ (1 << at), true);
         }
         if !self.has_choice {
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!([1, 2].map(|at| sources.of(at).get()), [1, 2]);
         let mut asked = |socket, ms: u64| {
             let now = LocalTime::default().plus(Span::millis(5_000 + ms));
-            sources.asked(1, SocketId::new(socket), peer, Speaks::ALL, now);
+            sources.asked(1, SocketId::new(socket), peer, Features::ALL, now);
             sources.of(1).get()
         };
         assert_eq!([asked(0, 0), asked(1, 10), asked(0, 900), asked(1, 1_800), asked(1, 1_900)], [0, 0, 0, 0, 1]);

@@ -7,7 +7,7 @@
 //! **Limits**: [`MARKS`] advances while one of this server's entries waits. Further advances get the time of the last
 //! mark, so that a long stall is attributed to its real cause.
 //! **Not here**: when an entry may be delivered (`protocol::merge`).
-use crate::protocol::replica::Core;
+use crate::protocol::replica::Replica;
 use crate::stats::metrics::Order;
 use crate::types::{Span, Timestamp};
 
@@ -77,7 +77,7 @@ pub(crate) struct Waits {
 
 impl Waits {
     /// Records the peers' progress at cluster time `now`. Called once per turn, before delivery.
-    pub(crate) fn look<W: Copy>(&mut self, now: Timestamp, core: &Core<W>) {
+    pub(crate) fn look<W: Copy>(&mut self, now: Timestamp, core: &Replica<W>) {
         let me = core.sender().server;
         let open = || core.streams().iter().enumerate().filter(|(_, stream)| stream.fin().is_none());
         let Some((row, own)) = open().find(|(_, stream)| stream.id.server == me) else { return };

@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     fn id(id: usize) -> ServerId {
-        ServerId::from_place(id - 1).unwrap()
+        ServerId::from_index(id - 1).unwrap()
     }
 
     #[test]

@@ -16,8 +16,8 @@ use crate::engine::worker::{CoreConfig, Running, Waiting};
 use crate::flow;
 use crate::keys::accepted::ClientKeys;
 use crate::protocol::failure_detector::timeout::{self, Missed};
-use crate::protocol::replica::mutations::Plant;
-use crate::protocol::replica::{Core, Event, Insurance, Redundancy, Settings};
+use crate::protocol::replica::mutations::Mutation;
+use crate::protocol::replica::{Event, Insurance, Redundancy, Replica, Settings};
 use crate::protocol::slow_servers::Policy;
 use crate::server::config::server_list::{NAMES_PATIENCE, mixed_families, names};
 use crate::server::config::thread_map::{Map, Part};
@@ -34,7 +34,7 @@ use crate::types::{SERVERS_MAX, ServerId, Span};
 use crate::wire::client::Refused;
 use crate::wire::frame::IdShare;
 use crate::wire::peer::Terms;
-use crate::wire::{Few, PAYLOAD_MAX, Speaks, body_max};
+use crate::wire::{Features, Few, PAYLOAD_MAX, body_max};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// This value divided by `drift_ppm` is the time in which two oscillators drift apart by at most 12.5 us.
@@ -182,13 +182,13 @@ impl<'a> Plan<'a> {
             frames: held.ledger.frames,
             limits: self.config.ledger_limits(),
             flow: self.flow()?,
-            speaks: Speaks::ALL,
+            speaks: Features::ALL,
             terms: Terms { servers: u8::try_from(servers).unwrap_or(0), vacant: before.vacant, settings },
             id_share: IdShare::percent(self.config.settings().ledger.participants_share).unwrap_or(IdShare::ALL),
             participant_ttl: self.config.settings().ledger.participant_ttl,
             differ: shared::differences(&compared),
             remembered: before.instance,
-            plant: Plant::NONE,
+            plant: Mutation::NONE,
         })
     }
 
@@ -216,7 +216,7 @@ impl<'a> Plan<'a> {
             interval: held.interval.min(Span::new(AGING / u64::from(drift_ppm))),
             silence: SILENCE.max(Span::new(7 * self.config.settings().broadcast.beat.get())),
             limit: held.trust_limit,
-            plant: crate::clock::mutations::Plant::NONE,
+            plant: crate::clock::mutations::Mutation::NONE,
         };
         let address = self.own[0].address;
         // With a choice of addresses, or a zone, each datagram names its source.
@@ -247,7 +247,7 @@ impl<'a> Plan<'a> {
         mixed_families(&names).inspect(|text| tracing::warn!("{text}"));
         for (server, address) in servers.iter().zip(found) {
             if server.id != self.id
-                && let Some(peer) = peers.get_mut(server.id.place())
+                && let Some(peer) = peers.get_mut(server.id.index())
             {
                 *peer = Some(address.unwrap_or(NOWHERE));
             }
@@ -265,7 +265,7 @@ impl<'a> Plan<'a> {
     pub(super) fn metrics(&self) -> Vec<SocketAddr> {
         let (held, server) = (&self.config.settings().metrics, self.config.server(self.id));
         let before =
-            self.config.servers().iter().take(self.id.place()).filter(|other| other.host == server.host).count();
+            self.config.servers().iter().take(self.id.index()).filter(|other| other.host == server.host).count();
         let Some(port) = u16::try_from(held.port + before).ok().filter(|_| held.port > 0) else { return Vec::new() };
         match held.listen {
             schema::Listen::Loopback => vec![SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)],
@@ -319,7 +319,7 @@ impl<'a> Plan<'a> {
             + ClientKeys::BYTES;
         let sockets = |place: &crate::server::config::thread_map::CorePlan| place.roles.len() * self.own.len();
         let cores: usize = self.map.cores().map(|place| self.uring().bytes(sockets(place))).sum();
-        let order = Core::<Waiter>::memory(protocol) + order::out_bytes(self.payload());
+        let order = Replica::<Waiter>::memory(protocol) + order::out_bytes(self.payload());
         let figures = self.figures().memory();
         order + self.map.ingresses() * each + cores + EVENTS * size_of::<Option<Event>>() + figures
     }

@@ -196,7 +196,7 @@ impl Alarms {
     /// The ids of the servers without two-way contact. Silence counts from `since` at the earliest.
     fn silent(&self, order: &Order, since: LocalTime, now: LocalTime) -> Vec<usize> {
         let is_late = |at: u64| now.since(LocalTime::new(at).max(since)) >= SILENCE;
-        let others = (0..self.servers.min(SERVERS_MAX)).filter(|place| *place != self.id.place());
+        let others = (0..self.servers.min(SERVERS_MAX)).filter(|place| *place != self.id.index());
         others
             .filter(|place| is_late(order.heard_ns[*place].get()) || is_late(order.hears_ns[*place].get()))
             .map(|place| place + 1)
@@ -419,7 +419,7 @@ mod tests {
     /// The peers' first messages take a moment to arrive; only silence after that counts.
     #[test]
     fn servers_that_have_just_begun_are_not_called_silent() {
-        let (order, alarms) = (Owner::<Order>::in_memory(), Alarms::new(ServerId::from_place(0).unwrap(), 3));
+        let (order, alarms) = (Owner::<Order>::in_memory(), Alarms::new(ServerId::from_index(0).unwrap(), 3));
         let at = |ms| LocalTime::new(1 << 40).plus(Span::millis(ms));
         order.heard_ns[1].set(at(900).get());
         assert_eq!(alarms.silent(&order, at(0), at(999)), Vec::<usize>::new());
@@ -430,7 +430,7 @@ mod tests {
 
     #[test]
     fn every_line_names_who_and_the_mend() {
-        let id = ServerId::from_place(0).unwrap();
+        let id = ServerId::from_index(0).unwrap();
         let text = alone_words(id, 3, &[2, 3]);
         assert!(text.contains("servers 2, 3 are not in touch") && text.contains("2 of 3 servers are needed"), "{text}");
         let shares = [Share { principal: "billing-7".to_owned(), under_way: 90, part: 12 }];

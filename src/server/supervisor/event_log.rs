@@ -173,7 +173,7 @@ impl EventLog {
     /// Whether the event tells of a restart that was told before.
     fn is_repeat(&mut self, event: &Event) -> bool {
         matches!(*event, Event::PeerNotNamed { server, incarnation, is_second: false }
-            if std::mem::replace(&mut self.restarted[server.place()], incarnation) == incarnation)
+            if std::mem::replace(&mut self.restarted[server.index()], incarnation) == incarnation)
     }
 
     fn admits(&mut self, kind: &'static str, now: LocalTime) -> bool {

@@ -213,7 +213,7 @@ impl Timekeeper {
     /// Whether `server` is a peer of this server.
     #[must_use]
     pub fn has_peer(&self, server: ServerId) -> bool {
-        self.peers.get(server.place()).is_some_and(Option::is_some)
+        self.peers.get(server.index()).is_some_and(Option::is_some)
     }
 
     /// Samples the other clocks. Called at the start of a turn.
@@ -229,7 +229,7 @@ impl Timekeeper {
 
     /// Records a peer's datagram that is known not to be a replay.
     pub fn heard(&mut self, now: EngineNow, from: ServerId, inc: Incarnation, sent: Timestamp, eps_ns: u32) {
-        if let Some(stated) = self.stated.get_mut(from.place()) {
+        if let Some(stated) = self.stated.get_mut(from.index()) {
             *stated = (eps_ns, now.local);
         }
         let trusted = eps_ns != UNTRUSTED;
@@ -285,7 +285,7 @@ impl Timekeeper {
 
     /// Sends a message. Returns when it left according to the kernel; that time is never too late.
     fn send(&mut self, mine: Sender, marker: &mut Marker, to: ServerId, message: ClockMessage) -> Option<Reading> {
-        let address = self.peers.get(to.place()).copied().flatten().filter(|address| *address != NOWHERE)?;
+        let address = self.peers.get(to.index()).copied().flatten().filter(|address| *address != NOWHERE)?;
         let mut datagram = [0; OVERHEAD + BODY_MAX];
         let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + BODY_MAX]);
         let fits = message.put(&mut body);
@@ -293,7 +293,7 @@ impl Timekeeper {
         let len = body.len();
         let len = self.dial.seal(marker, &mut datagram, mine, Some(to), len, &self.key);
         let socket = self.socket.as_mut()?;
-        let source = self.sources[to.place()];
+        let source = self.sources[to.index()];
         // The host may have lost the source address.
         let place = socket.send_from(source, address, &datagram[..len]);
         let place = place.or_else(|| source.and_then(|_| socket.send(address, &datagram[..len])))?;
@@ -323,7 +323,7 @@ impl Timekeeper {
         let here = self.hook.reading(now.oscillator);
         if self.clock.turn(ClockNow { here, wall: self.stamps.wall_at(now.oscillator) }) {
             for place in 0..SERVERS_MAX {
-                let Some(server) = ServerId::from_place(place).filter(|_| self.peers[place].is_some()) else {
+                let Some(server) = ServerId::from_index(place).filter(|_| self.peers[place].is_some()) else {
                     continue;
                 };
                 let request = self.clock.ask(self.hook.reading(clock::oscillator()), server);
@@ -433,7 +433,7 @@ impl Timekeeper {
             cell.set(self.pair(now, place).map_or(0, Span::get));
         }
         for (place, cell) in counts.clock_loss_ppm.iter().enumerate() {
-            let loss = ServerId::from_place(place).and_then(|server| self.clock.loss_ppm(server));
+            let loss = ServerId::from_index(place).and_then(|server| self.clock.loss_ppm(server));
             cell.set(loss.map_or(u64::MAX, u64::from));
         }
         let counted = self.clock.counters();

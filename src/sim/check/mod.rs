@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use crate::protocol::configuration::Configuration;
 use crate::protocol::ledger::Limits;
-use crate::protocol::replica::{Core, Event, SnapshotReason, To};
+use crate::protocol::replica::{Event, Replica, SnapshotReason, To};
 use crate::types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, TxId};
 use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
 
@@ -273,7 +273,7 @@ impl Checks {
     pub(super) fn after(
         &mut self,
         server: usize,
-        core: &Core<u32>,
+        core: &Replica<u32>,
         said: &CoreOutput,
         desk: &SimulatedClients,
     ) -> Result<(), Broken> {
@@ -291,7 +291,7 @@ impl Checks {
     fn step(
         &mut self,
         server: usize,
-        core: &Core<u32>,
+        core: &Replica<u32>,
         said: &CoreOutput,
         desk: &SimulatedClients,
     ) -> Result<(), Broken> {
@@ -344,7 +344,7 @@ impl Checks {
     fn learner(
         &mut self,
         server: usize,
-        core: &Core<u32>,
+        core: &Replica<u32>,
         said: &CoreOutput,
         desk: &SimulatedClients,
     ) -> Result<(), Broken> {
@@ -375,7 +375,7 @@ impl Checks {
     fn follow(
         &mut self,
         server: usize,
-        core: &Core<u32>,
+        core: &Replica<u32>,
         said: &CoreOutput,
         desk: &SimulatedClients,
     ) -> Result<(), Broken> {
@@ -401,11 +401,11 @@ impl Checks {
 
     /// I2 and I8 at the author: a new frame's time stamps are above all earlier ones in its stream, above every promise
     /// and, while the stream is open, above everything delivered anywhere.
-    fn own_frames(&mut self, server: usize, core: &Core<u32>) -> Result<(), Broken> {
+    fn own_frames(&mut self, server: usize, core: &Replica<u32>) -> Result<(), Broken> {
         let clock = core.hlc().get();
         hold!(clock >= self.views[server].clock, "hlc", "of server {} fell to {clock}", server + 1);
         self.views[server].clock = clock;
-        for stream in core.streams().iter().filter(|stream| stream.id.server.place() == server) {
+        for stream in core.streams().iter().filter(|stream| stream.id.server.index() == server) {
             let at = self.row(stream.id);
             let row = &mut self.rows[at];
             // Frames of an earlier incarnation were checked when it made them.
@@ -458,7 +458,7 @@ impl Checks {
     }
 
     /// I2 at receivers: they hold exactly the author's frames, without a gap, and have discarded only delivered frames.
-    fn frames_held(&mut self, server: usize, core: &Core<u32>) -> Result<(), Broken> {
+    fn frames_held(&mut self, server: usize, core: &Replica<u32>) -> Result<(), Broken> {
         for stream in core.streams() {
             let at = self.row(stream.id);
             let row = &self.rows[at];
@@ -518,7 +518,7 @@ impl Checks {
     }
 
     /// R-TAKE: the promise that a server holds for a stream is below the first frame it lacks.
-    fn promises_held(&self, server: usize, core: &Core<u32>) -> Result<(), Broken> {
+    fn promises_held(&self, server: usize, core: &Replica<u32>) -> Result<(), Broken> {
         for stream in core.streams().iter().filter(|stream| stream.fin().is_none()) {
             let row = self.index.get(&stream.id).and_then(|at| self.rows.get(*at));
             let next = usize::try_from(stream.len().get()).ok();
@@ -541,14 +541,14 @@ impl Checks {
     fn acknowledgements(
         &mut self,
         server: usize,
-        core: &Core<u32>,
+        core: &Replica<u32>,
         configuration: &Configuration,
     ) -> Result<(), Broken> {
         let Some(acks) = core.acks() else { return Ok(()) };
-        for id in (0..configuration.servers()).filter_map(ServerId::from_place) {
+        for id in (0..configuration.servers()).filter_map(ServerId::from_index) {
             for (counted, of) in acks.of(id).iter().zip(configuration.rows()) {
                 let at = self.row(of.stream);
-                let held = self.ever[id.place()][at];
+                let held = self.ever[id.index()][at];
                 hold!(
                     counted.get() <= held,
                     "I9",
@@ -602,7 +602,7 @@ impl Checks {
         configuration: &Configuration,
         desk: &SimulatedClients,
     ) -> Result<(), Broken> {
-        let next = |row: &Row| row.next().map(|entry| (entry.ts, row.id.server.place()));
+        let next = |row: &Row| row.next().map(|entry| (entry.ts, row.id.server.index()));
         let smallest = self.rows.iter().filter_map(next).min();
         let (of, stream) = (next(&self.rows[row]), self.rows[row].id);
         hold!(
@@ -617,10 +617,10 @@ impl Checks {
             "server {} delivers {of:?} of {stream} before {smallest:?}, which is stamped and smaller",
             server + 1
         );
-        let owner = stream.server.place();
+        let owner = stream.server.index();
         let before = self.order.last().map(|last| (last.ts, last.server));
         hold!(before < Some((ts, owner)), "I6", "server {} delivers {ts} of {stream} after {before:?}", server + 1);
-        for of in configuration.rows().iter().filter(|of| of.open && of.stream.server.place() != server) {
+        for of in configuration.rows().iter().filter(|of| of.open && of.stream.server.index() != server) {
             let other = self.row(of.stream);
             let said = self.rows[other].said.max(of.ts0.get());
             hold!(said >= ts, "R-DELIVER", "server {} delivers {ts}; {} has promised {said}", server + 1, of.stream);
@@ -655,7 +655,7 @@ impl Checks {
     }
 
     /// I7: at equal N the ledgers are equal, record by record and by their hash.
-    fn ledger(&mut self, server: usize, core: &Core<u32>) -> Result<(), Broken> {
+    fn ledger(&mut self, server: usize, core: &Replica<u32>) -> Result<(), Broken> {
         let (delivered, before) = (self.views[server].delivered, self.views[server].last);
         let ledger = core.ledger();
         let last = ledger.last_order().get();
@@ -710,6 +710,6 @@ fn index(number: u64) -> usize {
 pub(super) fn receivers(to: To, from: usize, servers: usize) -> impl Iterator<Item = usize> {
     (0..servers).filter(move |place| match to {
         To::Others => *place != from,
-        To::One(one) => one.place() == *place,
+        To::One(one) => one.index() == *place,
     })
 }

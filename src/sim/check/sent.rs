@@ -70,7 +70,7 @@ impl Checks {
 
     fn header(&mut self, server: usize, header: &Header) -> Result<(), Broken> {
         let Some(configuration) = self.entered.get(&header.epoch).copied() else { return Ok(()) };
-        hold!(header.from.place() == server, "I9", "server {} speaks for {}", server + 1, header.from);
+        hold!(header.from.index() == server, "I9", "server {} speaks for {}", server + 1, header.from);
         let named = configuration.incarnation(header.from) == Some(header.inc);
         hold!(named || header.acks.is_empty(), "R-ACK", "server {} acknowledges unnamed", server + 1);
         let reported = self.views[server].reported.filter(|(epoch, _)| *epoch == header.epoch);

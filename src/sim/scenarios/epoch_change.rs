@@ -21,7 +21,7 @@ fn s13(fault: Option<RemovedRule>) -> u64 {
     }
     late.iter().for_each(|letter| lab.hand(letter));
     let of_a =
-        lab.cores[C].streams().iter().find(|stream| stream.id.server.place() == A).map(|stream| stream.store.len());
+        lab.cores[C].streams().iter().find(|stream| stream.id.server.index() == A).map(|stream| stream.store.len());
     assert_eq!((lab.order(B), lab.order(C)), ("a", "a"));
     of_a.unwrap().get()
 }

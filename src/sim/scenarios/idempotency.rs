@@ -1,10 +1,10 @@
 //! Scenarios of retries that come late, and of first attempts that come last (R-ONCE).
 use crate::protocol::ledger::Limits;
-use crate::protocol::replica::Core;
+use crate::protocol::replica::Replica;
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::sim::script::{A, B, C, LIMITS, Lab, Letter};
 use crate::types::{OrderNo, Refusal, Span, TxId};
-use crate::wire::Speaks;
+use crate::wire::Features;
 
 const FEW: Limits = Limits { retain_entries: 8, ..LIMITS };
 /// Records go for their participants long before their ids do.
@@ -59,7 +59,7 @@ impl Trial {
         self.0.restart(server);
         let is_whole = (0..100).any(|_| {
             self.0.settle();
-            self.0.cores.iter().all(Core::is_safe_to_stop)
+            self.0.cores.iter().all(Replica::is_safe_to_stop)
         });
         assert!(is_whole, "server {} is kept out", server + 1);
     }
@@ -136,7 +136,7 @@ fn an_older_build_ends_the_rule_even_in_an_idle_cluster_and_the_last_upgrade_bri
     assert_eq!(trial.ask(A, 'x', Some(0)), Ok(1));
     trial.others(70, |_| true);
     let newer = trial.0.speaks;
-    trial.0.speaks = newer.without(Speaks::ONCE);
+    trial.0.speaks = newer.without(Features::ONCE);
     trial.restart(C);
     assert_eq!((trial.checks_retries(), trial.0.cores[A].ledger().ids_from().get()), ([false; 3], 8));
     assert_eq!((trial.ask(C, 'y', Some(0)), trial.ask(A, 'z', Some(70))), (Ok(72), Ok(73)));
@@ -152,11 +152,11 @@ fn an_older_build_ends_the_rule_even_in_an_idle_cluster_and_the_last_upgrade_bri
 #[test]
 fn limits_change_while_a_member_lacks_only_this_rule() {
     let mut trial = Trial::new(WIDE, None);
-    trial.0.speaks = trial.0.speaks.without(Speaks::ONCE);
+    trial.0.speaks = trial.0.speaks.without(Features::ONCE);
     trial.restart(C);
     trial.0.file = Some(FEW);
     trial.restart(C);
-    trial.0.speaks = trial.0.speaks.with(Speaks::ONCE);
+    trial.0.speaks = trial.0.speaks.with(Features::ONCE);
     [A, B].into_iter().for_each(|server| trial.restart(server));
     assert_eq!((trial.checks_retries(), trial.0.cores[A].ledger().limits()), ([false; 3], &FEW));
 }

@@ -161,7 +161,7 @@ fn s15_a_frame_after_a_gap_is_not_acknowledged_and_the_missing_one_is_pulled() {
     lab.turn(A);
     let pulls = lab.table.iter().filter(|letter| (letter.from, letter.to) == (A, B)).filter_map(|letter| {
         messages(&letter.body).find_map(|message| match message {
-            Ok(PeerMessage::Pull(pull)) => Some((pull.stream.server.place(), pull.from.get(), pull.to.get())),
+            Ok(PeerMessage::Pull(pull)) => Some((pull.stream.server.index(), pull.from.get(), pull.to.get())),
             _ => None,
         })
     });

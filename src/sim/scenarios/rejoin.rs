@@ -1,7 +1,7 @@
 //! Scenarios of restarts, snapshots and admissions.
 use super::all_delivered;
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Core, Event};
+use crate::protocol::replica::{Event, Replica};
 use crate::sim::script::{A, B, C, D, E, Lab, Letter};
 use crate::types::{Epoch, FrameNo, Span};
 use crate::wire::peer::PeerMessage;
@@ -43,7 +43,7 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
         lab.restart(victim);
         lab.delivered.insert(victim, String::new());
         let mut rounds = 0;
-        while !lab.cores.iter().all(Core::is_safe_to_stop) {
+        while !lab.cores.iter().all(Replica::is_safe_to_stop) {
             lab.settle();
             rounds += 1;
             assert!(
@@ -65,8 +65,8 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
 /// Whether a datagram carries a frame or an OWN of a server's stream.
 fn is_of(letter: &Letter, server: usize) -> bool {
     letter.has(|message| match message {
-        PeerMessage::Own(own) => own.stream.server.place() == server,
-        PeerMessage::Frame(frame) => frame.stream().server.place() == server,
+        PeerMessage::Own(own) => own.stream.server.index() == server,
+        PeerMessage::Frame(frame) => frame.stream().server.index() == server,
         _ => false,
     })
 }
@@ -168,7 +168,7 @@ fn s22(fault: Option<RemovedRule>) -> Lab {
         }
     }
     assert_eq!(lab.cores[A].ledger().delivered(), 0);
-    assert!(lab.cores[A].configuration().unwrap().rows().iter().all(|row| row.stream.server.place() != A));
+    assert!(lab.cores[A].configuration().unwrap().rows().iter().all(|row| row.stream.server.index() != A));
     (0..4).for_each(|_| lab.settle_if(|letter| ![letter.from, letter.to].contains(&E)));
     lab
 }
@@ -268,7 +268,7 @@ fn s47_an_open_stream_with_nothing_undelivered_stays_open_at_who_takes_a_snapsho
     let of_a = |lab: &Lab| {
         let streams = lab.cores[C].streams().iter();
         streams
-            .filter(|stream| stream.id.server.place() == A && stream.fin().is_none())
+            .filter(|stream| stream.id.server.index() == A && stream.fin().is_none())
             .map(|stream| stream.len())
             .max()
     };

@@ -1,9 +1,9 @@
 //! Scenarios of settings that are changed on one server after the other.
 use crate::protocol::ledger::Limits;
-use crate::protocol::replica::{Apart, Core, Event, GaveUp};
+use crate::protocol::replica::{Apart, Event, Replica, SnapshotReason};
 use crate::sim::script::{A, B, C, LIMITS, Lab};
 use crate::types::{OrderNo, Span};
-use crate::wire::Speaks;
+use crate::wire::Features;
 use crate::wire::frame::IdShare;
 
 const WIDER: Limits = Limits { retain_entries: 200, sessions: 20, participants: 40, ..LIMITS };
@@ -14,7 +14,7 @@ fn restart(lab: &mut Lab, server: usize, file: Limits) -> bool {
     lab.restart(server);
     (0..50).any(|_| {
         lab.settle();
-        lab.cores.iter().all(Core::is_safe_to_stop)
+        lab.cores.iter().all(Replica::is_safe_to_stop)
     })
 }
 
@@ -47,7 +47,7 @@ fn s51_limits_are_in_force_once_all_offer_them() {
     assert_eq!(in_force(&lab), [LIMITS; 3]);
     lab.ask(B, 'b', 2);
     lab.pass_all();
-    let stands = |core: &Core<u32>| (core.ledger().delivered(), core.ledger().last_order(), core.ledger().hash());
+    let stands = |core: &Replica<u32>| (core.ledger().delivered(), core.ledger().last_order(), core.ledger().hash());
     assert_eq!(stands(&lab.cores[A]).1, OrderNo::new(2));
     assert!(lab.cores.iter().all(|core| stands(core) == stands(&lab.cores[A])));
 }
@@ -62,11 +62,11 @@ fn who_has_no_memory_for_what_is_in_force_joins_once_it_has() {
     lab.is_short = true;
     assert!(!restart(&mut lab, C, LIMITS));
     assert!(lab.events.iter().any(|(at, event)| {
-        *at == C && matches!(event, Event::GaveUp { why: GaveUp::NoMemory { bytes } } if *bytes > 0)
+        *at == C && matches!(event, Event::GaveUp { why: SnapshotReason::NoMemory { bytes } } if *bytes > 0)
     }));
     lab.is_short = false;
     (0..50).for_each(|_| lab.settle());
-    assert!(lab.cores.iter().all(Core::is_safe_to_stop));
+    assert!(lab.cores.iter().all(Replica::is_safe_to_stop));
     assert_eq!(in_force(&lab), [WIDER; 3]);
 }
 
@@ -78,9 +78,9 @@ fn while_an_older_build_takes_part_all_must_be_configured_alike() {
     lab.insure(Span::millis(100));
     lab.ask(A, 'a', 1);
     lab.pass_all();
-    lab.speaks = Speaks::NOTHING;
+    lab.speaks = Features::NOTHING;
     assert!(restart(&mut lab, A, LIMITS), "it goes by what is in force");
-    lab.speaks = Speaks::ALL;
+    lab.speaks = Features::ALL;
     assert!(!restart(&mut lab, C, WIDER));
     let is_told = |server| {
         let told = |(at, event): &(usize, Event)| {
@@ -120,7 +120,7 @@ fn a_quota_waits_for_the_last_upgrade_and_then_keeps_older_builds_out() {
         assert_eq!(lab.cores[B].ledger().last_order().get(), request);
         lab.cores[B].ledger().has_quota()
     };
-    let (newer, older) = (lab.speaks, lab.speaks.without(Speaks::QUOTA));
+    let (newer, older) = (lab.speaks, lab.speaks.without(Features::QUOTA));
     let start = |lab: &mut Lab, server, speaks, percent| {
         (lab.speaks, lab.id_share) = (speaks, IdShare::percent(percent).unwrap());
         restart(lab, server, LIMITS)
@@ -128,7 +128,7 @@ fn a_quota_waits_for_the_last_upgrade_and_then_keeps_older_builds_out() {
     assert!(start(&mut lab, C, older, 100) && start(&mut lab, A, newer, 50) && !has_quota(&mut lab));
     assert!(start(&mut lab, C, newer, 50) && has_quota(&mut lab));
     assert!(!start(&mut lab, C, older, 100) && has_quota(&mut lab));
-    assert!(lab.events.iter().any(|(_, event)| matches!(event, Event::PeerTooOld { server } if server.place() == C)));
+    assert!(lab.events.iter().any(|(_, event)| matches!(event, Event::PeerTooOld { server } if server.index() == C)));
     assert!(start(&mut lab, C, newer, 100) && start(&mut lab, A, newer, 100) && !has_quota(&mut lab));
     assert!(start(&mut lab, C, older, 100));
 }

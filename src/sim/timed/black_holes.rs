@@ -36,7 +36,7 @@ impl Timed {
 
     /// The sizes that `from` reported for its path to `to`, in order.
     fn found(&self, from: usize, to: usize) -> Vec<usize> {
-        let to = ServerId::from_place(to).unwrap();
+        let to = ServerId::from_index(to).unwrap();
         let of = |(at, event): &(usize, Event)| match event {
             Event::PathCarries { server, bytes, .. } if *at == from && *server == to => Some(*bytes),
             _ => None,

@@ -1,17 +1,17 @@
 //! R-QUIET: what it saves, and that nobody pays for it. Most tests play one schedule with the rule and without it.
 use super::{MS, Timed, US};
-use crate::protocol::replica::{Answer, Core, Event, Outbox, Refused, Sender, Stamps, To};
+use crate::protocol::replica::{Answer, Event, Outbox, Refused, Replica, Sender, Stamps, To};
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::sim::script::{A, B, C, Lab};
 use crate::types::Span;
-use crate::wire::Speaks;
+use crate::wire::Features;
 
 const WAY: u64 = 50 * US;
 
 /// A cluster that knows its delays from a light load at `authors`. The first `older` servers do not know the rule.
 fn cluster(servers: usize, older: usize, authors: &[usize]) -> Timed {
     let mut lab = Lab::fresh(servers, None);
-    lab.speaks = Speaks::ALL.without(Speaks::PATHS);
+    lab.speaks = Features::ALL.without(Features::PATHS);
     (older..servers).for_each(|server| lab.restart(server));
     let mut timed = Timed::of(lab.form(), WAY);
     timed.load(authors, MS, 1_503 * MS);
@@ -43,7 +43,7 @@ fn an_entry_costs_two_datagrams_a_peer_and_one_round_trip_and_d_stays() {
             let before = troubles(timed);
             timed.load(authors, MS, 1_000 * MS);
             assert_eq!((timed.took.len(), slowest(timed), troubles(timed)), (1_000, 2 * WAY, before));
-            (timed.sent, timed.lab.cores.iter().map(Core::bound).collect::<Vec<_>>())
+            (timed.sent, timed.lab.cores.iter().map(Replica::bound).collect::<Vec<_>>())
         });
         println!("{servers} servers, asked {authors:?}: {} datagrams against {}", with.0, without.0);
         assert!(with.0 <= most && without.0 >= (1_000 * servers * (servers - 1)) as u64);
@@ -126,7 +126,7 @@ fn a_server_that_cannot_keep_up_withdraws_its_consent() {
     core.datagram(now, letter.sender, Stamps { sent: letter.sent, received: now.clock }, &letter.body, &mut Busy);
     let consents = [(); 2].map(|()| {
         core.turn(now, false, &mut Busy);
-        core.sender().speaks.has(Speaks::QUIET)
+        core.sender().speaks.has(Features::QUIET)
     });
     assert_eq!(consents, [true, false]);
 }

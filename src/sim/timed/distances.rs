@@ -1,22 +1,22 @@
 //! Servers that are far apart, with the default timeouts.
 use super::{MS, Timed, US};
 use crate::protocol::ledger::Limits;
-use crate::protocol::replica::{Core, Insurance};
+use crate::protocol::replica::{Insurance, Replica};
 use crate::sim::script::{A, B, C, LIMITS, Lab};
 use crate::types::Span;
-use crate::wire::Speaks;
+use crate::wire::Features;
 
 impl Timed {
     /// A cluster that has formed over links with these round trips, by sender and receiver.
     fn formed_apart(servers: usize, round_trip: impl Fn(usize, usize) -> u64) -> Self {
         let mut lab = Lab::fresh(servers, None);
-        (lab.speaks, lab.room) = (Speaks::ALL, (8_192, 16 << 20));
+        (lab.speaks, lab.room) = (Features::ALL, (8_192, 16 << 20));
         lab.file = Some(Limits { retain_entries: 8_192, retain_parts: 8_192, ..LIMITS });
         (0..servers).for_each(|server| lab.restart(server));
         let mut timed = Self::of(lab, 0);
         timed.delay =
             (0..servers).map(|from| (0..servers).map(|to| Some(round_trip(from, to) / 2)).collect()).collect();
-        timed.until("all are members", 2_000 * MS, 0, |timed| timed.lab.cores.iter().all(Core::is_member));
+        timed.until("all are members", 2_000 * MS, 0, |timed| timed.lab.cores.iter().all(Replica::is_member));
         timed
     }
 
@@ -54,7 +54,7 @@ fn assert_steady(servers: usize, longest: u64, round_trip: impl Fn(usize, usize)
     // An idle cluster sends heartbeats more rarely.
     timed.run(timed.now + 2_000 * MS);
     assert_eq!(timed.counters(|counters| counters.suspicions), 0, "at a round trip of {longest} ns");
-    assert!(timed.lab.cores.iter().all(Core::is_safe_to_stop) && timed.lab.epoch(A) == 0);
+    assert!(timed.lab.cores.iter().all(Replica::is_safe_to_stop) && timed.lab.epoch(A) == 0);
 }
 
 /// From the first moment on: an entry takes one round trip, hardly a frame is resent, and nobody is suspected.
@@ -83,7 +83,7 @@ fn a_crash_costs_a_few_round_trips_and_the_server_rejoins_under_load() {
     timed.lab.restart(C);
     timed.lab.cores[C].set_insurance(Insurance::Measured);
     (timed.delay, timed.lab.again[C]) = (links, 0);
-    timed.until("it rejoins", 40 * TRIP, 4, |timed| timed.lab.cores.iter().all(Core::is_safe_to_stop));
+    timed.until("it rejoins", 40 * TRIP, 4, |timed| timed.lab.cores.iter().all(Replica::is_safe_to_stop));
     let took = timed.latencies(0);
     assert!(took[took.len() - 1] <= 8 * TRIP, "{:?} ns", took.last());
     assert_eq!(timed.lab.epoch(A), 2);

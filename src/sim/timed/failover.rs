@@ -1,7 +1,7 @@
 //! Tests how long the other servers are delayed when a server dies, is unreachable or has a wrong clock.
 use super::{MS, Timed, US};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Core, Event, Insurance};
+use crate::protocol::replica::{Event, Insurance, Replica};
 use crate::sim::script::{A, B, C, D, E, Lab};
 use crate::types::Refusal;
 
@@ -57,7 +57,7 @@ impl Timed {
                 self.run(self.now + 5 * US);
             }
         }
-        panic!("it does not happen: {:?}", self.lab.cores.iter().map(Core::changing).collect::<Vec<_>>());
+        panic!("it does not happen: {:?}", self.lab.cores.iter().map(Replica::changing).collect::<Vec<_>>());
     }
 
     /// The longest D of these.
@@ -76,7 +76,7 @@ impl Timed {
 
     /// All are members, and may be stopped.
     pub(super) fn is_whole(&self) -> bool {
-        self.lab.cores.iter().all(Core::is_safe_to_stop)
+        self.lab.cores.iter().all(Replica::is_safe_to_stop)
     }
 }
 
@@ -334,7 +334,7 @@ fn s40_a_joiner_that_dies_before_it_has_entered_costs_one_more_wait() {
     timed.load(&[A, B], 200 * US, 100 * MS);
     timed.replace(C);
     let joiner = timed.lab.cores[C].sender().incarnation;
-    let is_named = |core: &Core<u32>| core.configuration().is_some_and(|held| held.incarnations()[C] == joiner);
+    let is_named = |core: &Replica<u32>| core.configuration().is_some_and(|held| held.incarnations()[C] == joiner);
     timed.load_until(&[A, B], |timed| is_named(&timed.lab.cores[A]) || is_named(&timed.lab.cores[B]));
     assert!(!timed.lab.cores[C].is_member(), "it has not entered");
     timed.lose(C);

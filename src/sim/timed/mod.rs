@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::script::{A, B, C, End, Lab, Letter};
-use crate::protocol::replica::{Core, Insurance};
+use crate::protocol::replica::{Insurance, Replica};
 use crate::types::{Span, TxId};
 
 mod black_holes;
@@ -330,7 +330,7 @@ fn one_speaks_for_a_sender_that_died_after_its_first_copy() {
     assert_eq!(timed.counters(|counters| counters.frames_relayed) - before, 1);
     let relayed: Vec<u64> = timed.lab.cores.iter().map(|core| core.counters().frames_relayed).collect();
     assert!(relayed[B] > 0, "the next after A speaks: {relayed:?}");
-    assert!(timed.lab.cores.iter().all(Core::is_member));
+    assert!(timed.lab.cores.iter().all(Replica::is_member));
 }
 
 /// R-SUSPECT: a suspicion ends when the awaited message arrives, not when D grows. Otherwise a change that it started

@@ -1,6 +1,6 @@
 //! A crash that closely follows another server's return.
 use super::{MS, Timed, US};
-use crate::protocol::replica::{Core, Insurance};
+use crate::protocol::replica::{Insurance, Replica};
 use crate::sim::script::{A, B, C};
 use crate::types::Span;
 
@@ -17,7 +17,7 @@ fn rejoined(to_a: u64) -> Timed {
     timed.lab.cores[C].set_insurance(Insurance::Measured);
     timed.lab.cores[C].set_clock(false, Span::default());
     (timed.delay, timed.lab.again[C]) = (links, 0);
-    while !timed.lab.cores.iter().all(Core::is_safe_to_stop) {
+    while !timed.lab.cores.iter().all(Replica::is_safe_to_stop) {
         assert!(timed.now < 5_000 * MS, "C does not rejoin");
         timed.load(&[A, B], 500 * US, MS);
     }

@@ -1,6 +1,6 @@
 //! Second copies and relays under heavy load: they repair losses, and add little to a queue that is merely long.
 use super::{MS, Timed, US};
-use crate::protocol::replica::Core;
+use crate::protocol::replica::Replica;
 use crate::sim::script::{A, B, C, Lab};
 use crate::types::Span;
 
@@ -77,7 +77,7 @@ fn a_burst_of_a_sender_that_died_reaches_the_last_server_within_d() {
     timed.burst(A, 40);
     (0..3).for_each(|other| timed.cut(A, other));
     timed.run(timed.now + bound);
-    let held = |core: &Core<u32>| core.streams()[A].len();
+    let held = |core: &Replica<u32>| core.streams()[A].len();
     assert_eq!(held(&timed.lab.cores[C]), held(&timed.lab.cores[A]));
 }
 

@@ -7,7 +7,7 @@ use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::slow_servers::{GivenUp, Policy};
 use crate::sim::script::{A, B, C, D, E, Lab};
 use crate::types::{Refusal, ServerId, Span};
-use crate::wire::Speaks;
+use crate::wire::Features;
 use crate::wire::ping::Slow;
 
 const SECOND: u64 = 1_000 * MS;
@@ -15,7 +15,7 @@ const FAR: u64 = 20 * MS;
 
 impl Timed {
     /// A cluster with these features that has carried a light load.
-    fn warm(servers: usize, fault: Option<RemovedRule>, speaks: Speaks) -> Self {
+    fn warm(servers: usize, fault: Option<RemovedRule>, speaks: Features) -> Self {
         let mut lab = Lab::fresh(servers, fault);
         (lab.speaks, lab.room) = (speaks, (2_048, 1 << 20));
         (0..servers).for_each(|server| lab.restart(server));
@@ -26,7 +26,7 @@ impl Timed {
 
     /// Three servers, of which C is far away and set aside.
     fn with_c_aside(fault: Option<RemovedRule>) -> Self {
-        let mut timed = Self::warm(3, fault, Speaks::ALL);
+        let mut timed = Self::warm(3, fault, Features::ALL);
         timed.move_to(C, FAR);
         timed.until_aside(&[A], C);
         timed.load(&[A], MS, SECOND);
@@ -77,14 +77,14 @@ impl Timed {
 }
 
 fn id(place: usize) -> ServerId {
-    ServerId::from_place(place).unwrap()
+    ServerId::from_index(place).unwrap()
 }
 
 /// It may be any server, and only one other needs to have clients.
 #[test]
 fn s80_a_far_server_costs_the_others_nothing_and_stays_a_voter() {
     for (far, asked) in [(A, B), (B, C), (C, A)] {
-        let mut timed = Timed::warm(3, None, Speaks::ALL);
+        let mut timed = Timed::warm(3, None, Features::ALL);
         let usual = timed.median_at(&[asked]);
         timed.move_to(far, FAR);
         assert!(timed.until_aside(&[asked], far) < 3 * SECOND);
@@ -110,7 +110,7 @@ fn s80_a_far_server_costs_the_others_nothing_and_stays_a_voter() {
 #[test]
 fn s80_a_server_that_is_stopped_most_of_the_time_costs_the_others_nothing() {
     for period in [10 * MS, 25 * MS, 100 * MS, 400 * MS, SECOND] {
-        let mut timed = Timed::warm(3, None, Speaks::ALL);
+        let mut timed = Timed::warm(3, None, Features::ALL);
         let usual = timed.median_at(&[A, B]);
         timed.stutter[C] = Some((period, period / 5));
         timed.load(&[A, B], MS, 5 * SECOND);
@@ -128,7 +128,7 @@ fn s80_a_server_that_is_stopped_most_of_the_time_costs_the_others_nothing() {
 /// Its requests that are under way when it steps aside are answered.
 #[test]
 fn s80_it_returns_without_any_load_and_later_after_each_relapse() {
-    let mut timed = Timed::warm(3, None, Speaks::ALL);
+    let mut timed = Timed::warm(3, None, Features::ALL);
     let mut before = 0;
     for _ in 0..3 {
         timed.move_to(C, FAR);
@@ -156,7 +156,7 @@ fn nobody_is_set_aside_for_one_pause_one_bad_link_or_a_distance_that_all_share()
         |timed| timed.stutter[C] = Some((8 * SECOND, 3 * SECOND)),
     ];
     for (at, fault) in faults.into_iter().enumerate() {
-        let mut timed = Timed::warm(3, None, Speaks::ALL);
+        let mut timed = Timed::warm(3, None, Features::ALL);
         fault(&mut timed);
         timed.load(&[A, B], MS, 20 * SECOND);
         assert_eq!(timed.counters(|counters| counters.set_asides), 0, "fault {at}");
@@ -165,8 +165,8 @@ fn nobody_is_set_aside_for_one_pause_one_bad_link_or_a_distance_that_all_share()
 
 #[test]
 fn nobody_is_set_aside_beside_an_older_build_or_without_a_margin() {
-    let mut older = Timed::warm(3, None, Speaks::ALL.without(Speaks::SLOW));
-    let mut waiting = Timed::warm(3, None, Speaks::ALL);
+    let mut older = Timed::warm(3, None, Features::ALL.without(Features::SLOW));
+    let mut waiting = Timed::warm(3, None, Features::ALL);
     waiting.wait_for_the_slowest();
     for timed in [&mut older, &mut waiting] {
         timed.move_to(C, 4 * MS);
@@ -177,7 +177,7 @@ fn nobody_is_set_aside_beside_an_older_build_or_without_a_margin() {
 
 #[test]
 fn at_most_a_minority_is_set_aside_and_only_as_many_as_can_be_spared() {
-    let mut timed = Timed::warm(5, None, Speaks::ALL);
+    let mut timed = Timed::warm(5, None, Features::ALL);
     timed.move_to(D, 4 * MS);
     timed.move_to(E, FAR);
     timed.until_aside(&[A], D);
@@ -207,7 +207,7 @@ fn s81_after_a_crash_it_votes_at_once_and_takes_clients_again() {
 #[test]
 fn s81_a_server_that_stutters_still_notices_a_crash() {
     for (period, is_aside) in [(100 * MS, true), (100 * MS, false), (25 * MS, true), (400 * MS, true)] {
-        let mut timed = Timed::warm(3, None, Speaks::ALL);
+        let mut timed = Timed::warm(3, None, Features::ALL);
         if !is_aside {
             timed.wait_for_the_slowest();
         }
@@ -249,7 +249,7 @@ fn a_server_that_dies_while_set_aside_is_missed_and_its_successor_starts_afresh(
 #[test]
 fn a_server_that_cannot_keep_up_costs_speed_or_its_stream_as_the_setting_says() {
     for keeps_vote in [true, false] {
-        let mut timed = Timed::warm(3, None, Speaks::ALL);
+        let mut timed = Timed::warm(3, None, Features::ALL);
         timed.lab.cores.iter_mut().for_each(|core| core.set_slow_policy(Policy { keeps_vote, ..Policy::default() }));
         for _ in 0..3_000 {
             timed.load(&[A], MS, MS);

@@ -1,10 +1,10 @@
 //! A rejoin under load, on links that are long, or that lose, duplicate and reorder datagrams.
 use super::{MS, Timed, US};
 use crate::protocol::ledger::Limits;
-use crate::protocol::replica::Core;
+use crate::protocol::replica::Replica;
 use crate::sim::script::{A, B, C, LIMITS, Lab};
 use crate::types::Span;
-use crate::wire::Speaks;
+use crate::wire::Features;
 
 const RECORDS: u64 = 60_000;
 const FRAMES: usize = 32 << 20;
@@ -14,7 +14,7 @@ fn bereaved(way: u64, set: impl FnOnce(&mut Lab)) -> Timed {
     let mut lab = Lab::fresh(3, None);
     let retain_entries = usize::try_from(RECORDS).unwrap();
     lab.file = Some(Limits { retain_entries, retain_parts: 8 * retain_entries, ..LIMITS });
-    (lab.speaks, lab.room) = (Speaks::ALL, (8_192, FRAMES));
+    (lab.speaks, lab.room) = (Features::ALL, (8_192, FRAMES));
     set(&mut lab);
     [A, B, C].into_iter().for_each(|server| lab.restart(server));
     let mut timed = Timed::of(lab.form(), 25 * US);
@@ -42,7 +42,7 @@ impl Timed {
         self.replace(C);
         self.delay = vec![vec![way; 3]; 3];
         while !self.lab.cores[C].is_member() {
-            let states = || self.lab.cores.iter().map(Core::changing).collect::<Vec<_>>();
+            let states = || self.lab.cores.iter().map(Replica::changing).collect::<Vec<_>>();
             assert!(self.now < begun + 20_000 * MS, "{:?}, {:?}", states(), self.lab.cores[C].counters());
             self.load(&[A], every, 1);
         }
@@ -95,7 +95,7 @@ fn a_rejoin_ends_at_any_distance() {
 #[test]
 fn a_snapshot_passes_between_builds_in_both_directions() {
     for old_gives in [true, false] {
-        let (new, old) = (Speaks::ALL, Speaks::ALL.without(Speaks::RANGES));
+        let (new, old) = (Features::ALL, Features::ALL.without(Features::RANGES));
         let mut timed = bereaved(25 * US, |lab| lab.speaks = if old_gives { old } else { new });
         timed.lab.speaks = if old_gives { new } else { old };
         timed.faults.0 = 1;

@@ -21,7 +21,7 @@ use crate::types::{ServerId, Span};
 use crate::wire::frame::{FRAME_HEAD_LEN, IdShare, id_share};
 use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::snapshot::LIMITS;
-use crate::wire::{Few, PAYLOAD_MIN, Speaks, body_max};
+use crate::wire::{Features, Few, PAYLOAD_MIN, body_max};
 
 /// The extra conditions of one schedule.
 #[derive(Debug)]
@@ -117,8 +117,8 @@ impl Burden {
     }
 
     /// The features of each server's first incarnation.
-    pub(super) fn first_speech(&self) -> Speaks {
-        if self.is_upgrade { Speaks::NOTHING } else { Speaks::ALL }
+    pub(super) fn first_speech(&self) -> Features {
+        if self.is_upgrade { Features::NOTHING } else { Features::ALL }
     }
 
     pub(super) const fn ends_sessions(&self) -> bool {
@@ -199,7 +199,7 @@ impl World {
     /// A process is never sent a quota, a number in an entry, the end of a session or a PING that it would not understand.
     pub(super) fn understands(&self, server: usize, input: &Input) -> Result<(), Broken> {
         let Input::Letter(Letter { body, .. }) = input else { return Ok(()) };
-        if self.servers[server].core.sender().speaks.has(Speaks::SESSION_END) {
+        if self.servers[server].core.sender().speaks.has(Features::SESSION_END) {
             return Ok(());
         }
         for message in messages(body) {
@@ -213,7 +213,7 @@ impl World {
                 other => matches!(other, Ok(PeerMessage::Ping(_) | PeerMessage::Pong(_))),
             };
             if is_new {
-                let server = ServerId::from_place(server).unwrap_or_default();
+                let server = ServerId::from_index(server).unwrap_or_default();
                 return Err(Broken {
                     rule: "speech",
                     what: format!("server {server} is sent a message of a newer build"),

@@ -6,7 +6,7 @@
 //! **Not here**: when that happens (`world`), and other faults.
 use super::{Happening, World};
 use crate::protocol::epoch_change::Stays;
-use crate::protocol::replica::{Core, Now, Settings};
+use crate::protocol::replica::{Now, Replica, Settings};
 use crate::sim::check::{Broken, hold};
 use crate::types::ServerId;
 
@@ -105,7 +105,7 @@ impl World {
     }
 
     pub(super) fn restart(&mut self, server: usize) {
-        let Some(me) = ServerId::from_place(server) else { return };
+        let Some(me) = ServerId::from_index(server) else { return };
         let seed = self.rng.u64(..);
         let frames = super::storms::frames(&self.settings, self.storm.is_some(), seed);
         let mut settings = Settings { me, seed, table_seed: seed, frames, ..self.settings.clone() };
@@ -113,7 +113,7 @@ impl World {
         if self.checks.ordered() > 0 {
             self.burden.configure(&mut settings);
         }
-        self.servers[server].core = Core::new(settings);
+        self.servers[server].core = Replica::new(settings);
         self.set_slow_policies();
         self.servers[server].dead = false;
         self.servers[server].is_restarted = true;

@@ -13,7 +13,7 @@ use crate::sim::check::receivers;
 use crate::sim::{Faults, Schedule};
 use crate::types::{SERVERS_MAX, Timestamp};
 use crate::wire::anti_replay::{Mark, Postmark};
-use crate::wire::{ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, PeerEnvelope, Speaks, open_peer, seal_peer_with};
+use crate::wire::{ENVELOPE_LEN, Features, OVERHEAD, PAYLOAD_MIN, PeerEnvelope, open_peer, seal_peer_with};
 
 /// A datagram between servers.
 #[derive(Clone, Debug)]
@@ -56,8 +56,8 @@ impl Holes {
     }
 
     /// The servers' features in this schedule.
-    pub(super) const fn speech(&self) -> Speaks {
-        if self.is_on { Speaks::ALL } else { Speaks::ALL.without(Speaks::PATHS) }
+    pub(super) const fn speech(&self) -> Features {
+        if self.is_on { Features::ALL } else { Features::ALL.without(Features::PATHS) }
     }
 
     /// Called when the other faults stop. An older build cannot detect holes, so none may remain in an upgrade.
@@ -119,7 +119,7 @@ impl World {
         let len = seal_peer_with(&mut self.sealed, &envelope, sender.speaks, body.len(), &self.key);
         let opened = open_peer(&self.sealed[..len], &self.key);
         let (envelope, body) = opened.expect("what was sealed with a key opens with it");
-        let speaks = Speaks::of(&self.sealed);
+        let speaks = Features::of(&self.sealed);
         let sender = Sender { server: envelope.from, incarnation: envelope.inc, instance: envelope.instance, speaks };
         (sender, envelope.sent, body.into())
     }

@@ -9,7 +9,7 @@ use crate::sim::client::SimulatedClients;
 use crate::sim::net::{Network, OUTSIDE};
 use crate::sim::{Faults, Mode, Schedule};
 use crate::types::Span;
-use crate::wire::Speaks;
+use crate::wire::Features;
 
 /// The longest round trip of a schedule is one of these, in ns.
 const ROUND_TRIPS: [u64; 8] = [20_000, 300_000, 2_000_000, 8_000_000, 20_000_000, 50_000_000, 100_000_000, FARTHEST];
@@ -50,7 +50,7 @@ impl Distances {
         let drawn = Self { round_trip: ROUND_TRIPS[random.usize(0..choices)] };
         drawn.lay_out(&mut random, schedule.servers, network);
         desk.asks.iter_mut().for_each(|ask| ask.start_ns = drawn.stretch(ask.start_ns));
-        (settings.speaks, settings.beat) = (Speaks::ALL, Span::millis(10));
+        (settings.speaks, settings.beat) = (Features::ALL, Span::millis(10));
         settings.insurance = match (settings.insurance, random.u64(0..8)) {
             (_, 4..) if schedule.mode == Mode::Quorum => Insurance::Measured,
             (Insurance::Fixed(bound), trips) => Insurance::Fixed(Span::new(bound.get() + drawn.trips(trips % 4))),

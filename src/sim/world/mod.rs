@@ -22,11 +22,11 @@ use super::{Faults, Mode, Schedule, Tally};
 use crate::flow;
 use crate::protocol::failure_detector::timeout;
 use crate::protocol::ledger::{Limits, Participants};
-use crate::protocol::replica::{Core, Insurance, Now, Redundancy, Request, Settings, Standing};
+use crate::protocol::replica::{Insurance, Now, Redundancy, Replica, Request, Settings, Standing};
 use crate::types::{Instance, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Span, Timestamp};
 use crate::wire::auth::{ClusterKey, PeerKey};
 use crate::wire::peer::Terms;
-use crate::wire::{OVERHEAD, PAYLOAD_MIN, Speaks};
+use crate::wire::{Features, OVERHEAD, PAYLOAD_MIN};
 
 mod conditions;
 mod crashes;
@@ -148,7 +148,7 @@ impl Ord for Next {
 
 #[derive(Debug)]
 struct Server {
-    core: Core<u32>,
+    core: Replica<u32>,
     clock: Clock,
     /// The queued inputs, each with the server's clocks at its arrival.
     inbox: VecDeque<(Now, Input)>,
@@ -165,7 +165,7 @@ struct Server {
 impl Server {
     fn draw(settings: Settings, rng: &mut fastrand::Rng, grain: Grain) -> Self {
         Self {
-            core: Core::new(settings),
+            core: Replica::new(settings),
             clock: Clock::draw(rng, grain),
             inbox: VecDeque::new(),
             wake_at: 0,
@@ -227,7 +227,7 @@ impl World {
         let burden = Burden::draw(schedule, &mut settings);
         desk.meets_older = burden.is_upgrade();
         let distances = Distances::draw(asked, burden.is_upgrade(), &mut network, &mut settings, &mut desk);
-        let servers = (0..schedule.servers).filter_map(ServerId::from_place).map(|me| {
+        let servers = (0..schedule.servers).filter_map(ServerId::from_index).map(|me| {
             let seed = rng.u64(..);
             let settings = Settings {
                 me,
@@ -380,7 +380,7 @@ impl World {
 
     /// Every server is a member again.
     fn all_back(&self) -> bool {
-        let is_back = |core: &Core<u32>| self.servers.len() == 1 || (core.is_safe_to_stop() && !core.is_draining());
+        let is_back = |core: &Replica<u32>| self.servers.len() == 1 || (core.is_safe_to_stop() && !core.is_draining());
         self.servers.iter().all(|server| !server.dead && is_back(&server.core))
     }
 
@@ -727,7 +727,7 @@ fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
             },
         limits,
         flow: flow::Settings::default(),
-        speaks: Speaks::ALL,
+        speaks: Features::ALL,
         terms,
         differ: Default::default(),
         id_share: Default::default(),

@@ -21,7 +21,7 @@ use crate::types::{Incarnation, Instance, SERVERS_MAX};
 use crate::wire::anti_replay::Mark;
 use crate::wire::clock::{ClockMessage, DelayRequest, Sync};
 use crate::wire::peer::{PeerMessage, messages};
-use crate::wire::{BodyWriter, Speaks};
+use crate::wire::{BodyWriter, Features};
 
 /// Datagrams kept of each type.
 const KEPT: usize = 16;
@@ -106,7 +106,7 @@ impl Replays {
 
     /// Marks a datagram that a server sends, and records it.
     pub(super) fn mark(&mut self, server: usize, letter: &mut Letter) {
-        if !letter.sender.speaks.has(Speaks::FRESH) {
+        if !letter.sender.speaks.has(Features::FRESH) {
             return;
         }
         letter.source = self.homes[server];
@@ -128,7 +128,7 @@ impl World {
         for _ in 0..4 {
             let server = random.usize(0..self.servers.len());
             let letter = random.choice(kept.values()).and_then(|letters| random.choice(letters));
-            if let Some(letter) = letter.filter(|_| self.servers[server].core.sender().speaks.has(Speaks::FRESH)) {
+            if let Some(letter) = letter.filter(|_| self.servers[server].core.sender().speaks.has(Features::FRESH)) {
                 self.tally.replays += 1;
                 self.put(self.now, Happening::Arrive { server, input: Input::Letter(letter.clone()) });
             }
@@ -143,7 +143,7 @@ impl World {
         let core = &mut self.servers[server].core;
         let (me, &Letter { sender: from, postmark, source, .. }) = (core.sender(), letter);
         let stamps = Stamps { sent: postmark.mark.sent, received: came.clock };
-        let checks = me.speaks.has(Speaks::FRESH);
+        let checks = me.speaks.has(Features::FRESH);
         let Some(Replays { guards, homes, random, .. }) = self.replays.as_mut().filter(|_| checks) else {
             if letter.body.first() == Some(&DelayRequest::KIND) {
                 self.older_clock_answers(server, now, letter);
@@ -152,7 +152,7 @@ impl World {
             }
             return Ok(());
         };
-        let (guard, place) = (&mut guards[server], from.server.place());
+        let (guard, place) = (&mut guards[server], from.server.index());
         let got = Arrival { from, postmark, source, came: came.local, body: &letter.body };
         let (verdict, mut reply) = guard.freshness.judge(now.local, me, &got);
         hold!(verdict != Verdict::Restored, "I10", "server {} takes itself for restored by {letter:?}", me.server);
@@ -163,7 +163,7 @@ impl World {
         {
             let is_for_it = letter.written >= Some(guard.started) && postmark.to.is_none_or(|to| to == me.server);
             let is_new = is_for_it && guard.taken.insert((from.incarnation, postmark.mark));
-            hold!(is_new || !from.speaks.has(Speaks::FRESH), "I10", "server {} takes {letter:?}", me.server);
+            hold!(is_new || !from.speaks.has(Features::FRESH), "I10", "server {} takes {letter:?}", me.server);
             let lives =
                 core.datagram(now, from, stamps, &letter.body, &mut self.said) && core.configuration().is_some();
             let mut is_there = guard.peers.of(place) == Some(source);

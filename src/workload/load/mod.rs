@@ -208,7 +208,7 @@ impl Drop for Generator {
     fn drop(&mut self) {
         let Self { machine, backend: Ring(backend), plan, .. } = self;
         while let Some(server) = machine.ends_at() {
-            let (socket, address) = (SocketId::new(u16::from(server.byte())), plan.cluster.servers[server.place()]);
+            let (socket, address) = (SocketId::new(u16::from(server.byte())), plan.cluster.servers[server.index()]);
             if backend.send(socket, address, &mut |buf| machine.fill_ends(buf)).is_err() {
                 break;
             }
@@ -520,8 +520,8 @@ impl Generator {
         backend.fetch();
         let mut now = clock::monotonic();
         while backend.receive(RECEIVE_BATCH, &mut |got: Received<'_>| {
-            let server = ServerId::from_place(got.socket.place());
-            if let Some(server) = server.filter(|server| plan.cluster.servers[server.place()] == got.from) {
+            let server = ServerId::from_index(got.socket.place());
+            if let Some(server) = server.filter(|server| plan.cluster.servers[server.index()] == got.from) {
                 now = clock::monotonic();
                 machine.receive(now, server, got.data, &mut |event| sink(now, event));
             }
@@ -538,7 +538,7 @@ impl Generator {
             plan.cluster.measure_paths(machine);
         }
         while let Some(server) = machine.output() {
-            let address = plan.cluster.servers[server.place()];
+            let address = plan.cluster.servers[server.index()];
             let socket = SocketId::new(u16::from(server.byte()));
             let is_alone = machine.sends_alone(server);
             let mut fill = |buf: &mut [u8]| machine.fill(now, server, buf);

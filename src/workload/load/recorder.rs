@@ -119,7 +119,7 @@ impl PhaseRecorder {
     /// Notes which of the servers the client avoids.
     pub(super) fn servers(&mut self, machine: &Machine, servers: usize, now: LocalTime) {
         if let Some(timeline) = self.files.timeline_mut() {
-            for server in (0..servers).filter_map(ServerId::from_place) {
+            for server in (0..servers).filter_map(ServerId::from_index) {
                 timeline.server(server, machine.peer(server).silent, now);
             }
         }

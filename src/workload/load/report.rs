@@ -102,7 +102,7 @@ impl Recorder {
 
     /// A request was submitted, and goes to `server` first.
     pub fn asked(&mut self, server: ServerId, due: LocalTime) {
-        self.gap_by_server[server.place()].due(due);
+        self.gap_by_server[server.index()].due(due);
     }
 
     /// A request timed out before it could be submitted.
@@ -140,21 +140,21 @@ impl Recorder {
         self.latency.saturating_record(times.done.since(times.due).get());
         self.service.saturating_record(times.done.since(times.sent).get());
         self.gap.answered(times.done);
-        self.gap_by_server[server.place()].answered(times.done);
+        self.gap_by_server[server.index()].answered(times.done);
     }
 
     /// A request got a final refusal.
     pub fn refused(&mut self, server: ServerId, refusal: Refusal, now: LocalTime) {
         self.refused[usize::from(refusal.code()) - 1] += 1;
         self.gap.ended(now);
-        self.gap_by_server[server.place()].ended(now);
+        self.gap_by_server[server.index()].ended(now);
     }
 
     /// A request timed out.
     pub fn unanswered(&mut self, server: ServerId, now: LocalTime) {
         self.unanswered += 1;
         self.gap.ended(now);
-        self.gap_by_server[server.place()].ended(now);
+        self.gap_by_server[server.index()].ended(now);
     }
 
     /// A request got a temporary refusal, and then timed out.
@@ -553,7 +553,7 @@ mod tests {
     }
 
     fn server(id: usize) -> ServerId {
-        ServerId::from_place(id - 1).unwrap()
+        ServerId::from_index(id - 1).unwrap()
     }
 
     #[test]

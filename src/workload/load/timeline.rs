@@ -98,7 +98,7 @@ impl Timeline {
 
     /// Notes whether the generator avoids a server now.
     pub(super) fn server(&mut self, server: ServerId, is_avoided: bool, now: LocalTime) {
-        let (open, now) = (&mut self.open[server.place()], now.since(self.base));
+        let (open, now) = (&mut self.open[server.index()], now.since(self.base));
         if is_avoided {
             open.get_or_insert(Failover { server, start: now, length: Span::default(), lasts: true });
         }
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn longest_failovers_are_kept_and_an_open_one_ends_with_the_run() {
         let (mut timeline, [one, two]) =
-            (Timeline::new(BASE), [0, 1].map(|place| ServerId::from_place(place).unwrap()));
+            (Timeline::new(BASE), [0, 1].map(|place| ServerId::from_index(place).unwrap()));
         for (from, to) in (0..600).map(|ms| (2 * ms, 2 * ms + 1)).chain([(2_000, 2_700)]) {
             timeline.server(one, true, at(from));
             timeline.server(one, false, at(to));

@@ -25,7 +25,7 @@ fn take(client: &mut Client, done: &mut Vec<Done>) {
 #[test]
 fn stopped_server_is_noticed_and_costs_no_answer() {
     let cluster = Cluster::start_with(3, &[UNLIMITED]);
-    let first = Choice::Server(ServerId::from_place(0).unwrap());
+    let first = Choice::Server(ServerId::from_index(0).unwrap());
     let options = Options { choice: first, timeout: Span::secs(20), in_flight_max: 3_000, ..Options::default() };
     // No stall of the host may make the client leave the server before it is stopped.
     let options = Options { notice: (Span::secs(1), Span::secs(1)), ..options };

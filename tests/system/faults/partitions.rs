@@ -11,7 +11,6 @@ use crate::support::{Cluster, RawClient, Said, wait_for};
 use crate::untested::not_tested;
 use crate::wan::Wan;
 
-
 pub(crate) use crate::links::{Links, run};
 
 /// The links between a cluster's servers, in a network of its own.

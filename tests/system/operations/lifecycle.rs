@@ -150,7 +150,7 @@ fn what_a_killed_server_answered_is_in_a_survivors_streams() {
     cluster.kill(1);
     let socket = wait_for("the killed server's port", || UdpSocket::bind(cluster.peer_address(1)).ok());
     socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-    let place = ServerId::from_place(0).unwrap();
+    let place = ServerId::from_index(0).unwrap();
     let survivors = InItsPlace { socket, key: cluster.key().peer(), place };
     let instance = wait_for("a survivor's header", || survivors.receive(|envelope, _| Some(envelope.instance)));
     let mut found = std::collections::BTreeSet::new();

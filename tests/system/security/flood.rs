@@ -32,7 +32,7 @@ impl Enemy {
         let len = seal_client(&mut client, &envelope, 300 - ENVELOPE_LEN - 16, &key.principal(principal));
         client.truncate(len);
         let mut peer = vec![0; 300];
-        let from = ServerId::from_place(usize::from(id % 3)).unwrap();
+        let from = ServerId::from_index(usize::from(id % 3)).unwrap();
         let (inc, sent) = (Incarnation::new(5), Timestamp::new(1));
         let envelope = PeerEnvelope { from, instance: Instance::new(1), inc, sent, eps_ns: 0 };
         let len = seal_peer(&mut peer, &envelope, 300 - ENVELOPE_LEN - 16, &key.peer());

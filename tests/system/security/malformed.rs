@@ -146,7 +146,7 @@ fn hostile_datagrams_are_dropped_and_counted_and_nothing_else() {
     let mut peers = Volley::new(cluster.peer_address(1));
     let peer = |key: &ClusterKey, inc: u64| {
         let mut buf = vec![0; 400];
-        let from = ordain::types::ServerId::from_place(1).unwrap();
+        let from = ordain::types::ServerId::from_index(1).unwrap();
         let (inc, sent) = (ordain::types::Incarnation::new(inc), ordain::types::Timestamp::new(1));
         let envelope = PeerEnvelope { from, instance: client.instance, inc, sent, eps_ns: 0 };
         let len = seal_peer(&mut buf, &envelope, 0, &key.peer());

@@ -45,7 +45,7 @@ fn a_wrong_cluster_key_is_told_on_both_sides_with_the_server_that_has_it() {
     cluster.spawn(3, &[&format!("key={}", key.display())]);
     let elsewhere = UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut forged = vec![0; 400];
-    let from = ServerId::from_place(1).unwrap();
+    let from = ServerId::from_index(1).unwrap();
     let (instance, inc, sent) = (Instance::NONE, Incarnation::new(5), Timestamp::new(1));
     let envelope = PeerEnvelope { from, instance, inc, sent, eps_ns: 0 };
     let len = seal_peer(&mut forged, &envelope, 0, &ClusterKey::from_bytes([9; 32]).peer());

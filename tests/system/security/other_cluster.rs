@@ -70,7 +70,7 @@ fn assert_said(output: &Output, status: i32, part: &str) {
 #[test]
 fn programs_order_and_read_only_their_own_instance() {
     let mut two = Two::start();
-    let (own, other, third) = (instance(&two.own), instance(&two.other), ServerId::from_place(2).unwrap());
+    let (own, other, third) = (instance(&two.own), instance(&two.other), ServerId::from_index(2).unwrap());
     for (number, (choice, given)) in
         (1..).zip([Choice::Server(third), Choice::Spread].into_iter().flat_map(|it| [(it, Instance::NONE), (it, own)]))
     {

@@ -10,7 +10,7 @@ use ordain::wire::anti_replay::Check;
 use ordain::wire::clock::{ClockMessage, DelayRequest};
 use ordain::wire::envelope::KIND_PEER_AES;
 use ordain::wire::peer::{Exists, Hello, Join, PeerMessage, Pledge, Prepare, Snap, messages};
-use ordain::wire::{BodyWriter, ENVELOPE_LEN, Kind, Speaks, open_peer, seal_peer_with};
+use ordain::wire::{BodyWriter, ENVELOPE_LEN, Features, Kind, open_peer, seal_peer_with};
 
 use crate::monitoring::status::{fresh, of, wait_whole};
 use crate::support::{Cluster, RawClient, Said, ordain, wait_for};
@@ -274,8 +274,8 @@ fn s54_server_begins_anew_when_a_peer_has_heard_more_than_it_remembers() {
         let (check, len) = (Check::of(body).unwrap(), body.len());
         let later = Check { heard_sent: check.heard_sent.plus(Span::secs(3_600)), ..check };
         later.put(&mut BodyWriter::new(&mut datagram[ENVELOPE_LEN..])).unwrap();
-        let len = seal_peer_with(&mut datagram, &envelope, Speaks::ALL, len, &key);
-        recorder.fronts[envelope.from.place()].send_to(&datagram[..len], to).unwrap();
+        let len = seal_peer_with(&mut datagram, &envelope, Features::ALL, len, &key);
+        recorder.fronts[envelope.from.index()].send_to(&datagram[..len], to).unwrap();
         cluster.log(3).contains(words).then_some(())
     });
     begins_anew(&cluster, words);

@@ -124,7 +124,7 @@ fn incarnations(cluster: &Cluster) -> BTreeMap<u8, Incarnation> {
     wait_for("a datagram from every other server", || {
         let len = socket.recv(&mut buf).ok()?;
         let (envelope, _) = open_peer(&buf[..len], &key).ok()?;
-        found.insert(u8::try_from(envelope.from.place() + 1).unwrap(), envelope.inc);
+        found.insert(u8::try_from(envelope.from.index() + 1).unwrap(), envelope.inc);
         (found.len() == cluster.ids().len() - 1).then_some(())
     });
     found

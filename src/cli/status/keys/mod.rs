@@ -134,7 +134,7 @@ pub(crate) fn of_peers(config: &Config, me: ServerId, rings: [&Keyring; 2]) -> V
     for identity in rings.into_iter().filter_map(|ring| ring.identity(LOCAL).ok()) {
         let cluster =
             Cluster { payload_max: config.settings().wire.payload, ..Cluster::new(servers.clone(), &identity) };
-        let silent: Vec<usize> = (0..told.len()).filter(|at| *at != me.place() && told[*at].is_none()).collect();
+        let silent: Vec<usize> = (0..told.len()).filter(|at| *at != me.index() && told[*at].is_none()).collect();
         for (at, report) in silent.iter().zip(remote::all(&cluster, &silent)) {
             told[*at] = report.keys.map(|keys| keys.ring);
         }

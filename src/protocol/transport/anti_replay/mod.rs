@@ -36,7 +36,7 @@ use crate::wire::anti_replay::{Check, Mark, Postmark};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::clock::{ClockMessage, DelayRequest};
 use crate::wire::peer::{PeerMessage, messages};
-use crate::wire::{BodyWriter, OVERHEAD, Speaks};
+use crate::wire::{BodyWriter, Features, OVERHEAD};
 
 #[cfg(test)]
 mod tests;
@@ -159,7 +159,7 @@ impl Peer {
 
     /// Adds an incarnation, and evicts the one that was silent longest.
     fn meet(&mut self, now: LocalTime, from: Sender) {
-        self.is_upgraded = from.speaks.has(Speaks::FRESH);
+        self.is_upgraded = from.speaks.has(Features::FRESH);
         let oldest = (0..LIVES).min_by_key(|at| self.lives[*at].inc.map(|_| self.lives[*at].heard)).unwrap_or(0);
         for (at, life) in self.lives.iter_mut().enumerate() {
             // Replays could make a dead older build look alive for ever, so evict it. If it is alive, it answers again.
@@ -253,7 +253,7 @@ impl<A: Copy + Eq> Freshness<A> {
     /// Checks a datagram. Send the reply to its source address, because the sender may have moved.
     #[inline]
     pub fn judge(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
-        if !got.from.speaks.has(Speaks::FRESH) {
+        if !got.from.speaks.has(Features::FRESH) {
             return self.judge_older(now, me, got);
         }
         if got.from.server == me.server || got.postmark.to.is_some_and(|to| to != me.server) {
@@ -267,7 +267,7 @@ impl<A: Copy + Eq> Freshness<A> {
         if matches!(clock_message(got.body), Some(ClockMessage::Request(ask)) if ask.sent.get() >= QUESTION) {
             return (Verdict::Stale, None);
         }
-        match self.peers[got.from.server.place()].take(got) {
+        match self.peers[got.from.server.index()].take(got) {
             Seen::Never => (Verdict::Fresh, None),
             Seen::Before => (Verdict::Stale, None),
             Seen::Unknown => (Verdict::Stale, self.ask(now, me, got)),
@@ -284,7 +284,7 @@ impl<A: Copy + Eq> Freshness<A> {
         if check.inc != me.incarnation {
             return (Verdict::Stale, None);
         }
-        let peer = &mut self.peers[got.from.server.place()];
+        let peer = &mut self.peers[got.from.server.index()];
         let heard = Mark { era: check.heard_era, sent: check.heard_sent };
         if heard > self.marker.last() || check.heard_proofs > peer.proofs {
             return (Verdict::Restored, None);
@@ -300,7 +300,7 @@ impl<A: Copy + Eq> Freshness<A> {
         if let Some(life) = peer.life(got.from.incarnation).filter(|_| verdict != Verdict::Stale) {
             life.proofs = life.proofs.max(check.proofs);
             peer.proofs += u64::from(is_answer);
-            if let Some(route) = &mut self.routes[got.from.server.place()] {
+            if let Some(route) = &mut self.routes[got.from.server.index()] {
                 route.is_answered |= route.question == check.answer && route.to.0 == got.from.incarnation;
             }
         }
@@ -311,7 +311,7 @@ impl<A: Copy + Eq> Freshness<A> {
     }
 
     fn judge_older(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
-        let peer = &mut self.peers[got.from.server.place()];
+        let peer = &mut self.peers[got.from.server.index()];
         if let Some(ClockMessage::Sync(sync)) = clock_message(got.body)
             && let Some(answer) = sync.asked.get().checked_sub(QUESTION)
         {
@@ -338,7 +338,7 @@ impl<A: Copy + Eq> Freshness<A> {
     #[cold]
     fn ask(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> Option<Reply> {
         let Sender { server, incarnation, instance, speaks } = got.from;
-        let asked = &mut self.asked[server.place()];
+        let asked = &mut self.asked[server.index()];
         let is_asked =
             asked.is_some_and(|(inc, at, when)| (inc, at) == (incarnation, got.source) && now.since(when) < ASK_EVERY);
         // The clock sends from a socket that reads nothing.
@@ -346,8 +346,8 @@ impl<A: Copy + Eq> Freshness<A> {
             return None;
         }
         *asked = Some((incarnation, got.source, now));
-        if speaks.has(Speaks::FRESH) {
-            let check = self.peers[server.place()].check(incarnation, question(now), 0);
+        if speaks.has(Features::FRESH) {
+            let check = self.peers[server.index()].check(incarnation, question(now), 0);
             return Some(Reply::new(server, me, |body| check.put(body)));
         }
         // Its clock answers only within its own instance.
@@ -358,10 +358,10 @@ impl<A: Copy + Eq> Freshness<A> {
     /// Whether the sender of a fresh datagram has shown that it receives at its source; if not, the question to send there.
     /// An older build cannot show it, and is believed.
     pub fn receives_at(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (bool, Option<Reply>) {
-        if !got.from.speaks.has(Speaks::FRESH) {
+        if !got.from.speaks.has(Features::FRESH) {
             return (true, None);
         }
-        let (place, to) = (got.from.server.place(), (got.from.incarnation, got.source));
+        let (place, to) = (got.from.server.index(), (got.from.incarnation, got.source));
         let question = match self.routes[place].filter(|route| route.to == to) {
             Some(route) if route.is_answered || now.since(route.sent) < ASK_EVERY => return (route.is_answered, None),
             Some(route) => route.question,
@@ -379,7 +379,7 @@ impl<A: Copy + Eq> Freshness<A> {
             return;
         }
         self.renew_at = now.plus(RENEW_EVERY);
-        for (server, peer) in (0..SERVERS_MAX).filter_map(ServerId::from_place).zip(self.peers.iter()) {
+        for (server, peer) in (0..SERVERS_MAX).filter_map(ServerId::from_index).zip(self.peers.iter()) {
             let living = peer.lives.iter().filter(|life| peer.is_upgraded && life.is_proven(now));
             for inc in living.filter_map(|life| life.inc) {
                 send(&mut self.marker, &Reply::new(server, me, |body| peer.check(inc, question(now), 0).put(body)));

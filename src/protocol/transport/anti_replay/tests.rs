@@ -15,8 +15,8 @@ type Letter = (Sender, Postmark, Vec<u8>);
 
 impl Process {
     fn new(place: usize, inc: u64) -> Self {
-        let (server, incarnation) = (ServerId::from_place(place).unwrap(), Incarnation::new(inc));
-        let me = Sender { server, incarnation, instance: Instance::new(1), speaks: Speaks::ALL };
+        let (server, incarnation) = (ServerId::from_index(place).unwrap(), Incarnation::new(inc));
+        let me = Sender { server, incarnation, instance: Instance::new(1), speaks: Features::ALL };
         Self { me, fresh: Freshness::new(), now: LocalTime::new(1 << 40) }
     }
 
@@ -79,7 +79,7 @@ fn live(a: &mut Process, b: &mut Process, tenths: u32) {
 #[test]
 fn datagram_counts_once_and_only_at_its_addressee() {
     let (mut a, mut b) = pair();
-    let (first, second, astray) = (a.says(), a.says(), a.write(ServerId::from_place(2), &[]));
+    let (first, second, astray) = (a.says(), a.says(), a.write(ServerId::from_index(2), &[]));
     assert_eq!([&second, &first, &first, &second, &astray].map(|it| b.read(it).0), [Fresh, Fresh, Stale, Stale, Stale]);
 }
 
@@ -173,7 +173,7 @@ fn older_answers(older: &mut Process, to: &mut Process) -> Letter {
 #[test]
 fn no_replay_undoes_an_upgrade_but_a_living_older_build_can() {
     let (mut older, mut b) = (Process::new(0, 1), Process::new(1, 2));
-    older.me.speaks = Speaks::NOTHING;
+    older.me.speaks = Features::NOTHING;
     let blank = (Sender { instance: Instance::NONE, ..older.me }, Postmark::default(), Vec::new());
     let recording = [blank, older_answers(&mut older, &mut b), older.says()];
     assert_eq!(recording.each_ref().map(|letter| b.read(letter).0), [Fresh, Met, Fresh]);
