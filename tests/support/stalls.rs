@@ -18,7 +18,7 @@ pub(crate) fn with_longest_stall<T>(work: impl FnOnce() -> T) -> (T, Span) {
             let (running, ended) = mpsc::channel();
             (running, scope.spawn(move || longest_stall(cpu, &ended)))
         };
-        let cpus = place::allowed_cpus().expect("the processors of this process");
+        let cpus = affinity::allowed_cpus().expect("the processors of this process");
         // The senders are dropped by a panic too, which ends the probes.
         let (running, probes): (Vec<_>, Vec<_>) = cpus.into_iter().map(probe).unzip();
         let result = work();
