@@ -12,6 +12,10 @@
 //! here (`message`, GRO). The ring's descriptor is not registered, because the library forgets the registration between
 //! calls.
 //!
+//! **Not used**, as measured at 100,000 requests a second: a minimum wait to batch wake-ups (up to half the CPU time
+//! saved, but 1.4 to 2.7 times the median latency); registered wait arguments and NAPI busy polling (no gain on the
+//! loopback); cooperative task work (3 % slower, so only a fallback). All short timeouts cost 15 % of the median.
+//!
 //! **Invariants.** A send buffer is reused only after the kernel took its entry. A receive buffer is the kernel's from
 //! `put_back` + `publish` until its completion, and ours from then until `put_back`. The completion ring has room for
 //! everything that can be outstanding, so it never overflows. The submission ring has room for every send buffer and every

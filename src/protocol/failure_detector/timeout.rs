@@ -15,6 +15,10 @@
 //! except in comparisons. `(+)` either convolves the two delays ([`Hops::Independent`]) or adds the quantiles that each
 //! exceeds half as often ([`Hops::AnyDependence`], which is correct even if bursts hit both links).
 //!
+//! **Measured** (`cargo bench --bench case2`, slowed servers): 4 in 10,000 entries missed a fixed D of 1 ms, and 27
+//! around saturation. None of 3 million missed the adaptive D, even at the 99 % quantile, which halved the pause after
+//! a crash (30 ms instead of 64).
+//!
 //! **Rules.** Each server measures its incoming links and publishes a sketch (a set of quantiles) of each every
 //! [`PUBLISH_EVERY`]. Its headers state d, the 99.99 % quantile of its worst link, which peers use until a sketch
 //! arrives. Links that are unknown, or silent for [`SILENT_AFTER`], are ignored. If all are unknown, D is the ceiling.
