@@ -1,4 +1,4 @@
-#![expect(unsafe_code, reason = "the ioctls of network devices")]
+#![expect(unsafe_code, reason = "the ioctl that asks a device for its clock")]
 //! Finds out whether the network device of an address time-stamps datagrams, and reads its PTP hardware clock.
 //!
 //! **Why nothing is enabled here.** A device's receive stamping is one setting for the whole host, and a time daemon
@@ -9,12 +9,10 @@
 
 use std::fs::File;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::os::fd::{AsRawFd as _, RawFd};
 
-use nix::errno::Errno;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
-use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use nix::time::ClockId;
 
 use super::clock;
@@ -34,33 +32,20 @@ pub fn clock_of(address: IpAddr) -> Option<u32> {
         (Some(own), IpAddr::V6(ip)) => own.as_sockaddr_in6().is_some_and(|own| own.ip() == ip),
         (None, _) => false,
     };
-    rx_timestamping(&getifaddrs().ok()?.find(has_address)?.interface_name).map(|(clock, _)| clock)
-}
-
-/// The number of a device's clock, and its filters for rx timestamps as a bit mask; `None` if it takes no such timestamps.
-pub(crate) fn rx_timestamping(device: &str) -> Option<(u32, u32)> {
+    let device = getifaddrs().ok()?.find(has_address)?.interface_name;
+    let socket = UdpSocket::bind((address, 0)).ok()?;
     // `struct ethtool_ts_info`
-    let mut info = [0; 11];
+    let mut info = [0_u32; 11];
     info[0] = ETHTOOL_GET_TS_INFO;
-    ioctl(device, libc::SIOCETHTOOL, &mut info).ok()?;
-    let [_, capabilities, clock, .., filters, _, _, _] = info;
-    // A device without a clock has the number -1 for it.
-    (capabilities & RECEIVES == RECEIVES && clock.cast_signed() >= 0).then_some((clock, filters))
-}
-
-/// Passes a structure that is an array of words to a device. `words` must have the size that the command expects.
-pub(crate) fn ioctl(device: &str, code: libc::c_ulong, words: &mut [u32]) -> io::Result<()> {
-    if device.len() >= libc::IFNAMSIZ {
-        return Err(io::ErrorKind::InvalidInput.into());
-    }
-    let socket = socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
     // SAFETY: all zeroes is a valid request.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     request.ifr_name.iter_mut().zip(device.bytes()).for_each(|(to, from)| *to = libc::c_char::from_ne_bytes([from]));
-    request.ifr_ifru.ifru_data = words.as_mut_ptr().cast();
-    // SAFETY: the request names a device and points to words of the size that the command reads and fills.
-    Errno::result(unsafe { libc::ioctl(socket.as_raw_fd(), code, &raw mut request) })?;
-    Ok(())
+    request.ifr_ifru.ifru_data = info.as_mut_ptr().cast();
+    // SAFETY: the request names a device and points to an answer of the size that the command fills.
+    let status = unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL, &raw mut request) };
+    let [_, capabilities, clock, ..] = info;
+    // A device without a clock has the number -1 for it.
+    (status == 0 && capabilities & RECEIVES == RECEIVES && clock.cast_signed() >= 0).then_some(clock)
 }
 
 /// A device's clock.

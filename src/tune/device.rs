@@ -1,12 +1,13 @@
+#![expect(unsafe_code, reason = "two ioctls, for settings of network devices that no file has")]
 //! Settings of network devices: rings, coalescing of interrupts, hardware time stamps.
 //!
 //! **Why not the program `ethtool`.** A host need not have it, and its output is for people.
 //! Sources: linux/ethtool.h, linux/net_tstamp.h.
 use std::io;
+use std::net::UdpSocket;
+use std::os::fd::AsRawFd as _;
 
 use libc::{SIOCETHTOOL, SIOCGHWTSTAMP, SIOCSHWTSTAMP};
-
-use crate::engine::device::{ioctl, rx_timestamping};
 
 /// The sizes of a device's receive and send rings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,11 +18,26 @@ pub struct Rings {
     pub most: [u32; 2],
 }
 
+/// Passes a structure that is an array of words to a device.
+fn request<const N: usize>(device: &str, code: libc::c_ulong, words: &mut [u32; N]) -> io::Result<()> {
+    let socket = UdpSocket::bind("127.0.0.1:0")?;
+    // SAFETY: all zeroes is a valid request.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    if device.len() >= libc::IFNAMSIZ {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    request.ifr_name.iter_mut().zip(device.bytes()).for_each(|(to, from)| *to = libc::c_char::from_ne_bytes([from]));
+    request.ifr_ifru.ifru_data = words.as_mut_ptr().cast();
+    // SAFETY: the request names a device and points to words of the size that the command reads and fills.
+    let status = unsafe { libc::ioctl(socket.as_raw_fd(), code, &raw mut request) };
+    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// `struct ethtool_ringparam`.
 fn ringparam(device: &str) -> io::Result<[u32; 9]> {
     let mut words = [0; 9];
     words[0] = 0x10;
-    ioctl(device, SIOCETHTOOL, &mut words).map(|()| words)
+    request(device, SIOCETHTOOL, &mut words).map(|()| words)
 }
 
 /// The rings of a device.
@@ -39,14 +55,14 @@ pub fn rings(device: &str) -> io::Result<Rings> {
 pub fn set_rings(device: &str, [receive, send]: [u32; 2]) -> io::Result<()> {
     let mut words = ringparam(device)?;
     (words[0], words[5], words[8]) = (0x11, receive, send);
-    ioctl(device, SIOCETHTOOL, &mut words)
+    request(device, SIOCETHTOOL, &mut words)
 }
 
 /// `struct ethtool_coalesce`.
 fn coalesce(device: &str) -> io::Result<[u32; 23]> {
     let mut words = [0; 23];
     words[0] = 0x0e;
-    ioctl(device, SIOCETHTOOL, &mut words).map(|()| words)
+    request(device, SIOCETHTOOL, &mut words).map(|()| words)
 }
 
 /// A device's interrupt coalescing: whether it is adaptive (1), and its delay in microseconds.
@@ -64,13 +80,18 @@ pub fn coalescing(device: &str) -> io::Result<[u32; 2]> {
 pub fn set_coalescing(device: &str, [adaptive, us]: [u32; 2]) -> io::Result<()> {
     let mut words = coalesce(device)?;
     (words[0], words[10], words[1]) = (0x0f, adaptive, us);
-    ioctl(device, SIOCETHTOOL, &mut words)
+    request(device, SIOCETHTOOL, &mut words)
 }
 
 /// Whether the device can time-stamp all received packets with its own clock.
 #[must_use]
 pub fn can_stamp(device: &str) -> bool {
-    rx_timestamping(device).is_some_and(|(_, filters)| filters & (1 << libc::HWTSTAMP_FILTER_ALL) != 0)
+    let mut words = [0; 11];
+    words[0] = 0x41;
+    let receives = libc::SOF_TIMESTAMPING_RX_HARDWARE | libc::SOF_TIMESTAMPING_RAW_HARDWARE;
+    let is_known = request(device, SIOCETHTOOL, &mut words).is_ok();
+    // A device without a clock has the number -1 for it. The filter "all" is bit 1.
+    is_known && words[1] & receives == receives && words[2] != u32::MAX && words[7] & 2 != 0
 }
 
 /// The device's time stamping modes, for sending and for receiving.
@@ -79,7 +100,7 @@ pub fn can_stamp(device: &str) -> bool {
 /// If it cannot be asked.
 pub fn stamps(device: &str) -> io::Result<[u32; 2]> {
     let mut words = [0; 3];
-    ioctl(device, SIOCGHWTSTAMP, &mut words).map(|()| [words[1], words[2]])
+    request(device, SIOCGHWTSTAMP, &mut words).map(|()| [words[1], words[2]])
 }
 
 /// Sets the device's time stamping modes.
@@ -87,5 +108,5 @@ pub fn stamps(device: &str) -> io::Result<[u32; 2]> {
 /// # Errors
 /// If the device refuses.
 pub fn set_stamps(device: &str, [sent, received]: [u32; 2]) -> io::Result<()> {
-    ioctl(device, SIOCSHWTSTAMP, &mut [0, sent, received])
+    request(device, SIOCSHWTSTAMP, &mut [0, sent, received])
 }
