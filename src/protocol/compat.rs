@@ -11,7 +11,6 @@ pub mod bound {
 }
 
 pub use crate::protocol::configuration as config;
-pub use crate::protocol::epoch_change as epoch;
 pub use crate::protocol::failure_detector::deadline_misses as case2;
 pub use crate::protocol::log::frame_ring as store;
 pub use crate::protocol::log::stream;
@@ -30,4 +29,9 @@ pub mod machine {
 
 pub mod plant {
     pub use crate::protocol::replica::mutations::{Mutation as Plant, *};
+}
+
+pub mod epoch {
+    pub use crate::protocol::epoch_change::*;
+    pub use crate::protocol::replica::Waited;
 }

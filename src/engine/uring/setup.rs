@@ -14,8 +14,8 @@ use io_uring::{IoUring, Probe, opcode};
 use super::memory::BufferRing;
 use super::message::Shape;
 use super::outbox::Outbox;
+use crate::engine::huge_pages;
 use crate::engine::net::Socket;
-use crate::engine::pages;
 use crate::engine::wake::Bell;
 
 /// Longest payload: that of a jumbo frame of 9000 bytes.
@@ -213,7 +213,7 @@ pub enum UringError {
 impl UringError {
     pub(super) fn from_system(what: &'static str, bytes: usize, cause: io::Error) -> Self {
         match cause.raw_os_error() {
-            Some(libc::ENOMEM) => Self::Memory { what, bytes, limit: pages::lock_limit() },
+            Some(libc::ENOMEM) => Self::Memory { what, bytes, limit: huge_pages::lock_limit() },
             Some(libc::EPERM | libc::EACCES) => Self::Forbidden,
             // System call filters also return this, for a call that the kernel has.
             Some(libc::ENOSYS) => Self::missing().unwrap_or(Self::Forbidden),

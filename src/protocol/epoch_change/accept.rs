@@ -8,8 +8,9 @@
 use super::choose::{Wishes, choose, is_idle};
 use super::paxos::Accepted;
 use crate::protocol::configuration::Configuration;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Now, Outbox, Replica, To};
 use crate::types::{FrameNo, ServerId};
 use crate::wire::config::{CONFIG_LEN_MAX, ConfigBody};
 use crate::wire::peer::{Accept, Reason, Value, ValueRequest};
@@ -69,7 +70,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// ACCEPT: counts as its proposer's own ACCEPTED; answered when all bases of the value are held.
-    pub(crate) fn accept_value(&mut self, now: Now, from: ServerId, got: &Accept<'_>, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_accept(&mut self, now: Now, from: ServerId, got: &Accept<'_>, out: &mut impl Outbox<W>) {
         let plant = self.settings.plant;
         let owns = self.owner(got.ballot) == Some(from) || plant.is(RemovedRule::TakeForeignBallots);
         let value = self.valid(&got.value.body()).filter(|_| owns);
@@ -119,7 +120,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles VALUE_REQ: sends the value if this server has accepted it.
-    pub(crate) fn tell_value(&mut self, to: ServerId, digest: u64, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_value_request(&mut self, to: ServerId, digest: u64, out: &mut impl Outbox<W>) {
         let Some(acc) = self.state.change.accepted().filter(|acc| acc.digest == digest) else { return };
         let epoch = self.epoch();
         self.send(To::One(to), out, |body, _| {
@@ -131,7 +132,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles VALUE.
-    pub(crate) fn take_value(&mut self, from: ServerId, body: &ConfigBody, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_value(&mut self, from: ServerId, body: &ConfigBody, out: &mut impl Outbox<W>) {
         match self.valid(body) {
             Some(value) => self.state.change.note_fetched(body.digest(), value),
             None => self.defect(from, out),

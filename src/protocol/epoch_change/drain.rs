@@ -10,8 +10,9 @@
 //! said that it stops, and has answered after the last one did. A silent server may only be paused (S62), and one that
 //! has left may have a successor that is not heard here.
 //! **Limits**: none here; the caller decides how long a server may stay.
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Sender};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Now, Replica, Sender};
 use crate::types::{Incarnation, SERVERS_MAX, Timestamp};
 
 /// Why a server that was asked to leave must keep running for now.

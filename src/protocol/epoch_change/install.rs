@@ -9,8 +9,10 @@ use super::Change;
 use crate::protocol::configuration::{Configuration, Row};
 use crate::protocol::ledger::Participants;
 use crate::protocol::log::stream::Stream;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::{Event, Step};
+use crate::protocol::replica::io::{Now, Outbox, Request, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Event, Now, Outbox, Replica, Request, Step, To};
 use crate::protocol::replication::acks::Acks;
 use crate::types::{Epoch, Instance, PARTICIPANTS_MAX, ServerId, Span};
 use crate::wire::config::ConfigBody;
@@ -171,7 +173,7 @@ impl<W: Copy> Replica<W> {
             let Some(later) = self.state.peers[place].later.filter(|later| later.epoch <= epoch) else { continue };
             self.state.peers[place].later = None;
             if later.epoch == epoch {
-                self.take(now, &later, true, out);
+                self.apply_header(now, &later, true, out);
             }
         }
     }
@@ -209,7 +211,7 @@ impl<W: Copy> Replica<W> {
 
     /// Handles a CONFIG that its sender has entered. If it directly follows this server's, it is the decided next
     /// configuration.
-    pub(crate) fn take_configuration(&mut self, from: ServerId, body: &ConfigBody, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_config(&mut self, from: ServerId, body: &ConfigBody, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
         if body.epoch > epoch.next() {
             self.lags(from);

@@ -14,10 +14,11 @@
 //! **Not here**: a server that lags by more than [`CHAIN`] epochs, or needs frames that all have discarded, installs a
 //! snapshot (`join`).
 use super::configuration::Configuration;
+use super::replica::Replica;
+use super::replica::events::Event;
+use super::replica::io::{Now, Outbox, Sender};
 use super::replica::mutations::RemovedRule;
-use super::replica::{Event, Now, Outbox, Replica, Sender};
 use crate::types::{Epoch, FrameNo, LocalTime, ROWS_MAX, ServerId, Span, Timestamp};
-use crate::wire::peer::PeerMessage;
 use alloc::string::String;
 
 pub(crate) mod accept;
@@ -29,7 +30,6 @@ pub(crate) mod paxos;
 pub(crate) mod prepare;
 pub(crate) mod reopen;
 
-pub use super::failure_detector::Waited;
 pub(super) use catch_up::{Behind, Chain};
 pub(super) use drain::Leaving;
 pub use drain::Stays;
@@ -92,59 +92,9 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Whether this process has a say in a change: a learner has none (S17).
-    fn votes(&self) -> bool {
+    pub(crate) fn votes(&self) -> bool {
         let is_learner = self.state.configuration.is_some() && !self.is_taking();
         self.is_member() || (is_learner && self.settings.plant.is(RemovedRule::LearnerVotes))
-    }
-
-    /// A message of an epoch change.
-    pub(super) fn change_message(
-        &mut self,
-        now: Now,
-        from: Sender,
-        message: &PeerMessage<'_>,
-        out: &mut impl Outbox<W>,
-    ) {
-        let epoch = match message {
-            PeerMessage::Prepare(got) => got.epoch,
-            PeerMessage::Report(got) => got.epoch,
-            PeerMessage::Accept(got) => got.epoch,
-            PeerMessage::Accepted(got) => got.epoch,
-            PeerMessage::ValueRequest(got) => got.epoch,
-            PeerMessage::Value(got) => got.epoch,
-            PeerMessage::Refuse(got) => got.epoch,
-            _ => {
-                self.counters.messages_refused += 1;
-                return;
-            }
-        };
-        let entered = self.epoch();
-        if epoch < entered {
-            let _kept = self.tell_next(from.server, epoch, out);
-            return;
-        }
-        if epoch > entered {
-            self.lags(from.server);
-            return;
-        }
-        if !self.votes() || !(self.is_named(from) || self.settings.plant.is(RemovedRule::LearnerVotes)) {
-            return;
-        }
-        match message {
-            PeerMessage::Prepare(got) => self.prepare(now, from.server, got, out),
-            PeerMessage::Report(got) => self.report(now, from.server, got, out),
-            PeerMessage::Accept(got) => self.accept_value(now, from.server, got, out),
-            PeerMessage::Accepted(got) => self.state.change.vote(from.server, got.ballot, got.digest),
-            PeerMessage::ValueRequest(got) => self.tell_value(from.server, got.digest, out),
-            PeerMessage::Value(got) => self.take_value(from.server, &got.value.body(), out),
-            PeerMessage::Refuse(got) => {
-                self.state.change.note_ballot(got.ballot);
-                if got.entered > entered {
-                    self.lags(from.server);
-                }
-            }
-            _ => {}
-        }
     }
 
     /// The number of the configuration entered.

@@ -6,8 +6,9 @@
 //! the fence, never from cached values (S4, S28).
 //! **Limits**: at most [`FRAMES_MAX`] frames per stream accompany a report; the rest is pulled.
 use super::Reported;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Now, Outbox, Replica, To};
 use crate::types::{FrameNo, ROWS_MAX, ServerId, Span};
 use crate::wire::Few;
 use crate::wire::config::CONFIG_LEN_MAX;
@@ -101,7 +102,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles PREPARE: promises the ballot if it is the highest, and reports. A repeated PREPARE gets a fresh report.
-    pub(crate) fn prepare(&mut self, now: Now, from: ServerId, got: &Prepare, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_prepare(&mut self, now: Now, from: ServerId, got: &Prepare, out: &mut impl Outbox<W>) {
         if self.owner(got.ballot) != Some(from) {
             self.defect(from, out);
             return;
@@ -127,7 +128,7 @@ impl<W: Copy> Replica<W> {
 
     /// Handles REPORT. An owner that gets a report for its ballot promises it and tells all members, so survivors that
     /// chose different ballots converge on one.
-    pub(crate) fn report(&mut self, now: Now, from: ServerId, got: &Report<'_>, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_report(&mut self, now: Now, from: ServerId, got: &Report<'_>, out: &mut impl Outbox<W>) {
         if self.owner(got.ballot) != Some(self.settings.me) || got.lens.len() != self.streams.listed().len() {
             self.defect(from, out);
             return;

@@ -9,8 +9,9 @@
 //! member with an open stream proposes the change; the others do so only if it fails to.
 use super::choose::Wishes;
 use crate::protocol::configuration::Configuration;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::Now;
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Now, Replica};
 use crate::types::{LocalTime, SERVERS_MAX, Span};
 use crate::wire::peer::Reason;
 

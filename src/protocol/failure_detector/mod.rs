@@ -13,7 +13,9 @@ pub mod quantile;
 pub(crate) mod sampling;
 pub mod timeout;
 use super::log::stream::Stream;
-use super::replica::{Event, Now, Outbox, Replica};
+use super::replica::Replica;
+use super::replica::events::{Event, Waited};
+use super::replica::io::{Now, Outbox};
 use super::replication::heartbeat::REST_BEATS;
 use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span};
 
@@ -27,17 +29,6 @@ const QUORUM_BOUNDS: u64 = 20;
 /// A peer that was not heard between so many stalls of this process is not given a new timeout. Otherwise a server that
 /// stutters would never suspect a dead one.
 const STALLS_EXCUSED: usize = 3;
-
-/// How long this server had waited for a peer when it began to suspect it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Waited {
-    /// The time waited.
-    pub waited: Span,
-    /// The timeout that was exceeded: D plus the clock error.
-    pub bound: Span,
-    /// True if the peer was completely silent; false if only its promise for a waiting entry was missing.
-    pub silent: bool,
-}
 
 /// The state of the failure detector.
 #[derive(Clone, Copy, Debug, Default)]

@@ -19,33 +19,15 @@ use super::quantile::SAMPLES_MIN;
 use super::timeout::{Bound, BoundTerms, Hops, PUBLISH_EVERY};
 use crate::protocol::configuration::Configuration;
 use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::{Now, Outbox, Replica, Sender, Settings, To};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps, To};
+use crate::protocol::replica::settings::{Insurance, Settings};
 use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::FrameView;
 use crate::wire::header::Header;
 use crate::wire::peer::Sketch;
 use alloc::vec::Vec;
-
-/// What is done about a server that keeps the order waiting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Insurance {
-    /// Nothing: all servers wait until it responds again.
-    Off,
-    /// It is suspected after this fixed time, regardless of measured delays.
-    Fixed(Span),
-    /// It is suspected after D, which is computed from measured delays.
-    Measured,
-}
-
-/// The stamps of a datagram, in cluster time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamps {
-    /// When it was sent, by its sender's clock.
-    pub sent: Timestamp,
-    /// When it reached this host, by this server's clock; or when it was read, if nothing better is known.
-    pub received: Timestamp,
-}
 
 /// Maximum number of frames sampled from one acknowledgement.
 const ACKNOWLEDGED_MAX: u64 = 64;
@@ -372,7 +354,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles SKETCH.
-    pub(crate) fn take_sketch(&mut self, now: Now, from: Sender, got: &Sketch) {
+    pub(crate) fn on_sketch(&mut self, now: Now, from: Sender, got: &Sketch) {
         if !self.is_named(from) {
             return;
         }

@@ -11,11 +11,13 @@
 //! with an edited file learns of the difference before it takes anything from a member, instead of failing later.
 //! **Limits**: one HELLO every [`ASK_EVERY`]. **Not here**: joining a running instance.
 use crate::protocol::configuration::Configuration;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::Event;
+use crate::protocol::replica::io::{Now, Outbox, Sender, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Event, Now, Outbox, Replica, Sender, To};
 use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 use crate::wire::config::ConfigBody;
-use crate::wire::peer::{Exists, Hello, PeerMessage, Pledge, messages};
+use crate::wire::peer::{Exists, Hello, Pledge};
 
 /// How often a process without a configuration sends HELLO.
 pub const ASK_EVERY: Span = Span::millis(50);
@@ -145,60 +147,10 @@ impl<W: Copy> Replica<W> {
         assert!(placed, "a first configuration finds all streams unused");
     }
 
-    /// Handles a datagram from another instance, or any datagram while this process has none. Reads only the messages
-    /// that concern genesis.
-    #[inline(never)]
-    pub(crate) fn foreign_datagram(&mut self, now: Now, from: Sender, body: &[u8], out: &mut impl Outbox<W>) {
-        for message in messages(body) {
-            let Ok(message) = message else {
-                self.counters.messages_refused += 1;
-                return;
-            };
-            if matches!(message, PeerMessage::Hello(_) | PeerMessage::Pledge(_)) {
-                self.note_fresh(now, from, out);
-            }
-            match message {
-                PeerMessage::Hello(hello) => self.hello(now, from, &hello, out),
-                PeerMessage::Pledge(pledge) => self.pledge(now, from, &pledge, out),
-                PeerMessage::ConfigRequest(_) => self.tell_configuration(from, out),
-                PeerMessage::Config(config) => self.config(now, from, &config.body(), out),
-                PeerMessage::Exists(exists) => self.exists(now, from, &exists, out),
-                PeerMessage::Challenge(challenge) => self.challenged(now, from.server, challenge),
-                PeerMessage::Snap(snap) => {
-                    self.snapshot_came(now, from, &snap, out);
-                    if self.state.configuration.is_some() {
-                        return;
-                    }
-                }
-                PeerMessage::SettingsMismatch(differs) => out.event(Event::SettingsDiffer {
-                    server: from.server,
-                    index: differs.index,
-                    mine: differs.yours,
-                    theirs: differs.mine,
-                    why: self.apart(from, differs.index),
-                }),
-                _ => self.counters.other_instance += 1,
-            }
-        }
-    }
-
-    /// Handles a datagram from a place that does not exist. A HELLO means that the sender is configured for more
-    /// servers; the mismatch is reported on both sides.
-    #[inline(never)]
-    pub(crate) fn stranger(&mut self, now: Now, from: Sender, body: &[u8], out: &mut impl Outbox<W>) {
-        let hello = messages(body).find_map(|message| match message {
-            Ok(PeerMessage::Hello(hello)) => Some(hello),
-            _ => None,
-        });
-        if !hello.is_some_and(|hello| self.terms_differ(now, from, &hello.terms, out)) {
-            self.counters.messages_refused += 1;
-        }
-    }
-
     /// Handles HELLO. A server that has entered an epoch replies with EXISTS. A fresh server pledges its incarnation to
     /// the first incarnation of the coordinator that asks, and to no other. It never pledges to a coordinator that
     /// belongs to an instance.
-    pub(crate) fn hello(&mut self, now: Now, from: Sender, hello: &Hello, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_hello(&mut self, now: Now, from: Sender, hello: &Hello, out: &mut impl Outbox<W>) {
         if self.terms_differ(now, from, &hello.terms, out) {
             return;
         }
@@ -229,7 +181,7 @@ impl<W: Copy> Replica<W> {
         });
     }
 
-    fn pledge(&mut self, now: Now, from: Sender, pledge: &Pledge, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_pledge(&mut self, now: Now, from: Sender, pledge: &Pledge, out: &mut impl Outbox<W>) {
         if self.terms_differ(now, from, &pledge.terms, out) {
             return;
         }
@@ -260,7 +212,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles CONFIG. A fresh process enters it only if it is a `C_0` that names the process's incarnation.
-    fn config(&mut self, now: Now, from: Sender, config: &ConfigBody, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_first_config(&mut self, now: Now, from: Sender, config: &ConfigBody, out: &mut impl Outbox<W>) {
         let named = config.incs.as_slice().get(self.settings.me.index()) == Some(&self.incarnation);
         let fits = config.epoch == Epoch::new(0) && config.incs.len() == self.settings.servers;
         if self.state.configuration.is_some() || !named || !fits || !self.may_join(config.instance, out) {
@@ -279,7 +231,7 @@ impl<W: Copy> Replica<W> {
         self.enter_first(now, configuration, out);
     }
 
-    fn exists(&mut self, now: Now, from: Sender, exists: &Exists, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_exists(&mut self, now: Now, from: Sender, exists: &Exists, out: &mut impl Outbox<W>) {
         if self.state.configuration.is_some() {
             self.counters.other_instance += 1;
             return;

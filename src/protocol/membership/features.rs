@@ -5,8 +5,9 @@
 //! features is heard long before it is admitted. From then on nothing is sent that it would not understand, and its
 //! snapshot covers everything earlier. So a cluster can be upgraded and downgraded one server at a time.
 //! **Not here**: how features are advertised ([`crate::wire::features`]).
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Sender};
 use crate::protocol::replica::peer::Peer;
-use crate::protocol::replica::{Now, Replica, Sender};
 use crate::types::{Incarnation, ServerId, Span};
 use crate::wire::Features;
 use crate::wire::frame::IdShare;

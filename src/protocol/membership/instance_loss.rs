@@ -7,7 +7,9 @@
 //! **Refinement**: a server remembers an instance only once a majority has entered one of its epochs. Nothing can have
 //! been ordered before that, so a server that loses its peers earlier starts over by itself.
 //! **Limits**: a process counts as fresh for [`FRESH_TTL`] after it said so. **Not here**: the file (`server::memory`).
-use crate::protocol::replica::{Event, Now, Outbox, Replica, Sender, SnapshotReason};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::{Event, SnapshotReason};
+use crate::protocol::replica::io::{Now, Outbox, Sender};
 use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 
 /// How long a process counts as having no state after it last said so.

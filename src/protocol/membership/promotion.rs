@@ -5,8 +5,9 @@
 //! suspected by the proposer. This keeps out a second process of a live server.
 //! **Limits**: one incarnation a place; no admission within `epoch.min_gap` of the last change.
 use crate::protocol::configuration::Configuration;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, Sender, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Now, Outbox, Replica, Sender, To};
 use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span};
 use crate::wire::peer::{Challenge, Join as JoinMessage};
 
@@ -90,14 +91,14 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles CHALLENGE.
-    pub(crate) fn challenged(&mut self, now: Now, from: ServerId, got: Challenge) {
+    pub(crate) fn on_challenge(&mut self, now: Now, from: ServerId, got: Challenge) {
         self.state.promotion.theirs[from.index()] = got.nonce;
         self.state.promotion.ask_at = now.local;
         self.seek_again(now, from, got.nonce);
     }
 
     /// Handles JOIN: records the joiner if it echoes a recent nonce, and otherwise challenges it.
-    pub(crate) fn joins(&mut self, now: Now, from: Sender, got: &JoinMessage, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_join(&mut self, now: Now, from: Sender, got: &JoinMessage, out: &mut impl Outbox<W>) {
         if !self.is_member() || got.inc != from.incarnation || self.terms_differ(now, from, &got.terms, out) {
             return;
         }

@@ -14,52 +14,13 @@ use alloc::collections::VecDeque;
 use alloc::vec;
 
 use crate::protocol::ledger::Ledger;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::{Event, SnapshotReason};
+use crate::protocol::replica::io::{Now, Outbox, Sender};
+use crate::protocol::replica::settings::Settings;
 use crate::protocol::replica::state::State;
-use crate::protocol::replica::{Event, Now, Outbox, Replica, Sender, Settings};
-use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, StreamId};
+use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId};
 use crate::wire::peer::SnapRange;
-
-/// Why a process needs a snapshot, or another one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotReason {
-    /// A decided configuration names another incarnation in its place.
-    Replaced,
-    /// No reachable peer still has a frame that is missing here.
-    Gone {
-        /// Of which stream.
-        stream: StreamId,
-        /// Which frame.
-        frame: crate::types::FrameNo,
-    },
-    /// The others are more configurations ahead than anybody keeps.
-    Outrun {
-        /// The epoch that the others are in.
-        epoch: Epoch,
-    },
-    /// There is no room here for the bases of the next configuration, and nothing can be delivered to make some.
-    NoRoom {
-        /// The epoch of that configuration.
-        epoch: Epoch,
-    },
-    /// The order overtook the snapshot being received, so its sender aborted it.
-    Overtaken,
-    /// The snapshot's sender fell silent.
-    Unanswered,
-    /// The snapshot taken contradicts itself.
-    Refused,
-    /// Too few members remain in an instance that has ordered nothing.
-    Unused,
-    /// Its virtual machine was restored from a snapshot, so it has forgotten what it said after that.
-    Restored {
-        /// The server that has heard more; none: the hypervisor says so.
-        witness: Option<ServerId>,
-    },
-    /// The other servers' ledger needs more memory than is available here.
-    NoMemory {
-        /// How many bytes more.
-        bytes: usize,
-    },
-}
 
 /// The state of joining, on both the learner's and the member's side.
 #[derive(Debug)]
@@ -185,7 +146,13 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles an EXISTS of this instance, which is the reply when a requested configuration is no longer kept.
-    pub(crate) fn outrun(&mut self, now: Now, from: Sender, got: &crate::wire::peer::Exists, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_own_instance_exists(
+        &mut self,
+        now: Now,
+        from: Sender,
+        got: &crate::wire::peer::Exists,
+        out: &mut impl Outbox<W>,
+    ) {
         if got.instance == self.instance() && got.epoch > self.epoch().next() {
             self.fall_behind(now, SnapshotReason::Outrun { epoch: got.epoch }, 1 << from.server.index(), out);
         }

@@ -14,7 +14,10 @@
 //! **Limits**: one offer per place. A member whose offer is unknown is asked every [`ASK_EVERY`].
 //! **Not here**: what limits do (`ledger::force`).
 use crate::protocol::ledger::{Entry, Limits};
-use crate::protocol::replica::{Event, Now, Outbox, Replica, Request, Sender, To};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::{Apart, Event};
+use crate::protocol::replica::io::{Now, Outbox, Request, Sender, To};
+use crate::protocol::replica::settings::Differs;
 use crate::protocol::requests::admission::unasked;
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
@@ -29,29 +32,6 @@ const ASK_EVERY: Span = Span::millis(100);
 const TURN: Span = Span::millis(50);
 /// If the limits are not in force after this time, they are put into the order again.
 const AGAIN: Span = Span::secs(1);
-
-/// The consequence if two servers have different values for a compared setting.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Differs {
-    /// They form no cluster.
-    #[default]
-    Never,
-    /// Each server uses its own value.
-    Freely,
-    /// The setting is the ledger limit at this index of [`Limits::words`]. The value in force applies.
-    Limit(usize),
-}
-
-/// Why a server that is configured differently is kept out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Apart {
-    /// The setting must always be the same on all servers.
-    Always,
-    /// It can differ later, but not while servers form their first configuration.
-    Forming,
-    /// It can differ once no server of an older build takes part.
-    Older,
-}
 
 /// Builds the request for the entry that puts these limits in force.
 fn bringing(limits: &Limits) -> Request<'static> {
@@ -180,7 +160,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles OFFER.
-    pub(crate) fn offered(&mut self, from: Sender, got: &Offer, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_offer(&mut self, from: Sender, got: &Offer, out: &mut impl Outbox<W>) {
         if got.inc != from.incarnation || !self.is_member() {
             return;
         }

@@ -8,13 +8,15 @@
 //! **Not here**: second copies and relays on a failing sender's behalf (`copies`).
 use crate::protocol::configuration::Configuration;
 use crate::protocol::log::stream::Burst;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::SnapshotReason;
+use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Now, Outbox, Replica, Sender, SnapshotReason, To};
 use crate::protocol::replication::delivery::Blocked;
 use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;
-use crate::wire::peer::{Ask as AskMessage, ConfigRequest, Gone, Own, PeerMessage, Pull};
+use crate::wire::peer::{Ask as AskMessage, Gone, Own, Pull};
 
 const ETA_MIN: Span = Span::micros(100);
 /// The minimum delay before a retry.
@@ -123,7 +125,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles GONE: the peer has discarded a frame that is missing here.
-    fn gone(&mut self, now: Now, from: ServerId, got: &Gone) {
+    pub(crate) fn on_gone(&mut self, now: Now, from: ServerId, got: &Gone) {
         if let Some(row) = self.streams.row_of(got.stream).filter(|_| !self.settings.plant.is(RemovedRule::IgnoreGone))
         {
             self.streams[row].gone_at(got.s, from, now.local);
@@ -220,46 +222,7 @@ impl<W: Copy> Replica<W> {
         held < self.streams[row].head_frame()
     }
 
-    /// A PULL, ASK, OWN, CONFIG_REQ or HELLO of a peer of this instance.
-    #[inline(never)]
-    pub(crate) fn request_of_peer(
-        &mut self,
-        now: Now,
-        from: Sender,
-        message: &PeerMessage<'_>,
-        out: &mut impl Outbox<W>,
-    ) {
-        match *message {
-            PeerMessage::Pull(pull) => self.answer_pull(now, from.server, &pull, out),
-            PeerMessage::Ask(AskMessage { stream }) => self.answer_ask(now, from.server, stream, out),
-            PeerMessage::Own(Own { stream, last, promise }) => self.take_own_part(now, stream, last, promise),
-            PeerMessage::ConfigRequest(ConfigRequest { have }) => {
-                if !have.is_some_and(|have| self.tell_next(from.server, have, out)) {
-                    self.tell_configuration(from, out);
-                }
-            }
-            PeerMessage::Hello(hello) => {
-                self.note_fresh(now, from, out);
-                self.hello(now, from, &hello, out);
-            }
-            PeerMessage::Config(config) => self.take_configuration(from.server, &config.body(), out),
-            PeerMessage::Gone(gone) => self.gone(now, from.server, &gone),
-            PeerMessage::Exists(exists) => self.outrun(now, from, &exists, out),
-            PeerMessage::SnapRequest(request) => self.snapshot_wanted(now, from, &request, out),
-            PeerMessage::SnapRange(range) => self.range_wanted(now, from, &range, out),
-            PeerMessage::Snap(snap) => self.snapshot_came(now, from, &snap, out),
-            PeerMessage::Sketch(sketch) => self.take_sketch(now, from, &sketch),
-            PeerMessage::Join(join) => {
-                self.note_fresh(now, from, out);
-                self.joins(now, from, &join, out);
-            }
-            PeerMessage::Challenge(challenge) => self.challenged(now, from.server, challenge),
-            PeerMessage::Offer(offer) => self.offered(from, &offer, out),
-            _ => self.change_message(now, from, message, out),
-        }
-    }
-
-    fn answer_pull(&mut self, now: Now, to: ServerId, pull: &Pull, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_pull(&mut self, now: Now, to: ServerId, pull: &Pull, out: &mut impl Outbox<W>) {
         let (stream, first) = (pull.stream, pull.from);
         self.streams.close_frame(now.local);
         let Some(row) = self.streams.row_of(stream) else {
@@ -326,7 +289,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Answers an ASK: with a header for this server's own stream, otherwise with the newest own-part held.
-    fn answer_ask(&mut self, now: Now, to: ServerId, stream: StreamId, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_ask(&mut self, now: Now, to: ServerId, stream: StreamId, out: &mut impl Outbox<W>) {
         self.delayed_acks.note_ask();
         self.streams.close_frame(now.local);
         let Some(held) = self.streams.open().iter().find(|held| held.id == stream) else { return };

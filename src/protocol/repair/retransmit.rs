@@ -18,24 +18,15 @@
 //! **Not here**: pulling missing frames (`repair`); frames sent during a change of epoch (`epoch`).
 use crate::protocol::configuration::Configuration;
 use crate::protocol::log::frame_ring::Held;
-use crate::protocol::replica::{Now, Outbox, Replica};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox};
+use crate::protocol::replica::settings::Redundancy;
 use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
 
 /// Maximum number of frames of one stream that are resent to a peer in one round.
 const FRAMES_MAX: u64 = 64;
 /// The retry delay when the outbox was full.
 const ROOM_WAIT: Span = Span::micros(200);
-
-/// Which peers get a second copy of a frame from its sender.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Redundancy {
-    /// None, and there are no relays: missing frames are only pulled. Meant for comparisons.
-    Off,
-    /// Peers that have not acknowledged the frame.
-    Missing,
-    /// All peers, as in the paper.
-    Always,
-}
 
 /// Copies that were sent to a peer without proof of a loss, and that it is not known to have read.
 #[derive(Clone, Copy, Debug, Default)]

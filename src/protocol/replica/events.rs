@@ -1,8 +1,7 @@
 //! The changes of state that a core reports for the log.
-use super::{Apart, SnapshotReason, Waited};
 #[cfg(doc)]
 use crate::protocol::ledger::Limits;
-use crate::types::{Epoch, Incarnation, Instance, OrderNo, ServerId, Span};
+use crate::types::{Epoch, FrameNo, Incarnation, Instance, OrderNo, ServerId, Span, StreamId};
 use crate::wire::epoch_change::Reason;
 #[cfg(doc)]
 use crate::wire::peer::Terms;
@@ -173,4 +172,68 @@ pub enum Event {
         /// The largest that is configured.
         configured: usize,
     },
+}
+
+/// Why a process needs a snapshot, or another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotReason {
+    /// A decided configuration names another incarnation in its place.
+    Replaced,
+    /// No reachable peer still has a frame that is missing here.
+    Gone {
+        /// Of which stream.
+        stream: StreamId,
+        /// Which frame.
+        frame: FrameNo,
+    },
+    /// The others are more configurations ahead than anybody keeps.
+    Outrun {
+        /// The epoch that the others are in.
+        epoch: Epoch,
+    },
+    /// There is no room here for the bases of the next configuration, and nothing can be delivered to make some.
+    NoRoom {
+        /// The epoch of that configuration.
+        epoch: Epoch,
+    },
+    /// The order overtook the snapshot being received, so its sender aborted it.
+    Overtaken,
+    /// The snapshot's sender fell silent.
+    Unanswered,
+    /// The snapshot taken contradicts itself.
+    Refused,
+    /// Too few members remain in an instance that has ordered nothing.
+    Unused,
+    /// Its virtual machine was restored from a snapshot, so it has forgotten what it said after that.
+    Restored {
+        /// The server that has heard more; none: the hypervisor says so.
+        witness: Option<ServerId>,
+    },
+    /// The other servers' ledger needs more memory than is available here.
+    NoMemory {
+        /// How many bytes more.
+        bytes: usize,
+    },
+}
+
+/// How long this server had waited for a peer when it began to suspect it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Waited {
+    /// The time waited.
+    pub waited: Span,
+    /// The timeout that was exceeded: D plus the clock error.
+    pub bound: Span,
+    /// True if the peer was completely silent; false if only its promise for a waiting entry was missing.
+    pub silent: bool,
+}
+
+/// Why a server that is configured differently is kept out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Apart {
+    /// The setting must always be the same on all servers.
+    Always,
+    /// It can differ later, but not while servers form their first configuration.
+    Forming,
+    /// It can differ once no server of an older build takes part.
+    Older,
 }

@@ -1,6 +1,7 @@
 //! The inputs of a core (time, senders, requests) and the outbox that takes its outputs.
-use super::{Answer, Event};
+use super::events::Event;
 use crate::protocol::ledger::Ledger;
+use crate::protocol::requests::answer::Answer;
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::types::{
     Incarnation, Instance, LocalTime, OrderNo, Participants, Principal, Refusal, RequestNo, ServerId, SessionId, Span,
@@ -117,4 +118,13 @@ pub trait Outbox<W> {
     fn delivered(&mut self, _order: OrderNo, _ledger: &Ledger) {}
     /// Called for every delivered entry, numbered or not, in the total order.
     fn merged(&mut self, _stream: StreamId, _ts: Timestamp) {}
+}
+
+/// The stamps of a datagram, in cluster time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamps {
+    /// When it was sent, by its sender's clock.
+    pub sent: Timestamp,
+    /// When it reached this host, by this server's clock; or when it was read, if nothing better is known.
+    pub received: Timestamp,
 }

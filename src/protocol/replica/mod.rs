@@ -17,7 +17,7 @@ use super::epoch_change::Leaving;
 use super::failure_detector::sampling::Measure;
 use super::ledger::{Ledger, Overlay};
 use super::log::Streams;
-use super::log::stream::{Acceptance, Stream};
+use super::log::stream::Stream;
 use super::membership::instance_loss::Memory;
 use super::membership::rejoin::Join;
 use super::quorum::Quorum;
@@ -31,32 +31,26 @@ use super::transport::Paths;
 use super::transport::round_trip::Distance;
 use crate::flow;
 use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, Timestamp};
-use crate::wire::path::PathMessage;
-use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::{BodyWriter, Features, PAYLOAD_MAX, body_max};
 use alloc::boxed::Box;
 use alloc::vec;
 
 pub(crate) mod counters;
-mod events;
+mod dispatch;
+pub(crate) mod events;
 pub(crate) mod fast_turn;
-mod io;
+pub(crate) mod io;
 pub mod mutations;
 pub(crate) mod peer;
-mod settings;
+pub(crate) mod settings;
 pub(crate) mod state;
 
-pub use super::epoch_change::Waited;
-pub use super::failure_detector::sampling::{Insurance, Stamps};
-pub use super::membership::rejoin::SnapshotReason;
-pub use super::membership::settings_exchange::{Apart, Differs};
-pub use super::repair::retransmit::Redundancy;
 pub use super::requests::answer::{Answer, Standing};
 pub use super::requests::provisional::InForce;
 pub use counters::Counters;
-pub use events::{Event, Step};
-pub use io::{Now, Outbox, Refused, Request, Sender, To};
-pub use settings::Settings;
+pub use events::{Apart, Event, SnapshotReason, Step, Waited};
+pub use io::{Now, Outbox, Refused, Request, Sender, Stamps, To};
+pub use settings::{Differs, Insurance, Redundancy, Settings};
 
 /// One server's protocol state machine. `W` is the caller's type for the destination of an answer.
 ///
@@ -109,73 +103,6 @@ impl<W: Copy> Replica<W> {
     /// If a stamped request does not fit into the in-flight table. That is a bug that endangers the order.
     pub fn request(&mut self, now: Now, request: &Request<'_>, waiter: W, out: &mut impl Outbox<W>) {
         self.request_since(now, request, None, waiter, out);
-    }
-
-    /// Handles an authenticated datagram from a peer. Messages that do not parse are counted and dropped.
-    ///
-    /// Frames are processed before the header they came with, because its promise refers to them.
-    ///
-    /// Returns true if the datagram proves its sender alive: its header is the newest from that process, or there is no
-    /// configuration yet in which a server could be suspected. A replayed or overtaken datagram proves nothing.
-    pub fn datagram(&mut self, now: Now, from: Sender, stamps: Stamps, body: &[u8], out: &mut impl Outbox<W>) -> bool {
-        if from.server == self.settings.me || from.server.index() >= self.settings.servers {
-            self.stranger(now, from, body, out);
-            return false;
-        }
-        self.meet(now, &from);
-        self.note_speech(now, from);
-        self.ping_when_due(now, &from, out);
-        if PathMessage::is_all_of(body) {
-            return self.path_datagram(now, from, stamps, body, out);
-        }
-        if from.instance != self.instance() || self.state.configuration.is_none() {
-            self.fast_turn.call();
-            self.foreign_datagram(now, from, body, out);
-            return self.state.configuration.is_none();
-        }
-        let (mut header, mut heard) = (None, false);
-        let mut repeated = false;
-        self.delays.note_read(now, stamps);
-        for message in messages(body) {
-            match message {
-                Ok(PeerMessage::Header(got)) => {
-                    heard |= self.hear(now, from, stamps, &got);
-                    header = Some(got);
-                }
-                // A sketch follows its header. If the header is stale, so is the sketch.
-                Ok(PeerMessage::Sketch(_)) if !heard => {}
-                Ok(PeerMessage::Frame(frame)) => {
-                    repeated |= self.accept(now, from.server, stamps, &frame, out) == Some(Acceptance::Duplicate)
-                }
-                Ok(ping @ (PeerMessage::Ping(_) | PeerMessage::Pong(_))) => {
-                    self.fast_turn.call();
-                    self.ping_message(now, from, stamps, &ping, out);
-                }
-                Ok(other) => {
-                    self.fast_turn.call();
-                    self.request_of_peer(now, from, &other, out);
-                }
-                Err(_) => {
-                    self.counters.messages_refused += 1;
-                    break;
-                }
-            }
-        }
-        if let Some(header) = header.as_ref().filter(|_| heard) {
-            self.sample(now, from.server, stamps, header);
-        }
-        if let Some(header) = header {
-            if header.epoch != self.epoch() {
-                self.fast_turn.call();
-            }
-            self.take(now, &header, header.from == from.server, out);
-        }
-        if repeated {
-            // R-ACCEPT: the sender has missed the acknowledgement. Send one header, however many frames were
-            // duplicates.
-            self.state.heartbeat.owe_header(from.server);
-        }
-        heard
     }
 
     /// Ends a round: closes the round's frame, sends frames and headers, delivers entries, and repairs gaps.

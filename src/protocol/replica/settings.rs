@@ -1,6 +1,5 @@
 //! The settings of one server's core.
 use super::mutations::Mutation;
-use super::{Differs, Insurance, Redundancy};
 use crate::flow;
 use crate::protocol::failure_detector::timeout;
 use crate::protocol::ledger::Limits;
@@ -63,4 +62,38 @@ pub struct Settings {
     pub remembered: Instance,
     /// A rule removed, in tests.
     pub plant: Mutation,
+}
+
+/// The consequence if two servers have different values for a compared setting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Differs {
+    /// They form no cluster.
+    #[default]
+    Never,
+    /// Each server uses its own value.
+    Freely,
+    /// The setting is the ledger limit at this index of [`Limits::words`]. The value in force applies.
+    Limit(usize),
+}
+
+/// Which peers get a second copy of a frame from its sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Redundancy {
+    /// None, and there are no relays: missing frames are only pulled. Meant for comparisons.
+    Off,
+    /// Peers that have not acknowledged the frame.
+    Missing,
+    /// All peers, as in the paper.
+    Always,
+}
+
+/// What is done about a server that keeps the order waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Insurance {
+    /// Nothing: all servers wait until it responds again.
+    Off,
+    /// It is suspected after this fixed time, regardless of measured delays.
+    Fixed(Span),
+    /// It is suspected after D, which is computed from measured delays.
+    Measured,
 }

@@ -4,9 +4,11 @@
 //! **Not here**: R-PROMISE and broadcasts (`speak`), delivery (`merge`), pulling (`repair`).
 use super::heartbeat::REST_BEATS;
 use crate::protocol::log::stream::Acceptance;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::Event;
+use crate::protocol::replica::io::{Now, Outbox, Request, Sender, Stamps};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::peer::{News, Peer};
-use crate::protocol::replica::{Event, Now, Outbox, Replica, Request, Sender, Stamps};
 use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId};
 use crate::wire::frame::{EntryView, FrameView};
 use crate::wire::header::Header;
@@ -15,7 +17,7 @@ impl<W: Copy> Replica<W> {
     /// Records that a peer is alive, whether it hears this server, its clock, and its datagram's delay. Returns false
     /// if the configuration does not name the sender, or if the header is not its newest (it was replayed or
     /// overtaken).
-    pub(crate) fn hear(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
+    pub(crate) fn on_header(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
         if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
             return false;
         }
@@ -96,7 +98,7 @@ impl<W: Copy> Replica<W> {
 
     /// R-ACCEPT: stores a frame if and only if its stream accepts frames here and it is the next one. Early frames
     /// wait. Returns `None` if the stream accepts no frames here.
-    pub(crate) fn accept(
+    pub(crate) fn on_frame(
         &mut self,
         now: Now,
         from: ServerId,
@@ -174,7 +176,7 @@ impl<W: Copy> Replica<W> {
     /// R-TAKE: a header's acknowledgements count only if its epoch and incarnation match the configuration (I9). Its
     /// promise counts only if that same stream is open here and the prefix is held (S16, S29). Missing frames that the
     /// header reveals will be pulled.
-    pub(crate) fn take(&mut self, now: Now, header: &Header, first_hand: bool, out: &mut impl Outbox<W>) {
+    pub(crate) fn apply_header(&mut self, now: Now, header: &Header, first_hand: bool, out: &mut impl Outbox<W>) {
         let Some(configuration) = &self.state.configuration else { return };
         let epoch = configuration.epoch;
         if header.from == self.settings.me || header.from.index() >= self.settings.servers {
@@ -198,7 +200,7 @@ impl<W: Copy> Replica<W> {
         }
         if let Some(own) = header.own {
             let stream = StreamId { server: header.from, opened: own.opened };
-            self.take_own_part(now, stream, own.last, own.promise);
+            self.on_own(now, stream, own.last, own.promise);
         }
         if header.epoch > epoch && first_hand {
             self.lags(header.from);
@@ -216,13 +218,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Records a stream's promise, from a header's `own` field or from an OWN message. Either may be relayed.
-    pub(crate) fn take_own_part(
-        &mut self,
-        now: Now,
-        stream: StreamId,
-        last: FrameNo,
-        promise: crate::types::Timestamp,
-    ) {
+    pub(crate) fn on_own(&mut self, now: Now, stream: StreamId, last: FrameNo, promise: crate::types::Timestamp) {
         let omega = self.settings.delays.omega;
         let own = self.streams.own_id();
         let other_life = self.settings.plant.is(RemovedRule::PromiseOfOtherStream);

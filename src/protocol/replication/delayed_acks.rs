@@ -15,7 +15,9 @@
 //! **Not here**: sending headers (`speak`).
 use crate::protocol::configuration::Configuration;
 use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::{Now, Redundancy, Replica, Sender};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Sender};
+use crate::protocol::replica::settings::Redundancy;
 use crate::types::{LocalTime, ServerId, Span};
 use crate::wire::Features;
 

@@ -10,8 +10,10 @@
 //!
 //! **Budget**: 2,100 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use crate::protocol::ledger::{Ledger, Limits, Outcome};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::Event;
+use crate::protocol::replica::io::{Now, Outbox, Refused};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Event, Now, Outbox, Refused, Replica};
 use crate::protocol::requests::answer::{Answer, Standing};
 use crate::protocol::requests::in_flight::{AnswerState, Waiting};
 use crate::types::{FrameNo, Refusal, RequestNo, Span, Timestamp};

@@ -6,7 +6,8 @@
 use super::delayed_acks::Audience;
 use super::heartbeat::Stance;
 use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::{Now, Outbox, Replica, To};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::types::{FrameNo, LocalTime, OrderNo, SERVERS_MAX, ServerId, Span};
 use crate::wire::bulk::pad;
 use crate::wire::bytes::HEAD_LEN;

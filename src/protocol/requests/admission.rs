@@ -13,8 +13,9 @@ use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey, Waiting};
 use crate::flow::Cost;
 use crate::protocol::ledger::{Lookup, Participants, hash};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, Refused, Request};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Now, Outbox, Refused, Replica, Request};
 use crate::types::{Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
 use crate::wire::Features;
 

@@ -7,7 +7,8 @@
 //! can go back to an older build one server at a time.
 //! **Not here**: what the ledger does with the number (`ledger::once`).
 use crate::protocol::membership::features::HEARD;
-use crate::protocol::replica::{Now, Replica, Sender};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Sender};
 use crate::types::{Instance, LocalTime, OrderNo, Principal, SessionId, Span};
 use crate::wire::Features;
 use crate::wire::frame::Since;

@@ -8,7 +8,8 @@
 //! **Limits**: [`STEPS`] entries of a server in a time to live, because each makes all ledgers pass over their participants.
 use super::admission::unasked;
 use super::in_flight::RequestKey;
-use crate::protocol::replica::{Now, Replica};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::Now;
 use crate::types::{LocalTime, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId};
 use crate::wire::Features;
 

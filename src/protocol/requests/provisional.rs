@@ -19,7 +19,9 @@ use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey};
 use crate::protocol::ledger::{Outcome, Overlay};
 use crate::protocol::log::stream::Next;
-use crate::protocol::replica::{Insurance, Now, Outbox, Replica};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox};
+use crate::protocol::replica::settings::Insurance;
 use crate::types::{LocalTime, OrderNo, ServerId, Span, Timestamp};
 use crate::wire::frame::Since;
 

@@ -13,8 +13,11 @@
 //! **Not here**: the change of configuration (`epoch`).
 use self::detector::{Circumstances, Detector, Load};
 use super::configuration::Configuration;
+use super::replica::Replica;
+use super::replica::events::Event;
+use super::replica::io::{Now, Outbox, Sender, Stamps, To};
 use super::replica::mutations::RemovedRule;
-use super::replica::{Event, Now, Outbox, Replica, Sender, Settings, Stamps, To};
+use super::replica::settings::Settings;
 use crate::flow::window::UNIT;
 use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span};
 use crate::wire::Features;
@@ -222,7 +225,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles PING and PONG.
-    pub(super) fn ping_message(
+    pub(crate) fn on_ping_or_pong(
         &mut self,
         now: Now,
         from: Sender,

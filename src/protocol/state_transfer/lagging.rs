@@ -12,10 +12,11 @@
 use super::receiver::SnapshotFetch;
 use super::receiver::WAIT_MIN;
 use crate::protocol::log::frame_ring::Store;
-use crate::protocol::membership::rejoin::SnapshotReason;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::{Event, SnapshotReason};
+use crate::protocol::replica::io::{Now, Outbox};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::peer::Peer;
-use crate::protocol::replica::{Event, Now, Outbox, Replica};
 use crate::types::{Epoch, LocalTime, ServerId, Span};
 
 /// Why a snapshot was requested, and where the server stood then.

@@ -6,7 +6,9 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use crate::protocol::replica::{Now, Outbox, Replica, Settings, To};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, To};
+use crate::protocol::replica::settings::Settings;
 use crate::types::{LocalTime, ServerId, Span};
 use crate::wire::Few;
 use crate::wire::peer::{Snap, SnapRange};

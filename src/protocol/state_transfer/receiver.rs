@@ -8,9 +8,10 @@
 //! **Not here**: when a server with state needs a snapshot, and how it is installed (`catch_up`).
 use super::lagging::Lag;
 use crate::protocol::configuration::Configuration;
-use crate::protocol::membership::rejoin::SnapshotReason;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::{Event, SnapshotReason};
+use crate::protocol::replica::io::{Now, Outbox, Sender, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Event, Now, Outbox, Replica, Sender, To};
 use crate::types::{Incarnation, Instance, LocalTime, ServerId, Span};
 use crate::wire::peer::{Exists, Snap, SnapRequest};
 use crate::wire::snapshot::{Moment, Row, StreamRow, rows};
@@ -172,7 +173,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles SNAP, which carries rows or says that the snapshot was aborted.
-    pub(crate) fn snapshot_came(&mut self, now: Now, from: Sender, got: &Snap<'_>, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_snap(&mut self, now: Now, from: Sender, got: &Snap<'_>, out: &mut impl Outbox<W>) {
         let speaks_ranges = self.settings.speaks.and(from.speaks).has(Features::RANGES);
         let Some(seek) = self.state.receiving.as_mut().filter(|seek| seek.comes_from(from)) else { return };
         if got.end == 0 {

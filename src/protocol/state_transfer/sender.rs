@@ -15,7 +15,8 @@ use core::ops::Range;
 
 use crate::protocol::configuration::Configuration;
 use crate::protocol::ledger::Snapshot;
-use crate::protocol::replica::{Now, Outbox, Replica, Sender, To};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, Sender, To};
 use crate::types::{LocalTime, SERVERS_MAX, Span};
 use crate::wire::bulk::pad;
 use crate::wire::bytes::HEAD_LEN;
@@ -86,7 +87,7 @@ impl Giving {
 
 impl<W: Copy> Replica<W> {
     /// Handles SNAP_REQ.
-    pub(crate) fn snapshot_wanted(&mut self, now: Now, from: Sender, got: &SnapRequest, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_snap_request(&mut self, now: Now, from: Sender, got: &SnapRequest, out: &mut impl Outbox<W>) {
         if !self.is_member() || self.lacks_quota(from) || self.lacks_once(now, from) {
             return;
         }
@@ -129,7 +130,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Handles SNAP_RANGE.
-    pub(crate) fn range_wanted(&mut self, now: Now, from: Sender, got: &SnapRange, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_snap_range(&mut self, now: Now, from: Sender, got: &SnapRange, out: &mut impl Outbox<W>) {
         let of_this = |giving: &&mut Giving| giving.goes_to(from) && got.id == giving.snapshot.number();
         let Some(giving) = self.state.sending.as_mut().filter(of_this) else {
             return self.snapshot_over(from, got.id, out);

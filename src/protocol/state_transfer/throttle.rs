@@ -7,7 +7,8 @@
 //! **Not here**: what the brake does (`flow`).
 use super::sender::Giving;
 use crate::protocol::log::frame_ring::FRAME_BYTES_MIN;
-use crate::protocol::replica::{Now, Replica};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::Now;
 
 impl<W: Copy> Replica<W> {
     /// Runs whenever the snapshot that is being given makes progress.

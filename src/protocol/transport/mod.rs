@@ -16,12 +16,13 @@ pub(crate) mod round_trip;
 use self::path_mtu::{LEAST, Path, Round};
 use self::reassembly::Pieces;
 use self::round_trip::PING_LEN;
-use super::replica::{Event, Now, Outbox, Replica, Sender, Stamps, To};
+use super::replica::Replica;
+use super::replica::events::Event;
+use super::replica::io::{Now, Outbox, Sender, To};
 use crate::types::{LocalTime, SERVERS_MAX, ServerId};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::header::HEADER_LEN_MAX;
 use crate::wire::path::{PARTS_MAX, PathMessage, Piece, Probe, Probed};
-use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::{BodyWriter, Features, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
 use alloc::boxed::Box;
 use alloc::vec;
@@ -43,7 +44,7 @@ pub(super) struct Paths {
     due: LocalTime,
     /// The number of datagrams split so far.
     cut: u64,
-    pieces: Pieces,
+    pub(crate) pieces: Pieces,
     scratch: Box<[u8]>,
 }
 
@@ -201,39 +202,7 @@ impl<W: Copy> Replica<W> {
         self.transport.due
     }
 
-    /// Handles a probe, a probe's reply, or a piece. Returns true if a reassembled datagram proves its sender alive.
-    #[inline(never)]
-    pub(super) fn path_datagram(
-        &mut self,
-        now: Now,
-        from: Sender,
-        stamps: Stamps,
-        body: &[u8],
-        out: &mut impl Outbox<W>,
-    ) -> bool {
-        match messages(body).next() {
-            Some(Ok(PeerMessage::Path(PathMessage::Probe(Probe { nonce, .. })))) => {
-                let bytes = u32::try_from(body.len() + OVERHEAD).unwrap_or(u32::MAX);
-                self.say(from.server, &PathMessage::Probed(Probed { nonce, bytes }), out);
-            }
-            Some(Ok(PeerMessage::Path(PathMessage::Probed(probed)))) => self.probed(now, from.server, probed, out),
-            Some(Ok(PeerMessage::Path(PathMessage::Piece(piece)))) => {
-                let Some(whole) = self.transport.pieces.take(from.server, from.incarnation, &piece) else {
-                    return false;
-                };
-                // Nested pieces violate the protocol, and would allow unbounded recursion.
-                let is_plain = !PathMessage::is_all_of(whole.body());
-                let lives = is_plain && self.datagram(now, from, stamps, whole.body(), out);
-                self.counters.messages_refused += u64::from(!is_plain);
-                self.transport.pieces.give_back(whole);
-                return lives;
-            }
-            _ => self.counters.messages_refused += 1,
-        }
-        false
-    }
-
-    fn probed(&mut self, now: Now, from: ServerId, probed: Probed, out: &mut impl Outbox<W>) {
+    pub(crate) fn on_probed(&mut self, now: Now, from: ServerId, probed: Probed, out: &mut impl Outbox<W>) {
         let bytes = usize::try_from(probed.bytes).unwrap_or(usize::MAX);
         if bytes == PING_LEN {
             return self.pinged(now, from, probed.nonce);

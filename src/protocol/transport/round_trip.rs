@@ -8,7 +8,8 @@
 //! **Not here**: the variation of delays, which D and eta cover (`measure`).
 use crate::protocol::configuration::Configuration;
 use crate::protocol::quorum::sorted;
-use crate::protocol::replica::{Now, Outbox, Replica, Sender};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, Sender};
 use crate::types::{LocalTime, RoundTrip, SERVERS_MAX, ServerId, Span};
 use crate::wire::path::{PathMessage, Probe};
 use crate::wire::{Features, OVERHEAD};

@@ -30,7 +30,7 @@ use alloc::boxed::Box;
 
 pub use self::window::{Marker, OVERTAKEN_MAX};
 use self::window::{Seen, Window};
-use crate::protocol::replica::Sender;
+use crate::protocol::replica::io::Sender;
 use crate::types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, Span};
 use crate::wire::anti_replay::{Check, Mark, Postmark};
 use crate::wire::bytes::HEAD_LEN;
