@@ -2,6 +2,7 @@
 //! Project rules that lints cannot check: file sizes, module heads, dependencies between modules, atomics,
 //! documentation.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -13,8 +14,11 @@ mod parts;
 const LINES_MAX: usize = 1_000;
 const LINES_WITHOUT_TESTS_MAX: usize = 800;
 
+/// Most files that a folder may have of its own. `src/wire` has one for each family of messages, and is exempt.
+const FILES_MAX: usize = 20;
+
 /// Which folders of `src/` a folder may use, lowest first.
-const ARROWS: &[(&str, &[&str])] = &[
+const LAYERS: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("wire", &["types"]),
     ("flow", &["types", "wire"]),
@@ -38,6 +42,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
 ];
 
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
 fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -50,7 +58,7 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) {
 }
 
 fn sources() -> Vec<(PathBuf, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let mut found = Vec::new();
     for dir in ["src", "tests", "bench"] {
         if root.join(dir).is_dir() {
@@ -61,8 +69,8 @@ fn sources() -> Vec<(PathBuf, String)> {
     found.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
-fn room(path: &Path) -> Option<String> {
-    let inside = path.strip_prefix(Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).ok()?;
+fn top_folder(path: &Path) -> Option<String> {
+    let inside = path.strip_prefix(root().join("src")).ok()?;
     (inside.components().count() > 1).then(|| inside.components().next().unwrap().as_os_str().to_string_lossy().into())
 }
 
@@ -84,8 +92,112 @@ fn every_file_says_what_it_is_and_fits_a_reader() {
 
 #[test]
 fn every_source_file_belongs_to_a_part_of_the_instruction_budget() {
-    let wrong = parts::faults(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).unwrap();
+    let wrong = parts::faults(&root().join("src")).unwrap();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn no_folder_is_a_heap() {
+    let mut counts = BTreeMap::new();
+    let mut folders = vec![root().join("src"), root().join("tests")];
+    while let Some(folder) = folders.pop() {
+        let (inner, own): (Vec<_>, Vec<_>) =
+            fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).partition(|path| path.is_dir());
+        folders.extend(inner);
+        counts.insert(folder, own.len());
+    }
+    assert!(counts.remove(&root().join("src/wire")).is_some());
+    counts.retain(|_, count| *count > FILES_MAX);
+    assert!(counts.is_empty(), "more than {FILES_MAX} files; give a mechanism its own folder: {counts:#?}");
+}
+
+/// The product code of each file of `src/protocol`, without comments and tests, by its module's path from the crate's
+/// root.
+fn protocol_modules() -> BTreeMap<String, String> {
+    let module = |(path, text): (PathBuf, String)| {
+        let name = path.strip_prefix(root().join("src")).ok()?.with_extension("").to_str()?.replace('/', "::");
+        let product = text.split("#[cfg(test)]\nmod tests {").next()?;
+        let code: Vec<&str> = product.lines().filter_map(|line| line.split("//").next()).collect();
+        let is_product = name.starts_with("protocol::") && !name.ends_with("::tests") && !name.ends_with("::compat");
+        is_product.then(|| (name.trim_end_matches("::mod").to_owned(), code.join("\n")))
+    };
+    sources().into_iter().filter_map(module).collect()
+}
+
+/// Every path in `code`, with the lists of `use` multiplied out: `a::{b, c::D}` gives `a::b` and `a::c::D`.
+fn paths_in(code: &str) -> Vec<String> {
+    let (mut paths, mut prefixes) = (Vec::new(), vec![String::new()]);
+    for token in code.split_inclusive(|c: char| !(c.is_alphanumeric() || "_:".contains(c))) {
+        let word = token.trim_end_matches(|c: char| !(c.is_alphanumeric() || "_:".contains(c)));
+        let path = format!("{}{word}", prefixes.last().unwrap());
+        if word.ends_with("::") && token.ends_with('{') {
+            prefixes.push(path);
+            continue;
+        }
+        if !word.is_empty() && path.contains("::") {
+            paths.push(path);
+        }
+        if token.ends_with('}') && prefixes.len() > 1 {
+            prefixes.pop();
+        }
+    }
+    paths
+}
+
+/// The other modules among `modules` that the code of `module` names.
+fn imports<'a>(module: &str, modules: &'a BTreeMap<String, String>) -> BTreeSet<&'a str> {
+    let resolve = |path: String| {
+        let mut full: Vec<&str> = module.split("::").collect();
+        for step in path.split("::") {
+            match step {
+                "crate" => full.clear(),
+                "super" => drop(full.pop()),
+                "self" => {}
+                _ => full.push(step),
+            }
+        }
+        (1..=full.len()).rev().find_map(|len| modules.get_key_value(&full[..len].join("::")))
+    };
+    let named = paths_in(&modules[module]).into_iter().filter_map(resolve);
+    named.map(|(name, _)| name.as_str()).filter(|name| *name != module).collect()
+}
+
+/// The shortest chain of imports that leads from `start` back to it.
+fn circle_through<'a>(start: &'a str, graph: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> Option<Vec<&'a str>> {
+    let (mut chains, mut seen) = (std::collections::VecDeque::from([vec![start]]), BTreeSet::new());
+    while let Some(chain) = chains.pop_front() {
+        for &next in graph[chain.last().unwrap()].iter().filter(|next| seen.insert(**next)) {
+            let longer = [&chain[..], &[next]].concat();
+            if next == start {
+                return Some(longer);
+            }
+            chains.push_back(longer);
+        }
+    }
+    None
+}
+
+fn circles(modules: &BTreeMap<String, String>) -> Vec<String> {
+    let graph: BTreeMap<_, _> = modules.keys().map(|name| (name.as_str(), imports(name, modules))).collect();
+    graph.keys().filter_map(|start| Some(circle_through(start, &graph)?.join(" -> "))).collect()
+}
+
+#[test]
+fn files_of_the_protocol_import_in_no_circle() {
+    let modules = protocol_modules();
+    assert!(imports("protocol::replica", &modules).len() > 10, "imports are not recognised");
+    let circles = circles(&modules);
+    assert!(circles.is_empty(), "keep state and `impl Replica` in separate files:\n{}", circles.join("\n"));
+}
+
+#[test]
+fn a_circle_is_found_in_every_form_of_import() {
+    for back in ["use super::Top;", "use crate::{a::{self}, x::Y};", "fn f() { crate::a::g() }"] {
+        let mut modules = BTreeMap::from([("a".into(), "pub use b::{C, D};".into()), ("a::b".into(), String::new())]);
+        assert_eq!(circles(&modules), [""; 0]);
+        modules.insert("a::b".into(), back.into());
+        assert_eq!(circles(&modules), ["a -> a::b -> a", "a::b -> a -> a::b"], "{back}");
+    }
 }
 
 /// Whether a line of code has a path from the crate's root into this folder.
@@ -99,26 +211,26 @@ fn names_folder(code: &str, folder: &str) -> bool {
 
 #[test]
 fn folders_use_only_lower_folders_so_no_circle_forms() {
-    for (level, (folder, used)) in ARROWS.iter().enumerate() {
+    for (level, (folder, used)) in LAYERS.iter().enumerate() {
         for used in *used {
-            assert!(ARROWS[..level].iter().any(|(lower, _)| lower == used), "{folder} uses {used}, which is not lower");
+            assert!(LAYERS[..level].iter().any(|(lower, _)| lower == used), "{folder} uses {used}, which is not lower");
         }
     }
 }
 
 #[test]
-fn arrows_between_rooms_point_inwards() {
+fn folders_use_only_what_their_layer_allows() {
     let mut wrong = Vec::new();
     for (path, text) in sources() {
         // A released path may lead to any folder.
-        let Some(room) = room(&path).filter(|_| !path.ends_with("compat.rs")) else { continue };
-        let allowed = ARROWS.iter().find(|(name, _)| *name == room).map(|(_, to)| *to);
-        let Some(allowed) = allowed else { panic!("room {room} has no row in ARROWS") };
+        let Some(folder) = top_folder(&path).filter(|_| !path.ends_with("compat.rs")) else { continue };
+        let allowed = LAYERS.iter().find(|(name, _)| *name == folder).map(|(_, to)| *to);
+        let Some(allowed) = allowed else { panic!("{folder} has no row in LAYERS") };
         for (number, line) in text.lines().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
-            for (other, _) in ARROWS {
-                if names_folder(code, other) && *other != room && !allowed.contains(other) {
-                    wrong.push(format!("{}:{}: {room} names {other}", path.display(), number + 1));
+            for (other, _) in LAYERS {
+                if names_folder(code, other) && *other != folder && !allowed.contains(other) {
+                    wrong.push(format!("{}:{}: {folder} names {other}", path.display(), number + 1));
                 }
             }
         }
@@ -126,17 +238,17 @@ fn arrows_between_rooms_point_inwards() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// The module map in `src/lib.rs` matches [`ARROWS`], which the tests enforce.
+/// The module map in `src/lib.rs` matches [`LAYERS`], which the tests enforce.
 #[test]
-fn map_of_the_house_shows_the_arrows() {
-    let map = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lib.rs")).unwrap();
-    for (room, allowed) in ARROWS {
-        let row = map.lines().find(|line| line.starts_with(&format!("//! | [`{room}`] |"))).expect(room);
+fn the_map_in_lib_rs_shows_the_layers() {
+    let map = fs::read_to_string(root().join("src/lib.rs")).unwrap();
+    for (folder, allowed) in LAYERS {
+        let row = map.lines().find(|line| line.starts_with(&format!("//! | [`{folder}`] |"))).expect(folder);
         let uses = row.trim_end_matches('|').rsplit('|').next().unwrap().trim();
         let mut shown: Vec<&str> = uses.split('`').skip(1).step_by(2).collect();
         shown.sort_unstable();
-        let all = uses == "all" && allowed.len() == ARROWS.len() - 1;
-        assert!(all || shown == *allowed, "{room}: the map shows {uses}, and {allowed:?} is allowed");
+        let all = uses == "all" && allowed.len() == LAYERS.len() - 1;
+        assert!(all || shown == *allowed, "{folder}: the map shows {uses}, and {allowed:?} is allowed");
     }
 }
 
@@ -144,7 +256,7 @@ fn map_of_the_house_shows_the_arrows() {
 /// it refers to exists.
 #[test]
 fn names_of_rules_scenarios_and_invariants_are_explained() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let head = |file: &str| fs::read_to_string(root.join(file)).unwrap();
     let table = head("src/protocol/mod.rs") + &head("src/sim/mod.rs");
     let rows = table.lines().filter_map(|line| line.strip_prefix("//! | ")?.split('|').next());
@@ -180,7 +292,7 @@ fn names_of_rules_scenarios_and_invariants_are_explained() {
 #[test]
 fn every_atomic_ordering_names_its_partner() {
     let mut wrong = Vec::new();
-    for (path, text) in sources().into_iter().filter(|(path, _)| room(path).is_some()) {
+    for (path, text) in sources().into_iter().filter(|(path, _)| top_folder(path).is_some()) {
         let lines: Vec<&str> = text.lines().collect();
         for (at, line) in lines.iter().enumerate() {
             let names =
@@ -199,7 +311,7 @@ fn every_atomic_ordering_names_its_partner() {
 
 /// README.md and the pages under docs/: path and text.
 fn pages() -> Vec<(PathBuf, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let docs = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
     let mut pages: Vec<PathBuf> = docs.filter(|path| path.extension().is_some_and(|ext| ext == "md")).collect();
     pages.push(root.join("README.md"));
