@@ -5,7 +5,9 @@
 //! **Invariants**: each server has at most one open stream. Open rows precede closed ones, in the same order at every
 //! server. Acknowledgements (open rows) and reports (all rows) are indexed by row.
 //! **Limits**: [`SERVERS_MAX`] places, [`ROWS_MAX`] rows.
-use crate::types::{Epoch, FrameNo, Incarnation, Instance, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp};
+use crate::types::{
+    Epoch, FrameNo, Incarnation, Instance, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, StreamId, Timestamp,
+};
 use crate::wire::Few;
 use crate::wire::config::{ConfigBody, ConfigRow, RowState};
 
@@ -33,8 +35,8 @@ pub struct Configuration {
     incarnations: [Incarnation; SERVERS_MAX],
     rows: [Row; ROWS_MAX],
     row_count: u8,
-    /// [`Configuration::open_places`], which every datagram needs.
-    open_places: u8,
+    /// Cached, because every datagram needs it.
+    writers: ServerSet,
 }
 
 impl Configuration {
@@ -51,10 +53,7 @@ impl Configuration {
             incarnations: [Incarnation::default(); SERVERS_MAX],
             rows: [Row::default(); ROWS_MAX],
             row_count: u8::try_from(rows.len()).ok()?,
-            open_places: rows
-                .iter()
-                .filter(|row| row.open)
-                .fold(0, |bits, row| bits | (1 << row.stream.server.index())),
+            writers: rows.iter().filter(|row| row.open).map(|row| row.stream.server).collect(),
         };
         held.incarnations.iter_mut().zip(incarnations).for_each(|(to, from)| *to = *from);
         held.rows.iter_mut().zip(rows).for_each(|(to, from)| *to = *from);
@@ -111,17 +110,26 @@ impl Configuration {
         self.rows().iter().filter(|row| row.open).count()
     }
 
-    /// Bit k: the server at place k has an open stream.
-    #[must_use]
-    pub fn open_places(&self) -> u8 {
-        self.open_places
+    /// The servers that have an open stream.
+    pub(crate) fn writers(&self) -> ServerSet {
+        self.writers
     }
 
-    /// Bit k: nobody fills place k.
+    /// The servers for which no incarnation is named.
+    pub(crate) fn vacant(&self) -> ServerSet {
+        ServerSet::all(self.servers()).filter(|server| self.incarnations[server.index()].get() == 0)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn open_places(&self) -> u8 {
+        self.writers.bits()
+    }
+
+    #[doc(hidden)]
     #[must_use]
     pub fn vacant_places(&self) -> u8 {
-        let vacant = |(place, inc): (usize, &Incarnation)| if inc.get() == 0 { 1 << place } else { 0 };
-        self.incarnations().iter().enumerate().map(vacant).fold(0, |bits, bit| bits | bit)
+        self.vacant().bits()
     }
 
     /// Whether this is a well-formed successor of `before`, regardless of the reports. It must be the next epoch of the

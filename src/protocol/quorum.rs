@@ -2,7 +2,7 @@
 //!
 //! **Invariants**: n is fixed for the life of an instance, and a majority is a majority of all n, also of those that are
 //! down. So any two majorities intersect, within an epoch and across epochs.
-use crate::types::{SERVERS_MAX, ServerId, ServerSet, majority_of};
+use crate::types::{ServerId, ServerSet, majority_of};
 
 /// This server's id and the size of its cluster.
 #[derive(Clone, Copy, Debug)]
@@ -43,28 +43,9 @@ impl Quorum {
     }
 }
 
-/// The values in ascending order, by a sorting network: every header causes a sort, and a general one mispredicts.
+/// The largest value that a majority has reached, given one value for each server. Sorts `values` in ascending order.
 #[inline]
-pub(super) fn sorted<T: Copy + Ord>(mut values: [T; SERVERS_MAX]) -> [T; SERVERS_MAX] {
-    macro_rules! order {
-        ($($low:literal $high:literal),+) => {
-            $((values[$low], values[$high]) = (values[$low].min(values[$high]), values[$low].max(values[$high]));)+
-        };
-    }
-    order!(0 1, 2 3, 4 5, 0 2, 1 3, 4 6, 1 2, 5 6, 0 4, 1 5, 2 6, 2 4, 3 5, 1 2, 3 4, 5 6);
-    values
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A network that sorts all sequences of two values sorts any sequence.
-    #[test]
-    fn the_network_sorts() {
-        for bits in 0..1_u32 << SERVERS_MAX {
-            let values = sorted(core::array::from_fn(|at| bits >> at & 1));
-            assert!(values.is_sorted() && values.iter().sum::<u32>() == bits.count_ones(), "{bits:b}");
-        }
-    }
+pub(crate) fn reached_by_majority<T: Copy + Ord>(values: &mut [T]) -> T {
+    values.sort_unstable();
+    values[values.len() - majority_of(values.len())]
 }

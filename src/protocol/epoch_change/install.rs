@@ -95,7 +95,7 @@ impl<W: Copy> Replica<W> {
                 }
             }
         }
-        self.once_turn(now);
+        self.poll_idempotency(now);
         self.take_later(now, out);
         self.stamp_pending(now);
         true
@@ -157,7 +157,7 @@ impl<W: Copy> Replica<W> {
                 instance: Instance::NONE,
                 is_retry: false,
             };
-            if !self.stamp(now, &request) {
+            if !self.restamp(now, &request) {
                 self.streams.set_backlog(true);
                 return;
             }

@@ -174,7 +174,7 @@ impl<W: Copy> Replica<W> {
     #[doc(hidden)]
     pub fn change_for_nothing(&mut self, now: Now) {
         if self.is_member() && !self.state.change.is_under_way() {
-            self.fast_turn.call();
+            self.fast_turn.invalidate();
             self.fence_under(now, self.own_ballot(), crate::wire::peer::Reason::Reopen);
         }
     }

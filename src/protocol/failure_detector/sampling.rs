@@ -292,7 +292,7 @@ impl<W: Copy> Replica<W> {
         let is_news = || self.delays.parts.hops.is_none() || header.d_ns != self.delays.bound.stated(from);
         if self.own_delay() == 0 && header.d_ns > 0 && is_news() {
             self.delays.is_hinted = true;
-            self.fast_turn.call();
+            self.fast_turn.invalidate();
         }
         let Measure { bound, distrusted, etas, away, .. } = &mut *self.delays;
         let bit = 1 << from.index();
@@ -376,7 +376,7 @@ impl<W: Copy> Replica<W> {
         let parts = self.delays.bound.parts(counted, eta, now.local);
         if parts.d < self.delays.parts.d {
             self.state.failure_detector.look_again();
-            self.fast_turn.call();
+            self.fast_turn.invalidate();
         }
         self.delays.parts = parts;
         self.set_quorum_lapse(round_trip);
@@ -428,7 +428,7 @@ impl<W: Copy> Replica<W> {
             });
         }
         if told > 0 {
-            self.note_spoken(now, &header);
+            self.note_broadcast(now, &header);
         }
     }
 

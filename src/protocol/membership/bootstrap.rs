@@ -142,7 +142,7 @@ impl<W: Copy> Replica<W> {
         self.state.bootstrap = Genesis::default();
         // A late EXISTS may have begun a search for a snapshot, and nothing is delivered during one.
         self.state.receiving = None;
-        self.state.heartbeat.restart_beat(now.local);
+        self.state.heartbeat.restart(now.local);
         let placed = self.install(now, configuration, out);
         assert!(placed, "a first configuration finds all streams unused");
     }

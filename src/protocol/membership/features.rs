@@ -37,7 +37,7 @@ impl<W: Copy> Replica<W> {
             peer.speaks = (from.incarnation, from.speaks);
             if !from.speaks.has(mine) {
                 peer.spoke_less = (now.local, peer.lacked(now).with(mine.without(from.speaks)));
-                self.note_older(now, from);
+                self.note_older_build(now, from);
             }
         }
     }

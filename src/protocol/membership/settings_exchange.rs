@@ -18,7 +18,7 @@ use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::{Apart, Event};
 use crate::protocol::replica::io::{Now, Outbox, Request, Sender, To};
 use crate::protocol::replica::settings::Differs;
-use crate::protocol::requests::admission::unasked;
+use crate::protocol::requests::admission::control_entry;
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::Features;
@@ -36,7 +36,7 @@ const AGAIN: Span = Span::secs(1);
 /// Builds the request for the entry that puts these limits in force.
 fn bringing(limits: &Limits) -> Request<'static> {
     let Entry { principal, session, request, tx, .. } = limits.entry(Timestamp::default());
-    unasked(RequestKey { principal, session, request }, tx)
+    control_entry(RequestKey { principal, session, request }, tx)
 }
 
 /// What members offer.
@@ -94,7 +94,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn offers_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if now.local >= self.state.settings_exchange.look_at {
             self.state.settings_exchange.look_at = now.local.plus(LOOK_EVERY);
-            self.once_turn(now);
+            self.poll_idempotency(now);
             self.state.settings_exchange.again =
                 self.look_at_offers(now, out).max(self.state.settings_exchange.look_at);
         }
@@ -124,7 +124,7 @@ impl<W: Copy> Replica<W> {
             && !self.draining
             && !self.streams.has_backlog()
             && !self.in_flight.is_full();
-        if is_ready && self.has_quorum(now) && self.put_unasked(now, &bringing(&limits)) {
+        if is_ready && self.has_quorum(now) && self.append_control_entry(now, &bringing(&limits)) {
             self.state.settings_exchange.due = Some((limits, now.local.plus(AGAIN)));
             return ask_at;
         }
@@ -181,7 +181,7 @@ impl<W: Copy> Replica<W> {
             // An older build cannot learn of changed limits, so it must wait until the ledger holds no trace of a
             // change.
             let has_changed = self.is_member() && !from.speaks.has(Features::SETTINGS) && !self.ledger.is_plain();
-            return has_changed || self.make_way(now, from);
+            return has_changed || self.suspend_idempotency_for(now, from);
         };
         if why == Apart::Older && self.others_speak(Features::SETTINGS, from.server, now).is_none() {
             // The peers' features are not known yet. The sender will ask again.

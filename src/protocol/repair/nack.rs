@@ -294,7 +294,7 @@ impl<W: Copy> Replica<W> {
         self.streams.close_frame(now.local);
         let Some(held) = self.streams.open().iter().find(|held| held.id == stream) else { return };
         if self.streams.writes(stream) {
-            self.state.heartbeat.owe_header(to);
+            self.state.heartbeat.schedule_header(to);
             return;
         }
         // A promise for one prefix of the stream also holds for any longer prefix.

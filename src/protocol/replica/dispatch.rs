@@ -29,7 +29,7 @@ impl<W: Copy> Replica<W> {
             return self.on_path_datagram(now, from, stamps, body, out);
         }
         if from.instance != self.instance() || self.state.configuration.is_none() {
-            self.fast_turn.call();
+            self.fast_turn.invalidate();
             self.on_datagram_outside_instance(now, from, body, out);
             return self.state.configuration.is_none();
         }
@@ -48,11 +48,11 @@ impl<W: Copy> Replica<W> {
                     repeated |= self.on_frame(now, from.server, stamps, &frame, out) == Some(Acceptance::Duplicate)
                 }
                 Ok(ping @ (PeerMessage::Ping(_) | PeerMessage::Pong(_))) => {
-                    self.fast_turn.call();
+                    self.fast_turn.invalidate();
                     self.on_ping_or_pong(now, from, stamps, &ping, out);
                 }
                 Ok(other) => {
-                    self.fast_turn.call();
+                    self.fast_turn.invalidate();
                     self.on_message(now, from, &other, out);
                 }
                 Err(_) => {
@@ -66,14 +66,14 @@ impl<W: Copy> Replica<W> {
         }
         if let Some(header) = header {
             if header.epoch != self.epoch() {
-                self.fast_turn.call();
+                self.fast_turn.invalidate();
             }
             self.apply_header(now, &header, header.from == from.server, out);
         }
         if repeated {
             // R-ACCEPT: the sender has missed the acknowledgement. Send one header, however many frames were
             // duplicates.
-            self.state.heartbeat.owe_header(from.server);
+            self.state.heartbeat.schedule_header(from.server);
         }
         heard
     }

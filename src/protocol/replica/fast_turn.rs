@@ -30,7 +30,7 @@ pub(crate) struct Chores {
 
 impl Chores {
     /// Something other than frames and headers has come, or a timeout has become shorter.
-    pub(crate) fn call(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.until = Default::default();
     }
 

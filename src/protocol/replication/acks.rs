@@ -3,21 +3,20 @@
 //! **Why.** An entry is decided when a majority acknowledged it *in one epoch*. Combining acknowledgements of two
 //! epochs loses entries (S3), so every configuration starts with a new table.
 //! **Invariants**: neither an acknowledgement nor `decided` ever decreases.
-//! **Limits**: [`SERVERS_MAX`] places by [`ROWS_MAX`] rows.
+//! **Limits**: [`SERVERS_MAX`] servers by [`ROWS_MAX`] rows.
 use crate::protocol::configuration::Configuration;
-use crate::protocol::quorum::sorted;
-use crate::types::{FrameNo, ROWS_MAX, SERVERS_MAX, ServerId};
+use crate::protocol::quorum::reached_by_majority;
+use crate::types::{FrameNo, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet};
 
-/// The acknowledgement vector of every place, and the lengths derived from them.
+/// The acknowledgement vector of every server, and the lengths derived from them.
 #[derive(Debug)]
 pub struct Acks {
     held: [[FrameNo; ROWS_MAX]; SERVERS_MAX],
     decided: [FrameNo; ROWS_MAX],
     everywhere: [FrameNo; ROWS_MAX],
-    /// Bit k: place k has acknowledged something, so it has entered.
-    entered: u8,
+    /// The servers that have acknowledged something, and so have installed the configuration.
+    installed: ServerSet,
     servers: usize,
-    majority: usize,
     /// How many rows are acknowledged: the open ones, which come first.
     rows: usize,
 }
@@ -31,8 +30,7 @@ impl Acks {
             decided: [FrameNo::default(); ROWS_MAX],
             everywhere: [FrameNo::default(); ROWS_MAX],
             servers: configuration.servers(),
-            majority: configuration.majority(),
-            entered: 0,
+            installed: ServerSet::EMPTY,
             rows: configuration.open_rows(),
         };
         acks.decided.iter_mut().zip(configuration.rows()).for_each(|(decided, row)| *decided = row.base);
@@ -45,7 +43,7 @@ impl Acks {
             return false;
         }
         if !vector.is_empty() {
-            self.entered |= 1 << server.index();
+            self.installed.insert(server);
         }
         let mut grew = false;
         for (row, got) in vector.iter().enumerate().take(self.rows) {
@@ -58,24 +56,10 @@ impl Acks {
         grew
     }
 
-    /// The (f + 1)-th largest acknowledgement is what a majority holds; the smallest is held everywhere.
     fn recount(&mut self, row: usize) {
-        // Places without a server hold nothing, so they sort first.
-        let column = sorted(self.held.each_ref().map(|held| held[row]));
-        self.decided[row] = self.decided[row].max(column[SERVERS_MAX - self.majority]);
-        self.everywhere[row] = column[SERVERS_MAX - self.servers];
-    }
-
-    /// The length of `row` at each place, in ascending order. Places outside the bit mask `places` count as zero.
-    fn column(&self, row: usize, places: u8) -> [FrameNo; SERVERS_MAX] {
-        let mut column = [FrameNo::default(); SERVERS_MAX];
-        for (place, (to, held)) in column.iter_mut().zip(&self.held).enumerate().take(self.servers) {
-            if places & (1 << place) != 0 {
-                *to = if row < self.rows { held[row] } else { self.among(row, 1 << place) };
-            }
-        }
-        column[..self.servers].sort_unstable();
-        column
+        let mut column = self.held.each_ref().map(|held| held[row]);
+        self.decided[row] = self.decided[row].max(reached_by_majority(&mut column[..self.servers]));
+        self.everywhere[row] = column[0];
     }
 
     /// How many frames of `row` are decided: held by a majority, or at or below its base.
@@ -84,36 +68,54 @@ impl Acks {
         self.decided.get(row).copied().unwrap_or_default()
     }
 
-    /// How many frames of `row` every place holds. A server that has entered the configuration holds all of a closed
-    /// stream.
+    /// How many frames of `row` every server holds.
     #[must_use]
     pub fn everywhere(&self, row: usize) -> FrameNo {
-        if row < self.rows { self.everywhere[row] } else { self.among(row, u8::MAX) }
+        if row < self.rows { self.everywhere[row] } else { self.held_by_all(row, ServerSet::all(self.servers)) }
     }
 
-    /// How many frames of `row` every place in the bit mask `places` holds.
-    #[must_use]
-    pub fn among(&self, row: usize, places: u8) -> FrameNo {
+    /// How many frames of `row` each of `servers` holds. A server that has installed the configuration holds all of a
+    /// closed stream.
+    pub(crate) fn held_by_all(&self, row: usize, servers: ServerSet) -> FrameNo {
+        let servers = servers & ServerSet::all(self.servers);
         if row < self.rows {
-            let of = self.held.iter().take(self.servers).enumerate().filter(|(place, _)| places & (1 << place) != 0);
-            return of.map(|(_, vector)| vector[row]).min().unwrap_or_default();
+            return servers.into_iter().map(|server| self.held[server.index()][row]).min().unwrap_or_default();
         }
-        let all = u8::MAX >> (u8::BITS as usize - self.servers);
-        if self.entered & places & all == places & all { FrameNo::new(u64::MAX) } else { FrameNo::default() }
+        if self.installed.contains_all(servers) { FrameNo::new(u64::MAX) } else { FrameNo::default() }
     }
 
-    /// How many frames of `row` a majority holds, counting only `me` and the places in the bit mask `places`. Assumes
-    /// that `me` holds all frames in question, even those it has not acknowledged.
+    /// How many frames of `row` a majority holds, counting only `me` and `servers`. Assumes that `me` holds all frames
+    /// in question, even those it has not acknowledged.
+    pub(crate) fn held_by_majority(&self, row: usize, servers: ServerSet, me: ServerId) -> FrameNo {
+        let mut column = [FrameNo::default(); SERVERS_MAX];
+        for server in servers {
+            column[server.index()] = self.held_by_all(row, ServerSet::of(server));
+        }
+        column[me.index()] = FrameNo::new(u64::MAX);
+        reached_by_majority(&mut column[..self.servers])
+    }
+
+    /// The servers that are known to have installed this configuration.
+    pub(crate) fn installed(&self) -> ServerSet {
+        self.installed
+    }
+
+    #[doc(hidden)]
     #[must_use]
-    pub fn by_majority(&self, row: usize, places: u8, me: ServerId) -> FrameNo {
-        let others = self.column(row, places & !(1 << me.index()));
-        others[..self.servers].get(self.servers + 1 - self.majority).copied().unwrap_or(FrameNo::new(u64::MAX))
+    pub fn among(&self, row: usize, servers: u8) -> FrameNo {
+        self.held_by_all(row, ServerSet::from_bits(servers))
     }
 
-    /// Bit k: the server at place k is known to have entered this configuration.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn by_majority(&self, row: usize, servers: u8, me: ServerId) -> FrameNo {
+        self.held_by_majority(row, ServerSet::from_bits(servers), me)
+    }
+
+    #[doc(hidden)]
     #[must_use]
     pub fn entered(&self) -> u8 {
-        self.entered
+        self.installed.bits()
     }
 
     /// What `server` acknowledged, by row.
@@ -136,7 +138,7 @@ mod tests {
     fn decided_is_what_a_majority_holds_and_late_vectors_change_nothing() {
         let incs = [1, 2, 3].map(Incarnation::new);
         let mut acks = Acks::new(&Configuration::genesis(Instance::new(1), &incs).unwrap());
-        let server = |place| ServerId::from_index(place).unwrap();
+        let server = |index| ServerId::from_index(index).unwrap();
         assert!(acks.take(server(0), &frames([5, 1, 0])));
         assert_eq!(acks.decided(0), FrameNo::new(0));
         assert!(acks.take(server(2), &frames([3, 0, 0])));
@@ -146,6 +148,6 @@ mod tests {
         assert!(acks.take(server(1), &frames([4, 4, 4])));
         assert_eq!((acks.decided(0), acks.everywhere(0)), (FrameNo::new(4), FrameNo::new(3)));
         assert_eq!((acks.decided(1), acks.decided(2)), (FrameNo::new(1), FrameNo::new(0)));
-        assert_eq!([0b011, 0b101, 0b001].map(|places| acks.by_majority(0, places, server(0)).get()), [4, 3, 0]);
+        assert_eq!([0b011, 0b101, 0b001].map(|set| acks.by_majority(0, set, server(0)).get()), [4, 3, 0]);
     }
 }

@@ -169,7 +169,7 @@ impl<W: Copy> Replica<W> {
             let foreseen = has_overlay && self.was_foreseen(place, outcome);
             if has_overlay && purpose == Purpose::Forget {
                 // The overlay may have continued a sequence that is now forgotten.
-                self.forget_foreseen();
+                self.discard_speculation();
             }
             out.merged(id, place.0);
             if let Outcome::Numbered(order) = outcome {

@@ -114,7 +114,7 @@ impl<W: Copy> Replica<W> {
             self.counters.frame_datagrams += 1;
             self.state.heartbeat.note_frames(through);
         }
-        self.note_spoken(now, &header);
+        self.note_broadcast(now, &header);
         true
     }
 
@@ -149,7 +149,7 @@ impl<W: Copy> Replica<W> {
             assert!(fits.is_ok(), "a header must fit a datagram");
         });
         if to == To::Others {
-            self.note_spoken(now, &header);
+            self.note_broadcast(now, &header);
         }
     }
 
@@ -203,7 +203,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Records that `header` went to all peers.
-    pub(crate) fn note_spoken(&mut self, now: Now, header: &Header) {
+    pub(crate) fn note_broadcast(&mut self, now: Now, header: &Header) {
         let stance = Stance { leaves: header.flags.draining, ..self.stance() };
         self.state.heartbeat.note_header(now.local, stance, self.hlc.last(), header.acks.as_slice());
         self.delayed_acks.note_broadcast();

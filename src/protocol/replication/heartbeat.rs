@@ -99,7 +99,7 @@ impl Broadcast {
 
     /// Schedules a header to a peer for the end of the round. Repeated calls yield one header, and a broadcast replaces
     /// it.
-    pub(crate) fn owe_header(&mut self, to: ServerId) {
+    pub(crate) fn schedule_header(&mut self, to: ServerId) {
         self.owed_to |= 1 << to.index();
     }
 
@@ -150,7 +150,7 @@ impl Broadcast {
         (ends, joins_in || now >= ends || !self.ever)
     }
 
-    pub(crate) fn restart_beat(&mut self, now: LocalTime) {
+    pub(crate) fn restart(&mut self, now: LocalTime) {
         self.at = now;
     }
 

@@ -5,7 +5,6 @@
 //! **Invariants**: the value never falls (S14: a promise is kept when the clock is set back); one clock that runs ahead
 //! moves nobody's value further than `max_ahead` past the others' clocks ([`Pace`], S36).
 //! **Not here**: cluster time itself (an argument).
-use crate::protocol::quorum::sorted;
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
@@ -86,9 +85,10 @@ impl Pace {
             (shown.max(before.saturating_sub(late / LATE_PART)), received)
         });
         let recent = |(ahead, at)| if received.since(at) < HEARD_FOR { ahead } else { i64::MIN };
-        let known = sorted(self.ahead.map(|held| held.map_or(i64::MIN, recent)));
+        let mut known = self.ahead.map(|held| held.map_or(i64::MIN, recent));
+        known[..servers].sort_unstable();
         let wrong = (servers / 2).max(1);
-        self.limit = Some(known[SERVERS_MAX - wrong]).filter(|limit| *limit > i64::MIN);
+        self.limit = Some(known[servers - wrong]).filter(|limit| *limit > i64::MIN);
     }
 
     /// Caps `clock` at `max` ahead of the peers' clocks.

@@ -25,7 +25,7 @@ const NO_ROOM: Span = Span::millis(5);
 const END: RequestNo = RequestNo::new(u64::MAX);
 
 /// Builds the request for a control entry, which gets no order number.
-pub(crate) fn unasked(key: RequestKey, tx: TxId) -> Request<'static> {
+pub(crate) fn control_entry(key: RequestKey, tx: TxId) -> Request<'static> {
     let RequestKey { principal, session, request } = key;
     let (participants, instance) = (Participants::default(), Instance::NONE);
     Request { principal, session, request, tx, participants, depth: 0, instance, is_retry: false }
@@ -174,7 +174,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Stamps a request in flight again. It names the same number as before, because it is as old as before.
-    pub(crate) fn stamp(&mut self, now: Now, request: &Request<'_>) -> bool {
+    pub(crate) fn restamp(&mut self, now: Now, request: &Request<'_>) -> bool {
         let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
         let as_new = self.settings.plant.is(RemovedRule::RestampAsNew);
         let since = if as_new { self.last_given() } else { self.in_flight.since(&key).unwrap_or_default() };
@@ -193,12 +193,15 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn put_end(&mut self, now: Now, principal: Principal, session: SessionId) {
         let is_ready = self.is_member() && !self.draining && !self.streams.has_backlog() && !self.in_flight.is_full();
         if is_ready && self.has_quorum(now) {
-            self.put_unasked(now, &unasked(RequestKey { principal, session, request: END }, TxId::default()));
+            self.append_control_entry(
+                now,
+                &control_entry(RequestKey { principal, session, request: END }, TxId::default()),
+            );
         }
     }
 
     /// Stamps a control entry, which gets no number and has no waiter. Returns false if there is no room for it.
-    pub(crate) fn put_unasked(&mut self, now: Now, request: &Request<'_>) -> bool {
+    pub(crate) fn append_control_entry(&mut self, now: Now, request: &Request<'_>) -> bool {
         let &Request { principal, session, request: number, tx, .. } = request;
         let key = RequestKey { principal, session, request: number };
         if self.steps_aside() || self.in_flight.find(&key).is_some() {

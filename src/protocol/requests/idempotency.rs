@@ -52,26 +52,26 @@ impl<W: Copy> Replica<W> {
 
     /// Stops naming numbers if a member does not know the rule. This server may have been paused while that one joined.
     #[cold]
-    pub(crate) fn note_older(&mut self, now: Now, from: Sender) {
+    pub(crate) fn note_older_build(&mut self, now: Now, from: Sender) {
         if !from.speaks.has(Features::ONCE) && self.is_named(from) {
             self.idempotency.off_until = now.local.plus(HEARD);
         }
     }
 
     /// Notes when all members speak the rule, so that it applies even if one is down at the time of the first request.
-    pub(crate) fn once_turn(&mut self, now: Now) {
+    pub(crate) fn poll_idempotency(&mut self, now: Now) {
         if self.is_member() && !self.ledger.checks_retries() && self.may_begin(now) {
             self.ledger.expect_numbers();
         }
     }
 
     /// Whether a process must wait for its snapshot, because its build could not follow the ledger or the frames.
-    pub(crate) fn lacks_once(&self, now: Now, from: Sender) -> bool {
+    pub(crate) fn lacks_idempotency(&self, now: Now, from: Sender) -> bool {
         !from.speaks.has(Features::ONCE) && (self.ledger.checks_retries() || now.local < self.idempotency.barred_until)
     }
 
     /// Ends the rule if a process that may join otherwise does not know it. Returns whether that process must wait.
-    pub(crate) fn make_way(&mut self, now: Now, from: Sender) -> bool {
+    pub(crate) fn suspend_idempotency_for(&mut self, now: Now, from: Sender) -> bool {
         if from.speaks.has(Features::ONCE) || !self.is_member() {
             return false;
         }
@@ -82,7 +82,7 @@ impl<W: Copy> Replica<W> {
             // other effect.
             self.put_end(now, Principal::default(), SessionId::default());
         }
-        self.lacks_once(now, from)
+        self.lacks_idempotency(now, from)
     }
 
     /// Records the last number of a member.

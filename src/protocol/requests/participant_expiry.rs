@@ -6,7 +6,7 @@
 //! **Why by the local clock.** The entry alone decides, so servers need not agree on the time, and a cluster clock that jumps
 //! ahead makes nobody idle.
 //! **Limits**: [`STEPS`] entries of a server in a time to live, because each makes all ledgers pass over their participants.
-use super::admission::unasked;
+use super::admission::control_entry;
 use super::in_flight::RequestKey;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::Now;
@@ -53,7 +53,7 @@ impl<W: Copy> Replica<W> {
         let key = RequestKey { principal: Principal::default(), session, request: RequestNo::default() };
         let has_room = !self.draining && !self.streams.has_backlog() && !self.in_flight.is_full();
         let is_ready = has_room && self.all_speak(Features::QUOTA, now) && self.has_quorum(now);
-        if is_ready && self.put_unasked(now, &unasked(key, TxId::default())) {
+        if is_ready && self.append_control_entry(now, &control_entry(key, TxId::default())) {
             (self.state.participant_expiry.is_short, self.state.participant_expiry.marks[0]) =
                 (false, OrderNo::default());
         }

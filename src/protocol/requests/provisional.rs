@@ -183,13 +183,13 @@ impl<W: Copy> Replica<W> {
         // A smaller entry arrived late. If it uses no number, the provisional answers remain correct.
         if first.place == place || matches!(outcome, Outcome::Numbered(_)) {
             self.counters.misorders += 1;
-            self.forget_foreseen();
+            self.discard_speculation();
         }
         false
     }
 
     /// Discards all predictions. Clients with provisional answers get the correct ones on delivery.
-    pub(crate) fn forget_foreseen(&mut self) {
+    pub(crate) fn discard_speculation(&mut self) {
         if let Some(overlay) = self.speculation.as_deref_mut() {
             overlay.clear();
             self.streams.forget_foreseen();

@@ -76,7 +76,7 @@ impl<W: Copy> Replica<W> {
         let sources = sources & self.members_heard(now);
         let Some(source) = self.state.lagging.source(sources) else { return };
         self.state.receiving = Some(SnapshotFetch::new(self.instance(), source, Some(lag)));
-        self.fast_turn.call();
+        self.fast_turn.invalidate();
         out.event(Event::CatchesUp { why, source });
     }
 
@@ -193,7 +193,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn release_clients(&mut self) {
         while self.in_flight.pop().is_some() {}
         self.flow.clear();
-        self.forget_foreseen();
+        self.discard_speculation();
         self.streams.release_through(self.hlc.last());
     }
 }

@@ -88,7 +88,7 @@ impl Giving {
 impl<W: Copy> Replica<W> {
     /// Handles SNAP_REQ.
     pub(crate) fn on_snap_request(&mut self, now: Now, from: Sender, got: &SnapRequest, out: &mut impl Outbox<W>) {
-        if !self.is_member() || self.lacks_quota(from) || self.lacks_once(now, from) {
+        if !self.is_member() || self.lacks_quota(from) || self.lacks_idempotency(now, from) {
             return;
         }
         let credit = usize::try_from(got.credit).unwrap_or(0);

@@ -7,7 +7,7 @@
 //! support [`Features::PATHS`] is not measured, and counts as near.
 //! **Not here**: the variation of delays, which D and eta cover (`measure`).
 use crate::protocol::configuration::Configuration;
-use crate::protocol::quorum::sorted;
+use crate::protocol::quorum::reached_by_majority;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox, Sender};
 use crate::types::{LocalTime, RoundTrip, SERVERS_MAX, ServerId, Span};
@@ -67,7 +67,7 @@ impl<W: Copy> Replica<W> {
                 heard[server.index()] = trip;
             }
         }
-        sorted(heard)[self.settings.servers / 2].min(longest)
+        reached_by_majority(&mut heard[..self.settings.servers]).min(longest)
     }
 
     /// Pings the sender of a datagram, if that is due.
@@ -95,7 +95,7 @@ impl<W: Copy> Replica<W> {
             let (was_settled, before) = (distance.round_trip.is_settled(), distance.round_trip.get());
             distance.round_trip.note(now.local.since(sent));
             if distance.round_trip.get() < before {
-                self.fast_turn.call();
+                self.fast_turn.invalidate();
             }
             if !was_settled {
                 self.update_bound(now);
