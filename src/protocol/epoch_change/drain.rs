@@ -45,7 +45,7 @@ impl Leaving {
     }
 
     /// Notes that a process says that it stops. `last_sent` is that of this server's last header.
-    pub(crate) fn note_stops(&mut self, who: Sender, last_sent: Timestamp) {
+    pub(crate) fn on_stop_announced(&mut self, who: Sender, last_sent: Timestamp) {
         if core::mem::replace(&mut self.stops[who.server.index()], who.incarnation) != who.incarnation {
             self.last_news = last_sent;
         }

@@ -97,7 +97,7 @@ impl<W: Copy> Replica<W> {
         }
         self.poll_idempotency(now);
         self.take_later(now, out);
-        self.stamp_pending(now);
+        self.restamp_backlog(now);
         true
     }
 
@@ -132,7 +132,7 @@ impl<W: Copy> Replica<W> {
 
     /// Stamps this server's entries that lie past a cut again, into its open stream. Entries of the latest closed
     /// stream go first, because they were taken from the front of what remains in older streams.
-    pub(crate) fn stamp_pending(&mut self, now: Now) {
+    pub(crate) fn restamp_backlog(&mut self, now: Now) {
         self.streams.set_backlog(false);
         // Without an open stream, leave the entries where they are. Stamping them into the closed stream would reorder
         // them.
@@ -199,7 +199,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Sends the configuration after `have` in a CONFIG. Returns false if it is no longer kept.
-    pub(crate) fn tell_next(&mut self, to: ServerId, have: Epoch, out: &mut impl Outbox<W>) -> bool {
+    pub(crate) fn send_next_config(&mut self, to: ServerId, have: Epoch, out: &mut impl Outbox<W>) -> bool {
         let Some(held) = self.kept(have.next()) else { return have >= self.epoch() };
         let config = held.body();
         self.send(To::One(to), out, |body, _| {
@@ -214,7 +214,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_config(&mut self, from: ServerId, body: &ConfigBody, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
         if body.epoch > epoch.next() {
-            self.lags(from);
+            self.note_later_epoch(from);
         }
         if body.epoch != epoch.next() {
             return;

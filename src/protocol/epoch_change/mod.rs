@@ -104,7 +104,7 @@ impl<W: Copy> Replica<W> {
 
     /// Runs every round, and advances the change as far as possible: suspects, fences, reports, proposes, accepts,
     /// learns and enters. Returns when to call again.
-    pub(super) fn change_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+    pub(super) fn poll_epoch_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let watch_at = self.watch(now, out);
         self.ask_configuration(now, out);
         if self.votes() {
@@ -129,7 +129,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Notes that a peer is in a later epoch, so that the next configuration will be requested.
-    pub(super) fn lags(&mut self, of: ServerId) {
+    pub(super) fn note_later_epoch(&mut self, of: ServerId) {
         self.state.behind.note(of);
     }
 
@@ -150,22 +150,22 @@ impl<W: Copy> Replica<W> {
                 || self.state.change.next().is_some_and(|next| !self.streams.has_room_for(next)))
     }
 
-    /// Whether frames of a stream are [needed](Self::needed), and its store is full of undelivered ones.
+    /// Whether frames of a stream are [needed](Self::required_len), and its store is full of undelivered ones.
     pub(super) fn is_too_full(&self, row: usize) -> bool {
-        self.streams[row].len() < self.needed(row) && !self.streams.has_room(row)
+        self.streams[row].len() < self.required_len(row) && !self.streams.has_room(row)
     }
 
     /// The length of a stream that the current configuration, or a value for the next, requires.
-    pub(super) fn needed(&self, row: usize) -> FrameNo {
+    pub(super) fn required_len(&self, row: usize) -> FrameNo {
         let base = self.state.configuration.as_ref().and_then(|held| held.rows().get(row)).map(|row| row.base);
         self.wanted_base(row).max(self.streams[row].fin().or(base).unwrap_or_default())
     }
 
-    /// Schedules an immediate pull of all that is [needed](Self::needed). These frames exist, and would have arrived by
+    /// Schedules an immediate pull of all that is [needed](Self::required_len). These frames exist, and would have arrived by
     /// now if they had been sent.
     fn want_bases(&mut self, now: Now) {
         for row in 0..self.streams.live().len() {
-            let needed = self.needed(row);
+            let needed = self.required_len(row);
             self.streams[row].note_known(needed, now.local, Span::default());
         }
     }

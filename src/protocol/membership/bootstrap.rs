@@ -70,9 +70,9 @@ impl<W: Copy> Replica<W> {
     }
 
     /// A round without a configuration.
-    pub(crate) fn genesis_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if self.sought().is_some() {
-            return self.join_turn(now, out);
+    pub(crate) fn poll_bootstrap(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        if self.instance_being_joined().is_some() {
+            return self.poll_rejoin(now, out);
         }
         // A server that belongs to an instance neither forms another nor pledges. It only looks for members of its
         // instance.
@@ -155,7 +155,7 @@ impl<W: Copy> Replica<W> {
             return;
         }
         if self.state.configuration.is_some() {
-            self.tell_configuration(from, out);
+            self.send_exists(from, out);
             return;
         }
         let forms = from.instance == Instance::NONE && from.server.index() == self.coordinator();
@@ -195,7 +195,7 @@ impl<W: Copy> Replica<W> {
 
     /// Sends a process of another instance, or of none, the current configuration and the incarnation that fills its
     /// place.
-    pub(crate) fn tell_configuration(&mut self, from: Sender, out: &mut impl Outbox<W>) {
+    pub(crate) fn send_exists(&mut self, from: Sender, out: &mut impl Outbox<W>) {
         // Only a member can vouch for the configuration.
         let Some(configuration) = self.state.configuration.filter(|_| self.is_member()) else { return };
         let standing = configuration.incarnation(from.server).unwrap_or_default();

@@ -86,7 +86,7 @@ impl<W: Copy> Replica<W> {
             let peer = self.state.peers.get(server.index())?;
             let (of, speaks) = peer.speaks;
             let spoke_less = peer.has_lacked(feature, now);
-            let is_gone = now.local.since(self.changed_at()) >= HEARD;
+            let is_gone = now.local.since(self.installed_at()) >= HEARD;
             if of.get() == 0 { is_gone.then_some(true) } else { Some(speaks.has(feature) && !spoke_less) }
         };
         let mut others = self.others().filter(|server| *server != joins).map(speaks);

@@ -81,7 +81,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Records a message from a process that has no place in the configuration.
-    pub(crate) fn note_fresh(&mut self, now: Now, from: Sender, out: &mut impl Outbox<W>) {
+    pub(crate) fn note_stateless(&mut self, now: Now, from: Sender, out: &mut impl Outbox<W>) {
         let place = from.server.index();
         self.instance_loss.fresh[place] = Some((from.incarnation, now.local));
         if self.instance_loss.appeared[place].0 != from.incarnation {
@@ -136,7 +136,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Runs every round, and detects when the instance becomes certain or is lost.
-    pub(crate) fn remember(&mut self, now: Now, out: &mut impl Outbox<W>) {
+    pub(crate) fn poll_instance_loss(&mut self, now: Now, out: &mut impl Outbox<W>) {
         if self.is_member() {
             let entered = self.state.acks.as_ref().map_or(0, |acks| acks.entered()) | (1 << self.settings.me.index());
             if entered.count_ones() as usize >= self.majority() {
@@ -150,13 +150,13 @@ impl<W: Copy> Replica<W> {
         // A member that knows more may know a successor that was admitted.
         let hears_later =
             self.state.peers.iter().filter_map(|peer| peer.heard_later).any(|at| now.local.since(at) < FRESH_TTL);
-        let is_outdated = hears_later || (self.state.configuration.is_none() && self.sought().is_some());
+        let is_outdated = hears_later || (self.state.configuration.is_none() && self.instance_being_joined().is_some());
         if is_outdated {
             return;
         }
         if self.is_member() && self.instance_loss.remembered == Instance::NONE && self.ledger.delivered() == 0 {
             // No server has ordered anything in this instance.
-            self.give_up(SnapshotReason::Unused, out);
+            self.reset(SnapshotReason::Unused, out);
             return;
         }
         self.instance_loss.lost = true;

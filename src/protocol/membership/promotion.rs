@@ -58,7 +58,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// When the configuration was entered.
-    pub(crate) fn changed_at(&self) -> LocalTime {
+    pub(crate) fn installed_at(&self) -> LocalTime {
         self.state.promotion.changed
     }
 

@@ -7,7 +7,7 @@
 //! predecessor proposes it (`admit`). A server that has state fetches the same snapshot, and stays who it is
 //! (`catch_up`).
 //! **Invariants**: a learner acknowledges, reports and accepts nothing; it delivers nothing before its ledger is whole.
-//! Only four kinds of process discard their state ([`Replica::give_up`]).
+//! Only four kinds of process discard their state ([`Replica::reset`]).
 //! **Limits**: one snapshot is given at a time. **Not here**: genesis.
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -81,15 +81,15 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The instance that this process follows, or is about to.
-    pub(crate) fn sought(&self) -> Option<Instance> {
+    pub(crate) fn instance_being_joined(&self) -> Option<Instance> {
         self.state.receiving.as_ref().map(|seek| seek.instance)
     }
 
     /// Runs every round: receives or sends a snapshot, or asks for admission. Returns when to call again.
-    pub(crate) fn join_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+    pub(crate) fn poll_rejoin(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if self.state.was_member && !self.has_place() {
             // R-REMOVED: a decided configuration names another in its place.
-            self.give_up(SnapshotReason::Replaced, out);
+            self.reset(SnapshotReason::Replaced, out);
             return now.local;
         }
         if self.join.lacks_bases && self.state.configuration.as_ref().is_some_and(|held| self.streams.holds(held)) {
@@ -115,13 +115,13 @@ impl<W: Copy> Replica<W> {
     /// R-RESTORED. `seed` must be new: the restored generator would draw incarnations and sessions a second time.
     pub fn restored(&mut self, witness: Option<ServerId>, seed: u64, out: &mut impl Outbox<W>) {
         self.rng = fastrand::Rng::with_seed(seed);
-        self.give_up(SnapshotReason::Restored { witness }, out);
+        self.reset(SnapshotReason::Restored { witness }, out);
     }
 
     /// Discards all state and becomes a new incarnation. To the other servers, this looks like a crash. So it is only for
     /// a process whose vote counts for nothing: one that was replaced or restored, a learner without a ledger, or a
     /// member of an instance that never ordered.
-    pub(crate) fn give_up(&mut self, why: SnapshotReason, out: &mut impl Outbox<W>) {
+    pub(crate) fn reset(&mut self, why: SnapshotReason, out: &mut impl Outbox<W>) {
         out.event(Event::GaveUp { why });
         self.release_clients();
         self.incarnation = Incarnation::new(self.rng.u64(1..));
@@ -154,7 +154,7 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) {
         if got.instance == self.instance() && got.epoch > self.epoch().next() {
-            self.fall_behind(now, SnapshotReason::Outrun { epoch: got.epoch }, 1 << from.server.index(), out);
+            self.catch_up_by_snapshot(now, SnapshotReason::Outrun { epoch: got.epoch }, 1 << from.server.index(), out);
         }
     }
 }

@@ -108,9 +108,14 @@ impl<W: Copy> Replica<W> {
         self.send_pulls(now, row, target, &burst, out);
         let others = self.holders(row, from) & self.everybody_else() & !self.suspects() & !without;
         // A later configuration may end the stream before that frame.
-        let is_needed = !self.is_behind() || from <= self.needed(row);
+        let is_needed = !self.is_behind() || from <= self.required_len(row);
         if without != 0 && is_needed && (others == 0 || tries >= PULLS_AFTER_GONE) {
-            self.fall_behind(now, SnapshotReason::Gone { stream: self.streams[row].id, frame: from }, without, out);
+            self.catch_up_by_snapshot(
+                now,
+                SnapshotReason::Gone { stream: self.streams[row].id, frame: from },
+                without,
+                out,
+            );
         }
     }
 

@@ -86,12 +86,12 @@ impl<W: Copy> Replica<W> {
             PeerMessage::Ask(AskMessage { stream }) => self.on_ask(now, from.server, stream, out),
             PeerMessage::Own(Own { stream, last, promise }) => self.on_own(now, stream, last, promise),
             PeerMessage::ConfigRequest(ConfigRequest { have }) => {
-                if !have.is_some_and(|have| self.tell_next(from.server, have, out)) {
-                    self.tell_configuration(from, out);
+                if !have.is_some_and(|have| self.send_next_config(from.server, have, out)) {
+                    self.send_exists(from, out);
                 }
             }
             PeerMessage::Hello(hello) => {
-                self.note_fresh(now, from, out);
+                self.note_stateless(now, from, out);
                 self.on_hello(now, from, &hello, out);
             }
             PeerMessage::Config(config) => self.on_config(from.server, &config.body(), out),
@@ -102,7 +102,7 @@ impl<W: Copy> Replica<W> {
             PeerMessage::Snap(snap) => self.on_snap(now, from, &snap, out),
             PeerMessage::Sketch(sketch) => self.on_sketch(now, from, &sketch),
             PeerMessage::Join(join) => {
-                self.note_fresh(now, from, out);
+                self.note_stateless(now, from, out);
                 self.on_join(now, from, &join, out);
             }
             PeerMessage::Challenge(challenge) => self.on_challenge(now, from.server, challenge),
@@ -128,11 +128,11 @@ impl<W: Copy> Replica<W> {
         };
         let entered = self.epoch();
         if epoch < entered {
-            let _kept = self.tell_next(from.server, epoch, out);
+            let _kept = self.send_next_config(from.server, epoch, out);
             return;
         }
         if epoch > entered {
-            self.lags(from.server);
+            self.note_later_epoch(from.server);
             return;
         }
         if !self.votes() || !(self.is_named(from) || self.settings.plant.is(RemovedRule::LearnerVotes)) {
@@ -148,7 +148,7 @@ impl<W: Copy> Replica<W> {
             PeerMessage::Refuse(got) => {
                 self.state.change.note_ballot(got.ballot);
                 if got.entered > entered {
-                    self.lags(from.server);
+                    self.note_later_epoch(from.server);
                 }
             }
             _ => {}
@@ -165,12 +165,12 @@ impl<W: Copy> Replica<W> {
                 return;
             };
             if matches!(message, PeerMessage::Hello(_) | PeerMessage::Pledge(_)) {
-                self.note_fresh(now, from, out);
+                self.note_stateless(now, from, out);
             }
             match message {
                 PeerMessage::Hello(hello) => self.on_hello(now, from, &hello, out),
                 PeerMessage::Pledge(pledge) => self.on_pledge(now, from, &pledge, out),
-                PeerMessage::ConfigRequest(_) => self.tell_configuration(from, out),
+                PeerMessage::ConfigRequest(_) => self.send_exists(from, out),
                 PeerMessage::Config(config) => self.on_first_config(now, from, &config.body(), out),
                 PeerMessage::Exists(exists) => self.on_exists(now, from, &exists, out),
                 PeerMessage::Challenge(challenge) => self.on_challenge(now, from.server, challenge),

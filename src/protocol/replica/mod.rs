@@ -127,11 +127,11 @@ impl<W: Copy> Replica<W> {
 
     #[inline(never)]
     fn begin_with_chores(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
-        self.remember(now, out);
+        self.poll_instance_loss(now, out);
         if self.state.configuration.is_none() {
-            return self.genesis_turn(now, out);
+            return self.poll_bootstrap(now, out);
         }
-        let join_at = self.join_turn(now, out);
+        let join_at = self.poll_rejoin(now, out);
         if self.state.configuration.is_none() {
             // The process has discarded its state.
             return now.local;
@@ -141,12 +141,12 @@ impl<W: Copy> Replica<W> {
         let measure_at = self.measure_turn(now, out).min(self.slow_turn(now, out));
         self.set_rule(now);
         self.quiet_turn(now);
-        let change_at = self.change_turn(now, out);
+        let change_at = self.poll_epoch_change(now, out);
         if self.state.configuration.is_none() {
             return now.local;
         }
         if self.streams.has_backlog() {
-            self.stamp_pending(now);
+            self.restamp_backlog(now);
         }
         self.streams.close_frame(now.local);
         let due = change_at.min(join_at).min(measure_at).min(offers_at);
@@ -182,7 +182,7 @@ impl<W: Copy> Replica<W> {
         self.control_flow(now);
         let rests_until = if is_brief { self.repair_rests_until() } else { now.local };
         let repair_at = if rests_until > now.local { rests_until } else { self.tend_waiting(now, out) };
-        let again = again.min(repair_at).min(deliver_at).min(self.fetch_due());
+        let again = again.min(repair_at).min(deliver_at).min(self.snapshot_request_due());
         self.fast_turn.expect(again);
         self.state.failure_detector.expect(again.max(now.local));
         again.min(self.paths_turn(now, out))
@@ -264,7 +264,7 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn instance(&self) -> Instance {
         let entered = self.state.configuration.as_ref().map(|configuration| configuration.instance);
-        entered.or_else(|| self.sought()).unwrap_or_else(|| self.remembered())
+        entered.or_else(|| self.instance_being_joined()).unwrap_or_else(|| self.remembered())
     }
 
     /// The configuration entered.

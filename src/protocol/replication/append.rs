@@ -46,7 +46,7 @@ impl<W: Copy> Replica<W> {
             (peer.echoed, peer.hears) = (echo, Some(now.local));
         }
         if header.flags.draining {
-            self.leaving.note_stops(from, self.state.heartbeat.last_sent());
+            self.leaving.on_stop_announced(from, self.state.heartbeat.last_sent());
         }
         self.state.retransmit.note_echoes(from.server, echo, header.echo.as_slice());
         let age = now.clock.since(stamps.received).get().saturating_add(way);
@@ -115,7 +115,7 @@ impl<W: Copy> Replica<W> {
             // The stream belongs to a configuration that is not entered yet, or finished long ago.
             self.counters.frames_unknown += 1;
             if id.opened > self.epoch() {
-                self.lags(from);
+                self.note_later_epoch(from);
             }
             return None;
         };
@@ -203,7 +203,7 @@ impl<W: Copy> Replica<W> {
             self.on_own(now, stream, own.last, own.promise);
         }
         if header.epoch > epoch && first_hand {
-            self.lags(header.from);
+            self.note_later_epoch(header.from);
             let Peer { later, heard_later, .. } = &mut self.state.peers[header.from.index()];
             *heard_later = header.flags.member.then_some(now.local);
             if later.is_none_or(|held| (held.epoch, held.sent) <= (header.epoch, header.sent)) {

@@ -208,7 +208,7 @@ impl<W: Copy> Replica<W> {
         self.state.heartbeat.note_header(now.local, stance, self.hlc.last(), header.acks.as_slice());
         self.delayed_acks.note_broadcast();
         if header.flags.draining {
-            self.leaving.note_stops(self.sender(), header.sent);
+            self.leaving.on_stop_announced(self.sender(), header.sent);
         }
     }
 

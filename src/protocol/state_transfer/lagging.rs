@@ -62,12 +62,18 @@ impl<W: Copy> Replica<W> {
 
     /// Begins to copy a snapshot from one of the places in `sources`. The cause shows again if that fails.
     #[cold]
-    pub(crate) fn fall_behind(&mut self, now: Now, why: SnapshotReason, sources: u8, out: &mut impl Outbox<W>) {
+    pub(crate) fn catch_up_by_snapshot(
+        &mut self,
+        now: Now,
+        why: SnapshotReason,
+        sources: u8,
+        out: &mut impl Outbox<W>,
+    ) {
         if self.is_taking() {
             return self.fetch_failed(now, why, out);
         }
         if self.settings.plant.is(RemovedRule::ForgetWhenBehind) {
-            return self.give_up(why, out);
+            return self.reset(why, out);
         }
         if self.is_catching_up() || now.local < self.join.rests_until.max(self.state.lagging.rests_until) {
             return;
@@ -119,7 +125,12 @@ impl<W: Copy> Replica<W> {
             return since.plus(patience);
         }
         *since = now.local;
-        self.fall_behind(now, SnapshotReason::NoRoom { epoch: self.epoch().next() }, self.everybody_else(), out);
+        self.catch_up_by_snapshot(
+            now,
+            SnapshotReason::NoRoom { epoch: self.epoch().next() },
+            self.everybody_else(),
+            out,
+        );
         now.local
     }
 

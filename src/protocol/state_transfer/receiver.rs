@@ -85,7 +85,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// When the next request for rows is due.
-    pub(crate) fn fetch_due(&self) -> LocalTime {
+    pub(crate) fn snapshot_request_due(&self) -> LocalTime {
         self.state.receiving.as_ref().map_or(LocalTime::NEVER, |seek| seek.ask_at)
     }
 
@@ -154,7 +154,7 @@ impl<W: Copy> Replica<W> {
         let is_short = matches!(why, SnapshotReason::NoMemory { .. });
         let Some(seek) = self.end_fetch(out) else { return };
         if seek.lag.is_none() {
-            self.give_up(why, out);
+            self.reset(why, out);
         } else {
             self.state.lagging.pass_over(now.local, seek.source);
             out.event(Event::CopyFailed { why });
