@@ -50,8 +50,8 @@ impl<W: Copy> Replica<W> {
         let Some(value) = value else { return };
         // If the value would change nothing, wait: further reports may show that a majority suspects a server.
         if carried.is_none() && is_idle(&entered, &value) && change.is_fresh_suspicion(now.local, self.again()) {
-            let all =
-                self.settings.servers - usize::try_from(self.state.failure_detector.suspects.count_ones()).unwrap_or(0);
+            let all = self.settings.servers
+                - usize::try_from(self.state.failure_detector.suspects().bits().count_ones()).unwrap_or(0);
             if reported < all {
                 return;
             }

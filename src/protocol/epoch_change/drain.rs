@@ -107,7 +107,7 @@ impl<W: Copy> Replica<W> {
 
     fn sound(&self, places: u8, lagging: u8) -> u8 {
         places
-            & !self.state.failure_detector.suspects
+            & !self.state.failure_detector.suspects().bits()
             & self.state.acks.as_ref().map_or(0, |acks| acks.entered())
             & !lagging
     }
@@ -115,8 +115,8 @@ impl<W: Copy> Replica<W> {
     /// The places that leave or step aside and whose open streams may be closed now, as a bit mask: a majority of sound
     /// writers must remain. If there are several, the lowest places go first.
     pub(crate) fn drains(&self) -> u8 {
-        let leavers = (self.leavers() | self.aside()) & self.open_places();
-        let sound = self.sound_writers(self.state.failure_detector.lagging);
+        let leavers = (self.leavers() | self.aside().bits()) & self.open_places();
+        let sound = self.sound_writers(self.state.failure_detector.lagging().bits());
         let places = (0..self.settings.servers).map(|place| 1 << place).filter(|place| leavers & place != 0);
         places.fold(0, |drains, place| if self.is_majority(sound & !drains & !place) { drains | place } else { drains })
     }
@@ -127,7 +127,8 @@ impl<W: Copy> Replica<W> {
     pub fn is_safe_to_stop(&self) -> bool {
         self.bound().is_some()
             && self.is_member()
-            && self.sound(self.open_places() | self.aside(), self.state.failure_detector.lagging) == self.everybody()
+            && self.sound(self.open_places() | self.aside().bits(), self.state.failure_detector.lagging().bits())
+                == self.everybody()
             && self.state.change.fence() == 0
             && !self.is_behind()
             && !self.is_catching_up()
@@ -145,7 +146,7 @@ impl<W: Copy> Replica<W> {
         let has_answered = |place: &usize| self.state.peers[*place].echoed > self.leaving.asked;
         let answered = (0..self.settings.servers).filter(has_answered).fold(0, |bits, place| bits | (1 << place));
         let stay = match self.settings.plant.is(RemovedRule::LeaveOnOldNews) {
-            false => self.sound_writers(self.lagging(now.local)) & answered & !me,
+            false => self.sound_writers(self.lagging_at(now.local).bits()) & answered & !me,
             true => self.sound_writers(0) & !me,
         };
         match self.is_majority(stay) {
@@ -163,7 +164,7 @@ impl<W: Copy> Replica<W> {
 
     fn do_all_stop(&self) -> bool {
         let stops = |(place, named): (usize, &Incarnation)| {
-            let is_silent = self.state.failure_detector.silent_now() & (1 << place) != 0;
+            let is_silent = self.state.failure_detector.silent().bits() & (1 << place) != 0;
             let is_there = place == self.settings.me.index() || self.state.peers[place].echoed > self.leaving.last_news;
             match named.get() {
                 0 => !self.instance_loss.was_asked_for(place),

@@ -63,7 +63,7 @@ impl<W: Copy> Replica<W> {
             .filter_map(ServerId::from_index)
             .filter(|server| self.is_leaving(*server))
             .fold(0_u8, |bits, server| bits | 1 << server.index());
-        self.state.failure_detector.enter(now.local, !entered.open_places());
+        self.state.failure_detector.on_install(now.local, &entered);
         self.state.reopening.note_left(leaving & !entered.open_places(), entered.open_places());
         self.leaving.enter(self.state.heartbeat.last_sent());
         self.delays.enter(&entered);
@@ -73,7 +73,7 @@ impl<W: Copy> Replica<W> {
             self.instance_loss.goes_on();
         }
         let before = self.state.configuration.replace(entered);
-        self.update_bound(now);
+        self.update_timeout(now);
         // Acknowledge now: a ballot may be promised in this same round, and peers must know that the bases are held
         // here.
         self.acknowledge();
@@ -87,8 +87,8 @@ impl<W: Copy> Replica<W> {
                 let server = row.stream.server;
                 if !row.open && leaving & (1 << server.index()) != 0 {
                     out.event(Event::Left { server, epoch: entered.epoch });
-                } else if !row.open && self.aside() & (1 << server.index()) == 0 {
-                    let waited = waits.waited_for(server.index());
+                } else if !row.open && self.aside().bits() & (1 << server.index()) == 0 {
+                    let waited = waits.waited_for(server);
                     out.event(Event::Closed { server, epoch: entered.epoch, waited });
                 } else if row.open && row.stream.opened == entered.epoch {
                     out.event(Event::Opened { server, epoch: entered.epoch });
@@ -112,7 +112,7 @@ impl<W: Copy> Replica<W> {
         let is_replaced = entered.rows().iter().any(is_admitted);
         let closed = || entered.rows().iter().filter(|row| !row.open && !is_admitted(row));
         let staying = || closed().filter(|row| !self.is_leaving(row.stream.server));
-        let reason = match staying().any(|row| self.aside() & (1 << row.stream.server.index()) == 0) {
+        let reason = match staying().any(|row| self.aside().bits() & (1 << row.stream.server.index()) == 0) {
             true => Reason::Suspected,
             false if staying().next().is_some() => Reason::Slow,
             false if closed().next().is_some() => Reason::Drain,

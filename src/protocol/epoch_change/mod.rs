@@ -105,7 +105,7 @@ impl<W: Copy> Replica<W> {
     /// Runs every round, and advances the change as far as possible: suspects, fences, reports, proposes, accepts,
     /// learns and enters. Returns when to call again.
     pub(super) fn poll_epoch_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let watch_at = self.watch(now, out);
+        let watch_at = self.poll_failure_detector(now, out);
         self.ask_configuration(now, out);
         if self.votes() {
             self.consider_fence(now);

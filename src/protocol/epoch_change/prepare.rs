@@ -59,12 +59,12 @@ impl<W: Copy> Replica<W> {
             return;
         }
         for row in self.streams.open_rows() {
-            let (count, whom) = self.suspected_by(1 << self.streams[row].id.server.index());
+            let (count, whom) = self.suspected_by(self.streams[row].id.server);
             if count < self.majority() {
                 continue;
             }
-            let unsuspected = (0..self.settings.servers).filter(|place| whom & (1 << place) == 0);
-            if let Some(place) = unsuspected.min_by_key(|place| self.aside() & (1 << place) != 0) {
+            let unsuspected = (0..self.settings.servers).filter(|place| whom.bits() & (1 << place) == 0);
+            if let Some(place) = unsuspected.min_by_key(|place| self.aside().bits() & (1 << place) != 0) {
                 self.fence_under(now, first_ballot(place, self.settings.servers), Reason::Suspected);
                 return;
             }
@@ -98,7 +98,12 @@ impl<W: Copy> Replica<W> {
         let mut lens = [FrameNo::default(); ROWS_MAX];
         lens.iter_mut().zip(self.streams.listed()).for_each(|(to, stream)| *to = stream.len());
         let accepted = self.state.change.accepted().map(|acc| (acc.ballot, acc.value));
-        Reported { lens, max_ts: self.streams.max_ts(), suspects: self.state.failure_detector.suspects, accepted }
+        Reported {
+            lens,
+            max_ts: self.streams.max_ts(),
+            suspects: self.state.failure_detector.suspects().bits(),
+            accepted,
+        }
     }
 
     /// Handles PREPARE: promises the ballot if it is the highest, and reports. A repeated PREPARE gets a fresh report.
@@ -171,12 +176,12 @@ impl<W: Copy> Replica<W> {
             return;
         }
         let me = self.settings.me.index();
-        let owner = self.owner(self.state.change.fence()).map_or(0, ServerId::index);
-        let (count, whom) = self.suspected_by(1 << owner);
+        let owner = self.owner(self.state.change.fence()).unwrap_or_default();
+        let (count, whom) = self.suspected_by(owner);
         let above = self.state.change.highest_ballot();
         let mine = self.ballot_above(above, me);
-        if count >= self.majority() && whom & (1 << me) == 0 {
-            let others = (0..self.settings.servers).filter(|place| whom & (1 << place) == 0);
+        if count >= self.majority() && whom.bits() & (1 << me) == 0 {
+            let others = (0..self.settings.servers).filter(|place| whom.bits() & (1 << place) == 0);
             let next = others.map(|place| self.ballot_above(above, place)).min();
             if next == Some(mine) {
                 self.fence_under(now, mine, Reason::Suspected);

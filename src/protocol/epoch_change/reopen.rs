@@ -81,18 +81,19 @@ impl<W: Copy> Replica<W> {
         let asks = if place == self.settings.me.index() {
             self.wants_open()
         } else {
-            self.state.peers[place].news.want_open && self.state.failure_detector.suspects & (1 << place) == 0
+            self.state.peers[place].news.want_open && self.state.failure_detector.suspects().bits() & (1 << place) == 0
         };
         if !asks || self.open_places() & (1 << place) != 0 {
             return None;
         }
         let of = &self.state.reopening.of[place];
-        let is_needed = !self.is_majority(self.writers() & !self.state.failure_detector.lagging & !self.leavers());
+        let is_needed =
+            !self.is_majority(self.writers() & !self.state.failure_detector.lagging().bits() & !self.leavers());
         if is_needed && !self.settings.plant.is(RemovedRule::BackOffAlways) {
             return Some(of.closed);
         }
         // All would wait for the first promise of a server that still has much to pull.
-        (self.state.failure_detector.lagging & (1 << place) == 0).then(|| of.closed.plus(of.wait))
+        (self.state.failure_detector.lagging().bits() & (1 << place) == 0).then(|| of.closed.plus(of.wait))
     }
 
     /// Bit k: place k has an open stream.
@@ -102,7 +103,7 @@ impl<W: Copy> Replica<W> {
 
     /// Bit k: place k writes, and is not suspected.
     pub(crate) fn writers(&self) -> u8 {
-        self.open_places() & !self.state.failure_detector.suspects
+        self.open_places() & !self.state.failure_detector.suspects().bits()
     }
 
     /// The openings, departures and admissions that a change proposed now should include.
@@ -119,8 +120,11 @@ impl<W: Copy> Replica<W> {
 
     /// How many members would propose before this one. Slow ones come last, because all wait for the proposer.
     fn rank(&self) -> u64 {
-        let (me, writers) = (1 << self.settings.me.index(), self.writers() & !self.aside());
-        let lower = (me - 1) & !self.state.failure_detector.suspects & !self.state.reopening.left() & !self.aside();
+        let (me, writers) = (1 << self.settings.me.index(), self.writers() & !self.aside().bits());
+        let lower = (me - 1)
+            & !self.state.failure_detector.suspects().bits()
+            & !self.state.reopening.left()
+            & !self.aside().bits();
         let before = if writers & me == 0 { writers | lower } else { writers & lower };
         before.count_ones().into()
     }
@@ -135,7 +139,8 @@ impl<W: Copy> Replica<W> {
             return LocalTime::NEVER;
         }
         // Every round asks, and nearly always every place writes and none wants to leave or join.
-        if self.writers() == self.everybody() && self.state.reopening.left() | self.leavers() | self.aside() == 0 {
+        if self.writers() == self.everybody() && self.state.reopening.left() | self.leavers() | self.aside().bits() == 0
+        {
             return LocalTime::NEVER;
         }
         let asked = |place| self.may_open(place).or(self.admissible(now, place).map(|(_, at)| at));

@@ -12,12 +12,13 @@ pub mod histogram;
 pub mod quantile;
 pub(crate) mod sampling;
 pub mod timeout;
+use super::configuration::Configuration;
 use super::log::stream::Stream;
 use super::replica::Replica;
 use super::replica::events::{Event, Waited};
 use super::replica::io::{Now, Outbox};
 use super::replication::heartbeat::REST_BEATS;
-use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span};
+use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 
 /// A server is suspected after this many idle beats of silence, or after D if that is longer. An entry never waits
 /// longer than D, whatever the beat.
@@ -62,7 +63,8 @@ pub(crate) struct FailureDetector {
 impl FailureDetector {
     /// Restarts the timeouts on entering a configuration. A server without an open stream (`closed`) stays suspected
     /// until it is heard.
-    pub(super) fn enter(&mut self, now: LocalTime, closed: u8) {
+    pub(super) fn on_install(&mut self, now: LocalTime, installed: &Configuration) {
+        let closed = !installed.open_places();
         self.suspects &= closed;
         self.silent &= closed;
         (self.waits, self.stalls) = Default::default();
@@ -80,37 +82,38 @@ impl FailureDetector {
     }
 
     /// The deadlines have changed.
-    pub(super) fn look_again(&mut self) {
+    pub(super) fn reset_timer(&mut self) {
         self.check_at = LocalTime::default();
     }
 
     /// When the core asked to be called again.
-    pub(super) fn expect(&mut self, at: LocalTime) {
+    pub(super) fn expect_poll(&mut self, at: LocalTime) {
         self.expected = Some(at);
     }
 
     /// Bit k: place k is suspected here.
-    pub(super) fn suspects_now(&self) -> u8 {
-        self.suspects
+    pub(super) fn suspects(&self) -> ServerSet {
+        ServerSet::from_bits(self.suspects)
     }
 
     /// Bit k: place k is suspected here, and nothing is heard of it.
-    pub(super) fn silent_now(&self) -> u8 {
-        self.silent
+    pub(super) fn silent(&self) -> ServerSet {
+        ServerSet::from_bits(self.silent)
     }
 
     /// Bit k: place k did not keep up at the last check.
-    pub(super) fn lagging_now(&self) -> u8 {
-        self.lagging
+    pub(super) fn lagging(&self) -> ServerSet {
+        ServerSet::from_bits(self.lagging)
     }
 
     /// How long this server waited for a place before it suspected it, if it did in this configuration.
-    pub(super) fn waited_for(&self, place: usize) -> Option<Waited> {
-        self.waits.get(place).copied().flatten()
+    pub(super) fn waited_for(&self, server: ServerId) -> Option<Waited> {
+        self.waits[server.index()]
     }
 
     /// A place without an open stream was heard.
-    pub(super) fn heard(&mut self, place: usize) {
+    pub(super) fn on_heard(&mut self, server: ServerId) {
+        let place = server.index();
         self.suspects &= !(1 << place);
         self.silent &= !(1 << place);
     }
@@ -130,8 +133,8 @@ impl<W: Copy> Replica<W> {
 
     /// The peers that do not keep up, as a bit mask: they have not [recently](Self::recently) shown that they hear this
     /// server, or have not acknowledged a frame that arrived before that and is delivered here.
-    pub(super) fn lagging(&self, now: LocalTime) -> u8 {
-        let Some(acks) = &self.state.acks else { return 0 };
+    pub(super) fn lagging_at(&self, now: LocalTime) -> ServerSet {
+        let Some(acks) = &self.state.acks else { return ServerSet::EMPTY };
         let recently = self.recently();
         let lags = |peer: &ServerId| {
             let allowed = self.round_trip(*peer).unwrap_or_default().max(self.grace(peer.index()));
@@ -144,7 +147,7 @@ impl<W: Copy> Replica<W> {
             is_old(self.last_heard_by(*peer))
                 || (has_entered && self.streams.open().iter().zip(acks.of(*peer)).any(lacks))
         };
-        self.others().filter(lags).fold(0, |bits, peer| bits | (1 << peer.index()))
+        self.others().filter(lags).collect()
     }
 
     /// The timeout: D plus the clock error. D is doubled if this server's clock is not trusted.
@@ -188,7 +191,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Checks all deadlines, and returns the next one.
-    pub(super) fn watch(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+    pub(super) fn poll_failure_detector(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Some(bound) = self.bound().filter(|_| self.is_member()) else { return LocalTime::NEVER };
         let slept = self.state.failure_detector.expected.is_some_and(|at| now.local.since(at).get() * 2 > bound.get());
         if slept {
@@ -204,7 +207,7 @@ impl<W: Copy> Replica<W> {
         // This time never moves backwards.
         self.state.failure_detector.heard = self.state.failure_detector.heard.max(now.heard);
         let heard = self.state.failure_detector.heard;
-        self.state.failure_detector.lagging = self.lagging(heard);
+        self.state.failure_detector.lagging = self.lagging_at(heard).bits();
         let Some(configuration) = &self.state.configuration else { return LocalTime::NEVER };
         let vacant = configuration.vacant_places();
         let kept = self.state.failure_detector.suspects & !configuration.open_places();
@@ -249,7 +252,7 @@ impl<W: Copy> Replica<W> {
             if suspects & !self.state.failure_detector.suspects & !vacant & (1 << server.index()) != 0 {
                 self.counters.suspicions += 1;
                 self.state.failure_detector.raised[server.index()] = (now.local, bound);
-                out.event(Event::Suspected { server, waited: self.state.failure_detector.waited_for(server.index()) });
+                out.event(Event::Suspected { server, waited: self.state.failure_detector.waited_for(server) });
             }
         }
         (self.state.failure_detector.suspects, self.state.failure_detector.silent) = (suspects, silent);
@@ -318,8 +321,8 @@ impl<W: Copy> Replica<W> {
     }
 
     /// How many members are known to suspect the place `bit`, and the union of their suspects.
-    pub(super) fn suspected_by(&self, bit: u8) -> (usize, u8) {
-        let (mut count, mut whom) = (0, 0);
+    pub(super) fn suspected_by(&self, server: ServerId) -> (usize, ServerSet) {
+        let (mut count, mut whom, bit) = (0, 0, 1 << server.index());
         for (place, peer) in self.state.peers.iter().enumerate().take(self.settings.servers) {
             let bits = if place == self.settings.me.index() {
                 self.state.failure_detector.suspects
@@ -331,6 +334,6 @@ impl<W: Copy> Replica<W> {
                 whom |= bits;
             }
         }
-        (count, whom)
+        (count, ServerSet::from_bits(whom))
     }
 }

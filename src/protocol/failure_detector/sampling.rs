@@ -94,7 +94,7 @@ impl Steady {
 
 /// The state of delay measurement.
 #[derive(Debug)]
-pub(crate) struct Measure {
+pub(crate) struct DelaySampler {
     bound: Bound,
     /// By place: how long own frames took to be acknowledged, and the 99th percentile of that, if known.
     acknowledged: Vec<Delays>,
@@ -120,7 +120,7 @@ pub(crate) struct Measure {
     unread_ns: Option<u32>,
 }
 
-impl Measure {
+impl DelaySampler {
     pub(crate) fn new(settings: &Settings) -> Self {
         let hops = if settings.provisional_max > 0 { Hops::AnyDependence } else { Hops::Independent };
         let bound = Bound::new(settings.me, settings.servers, settings.delays, hops);
@@ -144,18 +144,18 @@ impl Measure {
     }
 
     /// Notes that a peer's datagram is read. The first one of a round shows how long input has been waiting.
-    pub(crate) fn note_read(&mut self, now: Now, stamps: Stamps) {
+    pub(crate) fn on_datagram(&mut self, now: Now, stamps: Stamps) {
         let since = || u32::try_from(now.clock.since(stamps.received).get()).unwrap_or(u32::MAX);
         self.unread_ns.get_or_insert_with(since);
     }
 
     /// The next datagram is the first of its round.
-    pub(crate) fn end_round(&mut self) {
+    pub(crate) fn end_turn(&mut self) {
         self.unread_ns = None;
     }
 
     /// Describes the arrival of a frame that is read now, in a datagram from `from`.
-    pub(crate) fn came(
+    pub(crate) fn arrival(
         &self,
         now: Now,
         from: ServerId,
@@ -280,13 +280,13 @@ impl<W: Copy> Replica<W> {
         if look == Look::Stepped {
             self.counters.clock_steps += 1;
             self.delays.bound.restart();
-            self.update_bound(now);
+            self.update_timeout(now);
         }
         look == Look::Fits && self.trusts_clock(now)
     }
 
     /// Samples the delay of a member's datagram. Its header must be the newest from that member so far.
-    pub(crate) fn sample(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) {
+    pub(crate) fn sample_delay(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) {
         let me = self.settings.me.index();
         let trusted = self.look_at_clock(now);
         let is_news = || self.delays.parts.hops.is_none() || header.d_ns != self.delays.bound.stated(from);
@@ -294,7 +294,7 @@ impl<W: Copy> Replica<W> {
             self.delays.is_hinted = true;
             self.fast_turn.invalidate();
         }
-        let Measure { bound, distrusted, etas, away, .. } = &mut *self.delays;
+        let DelaySampler { bound, distrusted, etas, away, .. } = &mut *self.delays;
         let bit = 1 << from.index();
         bound.take_stated(from, header.d_ns);
         etas[from.index()] = Span::new(u64::from(header.eta_ns));
@@ -327,7 +327,7 @@ impl<W: Copy> Replica<W> {
     /// Records how long after stamping a peer acknowledged each of this server's frames. A late acknowledgement delays
     /// all frames it covers, so each one counts. Skips a peer that was suspected or has no stream: it was absent, not
     /// slow, and a flapping server would otherwise lengthen the timeouts of all (S35).
-    pub(crate) fn note_acknowledged(&mut self, now: Now, from: ServerId, held: &[FrameNo]) {
+    pub(crate) fn sample_acks(&mut self, now: Now, from: ServerId, held: &[FrameNo]) {
         let (Some(own), Some(acks)) = (self.streams.own_row(), &self.state.acks) else { return };
         let before = acks.of(from).get(own).copied().unwrap_or_default();
         let through = held.get(own).copied().unwrap_or_default();
@@ -349,7 +349,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The 99th percentile of a peer's acknowledgement delay, if there are enough samples.
-    pub(crate) fn acknowledged_in(&self, server: ServerId) -> Option<Span> {
+    pub(crate) fn ack_delay_p99(&self, server: ServerId) -> Option<Span> {
         self.delays.waits.get(server.index()).copied().flatten()
     }
 
@@ -364,7 +364,7 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    pub(crate) fn update_bound(&mut self, now: Now) {
+    pub(crate) fn update_timeout(&mut self, now: Now) {
         let counted = self.state.configuration.as_ref().map_or(0, Configuration::open_places);
         let others = self.delays.etas.iter().enumerate().filter(|(place, _)| counted & (1 << place) != 0);
         let eta = others.map(|(_, eta)| *eta).max().unwrap_or_default().max(self.eta());
@@ -375,7 +375,7 @@ impl<W: Copy> Replica<W> {
         self.delays.bound.set_round_trip(round_trip);
         let parts = self.delays.bound.parts(counted, eta, now.local);
         if parts.d < self.delays.parts.d {
-            self.state.failure_detector.look_again();
+            self.state.failure_detector.reset_timer();
             self.fast_turn.invalidate();
         }
         self.delays.parts = parts;
@@ -384,26 +384,26 @@ impl<W: Copy> Replica<W> {
     }
 
     /// When due, recomputes D and tells the peers how long their datagrams take. Returns when to call again.
-    pub(crate) fn measure_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+    pub(crate) fn poll_delays(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if self.settings.servers == 1 {
             return LocalTime::NEVER;
         }
         self.look_at_clock(now);
         // Until D is known it is the ceiling, and with three servers a crash would pause the order for that long.
         if core::mem::take(&mut self.delays.is_hinted) {
-            self.update_bound(now);
+            self.update_timeout(now);
         }
         if now.local < self.delays.bound.due() {
             return self.delays.bound.due();
         }
         self.delays.bound.refresh(now.local);
-        let Measure { acknowledged, waits, .. } = &mut *self.delays;
+        let DelaySampler { acknowledged, waits, .. } = &mut *self.delays;
         for (wait, delays) in waits.iter_mut().zip(acknowledged) {
             let samples = delays.samples();
             let [late] = delays.exceeded_by(&[samples / 100]);
             *wait = (samples >= SAMPLES_MIN).then_some(Span::new(late));
         }
-        self.update_bound(now);
+        self.update_timeout(now);
         if self.is_member() {
             self.tell_sketches(now, out);
         }
@@ -434,8 +434,8 @@ impl<W: Copy> Replica<W> {
 
     /// Updates the Case 2 counter once per round, before delivery. The paper's rule is in force at any member that
     /// trusts its clock and knows D, in every insurance mode.
-    pub(crate) fn set_rule(&mut self, now: Now) {
-        self.delays.end_round();
+    pub(crate) fn update_deadline(&mut self, now: Now) {
+        self.delays.end_turn();
         let known = self.delays.parts.hops.is_some() || matches!(self.settings.insurance, Insurance::Fixed(_));
         let usable = known && self.settings.servers > 1 && self.is_member() && self.trusts_clock(now);
         let ruling = usable.then(|| self.bound().unwrap_or(self.delays.parts.d));

@@ -151,7 +151,7 @@ impl<W: Copy> Replica<W> {
     /// the first incarnation of the coordinator that asks, and to no other. It never pledges to a coordinator that
     /// belongs to an instance.
     pub(crate) fn on_hello(&mut self, now: Now, from: Sender, hello: &Hello, out: &mut impl Outbox<W>) {
-        if self.terms_differ(now, from, &hello.terms, out) {
+        if self.refuses_settings(now, from, &hello.terms, out) {
             return;
         }
         if self.state.configuration.is_some() {
@@ -182,7 +182,7 @@ impl<W: Copy> Replica<W> {
     }
 
     pub(crate) fn on_pledge(&mut self, now: Now, from: Sender, pledge: &Pledge, out: &mut impl Outbox<W>) {
-        if self.terms_differ(now, from, &pledge.terms, out) {
+        if self.refuses_settings(now, from, &pledge.terms, out) {
             return;
         }
         let mine = self.coordinates() && pledge.to == self.incarnation && pledge.inc == from.incarnation;

@@ -30,7 +30,7 @@ impl Peer {
 impl<W: Copy> Replica<W> {
     /// Records the features of the sender of an authentic datagram.
     #[inline]
-    pub(crate) fn note_speech(&mut self, now: Now, from: Sender) {
+    pub(crate) fn note_features(&mut self, now: Now, from: Sender) {
         // A missing R-QUIET bit does not indicate an older build: the process may only be withholding its consent.
         let mine = self.settings.speaks.without(Features::QUIET);
         if let Some(peer) = self.state.peers.get_mut(from.server.index()) {
@@ -43,12 +43,12 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Whether every member is known to support `feature`, and no process without it was heard recently.
-    pub(crate) fn all_speak(&self, feature: Features, now: Now) -> bool {
-        self.places_speak(feature, now, |standing, (of, speaks)| of == standing && speaks.has(feature))
+    pub(crate) fn all_support(&self, feature: Features, now: Now) -> bool {
+        self.members_support(feature, now, |standing, (of, speaks)| of == standing && speaks.has(feature))
     }
 
-    /// Like `all_speak`. `is_known` judges a member by the process that was last heard at its place, and its features.
-    pub(crate) fn places_speak(
+    /// Like `all_support`. `is_known` judges a member by the process that was last heard at its place, and its features.
+    pub(crate) fn members_support(
         &self,
         feature: Features,
         now: Now,
@@ -70,7 +70,7 @@ impl<W: Copy> Replica<W> {
     #[inline]
     pub(crate) fn id_share(&self, now: Now) -> IdShare {
         let share = self.settings.id_share;
-        let applies = share != IdShare::ALL && (self.ledger.has_quota() || self.all_speak(Features::QUOTA, now));
+        let applies = share != IdShare::ALL && (self.ledger.has_quota() || self.all_support(Features::QUOTA, now));
         if applies { share } else { IdShare::ALL }
     }
 
@@ -81,7 +81,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether all peers except `joins` support `feature`; `None` if that is not known yet. A peer not heard since the
     /// last change of configuration counts as down and is ignored.
-    pub(crate) fn others_speak(&self, feature: Features, joins: ServerId, now: Now) -> Option<bool> {
+    pub(crate) fn others_support(&self, feature: Features, joins: ServerId, now: Now) -> Option<bool> {
         let speaks = |server: ServerId| {
             let peer = self.state.peers.get(server.index())?;
             let (of, speaks) = peer.speaks;

@@ -99,7 +99,7 @@ impl<W: Copy> Replica<W> {
 
     /// Handles JOIN: records the joiner if it echoes a recent nonce, and otherwise challenges it.
     pub(crate) fn on_join(&mut self, now: Now, from: Sender, got: &JoinMessage, out: &mut impl Outbox<W>) {
-        if !self.is_member() || got.inc != from.incarnation || self.terms_differ(now, from, &got.terms, out) {
+        if !self.is_member() || got.inc != from.incarnation || self.refuses_settings(now, from, &got.terms, out) {
             return;
         }
         self.note_offer(from, &got.terms);

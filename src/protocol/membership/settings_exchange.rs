@@ -41,7 +41,7 @@ fn bringing(limits: &Limits) -> Request<'static> {
 
 /// What members offer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Offers {
+pub(crate) struct SettingsExchange {
     of: [(Incarnation, Terms); SERVERS_MAX],
     /// The earliest and the latest time of the next check.
     look_at: LocalTime,
@@ -91,7 +91,7 @@ impl<W: Copy> Replica<W> {
     /// Runs every round: asks for unknown offers, and puts limits that all members offer into the order. Returns when
     /// to call again.
     #[inline]
-    pub(crate) fn offers_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+    pub(crate) fn poll_settings_exchange(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if now.local >= self.state.settings_exchange.look_at {
             self.state.settings_exchange.look_at = now.local.plus(LOOK_EVERY);
             self.poll_idempotency(now);
@@ -107,7 +107,7 @@ impl<W: Copy> Replica<W> {
         }
         let ask_at = self.ask_offers(now, out);
         let agreed = self.agreed().filter(|limits| limits != self.ledger.limits());
-        let Some(limits) = agreed.filter(|_| self.all_speak(Features::SETTINGS, now)) else {
+        let Some(limits) = agreed.filter(|_| self.all_support(Features::SETTINGS, now)) else {
             self.state.settings_exchange.due = None;
             return ask_at;
         };
@@ -172,7 +172,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether the sender's settings are incompatible with this server's. Reports a mismatch to the sender and to the
     /// log.
-    pub(crate) fn terms_differ(&mut self, now: Now, from: Sender, terms: &Terms, out: &mut impl Outbox<W>) -> bool {
+    pub(crate) fn refuses_settings(&mut self, now: Now, from: Sender, terms: &Terms, out: &mut impl Outbox<W>) -> bool {
         if self.lacks_quota(from) {
             out.event(Event::PeerTooOld { server: from.server });
             return true;
@@ -183,7 +183,7 @@ impl<W: Copy> Replica<W> {
             let has_changed = self.is_member() && !from.speaks.has(Features::SETTINGS) && !self.ledger.is_plain();
             return has_changed || self.suspend_idempotency_for(now, from);
         };
-        if why == Apart::Older && self.others_speak(Features::SETTINGS, from.server, now).is_none() {
+        if why == Apart::Older && self.others_support(Features::SETTINGS, from.server, now).is_none() {
             // The peers' features are not known yet. The sender will ask again.
             return true;
         }
@@ -202,7 +202,7 @@ impl<W: Copy> Replica<W> {
         let forms = !belongs && from.instance == Instance::NONE;
         let both = from.speaks.has(Features::SETTINGS) && self.settings.speaks.has(Features::SETTINGS);
         let is_free =
-            both && (!self.is_member() || self.others_speak(Features::SETTINGS, from.server, now) == Some(true));
+            both && (!self.is_member() || self.others_support(Features::SETTINGS, from.server, now) == Some(true));
         let mut own = self.settings.terms;
         if !forms {
             // The list of omitted places matters only during genesis.
@@ -241,7 +241,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Why a peer says that this server is configured differently.
-    pub(crate) fn apart(&self, from: Sender, index: u8) -> Apart {
+    pub(crate) fn mismatch_reason(&self, from: Sender, index: u8) -> Apart {
         match self.settings.differ.get(usize::from(index)) {
             None | Some(Differs::Never) => Apart::Always,
             Some(_) if from.instance == Instance::NONE && from.speaks.has(Features::SETTINGS) => Apart::Forming,

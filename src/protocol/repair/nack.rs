@@ -47,7 +47,7 @@ impl<W: Copy> Replica<W> {
         }
         let delay = self.state.peers.get(server.index()).and_then(|peer| peer.delay);
         let smoothed = delay.map_or(0, |(mean, off)| 2 * (mean.get() + 4 * off.get()));
-        let usual = self.acknowledged_in(server).map_or(smoothed, Span::get);
+        let usual = self.ack_delay_p99(server).map_or(smoothed, Span::get);
         let trip = self.round_trip(server).unwrap_or_default().get();
         let eta = usual.saturating_add(self.settings.ack_delay.get()).min(self.settings.beat.get() + 2 * trip);
         Span::new(eta.max(trip + trip / 8)).max(ETA_MIN)
@@ -79,7 +79,8 @@ impl<W: Copy> Replica<W> {
                 }
             }
             if let Some(bound) = self.bound() {
-                let answered = Span::new(2 * self.farthest(!self.state.failure_detector.silent_now(), now.local).get());
+                let answered =
+                    Span::new(2 * self.farthest(!self.state.failure_detector.silent().bits(), now.local).get());
                 self.streams[row].pull_again_by(now.local.plus(bound.max(self.settings.beat).max(answered)));
             }
             next = next.min(self.streams[row].pull_due().unwrap_or(LocalTime::NEVER));

@@ -23,7 +23,7 @@ impl<W: Copy> Replica<W> {
             return false;
         }
         self.meet(now, &from);
-        self.note_speech(now, from);
+        self.note_features(now, from);
         self.ping_when_due(now, &from, out);
         if PathMessage::is_all_of(body) {
             return self.on_path_datagram(now, from, stamps, body, out);
@@ -35,7 +35,7 @@ impl<W: Copy> Replica<W> {
         }
         let (mut header, mut heard) = (None, false);
         let mut repeated = false;
-        self.delays.note_read(now, stamps);
+        self.delays.on_datagram(now, stamps);
         for message in messages(body) {
             match message {
                 Ok(PeerMessage::Header(got)) => {
@@ -62,7 +62,7 @@ impl<W: Copy> Replica<W> {
             }
         }
         if let Some(header) = header.as_ref().filter(|_| heard) {
-            self.sample(now, from.server, stamps, header);
+            self.sample_delay(now, from.server, stamps, header);
         }
         if let Some(header) = header {
             if header.epoch != self.epoch() {
@@ -185,7 +185,7 @@ impl<W: Copy> Replica<W> {
                     index: differs.index,
                     mine: differs.yours,
                     theirs: differs.mine,
-                    why: self.apart(from, differs.index),
+                    why: self.mismatch_reason(from, differs.index),
                 }),
                 _ => self.counters.other_instance += 1,
             }
@@ -200,7 +200,7 @@ impl<W: Copy> Replica<W> {
             Ok(PeerMessage::Hello(hello)) => Some(hello),
             _ => None,
         });
-        if !hello.is_some_and(|hello| self.terms_differ(now, from, &hello.terms, out)) {
+        if !hello.is_some_and(|hello| self.refuses_settings(now, from, &hello.terms, out)) {
             self.counters.messages_refused += 1;
         }
     }

@@ -55,7 +55,7 @@ impl<W: Copy> Replica<W> {
         // The chores themselves may have raised a suspicion.
         if self.delayed_acks.is_on() && self.may_be_quiet() {
             // Until eta is measured, it changes with every datagram. After that, whatever lowers it or D calls the chores.
-            let is_measured = |peer| self.settings.delays.eta.or(self.acknowledged_in(peer)).is_some();
+            let is_measured = |peer| self.settings.delays.eta.or(self.ack_delay_p99(peer)).is_some();
             let eta = |peer| if is_measured(peer) { self.eta_of(peer) } else { Span::default() };
             let eta = self.others().map(eta).min().unwrap_or_default();
             let latest = now.local.plus(Span::new(self.settings.beat.get() * BEATS_MAX));

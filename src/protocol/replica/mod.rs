@@ -14,7 +14,7 @@ use self::fast_turn::Chores;
 use self::state::State;
 use super::configuration::Configuration;
 use super::epoch_change::Leaving;
-use super::failure_detector::sampling::Measure;
+use super::failure_detector::sampling::DelaySampler;
 use super::ledger::{Ledger, Overlay};
 use super::log::Streams;
 use super::log::stream::Stream;
@@ -26,7 +26,7 @@ use super::replication::delayed_acks::Quiet;
 use super::replication::hlc::{Hlc, Pace};
 use super::requests::idempotency::Once;
 use super::requests::in_flight::Inflight;
-use super::slow_servers::Slowness;
+use super::slow_servers::SlowServers;
 use super::transport::Paths;
 use super::transport::round_trip::Distance;
 use crate::flow;
@@ -80,7 +80,7 @@ pub struct Replica<W> {
     pub(super) join: Box<Join>,
     pub(super) instance_loss: Memory,
     pub(super) delayed_acks: Quiet,
-    pub(super) delays: Box<Measure>,
+    pub(super) delays: Box<DelaySampler>,
     pub(super) transport: Box<Paths>,
     pub(super) round_trips: [Distance; SERVERS_MAX],
     pub(super) idempotency: Once,
@@ -89,7 +89,7 @@ pub struct Replica<W> {
     pub(super) flow: Box<flow::Control>,
     pub(super) draining: bool,
     pub(super) leaving: Leaving,
-    pub(super) slow_servers: Box<Slowness>,
+    pub(super) slow_servers: Box<SlowServers>,
     pub(super) fast_turn: Chores,
     pub(super) scratch: Box<[u8]>,
     pub(super) counters: Counters,
@@ -121,7 +121,7 @@ impl<W: Copy> Replica<W> {
             return self.begin_with_chores(now, more_input, out);
         }
         self.streams.close_frame(now.local);
-        self.delays.end_round();
+        self.delays.end_turn();
         self.send_due(now, more_input, out).min(self.fast_turn.due())
     }
 
@@ -136,10 +136,10 @@ impl<W: Copy> Replica<W> {
             // The process has discarded its state.
             return now.local;
         }
-        let offers_at = self.offers_turn(now, out).min(self.idle_turn(now));
+        let offers_at = self.poll_settings_exchange(now, out).min(self.idle_turn(now));
         self.streams.close_frame(now.local);
-        let measure_at = self.measure_turn(now, out).min(self.slow_turn(now, out));
-        self.set_rule(now);
+        let measure_at = self.poll_delays(now, out).min(self.poll_slow_servers(now, out));
+        self.update_deadline(now);
         self.quiet_turn(now);
         let change_at = self.poll_epoch_change(now, out);
         if self.state.configuration.is_none() {
@@ -184,7 +184,7 @@ impl<W: Copy> Replica<W> {
         let repair_at = if rests_until > now.local { rests_until } else { self.tend_waiting(now, out) };
         let again = again.min(repair_at).min(deliver_at).min(self.snapshot_request_due());
         self.fast_turn.expect(again);
-        self.state.failure_detector.expect(again.max(now.local));
+        self.state.failure_detector.expect_poll(again.max(now.local));
         again.min(self.paths_turn(now, out))
     }
 
@@ -215,7 +215,7 @@ impl<W: Copy> Replica<W> {
             join: Box::new(Join::new(&settings, spare)),
             instance_loss: Memory::new(settings.remembered),
             delayed_acks: Quiet::default(),
-            delays: Box::new(Measure::new(&settings)),
+            delays: Box::new(DelaySampler::new(&settings)),
             transport: Box::new(Paths::new(settings.servers, settings.body_max, &mut paths_rng)),
             round_trips: Default::default(),
             idempotency: Once::default(),
@@ -224,7 +224,7 @@ impl<W: Copy> Replica<W> {
             flow: Box::new(flow::Control::new(&settings.flow, settings.inflight, settings.me.byte())),
             draining: false,
             leaving: Leaving::default(),
-            slow_servers: Box::new(Slowness::new(&settings)),
+            slow_servers: Box::new(SlowServers::new(&settings)),
             fast_turn: Chores::default(),
             scratch: vec![0; body_max(PAYLOAD_MAX)].into_boxed_slice(),
             counters: Counters::default(),
@@ -238,7 +238,7 @@ impl<W: Copy> Replica<W> {
     pub fn memory(settings: &Settings) -> usize {
         Streams::memory(settings)
             + settings.limits.bytes() * if settings.servers > 1 { 2 } else { 1 }
-            + Measure::memory(settings.servers)
+            + DelaySampler::memory(settings.servers)
             + Paths::memory(settings.servers, settings.body_max)
             + Inflight::<W>::memory(settings.inflight)
             + flow::Control::memory()

@@ -8,7 +8,7 @@ use crate::protocol::epoch_change::{Behind, Chain, Change, Reopening};
 use crate::protocol::failure_detector::FailureDetector;
 use crate::protocol::membership::bootstrap::Genesis;
 use crate::protocol::membership::promotion::Admission;
-use crate::protocol::membership::settings_exchange::Offers;
+use crate::protocol::membership::settings_exchange::SettingsExchange;
 use crate::protocol::repair::nack::Ask;
 use crate::protocol::repair::retransmit::Copies;
 use crate::protocol::replication::acks::Acks;
@@ -40,7 +40,7 @@ pub(crate) struct State {
     pub(crate) promotion: Admission,
     /// The installed configuration has named this process.
     pub(crate) was_member: bool,
-    pub(crate) settings_exchange: Offers,
+    pub(crate) settings_exchange: SettingsExchange,
     pub(crate) participant_expiry: Idle,
 
     /// The snapshot being received. A stateless process requests one as soon as it hears of a running instance.

@@ -31,9 +31,9 @@ impl<W: Copy> Replica<W> {
         }
         peer.heard_of = (header.inc, header.sent);
         self.delayed_acks.note_peer(from);
-        self.slow_servers.note_peer(from);
+        self.slow_servers.on_header(from);
         let before = peer.heard.replace(now.local).unwrap_or_default();
-        if self.state.failure_detector.suspects_now() & (1 << from.server.index()) != 0 {
+        if self.state.failure_detector.suspects().bits() & (1 << from.server.index()) != 0 {
             peer.back = now.local;
         }
         if now.local.since(before) >= Span::new(self.settings.beat.get() * REST_BEATS * 2) {
@@ -54,7 +54,7 @@ impl<W: Copy> Replica<W> {
         let shown = header.flags.clock_ok.then_some(stamps.sent);
         self.pace.heard(from.server, shown, left, self.settings.servers);
         if open & (1 << from.server.index()) == 0 {
-            self.state.failure_detector.heard(from.server.index());
+            self.state.failure_detector.on_heard(from.server);
         }
         // Smooth the one-way delay as in RFC 6298. Only timeouts depend on it. Clock offsets look like long delays, so
         // the timeouts are clamped where they are used.
@@ -129,7 +129,7 @@ impl<W: Copy> Replica<W> {
             self.counters.frames_past_cut += 1;
             return None;
         }
-        let came = self.delays.came(now, from, stamps, frame, stream);
+        let came = self.delays.arrival(now, from, stamps, frame, stream);
         // R-QUIET: a server that relayed this frame also waits for its acknowledgement, as does the author of a later
         // entry.
         let concerns_all = from != id.server || frame.first_ts() <= self.streams.max_ts();
@@ -186,7 +186,7 @@ impl<W: Copy> Replica<W> {
         let named = header.epoch == configuration.epoch && configuration.incarnation(header.from) == Some(header.inc);
         if named || self.settings.plant.is(RemovedRule::CountForeignAcks) {
             if first_hand {
-                self.note_acknowledged(now, header.from, header.acks.as_slice());
+                self.sample_acks(now, header.from, header.acks.as_slice());
             }
             if let Some(acks) = self.state.acks.as_mut() {
                 acks.take(header.from, header.acks.as_slice());
@@ -265,11 +265,11 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn discard(&mut self) {
         let Some(acks) = self.state.acks.as_ref() else { return };
         let left = self.state.reopening.left();
-        let living = !self.state.failure_detector.suspects_now() & !left;
+        let living = !self.state.failure_detector.suspects().bits() & !left;
         // A peer that is still heard holds what it acknowledged, even while it is suspected for a late promise: the
         // promise may be late because this server has no room for the preceding frames. A leaving peer counts only if
         // there is no majority without it.
-        let heard = self.everybody() & !self.state.failure_detector.silent_now();
+        let heard = self.everybody() & !self.state.failure_detector.silent().bits();
         let stay = heard & !left;
         let me = self.settings.me;
         let in_touch = if stay.count_ones() as usize >= self.majority() { stay } else { heard };

@@ -222,7 +222,7 @@ impl<W: Copy> Replica<W> {
             self.delayed_acks.waits_from = self.delayed_acks.waits_from.min(began);
         }
         if (was_on, before) != (self.delayed_acks.is_on, self.delayed_acks.waits_from) {
-            self.state.failure_detector.look_again();
+            self.state.failure_detector.reset_timer();
             self.state.retransmit.look_again();
             self.state.nack = crate::protocol::repair::nack::Ask::default();
         }

@@ -106,7 +106,7 @@ impl<W: Copy> Replica<W> {
                     next = next.next();
                 }
                 assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
-                if through < last && core.all_speak(Features::PAD, now) {
+                if through < last && core.all_support(Features::PAD, now) {
                     pad(body, core.room_for_all());
                 }
             });

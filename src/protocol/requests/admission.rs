@@ -184,7 +184,7 @@ impl<W: Copy> Replica<W> {
     /// Ends a client's session by putting an entry into the order, if all members support that. If they do not, or
     /// there is no room now, the session expires once it has been unused for long enough.
     pub fn end_session(&mut self, now: Now, principal: Principal, session: SessionId) {
-        if self.all_speak(Features::SESSION_END, now) && self.ledger.has_session(principal, session) {
+        if self.all_support(Features::SESSION_END, now) && self.ledger.has_session(principal, session) {
             self.put_end(now, principal, session);
         }
     }
@@ -242,7 +242,7 @@ impl<W: Copy> Replica<W> {
 
     /// Passes the lags of live members that are not set aside to flow control, at the end of a round.
     pub(crate) fn control_flow(&mut self, now: Now) {
-        let ignored = self.state.failure_detector.silent_now() | self.aside();
+        let ignored = self.state.failure_detector.silent().bits() | self.aside().bits();
         let me = self.settings.me.index();
         let peers = self.state.peers.iter().enumerate().take(self.settings.servers);
         let living = peers.filter(|(place, _)| *place != me && ignored & (1 << place) == 0);

@@ -39,7 +39,7 @@ impl<W: Copy> Replica<W> {
     /// successor speaks for it, and if it was never heard here, a peer that has the rule in force does.
     fn may_begin(&self, now: Now) -> bool {
         let is_vouched = || self.state.peers.iter().any(|peer| peer.speaks.1.has(Features::ONCE_IN_FORCE));
-        self.places_speak(Features::ONCE, now, |_, (of, speaks)| {
+        self.members_support(Features::ONCE, now, |_, (of, speaks)| {
             speaks.has(Features::ONCE) || (of.get() == 0 && is_vouched())
         })
     }

@@ -52,7 +52,7 @@ impl<W: Copy> Replica<W> {
         let session = SessionId { created: Timestamp::default(), nonce: through.get() };
         let key = RequestKey { principal: Principal::default(), session, request: RequestNo::default() };
         let has_room = !self.draining && !self.streams.has_backlog() && !self.in_flight.is_full();
-        let is_ready = has_room && self.all_speak(Features::QUOTA, now) && self.has_quorum(now);
+        let is_ready = has_room && self.all_support(Features::QUOTA, now) && self.has_quorum(now);
         if is_ready && self.append_control_entry(now, &control_entry(key, TxId::default())) {
             (self.state.participant_expiry.is_short, self.state.participant_expiry.marks[0]) =
                 (false, OrderNo::default());

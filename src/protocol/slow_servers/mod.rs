@@ -19,7 +19,7 @@ use super::replica::io::{Now, Outbox, Sender, Stamps, To};
 use super::replica::mutations::RemovedRule;
 use super::replica::settings::Settings;
 use crate::flow::window::UNIT;
-use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span};
+use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 use crate::wire::Features;
 use crate::wire::peer::PeerMessage;
 use crate::wire::ping::{Ping, Pong, Slow};
@@ -59,7 +59,7 @@ impl GivenUp {
 
 /// Who is slow, as this server finds and as its peers say.
 #[derive(Debug)]
-pub(super) struct Slowness {
+pub(super) struct SlowServers {
     detector: Detector,
     /// By place: the process that is measured, and its verdict on this server.
     of: [Incarnation; SERVERS_MAX],
@@ -80,7 +80,7 @@ pub(super) struct Slowness {
     is_idle: bool,
 }
 
-impl Slowness {
+impl SlowServers {
     pub(super) fn new(settings: &Settings) -> Self {
         Self {
             detector: Detector::new(settings.servers, settings.seed.rotate_left(32)),
@@ -119,7 +119,7 @@ impl Slowness {
 
     /// Takes from the datagram with a peer's newest header whether it is set aside.
     #[inline]
-    pub(super) fn note_peer(&mut self, from: Sender) {
+    pub(super) fn on_header(&mut self, from: Sender) {
         let place = from.server.index();
         self.aside = self.aside & !(1 << place) | u8::from(from.speaks.has(Features::ASIDE)) << place;
     }
@@ -152,13 +152,13 @@ impl<W: Copy> Replica<W> {
 
     /// Bit k: place k says that it is set aside, or ready for that.
     #[inline]
-    pub(super) fn aside(&self) -> u8 {
-        self.slow_servers.aside | u8::from(self.is_aside()) << self.settings.me.index()
+    pub(super) fn aside(&self) -> ServerSet {
+        ServerSet::from_bits(self.slow_servers.aside | u8::from(self.is_aside()) << self.settings.me.index())
     }
 
     /// Bit k: place k is a voter without a stream, because it is slow.
     pub(super) fn set_aside(&self) -> u8 {
-        self.aside() & !self.open_places()
+        self.aside().bits() & !self.open_places()
     }
 
     /// How much longer than others this place may be silent or behind.
@@ -173,9 +173,9 @@ impl<W: Copy> Replica<W> {
 
     /// Why this server is set aside, if it is, as far as is known here.
     pub(crate) fn why_set_aside(&self, server: ServerId) -> Option<Slow> {
-        let Slowness { detector, own, .. } = &*self.slow_servers;
+        let SlowServers { detector, own, .. } = &*self.slow_servers;
         let cause = if server == self.settings.me { *own } else { Some(detector.cause(server.index())) };
-        cause.filter(|_| self.set_aside() & !self.state.failure_detector.silent_now() & (1 << server.index()) != 0)
+        cause.filter(|_| self.set_aside() & !self.state.failure_detector.silent().bits() & (1 << server.index()) != 0)
     }
 
     /// What is given up because this peer cannot keep up, if it cannot.
@@ -183,12 +183,12 @@ impl<W: Copy> Replica<W> {
         let (detector, place) = (&self.slow_servers.detector, server.index());
         let has = |places: u8| places & (1 << place) != 0;
         let is_overwhelmed = detector.is_overwhelmed(place);
-        if has(self.state.failure_detector.silent_now()) {
+        if has(self.state.failure_detector.silent().bits()) {
             None
         } else if has(self.open_places()) {
             is_overwhelmed.then_some(GivenUp::Speed)
         } else {
-            (is_overwhelmed || has(self.set_aside() & self.state.failure_detector.lagging_now()))
+            (is_overwhelmed || has(self.set_aside() & self.state.failure_detector.lagging().bits()))
                 .then_some(GivenUp::SpareVote)
         }
     }
@@ -219,7 +219,7 @@ impl<W: Copy> Replica<W> {
         let detector = &self.slow_servers.detector;
         let slow = self.others().filter(|peer| detector.verdict(peer.index()).is_some());
         let slow = slow.fold(0, |bits, peer| bits | (1 << peer.index()));
-        let quick = self.open_places() & !slow & !self.state.failure_detector.silent_now() & !self.leavers();
+        let quick = self.open_places() & !slow & !self.state.failure_detector.silent().bits() & !self.leavers();
         let can_spare = self.is_majority(quick) || self.settings.plant.is(RemovedRule::AsideThoughNeeded);
         detector.verdict(server.index()).filter(|_| can_spare)
     }
@@ -264,7 +264,7 @@ impl<W: Copy> Replica<W> {
 
     /// A part of every round. Returns when to call again.
     #[inline]
-    pub(super) fn slow_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+    pub(super) fn poll_slow_servers(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if now.local >= self.slow_servers.due {
             self.judge_and_ping(now, out);
         }
@@ -298,7 +298,7 @@ impl<W: Copy> Replica<W> {
     /// Whether this server judges its peers, and heeds their verdicts.
     fn minds_slowness(&self, now: Now) -> bool {
         let is_wanted = self.slow_servers.detector.policy.margin.is_some() && self.bound().is_some();
-        is_wanted && self.is_member() && self.all_speak(Features::SLOW, now)
+        is_wanted && self.is_member() && self.all_support(Features::SLOW, now)
     }
 
     /// Steps aside if a majority finds this server slow, and steps back if not.

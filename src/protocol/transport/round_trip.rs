@@ -63,7 +63,7 @@ impl<W: Copy> Replica<W> {
         for server in self.others() {
             let trip = self.round_trip(server).unwrap_or_default();
             longest = longest.max(trip);
-            if self.state.failure_detector.silent_now() & (1 << server.index()) == 0 {
+            if self.state.failure_detector.silent().bits() & (1 << server.index()) == 0 {
                 heard[server.index()] = trip;
             }
         }
@@ -98,7 +98,7 @@ impl<W: Copy> Replica<W> {
                 self.fast_turn.invalidate();
             }
             if !was_settled {
-                self.update_bound(now);
+                self.update_timeout(now);
             }
         }
     }
