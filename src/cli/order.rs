@@ -111,7 +111,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         client.poll(Span::secs(1)).map_err(|cause| failed(cause.into()))?;
         while let Some(done) = client.next() {
             let is_last = done.is_last();
-            instance::warn(client.strangers().filter(|_| is_last));
+            instance::warn(client.other_instances().filter(|_| is_last));
             print(done, &ids, args, failed)?;
             if is_last {
                 instance::compare(config.as_ref().filter(|_| instance == Instance::NONE), client.instance());

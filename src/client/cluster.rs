@@ -5,7 +5,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use super::instance_quorum::Census;
+use super::instance_quorum::InstanceVotes;
 use super::sans_io::Machine;
 use crate::engine::{clock, route};
 use crate::keys::Identity;
@@ -13,28 +13,28 @@ use crate::types::{Instance, Refusal, ServerId};
 use crate::wire::PAYLOAD_DEFAULT;
 use crate::wire::auth::PrincipalKey;
 
-/// Servers' client addresses in the order of their ids, and a principal.
+/// Where a cluster's servers are, and the identity with which a client talks to them.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    /// Where each server listens for clients; server 1 first.
+    /// Each server's client address, server 1 first.
     pub servers: Vec<SocketAddr>,
-    /// The principal's name.
+    /// The name of the principal: the client's identity.
     pub name: String,
-    /// Its key.
+    /// The principal's key.
     pub key: PrincipalKey,
-    /// Longest datagram to send, in bytes of UDP payload.
+    /// The longest datagram to send, in bytes of UDP payload. Lower it for a path with a small MTU (`docs/paths.md`).
     pub payload_max: usize,
 }
 
 /// Why a server refused a session, and the instance that it reported as lost, if any.
 pub type RefusedSession = (Refusal, Option<Instance>);
 
-/// Each server's reply to the request for a session.
+/// Why each server did not open a session. `Display` prints it for an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SessionRefusals(Vec<(SocketAddr, Said)>);
+pub struct SessionRefusals(Vec<(SocketAddr, Reply)>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Said {
+enum Reply {
     Nothing,
     Refusal(Refusal),
     Lost(Instance),
@@ -43,9 +43,9 @@ enum Said {
 }
 
 impl SessionRefusals {
-    /// Whether servers would serve, but too few of them name one instance.
+    /// Whether servers would serve, but too few of them report the same instance.
     pub(crate) fn lacks_majority(&self) -> bool {
-        self.0.iter().any(|(_, said)| matches!(said, Said::Instance(_)))
+        self.0.iter().any(|(_, said)| matches!(said, Reply::Instance(_)))
     }
 }
 
@@ -54,28 +54,28 @@ impl fmt::Display for SessionRefusals {
         if self.lacks_majority() {
             write!(f, "no quorum, since no majority names one instance: ")?;
         }
-        for (place, (address, said)) in self.0.iter().enumerate() {
-            let comma = if place > 0 { ", " } else { "" };
-            write!(f, "{comma}server {} ({address}) says ", place + 1)?;
+        for (index, (address, said)) in self.0.iter().enumerate() {
+            let comma = if index > 0 { ", " } else { "" };
+            write!(f, "{comma}server {} ({address}) says ", index + 1)?;
             match said {
-                Said::Nothing => write!(f, "nothing")?,
-                Said::Refusal(refusal) => write!(f, "{refusal}")?,
-                Said::Lost(instance) => write!(f, "that instance {instance} is lost")?,
-                Said::Instance(instance) => write!(f, "that it is of instance {instance}")?,
+                Reply::Nothing => write!(f, "nothing")?,
+                Reply::Refusal(refusal) => write!(f, "{refusal}")?,
+                Reply::Lost(instance) => write!(f, "that instance {instance} is lost")?,
+                Reply::Instance(instance) => write!(f, "that it is of instance {instance}")?,
             }
         }
-        if self.0.iter().any(|(_, said)| *said == Said::Nothing) {
-            write!(f, " (a silent server is down, not reached, or has another key)")?;
+        if self.0.iter().any(|(_, said)| *said == Reply::Nothing) {
+            write!(f, " (a silent server is down, unreachable, or has another key)")?;
         }
         if self.lacks_majority() {
-            write!(f, "; if you know the cluster's instance, give it (--instance), and one server is enough")?;
+            write!(f, "; if you know the cluster's instance, pass it (--instance), and one server is enough")?;
         }
         Ok(())
     }
 }
 
 impl Cluster {
-    /// A cluster of these servers, used as `identity`, with a datagram size that every Ethernet carries.
+    /// Describes the cluster with these client addresses, server 1 first. The datagram size fits an MTU of 1,500 bytes.
     #[must_use]
     pub fn new(servers: Vec<SocketAddr>, identity: &Identity) -> Self {
         Self { servers, name: identity.name().to_owned(), key: *identity.key(), payload_max: PAYLOAD_DEFAULT }
@@ -83,21 +83,27 @@ impl Cluster {
 
     /// Pairs each server's address with its refusal, server 1 first.
     #[must_use]
+    #[doc(hidden)]
     pub fn said(&self, refusals: &[Option<RefusedSession>]) -> SessionRefusals {
         let said = refusals.iter().map(|refusal| match *refusal {
-            None => Said::Nothing,
-            Some((refusal, None)) => Said::Refusal(refusal),
-            Some((_, Some(instance))) => Said::Lost(instance),
+            None => Reply::Nothing,
+            Some((refusal, None)) => Reply::Refusal(refusal),
+            Some((_, Some(instance))) => Reply::Lost(instance),
         });
         SessionRefusals(self.servers.iter().copied().zip(said).collect())
     }
 
-    /// Like [`Cluster::said`], with the servers that did not refuse but named another instance than `own`.
-    pub(crate) fn heard(&self, refusals: &[Option<RefusedSession>], census: &Census, own: Instance) -> SessionRefusals {
+    /// Like [`Cluster::said`], with the servers that did not refuse but named an instance other than `own`.
+    pub(crate) fn heard(
+        &self,
+        refusals: &[Option<RefusedSession>],
+        votes: &InstanceVotes,
+        own: Instance,
+    ) -> SessionRefusals {
         let mut all = self.said(refusals);
-        for (server, named) in census.strangers(own) {
-            if let Some((_, said @ Said::Nothing)) = all.0.get_mut(server.index()) {
-                *said = Said::Instance(named);
+        for (server, named) in votes.other_instances(own) {
+            if let Some((_, said @ Reply::Nothing)) = all.0.get_mut(server.index()) {
+                *said = Reply::Instance(named);
             }
         }
         all
@@ -109,13 +115,18 @@ impl Cluster {
         self.servers.iter().position(|server| *server == address).and_then(ServerId::from_index)
     }
 
-    /// Tells a client's machine how long its datagrams to each server may be, as far as the kernel knows.
+    /// Tells a client how long its datagrams to each server may be, as far as the kernel knows.
     pub(crate) fn measure_paths(&self, machine: &mut Machine) {
-        for (place, address) in self.servers.iter().enumerate() {
-            if let Some((server, bytes)) = ServerId::from_index(place).zip(route::carries(*address)) {
+        for (index, address) in self.servers.iter().enumerate() {
+            if let Some((server, bytes)) = ServerId::from_index(index).zip(route::carries(*address)) {
                 machine.path_carries(server, bytes, clock::monotonic());
             }
         }
+    }
+
+    /// The local address of a socket that reaches all servers: on the loopback, like `server`, only if they all are.
+    pub(crate) fn bind_address(&self, server: SocketAddr) -> SocketAddr {
+        Self::local_for(self.servers.iter().copied().find(|other| !other.ip().is_loopback()).unwrap_or(server))
     }
 
     /// The local address to bind for talking to `server`: of the same family, and loopback if the server's is.

@@ -1,7 +1,10 @@
 //! Paths that released programs use. Unit tests are built without them, so our own code cannot.
 
 pub use crate::client::gate::backfill as fetch;
-pub use crate::client::sans_io as machine;
+/// The released name of `sans_io`.
+pub mod machine {
+    pub use crate::client::sans_io::{ServerView as PeerView, *};
+}
 #[cfg(feature = "server")]
 pub use crate::workload::load;
 #[cfg(feature = "server")]

@@ -1,27 +1,27 @@
-//! Which instance each server names, and which of them a client may believe.
+//! Which instance each server reports, and which of them a client may trust.
 //!
-//! **Why a majority.** A *stranger* is a server of another cluster that has this cluster's key (a copied directory) and
-//! one of its addresses (a reused one). Its datagrams are authentic, and only its instance gives it away. So a client
-//! believes an instance when a majority of its servers names it. From then on one server of that instance is enough.
-//! **Not here**: what a client does about a stranger (`machine::instances`, [`super::query`], [`super::stop`]).
+//! **Why a majority.** A server of another cluster may have this cluster's key (a copied directory) and one of its
+//! addresses (a reused one). Its datagrams are authentic, and only its instance gives it away. So a client trusts an
+//! instance when a majority of its servers report it. From then on, one server of that instance is enough.
+//! **Not here**: what a client does about such a server (`sans_io::instances`, [`super::query`], [`super::stop`]).
 
-use crate::types::{Instance, SERVERS_MAX, ServerId};
+use crate::types::{Instance, SERVERS_MAX, ServerId, majority_of};
 
 /// The instance that each server named last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Census {
+pub(crate) struct InstanceVotes {
     /// `None`: not heard. [`Instance::NONE`]: it belongs to no instance.
     named: [Option<Instance>; SERVERS_MAX],
     servers: usize,
 }
 
-impl Census {
+impl InstanceVotes {
     pub(crate) const fn new(servers: usize) -> Self {
         Self { named: [None; SERVERS_MAX], servers }
     }
 
     #[inline]
-    pub(crate) const fn note(&mut self, server: ServerId, instance: Instance) {
+    pub(crate) const fn record(&mut self, server: ServerId, instance: Instance) {
         self.named[server.index()] = Some(instance);
     }
 
@@ -32,7 +32,7 @@ impl Census {
 
     /// The servers that were heard.
     pub(crate) fn heard(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
-        self.named.iter().enumerate().filter_map(|(place, named)| ServerId::from_index(place).zip(*named))
+        self.named.iter().enumerate().filter_map(|(index, named)| ServerId::from_index(index).zip(*named))
     }
 
     /// The instance that this server named, if it belongs to one.
@@ -42,12 +42,14 @@ impl Census {
 
     /// The instance that a majority of the servers names.
     pub(crate) fn majority(&self) -> Option<Instance> {
-        let votes = |instance: Instance| self.heard().filter(|(_, named)| *named == instance).count();
-        self.strangers(Instance::NONE).map(|(_, named)| named).find(|named| 2 * votes(*named) > self.servers)
+        let count = |instance: Instance| self.heard().filter(|(_, named)| *named == instance).count();
+        self.other_instances(Instance::NONE)
+            .map(|(_, named)| named)
+            .find(|named| count(*named) >= majority_of(self.servers))
     }
 
-    /// The servers that name another instance than `own`.
-    pub(crate) fn strangers(&self, own: Instance) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
+    /// The servers that report an instance other than `own`.
+    pub(crate) fn other_instances(&self, own: Instance) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
         self.heard().filter(move |(_, named)| *named != own && *named != Instance::NONE)
     }
 
@@ -65,12 +67,12 @@ impl Census {
 mod tests {
     use super::*;
 
-    fn census(servers: usize, named: &[u64]) -> Census {
-        let mut census = Census::new(servers);
-        for (place, instance) in named.iter().enumerate() {
-            census.note(ServerId::from_index(place).unwrap(), Instance::new(*instance));
+    fn votes(servers: usize, named: &[u64]) -> InstanceVotes {
+        let mut votes = InstanceVotes::new(servers);
+        for (index, instance) in named.iter().enumerate() {
+            votes.record(ServerId::from_index(index).unwrap(), Instance::new(*instance));
         }
-        census
+        votes
     }
 
     #[test]
@@ -85,13 +87,13 @@ mod tests {
             (5, &[7, 8, 7, 8, 7], Some(7)),
         ];
         for (servers, named, wanted) in cases {
-            assert_eq!(census(servers, named).majority(), wanted.map(Instance::new), "{named:?}");
+            assert_eq!(votes(servers, named).majority(), wanted.map(Instance::new), "{named:?}");
         }
     }
 
     #[test]
-    fn server_without_an_instance_is_no_stranger() {
-        let strangers: Vec<_> = census(3, &[7, 0, 8]).strangers(Instance::new(7)).collect();
-        assert_eq!(strangers, [(ServerId::from_index(2).unwrap(), Instance::new(8))]);
+    fn server_without_an_instance_is_not_of_another_instance() {
+        let other_instances: Vec<_> = votes(3, &[7, 0, 8]).other_instances(Instance::new(7)).collect();
+        assert_eq!(other_instances, [(ServerId::from_index(2).unwrap(), Instance::new(8))]);
     }
 }

@@ -1,19 +1,16 @@
-//! The client side: asks for a transaction's place, and verifies the answers.
+//! The client library: has transactions ordered, reads the order, and applies it at participants.
 //!
-//! * [`sans_io`]: a client without I/O; everything else here that asks for places drives it.
-//! * [`tx_host`]: the client of a Tx host, for programs that wait, that poll, and that have an event loop.
-//! * [`crate::workload::load`]: an open-loop load generator; [`cluster`]: the servers that it and a Tx host talk to.
-//! * `census`: which instance a client believes, and which servers are strangers.
-//! * [`query`]: reading the order: a transaction's record, a participant's sequence, the stream as it grows.
-//! * [`gate`]: a participant's gate, which releases its transactions in sequence order.
-//! * [`gate::backfill`]: fetches a gate's missing places from the servers.
-//! * [`trace`]: one line a request, written by `load` and `order`, read by `verify`.
-//! * [`crate::workload::verify`]: what a set of traces must satisfy, checked without knowing anything of the servers.
-//! * [`crate::workload::longest_gap`]: finds in a trace how long answers paused when the servers were disturbed.
-//! * [`crate::workload::load::report`]: what a load run reports; [`crate::workload::output_file`]: the files that a run writes.
-//! * [`stop`]: stops all servers of a cluster over the network.
-//!
-//! **Not here**: the bytes on the wire (`wire`), the servers' side (`server`).
+//! | module | job |
+//! |---|---|
+//! | [`tx_host`] | the blocking and the async client |
+//! | [`sans_io`] | their logic, without I/O: sessions, flow control, retries, failover |
+//! | [`query`] | reads the order, or subscribes to it |
+//! | [`gate`] | a participant's reordering buffer |
+//! | [`cluster`] | the servers' addresses, and the client's identity |
+//! | `instance_quorum` | which instance of the order a client trusts |
+//! | `retry_token` | the token that makes a late retry idempotent |
+//! | [`trace`] | one JSON line for each request, as `ordain verify` reads it |
+//! | [`stop`] | stops all servers of a cluster over the network |
 
 pub mod cluster;
 pub mod gate;
@@ -44,7 +41,7 @@ pub fn human(span: Span) -> String {
     whole.map_or_else(|| format!("{ns} ns"), |(unit, name)| format!("{} {name}", ns / unit))
 }
 
-/// Random bits that differ in every process and call: for nonces and for ids that must be new.
+/// Random bits that differ in every process and call: for nonces and for ids that must be unique.
 #[must_use]
 pub fn seed() -> u64 {
     std::collections::hash_map::RandomState::new().build_hasher().finish()

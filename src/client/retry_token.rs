@@ -1,4 +1,4 @@
-//! The retry token: what a Tx host keeps with a transaction's id, so that no retry gets a second place.
+//! The retry token: what a Tx host keeps with a transaction's id, to make retries idempotent.
 //!
 //! **Not here**: how it travels ([`crate::wire::since`]).
 
@@ -8,11 +8,12 @@ use std::str::FromStr;
 
 use crate::types::{Instance, OrderNo};
 
-/// How far the order had come before a transaction's first attempt.
+/// Makes a transaction's retries idempotent, even from another client or after a restart. It holds an order number from
+/// before the transaction's first attempt.
 ///
 /// Every attempt with the same token gets the same place, or [`WindowExceeded`](crate::OrderError::WindowExceeded) once
-/// the servers can no longer tell. A program that may restart takes a token before the first attempt, and saves it with the
-/// id. Its text is `INSTANCE-NUMBER`.
+/// the servers can no longer tell. Get one from [`Client::retry_token`](crate::Client::retry_token) before the first
+/// attempt, and save it with the transaction's id. As text, it is `INSTANCE-NUMBER`.
 ///
 /// ```
 /// use ordain::{Instance, OrderNo, RetryToken};
@@ -30,7 +31,7 @@ pub struct RetryToken {
 }
 
 impl RetryToken {
-    /// From a certain order number that was known before the first attempt, and its instance.
+    /// Creates a token from an instance and a certain order number of it that was known before the first attempt.
     #[must_use]
     pub const fn new(instance: Instance, order: OrderNo) -> Self {
         Self { instance, order }
@@ -68,7 +69,7 @@ impl FromStr for RetryToken {
     }
 }
 
-/// A text is not a [`RetryToken`].
+/// The text is not a valid [`RetryToken`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RetryTokenError;
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_whole_token_is_read() {
+    fn only_a_complete_token_parses() {
         let largest = RetryToken::new(Instance::new(1), OrderNo::new(u64::MAX));
         assert_eq!(largest.to_string().parse(), Ok(largest));
         for text in

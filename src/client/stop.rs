@@ -1,16 +1,15 @@
 //! Stops all servers together over the network.
 //!
-//! **Why collect first.** The client collects every server's token (`word`) before it sends the first stop. A server
-//! that gets this stop does not stay for the order's sake, so all should get it at once.
-//! **Limits**: waits [`PATIENCE`] for a silent server, and [`END_MAX`] for one that is finishing its work. **Not
-//! here**: what a stop loses (`cli::stop`).
+//! **Why collect first.** The client collects every server's token (`word`) before it sends the first STOP. A server
+//! that gets this STOP ends even if the order ends with it, so all should get it at once.
+//! **Limits**: waits [`REPLY_TIMEOUT`] for a silent server, and [`END_MAX`] for one that is draining.
 
 use std::io;
 use std::net::UdpSocket;
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use super::instance_quorum::Census;
+use super::instance_quorum::InstanceVotes;
 use super::query::Reader;
 use crate::engine::clock;
 use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, SessionId, Span};
@@ -18,11 +17,13 @@ use crate::wire::auth::{NameError, principal_id};
 use crate::wire::client::{ToClient, parse_to_client};
 use crate::wire::stop::Stop;
 use crate::wire::{
-    BodyWriter, ClientEnvelope, ENVELOPE_LEN, OVERHEAD, Opened, PAYLOAD_MAX, PAYLOAD_MIN, open_server, seal_client,
+    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_MAX, PAYLOAD_MIN, body_max, open_server, seal_client,
 };
 
-/// How long to keep asking a silent server.
-pub const PATIENCE: Span = Span::secs(2);
+/// How long to wait for a server's first reply.
+pub const REPLY_TIMEOUT: Span = Span::secs(2);
+#[doc(hidden)]
+pub use REPLY_TIMEOUT as PATIENCE;
 /// How long a server may take to end once it has said that it will.
 pub const END_MAX: Span = Span::secs(40);
 /// Interval between requests to each server.
@@ -56,51 +57,52 @@ struct StopReplies {
 /// If no socket can be created, or the principal's name is invalid. If servers name an instance, but no majority does;
 /// nothing is stopped then.
 pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
-    let mut census = Census::new(cluster.servers.len());
-    let reader = Reader::new(cluster.clone(), None, PATIENCE);
-    reader.and_then(|reader| reader.ask_all(&mut census, PATIENCE, Census::is_complete)).map_err(io::Error::other)?;
-    let own = census.majority().unwrap_or(Instance::NONE);
-    if own == Instance::NONE && census.strangers(own).next().is_some() {
-        return Err(io::Error::other(cluster.heard(&[None; SERVERS_MAX], &census, own).to_string()));
+    let mut votes = InstanceVotes::new(cluster.servers.len());
+    let reader = Reader::new(cluster.clone(), None, REPLY_TIMEOUT);
+    reader
+        .and_then(|reader| reader.ask_all(&mut votes, REPLY_TIMEOUT, InstanceVotes::is_complete))
+        .map_err(io::Error::other)?;
+    let own = votes.majority().unwrap_or(Instance::NONE);
+    if own == Instance::NONE && votes.other_instances(own).next().is_some() {
+        return Err(io::Error::other(cluster.heard(&[None; SERVERS_MAX], &votes, own).to_string()));
     }
-    stop_only(cluster, |server| census.has_heard(server) && census.of(server).is_none_or(|named| named == own))
+    stop_only(cluster, |server| votes.has_heard(server) && votes.of(server).is_none_or(|named| named == own))
 }
 
 /// Stops the servers that are known to be the cluster's own. The others are sent nothing, and count as silent.
 pub(crate) fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Result<Vec<Outcome>> {
     let principal = principal_id(&cluster.name).map_err(|error: NameError| io::Error::other(error.to_string()))?;
-    let locals = cluster.servers.iter().map(|server| Cluster::local_for(*server));
-    let local = locals.clone().find(|local| !local.ip().is_loopback()).or(locals.clone().next());
-    let socket = UdpSocket::bind(local.ok_or(io::ErrorKind::InvalidInput)?)?;
+    let first = cluster.servers.first().ok_or(io::ErrorKind::InvalidInput)?;
+    let socket = UdpSocket::bind(cluster.bind_address(*first))?;
     socket.set_read_timeout(Some(Duration::from_millis(10)))?;
-    let mut told = [StopReplies::default(); SERVERS_MAX];
-    let told = &mut told[..cluster.servers.len().min(SERVERS_MAX)];
-    for (place, server) in told.iter_mut().enumerate() {
-        server.is_spared = !ServerId::from_index(place).is_some_and(&is_own);
+    let mut replies = [StopReplies::default(); SERVERS_MAX];
+    let replies = &mut replies[..cluster.servers.len().min(SERVERS_MAX)];
+    for (index, server) in replies.iter_mut().enumerate() {
+        server.is_spared = !ServerId::from_index(index).is_some_and(&is_own);
     }
     let (begun, mut ask_at, mut buffer) = (clock::monotonic(), LocalTime::default(), vec![0; PAYLOAD_MAX]);
-    // Servers echo the session, so a recorded STOP_WORD of another run is not believed.
+    // Servers echo the session, so a recorded STOP_WORD of another run is not accepted.
     let session = SessionId { nonce: super::seed(), ..SessionId::default() };
     loop {
         let now = clock::monotonic();
         let waited = now.since(begun);
         // Send the first stop only when all servers have sent their tokens, or have had time to.
-        let may_stop =
-            waited >= PATIENCE || told.iter().all(|server| server.word.is_some() || server.ends || server.is_spared);
+        let may_stop = waited >= REPLY_TIMEOUT
+            || replies.iter().all(|server| server.word.is_some() || server.ends || server.is_spared);
         let is_over = |server: &StopReplies| match (server.ends, server.word) {
             (true, _) => now.since(server.heard) >= ENDED_AFTER,
-            (false, None) => waited >= PATIENCE || server.is_spared,
+            (false, None) => waited >= REPLY_TIMEOUT || server.is_spared,
             (false, Some(_)) => false,
         };
-        if waited >= END_MAX || told.iter().all(is_over) {
-            return Ok(told.iter().map(|server| outcome(server, now)).collect());
+        if waited >= END_MAX || replies.iter().all(is_over) {
+            return Ok(replies.iter().map(|server| outcome(server, now)).collect());
         }
         if now >= ask_at {
             ask_at = now.plus(ASK_EVERY);
-            for (server, address) in told.iter().zip(&cluster.servers).filter(|(server, _)| !server.is_spared) {
+            for (server, address) in replies.iter().zip(&cluster.servers).filter(|(server, _)| !server.is_spared) {
                 let word = server.word.filter(|_| may_stop && !server.ends).unwrap_or(0);
                 let mut datagram = [0; PAYLOAD_MIN];
-                let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..PAYLOAD_MIN - (OVERHEAD - ENVELOPE_LEN)]);
+                let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN)]);
                 let fits = Stop { word }.put(&mut body);
                 debug_assert!(fits.is_ok(), "a STOP fits every datagram");
                 let len = body.len();
@@ -111,7 +113,7 @@ pub(crate) fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) ->
             }
         }
         let Ok((len, from)) = socket.recv_from(&mut buffer) else { continue };
-        let Some(server) = cluster.server_at(from).and_then(|server| told.get_mut(server.index())) else { continue };
+        let Some(server) = cluster.server_at(from).and_then(|server| replies.get_mut(server.index())) else { continue };
         let Ok(Opened::Body(envelope, body)) = open_server(&buffer[..len], principal, &cluster.key) else { continue };
         for (of, message) in parse_to_client(body, envelope.session).into_iter().flatten() {
             if let ToClient::StopWord(got) = message

@@ -245,7 +245,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if last != first {
         warnings.push(format!("the order ended during the run: instance {first} was followed by {last}"));
     }
-    warnings.extend(generator.machine().strangers().map(|(server, named)| instance::stranger(server, named)));
+    warnings.extend(generator.machine().other_instances().map(|(server, named)| instance::stranger(server, named)));
     if interrupted {
         warnings.push("interrupted: the results are of a part of the run".to_owned());
     }

@@ -6,7 +6,7 @@
 use super::report::Report;
 use super::verdict::{is_live, is_member};
 use crate::cli::target::instance;
-use crate::client::instance_quorum::Census;
+use crate::client::instance_quorum::InstanceVotes;
 use crate::types::{Instance, ServerId};
 
 /// The instance that a live server belongs to, which may be [`Instance::NONE`].
@@ -17,16 +17,16 @@ fn named(server: &Report) -> Option<Instance> {
 
 /// Replaces the reports of strangers. Returns the cluster's own instance: the majority's, or else the one that is `known`.
 pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<Instance> {
-    let mut census = Census::new(servers.len());
+    let mut votes = InstanceVotes::new(servers.len());
     for (id, server) in (0..).map_while(ServerId::from_index).zip(&*servers) {
-        named(server).into_iter().for_each(|named| census.note(id, named));
+        named(server).into_iter().for_each(|named| votes.record(id, named));
     }
-    let own = census.majority().or(known);
-    for (id, named) in census.strangers(own.unwrap_or(Instance::NONE)) {
+    let own = votes.majority().or(known);
+    for (id, named) in votes.other_instances(own.unwrap_or(Instance::NONE)) {
         let server = &servers[id.index()];
         // A member is in touch with a majority, which must then be elsewhere.
-        let is_outvoted = 2 * census.heard().filter(|(_, other)| *other != named).count() > servers.len();
-        let is_disputed = census.strangers(named).next().is_some() || (is_outvoted && is_member(server));
+        let is_outvoted = 2 * votes.heard().filter(|(_, other)| *other != named).count() > servers.len();
+        let is_disputed = votes.other_instances(named).next().is_some() || (is_outvoted && is_member(server));
         let state = server.state.filter(|state| *state == "lost");
         if own.is_some() || (is_disputed && state.is_none()) {
             let stranger = Report::untold(id.id(), servers.len(), "stranger");

@@ -2,7 +2,7 @@
 
 use crate::cli::{Error, out};
 use crate::client::cluster::Cluster;
-use crate::client::instance_quorum::Census;
+use crate::client::instance_quorum::InstanceVotes;
 use crate::client::query::{QueryError, Reader};
 use crate::server::config::Config;
 use crate::stats::file_name;
@@ -89,21 +89,21 @@ impl Expected {
         timeout: Span,
     ) -> Result<Reader, Error> {
         let reader = Reader::new(cluster.clone(), server, timeout)?;
-        let mut census = Census::new(cluster.servers.len());
-        let own = |census: &Census, known: Option<Instance>| {
-            known.filter(|known| census.heard().any(|(_, named)| named == *known)).or(census.majority())
+        let mut votes = InstanceVotes::new(cluster.servers.len());
+        let own = |votes: &InstanceVotes, known: Option<Instance>| {
+            known.filter(|known| votes.heard().any(|(_, named)| named == *known)).or(votes.majority())
         };
         let first = MAJORITY_WAIT.min(timeout);
         // The given instance may have one server left, which answers after a majority of another.
-        let is_found = |census: &Census| {
-            own(census, self.instance).is_some_and(|own| self.instance.is_none_or(|given| given == own))
+        let is_found = |votes: &InstanceVotes| {
+            own(votes, self.instance).is_some_and(|own| self.instance.is_none_or(|given| given == own))
         };
-        reader.ask_all(&mut census, first, is_found)?;
-        let known = self.instance.or_else(|| config.filter(|_| census.majority().is_none()).and_then(remembered));
-        reader.ask_all(&mut census, Span::new(timeout.get() - first.get()), |census| own(census, known).is_some())?;
-        let Some(own) = own(&census, known) else {
-            let said = cluster.heard(&[None; SERVERS_MAX], &census, Instance::NONE);
-            return Err(match census.heard().next() {
+        reader.ask_all(&mut votes, first, is_found)?;
+        let known = self.instance.or_else(|| config.filter(|_| votes.majority().is_none()).and_then(remembered));
+        reader.ask_all(&mut votes, Span::new(timeout.get() - first.get()), |votes| own(votes, known).is_some())?;
+        let Some(own) = own(&votes, known) else {
+            let said = cluster.heard(&[None; SERVERS_MAX], &votes, Instance::NONE);
+            return Err(match votes.heard().next() {
                 _ if said.lacks_majority() => Error::unreachable(said.to_string()),
                 Some((server, _)) => QueryError::NotMember(server).into(),
                 None => QueryError::Unreachable.into(),
@@ -113,12 +113,12 @@ impl Expected {
             return Err(differs(given, own));
         }
         let wait = if server.is_some() { first } else { REST_WAIT };
-        let is_enough = |census: &Census| server.map_or(census.is_complete(), |server| census.has_heard(server));
-        reader.ask_all(&mut census, wait, is_enough)?;
-        if let Some((server, named)) = census.strangers(own).find(|(other, _)| Some(*other) == server) {
+        let is_enough = |votes: &InstanceVotes| server.map_or(votes.is_complete(), |server| votes.has_heard(server));
+        reader.ask_all(&mut votes, wait, is_enough)?;
+        if let Some((server, named)) = votes.other_instances(own).find(|(other, _)| Some(*other) == server) {
             return Err(Error::unreachable(stranger(server, named)));
         }
-        warn(census.strangers(own));
+        warn(votes.other_instances(own));
         compare(config.filter(|_| self.instance.is_none()), own);
         Ok(reader.with_instance(own))
     }

@@ -1,63 +1,6 @@
 //! Fetches a gate's missing places from the servers.
 //!
-//! ```
-//! use ordain::client::cluster::Cluster;
-//! use ordain::client::gate::{Participant, Response, forwarded};
-//! use ordain::client::query::Reader;
-//! use ordain::client::tx_host::{Client, Options};
-//! use ordain::protocol::{Instance, NodeId, ParticipantSeq, Span, TxId};
-//! # use ordain::wire::forward::ForwardHead;
-//! # use ordain::server::local::LocalCluster;
-//!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let local = LocalCluster::start(1)?;
-//! # let (me, tx) = (NodeId::new(12), |number: u8| TxId::new([number; 16]));
-//! // A Tx host got places for three transactions, and died: participant 12 never heard of them.
-//! # let bank_3 = local.identity("bank-3")?;
-//! let mut client = Client::connect(Cluster::new(local.addresses(), &bank_3), Options::default())?;
-//! for number in 1..=3 {
-//!     client.order(tx(number), &[me], 0)?;
-//! }
-//! // Another forwards the fourth.
-//! let place = client.order(tx(4), &[me], 1)?;
-//! let told = place.parts().map(|part| forwarded(tx(4), &place, &part)).next().ok_or("one part")?;
-//! # let head = ForwardHead { participant: me, instance: place.instance, principal: bank_3.principal() };
-//! let mut gate = Participant::new(me, 1_024);
-//! gate.offer(&Response::forwarded(&head, told))?;
-//! assert!(gate.next().is_none());
-//!
-//! // The gate says what is missing, and fetches it when told to.
-//! assert_eq!(gate.missing().next(), Some(ParticipantSeq::new(1)..=ParticipantSeq::new(2)));
-//! let itself = local.identity("participant-12")?;
-//! let mut reader = Reader::new(Cluster::new(local.addresses(), &itself), None, Span::secs(5))?;
-//! assert_eq!(gate.fetch(&mut reader)?.records, 2);
-//! let released: Vec<TxId> = std::iter::from_fn(|| gate.next()).map(|released| released.place.tx).collect();
-//! assert_eq!(released, [tx(1), tx(2), tx(3), tx(4)]);
-//!
-//! // A participant that applied the first, then restarted, has all that follows from the service.
-//! let mut gate = Participant::resume(me, 1_024, place.instance, ParticipantSeq::new(1));
-//! loop {
-//!     let fetched = gate.catch_up(&mut reader)?;
-//!     while let Some(released) = gate.next() {
-//!         println!("apply {}", released.place.tx);
-//!     }
-//!     if !fetched.more {
-//!         break;
-//!     }
-//! }
-//! assert_eq!(gate.released(), ParticipantSeq::new(4));
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! **When.** A gap does not always mean a loss, because forwards overtake each other. Fetch after a restart, and when a
-//! place has been missing for longer than forwarding usually takes. A fetched record and a late forward report the same
-//! place.
-//! **Freshness.** A server reports what it has delivered, and may lag a moment behind the server that answered the Tx
-//! host. Places that it does not have yet stay missing, and can be fetched again.
 //! **Limits**: fetches no further ahead than the window; holds one page of records in memory.
-//! **Not here**: the contents of a transaction whose Tx host died before the participant heard of it. The Tx host's own
-//! recovery must supply them.
 
 use std::error::Error;
 use std::fmt;
@@ -67,7 +10,7 @@ use crate::client::query::{QueryError, Reader, Record};
 use crate::types::{Instance, ParticipantSeq};
 use crate::wire::records::{Lookup, Page};
 
-/// Why a fetch failed.
+/// Why [`Participant::fetch`] or [`Participant::catch_up`] failed.
 #[derive(Debug)]
 pub enum FetchError {
     /// The query failed. Records fetched so far are kept; fetch again.
@@ -99,20 +42,27 @@ error_from!(FetchError: Query(QueryError), Gate(GateError));
 /// The result of a fetch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fetched {
-    /// Records fed to the gate.
+    /// The number of records passed to the gate.
     pub records: u64,
     /// The window was full: there is more. Apply what is released now, then fetch again.
     pub more: bool,
 }
 
 /// Queries one page of records; returns the page's position and its instance.
-type Ask<'a> = &'a mut dyn FnMut(Lookup, u16, &mut Vec<Record>) -> Result<(Page, Instance), QueryError>;
+type FetchPage<'a> = &'a mut dyn FnMut(Lookup, u16, &mut Vec<Record>) -> Result<(Page, Instance), QueryError>;
 
 impl Participant {
-    /// Fetches the places in [`Participant::missing`]. Those that the server does not have yet stay missing.
+    /// Fetches the places in [`Participant::missing`] from the servers.
+    ///
+    /// A gap does not always mean a loss, because forwards overtake each other. Fetch when a place has been missing for
+    /// longer than forwarding usually takes. A server may lag a moment behind the one that answered the Tx host; places
+    /// that it does not have yet stay missing, and can be fetched again.
+    ///
+    /// The servers know only places. If a Tx host died before it sent a transaction's contents, its own recovery must
+    /// supply them.
     ///
     /// # Errors
-    /// [`FetchError`].
+    /// If the query fails, or the records are past retention or contradict the gate.
     pub fn fetch(&mut self, reader: &mut Reader) -> Result<Fetched, FetchError> {
         self.fetch_by(&mut |lookup, limit, records| {
             let page = reader.page(lookup, limit, records)?;
@@ -122,8 +72,36 @@ impl Participant {
 
     /// Fetches all places after the last released one, up to the end of the window. Use it after a restart.
     ///
+    /// ```
+    /// use ordain::{Cluster, NodeId, Participant, ParticipantSeq, Reader, Span};
+    ///
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let local = ordain::LocalCluster::start(1)?;
+    /// # let (me, cluster) = (NodeId::new(12), Cluster::new(local.addresses(), &local.identity("bank-3")?));
+    /// # let mut client = ordain::Client::connect(cluster.clone(), ordain::Options::default())?;
+    /// # for number in 1..=4 {
+    /// #     client.order(ordain::TxId::new([number; 16]), &[me], 0)?;
+    /// # }
+    /// # let instance = client.instance();
+    /// // The participant had applied the first of its four transactions before it restarted.
+    /// let mut gate = Participant::resume(me, 1_024, instance, ParticipantSeq::new(1));
+    /// let mut reader = Reader::new(cluster, None, Span::secs(5))?;
+    /// loop {
+    ///     let fetched = gate.catch_up(&mut reader)?;
+    ///     while let Some(released) = gate.next() {
+    ///         println!("apply {}", released.place.tx);
+    ///     }
+    ///     if !fetched.more {
+    ///         break;
+    ///     }
+    /// }
+    /// assert_eq!(gate.released(), ParticipantSeq::new(4));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
-    /// [`FetchError`].
+    /// As [`Participant::fetch`].
     pub fn catch_up(&mut self, reader: &mut Reader) -> Result<Fetched, FetchError> {
         self.catch_up_by(&mut |lookup, limit, records| {
             let page = reader.page(lookup, limit, records)?;
@@ -131,7 +109,7 @@ impl Participant {
         })
     }
 
-    fn fetch_by(&mut self, ask: Ask<'_>) -> Result<Fetched, FetchError> {
+    fn fetch_by(&mut self, ask: FetchPage<'_>) -> Result<Fetched, FetchError> {
         let (mut fetched, mut done) = (Fetched::default(), self.released());
         // Query each range only once, so that a range which the server lacks does not cause an endless loop.
         loop {
@@ -143,7 +121,7 @@ impl Participant {
         }
     }
 
-    fn catch_up_by(&mut self, ask: Ask<'_>) -> Result<Fetched, FetchError> {
+    fn catch_up_by(&mut self, ask: FetchPage<'_>) -> Result<Fetched, FetchError> {
         let mut from = self.released().next();
         while self.knows(from) {
             from = from.next();
@@ -152,7 +130,7 @@ impl Participant {
     }
 
     /// Feeds the records of places `from..=to` to the gate.
-    fn pages(&mut self, ask: Ask<'_>, from: ParticipantSeq, to: ParticipantSeq) -> Result<Fetched, FetchError> {
+    fn pages(&mut self, ask: FetchPage<'_>, from: ParticipantSeq, to: ParticipantSeq) -> Result<Fetched, FetchError> {
         let me = self.me();
         let window = u64::try_from(self.window()).unwrap_or(u64::MAX);
         let last = to.get().min(self.released().get().saturating_add(window));
@@ -160,16 +138,16 @@ impl Participant {
         while at <= last {
             records.clear();
             let limit = u16::try_from(last - at + 1).unwrap_or(u16::MAX);
-            let (page, told) = ask(Lookup::Participant(me, ParticipantSeq::new(at)), limit, &mut records)?;
+            let (page, instance) = ask(Lookup::Participant(me, ParticipantSeq::new(at)), limit, &mut records)?;
             // Check the instance even if the page is empty: it may be empty because a new instance began.
-            self.heard_from(told)?;
+            self.heard_from(instance)?;
             if page.gone_below && page.from > at {
                 let (needed, from) = (ParticipantSeq::new(at), ParticipantSeq::new(page.from));
                 return Err(GateError::PastRetention { me, needed, from }.into());
             }
             for Record { order, tx, parts, .. } in &records {
                 let Some((_, seq)) = parts.iter().find(|(id, _)| *id == me) else { continue };
-                self.record(told, Place { seq: *seq, order: *order, tx: *tx })?;
+                self.record(instance, Place { seq: *seq, order: *order, tx: *tx })?;
                 fetched.records += 1;
             }
             if !page.more || page.next <= at {
@@ -244,7 +222,7 @@ mod tests {
         }
     }
 
-    fn told(gate: &mut Participant, number: u64) {
+    fn learn(gate: &mut Participant, number: u64) {
         gate.record(INSTANCE, place(number)).unwrap();
     }
 
@@ -253,10 +231,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_fetched_and_nothing_else() {
+    fn only_missing_places_are_fetched() {
         let (mut gate, mut service) = (Participant::new(ME, WINDOW), Service::has(1, 100));
         for number in [3, 4, 12, 14] {
-            told(&mut gate, number);
+            learn(&mut gate, number);
         }
         assert_eq!(service.fetch(&mut gate).unwrap(), Fetched { records: 2 + 7 + 1, more: false });
         assert_eq!(service.asked, [(1, 2), (5, 7), (10, 2), (13, 1)]);
@@ -268,8 +246,8 @@ mod tests {
     #[test]
     fn what_the_server_does_not_have_yet_stays_missing() {
         let (mut gate, mut service) = (Participant::new(ME, WINDOW), Service::has(1, 2));
-        told(&mut gate, 4);
-        told(&mut gate, 6);
+        learn(&mut gate, 4);
+        learn(&mut gate, 6);
         assert_eq!(service.fetch(&mut gate).unwrap().records, 2);
         assert_eq!(service.asked, [(1, 3), (5, 1)]);
         assert_eq!(gate.missing().collect::<Vec<_>>(), [seq(3)..=seq(3), seq(5)..=seq(5)]);
@@ -288,7 +266,7 @@ mod tests {
     fn restart_catches_up_by_windows() {
         let mut gate = Participant::resume(ME, WINDOW, INSTANCE, seq(10));
         let mut service = Service::has(5, 110);
-        told(&mut gate, 11);
+        learn(&mut gate, 11);
         let mut all = Vec::new();
         let mut turns = 0;
         loop {
@@ -306,17 +284,17 @@ mod tests {
     }
 
     #[test]
-    fn past_retention_is_said_and_the_gate_goes_on() {
+    fn past_retention_is_reported_and_does_not_stop_the_gate() {
         let mut gate = Participant::resume(ME, WINDOW, INSTANCE, seq(10));
         let mut service = Service::has(13, 20);
         let want = GateError::PastRetention { me: ME, needed: seq(11), from: seq(13) };
         assert!(matches!(service.catch_up(&mut gate), Err(FetchError::Gate(error)) if error == want));
         // The same holds for a gap after places that are known but not released yet.
-        told(&mut gate, 11);
-        told(&mut gate, 14);
+        learn(&mut gate, 11);
+        learn(&mut gate, 14);
         let want = GateError::PastRetention { me: ME, needed: seq(12), from: seq(13) };
         assert!(matches!(service.fetch(&mut gate), Err(FetchError::Gate(error)) if error == want));
-        told(&mut gate, 12);
+        learn(&mut gate, 12);
         assert_eq!(service.fetch(&mut gate).unwrap().records, 1);
         assert_eq!(released(&mut gate), [11, 12, 13, 14]);
     }

@@ -6,8 +6,8 @@ use std::fmt;
 use super::Place;
 use crate::types::{Instance, NodeId, ParticipantSeq, TxId};
 
-/// Why the gate rejected a response. Errors that [stop the gate](GateError::stops) are contradictions: what was applied
-/// may be wrong, and no later response can repair that.
+/// Why a [`Participant`](crate::Participant) rejected a response. Errors that [stop the gate](GateError::stops) are
+/// contradictions: what was applied may be wrong, and no later response can repair that.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum GateError {
     /// The response comes from another instance or another cluster, so the numbering has restarted. Stops the gate.
@@ -53,7 +53,7 @@ pub enum GateError {
         /// The larger place, whose order number is not larger.
         later: Place,
     },
-    /// The response is invalid: it was altered in transit, or does not come from the service. The gate used none of it.
+    /// The response is invalid: it was altered in transit, or does not come from the servers. The gate used none of it.
     Malformed {
         /// The participant.
         me: NodeId,
@@ -62,8 +62,8 @@ pub enum GateError {
         /// What is wrong with it.
         what: &'static str,
     },
-    /// The place is beyond the window, because earlier places are missing ([`super::Participant::missing`]). The gate
-    /// used none of the response; offer it again when the gate has advanced.
+    /// The place is beyond the window, because earlier places are [missing](crate::Participant::missing). The gate used
+    /// none of the response; offer it again when the gate has advanced.
     FarAhead {
         /// The participant.
         me: NodeId,
@@ -74,14 +74,14 @@ pub enum GateError {
         /// How far ahead a place may be.
         window: usize,
     },
-    /// The service no longer retains the next place. Get it from a Tx host that still has the response, or restore the
+    /// The servers no longer retain the next place. Get it from a Tx host that still has the response, or restore the
     /// participant's state from elsewhere.
     PastRetention {
         /// The participant.
         me: NodeId,
         /// The place needed next.
         needed: ParticipantSeq,
-        /// The first place that the service retains.
+        /// The first place that the servers retain.
         from: ParticipantSeq,
     },
 }
@@ -91,15 +91,15 @@ impl fmt::Display for GateError {
         match self {
             Self::OtherInstance { me, ours, told } => write!(
                 f,
-                "participant {me}: a response of instance {told}, this gate is of {ours}: the numbers began anew"
+                "participant {me}: response from instance {told}, but this gate has {ours}: the numbering restarted"
             ),
             Self::TwoTransactions { me, seq, held, told } => write!(
                 f,
-                "participant {me}: place {seq} was told to be {} at order {}, and {} at order {}",
+                "participant {me}: place {seq} was reported as {} at order {}, and as {} at order {}",
                 held.tx, held.order, told.tx, told.order
             ),
             Self::TwoPlaces { me, tx, held, told } => {
-                write!(f, "participant {me}: transaction {tx} was told to be at place {held}, and at {told}")
+                write!(f, "participant {me}: transaction {tx} was reported at place {held}, and at {told}")
             }
             Self::NotRising { me, earlier, later } => write!(
                 f,
@@ -108,8 +108,7 @@ impl fmt::Display for GateError {
             ),
             Self::Malformed { me, seq, what } => write!(
                 f,
-                "participant {me}: a response for place {seq} that cannot be: {what}; ask its sender, or the \
-                 service, for {seq}"
+                "participant {me}: invalid response for place {seq}: {what}; get the place from its sender or the servers"
             ),
             Self::FarAhead { me, seq, released, window } => write!(
                 f,
@@ -118,7 +117,7 @@ impl fmt::Display for GateError {
             ),
             Self::PastRetention { me, needed, from } => write!(
                 f,
-                "participant {me}: place {needed} is needed next, and the service retains places from {from} on"
+                "participant {me}: place {needed} is needed next, but the servers retain only places from {from} on"
             ),
         }
     }

@@ -1,73 +1,17 @@
-//! A participant's gate: takes responses in any order and releases the participant's transactions in sequence order.
+//! A participant's gate: a reordering buffer that releases its transactions in sequence order. [`Participant`]
+//! describes it.
 //!
-//! **The problem.** Several Tx hosts forward the places of their transactions to a participant. Forwards arrive late,
-//! out of order, more than once, or never, if a Tx host dies. If a participant waits for each predecessor's own
-//! response, the waits cascade: it waits for Tx hosts that wait for others. The history in a response prevents that,
-//! because it names the preceding transactions.
+//! | file | job |
+//! |---|---|
+//! | `mod`, `error` | the buffer, and its checks for contradictions |
+//! | `bitmap` | finds the nearest certain place |
+//! | `forward` | converts a place into a forward, and a forward into a response |
+//! | `backfill` | fetches missing places from the servers |
 //!
-//! **What may be applied when.** [`Participant::next`] releases place s when s - 1 was released and the identity (transaction
-//! and order number) of s is known: from a response for s, from the history of a response for a later place (a history of
-//! depth h names the h places before it, so it bridges a gap of h), or from a record fetched from the service. The
-//! participant has executed that transaction already, or will when its Tx host sends it: what it lacked was only its place.
-//! So a response that overtakes others waits for none of them, as long as fewer are missing than its history is deep.
-//!
-//! *Why this is right.* The service gives each participant a dense sequence that agrees with the global order, and
-//! never assigns a place twice. The gate never skips a place, so by induction the released places are exactly a prefix
-//! of the service's sequence. Responses, histories and records all report the same mapping from places to transactions.
-//! If two reports differ, one of them does not come from the service, and the gate stops permanently rather than guess
-//! ([`GateError::stops`]).
-//!
-//! **Provisional places** (`insurance.mode = deadline`, and a Tx host that passes such places on). A response may
-//! arrive before its place is certain. The gate releases it in its turn with [`Released::provisional`] set, and does
-//! the same for places known only from its history. The Tx host sends the certain place later. Offer that too: if the
-//! gate accepts it, it is final. A correction that arrives before the release replaces the wrong place. After the
-//! release, transactions have been applied in the wrong order, which the gate cannot repair: it stops with a
-//! contradiction. To avoid that risk, let the Tx hosts hold back provisional places, as they do by default. The gate
-//! ignores a provisional response that contradicts a certain place, because its correction is on its way.
-//!
-//! **What it costs.** Nothing is allocated after construction. An offer costs about one table lookup for each new place
-//! in it. The window bounds memory: the gate refuses places further ahead ([`GateError::FarAhead`]), and remembers one
-//! window of released places to detect contradictions. Older places are not compared.
-//!
-//! **Restart.** A participant that stores the instance and the last applied place with its state starts with
-//! [`Participant::resume`]. It gets the places that it missed from histories or from the service:
-//! [`Participant::catch_up`] fetches all later places, and [`Participant::fetch`] those in [`Participant::missing`]. If
-//! you query the service yourself, pass the results to [`Participant::record`] and [`Participant::retained_from`].
-//!
-//! ```
-//! use ordain::client::gate::{Participant, Place, Response};
-//! use ordain::protocol::{Instance, NodeId, OrderNo, ParticipantSeq, TxId};
-//!
-//! let place = |seq, order, tx| Place {
-//!     seq: ParticipantSeq::new(seq),
-//!     order: OrderNo::new(order),
-//!     tx: TxId::new([tx; 16]),
-//! };
-//! let of = |place, history: Vec<_>| Response { instance: Instance::new(9), place, provisional: false, history };
-//!
-//! let mut gate = Participant::new(NodeId::new(7), 1_024);
-//! // The response for place 3 comes first. Its history names place 2 only: place 1 is missing.
-//! gate.offer(&of(place(3, 12, 3), vec![(OrderNo::new(11), TxId::new([2; 16]))]))?;
-//! assert!(gate.next().is_none());
-//! assert_eq!(gate.missing().collect::<Vec<_>>(), [ParticipantSeq::new(1)..=ParticipantSeq::new(1)]);
-//! // Place 1 comes, and 1, 2, 3 may be applied: 2 without a response of its own.
-//! gate.offer(&of(place(1, 10, 1), vec![]))?;
-//! let released: Vec<u64> = std::iter::from_fn(|| gate.next()).map(|released| released.place.seq.get()).collect();
-//! assert_eq!(released, [1, 2, 3]);
-//! // A late response that says otherwise stops the gate.
-//! let error = gate.offer(&of(place(2, 11, 8), vec![])).unwrap_err();
-//! assert!(error.stops());
-//! # Ok::<(), ordain::client::gate::GateError>(())
-//! ```
-//!
-//! **Keys.** A Tx host seals its forwards with the key that it has from [`Identity::forwarding`]; the participant reads the
-//! same key with [`Forwarding::read`] from the file that `ordain keygen --client NAME --participant ID` made.
-//!
-//! **Not here**: transport (a response travels from Tx host to participant as the users like, best as a
-//! [`crate::wire::forward`], which also says whom a participant must trust), when to ask the service.
-//!
-//! [`Identity::forwarding`]: crate::keys::Identity::forwarding
-//! [`Forwarding::read`]: crate::keys::Forwarding::read
+//! **Why it is safe.** The servers give each participant a dense sequence that agrees with the total order, and never
+//! assign a place twice. The gate never skips a place, so by induction the released places are a prefix of that
+//! sequence. Responses, histories and records all report the same mapping from places to transactions. If two reports
+//! differ, one of them does not come from the servers, and the gate stops rather than guess.
 
 pub mod backfill;
 mod bitmap;
@@ -87,24 +31,25 @@ pub const WINDOW_MAX: usize = 1 << 20;
 /// One place of a participant's sequence, and the transaction that has it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Place {
-    /// The place, from 1.
+    /// The position in the participant's sequence, from 1.
     pub seq: ParticipantSeq,
-    /// The transaction's number in the one order.
+    /// The transaction's order number.
     pub order: OrderNo,
     /// The transaction.
     pub tx: TxId,
 }
 
-/// A response, as far as it concerns one participant.
+/// A transaction's place in one participant's sequence, with its history: the input of [`Participant::offer`].
+/// [`Response::forwarded`] makes one from a received forward.
 #[derive(Clone, Copy, Debug)]
 pub struct Response<H> {
     /// The instance whose numbers these are.
     pub instance: Instance,
     /// The participant's place for the transaction.
     pub place: Place,
-    /// The place and its history may still be corrected: see the [module documentation](self).
+    /// Whether the place and its history may still be corrected: see [`Participant`].
     pub provisional: bool,
-    /// The preceding transactions, newest first: the places seq - 1, seq - 2 ..
+    /// The preceding transactions, newest first: order number and id of the places `seq - 1`, `seq - 2` and so on.
     pub history: H,
 }
 
@@ -116,7 +61,7 @@ pub enum Source {
     Response,
     /// The history of a later response.
     History,
-    /// A record of the service.
+    /// A record fetched from the servers.
     Record,
 }
 
@@ -127,8 +72,7 @@ pub struct Released {
     pub place: Place,
     /// Where the gate first learned of it.
     pub source: Source,
-    /// The place may still be corrected: wait, or apply the transaction so that it can be undone. See the [module
-    /// documentation](self).
+    /// Whether the place may still be corrected. If so, wait, or apply the transaction so that it can be undone.
     pub provisional: bool,
 }
 
@@ -140,7 +84,62 @@ struct Slot {
     provisional: bool,
 }
 
-/// The gate of one participant. See the [module's text](self) for what it guarantees.
+/// A participant's gate: a reordering buffer that takes places in any order, and releases the participant's
+/// transactions in sequence order.
+///
+/// Tx hosts forward places late, out of order, more than once, or never if they crash. Pass each to
+/// [`Participant::offer`], and apply what [`Participant::next`] returns. The gate releases a place once it has released
+/// the previous one and knows which transaction has it. It learns that from the place's own response, from the history
+/// in a later response, or from the servers. So a history of depth h bridges a gap of h places. `docs/participants.md`
+/// is the guide.
+///
+/// ```
+/// use ordain::{Cluster, Forward, NodeId, Participant, Response, TxId};
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let local = ordain::LocalCluster::start(1)?;
+/// # let (me, identity) = (NodeId::new(12), local.identity("bank-3")?);
+/// # let mut client = ordain::Client::connect(Cluster::new(local.addresses(), &identity), Default::default())?;
+/// # let (principal, key) = (identity.principal(), identity.key().forward(me));
+/// // The Tx host orders two transactions, and only the second one's forward arrives.
+/// let (first, second, mut received) = (TxId::new([1; 16]), TxId::new([2; 16]), Vec::new());
+/// client.order(first, &[me], 1)?;
+/// client.order(second, &[me], 1)?.forward(&identity, |_, bytes| Ok(received.extend_from_slice(bytes)))?;
+///
+/// // The participant learns the first place from the second one's history.
+/// let mut gate = Participant::new(me, 1_024);
+/// let forward = Forward::open(&received, me, |sender| (sender == principal).then_some(key))?;
+/// for response in forward.responses() {
+///     gate.offer(&Response::forwarded(&forward.head(), response))?;
+/// }
+/// let released: Vec<TxId> = std::iter::from_fn(|| gate.next()).map(|released| released.place.tx).collect();
+/// assert_eq!(released, [first, second]);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The participant reads the key with [`Forwarding::read`](crate::Forwarding::read), from the file that
+/// `ordain keygen --client NAME --participant ID` wrote.
+///
+/// # Restart
+/// Store the instance and the last applied place with the participant's state. After a restart, create the gate with
+/// [`Participant::resume`], and get the later places with [`Participant::catch_up`]. If you query the servers yourself,
+/// pass the results to [`Participant::record`] and [`Participant::retained_from`].
+///
+/// # Contradictions
+/// If two reports of a place differ, the gate [stops](GateError::stops) for good. It remembers one window of released
+/// places for this check; older places are not compared.
+///
+/// # Provisional places
+/// These arrive only from Tx hosts that use [`Provisional::PassOn`](crate::Provisional::PassOn). The gate releases such
+/// a place in its turn with `provisional` set, and likewise the places known only from its history. Offer the certain
+/// place too when it arrives: if the gate accepts it, it is final. Before the release, a correction replaces the wrong
+/// place. After the release, transactions have been applied in the wrong order, and the gate stops. A provisional
+/// response that contradicts a certain place is ignored.
+///
+/// # Cost
+/// Nothing is allocated after construction. An offer costs about one table lookup for each new place in it. The window
+/// bounds memory: places further ahead are refused with [`GateError::FarAhead`].
 #[derive(Debug)]
 pub struct Participant {
     me: NodeId,
@@ -158,14 +157,17 @@ pub struct Participant {
 }
 
 impl Participant {
-    /// The gate of a participant that has applied nothing. `window`: how many places ahead of the last released one are
-    /// held, rounded up to a power of two, at least 32 and at most [`WINDOW_MAX`]. The first response fixes the instance.
+    /// Creates the gate of participant `me`, which has applied nothing yet. The first response fixes the instance.
+    ///
+    /// `window` is how many places after the last released one the gate can buffer. It is rounded up to a power of two
+    /// from 32 to 1,048,576, and takes about 200 bytes a place.
     #[must_use]
     pub fn new(me: NodeId, window: usize) -> Self {
         Self::resume(me, window, Instance::NONE, ParticipantSeq::default())
     }
 
-    /// The gate of a participant that has applied its sequence up to `applied` in `instance`: places up to it are ignored.
+    /// Like [`Participant::new`], for a participant that has applied its sequence up to `applied` in `instance`. The
+    /// gate ignores places up to that one.
     #[must_use]
     pub fn resume(me: NodeId, window: usize, instance: Instance, applied: ParticipantSeq) -> Self {
         let window = window.clamp(2 * HISTORY_MAX, WINDOW_MAX).next_power_of_two();
@@ -183,8 +185,8 @@ impl Participant {
         }
     }
 
-    /// As [`Participant::resume`], from the whole last place. This gate also notices if the servers have forgotten the
-    /// participant (`ledger.participant_ttl`) and its sequence has begun again.
+    /// Like [`Participant::resume`], with the order number and id of the last applied place. This gate also detects if
+    /// the servers have forgotten the participant (`ledger.participant_ttl`) and restarted its sequence.
     #[must_use]
     pub fn resume_after(me: NodeId, window: usize, instance: Instance, applied: Place) -> Self {
         let mut gate = Self::resume(me, window, instance, applied.seq);
@@ -205,19 +207,19 @@ impl Participant {
         self.instance
     }
 
-    /// Why it stopped, if it did.
+    /// Why the gate stopped, if it did.
     #[must_use]
     pub fn stopped(&self) -> Option<GateError> {
         self.stopped
     }
 
-    /// The participant.
+    /// The participant's id.
     #[must_use]
     pub fn me(&self) -> NodeId {
         self.me
     }
 
-    /// How many places ahead of the last released one are held.
+    /// How many places after the last released one the gate can buffer.
     #[must_use]
     pub fn window(&self) -> usize {
         self.window
@@ -230,7 +232,7 @@ impl Participant {
         seq.get() > 0 && self.slot(seq).is_some()
     }
 
-    /// Checks the instance named in a reply of the service against the gate's own.
+    /// Checks the instance of a server's reply against the gate's own.
     ///
     /// # Errors
     /// [`GateError::OtherInstance`], which stops the gate, if they differ; or the error that stopped the gate earlier.
@@ -244,7 +246,7 @@ impl Participant {
         Err(self.stop(GateError::OtherInstance { me: self.me, ours: self.instance, told: instance }))
     }
 
-    /// Takes a response. Repeated places change nothing, in whatever order they arrive.
+    /// Adds a response. Repeated places change nothing, in whatever order they arrive.
     ///
     /// # Errors
     /// [`GateError`]: the gate used none of the response. After an error that [stops the gate](GateError::stops),
@@ -260,11 +262,11 @@ impl Participant {
         if instance == Instance::NONE {
             return Err(malformed("it names no instance"));
         }
-        let mut told = [Place::default(); HISTORY_MAX + 1];
-        told[0] = place;
+        let mut reported = [Place::default(); HISTORY_MAX + 1];
+        reported[0] = place;
         let mut count = 1;
         for (order, tx) in history.clone() {
-            let before = told[count - 1];
+            let before = reported[count - 1];
             let seq = ParticipantSeq::new(before.seq.get().saturating_sub(1));
             if count > HISTORY_MAX {
                 return Err(malformed("its history exceeds the maximum depth"));
@@ -276,18 +278,18 @@ impl Participant {
             if order >= before.order {
                 return Err(self.stop(GateError::NotRising { me, earlier, later: before }));
             }
-            told[count] = earlier;
+            reported[count] = earlier;
             count += 1;
         }
-        let told = &told[..count];
-        if place.seq == ParticipantSeq::default() || told.iter().any(|place| place.order == OrderNo::default()) {
+        let reported = &reported[..count];
+        if place.seq == ParticipantSeq::default() || reported.iter().any(|place| place.order == OrderNo::default()) {
             return Err(malformed("places and order numbers begin at 1"));
         }
         self.check_window(place.seq)?;
         // Every history repeats places that are already known. Skip those: they need no check and no storing.
         let mut new = [Slot::default(); HISTORY_MAX + 1];
         let mut count = 0;
-        for (at, place) in told.iter().enumerate() {
+        for (at, place) in reported.iter().enumerate() {
             // A provisional response may lack a transaction that arrived late, so its history is provisional too.
             let slot =
                 Slot { place: *place, source: if at == 0 { Source::Response } else { Source::History }, provisional };
@@ -308,11 +310,11 @@ impl Participant {
             count += 1;
         }
         self.instance = instance;
-        new[..count].iter().for_each(|slot| self.take(*slot));
+        new[..count].iter().for_each(|slot| self.insert(*slot));
         Ok(())
     }
 
-    /// Takes a record returned by a query for this participant's sequence.
+    /// Adds a record returned by a query for this participant's sequence.
     ///
     /// # Errors
     /// As [`Participant::offer`].
@@ -327,15 +329,15 @@ impl Participant {
             return Err(self.stop(error));
         }
         self.instance = instance;
-        self.take(Slot { place, source: Source::Record, provisional: false });
+        self.insert(Slot { place, source: Source::Record, provisional: false });
         Ok(())
     }
 
-    /// Checks whether the gate can continue when the service retains only the places from `from` on.
+    /// Checks whether the gate can continue when the servers retain only the places from `from` on.
     ///
     /// # Errors
-    /// [`GateError::PastRetention`] if the place needed next is before that and not known. The gate goes on: a Tx host may
-    /// still have its response.
+    /// [`GateError::PastRetention`] if the place needed next is before that and not known. The gate does not stop: a Tx
+    /// host may still have its response.
     pub fn retained_from(&self, from: ParticipantSeq) -> Result<(), GateError> {
         let needed = self.released.next();
         if needed < from && self.slot(needed).is_none() {
@@ -344,7 +346,7 @@ impl Participant {
         Ok(())
     }
 
-    /// The next transaction to apply, if it is known which one that is.
+    /// Releases the next transaction to apply. `None` if it is not known yet, or the gate has stopped.
     #[expect(clippy::should_implement_trait, reason = "None is not an end: more may come")]
     pub fn next(&mut self) -> Option<Released> {
         if self.stopped.is_some() {
@@ -403,8 +405,9 @@ impl Participant {
     }
 
     /// Whether the gate already holds this exact place, with at least the same certainty.
-    fn is_known(&self, told: &Slot) -> bool {
-        self.slot(told.place.seq).is_some_and(|held| held.place == told.place && held.provisional <= told.provisional)
+    fn is_known(&self, reported: &Slot) -> bool {
+        self.slot(reported.place.seq)
+            .is_some_and(|held| held.place == reported.place && held.provisional <= reported.provisional)
     }
 
     /// Whether the place is provisional and not released yet, so that a correction may replace it.
@@ -412,27 +415,27 @@ impl Participant {
         seq > self.released && self.slot(seq).is_some_and(|slot| slot.provisional)
     }
 
-    /// The contradiction between `told` and the known places, if there is one.
-    fn conflict(&self, told: &Place) -> Option<GateError> {
-        let (me, told) = (self.me, *told);
-        if let Some(&Slot { place: held, provisional, .. }) = self.slot(told.seq) {
-            if held == told && !provisional {
+    /// The contradiction between `reported` and the known places, if there is one.
+    fn conflict(&self, reported: &Place) -> Option<GateError> {
+        let (me, reported) = (self.me, *reported);
+        if let Some(&Slot { place: held, provisional, .. }) = self.slot(reported.seq) {
+            if held == reported && !provisional {
                 return None;
             }
-            if held != told && !self.is_replaceable(told.seq) {
-                return Some(GateError::TwoTransactions { me, seq: told.seq, held, told });
+            if held != reported && !self.is_replaceable(reported.seq) {
+                return Some(GateError::TwoTransactions { me, seq: reported.seq, held, told: reported });
             }
         }
-        if let Some(held) = self.places.get(&told.tx).copied()
-            && held != told.seq
+        if let Some(held) = self.places.get(&reported.tx).copied()
+            && held != reported.seq
             && !self.is_replaceable(held)
         {
-            return Some(GateError::TwoPlaces { me, tx: told.tx, held, told: told.seq });
+            return Some(GateError::TwoPlaces { me, tx: reported.tx, held, told: reported.seq });
         }
         // An old place with a later order number is no duplicate: the sequence has begun again.
-        let last = self.slot(self.released).filter(|_| told.seq < self.released).map(|slot| slot.place);
-        for held in self.neighbours(told.seq).into_iter().flatten().chain(last) {
-            let (earlier, later) = if held.seq < told.seq { (held, told) } else { (told, held) };
+        let last = self.slot(self.released).filter(|_| reported.seq < self.released).map(|slot| slot.place);
+        for held in self.neighbours(reported.seq).into_iter().flatten().chain(last) {
+            let (earlier, later) = if held.seq < reported.seq { (held, reported) } else { (reported, held) };
             if earlier.order >= later.order {
                 return Some(GateError::NotRising { me, earlier, later });
             }
@@ -453,7 +456,7 @@ impl Participant {
     }
 
     /// Stores a place that has been checked. Released places are never changed.
-    fn take(&mut self, new: Slot) {
+    fn insert(&mut self, new: Slot) {
         let Place { seq, tx, .. } = new.place;
         if seq <= self.released || self.conflict(&new.place).is_some() {
             return;

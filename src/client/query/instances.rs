@@ -1,12 +1,12 @@
-//! Which instance a reader believes ([`crate::client::instance_quorum`]).
+//! Which instance a reader trusts ([`crate::client::instance_quorum`]).
 //!
-//! **How it asks.** With an OPEN to each server: every build answers that, and it costs a server no memory.
+//! It polls the servers with an OPEN: every release answers that, and it costs a server no memory.
 
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 
-use super::{Heard, QueryError, Reader, is_lull, sum};
-use crate::client::instance_quorum::Census;
+use super::{QueryError, Reader, Received, is_transient, sum};
+use crate::client::instance_quorum::InstanceVotes;
 use crate::engine::{clock, poll};
 use crate::types::{Instance, LocalTime, Refusal, RequestNo, ServerId, Span};
 use crate::wire::address_validation::Challenge;
@@ -14,55 +14,56 @@ use crate::wire::client::{Open, Refused};
 use crate::wire::{Opened, PAYLOAD_MAX, open_server};
 
 /// The first and the longest pause before silent servers are asked again.
-const ASK_AGAIN: (Span, Span) = (Span::millis(10), Span::millis(250));
+const BACKOFF: (Span, Span) = (Span::millis(10), Span::millis(250));
 
 impl Reader {
-    /// Reads this instance. One server of it is then enough: use this to read the last survivor of a cluster.
+    /// Reads only from this instance. One server of it is then enough, so this can read from the last survivor of a
+    /// cluster.
     #[must_use]
     pub const fn with_instance(mut self, instance: Instance) -> Self {
         self.instance = instance;
         self
     }
 
-    /// Continues a census of the servers until `is_enough`, or for `patience`. Pages that arrive meanwhile are lost.
+    /// Polls the servers for their instance until `is_enough`, or for `timeout`. Pages that arrive meanwhile are lost.
     pub(crate) fn ask_all(
         &self,
-        census: &mut Census,
-        patience: Span,
-        is_enough: impl Fn(&Census) -> bool,
+        votes: &mut InstanceVotes,
+        timeout: Span,
+        is_enough: impl Fn(&InstanceVotes) -> bool,
     ) -> Result<(), QueryError> {
-        let (mut waited, mut pause, mut again) = (Span::default(), ASK_AGAIN.0, LocalTime::default());
+        let (mut waited, mut backoff, mut retry_at) = (Span::default(), BACKOFF.0, LocalTime::default());
         let open = Open { nonce: self.session.nonce, name: &self.cluster.name };
         let mut buffer = vec![0; PAYLOAD_MAX];
-        while !is_enough(census) && waited < patience {
+        while !is_enough(votes) && waited < timeout {
             let now = clock::monotonic();
-            if now >= again {
+            if now >= retry_at {
                 let servers = (0..).map_while(ServerId::from_index).zip(&self.cluster.servers);
-                for (_, address) in servers.filter(|(server, _)| census.of(*server).is_none()) {
+                for (_, address) in servers.filter(|(server, _)| votes.of(*server).is_none()) {
                     // A server that cannot be sent to is silent, and the others may be enough.
                     drop(self.send_to(*address, |body| open.put(body)));
                 }
-                (again, pause) = (now.plus(pause), sum(pause, pause).min(ASK_AGAIN.1));
+                (retry_at, backoff) = (now.plus(backoff), sum(backoff, backoff).min(BACKOFF.1));
             }
-            let until = again.min(now.plus(Span::new(patience.get() - waited.get())));
+            let until = retry_at.min(now.plus(Span::new(timeout.get() - waited.get())));
             poll::readable(self.socket.as_fd(), until)?;
             // Time during which this process was stopped does not count as the servers' silence.
             waited = sum(waited, clock::monotonic().min(until).since(now));
             match self.socket.recv_from(&mut buffer) {
-                Ok((len, from)) => self.count(census, from, &buffer[..len])?,
-                Err(error) if is_lull(error.kind()) => {}
+                Ok((len, from)) => self.on_vote(votes, from, &buffer[..len])?,
+                Err(error) if is_transient(error.kind()) => {}
                 Err(error) => return Err(error.into()),
             }
         }
         Ok(())
     }
 
-    fn count(&self, census: &mut Census, from: SocketAddr, datagram: &[u8]) -> Result<(), QueryError> {
+    fn on_vote(&self, votes: &mut InstanceVotes, from: SocketAddr, datagram: &[u8]) -> Result<(), QueryError> {
         let Some(server) = self.cluster.server_at(from) else { return Ok(()) };
         match open_server(datagram, self.principal, &self.cluster.key) {
             Ok(Opened::Body(envelope, body)) if envelope.session == self.session => match Challenge::of(body) {
                 Some(challenge) => self.send_to(from, |body| challenge.proof().put(body))?,
-                None => census.note(server, envelope.instance),
+                None => votes.record(server, envelope.instance),
             },
             Ok(Opened::OtherVersion(_, version)) => return Err(QueryError::Version { server, version }),
             _ => {}
@@ -70,29 +71,30 @@ impl Reader {
         Ok(())
     }
 
-    fn census(&self, patience: Span) -> Result<Census, QueryError> {
-        let mut census = Census::new(self.cluster.servers.len());
-        self.ask_all(&mut census, patience, |census| census.majority().is_some())?;
-        Ok(census)
+    fn poll_votes(&self, timeout: Span) -> Result<InstanceVotes, QueryError> {
+        let mut votes = InstanceVotes::new(self.cluster.servers.len());
+        self.ask_all(&mut votes, timeout, |votes| votes.majority().is_some())?;
+        Ok(votes)
     }
 
-    /// Waits for a majority to name the instance, unless the reader has one. An only server names it with its first page.
+    /// Waits for a majority to report the instance, unless the reader has one. A single server reports it with its
+    /// first page.
     pub(super) fn find_instance(&mut self) -> Result<(), QueryError> {
         if self.instance == Instance::NONE && self.cluster.servers.len() > 1 {
-            let census = self.census(self.timeout)?;
-            let outsider = census.heard().find(|(_, named)| *named == Instance::NONE);
+            let votes = self.poll_votes(self.timeout)?;
+            let outsider = votes.heard().find(|(_, named)| *named == Instance::NONE);
             let error = outsider.map_or(QueryError::Unreachable, |(server, _)| QueryError::NotMember(server));
-            self.instance = census.majority().ok_or(error)?;
+            self.instance = votes.majority().ok_or(error)?;
         }
         Ok(())
     }
 
-    /// The server that is asked names another instance. Unless a majority does, it counts as no member.
-    pub(super) fn other_instance(&self) -> Result<Heard, QueryError> {
-        if let Some(new) = self.census(self.patience())?.majority().filter(|named| *named != self.instance) {
+    /// Handles a reply from another instance. Unless a majority reports that instance, the server counts as no member.
+    pub(super) fn on_other_instance(&self) -> Result<Received, QueryError> {
+        if let Some(new) = self.poll_votes(self.server_timeout())?.majority().filter(|named| *named != self.instance) {
             return Err(QueryError::InstanceChanged(new));
         }
         let (request, reason) = (RequestNo::default(), Refusal::NotMember);
-        Ok(Heard::Refused(Refused { request, retry_after_us: 0, reason, is_final: false, detail: 0 }))
+        Ok(Received::Refused(Refused { request, retry_after_us: 0, reason, is_final: false, detail: 0 }))
     }
 }

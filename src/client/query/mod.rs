@@ -1,59 +1,16 @@
-//! Reading the order: a transaction's record, a participant's sequence, the stream, and the stream as it grows.
+//! Reads the order: a transaction's record, a participant's sequence, the whole order, or a subscription to it.
 //!
-//! ```no_run
-//! use ordain::client::cluster::Cluster;
-//! use ordain::client::query::{QueryError, Reader};
-//! use ordain::protocol::{NodeId, OrderNo, ParticipantSeq, Span, TxId};
-//! use ordain::keys::Identity;
-//! use ordain::wire::records::Lookup;
+//! | file | job |
+//! |---|---|
+//! | `mod` | [`Reader`] and [`Subscriber`]: the socket, timeouts and failover |
+//! | `range_read` | many queries in flight, with selective repeat |
+//! | `subscription` | a subscriber's credit and keep-alives |
+//! | [`pages`] | joins pages into records |
+//! | `instances` | which instance to trust |
 //!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let identity = Identity::read("bank-3.key".as_ref())?;
-//! let cluster = Cluster {
-//!     servers: vec!["10.0.0.1:7101".parse()?, "10.0.0.2:7101".parse()?, "10.0.0.3:7101".parse()?],
-//!     name: identity.name().to_owned(),
-//!     key: *identity.key(),
-//!     payload_max: 1472,
-//! };
-//! let mut reader = Reader::new(cluster, None, Span::secs(5))?;
-//! if let Some(record) = reader.tx(TxId::new(*b"transaction 4711"))? {
-//!     println!("number {}", record.order);
-//! }
-//! // What participant 12 has to apply after its 340th transaction, as far as it goes.
-//! let mut records = Vec::new();
-//! let mut lookup = Lookup::Participant(NodeId::new(12), ParticipantSeq::new(341));
-//! loop {
-//!     let page = reader.page(lookup, u16::MAX, &mut records)?;
-//!     for record in records.drain(..) {
-//!         println!("{:?}: {}", record.seq(NodeId::new(12)), record.tx);
-//!     }
-//!     if !page.more {
-//!         break;
-//!     }
-//!     lookup = lookup.at(page.next);
-//! }
-//! // The order from its beginning, and on as it grows.
-//! let mut follower = reader.follow(Some(OrderNo::new(1)))?;
-//! loop {
-//!     match follower.poll(&mut records) {
-//!         Ok(()) => records.drain(..).for_each(|record| println!("{}: {}", record.order, record.tx)),
-//!         Err(QueryError::Gone { from }) => panic!("fell behind: begin again at {from}"),
-//!         Err(error) => return Err(error.into()),
-//!     }
-//! }
-//! # }
-//! ```
-//!
-//! **Freshness.** A server returns what it has delivered. That includes everything it has answered itself, and, a
-//! moment later, what other servers have answered. Servers may be ahead of each other, but never contradict each other.
-//! **Instances.** A reader believes the instance that a majority of the servers names, or [the one that it is
-//! given](Reader::with_instance). It reads nothing from a server of another.
 //! **Why no session.** Reading changes nothing, so a query can be repeated as often as needed.
-//! **Invariants**: a page comes from one server; a follower returns every record once and in order, or
-//! fails.
-//! **Loss and distance.** Many datagrams are on their way at once, and only lost ones are requested again.
-//! **Limits**: what the socket buffer holds is on its way, and at most [`pages::CREDIT_MAX`] records.
-//! **Not here**: gaps of a participant (`gate`), ordering (`tx_host`).
+//! **Invariants**: a page comes from one server; a subscriber returns every record once and in order, or fails.
+//! **Limits**: as many pages are in flight as the socket's buffer holds, and at most [`pages::CREDIT_MAX`] records.
 
 use std::error::Error;
 use std::fmt;
@@ -70,7 +27,7 @@ use crate::wire::auth::{NameError, principal_id};
 use crate::wire::client::{Refused, ToClient, parse_to_client};
 use crate::wire::records::{Follow, Lookup, Page, Query, RecordsView};
 use crate::wire::{
-    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, OVERHEAD, Opened, PAYLOAD_MAX, PAYLOAD_MIN, open_server,
+    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, PAYLOAD_MAX, PAYLOAD_MIN, VERSION, body_max, open_server,
     seal_client_proving,
 };
 
@@ -82,52 +39,57 @@ mod subscription;
 mod tests;
 
 use self::pages::Joiner;
-use self::range_read::{Reading, Retry};
-use self::subscription::Following;
+use self::range_read::{RangeRead, Retry};
+use self::subscription::Subscription;
 pub use pages::Record;
+// The released name.
+#[doc(hidden)]
+pub use Subscriber as Follower;
 
 /// One server is given this long to answer before another is asked, or [`TIMEOUTS`] RTOs if that is longer.
-const PATIENCE: Span = Span::millis(250);
+const SERVER_TIMEOUT: Span = Span::millis(250);
 const TIMEOUTS: u64 = 4;
 /// The receive buffer that a reader asks for, and the least and most pages that it keeps in order.
 const BUFFER: usize = 4 << 20;
 const SLOTS: (usize, usize) = (16, 4_096);
 /// Maximum number of datagrams that are read in a row, and of queries that share a datagram.
 const BATCH: usize = 8;
-/// How long a followed server may stay silent, although it is asked every quarter of a second.
+/// How long a subscriber's server may stay silent, although it gets four keep-alives a second.
 const SILENCE: Span = Span::secs(1);
-/// The longest that a follower's poll waits, and the most that the time between two polls counts as silence.
-const LOOK: Span = Span::millis(50);
-const LOOK_MAX: Span = Span::millis(100);
+/// The longest that a subscriber's poll waits, and the most that the time between two polls counts as silence.
+const POLL_WAIT: Span = Span::millis(50);
+const POLL_GAP_MAX: Span = Span::millis(100);
 
 /// Size limits for pages, tried in turn while no reply comes, because some paths drop long datagrams. 0 leaves the size
 /// to the server.
-const ROOMS: [u16; 3] = [0, 1_232, 592];
-const _: () = assert!(ROOMS[2] as usize == PAYLOAD_MIN);
+const PAGE_SIZES: [u16; 3] = [0, 1_232, 592];
+const _: () = assert!(PAGE_SIZES[2] as usize == PAYLOAD_MIN);
 
 /// Why a query failed; each variant says what to do.
 pub enum QueryError {
-    /// No server answered in time, or too few to name the instance. Check addresses, servers and key; ask again later.
+    /// No server answered in time, or too few to agree on the instance. Check the addresses, the servers and the key,
+    /// and retry later.
     Unreachable,
-    /// The servers reached are not members of the cluster, so they cannot answer. Ask another, or later.
+    /// The server is joining or leaving the cluster, so it cannot answer. Try another, or retry later.
     NotMember(ServerId),
-    /// The server has too many readers. Ask another, or later.
+    /// The server has too many readers. Try another, or retry later.
     Overloaded(ServerId),
     /// The next record is past retention. Start again at `from`; earlier records are no longer available.
     Gone {
         /// The oldest available number.
         from: u64,
     },
-    /// The cluster lost its memory and began a new order: everything read before is void.
+    /// The cluster lost its state and began a new order: everything read before is void.
     InstanceChanged(Instance),
-    /// A server speaks another version of the wire. Use the client of its release.
+    /// A server uses another wire version. Use the client of its release.
     Version {
         /// Which server.
         server: ServerId,
         /// Its version.
         version: u8,
     },
-    /// With [`Refusal::Malformed`]: this principal may not read that; see the servers' `read.allowed`. Otherwise a defect.
+    /// The server refused the query. `malformed` means that this principal may not read that: see the servers'
+    /// `read.allowed`. Any other refusal is a bug.
     Refused(ServerId, Refusal),
     /// The principal's name is invalid.
     Name(NameError),
@@ -140,22 +102,20 @@ impl fmt::Display for QueryError {
         match self {
             Self::Unreachable => write!(
                 f,
-                "no server answered in time: none runs, none can be reached at its address and client port (7101 by \
-                 default, not the peer port), or the key is another than theirs; a reader that was given no instance needs \
-                 a majority of the servers"
+                "no server answered in time: none is running, none is reachable at its address and client port (7101 \
+                 by default, not the peer port), or the key does not match theirs; a reader that was given no instance \
+                 needs a majority of the servers"
             ),
-            Self::NotMember(server) => write!(
-                f,
-                "server {server} is not a member of the cluster, yet or any more, and cannot tell; ask another, or \
-                 later"
-            ),
-            Self::Overloaded(server) => write!(f, "server {server} has too many readers; ask another, or later"),
-            Self::Gone { from } => write!(f, "past retention: records can be had from {from} on"),
+            Self::NotMember(server) => {
+                write!(f, "server {server} is not a member of the cluster at the moment; try another, or retry later")
+            }
+            Self::Overloaded(server) => write!(f, "server {server} has too many readers; try another, or retry later"),
+            Self::Gone { from } => write!(f, "past retention: records are available from {from} on"),
             Self::InstanceChanged(instance) => {
                 write!(f, "the cluster began a new order (instance {instance}): what was read before is void")
             }
             Self::Version { server, version } => {
-                write!(f, "server {server} speaks wire version {version}, this client {}", crate::wire::VERSION)
+                write!(f, "server {server} uses wire version {version}, this client {VERSION}")
             }
             Self::Refused(server, Refusal::Malformed) => write!(
                 f,
@@ -183,7 +143,48 @@ error_from!(QueryError: Name(NameError), Io(io::Error));
 
 debug_as_text!(QueryError);
 
-/// Reads the order at the servers of a cluster. See the module for how to use it.
+/// Reads the order from the servers: a transaction's record, a participant's sequence, or all records as they are
+/// ordered.
+///
+/// A server returns what it has delivered. That includes everything that it has answered itself and, a moment later,
+/// what the other servers have answered. Servers may be ahead of each other, but never contradict each other. The
+/// reader trusts the instance that a majority of the servers report, or [the one that it is
+/// given](Reader::with_instance), and reads nothing from a server of another. `docs/range_read.md` is the guide.
+///
+/// ```no_run
+/// use ordain::{Cluster, Identity, Lookup, NodeId, OrderNo, ParticipantSeq, QueryError, Reader, Span, TxId};
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let servers = vec!["10.0.0.1:7101".parse()?, "10.0.0.2:7101".parse()?, "10.0.0.3:7101".parse()?];
+/// let cluster = Cluster::new(servers, &Identity::read("bank-3.key".as_ref())?);
+/// let mut reader = Reader::new(cluster, None, Span::secs(5))?;
+/// if let Some(record) = reader.tx(TxId::new(*b"transaction 4711"))? {
+///     println!("number {}", record.order);
+/// }
+/// // Participant 12's transactions after its 340th.
+/// let mut records = Vec::new();
+/// let mut lookup = Lookup::Participant(NodeId::new(12), ParticipantSeq::new(341));
+/// loop {
+///     let page = reader.page(lookup, u16::MAX, &mut records)?;
+///     for record in records.drain(..) {
+///         println!("{:?}: {}", record.seq(NodeId::new(12)), record.tx);
+///     }
+///     if !page.more {
+///         break;
+///     }
+///     lookup = lookup.at(page.next);
+/// }
+/// // The whole order, and then each new record.
+/// let mut subscriber = reader.follow(Some(OrderNo::new(1)))?;
+/// loop {
+///     match subscriber.poll(&mut records) {
+///         Ok(()) => records.drain(..).for_each(|record| println!("{}: {}", record.order, record.tx)),
+///         Err(QueryError::Gone { from }) => panic!("fell behind: begin again at {from}"),
+///         Err(error) => return Err(error.into()),
+///     }
+/// }
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Reader {
     cluster: Cluster,
@@ -194,36 +195,36 @@ pub struct Reader {
     is_fixed: bool,
     timeout: Span,
     instance: Instance,
-    /// Random, and echoed by the servers, so that a recorded answer to another reader is not believed.
+    /// Random, and echoed by the servers, so that a recorded answer to another reader is not accepted.
     session: SessionId,
     id: u32,
-    /// Index in [`ROOMS`] of the size limit sent to the servers.
-    room: usize,
+    /// Index in [`PAGE_SIZES`] of the size limit sent to the servers.
+    page_size: usize,
     buffer: Vec<u8>,
-    reading: Reading,
+    range_read: RangeRead,
 }
 
 /// What the current server sent.
-enum Heard {
+enum Received {
     Nothing,
     Challenge,
     Refused(Refused),
     Pages,
 }
 
-/// Takes a page.
-type Take<'a> = &'a mut dyn FnMut(&mut Reading, &RecordsView<'_>);
+/// Handles a page.
+type OnPage<'a> = &'a mut dyn FnMut(&mut RangeRead, &RecordsView<'_>);
 
 impl Reader {
-    /// A reader that asks `server`, or any that answers; it gives up after `timeout` without an answer.
+    /// Creates a reader that uses only `server`, or with `None` any server that answers. A call fails after `timeout`
+    /// without an answer.
     ///
     /// # Errors
     /// If no socket can be created, the server does not exist, or the principal's name is invalid.
     pub fn new(cluster: Cluster, server: Option<ServerId>, timeout: Span) -> Result<Self, QueryError> {
-        let place = server.map_or(0, ServerId::index);
-        let address = *cluster.servers.get(place).ok_or(QueryError::Unreachable)?;
-        let local = outermost(&cluster.servers).unwrap_or(address);
-        let socket = UdpSocket::bind(Cluster::local_for(local))?;
+        let index = server.map_or(0, ServerId::index);
+        let address = *cluster.servers.get(index).ok_or(QueryError::Unreachable)?;
+        let socket = UdpSocket::bind(cluster.bind_address(address))?;
         socket.set_nonblocking(true)?;
         let slots = (net::receive_buffer(&socket, BUFFER)? / cluster.payload_max.max(1)).clamp(SLOTS.0, SLOTS.1);
         let principal = principal_id(&cluster.name)?;
@@ -232,46 +233,46 @@ impl Reader {
             cluster,
             principal,
             socket,
-            server: place,
+            server: index,
             is_fixed: server.is_some(),
             timeout,
             instance: Instance::NONE,
             session: SessionId { nonce: super::seed(), ..SessionId::default() },
             id: u32::from_le_bytes([id[0], id[1], id[2], id[3]]),
-            room: 0,
+            page_size: 0,
             buffer: vec![0; PAYLOAD_MAX],
-            reading: Reading::new(slots),
+            range_read: RangeRead::new(slots),
         })
     }
 
-    /// The instance that the numbers read belong to; none before a majority has named it.
+    /// The instance that the records belong to; [`Instance::NONE`] until a majority of the servers has reported it.
     #[must_use]
     pub const fn instance(&self) -> Instance {
         self.instance
     }
 
-    /// The record of a transaction; `None` if the server that answers has none: not ordered yet, or past retention.
+    /// Looks up a transaction's record. `None` if the server has none: it is not ordered yet, or past retention.
     ///
     /// # Errors
-    /// [`QueryError`].
+    /// If no server answers within the timeout, or the query is refused.
     pub fn tx(&mut self, tx: TxId) -> Result<Option<Record>, QueryError> {
         let mut records = Vec::new();
         self.page(Lookup::Tx(tx), 1, &mut records)?;
         Ok(records.pop())
     }
 
-    /// Reads one page: appends at most `limit` records, whole and in order, and returns the page's position. A page
-    /// may take many datagrams, so a large `limit` is the fastest.
+    /// Appends at most `limit` records to `records`, in order, starting at `lookup`. The result says where to continue.
+    /// A page may take many datagrams, so a large `limit` is the fastest.
     ///
     /// # Errors
-    /// [`QueryError`]; nothing is appended then. Records past retention are no error here: the page reports them.
+    /// As [`Reader::tx`]; nothing is appended then. Records past retention are no error here: the result reports them.
     pub fn page(&mut self, lookup: Lookup, limit: u16, records: &mut Vec<Record>) -> Result<Page, QueryError> {
         self.find_instance()?;
         let had = records.len();
         let (mut last, mut waited) = (QueryError::Unreachable, Span::default());
         while waited < self.timeout {
             records.truncate(had);
-            let (begun, patience) = (clock::monotonic(), self.patience());
+            let (begun, server_timeout) = (clock::monotonic(), self.server_timeout());
             match self.attempt(lookup, limit.max(1), records, Span::new(self.timeout.get() - waited.get())) {
                 Ok(Some(page)) => return Ok(page),
                 Ok(None) => {}
@@ -286,23 +287,32 @@ impl Reader {
                 }
             }
             // Time during which this process was stopped does not count as the servers' silence.
-            waited = sum(waited, clock::monotonic().since(begun).min(patience));
-            self.turn_to_next();
-            self.room = (self.room + 1) % ROOMS.len();
+            waited = sum(waited, clock::monotonic().since(begun).min(server_timeout));
+            self.fail_over();
+            self.page_size = (self.page_size + 1) % PAGE_SIZES.len();
         }
         records.truncate(had);
         Err(last)
     }
 
-    /// Follows the order from a given number, or from the oldest retained one.
+    /// Subscribes to the order, starting at `from` or with `None` at the oldest retained record. Call `poll` on the
+    /// result to receive the records.
     ///
     /// # Errors
     /// If the socket fails.
-    pub fn follow(&mut self, from: Option<OrderNo>) -> Result<Follower<'_>, QueryError> {
+    pub fn follow(&mut self, from: Option<OrderNo>) -> Result<Subscriber<'_>, QueryError> {
         let (now, id) = (clock::monotonic(), self.next_id());
-        let following = Following::new(&mut self.reading, id, from.map(OrderNo::get));
+        let subscription = Subscription::new(&mut self.range_read, id, from.map(OrderNo::get));
         let (silent, waited) = (Span::default(), Span::default());
-        Ok(Follower { reader: self, following, looked: now, silent, waited, last: QueryError::Unreachable, gone: None })
+        Ok(Subscriber {
+            reader: self,
+            subscription,
+            polled: now,
+            silent,
+            waited,
+            last: QueryError::Unreachable,
+            gone: None,
+        })
     }
 
     const fn next_id(&mut self) -> u32 {
@@ -310,11 +320,11 @@ impl Reader {
         self.id
     }
 
-    fn patience(&self) -> Span {
-        PATIENCE.max(Span::new(self.reading.transfer.round_trip.timeout(0).get() * TIMEOUTS))
+    fn server_timeout(&self) -> Span {
+        SERVER_TIMEOUT.max(Span::new(self.range_read.transfer.round_trip.timeout(0).get() * TIMEOUTS))
     }
 
-    /// Asks one server; `None` if it does not answer within its patience, or within `left`.
+    /// Asks one server; `None` if it does not answer within its timeout, or within `left`.
     fn attempt(
         &mut self,
         lookup: Lookup,
@@ -328,9 +338,9 @@ impl Reader {
             return Ok(Some(first));
         }
         let id = self.next_id();
-        self.reading.begin(id, lookup, first.next..end);
+        self.range_read.begin(id, lookup, first.next..end);
         self.read_range(records)?;
-        Ok(Some(Page { more: self.reading.has_more(), next: self.reading.transfer.next(), ..first }))
+        Ok(Some(Page { more: self.range_read.has_more(), next: self.range_read.transfer.next(), ..first }))
     }
 
     /// Repeats one query until it is answered. Only that tells where the records begin, and whether there are more.
@@ -344,34 +354,37 @@ impl Reader {
         let (id, begun) = (self.next_id(), clock::monotonic());
         let (mut retry, mut joiner, mut first, mut done) = (Retry::default(), Joiner::default(), None, None);
         loop {
-            let (now, until) = (clock::monotonic(), begun.plus(self.patience().min(left)));
-            if now >= retry.due(&self.reading.transfer.round_trip) {
+            let (now, until) = (clock::monotonic(), begun.plus(self.server_timeout().min(left)));
+            if now >= retry.due(&self.range_read.transfer.round_trip) {
                 self.send(|body| Query { id, limit, lookup }.put(body))?;
                 retry.sent(now);
             }
-            let due = retry.due(&self.reading.transfer.round_trip);
+            let due = retry.due(&self.range_read.transfer.round_trip);
             let heard = self.receive(until.min(due), &mut |_, view| {
                 if view.id() == id && done.is_none() && joiner.join(view, records).is_ok() {
                     let page = view.page();
                     let whole = *first.get_or_insert(page);
                     // If a record is split across pages, take the start from the first page and the continuation from
                     // the last.
-                    done =
-                        (!joiner.is_cut()).then_some(Page { from: whole.from, gone_below: whole.gone_below, ..page });
+                    done = (!joiner.is_partial()).then_some(Page {
+                        from: whole.from,
+                        gone_below: whole.gone_below,
+                        ..page
+                    });
                 }
                 // Half a record without the other must come again.
-                first = first.filter(|_| joiner.is_cut());
+                first = first.filter(|_| joiner.is_partial());
             })?;
-            if done.is_some() || matches!(heard, Heard::Challenge) {
-                retry.answered(clock::monotonic(), &mut self.reading.transfer.round_trip);
+            if done.is_some() || matches!(heard, Received::Challenge) {
+                retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
             }
             match heard {
                 _ if done.is_some() => return Ok(done),
-                Heard::Refused(refused) => return Err(self.refusal(&refused)),
-                // The proof has the effect of a repeated query.
-                Heard::Challenge => retry.sent(clock::monotonic()),
+                Received::Refused(refused) => return Err(self.refusal(&refused)),
+                // The PROOF has the effect of a repeated query.
+                Received::Challenge => retry.sent(clock::monotonic()),
                 // Read all datagrams that have arrived, even if this process is late.
-                Heard::Nothing if now >= until => return Ok(None),
+                Received::Nothing if now >= until => return Ok(None),
                 _ => {}
             }
         }
@@ -379,18 +392,20 @@ impl Reader {
 
     /// Reads the rest of a page. It ends early if the server falls silent or refuses; the next page then shows why.
     fn read_range(&mut self, records: &mut Vec<Record>) -> Result<(), QueryError> {
-        let mut until = clock::monotonic().plus(self.patience());
-        while !self.reading.is_done() {
+        let mut until = clock::monotonic().plus(self.server_timeout());
+        while !self.range_read.is_done() {
             let (now, had) = (clock::monotonic(), records.len());
             self.send_queries(now)?;
-            let due = self.reading.transfer.due().min(until);
-            match self.receive(due, &mut |reading, view| reading.take(clock::monotonic(), view, records))? {
-                Heard::Refused(refused) if refused.reason == Refusal::Overloaded => self.reading.transfer.refused(),
-                Heard::Refused(_) => break,
+            let due = self.range_read.transfer.due().min(until);
+            match self.receive(due, &mut |range_read, view| range_read.on_page(clock::monotonic(), view, records))? {
+                Received::Refused(refused) if refused.reason == Refusal::Overloaded => {
+                    self.range_read.transfer.refused()
+                }
+                Received::Refused(_) => break,
                 _ => {}
             }
             if records.len() > had {
-                until = clock::monotonic().plus(self.patience());
+                until = clock::monotonic().plus(self.server_timeout());
             } else if now >= until {
                 break;
             }
@@ -400,11 +415,11 @@ impl Reader {
 
     /// Sends one datagram of the queries that are due.
     fn send_queries(&mut self, now: LocalTime) -> Result<(), QueryError> {
-        let queries: Vec<Query> = std::iter::from_fn(|| self.reading.query(now)).take(BATCH).collect();
+        let queries: Vec<Query> = std::iter::from_fn(|| self.range_read.query(now)).take(BATCH).collect();
         if queries.is_empty() { Ok(()) } else { self.send(|body| queries.iter().try_for_each(|query| query.put(body))) }
     }
 
-    fn turn_to_next(&mut self) {
+    fn fail_over(&mut self) {
         if !self.is_fixed {
             self.server = if self.server + 1 < self.cluster.servers.len() { self.server + 1 } else { 0 };
         }
@@ -435,12 +450,12 @@ impl Reader {
         write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
     ) -> Result<(), QueryError> {
         let mut datagram = [0; PAYLOAD_MIN];
-        let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..PAYLOAD_MIN - (OVERHEAD - ENVELOPE_LEN)]);
+        let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN)]);
         let fits = write(&mut body);
         debug_assert!(fits.is_ok(), "a batch of queries fits every datagram");
         let len = body.len();
         let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session: self.session };
-        let len = seal_client_proving(&mut datagram, &envelope, ROOMS[self.room], len, &self.cluster.key);
+        let len = seal_client_proving(&mut datagram, &envelope, PAGE_SIZES[self.page_size], len, &self.cluster.key);
         match self.socket.send_to(&datagram[..len], to) {
             Ok(_) => Ok(()),
             // Treat a server whose name did not resolve as silent.
@@ -453,21 +468,22 @@ impl Reader {
         }
     }
 
-    /// Waits for the server that is asked, at most until `until`. Reads a few datagrams, and hands their pages to `take`.
-    fn receive(&mut self, until: LocalTime, take: Take<'_>) -> Result<Heard, QueryError> {
-        let mut heard = Heard::Nothing;
+    /// Waits for the server that is asked, at most until `until`. Reads a few datagrams, and hands their pages to
+    /// `take`.
+    fn receive(&mut self, until: LocalTime, take: OnPage<'_>) -> Result<Received, QueryError> {
+        let mut heard = Received::Nothing;
         if !poll::readable(self.socket.as_fd(), until)? {
             return Ok(heard);
         }
         for _ in 0..BATCH {
             let (len, from) = match self.socket.recv_from(&mut self.buffer) {
                 Ok(got) => got,
-                Err(error) if is_lull(error.kind()) => break,
+                Err(error) if is_transient(error.kind()) => break,
                 Err(error) => return Err(error.into()),
             };
-            match self.open(len, from, take)? {
-                Heard::Nothing => {}
-                Heard::Pages => heard = Heard::Pages,
+            match self.on_datagram(len, from, take)? {
+                Received::Nothing => {}
+                Received::Pages => heard = Received::Pages,
                 other => return Ok(other),
             }
         }
@@ -475,37 +491,37 @@ impl Reader {
     }
 
     /// Handles the datagram in the buffer.
-    fn open(&mut self, len: usize, from: SocketAddr, take: Take<'_>) -> Result<Heard, QueryError> {
+    fn on_datagram(&mut self, len: usize, from: SocketAddr, take: OnPage<'_>) -> Result<Received, QueryError> {
         if from != self.address() {
-            return Ok(Heard::Nothing);
+            return Ok(Received::Nothing);
         }
         let (envelope, body) = match open_server(&self.buffer[..len], self.principal, &self.cluster.key) {
             Ok(Opened::Body(envelope, body)) => (envelope, body),
             Ok(Opened::OtherVersion(_, version)) => {
                 return Err(QueryError::Version { server: self.server(), version });
             }
-            Err(_) => return Ok(Heard::Nothing),
+            Err(_) => return Ok(Received::Nothing),
         };
         if envelope.session != self.session {
-            return Ok(Heard::Nothing);
+            return Ok(Received::Nothing);
         }
         if let Some(challenge) = Challenge::of(body) {
-            return self.send(|body| challenge.proof().put(body)).map(|()| Heard::Challenge);
+            return self.send(|body| challenge.proof().put(body)).map(|()| Received::Challenge);
         }
-        let Ok(messages) = parse_to_client(body, envelope.session) else { return Ok(Heard::Nothing) };
+        let Ok(messages) = parse_to_client(body, envelope.session) else { return Ok(Received::Nothing) };
         if self.instance == Instance::NONE {
             self.instance = envelope.instance;
         } else if envelope.instance != Instance::NONE && envelope.instance != self.instance {
-            return self.other_instance();
+            return self.on_other_instance();
         }
-        let mut heard = Heard::Nothing;
+        let mut heard = Received::Nothing;
         for (_, message) in messages {
             match message {
                 ToClient::Records(view) => {
-                    take(&mut self.reading, &view);
-                    heard = Heard::Pages;
+                    take(&mut self.range_read, &view);
+                    heard = Received::Pages;
                 }
-                ToClient::Refused(refused) => heard = Heard::Refused(refused),
+                ToClient::Refused(refused) => heard = Received::Refused(refused),
                 _ => {}
             }
         }
@@ -517,29 +533,25 @@ impl Reader {
     }
 }
 
-/// A server that is not on this host, if there is one: a socket that reaches it reaches them all.
-fn outermost(servers: &[SocketAddr]) -> Option<SocketAddr> {
-    servers.iter().copied().find(|server| !server.ip().is_loopback())
-}
-
 const fn sum(one: Span, other: Span) -> Span {
     Span::new(one.get() + other.get())
 }
 
 /// Whether a receive error is temporary.
-const fn is_lull(kind: ErrorKind) -> bool {
+const fn is_transient(kind: ErrorKind) -> bool {
     use ErrorKind::{ConnectionRefused, Interrupted, TimedOut, WouldBlock};
     matches!(kind, ConnectionRefused | Interrupted | TimedOut | WouldBlock)
 }
 
-/// Follows the order; ends its subscription when dropped.
+/// A subscription to the order, from [`Reader::follow`]. It returns every record once and in order, or fails. Dropping
+/// it ends the subscription.
 #[derive(Debug)]
-pub struct Follower<'a> {
+pub struct Subscriber<'a> {
     reader: &'a mut Reader,
-    following: Following,
+    subscription: Subscription,
     /// When it last polled.
-    looked: LocalTime,
-    /// How long the followed server, and how long all servers, have sent no page. Time during which this process was
+    polled: LocalTime,
+    /// How long the current server, and how long all servers, have sent no page. Time during which this process was
     /// stopped or busy does not count.
     silent: Span,
     waited: Span,
@@ -549,30 +561,31 @@ pub struct Follower<'a> {
     gone: Option<u64>,
 }
 
-impl Follower<'_> {
+impl Subscriber<'_> {
     /// The number of the next record.
     #[must_use]
     pub const fn next(&self) -> OrderNo {
-        OrderNo::new(self.reader.reading.transfer.next())
+        OrderNo::new(self.reader.range_read.transfer.next())
     }
 
-    /// Waits briefly for the next records and appends them; appends none if nothing new was ordered.
+    /// Waits up to 50 ms for the next records and appends them; appends none if nothing new was ordered.
     ///
     /// # Errors
-    /// [`QueryError`]: [`QueryError::Gone`] if the next record is past retention; the follower cannot continue then.
+    /// [`QueryError::Gone`] if the next record is past retention; the subscription cannot continue then. Otherwise as
+    /// [`Reader::tx`].
     pub fn poll(&mut self, records: &mut Vec<Record>) -> Result<(), QueryError> {
-        let Self { reader, following, .. } = self;
+        let Self { reader, subscription, .. } = self;
         reader.find_instance()?;
         let now = clock::monotonic();
-        if let Some(follow) = following.ask(&reader.reading, now) {
+        if let Some(follow) = subscription.ask(&reader.range_read, now) {
             reader.send(|body| follow.put(body))?;
         }
         reader.send_queries(now)?;
-        let due = following.due(&reader.reading).min(reader.reading.transfer.due()).min(now.plus(LOOK));
+        let due = subscription.due(&reader.range_read).min(reader.range_read.transfer.due()).min(now.plus(POLL_WAIT));
         let had = records.len();
-        let heard = reader.receive(due, &mut |reading, view| {
+        let heard = reader.receive(due, &mut |range_read, view| {
             if self.gone.is_none() {
-                self.gone = following.take(reading, clock::monotonic(), view, records).err();
+                self.gone = subscription.on_page(range_read, clock::monotonic(), view, records).err();
             }
         })?;
         // The records before the gap are returned first.
@@ -580,26 +593,26 @@ impl Follower<'_> {
             return Err(QueryError::Gone { from });
         }
         let now = clock::monotonic();
-        let passed = now.since(self.looked).min(LOOK_MAX);
-        self.looked = now;
+        let passed = now.since(self.polled).min(POLL_GAP_MAX);
+        self.polled = now;
         (self.silent, self.waited) = (sum(self.silent, passed), sum(self.waited, passed));
         match heard {
             // Short pages may arrive while the long ones that fill a gap do not.
-            Heard::Pages if records.len() > had || reader.reading.is_done() => {
+            Received::Pages if records.len() > had || reader.range_read.is_done() => {
                 (self.silent, self.waited) = (Span::default(), Span::default());
             }
-            Heard::Refused(refused) => match reader.refusal(&refused) {
+            Received::Refused(refused) => match reader.refusal(&refused) {
                 error @ (QueryError::NotMember(_) | QueryError::Overloaded(_)) => {
                     self.last = error;
-                    std::thread::park_timeout(Duration::from_nanos(LOOK.get()));
-                    self.turn_to_next();
+                    std::thread::park_timeout(Duration::from_nanos(POLL_WAIT.get()));
+                    self.fail_over();
                 }
                 error => return Err(error),
             },
             _ if self.silent >= SILENCE => {
                 self.last = QueryError::Unreachable;
-                self.reader.room = (self.reader.room + 1) % ROOMS.len();
-                self.turn_to_next();
+                self.reader.page_size = (self.reader.page_size + 1) % PAGE_SIZES.len();
+                self.fail_over();
             }
             _ => {}
         }
@@ -610,19 +623,19 @@ impl Follower<'_> {
     }
 
     /// Continues from the current position at another server, unless the server is fixed.
-    fn turn_to_next(&mut self) {
+    fn fail_over(&mut self) {
         self.silent = Span::default();
         if !self.reader.is_fixed {
-            self.reader.turn_to_next();
+            self.reader.fail_over();
             let id = self.reader.next_id();
-            self.following.restart(&mut self.reader.reading, id);
+            self.subscription.restart(&mut self.reader.range_read, id);
         }
     }
 }
 
-impl Drop for Follower<'_> {
+impl Drop for Subscriber<'_> {
     fn drop(&mut self) {
-        let end = Follow { id: self.following.id, credit: 0, from: Self::next(self) };
+        let end = Follow { id: self.subscription.id, credit: 0, from: Self::next(self) };
         // If it does not arrive, the server finds out by itself.
         drop(self.reader.send(|body| end.put(body)));
     }

@@ -1,23 +1,24 @@
 //! Joins pages into records.
 //!
-//! **Limits**: one record under construction. **Not here**: lost, late and duplicate pages (`reading`, `following`).
+//! **Limits**: one record under construction. **Not here**: lost, late and duplicate pages (`range_read`,
+//! `subscription`).
 
 use crate::types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 use crate::wire::records::RecordsView;
 
-/// Maximum number of records in transit to a follower. It asks for fewer if its socket buffer or its path hold fewer.
+/// Maximum number of records in flight to a subscriber. It asks for fewer if its socket buffer or its path hold fewer.
 pub const CREDIT_MAX: u32 = 65_536;
 
-/// A transaction's place in the order.
+/// What the servers retain of an ordered transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// The position in the one order.
+    /// Its order number.
     pub order: OrderNo,
-    /// Its time stamp, in cluster time.
+    /// Its timestamp, in cluster time.
     pub ts: Timestamp,
     /// The transaction.
     pub tx: TxId,
-    /// Its participants in the order asked for, each with the position in its sequence.
+    /// Its participants in the order of the request, each with the position in its sequence.
     pub parts: Vec<(NodeId, ParticipantSeq)>,
 }
 
@@ -36,30 +37,34 @@ pub(super) struct Broken;
 /// Collects records from pages, and joins a record that is split across them.
 #[derive(Debug, Default)]
 pub(super) struct Joiner {
-    cut: Option<Record>,
+    partial: Option<Record>,
 }
 
 impl Joiner {
     /// Appends the records that a page completes.
     pub(super) fn join(&mut self, view: &RecordsView<'_>, whole: &mut Vec<Record>) -> Result<(), Broken> {
-        for told in view.records() {
-            let mut record = match (self.cut.take(), told.first) {
-                (None, 0) => Record { order: told.order, ts: told.ts, tx: told.tx, parts: Vec::new() },
-                (Some(cut), first) if cut.order == told.order && cut.parts.len() == usize::from(first) => cut,
+        for fragment in view.records() {
+            let mut record = match (self.partial.take(), fragment.first) {
+                (None, 0) => Record { order: fragment.order, ts: fragment.ts, tx: fragment.tx, parts: Vec::new() },
+                (Some(partial), first)
+                    if partial.order == fragment.order && partial.parts.len() == usize::from(first) =>
+                {
+                    partial
+                }
                 _ => return Err(Broken),
             };
-            record.parts.extend(told.parts());
-            if record.parts.len() == usize::from(told.total) {
+            record.parts.extend(fragment.parts());
+            if record.parts.len() == usize::from(fragment.total) {
                 whole.push(record);
             } else {
-                self.cut = Some(record);
+                self.partial = Some(record);
             }
         }
         Ok(())
     }
 
     /// Whether the rest of a record is to come.
-    pub(super) const fn is_cut(&self) -> bool {
-        self.cut.is_some()
+    pub(super) const fn is_partial(&self) -> bool {
+        self.partial.is_some()
     }
 }

@@ -13,13 +13,13 @@ use crate::wire::records::{Lookup, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, Reco
 use crate::wire::transfer::{RoundTrip, Transfer};
 
 /// The queries in flight on a short path: half of what a server lets one principal queue by default.
-const USUAL: u64 = 32;
+const QUERIES_IN_FLIGHT: u64 = 32;
 /// The timeout until a round trip is measured.
-const GUESS: Span = Span::millis(10);
+const INITIAL_TIMEOUT: Span = Span::millis(10);
 
 /// The pages of one lookup at one server.
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct RangeRead {
     pub(super) transfer: Transfer,
     slots: Vec<Vec<Record>>,
     joiner: Joiner,
@@ -31,11 +31,11 @@ pub(super) struct Reading {
     last: Option<u64>,
 }
 
-impl Reading {
-    /// With room for this many pages.
+impl RangeRead {
+    /// Buffers at most this many pages.
     pub(super) fn new(slots: usize) -> Self {
         Self {
-            transfer: Transfer::new(slots, USUAL, RoundTrip::new(GUESS)),
+            transfer: Transfer::new(slots, QUERIES_IN_FLIGHT, RoundTrip::new(INITIAL_TIMEOUT)),
             slots: vec![Vec::new(); slots],
             joiner: Joiner::default(),
             joined: Vec::new(),
@@ -45,7 +45,7 @@ impl Reading {
         }
     }
 
-    /// Drops what is under way, and reads `range` under a new id. Only a lookup that continues the last keeps the
+    /// Drops what is in flight, and reads `range` under a new id. Only a lookup that continues the last keeps the
     /// window, because a short sequence must not cost a whole window of queries.
     pub(super) fn begin(&mut self, id: u32, lookup: Lookup, range: Range<u64>) {
         if lookup != self.lookup.at(self.transfer.next()) {
@@ -62,8 +62,8 @@ impl Reading {
         Some(Query { id: self.id, limit, lookup: self.lookup.at(range.start) })
     }
 
-    /// Takes a page of a range that ends where the server's records end, or where retention has overtaken the reader.
-    pub(super) fn take(&mut self, now: LocalTime, view: &RecordsView<'_>, whole: &mut Vec<Record>) {
+    /// Handles a page of a range that ends where the server's records end, or where retention has overtaken the reader.
+    pub(super) fn on_page(&mut self, now: LocalTime, view: &RecordsView<'_>, whole: &mut Vec<Record>) {
         let page = view.page();
         if view.id() != self.id {
             return;
@@ -138,7 +138,7 @@ impl Retry {
     pub(super) fn answered(&self, now: LocalTime, round_trip: &mut RoundTrip) {
         if self.tries == 1 || (self.tries > 1 && !round_trip.is_measured()) {
             // A longer wait comes from a pause of either process.
-            round_trip.sample(now.since(self.first).min(super::PATIENCE));
+            round_trip.sample(now.since(self.first).min(super::SERVER_TIMEOUT));
         }
     }
 }

@@ -2,8 +2,8 @@
 use std::collections::BTreeMap;
 
 use super::pages::Record;
-use super::range_read::Reading;
-use super::subscription::Following;
+use super::range_read::RangeRead;
+use super::subscription::Subscription;
 use crate::types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span, Timestamp, TxId};
 use crate::wire::records::{Follow, Lookup, Page, Query, RecordSource, RecordsView, RecordsWriter};
 
@@ -95,12 +95,12 @@ impl World {
     }
 
     /// Sends the reader's queries, and lets time pass until a page arrives or something is due.
-    fn step(&mut self, reading: &mut Reading, due: LocalTime) -> Option<Vec<u8>> {
-        while let Some(query) = reading.query(LocalTime::new(self.now)) {
+    fn step(&mut self, range_read: &mut RangeRead, due: LocalTime) -> Option<Vec<u8>> {
+        while let Some(query) = range_read.query(LocalTime::new(self.now)) {
             self.send(self.now, &Datagram::Query(query));
         }
-        let due = due.min(reading.transfer.due()).get();
-        assert!(self.now < NOW.get() + 100_000 * MS && due > self.now, "stuck at {}", reading.transfer.next());
+        let due = due.min(range_read.transfer.due()).get();
+        assert!(self.now < NOW.get() + 100_000 * MS && due > self.now, "stuck at {}", range_read.transfer.next());
         let Some(first) = self.flying.first_entry().filter(|first| first.key().0 <= due) else {
             self.now = due;
             return None;
@@ -128,37 +128,37 @@ impl World {
     }
 
     /// Checks that all records came once and in order. Returns the time taken and the pages sent.
-    fn judge(&self, records: &[Record]) -> (u64, u64) {
+    fn check(&self, records: &[Record]) -> (u64, u64) {
         assert!(numbers(records).into_iter().eq(1..self.end));
         (self.now - NOW.get(), self.pages)
     }
 
     fn read(mut self, lookup: Lookup, slots: usize) -> (u64, u64) {
-        let (mut reading, mut records) = (Reading::new(slots), Vec::new());
-        reading.begin(7, lookup, 1..u64::MAX);
-        while !reading.is_done() {
-            if let Some(bytes) = self.step(&mut reading, LocalTime::NEVER) {
-                reading.take(LocalTime::new(self.now), &RecordsView::parse(&bytes).unwrap(), &mut records);
+        let (mut range_read, mut records) = (RangeRead::new(slots), Vec::new());
+        range_read.begin(7, lookup, 1..u64::MAX);
+        while !range_read.is_done() {
+            if let Some(bytes) = self.step(&mut range_read, LocalTime::NEVER) {
+                range_read.on_page(LocalTime::new(self.now), &RecordsView::parse(&bytes).unwrap(), &mut records);
             }
         }
-        assert!(!reading.has_more());
-        self.judge(&records)
+        assert!(!range_read.has_more());
+        self.check(&records)
     }
 
     fn follow(mut self, slots: usize) -> (u64, u64) {
-        let (mut reading, mut records) = (Reading::new(slots), Vec::new());
-        let mut following = Following::new(&mut reading, 7, Some(1));
-        while reading.transfer.next() < self.end {
-            if let Some(follow) = following.ask(&reading, LocalTime::new(self.now)) {
+        let (mut range_read, mut records) = (RangeRead::new(slots), Vec::new());
+        let mut subscription = Subscription::new(&mut range_read, 7, Some(1));
+        while range_read.transfer.next() < self.end {
+            if let Some(follow) = subscription.ask(&range_read, LocalTime::new(self.now)) {
                 self.send(self.now, &Datagram::Follow(follow));
             }
-            let due = following.due(&reading);
-            if let Some(bytes) = self.step(&mut reading, due) {
+            let due = subscription.due(&range_read);
+            if let Some(bytes) = self.step(&mut range_read, due) {
                 let view = RecordsView::parse(&bytes).unwrap();
-                following.take(&mut reading, LocalTime::new(self.now), &view, &mut records).unwrap();
+                subscription.on_page(&mut range_read, LocalTime::new(self.now), &view, &mut records).unwrap();
             }
         }
-        self.judge(&records)
+        self.check(&records)
     }
 }
 
@@ -180,10 +180,10 @@ fn loss_costs_a_reader_little_at_any_distance() {
     for (way, read) in WAYS.iter().enumerate() {
         for round_trip in [20 * US, MS, 20 * MS, 200 * MS] {
             let [none, some, much] = [0, 2, 10].map(|loss| read(World::new(1, round_trip, loss, 100_000), 2_800));
-            let told = format!("way {way}, {round_trip} ns: {none:?}, {some:?}, {much:?}");
-            assert!(none.0 < 200 * MS + 16 * round_trip, "the window fills the path: {told}");
-            assert!(some.0 <= 2 * none.0 && much.0 <= 5 * none.0, "{told}");
-            assert!(much.1 < 2 * none.1, "a loss does not cost a whole window: {told}");
+            let case = format!("way {way}, {round_trip} ns: {none:?}, {some:?}, {much:?}");
+            assert!(none.0 < 200 * MS + 16 * round_trip, "the window fills the path: {case}");
+            assert!(some.0 <= 2 * none.0 && much.0 <= 5 * none.0, "{case}");
+            assert!(much.1 < 2 * none.1, "a loss does not cost a whole window: {case}");
         }
     }
 }
@@ -195,29 +195,31 @@ fn every_record_comes_once_and_in_order_with_few_slots_and_heavy_loss() {
     }
 }
 
-/// A server that stands still for a second is asked for one page at a time, less and less often.
+/// A server that stalls for a second is asked for one page at a time, less and less often.
 #[test]
 fn a_stalled_server_gets_no_flood() {
-    let mut reading = Reading::new(100);
-    reading.transfer.round_trip.sample(Span::micros(50));
-    reading.begin(7, ORDER, 1..10_000);
+    let mut range_read = RangeRead::new(100);
+    range_read.transfer.round_trip.sample(Span::micros(50));
+    range_read.begin(7, ORDER, 1..10_000);
     let times = (0..10_000).map(|step| NOW.plus(Span::micros(100 * step)));
-    let sent: usize = times.map(|now| std::iter::from_fn(|| reading.query(now)).count()).sum();
+    let sent: usize = times.map(|now| std::iter::from_fn(|| range_read.query(now)).count()).sum();
     assert!((20..40).contains(&sent), "{sent}");
 }
 
-fn follower(from: Option<u64>) -> impl FnMut(&[u8]) -> Result<Vec<u64>, u64> {
-    let mut reading = Reading::new(16);
-    let mut following = Following::new(&mut reading, 7, from);
+fn subscriber(from: Option<u64>) -> impl FnMut(&[u8]) -> Result<Vec<u64>, u64> {
+    let mut range_read = RangeRead::new(16);
+    let mut subscription = Subscription::new(&mut range_read, 7, from);
     move |page| {
         let mut whole = Vec::new();
-        following.take(&mut reading, NOW, &RecordsView::parse(page).unwrap(), &mut whole).map(|()| numbers(&whole))
+        subscription
+            .on_page(&mut range_read, NOW, &RecordsView::parse(page).unwrap(), &mut whole)
+            .map(|()| numbers(&whole))
     }
 }
 
 #[test]
 fn pages_wait_for_their_turn_and_what_is_old_is_dropped() {
-    let mut take = follower(Some(5));
+    let mut take = subscriber(Some(5));
     assert_eq!(take(&page(7, 5, 8, 99, false).0), Ok(vec![5, 6, 7]));
     assert_eq!(take(&page(7, 5, 8, 99, false).0), Ok(vec![]));
     assert_eq!(take(&page(6, 8, 10, 99, false).0), Ok(vec![]));
@@ -226,23 +228,23 @@ fn pages_wait_for_their_turn_and_what_is_old_is_dropped() {
 }
 
 #[test]
-fn retention_that_overtook_is_told() {
-    assert_eq!(follower(Some(1))(&page(7, 90, 93, 200, true).0), Err(90));
-    // Only a follower that starts at the oldest record may skip what is past retention.
-    let mut take = follower(None);
+fn falling_behind_retention_is_reported() {
+    assert_eq!(subscriber(Some(1))(&page(7, 90, 93, 200, true).0), Err(90));
+    // Only a subscriber that starts at the oldest record may skip what is past retention.
+    let mut take = subscriber(None);
     assert_eq!(take(&page(7, 90, 93, 200, true).0), Ok(vec![90, 91, 92]));
     assert_eq!(take(&page(7, 99, 102, 200, true).0), Err(99));
 
-    let mut reading = Reading::new(16);
-    reading.begin(7, ORDER, 1..100);
+    let mut range_read = RangeRead::new(16);
+    range_read.begin(7, ORDER, 1..100);
     let mut whole = Vec::new();
-    reading.take(NOW, &RecordsView::parse(&page(7, 90, 93, 200, true).0).unwrap(), &mut whole);
-    assert!(reading.is_done() && reading.has_more() && whole.is_empty() && reading.transfer.next() == 1);
+    range_read.on_page(NOW, &RecordsView::parse(&page(7, 90, 93, 200, true).0).unwrap(), &mut whole);
+    assert!(range_read.is_done() && range_read.has_more() && whole.is_empty() && range_read.transfer.next() == 1);
 }
 
 /// A record in two halves comes whole. A half without the other is dropped.
 #[test]
-fn a_cut_record_is_joined_or_dropped() {
+fn a_split_record_is_joined_or_dropped() {
     let half = |first| {
         let mut buffer = vec![0; 500];
         let mut writer = RecordsWriter::new(&mut buffer, 7);
@@ -251,6 +253,6 @@ fn a_cut_record_is_joined_or_dropped() {
         buffer.truncate(len);
         buffer
     };
-    let mut take = follower(Some(1));
+    let mut take = subscriber(Some(1));
     assert_eq!([36, 0, 0, 36].map(|first| take(&half(first)).unwrap().len()), [0, 0, 0, 1]);
 }

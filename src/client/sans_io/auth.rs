@@ -1,28 +1,29 @@
-//! Seals and opens the client's datagrams, with the extras that each server offers ([`crate::wire::bulk`]).
+//! Adds and checks the MACs of the client's datagrams, and tracks which extensions each server supports
+//! ([`crate::wire::bulk`]).
 //!
-//! **Why an offer expires.** An older build may take a server's place, and could not read such a datagram.
+//! **Why support expires.** A server may be replaced by an older release, which could not read such a datagram.
 use crate::types::{LocalTime, Principal, SERVERS_MAX, ServerId, Span};
 use crate::wire::auth::PrincipalKey;
 use crate::wire::bulk::{AesMac, Extras, Seal, open_server_aes};
 use crate::wire::{DropReason, Opened, open_server};
 
-/// How long a server's offer holds after its last datagram.
-const OFFER_HOLDS: Span = Span::millis(50);
+/// How long a server's extensions are assumed after its last datagram.
+const EXTRAS_TTL: Span = Span::millis(50);
 
-/// The principal's keys, and each server's offer with its end.
+/// The principal's keys, and each server's extensions with their expiry.
 #[derive(Debug)]
-pub(super) struct Seals {
+pub(super) struct Authenticator {
     key: PrincipalKey,
     aes: Option<Box<dyn AesMac>>,
     offers: [(Extras, LocalTime); SERVERS_MAX],
 }
 
-impl Seals {
+impl Authenticator {
     pub(super) fn new(key: PrincipalKey) -> Self {
         Self { key, aes: aes_key(&key), offers: Default::default() }
     }
 
-    /// Opens a server's datagram, whichever tag it has.
+    /// Authenticates a server's datagram, with either kind of MAC.
     #[inline]
     pub(super) fn open<'a>(&self, datagram: &'a [u8], me: Principal) -> Result<Opened<'a>, DropReason> {
         match (open_server(datagram, me, &self.key), &self.aes) {
@@ -31,18 +32,18 @@ impl Seals {
         }
     }
 
-    /// Takes a server's offer from an opened datagram.
-    pub(super) fn note(&mut self, now: LocalTime, server: ServerId, datagram: &[u8]) {
-        self.offers[server.index()] = (Extras::of(datagram), now.plus(OFFER_HOLDS));
+    /// Records the extensions that an authenticated datagram announces.
+    pub(super) fn on_datagram(&mut self, now: LocalTime, server: ServerId, datagram: &[u8]) {
+        self.offers[server.index()] = (Extras::of(datagram), now.plus(EXTRAS_TTL));
     }
 
-    /// What a server is known to read.
+    /// The extensions that a server is known to support.
     pub(super) fn offered(&self, now: LocalTime, server: ServerId) -> Extras {
         let (extras, until) = self.offers[server.index()];
         if now < until { extras } else { Extras::default() }
     }
 
-    /// The seal of a body of this length, for a server that reads `offered`.
+    /// How to authenticate a body of this length for a server that supports `offered`.
     pub(super) fn seal(&self, offered: Extras, body_len: usize) -> Seal<'_> {
         let aes = self.aes.as_deref().filter(|_| offered.wants_aes(body_len));
         Seal { key: &self.key, aes, offer: Extras::offer(self.aes.is_some()) }

@@ -1,26 +1,28 @@
-//! How many requests and answers are on their way between this client and a distant server.
+//! Estimates the bandwidth-delay product of the path to a distant server, in requests.
 //!
-//! **Why.** A grant counts only the requests that the server holds. A distant client has far more in flight, and would get
-//! one grant's worth a round trip. So it adds the bandwidth-delay product: the answers of the last round trip, and a
-//! quarter more, so that the rate can grow.
-//! **The round trip** is the shortest that an OPEN took, which a server answers at once. A response time also bounds it.
-//! **Limits**: a server within [`NEAR`] has no pipe, so queues on a local network do not pass for distance.
+//! **Why.** Credit counts only the requests that the server holds. A distant client has far more in flight, and would
+//! be limited to its credit in each round trip. So it adds the answers of the last round trip, and a quarter more, so
+//! that the rate can grow.
+//! **The round trip** is the shortest time that an OPEN took, which a server answers at once. The response time also
+//! bounds it.
+//! **Limits**: the estimate is zero for a server within [`NEAR`], so that queueing on a local network is not mistaken
+//! for distance.
 use crate::types::{LocalTime, RoundTrip, Span};
 
 const NEAR: Span = Span::millis(4);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pipe {
+pub(super) struct BandwidthDelay {
     /// The nonce of the OPEN that is being timed, and when it was first sent to this server.
     timed: Option<(u64, LocalTime)>,
     round_trip: Option<Span>,
     /// The answers since `since`.
     answers: u32,
     since: LocalTime,
-    holds: u32,
+    requests: u32,
 }
 
-impl Pipe {
+impl BandwidthDelay {
     /// An OPEN is sent.
     pub(super) fn opens(&mut self, now: LocalTime, nonce: u64) {
         self.timed = self.timed.filter(|(_, sent)| now.since(*sent) < RoundTrip::MAX).or(Some((nonce, now)));
@@ -42,17 +44,17 @@ impl Pipe {
     }
 
     /// Updates the estimate once a round trip. `usual` is the server's response time.
-    pub(super) fn look(&mut self, now: LocalTime, usual: Option<Span>) {
+    pub(super) fn update(&mut self, now: LocalTime, usual: Option<Span>) {
         let Some(trip) = self.round_trip.filter(|trip| *trip > NEAR && now.since(self.since) >= *trip) else { return };
         let trip = trip.min(usual.unwrap_or(trip));
-        let holds = u64::from(self.answers) * trip.get() / now.since(self.since).get() * 5 / 4;
-        self.holds = u32::try_from(holds).ok().filter(|_| trip > NEAR).unwrap_or(0);
+        let requests = u64::from(self.answers) * trip.get() / now.since(self.since).get() * 5 / 4;
+        self.requests = u32::try_from(requests).ok().filter(|_| trip > NEAR).unwrap_or(0);
         (self.round_trip, self.answers, self.since) = (Some(trip), 0, now);
     }
 
-    /// How many requests may be in flight beyond the grant.
-    pub(super) const fn holds(&self) -> u32 {
-        self.holds
+    /// How many requests may be in flight beyond the credit.
+    pub(super) const fn requests(&self) -> u32 {
+        self.requests
     }
 }
 
@@ -60,22 +62,22 @@ impl Pipe {
 mod tests {
     use super::*;
 
-    /// What the pipe holds after 100 answers a millisecond, if an OPEN was sent twice and answered after `open_ms`.
-    fn holds(open_ms: u64, response_ms: u64) -> u32 {
-        let (mut pipe, at) = (Pipe::default(), |millis: u64| LocalTime::new((5_000 + millis) * 1_000_000));
-        [0, open_ms - 1].into_iter().for_each(|millis| pipe.opens(at(millis), 7));
-        pipe.opened(at(open_ms), 7);
+    /// The estimate after 100 answers a millisecond, if an OPEN was sent twice and answered after `open_ms`.
+    fn requests(open_ms: u64, response_ms: u64) -> u32 {
+        let (mut bdp, at) = (BandwidthDelay::default(), |millis: u64| LocalTime::new((5_000 + millis) * 1_000_000));
+        [0, open_ms - 1].into_iter().for_each(|millis| bdp.opens(at(millis), 7));
+        bdp.opened(at(open_ms), 7);
         for millis in open_ms..1_000 {
-            pipe.look(at(millis), Some(Span::millis(response_ms)));
-            (0..100).for_each(|_| pipe.answered());
+            bdp.update(at(millis), Some(Span::millis(response_ms)));
+            (0..100).for_each(|_| bdp.answered());
         }
-        pipe.holds()
+        bdp.requests()
     }
 
     #[test]
-    fn only_distance_adds_to_a_grant() {
-        assert_eq!(holds(100, 101), 12_500);
-        assert_eq!(holds(1, 50), 0, "a near server that is overloaded");
-        assert_eq!(holds(100, 1), 0, "a near server whose first OPEN was lost");
+    fn only_distance_adds_to_the_credit() {
+        assert_eq!(requests(100, 101), 12_500);
+        assert_eq!(requests(1, 50), 0, "a near server that is overloaded");
+        assert_eq!(requests(100, 1), 0, "a near server whose first OPEN was lost");
     }
 }

@@ -1,120 +1,113 @@
-//! How many requests each server accepts from this client at a time.
+//! Flow control: how many requests each server accepts from this client at a time.
 //!
-//! A server sends a grant along with its datagrams ([`Notice`]), and refuses requests beyond it as `overloaded`. A
-//! client that keeps to its grant learns at once that it must wait, at no cost to the server.
+//! A server sends its credit with its datagrams ([`Notice`]), and refuses requests beyond it as `overloaded`. A client
+//! that stays within its credit learns at once that it must wait, at no cost to the server.
 //!
 //! **Light load never waits.** With nothing in flight at a server, the client may always send one request there, except
-//! right after a refusal. An idle client whose grant is older than [`FRESH`] may send at least [`FLOOR`] requests,
-//! because the server may have recovered long ago. A client that still waits for answers may not, because the server is
-//! slow.
-//! **A refusal** means that the server got too many requests although the client kept to its grant: other clients of
-//! the same principal use the same share. The client then limits itself to the number of its requests still at that
-//! server, and raises the limit by one with every answer. If none are left there, it sends nothing to that server
-//! before the advised time. If none are left at any server, it sends nothing at all before then.
-//! **Large answers** would overflow this client's socket long before a server is full. The kernel would drop them, and a
-//! retry may find the record expired. So each server has a share of the socket's buffer, and gets no request while the
-//! large answers that it owes fill that share.
-//! **Invariants.** No other limit applies to a server that sends no grants, such as one of an older build.
+//! right after a refusal. An idle client whose credit is older than [`CREDIT_TTL`] may send at least [`FLOOR`]
+//! requests, because the server may have recovered long ago. A client that still waits for answers may not, because the
+//! server is slow.
+//! **A refusal** within the credit means that other clients of the same principal use the same share. The client then
+//! limits itself to the number of its requests still at that server, and raises the limit by one with every answer. If
+//! none are left there, it sends nothing to that server before the advised time. If none are left at any server, it
+//! sends nothing at all before then.
+//! **Large answers** would overflow this client's socket long before a server is full. The kernel would drop them, and
+//! a retry may find the record expired. So each server has a share of the socket's buffer, and gets no request while
+//! its outstanding large answers fill that share.
+//! **Invariants.** No other limit applies to a server that sends no credit, such as one of an older release.
 //! **Not here**: which server a request goes to (`retries`).
 
-use super::bandwidth_delay::Pipe;
+use super::bandwidth_delay::BandwidthDelay;
 use crate::types::{LocalTime, Span};
 use crate::wire::Notice;
 use crate::wire::answer::{ANSWER_HEAD_LEN, part_len};
 
-/// How long a grant stays valid.
-pub(super) const FRESH: Span = Span::millis(100);
-/// An expired grant is raised to at least this.
+/// How long credit stays valid.
+pub(super) const CREDIT_TTL: Span = Span::millis(100);
+/// Expired credit is raised to at least this.
 const FLOOR: u32 = 64;
 const NO_LIMIT: u32 = u32::MAX;
-/// An answer up to this length takes no room from others: the number of requests in flight limits such answers well enough.
+/// Answers up to this length are not counted: the limit on requests in flight bounds them well enough.
 const SMALL: usize = 256;
 
-/// The room in the socket's buffer that the answer to a request takes, in bytes.
+/// The bytes of the socket's buffer that the answer to a request needs.
 #[inline]
-pub(super) fn answer_room(participants: usize, depth: u8) -> u16 {
+pub(super) fn answer_bytes(participants: usize, depth: u8) -> u16 {
     let len = ANSWER_HEAD_LEN + participants * part_len(usize::from(depth));
     if len <= SMALL { 0 } else { u16::try_from(len).unwrap_or(u16::MAX) }
 }
 
 /// How many requests are in flight at one server, and how many may be.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ServerGrant {
-    under_way: u32,
-    /// The room that their answers take, and the room that there is.
+pub(super) struct Credits {
+    in_flight: u32,
+    /// The bytes that their answers need, and this server's share of the socket's buffer.
     answers: usize,
     answers_max: usize,
-    /// The server's latest grant, plus what the pipe holds; `None` if it sends no grants.
-    granted: Option<u32>,
-    /// When that grant arrived.
-    told: LocalTime,
+    /// The latest credit, plus the bandwidth-delay product; `None` if the server sends no credit.
+    credit: Option<u32>,
+    /// When that credit arrived.
+    updated: LocalTime,
     /// The client's own limit, set by the latest refusal.
     limit: u32,
     /// The time that the latest refusal advised.
     closed_until: LocalTime,
-    pub(super) pipe: Pipe,
+    pub(super) bdp: BandwidthDelay,
     /// The server supports END.
     pub(super) ends_sessions: bool,
 }
 
-impl Default for ServerGrant {
-    fn default() -> Self {
-        let (told, closed_until) = Default::default();
+impl Credits {
+    /// For a server whose large answers may take this many bytes of the socket's buffer.
+    pub(super) fn new(answers_max: usize) -> Self {
         Self {
-            under_way: 0,
+            in_flight: 0,
             answers: 0,
-            answers_max: usize::MAX,
-            granted: None,
-            told,
+            // One answer is always allowed.
+            answers_max: answers_max.max(1),
+            credit: None,
+            updated: LocalTime::default(),
             limit: NO_LIMIT,
-            closed_until,
-            pipe: Pipe::default(),
+            closed_until: LocalTime::default(),
+            bdp: BandwidthDelay::default(),
             ends_sessions: false,
         }
     }
-}
 
-impl ServerGrant {
-    /// For a server whose large answers may take this many bytes of the socket's buffer.
-    pub(super) fn with_room(answers_max: usize) -> Self {
-        // There is always room for one answer.
-        Self { answers_max: answers_max.max(1), ..Self::default() }
-    }
-
-    /// Records the notice that came with a datagram of the server.
-    pub(super) fn hear(&mut self, now: LocalTime, notice: Notice) {
+    /// Records the credit in a datagram's envelope.
+    pub(super) fn on_credit(&mut self, now: LocalTime, notice: Notice) {
         self.ends_sessions = notice.ends_sessions;
         match notice.grant {
-            // Not every datagram carries a grant. Lift the limit only when none has come for a long time.
-            0 if notice.ends_sessions && now.since(self.told) < FRESH => return,
-            0 => self.granted = None,
-            Notice::FREELY => self.granted = Some(NO_LIMIT),
-            granted => self.granted = Some(u32::from(granted).saturating_add(self.pipe.holds())),
+            // Not every datagram carries credit. Lift the limit only when none has come for a long time.
+            0 if notice.ends_sessions && now.since(self.updated) < CREDIT_TTL => return,
+            0 => self.credit = None,
+            Notice::FREELY => self.credit = Some(NO_LIMIT),
+            credit => self.credit = Some(u32::from(credit).saturating_add(self.bdp.requests())),
         }
-        self.told = now;
+        self.updated = now;
     }
 
     /// One more request is at the server, or on its way there.
-    pub(super) const fn enter(&mut self, answer_room: u16) {
-        self.under_way += 1;
-        self.answers += answer_room as usize;
+    pub(super) const fn enter(&mut self, answer_bytes: u16) {
+        self.in_flight += 1;
+        self.answers += answer_bytes as usize;
     }
 
     /// One request has left the server's count.
-    pub(super) const fn leave(&mut self, answer_room: u16) {
-        self.under_way -= 1;
-        self.answers -= answer_room as usize;
+    pub(super) const fn leave(&mut self, answer_bytes: u16) {
+        self.in_flight -= 1;
+        self.answers -= answer_bytes as usize;
     }
 
     /// The server answered a request.
     pub(super) const fn answered(&mut self) {
         self.limit = self.limit.saturating_add(1);
-        self.pipe.answered();
+        self.bdp.answered();
     }
 
     /// Records an `overloaded` refusal with the advised time `until`. The refused request is already uncounted.
     pub(super) fn refused(&mut self, until: LocalTime) {
-        self.limit = self.under_way.max(1);
+        self.limit = self.in_flight.max(1);
         self.close(until);
     }
 
@@ -125,20 +118,20 @@ impl ServerGrant {
 
     /// Whether no request is in flight at the server.
     pub(super) const fn is_empty(&self) -> bool {
-        self.under_way == 0
+        self.in_flight == 0
     }
 
-    /// Relaxes an expired grant and limit, if nothing is in flight.
+    /// Relaxes an expired credit and limit, if nothing is in flight.
     pub(super) fn refresh(&mut self, now: LocalTime) {
-        if self.is_empty() && self.told.plus(FRESH) <= now {
-            self.granted = self.granted.map(|granted| granted.max(FLOOR));
+        if self.is_empty() && self.updated.plus(CREDIT_TTL) <= now {
+            self.credit = self.credit.map(|credit| credit.max(FLOOR));
             self.limit = NO_LIMIT;
         }
     }
 
-    /// Whether the server sends grants.
-    pub(super) const fn is_told(&self) -> bool {
-        self.granted.is_some()
+    /// Whether the server sends credit.
+    pub(super) const fn has_credit(&self) -> bool {
+        self.credit.is_some()
     }
 
     /// When one more request may be sent, unless a datagram changes that; [`LocalTime::NEVER`] means after an answer.
@@ -146,10 +139,10 @@ impl ServerGrant {
         if self.answers >= self.answers_max {
             return LocalTime::NEVER;
         }
-        let Some(granted) = self.granted else { return LocalTime::default() };
-        match self.under_way {
+        let Some(credit) = self.credit else { return LocalTime::default() };
+        match self.in_flight {
             0 => self.closed_until,
-            some if some < granted.min(self.limit) => LocalTime::default(),
+            some if some < credit.min(self.limit) => LocalTime::default(),
             _ => LocalTime::NEVER,
         }
     }
@@ -161,18 +154,18 @@ mod tests {
 
     const START: LocalTime = LocalTime::new(1_000_000_000);
 
-    fn granted(grant: u16) -> ServerGrant {
-        let mut room = ServerGrant::default();
-        room.hear(START, Notice { grant, ..Notice::default() });
-        room
+    fn credit(grant: u16) -> Credits {
+        let mut credits = Credits::new(usize::MAX);
+        credits.on_credit(START, Notice { grant, ..Notice::default() });
+        credits
     }
 
     /// Requests that may be sent at `now`, a thousand at most.
-    fn fill(room: &mut ServerGrant, now: LocalTime) -> usize {
+    fn fill(credits: &mut Credits, now: LocalTime) -> usize {
         (0..1_000)
             .take_while(|_| {
-                room.opens_at() <= now && {
-                    room.enter(0);
+                credits.opens_at() <= now && {
+                    credits.enter(0);
                     true
                 }
             })
@@ -180,56 +173,56 @@ mod tests {
     }
 
     #[test]
-    fn as_many_are_sent_as_granted_and_one_at_least() {
+    fn requests_in_flight_are_limited_to_the_credit() {
         assert_eq!(
-            [0, 1, 7, 300, Notice::FREELY].map(|grant| fill(&mut granted(grant), START)),
+            [0, 1, 7, 300, Notice::FREELY].map(|grant| fill(&mut credit(grant), START)),
             [1_000, 1, 7, 300, 1_000]
         );
     }
 
     #[test]
-    fn large_answers_are_limited_without_a_grant_too() {
-        let mut room = ServerGrant::with_room(1_000);
-        room.enter(answer_room(64, 0));
-        assert_eq!(room.opens_at(), LocalTime::default());
-        room.enter(answer_room(64, 0));
-        assert_eq!(room.opens_at(), LocalTime::NEVER);
+    fn large_answers_are_limited_without_credit_too() {
+        let mut credits = Credits::new(1_000);
+        credits.enter(answer_bytes(64, 0));
+        assert_eq!(credits.opens_at(), LocalTime::default());
+        credits.enter(answer_bytes(64, 0));
+        assert_eq!(credits.opens_at(), LocalTime::NEVER);
     }
 
     #[test]
-    fn datagram_without_a_grant_leaves_the_one_before_for_a_while() {
-        let (mut room, silent) = (granted(3), Notice { ends_sessions: true, ..Notice::default() });
-        room.hear(START.plus(Span::millis(99)), silent);
-        assert_eq!(fill(&mut room, START), 3);
-        room.hear(START.plus(FRESH), silent);
-        assert_eq!(fill(&mut room, START), 1_000);
+    fn datagram_without_credit_keeps_the_previous_credit_until_it_expires() {
+        let (mut credits, silent) = (credit(3), Notice { ends_sessions: true, ..Notice::default() });
+        credits.on_credit(START.plus(Span::millis(99)), silent);
+        assert_eq!(fill(&mut credits, START), 3);
+        credits.on_credit(START.plus(CREDIT_TTL), silent);
+        assert_eq!(fill(&mut credits, START), 1_000);
     }
 
     #[test]
-    fn old_grant_is_worth_the_floor_to_who_waits_for_nothing() {
-        let (mut room, later) = (granted(3), START.plus(FRESH));
-        assert_eq!(fill(&mut room, START), 3);
-        room.refresh(later);
-        assert_eq!((fill(&mut room, later), room.opens_at()), (0, LocalTime::NEVER), "it owes answers");
-        (0..3).for_each(|_| room.leave(0));
-        room.refresh(later);
-        assert_eq!(fill(&mut room, later), 64);
+    fn expired_credit_rises_to_the_floor_only_when_idle() {
+        let (mut credits, later) = (credit(3), START.plus(CREDIT_TTL));
+        assert_eq!(fill(&mut credits, START), 3);
+        credits.refresh(later);
+        assert_eq!((fill(&mut credits, later), credits.opens_at()), (0, LocalTime::NEVER), "answers are outstanding");
+        (0..3).for_each(|_| credits.leave(0));
+        credits.refresh(later);
+        assert_eq!(fill(&mut credits, later), 64);
     }
 
     #[test]
-    fn refusal_leaves_what_is_under_way_and_every_answer_adds_one() {
-        let mut room = granted(100);
-        assert_eq!(fill(&mut room, START), 100);
+    fn refusal_limits_to_the_requests_in_flight_and_every_answer_adds_one() {
+        let mut credits = credit(100);
+        assert_eq!(fill(&mut credits, START), 100);
         for _ in 0..90 {
-            room.leave(0);
-            room.refused(START.plus(Span::millis(5)));
+            credits.leave(0);
+            credits.refused(START.plus(Span::millis(5)));
         }
-        assert_eq!(fill(&mut room, START), 0, "10 are under way");
-        room.leave(0);
-        room.answered();
-        assert_eq!(fill(&mut room, START), 2);
-        (0..11).for_each(|_| room.leave(0));
-        assert_eq!((fill(&mut room, START), room.opens_at()), (0, START.plus(Span::millis(5))));
-        assert_eq!(fill(&mut room, START.plus(Span::millis(5))), 11);
+        assert_eq!(fill(&mut credits, START), 0, "10 are in flight");
+        credits.leave(0);
+        credits.answered();
+        assert_eq!(fill(&mut credits, START), 2);
+        (0..11).for_each(|_| credits.leave(0));
+        assert_eq!((fill(&mut credits, START), credits.opens_at()), (0, START.plus(Span::millis(5))));
+        assert_eq!(fill(&mut credits, START.plus(Span::millis(5))), 11);
     }
 }

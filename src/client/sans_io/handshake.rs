@@ -1,4 +1,4 @@
-//! How sessions begin and end.
+//! Opens and ends sessions: OPEN and END.
 //!
 //! The client opens one session at the start ([`super::Config::sessions_at_once`]), and more as requests need them, a
 //! little before all windows are full. A request that arrives sooner waits for its session.
@@ -10,57 +10,57 @@
 
 use std::cmp::Reverse;
 
-use super::idempotency::Learnt;
+use super::idempotency::LatestOrder;
 use super::sessions::State;
-use super::{Machine, next, pause};
+use super::{Machine, backoff, next};
 use crate::types::{Instance, LocalTime, OrderNo, ServerId, SessionId, Span, WINDOW};
 use crate::wire::client::{Open, OpenedSession, put_end, put_session};
-use crate::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, PAYLOAD_MIN, body_max, seal_client};
+use crate::wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN, body_max, seal_client};
 
 impl Machine {
     /// Starts to open as many sessions as the requests need.
-    pub(super) fn want_enough(&mut self) {
+    pub(super) fn open_enough(&mut self) {
         let needed = 1 + self.pool.in_use() / (WINDOW / 2);
-        while self.sessions.begun() < needed && self.want_another() {}
-        if self.homeless.first().is_some() && self.sessions.begun() == self.sessions.open() {
-            self.want_another();
+        while self.sessions.begun() < needed && self.open_another() {}
+        if self.sessionless.first().is_some() && self.sessions.begun() == self.sessions.open() {
+            self.open_another();
         }
     }
 
     /// Starts to open one more session, if the limit allows it.
-    pub(super) fn want_another(&mut self) -> bool {
-        self.sessions.begin().map(|session| self.want(session)).is_some()
+    pub(super) fn open_another(&mut self) -> bool {
+        self.sessions.begin().map(|session| self.start_open(session)).is_some()
     }
 
     /// Queues an OPEN for the session.
-    pub(super) fn want(&mut self, session: u32) {
+    pub(super) fn start_open(&mut self, session: u32) {
         let nonce = (u64::from(self.random.u32(1..)) << 32) | u64::from(session);
         self.sessions.get_mut(session).nonce = nonce;
         self.queue_open(session);
     }
 
-    /// Queues an OPEN for the session's server, or for all while a majority is still to name the instance.
+    /// Queues an OPEN for the session's server, or for all servers while the instance is unknown.
     fn queue_open(&mut self, session: u32) {
         let servers = if self.instance == Instance::NONE { self.config.servers } else { 1 };
-        for server in self.turn_from(self.sessions.get(session).opens_at).take(servers) {
+        for server in self.round_robin(self.sessions.get(session).opens_at).take(servers) {
             self.opens[server.index()].push_back(session);
         }
     }
 
-    /// The session that was last asked for with this nonce.
+    /// The session whose latest OPEN had this nonce.
     pub(super) fn session_of(&self, nonce: u64) -> Option<u32> {
         let session = u32::try_from(nonce & u64::from(u32::MAX)).ok()?;
         (self.sessions.all().contains(&session) && self.sessions.get(session).nonce == nonce).then_some(session)
     }
 
     /// The timeout of an OPEN.
-    pub(super) fn open_pause(&self) -> Span {
-        let most = pause(self.config.retry_after, 1);
-        pause(self.config.notice_min, 1 + self.open_attempts).min(most)
+    pub(super) fn open_timeout(&self) -> Span {
+        let most = backoff(self.config.retry_after, 1);
+        backoff(self.config.notice_min, 1 + self.open_attempts).min(most)
     }
 
     /// The session with the oldest unanswered OPEN, and its send time. Removes older, answered ones from the queue.
-    fn opening_longest(&mut self) -> Option<(u32, LocalTime)> {
+    fn oldest_opening(&mut self) -> Option<(u32, LocalTime)> {
         loop {
             let (session, asked) = *self.opening.front()?;
             if self.sessions.get(session).state == State::Opening(asked) {
@@ -72,9 +72,9 @@ impl Machine {
 
     /// Retries each OPEN that timed out at the next server.
     pub(super) fn reopen(&mut self, now: LocalTime) {
-        let (pause, mut late) = (self.open_pause(), false);
-        while let Some((session, sent)) = self.opening_longest()
-            && sent.plus(pause) <= now
+        let (backoff, mut late) = (self.open_timeout(), false);
+        while let Some((session, sent)) = self.oldest_opening()
+            && sent.plus(backoff) <= now
         {
             self.opening.pop_front();
             let it = self.sessions.get_mut(session);
@@ -94,8 +94,8 @@ impl Machine {
                 if (Open { nonce: it.nonce, name: &self.config.name }).put(body).is_err() {
                     return;
                 }
-                self.rooms[at].pipe.opens(now, it.nonce);
-                // Of the copies for several servers, the first starts the timeout.
+                self.credits[at].bdp.opens(now, it.nonce);
+                // If the OPEN goes to several servers, the first send starts the timeout.
                 if matches!(it.state, State::Wanted | State::Opening(LocalTime::NEVER)) {
                     it.state = State::Opening(now);
                     self.opening.push_back((session, now));
@@ -105,10 +105,10 @@ impl Machine {
         }
     }
 
-    /// `last`: the last order number, if the server tells it.
-    pub(super) fn opened(&mut self, now: LocalTime, opened: &OpenedSession, last: Option<OrderNo>) {
-        if Learnt::is_question(opened.nonce) {
-            return self.learnt.replied(now, opened.nonce, last);
+    /// `last`: the latest order number, if the server reports it.
+    pub(super) fn on_opened(&mut self, now: LocalTime, opened: &OpenedSession, last: Option<OrderNo>) {
+        if LatestOrder::is_probe(opened.nonce) {
+            return self.latest.on_reply(now, opened.nonce, last);
         }
         let is_opening = |session: &u32| matches!(self.sessions.get(*session).state, State::Opening(_));
         let Some(session) = self.session_of(opened.nonce).filter(is_opening) else {
@@ -116,23 +116,23 @@ impl Machine {
             return;
         };
         if let (State::Opening(sent), Some(last)) = (self.sessions.get(session).state, last) {
-            self.learnt.take(now, sent, last);
+            self.latest.on_order(now, sent, last);
         }
         self.config.payload_max = self.config.payload_max.min(usize::from(opened.payload_max)).max(PAYLOAD_MIN);
         self.sessions.opened(session, opened.session, opened.window);
         self.open_attempts = 0;
-        self.opening_longest();
+        self.oldest_opening();
     }
 
     /// A server that supports END, if there is a used session with no request in flight. A session that is not ended
     /// expires by itself (`ledger.session_ttl`).
     #[must_use]
     pub fn ends_at(&self) -> Option<ServerId> {
-        let takes = |server: &ServerId| self.rooms[server.index()].ends_sessions;
-        // A server ignores the END of a session that it has delivered nothing of yet, so take the one that answered last.
-        let server = self.turn_from(ServerId::default()).filter(takes).min_by_key(|server| {
-            let peer = &self.peers[server.index()];
-            (peer.avoid, Reverse(peer.answered))
+        let takes = |server: &ServerId| self.credits[server.index()].ends_sessions;
+        // A server ignores END until it has delivered a request of that session, so pick the one that answered last.
+        let server = self.round_robin(ServerId::default()).filter(takes).min_by_key(|server| {
+            let health = &self.health[server.index()];
+            (health.avoid, Reverse(health.answered))
         })?;
         self.sessions.all().any(|session| self.sessions.may_end(session)).then_some(server)
     }
@@ -140,15 +140,13 @@ impl Machine {
     /// Writes a datagram that ends used sessions with no request in flight, so that the servers free them at once.
     /// Returns its length. Send it to the server from [`Machine::ends_at`], and repeat while that returns a server.
     pub fn fill_ends(&mut self, buf: &mut [u8]) -> usize {
-        // Nobody repeats it, so it has the size that every path carries.
-        let payload = PAYLOAD_MIN.min(buf.len());
-        if payload < PAYLOAD_MIN {
+        // It is never retransmitted, so it has the size that every path carries.
+        if buf.len() < PAYLOAD_MIN {
             return 0;
         }
-        let session = SessionId::default();
-        let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session };
-        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
-        let mut in_force = session;
+        let mut in_force = SessionId::default();
+        let envelope = self.envelope(in_force);
+        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN)]);
         for session in self.sessions.all() {
             if !self.sessions.may_end(session) {
                 continue;

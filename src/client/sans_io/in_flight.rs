@@ -8,7 +8,7 @@
 
 use super::provisional::Provisional;
 use super::types::Verdict;
-use crate::types::{LocalTime, NodeId, OrderNo, RequestNo, ServerId, TxId};
+use crate::types::{LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId};
 
 /// No slot.
 pub(super) const NONE: u32 = u32::MAX;
@@ -39,7 +39,7 @@ impl Links {
 
     #[inline]
     fn of(&mut self, slot: u32) -> &mut (u32, u32) {
-        &mut self.0[place(slot)]
+        &mut self.0[index(slot)]
     }
 
     #[inline]
@@ -76,7 +76,7 @@ pub(super) const fn slot(index: usize) -> u32 {
 }
 
 /// Converts a slot number to an index.
-pub(super) const fn place(slot: u32) -> usize {
+pub(super) const fn index(slot: u32) -> usize {
     slot as usize
 }
 
@@ -88,50 +88,25 @@ pub(super) enum Queue {
     Nowhere,
     /// Waiting to be sent to the server in `asked`.
     Out,
-    /// Waiting for an answer from the server in `asked`, at this backoff level. At level [`super::TOLD`], waiting for
-    /// that server to confirm or correct its provisional answer.
+    /// Waiting for an answer from the server in `asked`, at this backoff level. At level [`super::CONFIRMING`], waiting
+    /// for that server to confirm or correct its provisional answer.
     Wait(u8),
-    /// Refused for now and waiting for a retry, at this level of delay.
+    /// Temporarily refused and waiting for a retry, at this level of backoff.
     Refused(u8),
-    /// Waiting for a session: none had room yet, or the one it had is not known any more.
-    Homeless,
+    /// Waiting for a session: all windows were full, or the servers have forgotten its session.
+    Sessionless,
 }
 
 impl Queue {
     /// Whether a server has the request, or is about to get it.
     pub(super) const fn is_at_server(self) -> bool {
-        matches!(self, Self::Out | Self::Wait(_) | Self::Homeless)
-    }
-}
-
-/// A set of servers, one bit each.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Servers(u8);
-
-impl Servers {
-    pub(super) const fn all(servers: usize) -> Self {
-        Self((1 << servers) - 1)
-    }
-    pub(super) const fn remove(&mut self, server: ServerId) {
-        self.0 &= !(1 << server.index());
-    }
-    pub(super) const fn has(self, server: ServerId) -> bool {
-        self.0 & (1 << server.index()) != 0
-    }
-    pub(super) const fn add(&mut self, server: ServerId) {
-        self.0 |= 1 << server.index();
-    }
-    pub(super) const fn is_empty(self) -> bool {
-        self.0 == 0
-    }
-    pub(super) const fn without(self, others: Self) -> Self {
-        Self(self.0 & !others.0)
+        matches!(self, Self::Out | Self::Wait(_) | Self::Sessionless)
     }
 }
 
 /// A request in flight.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Flight {
+pub(super) struct InFlight {
     pub(super) session: u32,
     pub(super) request: RequestNo,
     pub(super) tx: TxId,
@@ -139,9 +114,9 @@ pub(super) struct Flight {
     pub(super) since: Option<OrderNo>,
     pub(super) depth: u8,
     pub(super) participants: u8,
-    /// What its answer takes of the socket's buffer (`grants`).
-    pub(super) answer_room: u16,
-    /// The caller's own mark.
+    /// The bytes of the socket's buffer that its answer needs (`credits`).
+    pub(super) answer_bytes: u16,
+    /// The caller's own value.
     pub(super) user: u64,
     pub(super) submitted: LocalTime,
     /// First send; [`LocalTime::NEVER`] before.
@@ -156,17 +131,17 @@ pub(super) struct Flight {
     pub(super) asked: ServerId,
     pub(super) attempts: u32,
     /// Where the latest attempt ended in its datagram: a lower bound on the datagram's length.
-    pub(super) reach: u16,
+    pub(super) datagram_len: u16,
     /// Attempts at the current server since it was chosen.
     pub(super) here: u8,
     /// Servers asked at least once.
-    pub(super) once: Servers,
+    pub(super) once: ServerSet,
     /// Servers asked more than once: which attempt a refusal answers is not known.
-    pub(super) again: Servers,
+    pub(super) again: ServerSet,
     /// Servers that refused.
-    pub(super) refused: Servers,
+    pub(super) refused: ServerSet,
     /// The latest refusal.
-    pub(super) said: Option<Verdict>,
+    pub(super) last_refusal: Option<Verdict>,
     /// How often it was moved to another session.
     pub(super) moves: u8,
     pub(super) assembly: Option<u8>,
@@ -176,23 +151,21 @@ pub(super) struct Flight {
     pub(super) generation: u32,
 }
 
-impl Flight {
+impl InFlight {
     /// Servers that may have admitted an attempt: they were asked, and are not known to have refused every attempt.
-    pub(super) const fn may_be_admitted_at(&self) -> Servers {
-        self.once.without(self.refused.without(self.again))
+    pub(super) fn may_be_admitted_at(&self) -> ServerSet {
+        self.once - (self.refused - self.again)
     }
 
     /// Whether no other server than the one asked last was ever asked.
     pub(super) const fn is_asked_of_one(&self) -> bool {
-        let mut asked = Servers(0);
-        asked.add(self.asked);
-        self.once.without(asked).is_empty()
+        self.once.without(self.asked).is_empty()
     }
 
     /// The send time of the attempt that this server is answering, or of an earlier one; `None` if unknown.
     pub(super) fn asked_at(&self, server: ServerId) -> Option<LocalTime> {
         match () {
-            () if server == self.asked && !self.again.has(server) => Some(self.resent),
+            () if server == self.asked && !self.again.contains(server) => Some(self.resent),
             () if server == self.first => Some(self.sent),
             () => None,
         }
@@ -202,7 +175,7 @@ impl Flight {
 /// All requests in flight.
 #[derive(Debug)]
 pub(super) struct Pool {
-    flights: Box<[Flight]>,
+    flights: Box<[InFlight]>,
     /// Participants in wire format, `stride` bytes a slot.
     participants: Box<[u8]>,
     stride: usize,
@@ -215,7 +188,7 @@ impl Pool {
     pub(super) fn new(capacity: usize, participants_max: usize) -> Self {
         let stride = 4 * participants_max;
         Self {
-            flights: (0..capacity).map(|_| Flight::default()).collect(),
+            flights: (0..capacity).map(|_| InFlight::default()).collect(),
             participants: (0..capacity * stride).map(|_| 0).collect(),
             stride,
             free: (0..slot(capacity)).rev().collect(),
@@ -228,17 +201,17 @@ impl Pool {
         self.flights.len() - self.free.len()
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        !self.free.is_empty()
+    pub(super) fn is_full(&self) -> bool {
+        self.free.is_empty()
     }
 
     /// Stores the request in a free slot, which is not in any list yet.
     #[inline(always)]
-    pub(super) fn take(&mut self, flight: &Flight, participants: &[NodeId]) -> Option<u32> {
+    pub(super) fn take(&mut self, flight: &InFlight, participants: &[NodeId]) -> Option<u32> {
         let slot = self.free.pop()?;
-        let generation = self.flights[place(slot)].generation;
-        self.flights[place(slot)] = Flight { generation, ..*flight };
-        let ids = self.participants[place(slot) * self.stride..].as_chunks_mut::<4>().0;
+        let generation = self.flights[index(slot)].generation;
+        self.flights[index(slot)] = InFlight { generation, ..*flight };
+        let ids = self.participants[index(slot) * self.stride..].as_chunks_mut::<4>().0;
         for (bytes, id) in ids.iter_mut().zip(participants) {
             *bytes = id.get().to_le_bytes();
         }
@@ -246,26 +219,26 @@ impl Pool {
     }
 
     #[inline]
-    pub(super) fn give_back(&mut self, slot: u32) {
-        let flight = &mut self.flights[place(slot)];
+    pub(super) fn release(&mut self, slot: u32) {
+        let flight = &mut self.flights[index(slot)];
         flight.generation = flight.generation.wrapping_add(1);
         self.free.push(slot);
     }
 
     #[inline]
-    pub(super) fn get(&self, slot: u32) -> &Flight {
-        &self.flights[place(slot)]
+    pub(super) fn get(&self, slot: u32) -> &InFlight {
+        &self.flights[index(slot)]
     }
 
     #[inline]
-    pub(super) fn get_mut(&mut self, slot: u32) -> &mut Flight {
-        &mut self.flights[place(slot)]
+    pub(super) fn get_mut(&mut self, slot: u32) -> &mut InFlight {
+        &mut self.flights[index(slot)]
     }
 
     /// The participants' bytes.
     #[inline]
     pub(super) fn participants(&self, slot: u32) -> &[u8] {
-        let at = place(slot) * self.stride;
+        let at = index(slot) * self.stride;
         &self.participants[at..at + 4 * usize::from(self.get(slot).participants)]
     }
 }
@@ -298,15 +271,15 @@ mod tests {
 
     #[test]
     fn attempt_counts_as_refused_only_if_it_was_the_only_one_there() {
-        let server = |place| ServerId::from_index(place).unwrap();
-        let mut flight = Flight::default();
-        flight.once.add(server(0));
-        flight.once.add(server(1));
-        flight.refused.add(server(0));
-        assert!(flight.may_be_admitted_at().has(server(1)) && !flight.may_be_admitted_at().has(server(0)));
-        flight.refused.add(server(1));
+        let server = |index| ServerId::from_index(index).unwrap();
+        let mut flight = InFlight::default();
+        flight.once.insert(server(0));
+        flight.once.insert(server(1));
+        flight.refused.insert(server(0));
+        assert!(flight.may_be_admitted_at().contains(server(1)) && !flight.may_be_admitted_at().contains(server(0)));
+        flight.refused.insert(server(1));
         assert!(flight.may_be_admitted_at().is_empty());
-        flight.again.add(server(0));
-        assert!(flight.may_be_admitted_at().has(server(0)));
+        flight.again.insert(server(0));
+        assert!(flight.may_be_admitted_at().contains(server(0)));
     }
 }

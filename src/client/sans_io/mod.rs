@@ -1,35 +1,37 @@
 //! A client without I/O. It takes time and datagrams, and returns datagrams, request outcomes and the next deadline.
+//! The blocking client, the load generator and the tests all drive it, so what is measured and tested is what users
+//! run.
 //!
 //! In each turn the caller takes these steps in order, with one clock reading taken after receiving began:
-//! 1. [`Machine::receive`] for each datagram that came in;
+//! 1. [`Machine::receive`] for each datagram that arrived;
 //! 2. [`Machine::tick`]: retries, timeouts;
-//! 3. [`Machine::submit`] for each new request; [`SubmitError::Full`] is backpressure, and [`Machine::held_back`] says
-//!    whether it comes from the servers;
+//! 3. [`Machine::submit`] for each new request; [`SubmitError::Full`] is backpressure;
 //! 4. while [`Machine::output`] names a server: [`Machine::fill`] a datagram and send it there;
-//! 5. sleep until something comes in, or [`Machine::deadline`].
+//! 5. sleep until a datagram arrives, or until [`Machine::deadline`].
 //!
-//! **Why one core.** The blocking client, the load generator and the tests drive the same code, so what is measured and
-//! tested is what users run. Requests of a turn share datagrams; a lone one leaves at the end of its turn.
+//! | file | job |
+//! |---|---|
+//! | `types` | configuration, requests and events |
+//! | `in_flight`, `send` | the pool of requests; packing them into datagrams |
+//! | `sessions`, `handshake` | windows of request numbers; OPEN and END |
+//! | `credits`, `bandwidth_delay` | flow control, the source of backpressure |
+//! | `retries`, `retry_budget` | which server gets a request, and when it is retried or fails over |
+//! | `server_health` | response times, and detection of silent servers |
+//! | `refusals` | what to do about each refusal |
+//! | `idempotency` | the order number that makes a late retry safe |
+//! | `provisional`, `reassembly` | answers that are not certain yet; answers in several parts |
+//! | `instances` | which instance of the order to trust |
+//! | `auth`, `address_validation`, `path_mtu` | MACs; the reply to a CHALLENGE; detection of black holes |
 //!
-//! **Under load** a client keeps to each server's grant (`grants`), so that the caller learns of overload at once. It
-//! retries a slow request at the same server (`retries`), so that it adds no load.
-//!
-//! **Retries** carry the same number in the same session, so that a request cannot be ordered twice. When a server
-//! falls silent, its requests move to the others. A request ends as [`End::Refused`] only if every attempt was refused.
-//! A server that was asked twice may have admitted either attempt, so its refusal proves nothing. With
-//! [`Config::insist`] temporary refusals are retried too. If a request's session has expired and no server admitted the
-//! request, it moves to another session with a new number. To ask again after a request has ended, pass its
-//! [`Completion::token`] to [`Machine::submit_with`] (`since`).
-//!
-//! **Provisional answers** are reported at once, and confirmed or corrected later: see `provisional`.
-//!
-//! **Instances.** The client believes the instance that a majority of the servers names: see `instances`.
+//! **Retries** carry the same number in the same session, so that a request cannot be ordered twice. A request ends as
+//! [`End::Refused`] only if every attempt was refused: a server that got two attempts may have admitted either, so its
+//! refusal proves nothing. If a request's session has expired and no server admitted the request, it moves to another
+//! session with a new number. To retry a request that has ended, pass its [`Completion::token`] to
+//! [`Machine::submit_with`].
 //!
 //! **Invariants.** Every submitted request ends exactly once. The clock is read before a send and after an answer
 //! arrives, so that the recorded times enclose the true ones. After construction nothing is allocated, except for
 //! session ids and answers that come in parts (bounded, and kept).
-//!
-//! **Limits** are in [`Config`]. **Not here**: queries, sockets.
 //!
 //! **Budget**: 1,200 instructions an entry in the client (`bench/budget.rs`).
 
@@ -54,20 +56,20 @@ mod types;
 
 use std::collections::VecDeque;
 
-use self::auth::Seals;
-use self::credits::{FRESH, ServerGrant, answer_room};
-use self::idempotency::Learnt;
-use self::in_flight::{Flight, Links, List, Pool, Queue};
-use self::instances::RETIRED;
-use self::path_mtu::Sizes;
+use self::auth::Authenticator;
+use self::credits::{CREDIT_TTL, Credits, answer_bytes};
+use self::idempotency::LatestOrder;
+use self::in_flight::{InFlight, Links, List, Pool, Queue};
+use self::instances::RETIRED_MAX;
+use self::path_mtu::PathMtu;
 use self::provisional::{Store, digest};
-use self::reassembly::Answers;
-use self::retries::REFUSED;
-use self::retry_budget::Budget;
-use self::server_health::Peer;
+use self::reassembly::Reassembler;
+use self::retries::REFUSED_LEVELS;
+use self::retry_budget::RetryBudget;
+use self::server_health::ServerHealth;
 use self::sessions::Sessions;
 use super::cluster::RefusedSession;
-use super::instance_quorum::Census;
+use super::instance_quorum::InstanceVotes;
 use super::retry_token::RetryToken;
 use crate::types::{
     HISTORY_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SERVERS_MAX, ServerId,
@@ -84,16 +86,16 @@ use crate::wire::{
 };
 
 pub use self::types::{
-    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, PeerView, Proof, SubmitError, Verdict,
+    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Proof, ServerView, SubmitError, Verdict,
 };
 
-/// Longest pause between two attempts, so that requests lost in a stall are retried soon after it, unless the
-/// server's answers take longer. (`peers` bounds retry storms.)
-const PAUSE_MAX: Span = Span::millis(500);
+/// The longest backoff, unless the server's answers take longer. It is short so that requests lost in a stall are
+/// retried soon after it; `server_health` prevents retry storms.
+const BACKOFF_MAX: Span = Span::millis(500);
 /// Levels of backoff: each waits twice as long as the one before.
 const LEVELS: u8 = 8;
 /// An extra level, for provisional answers that wait to be confirmed or corrected.
-const TOLD: u8 = LEVELS;
+const CONFIRMING: u8 = LEVELS;
 /// Queues of requests that wait for a server.
 const WAITS: usize = LEVELS as usize + 1;
 /// Maximum number of times that a request moves to a new session because the servers do not know its old one.
@@ -104,10 +106,10 @@ const MOVES_MAX: u8 = 3;
 pub struct Machine {
     config: Config,
     principal: Principal,
-    seals: Seals,
+    auth: Authenticator,
     random: fastrand::Rng,
     instance: Instance,
-    census: Census,
+    votes: InstanceVotes,
     retired: VecDeque<Instance>,
     sessions: Sessions,
     pool: Pool,
@@ -121,39 +123,39 @@ pub struct Machine {
     open_refused: Option<Verdict>,
     /// The latest refusal of a session, by server.
     refusals: [Option<RefusedSession>; SERVERS_MAX],
-    /// Waiting for an answer: by the server asked last, and level of backoff, or [`TOLD`].
+    /// Waiting for an answer: by the server asked last, and level of backoff, or [`CONFIRMING`].
     wait: [[List; WAITS]; SERVERS_MAX],
-    /// By server: its lists in `wait` from this index on are empty. Without retries that spares looking at all but one.
+    /// By server: its lists in `wait` from this index on are empty. Without retries, only one list needs checking.
     waits_used: [usize; SERVERS_MAX],
-    /// Refused for now, by level of waiting.
-    refused: [List; REFUSED],
-    /// Waiting for a session, in the order they came.
-    homeless: List,
+    /// Temporarily refused, by level of backoff.
+    refused: [List; REFUSED_LEVELS],
+    /// Waiting for a session, oldest first.
+    sessionless: List,
     age: List,
-    peers: [Peer; SERVERS_MAX],
-    rooms: [ServerGrant; SERVERS_MAX],
-    sizes: [Sizes; SERVERS_MAX],
+    health: [ServerHealth; SERVERS_MAX],
+    credits: [Credits; SERVERS_MAX],
+    mtu: [PathMtu; SERVERS_MAX],
     /// The CHALLENGE of each server that is still to be answered.
     challenges: [Option<Challenge>; SERVERS_MAX],
-    budget: Budget,
-    /// Set if no server had room for the last request offered: the latest time at which to try again.
-    held_back: Option<LocalTime>,
+    budget: RetryBudget,
+    /// Set if no server had credit for the last request submitted: the latest time at which to try again.
+    backpressure: Option<LocalTime>,
     /// Retries that are due wait until then, or until a server is heard.
-    held_until: LocalTime,
-    answers: Answers,
+    retries_blocked_until: LocalTime,
+    answers: Reassembler,
     store: Store,
-    learnt: Learnt,
+    latest: LatestOrder,
     counters: Counters,
 }
 
 impl Machine {
-    /// A client that will ask for its first sessions in its first turn. All memory is taken here.
+    /// A client that opens its first sessions in its first turn. All memory is allocated here.
     ///
     /// # Errors
     /// If the principal's name is invalid.
     ///
     /// # Panics
-    /// If a number of the configuration is out of its range: a defect of the caller.
+    /// If a value in the configuration is out of range.
     pub fn new(config: Config) -> Result<Self, NameError> {
         assert!((1..=SERVERS_MAX).contains(&config.servers), "{} servers", config.servers);
         assert!((1..=PARTICIPANTS_MAX).contains(&config.participants_max), "{} participants", config.participants_max);
@@ -173,11 +175,11 @@ impl Machine {
         let requests = config.in_flight_max.min(config.sessions * WINDOW);
         let mut machine = Self {
             principal,
-            seals: Seals::new(config.key),
+            auth: Authenticator::new(config.key),
             random,
             instance: config.instance,
-            census: Census::new(config.servers),
-            retired: VecDeque::with_capacity(RETIRED),
+            votes: InstanceVotes::new(config.servers),
+            retired: VecDeque::with_capacity(RETIRED_MAX),
             sessions: Sessions::new(homes),
             pool: Pool::new(requests, config.participants_max),
             out: [List::EMPTY; SERVERS_MAX],
@@ -188,31 +190,31 @@ impl Machine {
             refusals: [None; SERVERS_MAX],
             waits_used: [0; SERVERS_MAX],
             wait: [[List::EMPTY; WAITS]; SERVERS_MAX],
-            refused: [List::EMPTY; REFUSED],
-            homeless: List::EMPTY,
+            refused: [List::EMPTY; REFUSED_LEVELS],
+            sessionless: List::EMPTY,
             age: List::EMPTY,
-            peers: [Peer::default(); SERVERS_MAX],
-            rooms: [ServerGrant::with_room(config.receive_buffer / config.servers); SERVERS_MAX],
-            sizes: [Sizes::default(); SERVERS_MAX],
+            health: [ServerHealth::default(); SERVERS_MAX],
+            credits: [Credits::new(config.receive_buffer / config.servers); SERVERS_MAX],
+            mtu: [PathMtu::default(); SERVERS_MAX],
             challenges: [None; SERVERS_MAX],
-            budget: Budget::default(),
-            held_back: None,
-            held_until: LocalTime::default(),
-            answers: Answers::default(),
+            budget: RetryBudget::default(),
+            backpressure: None,
+            retries_blocked_until: LocalTime::default(),
+            answers: Reassembler::default(),
             store: Store::new(requests),
-            learnt: Learnt::default(),
+            latest: LatestOrder::default(),
             counters: Counters::default(),
             config,
         };
         let at_once = machine.config.sessions_at_once.max(1);
-        (0..at_once).take_while(|_| machine.want_another()).for_each(drop);
+        (0..at_once).take_while(|_| machine.open_another()).for_each(drop);
         Ok(machine)
     }
 
-    /// Takes a request; it is sent with the next [`Machine::fill`].
+    /// Queues a request; it is sent with the next [`Machine::fill`].
     ///
     /// # Errors
-    /// [`SubmitError`]: nothing was taken.
+    /// [`SubmitError`]: the request was not queued.
     pub fn submit(&mut self, now: LocalTime, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
         self.submit_since(now, ask, None)
     }
@@ -226,97 +228,97 @@ impl Machine {
         if usize::from(ask.depth) > HISTORY_MAX {
             return Err(SubmitError::Depth { got: ask.depth });
         }
-        self.held_back = None;
-        if !self.pool.has_room() {
+        self.backpressure = None;
+        if self.pool.is_full() {
             return Err(SubmitError::Full);
         }
         if self.sessions.open() == 0 {
             return Err(SubmitError::NoSession);
         }
         // Requests that already wait for a session come first.
-        let room = self.sessions.next().filter(|_| self.homeless.first().is_none());
-        if room.is_none() && self.sessions.open() == self.sessions.len() {
+        let next = self.sessions.next().filter(|_| self.sessionless.first().is_none());
+        if next.is_none() && self.sessions.open() == self.sessions.len() {
             return Err(SubmitError::Full);
         }
-        let (session, request) = room.unwrap_or_default();
+        let (session, request) = next.unwrap_or_default();
         let first = self.pick(self.sessions.get(session).home, now).map_err(|opens| {
-            self.held_back = Some(if opens == LocalTime::NEVER { now.plus(FRESH) } else { opens });
+            self.backpressure = Some(if opens == LocalTime::NEVER { now.plus(CREDIT_TTL) } else { opens });
             SubmitError::Full
         })?;
-        let flight = Flight {
+        let flight = InFlight {
             session,
             request,
             tx: ask.tx,
             since,
             depth: ask.depth,
             participants: u8::try_from(got).expect("at most PARTICIPANTS_MAX"),
-            answer_room: answer_room(got, ask.depth),
+            answer_bytes: answer_bytes(got, ask.depth),
             user: ask.user,
             submitted: now,
             sent: LocalTime::NEVER,
             first,
             asked: first,
-            ..Flight::default()
+            ..InFlight::default()
         };
-        let slot = self.pool.take(&flight, ask.participants).expect("there is room");
+        let slot = self.pool.take(&flight, ask.participants).expect("the pool is not full");
         self.pool.ages.push_back(&mut self.age, slot);
-        if room.is_some() {
-            self.sessions.depart(session, request, slot);
+        if next.is_some() {
+            self.sessions.start_request(session, request, slot);
             self.enqueue(slot, Queue::Out);
         } else {
-            self.enqueue(slot, Queue::Homeless);
+            self.enqueue(slot, Queue::Sessionless);
         }
-        self.want_enough();
-        if since.is_none() && self.learnt.is_named {
-            self.want_recent(now);
+        self.open_enough();
+        if since.is_none() && self.latest.is_enabled {
+            self.ensure_recent(now);
         }
         Ok(Handle { slot, generation: self.pool.get(slot).generation })
     }
 
-    /// Takes a datagram that came from `server`'s address.
+    /// Handles a datagram from `server`'s address.
     pub fn receive(&mut self, now: LocalTime, server: ServerId, datagram: &[u8], sink: &mut impl FnMut(Event<'_>)) {
         self.counters.received += 1;
-        let (envelope, body) = match self.seals.open(datagram, self.principal) {
+        let (envelope, body) = match self.auth.open(datagram, self.principal) {
             Ok(Opened::Body(envelope, body)) => (envelope, body),
             Ok(Opened::OtherVersion(_, version)) => return sink(Event::OtherVersion(server, version)),
             Err(reason) => return self.drop(reason),
         };
         if let Some(challenge) = Challenge::of(body) {
-            return self.challenged(now, server, challenge);
+            return self.on_challenge(now, server, challenge);
         }
         let Ok(messages) = parse_to_client(body, envelope.session) else { return self.drop(DropReason::Malformed) };
         let other = envelope.instance != Instance::NONE && envelope.instance != self.instance;
-        if other && !self.other_instance((now, server), (&envelope, body), sink) {
+        if other && !self.on_other_instance((now, server), (&envelope, body), sink) {
             return;
         }
         let is_own = envelope.instance == self.instance;
         if is_own && self.instance != Instance::NONE {
-            self.census.note(server, self.instance);
+            self.votes.record(server, self.instance);
         }
         let (at, notice) = (server.index(), Notice::of(datagram));
-        self.heard(now, at);
-        self.rooms[at].pipe.look(now, self.peers[at].round_trip());
-        self.rooms[at].hear(now, notice);
-        self.learnt.expect_within(self.peers[at].usual_within());
-        self.seals.note(now, server, datagram);
-        self.learnt.is_named |= Extras::of(datagram).reads_since();
-        self.sizes[at].back.came(datagram.len(), self.config.payload_max);
+        self.on_heard(now, at);
+        self.credits[at].bdp.update(now, self.health[at].round_trip());
+        self.credits[at].on_credit(now, notice);
+        self.latest.expect_within(self.health[at].usual_within());
+        self.auth.on_datagram(now, server, datagram);
+        self.latest.is_enabled |= Extras::of(datagram).reads_since();
+        self.mtu[at].inbound.on_delivered(datagram.len(), self.config.payload_max);
         for (session, message) in messages {
             match message {
                 ToClient::Opened(opened) => {
-                    self.rooms[at].pipe.opened(now, opened.nonce);
+                    self.credits[at].bdp.opened(now, opened.nonce);
                     if is_own || envelope.instance == Instance::NONE {
-                        self.opened(now, &opened, of_session(session).filter(|_| is_own));
+                        self.on_opened(now, &opened, of_session(session).filter(|_| is_own));
                     }
                 }
-                ToClient::Answer(view) | ToClient::Corrected(view) => self.answered(now, server, session, &view, sink),
+                ToClient::Answer(view) | ToClient::Corrected(view) => self.on_answer(now, server, session, &view, sink),
                 ToClient::Refused(refused) if refused.request.get() == 0 => {
-                    self.rooms[at].pipe.refused();
-                    self.refused_session(server, envelope.instance, &refused);
+                    self.credits[at].bdp.refused();
+                    self.on_session_refused(server, envelope.instance, &refused);
                 }
-                ToClient::Refused(refused) => self.refused(now, server, session, &refused, sink),
-                ToClient::Confirmed(confirmed) => self.confirmed(server, session, confirmed.request, sink),
-                ToClient::Draining => self.peers[server.index()].avoid(now),
+                ToClient::Refused(refused) => self.on_refused(now, server, session, &refused, sink),
+                ToClient::Confirmed(confirmed) => self.on_confirmed(server, session, confirmed.request, sink),
+                ToClient::Draining => self.health[server.index()].avoid(now),
                 ToClient::Credit(_) | ToClient::Records(_) | ToClient::State(_) | ToClient::StopWord(_) => {}
             }
         }
@@ -327,9 +329,9 @@ impl Machine {
         while let Some(slot) = self.age.first().filter(|slot| self.times_out(*slot) <= now) {
             self.time_out(slot, sink);
         }
-        self.find_silent(now);
-        if self.held_until <= now {
-            self.held_until = LocalTime::default();
+        self.detect_silent(now);
+        if self.retries_blocked_until <= now {
+            self.retries_blocked_until = LocalTime::default();
             for at in 0..self.config.servers {
                 while self.wait[at][..self.waits_used[at]].last().is_some_and(|list| list.first().is_none()) {
                     self.waits_used[at] -= 1;
@@ -337,14 +339,14 @@ impl Machine {
                 (0..self.waits_used[at]).for_each(|level| self.retry_due(at, level, now));
             }
         }
-        self.ask_refused(now);
-        self.rehouse(now);
+        self.retry_refused(now);
+        self.assign_sessions(now);
         self.reopen(now);
-        if self.learnt.due().is_some() {
-            self.ask_number(now);
+        if self.latest.due().is_some() {
+            self.poll_probe(now);
         }
-        if self.held_back.is_some_and(|until| until <= now || self.opens_at() <= now) {
-            self.held_back = None;
+        if self.backpressure.is_some_and(|until| until <= now || self.opens_at() <= now) {
+            self.backpressure = None;
         }
     }
 
@@ -359,10 +361,10 @@ impl Machine {
     /// A server for which there is something to send.
     #[must_use]
     pub fn output(&self) -> Option<ServerId> {
-        let is_held = self.learnt.holds_requests(self.config.servers);
-        let waiting = |place: &usize| {
-            let opens = !self.opens[*place].is_empty() || self.learnt.asks(server(*place));
-            (self.out[*place].first().is_some() && !is_held) || opens || self.challenges[*place].is_some()
+        let is_blocked = self.latest.blocks_requests(self.config.servers);
+        let waiting = |index: &usize| {
+            let opens = !self.opens[*index].is_empty() || self.latest.is_unsent(server(*index));
+            (self.out[*index].first().is_some() && !is_blocked) || opens || self.challenges[*index].is_some()
         };
         (0..self.config.servers).find(waiting).map(server)
     }
@@ -386,26 +388,25 @@ impl Machine {
         if full < PAYLOAD_MIN {
             return 0;
         }
-        let is_held = self.learnt.holds_requests(self.config.servers);
-        let opens = !self.opens[server.index()].is_empty() || self.learnt.asks(server) || is_held;
-        let is_again = self.out[server.index()].first().is_some_and(|slot| self.pool.get(slot).attempts > 0);
-        let sizes = &mut self.sizes[server.index()];
-        sizes.there.look(now);
-        sizes.back.look(now);
+        let is_blocked = self.latest.blocks_requests(self.config.servers);
+        let opens = !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || is_blocked;
+        let is_retry = self.next_is_retry(server);
+        let mtu = &mut self.mtu[server.index()];
+        mtu.outbound.expire(now);
+        mtu.inbound.expire(now);
         // OPENs that stay unanswered may have shared too long a datagram, and so may their answers.
-        let steps = if opens { self.open_attempts.div_ceil(2).max(is_again.into()) } else { is_again.into() };
-        let (payload, room) = (sizes.there.below(full, steps), sizes.back.below(full, steps));
-        let room = if room < full { u16::try_from(room).unwrap_or(0) } else { 0 };
+        let steps = if opens { self.open_attempts.div_ceil(2).max(is_retry.into()) } else { is_retry.into() };
+        let (payload, reply_max) = (mtu.outbound.below(full, steps), mtu.inbound.below(full, steps));
+        let reply_max = if reply_max < full { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
         let session = match self.out[server.index()].first() {
             Some(slot) if !opens => self.sessions.get(self.pool.get(slot).session).id,
             _ => SessionId::default(),
         };
-        let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session };
         let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
-        // Every build reads a retry.
-        let offered = if is_again { Extras::default() } else { self.seals.offered(now, server) };
+        // A retry uses no extension, so that a server of any release can read it.
+        let offered = if is_retry { Extras::default() } else { self.auth.offered(now, server) };
         if opens {
-            self.put_question(server, &mut body);
+            self.put_probe(server, &mut body);
             self.put_opens(now, server.index(), &mut body);
         } else {
             self.put_requests(now, server, session, &mut body);
@@ -418,7 +419,8 @@ impl Machine {
             return 0;
         }
         self.counters.sent += 1;
-        self.seals.seal(offered, len).with_serial(buf, &envelope, room, serial::of_count(self.counters.sent), len)
+        let envelope = self.envelope(session);
+        self.auth.seal(offered, len).with_serial(buf, &envelope, reply_max, serial::of_count(self.counters.sent), len)
     }
 
     /// When [`Machine::tick`] next has work; [`LocalTime::NEVER`] if only a datagram or a request can cause any.
@@ -426,19 +428,19 @@ impl Machine {
     pub fn deadline(&self) -> LocalTime {
         let waits = (0..self.config.servers)
             .flat_map(|at| (0..self.waits_used[at]).filter_map(move |level| self.next_due(at, level)));
-        let waits = waits.map(|(_, due)| due.max(self.held_until));
+        let waits = waits.map(|(_, due)| due.max(self.retries_blocked_until));
         let age = self.age.first().map(|slot| self.times_out(slot));
-        let opening = self.opening.front().map(|(_, sent)| sent.plus(self.open_pause()));
+        let opening = self.opening.front().map(|(_, sent)| sent.plus(self.open_timeout()));
         let silent = (0..self.config.servers).map(|at| self.silent_at(at));
-        let others = silent.chain(self.refused_due()).chain(self.held_back).chain(self.learnt.due());
+        let others = silent.chain(self.refused_due()).chain(self.backpressure).chain(self.latest.due());
         waits.chain(age).chain(opening).chain(others).min().unwrap_or(LocalTime::NEVER)
     }
 
-    /// After [`SubmitError::Full`]: the latest time at which to try again, if the servers accept no more now. An answer
-    /// may make room earlier. `None` if the client's own limits are the reason, or there is room again.
+    /// After [`SubmitError::Full`]: the latest time at which to try again, if the servers apply backpressure. An answer
+    /// may end it earlier. `None` if the client's own limits are the reason, or the backpressure has ended.
     #[must_use]
     pub const fn held_back(&self) -> Option<LocalTime> {
-        self.held_back
+        self.backpressure
     }
 
     /// The server that a newly submitted request goes to first.
@@ -479,13 +481,13 @@ impl Machine {
 
     /// What is known of a server.
     #[must_use]
-    pub fn peer(&self, server: ServerId) -> PeerView {
-        let peer = &self.peers[server.index()];
-        PeerView {
-            heard: (peer.heard != LocalTime::default()).then_some(peer.heard),
-            silent: peer.avoid,
-            round_trip: peer.round_trip(),
-            notice: peer.notice(&self.config),
+    pub fn peer(&self, server: ServerId) -> ServerView {
+        let health = &self.health[server.index()];
+        ServerView {
+            heard: (health.heard != LocalTime::default()).then_some(health.heard),
+            silent: health.avoid,
+            round_trip: health.round_trip(),
+            notice: health.timeout(&self.config),
         }
     }
 
@@ -501,14 +503,24 @@ impl Machine {
         self.counters
     }
 
-    /// The server at this place has spoken.
-    fn heard(&mut self, now: LocalTime, at: usize) {
+    fn envelope(&self, session: SessionId) -> ClientEnvelope {
+        ClientEnvelope { instance: self.instance, principal: self.principal, session }
+    }
+
+    /// Whether the next request to be sent to this server is a retry.
+    #[inline]
+    fn next_is_retry(&self, server: ServerId) -> bool {
+        self.out[server.index()].first().is_some_and(|slot| self.pool.get(slot).attempts > 0)
+    }
+
+    /// Records a sign of life from the server with index `at`.
+    fn on_heard(&mut self, now: LocalTime, at: usize) {
         if self.is_quiet(at, now) {
-            let notice = self.peers[at].notice(&self.config);
-            self.peers[at].come_back(now, notice);
+            let timeout = self.health[at].timeout(&self.config);
+            self.health[at].recover(now, timeout);
         }
-        self.peers[at].hear(now);
-        self.held_until = LocalTime::default();
+        self.health[at].on_datagram(now);
+        self.retries_blocked_until = LocalTime::default();
     }
 
     const fn drop(&mut self, reason: DropReason) {
@@ -523,17 +535,17 @@ impl Machine {
     fn time_out(&mut self, slot: u32, sink: &mut impl FnMut(Event<'_>)) {
         let flight = self.pool.get(slot);
         let nowhere = flight.attempts > 0 && flight.may_be_admitted_at().is_empty();
-        let end = flight.said.filter(|_| nowhere).map_or(End::Unanswered, End::Refused);
+        let end = flight.last_refusal.filter(|_| nowhere).map_or(End::Unanswered, End::Refused);
         self.finish(slot, end, OrderNo::default(), sink);
     }
 
-    /// The list of a queue at the server in place `at`, and the links that all queues share.
+    /// The list of a queue at the server with index `at`, and the links that all queues share.
     fn list(&mut self, queue: Queue, at: usize) -> Option<(&mut Links, &mut List)> {
         let list = match queue {
             Queue::Out => &mut self.out[at],
             Queue::Wait(level) => &mut self.wait[at][usize::from(level)],
             Queue::Refused(level) => &mut self.refused[usize::from(level)],
-            Queue::Homeless => &mut self.homeless,
+            Queue::Sessionless => &mut self.sessionless,
             Queue::Nowhere => return None,
         };
         Some((&mut self.pool.queues, list))
@@ -544,14 +556,14 @@ impl Machine {
     fn enqueue(&mut self, slot: u32, queue: Queue) {
         let flight = self.pool.get_mut(slot);
         flight.queue = queue;
-        let (at, answer_room) = (flight.asked.index(), flight.answer_room);
+        let (at, answer_bytes) = (flight.asked.index(), flight.answer_bytes);
         let Some((links, list)) = self.list(queue, at) else { return };
         links.push_back(list, slot);
         if let Queue::Wait(level) = queue {
             self.waits_used[at] = self.waits_used[at].max(usize::from(level) + 1);
         }
         if queue.is_at_server() {
-            self.rooms[at].enter(answer_room);
+            self.credits[at].enter(answer_bytes);
         }
     }
 
@@ -559,15 +571,15 @@ impl Machine {
     #[inline(always)]
     fn dequeue(&mut self, slot: u32) {
         let flight = self.pool.get_mut(slot);
-        let (queue, at, answer_room) = (std::mem::take(&mut flight.queue), flight.asked.index(), flight.answer_room);
+        let (queue, at, answer_bytes) = (std::mem::take(&mut flight.queue), flight.asked.index(), flight.answer_bytes);
         let Some((links, list)) = self.list(queue, at) else { return };
         links.remove(list, slot);
         if queue.is_at_server() {
-            self.rooms[at].leave(answer_room);
+            self.credits[at].leave(answer_bytes);
         }
     }
 
-    fn answered(
+    fn on_answer(
         &mut self,
         now: LocalTime,
         server: ServerId,
@@ -583,8 +595,8 @@ impl Machine {
         let Some(slot) = self.sessions.flight(known, head.request) else {
             self.counters.late += 1;
             if !head.provisional {
-                let told = self.sessions.told(known, head.request, head.order);
-                self.counters.duplicates += u64::from(told.is_some_and(|told| told != head.order));
+                let earlier = self.sessions.on_late_answer(known, head.request, head.order);
+                self.counters.duplicates += u64::from(earlier.is_some_and(|earlier| earlier != head.order));
             }
             return;
         };
@@ -592,21 +604,21 @@ impl Machine {
             return self.drop(DropReason::Malformed);
         }
         if !head.provisional {
-            self.learnt.take(now, self.pool.get(slot).sent, head.order);
+            self.latest.on_order(now, self.pool.get(slot).sent, head.order);
         }
-        let was_told = self.pool.get(slot).early.is_some();
-        if !was_told {
+        let was_provisional = self.pool.get(slot).early.is_some();
+        if !was_provisional {
             self.measure(now, server, slot);
-            self.got_through(server, slot);
+            self.confirm_size(server, slot);
             self.budget.answered();
-            self.rooms[server.index()].answered();
+            self.credits[server.index()].answered();
         }
-        if view.is_whole() || (head.provisional && was_told) {
-            return self.take_answer(now, server, slot, view, sink);
+        if view.is_whole() || (head.provisional && was_provisional) {
+            return self.on_whole_answer(now, server, slot, view, sink);
         }
         let mut answers = std::mem::take(&mut self.answers);
         let mut held = self.pool.get(slot).assembly;
-        if answers.take(&mut held, server, view).is_err() {
+        if answers.add(&mut held, server, view).is_err() {
             self.counters.duplicates += 1;
         }
         self.pool.get_mut(slot).assembly = held;
@@ -614,14 +626,14 @@ impl Machine {
             && let Some(whole) = answers.whole(at)
         {
             self.pool.get_mut(slot).assembly = None;
-            self.take_answer(now, server, slot, &whole, sink);
-            answers.give_back(at);
+            self.on_whole_answer(now, server, slot, &whole, sink);
+            answers.release(at);
         }
         self.answers = answers;
     }
 
     #[inline(always)]
-    fn take_answer(
+    fn on_whole_answer(
         &mut self,
         now: LocalTime,
         server: ServerId,
@@ -630,7 +642,7 @@ impl Machine {
         sink: &mut impl FnMut(Event<'_>),
     ) {
         if view.head().provisional {
-            self.told(now, server, slot, view, sink);
+            self.on_provisional(now, server, slot, view, sink);
         } else {
             self.finish(slot, End::Ordered(*view), view.head().order, sink);
         }
@@ -641,23 +653,23 @@ impl Machine {
     #[inline]
     fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
-        let asked_unless_lost = |at: ServerId, peer: &Peer| {
-            let may_be_lost = flight.attempts > 1 && !flight.refused.has(at);
-            flight.asked_at(at).filter(|sent| !(may_be_lost && peer.has_answered_past(*sent)))
+        let asked_unless_lost = |at: ServerId, health: &ServerHealth| {
+            let may_be_lost = flight.attempts > 1 && !flight.refused.contains(at);
+            flight.asked_at(at).filter(|sent| !(may_be_lost && health.has_answered_past(*sent)))
         };
-        let peer = &mut self.peers[server.index()];
-        if let Some(sent) = asked_unless_lost(server, peer) {
-            peer.measure(now, now.since(sent));
+        let health = &mut self.health[server.index()];
+        if let Some(sent) = asked_unless_lost(server, health) {
+            health.measure(now, now.since(sent));
         }
         if flight.attempts <= 1 {
             return;
         }
-        for outrun in [flight.first, flight.asked].into_iter().filter(|outrun| *outrun != server) {
-            let peer = &mut self.peers[outrun.index()];
-            if let Some(sent) = asked_unless_lost(outrun, peer) {
+        for slower in [flight.first, flight.asked].into_iter().filter(|slower| *slower != server) {
+            let health = &mut self.health[slower.index()];
+            if let Some(sent) = asked_unless_lost(slower, health) {
                 // A silent server was only probed for liveness, which says nothing about its response time.
-                let was_silent = peer.silent_since.is_some_and(|since| since <= sent);
-                peer.at_least(now, if was_silent { Span::default() } else { now.since(sent) });
+                let was_silent = health.silent_since.is_some_and(|since| since <= sent);
+                health.at_least(now, if was_silent { Span::default() } else { now.since(sent) });
             }
         }
     }
@@ -674,13 +686,13 @@ impl Machine {
         let flight = self.pool.get(slot);
         let (session, request) = (flight.session, flight.request);
         if let Some(at) = flight.assembly {
-            self.answers.give_back(at);
+            self.answers.release(at);
         }
         if let Some(kept) = flight.early.and_then(|early| early.kept) {
-            self.store.give_back(kept);
+            self.store.release(kept);
         }
-        self.pool.give_back(slot);
-        if queue != Queue::Homeless {
+        self.pool.release(slot);
+        if queue != Queue::Sessionless {
             self.release(session, request, order);
         }
     }
@@ -696,7 +708,7 @@ impl Machine {
                 End::Ordered(_) | End::Refused(_) => Proof::Corrected,
                 End::Unanswered | End::InstanceChanged(_) => Proof::Open,
             };
-            Early { told: early.told, proof }
+            Early { told: early.reported, proof }
         });
         let is_same = !matches!(end, End::InstanceChanged(_));
         Completion {
@@ -712,7 +724,7 @@ impl Machine {
             submitted: flight.submitted,
             sent: flight.sent,
             attempts: flight.attempts,
-            said: flight.said.map(|said| said.refusal),
+            said: flight.last_refusal.map(|verdict| verdict.refusal),
             early,
             token: flight.since.filter(|_| is_same).map(|since| RetryToken::new(self.instance, since)),
             end,
@@ -721,16 +733,16 @@ impl Machine {
 
     /// Frees a request number in its session's window.
     fn release(&mut self, session: u32, request: RequestNo, order: OrderNo) {
-        self.sessions.arrive(session, request, order);
+        self.sessions.finish_request(session, request, order);
         if self.sessions.renewable(session) {
-            self.want(session);
+            self.start_open(session);
         }
     }
 }
 
-/// The server at a place.
-fn server(place: usize) -> ServerId {
-    ServerId::from_index(place).expect("below SERVERS_MAX")
+/// The server with this index.
+fn server(index: usize) -> ServerId {
+    ServerId::from_index(index).expect("below SERVERS_MAX")
 }
 
 /// The server after this one.
@@ -739,11 +751,11 @@ fn next(after: ServerId, servers: usize) -> ServerId {
 }
 
 /// The timeout of an attempt at this backoff level.
-const fn pause(first: Span, level: u8) -> Span {
+const fn backoff(first: Span, level: u8) -> Span {
     let wide = first.get().saturating_mul(1 << level);
-    match (wide < PAUSE_MAX.get(), first.get() < PAUSE_MAX.get()) {
+    match (wide < BACKOFF_MAX.get(), first.get() < BACKOFF_MAX.get()) {
         (true, _) => Span::new(wide),
-        (false, true) => PAUSE_MAX,
+        (false, true) => BACKOFF_MAX,
         (false, false) => first,
     }
 }

@@ -1,13 +1,13 @@
 //! Provisional answers (`insurance.mode = deadline`), and how each becomes certain.
 //!
-//! The machine reports the first provisional answer to a request at once ([`Event::Provisional`]), and no later one.
-//! The request stays in flight: it keeps its number, its place in the session's window and its slot until the answer is
+//! The client reports the first provisional answer to a request at once ([`Event::Provisional`]), and no later one.
+//! The request stays in flight: it keeps its number, its share of the session's window and its slot until the answer is
 //! certain. Its server then sends CONFIRMED, or CORRECTED with the true answer. If the server falls silent, or sends
-//! neither within [`super::Config::confirm_wait`], the machine asks another server with the same request number. That
+//! neither within [`super::Config::confirm_wait`], the client asks another server with the same request number. That
 //! server has the answer in its ledger as soon as it has delivered the transaction.
 //!
 //! **Why CONFIRMED is not always enough.** It names a request, not an answer. So it counts only if this server was
-//! asked once and gave the answer that was reported; otherwise the machine asks the server for the answer itself.
+//! asked once and gave the answer that was reported; otherwise the client asks the server for the answer itself.
 //! Answers are compared in full, because two with the same order number may have different histories.
 //! **Why answers are kept.** The final event of a request always carries the whole place, so callers need not store the
 //! provisional one. An answer that does not fit into the store, or is longer than [`BLOCK_LEN`], is requested again
@@ -16,9 +16,9 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use super::in_flight::{Queue, Servers};
-use super::{End, Event, Machine, TOLD};
-use crate::types::{LocalTime, RequestNo, ServerId, SessionId};
+use super::in_flight::Queue;
+use super::{CONFIRMING, End, Event, Machine};
+use crate::types::{LocalTime, RequestNo, ServerId, ServerSet, SessionId};
 use crate::wire::answer::{AnswerKind, AnswerView};
 
 /// Maximum number of answers kept: as many as a cluster's servers leave unconfirmed at once.
@@ -30,20 +30,20 @@ const BLOCK_LEN: usize = 1_024;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Provisional {
     /// When the answer was reported.
-    pub(super) told: LocalTime,
+    pub(super) reported: LocalTime,
     /// The [`digest`] of the reported answer.
     pub(super) digest: u64,
     /// Where the answer is stored, if it is.
     pub(super) kept: Option<Kept>,
     /// Servers that gave this answer, and servers that gave another one.
-    same: Servers,
-    others: Servers,
+    same: ServerSet,
+    others: ServerSet,
 }
 
 impl Provisional {
     /// The request has a new number, so answers to the old number no longer count towards a confirmation.
     pub(super) fn renumber(&mut self) {
-        self.same = Servers::default();
+        self.same = ServerSet::default();
     }
 }
 
@@ -84,7 +84,7 @@ impl Store {
         AnswerView::parse(AnswerKind::Answer, payload).expect("it was read before it was kept")
     }
 
-    pub(super) fn give_back(&mut self, kept: Kept) {
+    pub(super) fn release(&mut self, kept: Kept) {
         self.free.push(kept.block);
     }
 }
@@ -102,7 +102,7 @@ pub(super) fn digest(view: &AnswerView<'_>) -> u64 {
 
 impl Machine {
     /// Handles a provisional answer. The first one is always whole; later ones may be parts.
-    pub(super) fn told(
+    pub(super) fn on_provisional(
         &mut self,
         now: LocalTime,
         server: ServerId,
@@ -113,13 +113,13 @@ impl Machine {
         let digest = if view.is_whole() { digest(view) } else { 0 };
         let mut early = self.pool.get(slot).early.unwrap_or_else(|| {
             let kept = self.store.keep(view);
-            Provisional { told: now, digest, kept, same: Servers::default(), others: Servers::default() }
+            Provisional { reported: now, digest, kept, same: ServerSet::default(), others: ServerSet::default() }
         });
         let is_same = view.is_whole() && early.digest == digest;
         if is_same {
-            early.same.add(server)
+            early.same.insert(server)
         } else {
-            early.others.add(server)
+            early.others.insert(server)
         }
         if self.pool.get_mut(slot).early.replace(early).is_none() {
             self.counters.provisional += 1;
@@ -129,11 +129,11 @@ impl Machine {
         self.dequeue(slot);
         let flight = self.pool.get_mut(slot);
         (flight.asked, flight.expires) = (server, now.plus(self.config.confirm_wait));
-        self.enqueue(slot, Queue::Wait(TOLD));
+        self.enqueue(slot, Queue::Wait(CONFIRMING));
     }
 
     /// Handles CONFIRMED: this server's provisional answer to the request was right.
-    pub(super) fn confirmed(
+    pub(super) fn on_confirmed(
         &mut self,
         server: ServerId,
         session: SessionId,
@@ -145,16 +145,17 @@ impl Machine {
             return;
         };
         let flight = self.pool.get_mut(slot);
-        let asked_once = !flight.again.has(server);
-        let meant = |early: &&mut Provisional| asked_once && early.same.has(server) && !early.others.has(server);
+        let asked_once = !flight.again.contains(server);
+        let meant =
+            |early: &&mut Provisional| asked_once && early.same.contains(server) && !early.others.contains(server);
         let Some(kept) = flight.early.as_mut().filter(meant).and_then(|early| early.kept.take()) else {
             // The place is now certain at this server, so asking again returns a certain answer.
-            return self.ask(slot, server);
+            return self.resend(slot, server);
         };
         let mut store = std::mem::take(&mut self.store);
         let view = store.view(kept).confirmed();
         self.finish(slot, End::Ordered(view), view.head().order, sink);
-        store.give_back(kept);
+        store.release(kept);
         self.store = store;
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! **Why a few slots.** Nearly every answer fits a datagram; only many participants with deep histories do not. A slot
 //! takes 50 KB, so there are few, and an answer that finds none is dropped: its request is retried and answered again.
-//! **Invariants.** A whole answer is handed on as if it had come in one piece. No two are mixed: certain parts replace
+//! **Invariants.** A reassembled answer is handled like one that arrived whole. No two are mixed: certain parts replace
 //! provisional ones, and a provisional answer is put together from one server's parts only.
 //! **Limits**: [`SLOTS`] answers at once.
 
@@ -53,18 +53,18 @@ impl AnswerSource for Slot {
 
 /// Answers being reassembled. A slot's memory is allocated on first use and then kept.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct Reassembler {
     slots: Vec<Slot>,
     free: Vec<u8>,
     whole: Vec<u8>,
 }
 
-impl Answers {
+impl Reassembler {
     /// Adds a part to the answer in slot `held`, or starts a new answer. Leaves `held` as `None` if no slot is free.
     ///
     /// # Errors
     /// If parts that are not provisional contradict each other.
-    pub(super) fn take(
+    pub(super) fn add(
         &mut self,
         held: &mut Option<u8>,
         from: ServerId,
@@ -118,7 +118,7 @@ impl Answers {
     }
 
     /// Frees the slot when its request has finished.
-    pub(super) fn give_back(&mut self, at: u8) {
+    pub(super) fn release(&mut self, at: u8) {
         self.free.push(at);
     }
 }

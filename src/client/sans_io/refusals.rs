@@ -1,19 +1,19 @@
-//! What a machine does about refusals: ends the request, asks elsewhere, waits, or moves it to another session.
+//! Handles refusals: the request ends, fails over, backs off, or moves to another session.
 //!
 //! **Invariants.** A request ends as refused only if none of its attempts can still be admitted, or if no server could
 //! order it. It gets a new number only if no attempt with the old one can be admitted.
 //! **Not here**: what each refusal means to a user of the library ([`crate::client::tx_host`]).
 
-use super::credits::ServerGrant;
-use super::in_flight::{Queue, Servers};
+use super::credits::Credits;
+use super::in_flight::Queue;
 use super::sessions::State;
-use super::{End, Event, MOVES_MAX, Machine, TOLD, Verdict, next};
-use crate::types::{Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
+use super::{CONFIRMING, End, Event, MOVES_MAX, Machine, Verdict, next};
+use crate::types::{Instance, LocalTime, OrderNo, Refusal, ServerId, ServerSet, SessionId, Span};
 use crate::wire::client::Refused;
 
 /// Servers remember a session at least this long after its use: `ledger.session_ttl` is no shorter, and they add
 /// another second.
-const KNOWN_LEAST: Span = Span::secs(1);
+const SESSION_TTL_MIN: Span = Span::secs(1);
 
 fn verdict(refused: &Refused) -> Verdict {
     let retry_after = Span::micros(u64::from(refused.retry_after_us));
@@ -21,14 +21,14 @@ fn verdict(refused: &Refused) -> Verdict {
 }
 
 impl Machine {
-    /// A session was refused; `instance`: the one that the envelope names.
-    pub(super) fn refused_session(&mut self, server: ServerId, instance: Instance, refused: &Refused) {
+    /// Handles the refusal of a session; `instance` is the one in the envelope.
+    pub(super) fn on_session_refused(&mut self, server: ServerId, instance: Instance, refused: &Refused) {
         self.open_refused = Some(verdict(refused));
-        self.learnt.refused(server);
+        self.latest.refused(server);
         self.refusals[server.index()] = Some((refused.reason, refused.tells_loss().then_some(instance)));
     }
 
-    pub(super) fn refused(
+    pub(super) fn on_refused(
         &mut self,
         now: LocalTime,
         server: ServerId,
@@ -38,8 +38,8 @@ impl Machine {
     ) {
         let verdict = verdict(refused);
         if refused.reason == Refusal::NotMember {
-            // Also if the request has moved on: a server that stutters refuses late.
-            self.peers[server.index()].avoid(now);
+            // Even if the request has failed over: a server that stalls refuses late.
+            self.health[server.index()].avoid(now);
         }
         let flight = self.sessions.find(session).and_then(|known| self.sessions.flight(known, refused.request));
         let Some(slot) = flight else {
@@ -47,10 +47,10 @@ impl Machine {
             return;
         };
         if refused.reason == Refusal::WrongInstance {
-            return self.wrong_instance(now, server);
+            return self.on_wrong_instance(now, server);
         }
         let flight = self.pool.get_mut(slot);
-        flight.said = Some(verdict);
+        flight.last_refusal = Some(verdict);
         // The client uses a number only after the one a window below has finished, so it cannot have overrun the
         // window. So the servers can no longer tell whether the transaction has a place, or which.
         // Every server would give the same reply.
@@ -59,49 +59,49 @@ impl Machine {
         }
         // A provisional answer proves that an attempt was admitted, so after one only a final refusal counts.
         if refused.is_final || flight.early.is_none() {
-            flight.refused.add(server);
+            flight.refused.insert(server);
         }
         // No attempt was ordered: the session would still be known if one had been, and an expired session stays
         // expired.
         let never_was = refused.reason == Refusal::SessionUnknown
             && refused.is_final
             && flight.early.is_none()
-            && now.since(flight.sent) < KNOWN_LEAST;
+            && now.since(flight.sent) < SESSION_TTL_MIN;
         let (known, nowhere) = (flight.session, never_was || flight.may_be_admitted_at().is_empty());
         if refused.reason == Refusal::SessionUnknown {
             let moved = flight.moves > 0;
             self.forget(known, moved);
         }
-        // These refusals apply to every attempt: the content is invalid or contradicts the ledger, or there was no room
-        // for the first attempt, which the ledger remembers and repeats for all others.
+        // These refusals apply to every attempt: the content is invalid or contradicts the ledger, or the table was
+        // full at the first attempt, which the ledger remembers and repeats for all others.
         let never = matches!(
             refused.reason,
             Refusal::Malformed | Refusal::RequestDiffers | Refusal::TxDiffers | Refusal::ParticipantsFull
         );
-        if nowhere && !refused.is_final && self.elsewhere(slot, now, refused.reason) {
+        if nowhere && !refused.is_final && self.fail_over(slot, now, refused.reason) {
             return;
         }
         if nowhere && refused.reason == Refusal::SessionUnknown && self.evict(slot) {
             return;
         }
-        let mends = matches!(refused.reason, Refusal::Overloaded | Refusal::NoQuorum | Refusal::NotMember);
-        let insist = self.config.insist && mends && !refused.is_final;
+        let is_temporary = matches!(refused.reason, Refusal::Overloaded | Refusal::NoQuorum | Refusal::NotMember);
+        let retries = self.config.insist && is_temporary && !refused.is_final;
         let wait = self.wait_after(slot, server, verdict.retry_after);
-        if (nowhere && !insist) || (refused.is_final && never) {
+        if (nowhere && !retries) || (refused.is_final && never) {
             self.finish(slot, End::Refused(verdict), OrderNo::default(), sink);
         } else if self.pool.get(slot).asked == server {
             match self.pool.get(slot).queue {
                 // This server will not confirm or correct its provisional answer.
-                Queue::Wait(TOLD) => self.ask(slot, self.up_from(next(server, self.config.servers))),
-                Queue::Wait(_) => self.put_off(slot, now, wait),
-                Queue::Out | Queue::Refused(_) | Queue::Homeless | Queue::Nowhere => {}
+                Queue::Wait(CONFIRMING) => self.resend(slot, self.first_healthy(next(server, self.config.servers))),
+                Queue::Wait(_) => self.back_off(slot, now, wait),
+                Queue::Out | Queue::Refused(_) | Queue::Sessionless | Queue::Nowhere => {}
             }
         }
         if refused.reason == Refusal::Overloaded {
             let until = now.plus(wait);
-            self.rooms[server.index()].refused(until);
-            if self.rooms.iter().all(ServerGrant::is_empty) {
-                self.rooms.iter_mut().for_each(|room| room.close(until));
+            self.credits[server.index()].refused(until);
+            if self.credits.iter().all(Credits::is_empty) {
+                self.credits.iter_mut().for_each(|credits| credits.close(until));
             }
         }
     }
@@ -112,38 +112,39 @@ impl Machine {
         if is_second && self.sessions.get(session).state == State::Open {
             for other in self.sessions.all() {
                 if self.sessions.is_idle(other) && self.sessions.lost(other) {
-                    self.want(other);
+                    self.start_open(other);
                 }
             }
         }
         if self.sessions.lost(session) {
-            self.want(session);
+            self.start_open(session);
         }
     }
 
     /// Retries at once at a server not asked yet, if that server might not refuse for the same reason.
-    fn elsewhere(&mut self, slot: u32, now: LocalTime, refusal: Refusal) -> bool {
+    fn fail_over(&mut self, slot: u32, now: LocalTime, refusal: Refusal) -> bool {
         if !matches!(refusal, Refusal::NoQuorum | Refusal::NotMember) {
             return false;
         }
         let flight = self.pool.get(slot);
-        let servers = self.config.servers;
-        let others = std::iter::successors(Some(next(flight.asked, servers)), |server| Some(next(*server, servers)));
-        let Some(fresh) = others.take(servers).find(|server| !flight.once.has(*server)) else { return false };
-        self.peers[flight.asked.index()].avoid(now);
-        self.ask(slot, fresh);
+        let Some(untried) = self.round_robin(flight.asked).find(|server| !flight.once.contains(*server)) else {
+            return false;
+        };
+        self.health[flight.asked.index()].avoid(now);
+        self.resend(slot, untried);
         true
     }
 
-    /// How long a refused request waits: as the server advised. A server that sends no grants gives constant advice or
-    /// none, so for such a server the pauses double.
+    /// How long a refused request waits: as the server advised. A server that sends no credit gives constant advice or
+    /// none, so the client backs off exponentially.
     fn wait_after(&mut self, slot: u32, server: ServerId, advice: Span) -> Span {
         let reached = match self.pool.get(slot).queue {
-            Queue::Wait(level) if !self.rooms[server.index()].is_told() => level,
+            Queue::Wait(level) if !self.credits[server.index()].has_credit() => level,
             _ => 0,
         };
-        let least = if reached > 0 || advice == Span::default() { self.attempt_pause(server, reached) } else { advice };
-        self.spread_out(least.max(advice))
+        let least =
+            if reached > 0 || advice == Span::default() { self.attempt_timeout(server, reached) } else { advice };
+        self.with_jitter(least.max(advice))
     }
 
     /// Takes a request out of a session that the servers have forgotten, to wait for another. Returns false if it was
@@ -159,14 +160,14 @@ impl Machine {
             early.renumber();
         }
         let (session, request) = (flight.session, flight.request);
-        self.enqueue(slot, Queue::Homeless);
+        self.enqueue(slot, Queue::Sessionless);
         self.release(session, request, OrderNo::default());
         true
     }
 
-    /// Assigns requests without a session to sessions that have room.
-    pub(super) fn rehouse(&mut self, now: LocalTime) {
-        while let Some(slot) = self.homeless.first()
+    /// Assigns requests without a session to sessions whose window is open.
+    pub(super) fn assign_sessions(&mut self, now: LocalTime) {
+        while let Some(slot) = self.sessionless.first()
             && let Some((session, request)) = self.sessions.next()
         {
             self.dequeue(slot);
@@ -178,8 +179,9 @@ impl Machine {
                 flight.first = asked;
             }
             (flight.session, flight.request, flight.asked, flight.here) = (session, request, asked, 0);
-            (flight.once, flight.again, flight.refused) = (Servers::default(), Servers::default(), Servers::default());
-            self.sessions.depart(session, request, slot);
+            (flight.once, flight.again, flight.refused) =
+                (ServerSet::default(), ServerSet::default(), ServerSet::default());
+            self.sessions.start_request(session, request, slot);
             self.enqueue(slot, Queue::Out);
         }
     }

@@ -17,11 +17,11 @@ impl Machine {
         mut in_force: SessionId,
         body: &mut BodyWriter<'_>,
     ) {
-        let longest = self.sizes[server.index()].there.limit(self.config.payload_max, true);
+        let longest = self.mtu[server.index()].outbound.limit(self.config.payload_max, true);
         let mut named = None;
         for _ in 0..self.config.requests_per_datagram {
             let Some(slot) = self.out[server.index()].first() else { return };
-            let since = *self.pool.get_mut(slot).since.get_or_insert(self.learnt.last);
+            let since = *self.pool.get_mut(slot).since.get_or_insert(self.latest.last);
             let flight = self.pool.get(slot);
             let session = self.sessions.get(flight.session).id;
             let request = RequestView {
@@ -34,7 +34,7 @@ impl Machine {
             let whole = body.len();
             if named != Some(since) {
                 named = Some(since);
-                if self.learnt.is_named && put_since(body, &mut in_force, since).is_err() {
+                if self.latest.is_enabled && put_since(body, &mut in_force, since).is_err() {
                     return;
                 }
             }
@@ -45,7 +45,7 @@ impl Machine {
                 return body.truncate(whole);
             }
             self.dequeue(slot);
-            self.pool.get_mut(slot).reach = u16::try_from(body.len() + OVERHEAD).unwrap_or(u16::MAX);
+            self.pool.get_mut(slot).datagram_len = u16::try_from(body.len() + OVERHEAD).unwrap_or(u16::MAX);
             self.note_sent(slot, now, server);
         }
     }
@@ -54,9 +54,9 @@ impl Machine {
         let attempts = self.pool.get(slot).attempts;
         self.counters.retries += u64::from(attempts > 0);
         // The first retry at a live server does not raise the backoff level.
-        let is_copy = self.pool.get(slot).here > 0 && !self.peers[server.index()].avoid;
-        let level = u8::try_from(attempts - u32::from(is_copy)).unwrap_or(LEVELS).min(LEVELS - 1);
-        let expires = now.plus(self.attempt_pause(server, level));
+        let is_repeat = self.pool.get(slot).here > 0 && !self.health[server.index()].avoid;
+        let level = u8::try_from(attempts - u32::from(is_repeat)).unwrap_or(LEVELS).min(LEVELS - 1);
+        let expires = now.plus(self.attempt_timeout(server, level));
         let flight = self.pool.get_mut(slot);
         if flight.attempts == 0 {
             flight.sent = now;
@@ -64,10 +64,10 @@ impl Machine {
         flight.attempts += 1;
         flight.here = flight.here.saturating_add(1);
         flight.resent = now;
-        if flight.once.has(server) {
-            flight.again.add(server);
+        if flight.once.contains(server) {
+            flight.again.insert(server);
         }
-        flight.once.add(server);
+        flight.once.insert(server);
         flight.expires = expires;
         self.enqueue(slot, Queue::Wait(level));
     }

@@ -1,16 +1,16 @@
 //! Tracks each server: when it was last heard, how long its answers take, and when it counts as silent.
 //!
-//! **Time to notice.** An attempt times out after twice the server's longest response time of the last one to two
+//! **The failover timeout.** An attempt times out after twice the server's longest response time of the last one to two
 //! seconds ([`WINDOW`]), clamped to [`super::Config::notice_min`] and [`super::Config::notice_max`]. For a distant
-//! server the maximum rises above its usual response time. If the server was asked once, the response time is exact.
-//! If it was asked twice, the time counts from the first attempt, which errs
-//! towards waiting longer. If another server answered first, the time waited until then counts. So retries do not slow
-//! a slow cluster further, and a failure in a fast one is noticed quickly. A server counts as silent if it owes an
-//! answer and sends nothing for the length of the timeout.
+//! server the maximum rises above its usual response time. If the server got one attempt, the response time is exact.
+//! If it got two, the time counts from the first, which errs towards waiting longer. If another server answered first,
+//! the time waited until then counts. So retries do not slow a slow cluster further, and a failure in a fast one is
+//! detected quickly. A server counts as silent if it sends nothing for the length of the timeout while an answer is
+//! outstanding.
 //!
 //! **The exception for losses.** A server answers in order. So a retried request is not measured at a server that has
-//! answered a later one first, and not refused this one: it was lost. Its time includes the timeout, which each loss would
-//! otherwise double. With one request in flight, a loss looks like a slow server, and does double the timeout.
+//! answered a later one first, and not refused this one: it was lost. Its time includes the timeout, which each loss
+//! would otherwise double. With one request in flight, a loss looks like a slow server, and does double the timeout.
 //!
 //! **Why the longest, not a mean with its deviation.** Answers come in bursts. Thousands of quick ones erase the last
 //! stall from a mean within milliseconds, and the next stall then causes a retry storm. (Measured on two processors
@@ -27,7 +27,7 @@ use crate::types::{LocalTime, RoundTrip, Span};
 
 /// The longest response time is taken over the current and the previous window of this length.
 const WINDOW: Span = Span::secs(1);
-/// How long a silent server is passed over before it is tried again.
+/// How long a silent server is avoided before it is probed.
 const PROBE: Span = Span::secs(1);
 /// Maximum number of retries sent to a silent server within [`RETRIES_SPAN`].
 pub(super) const RETRIES_MAX: u32 = 512;
@@ -36,7 +36,7 @@ pub(super) const RETRIES_SPAN: Span = Span::millis(50);
 
 /// What is known of a server.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Peer {
+pub(super) struct ServerHealth {
     /// When it was last heard.
     pub(super) heard: LocalTime,
     /// When the newest first attempt that it has answered was sent.
@@ -51,8 +51,8 @@ pub(super) struct Peer {
     /// When it was found to be silent for longer than the timeout.
     pub(super) silent_since: Option<LocalTime>,
     /// When it was last heard again after a quiet period.
-    pub(super) back: LocalTime,
-    /// From this time it counts as steady again, and requests sent before `back` are retried.
+    pub(super) recovered: LocalTime,
+    /// From this time it counts as steady again, and requests sent before `recovered` are retried.
     pub(super) steady: LocalTime,
     /// When one request next probes it although it is avoided.
     probe_at: LocalTime,
@@ -61,9 +61,9 @@ pub(super) struct Peer {
     since: LocalTime,
 }
 
-impl Peer {
+impl ServerHealth {
     /// Records a datagram from the server.
-    pub(super) fn hear(&mut self, now: LocalTime) {
+    pub(super) fn on_datagram(&mut self, now: LocalTime) {
         (self.heard, self.avoid, self.silent_since, self.retries) = (now, false, None, 0);
     }
 
@@ -77,13 +77,13 @@ impl Peer {
         self.answered > sent
     }
 
-    /// Records that the server is back after a quiet period; `notice` is the timeout that applied before.
-    pub(super) fn come_back(&mut self, now: LocalTime, notice: Span) {
-        (self.back, self.steady) = (now, now.plus(Span::new(notice.get() / 2)));
+    /// Records that the server is back after a quiet period, during which `timeout` applied.
+    pub(super) fn recover(&mut self, now: LocalTime, timeout: Span) {
+        (self.recovered, self.steady) = (now, now.plus(Span::new(timeout.get() / 2)));
     }
 
-    /// Marks the server as silent: it owes answers and sends nothing.
-    pub(super) fn fall_silent(&mut self, now: LocalTime) {
+    /// Marks the server as silent.
+    pub(super) fn mark_silent(&mut self, now: LocalTime) {
         self.silent_since = Some(now);
         self.avoid(now);
     }
@@ -126,15 +126,15 @@ impl Peer {
     }
 
     /// The timeout of a first attempt at this server.
-    pub(super) fn notice(&self, config: &Config) -> Span {
+    pub(super) fn timeout(&self, config: &Config) -> Span {
         if self.mean == Span::default() {
             return config.retry_after;
         }
         let longest = self.longest[0].max(self.longest[1]);
         let wanted = Span::new(longest.get().saturating_mul(2));
-        let notice =
+        let timeout =
             if wanted <= config.notice_max { wanted } else { config.notice_max.max(self.usual_within()).min(wanted) };
-        notice.max(config.notice_min)
+        timeout.max(config.notice_min)
     }
 
     /// The time within which its answers usually come. A shorter timeout would repeat every request. Zero if no
@@ -145,7 +145,7 @@ impl Peer {
     }
 
     /// Counts one more retry to this server, or fails with the time at which the next is allowed.
-    pub(super) fn takes_retry(&mut self, now: LocalTime) -> Result<(), LocalTime> {
+    pub(super) fn count_retry(&mut self, now: LocalTime) -> Result<(), LocalTime> {
         let end = self.since.plus(RETRIES_SPAN);
         if self.retries < RETRIES_MAX {
             self.since = if self.retries == 0 { now } else { self.since };
@@ -168,17 +168,17 @@ mod tests {
         Config::new(3, "x".to_owned(), PrincipalKey::from_bytes([1; 32]), 1)
     }
 
-    /// The time to notice after answers that took this long, a millisecond apart.
+    /// The timeout after answers that took this long, a millisecond apart.
     fn after(samples: impl IntoIterator<Item = Span>) -> Span {
-        let mut peer = Peer::default();
+        let mut health = ServerHealth::default();
         for (ms, took) in (10_000..).zip(samples) {
-            peer.measure(LocalTime::default().plus(Span::millis(ms)), took);
+            health.measure(LocalTime::default().plus(Span::millis(ms)), took);
         }
-        peer.notice(&config())
+        health.timeout(&config())
     }
 
     #[test]
-    fn time_to_notice_is_twice_the_longest_answer_within_its_bounds() {
+    fn timeout_is_twice_the_longest_answer_within_its_bounds() {
         let config = config();
         assert_eq!(after([]), config.retry_after, "nothing is known yet");
         assert_eq!(after([Span::micros(200); 100]), config.notice_min);
@@ -196,23 +196,24 @@ mod tests {
     }
 
     #[test]
-    fn server_that_is_outrun_is_waited_for_longer() {
-        let (mut peer, now) = (Peer::default(), LocalTime::new(9));
-        peer.measure(now, Span::micros(300));
-        assert_eq!(peer.notice(&config()), Span::millis(5));
-        peer.at_least(now, Span::millis(6));
-        assert_eq!(peer.notice(&config()), Span::millis(12));
+    fn timeout_grows_when_another_server_answers_first() {
+        let (mut health, now) = (ServerHealth::default(), LocalTime::new(9));
+        health.measure(now, Span::micros(300));
+        assert_eq!(health.timeout(&config()), Span::millis(5));
+        health.at_least(now, Span::millis(6));
+        assert_eq!(health.timeout(&config()), Span::millis(12));
     }
 
     #[test]
-    fn retries_to_a_silent_server_are_bounded_and_hearing_it_frees_them() {
-        let (mut peer, start) = (Peer::default(), LocalTime::new(1_000));
-        let burst = |peer: &mut Peer, now| (0..2 * RETRIES_MAX).filter(|_| peer.takes_retry(now).is_ok()).count();
+    fn retries_to_a_silent_server_are_bounded_and_a_datagram_from_it_resets_the_bound() {
+        let (mut health, start) = (ServerHealth::default(), LocalTime::new(1_000));
+        let burst =
+            |health: &mut ServerHealth, now| (0..2 * RETRIES_MAX).filter(|_| health.count_retry(now).is_ok()).count();
         let most = usize::try_from(RETRIES_MAX).unwrap();
-        assert_eq!(burst(&mut peer, start), most);
-        assert_eq!(peer.takes_retry(start.plus(Span::millis(1))), Err(start.plus(RETRIES_SPAN)));
-        assert_eq!(burst(&mut peer, start.plus(RETRIES_SPAN)), most);
-        peer.hear(start.plus(RETRIES_SPAN));
-        assert_eq!(burst(&mut peer, start.plus(RETRIES_SPAN)), most);
+        assert_eq!(burst(&mut health, start), most);
+        assert_eq!(health.count_retry(start.plus(Span::millis(1))), Err(start.plus(RETRIES_SPAN)));
+        assert_eq!(burst(&mut health, start.plus(RETRIES_SPAN)), most);
+        health.on_datagram(start.plus(RETRIES_SPAN));
+        assert_eq!(burst(&mut health, start.plus(RETRIES_SPAN)), most);
     }
 }

@@ -1,13 +1,13 @@
 //! The client's sessions, each with a window of request numbers.
 //!
 //! **Why a window by number.** The ledger forgets a request number once one `window` higher was ordered. So a number is
-//! used only when the one `window` below it is finished, whatever became of those between.
-//! **Invariants.** A session with room is in `ready` or is `current`, exactly once.
+//! used only when the one `window` below it is finished, regardless of those between.
+//! **Invariants.** A session with an open window is in `ready` or is `current`, exactly once.
 //! **Not here**: sending ([`super::Machine`]).
 
 use std::collections::{HashMap, VecDeque};
 
-use super::in_flight::{NONE, place, slot};
+use super::in_flight::{NONE, index, slot};
 use crate::types::{LocalTime, OrderNo, RequestNo, ServerId, SessionId, WINDOW};
 
 /// The state of a session.
@@ -47,12 +47,12 @@ pub(super) struct Session {
 pub(super) struct Sessions {
     all: Vec<Session>,
     by_id: HashMap<SessionId, u32>,
-    /// What was found there last.
+    /// The result of the latest lookup.
     found: Option<(SessionId, u32)>,
     /// Slots of requests in flight, by session and request number modulo [`WINDOW`].
     slots: Box<[u32]>,
     /// Order numbers of finished requests, indexed the same way; zero if the request got none.
-    told: Box<[u64]>,
+    orders: Box<[u64]>,
     ready: VecDeque<u32>,
     current: Option<u32>,
     open: usize,
@@ -79,7 +79,7 @@ impl Sessions {
             by_id: HashMap::with_capacity(2 * count),
             found: None,
             slots: (0..count * WINDOW).map(|_| NONE).collect(),
-            told: (0..count * WINDOW).map(|_| 0).collect(),
+            orders: (0..count * WINDOW).map(|_| 0).collect(),
             ready: VecDeque::with_capacity(count),
             current: None,
             open: 0,
@@ -95,7 +95,7 @@ impl Sessions {
     }
     /// Number of sessions that are no longer spare.
     pub(super) fn begun(&self) -> usize {
-        place(self.begun)
+        index(self.begun)
     }
     /// Takes a spare session and marks it to be opened.
     pub(super) fn begin(&mut self) -> Option<u32> {
@@ -106,16 +106,17 @@ impl Sessions {
     }
     #[inline]
     pub(super) fn get(&self, session: u32) -> &Session {
-        &self.all[place(session)]
+        &self.all[index(session)]
     }
     #[inline]
     pub(super) fn get_mut(&mut self, session: u32) -> &mut Session {
-        &mut self.all[place(session)]
+        &mut self.all[index(session)]
     }
     pub(super) fn find(&self, id: SessionId) -> Option<u32> {
         self.by_id.get(&id).copied()
     }
-    /// As [`Sessions::find`], without a search if it is the same as last time: answers of one session follow each other.
+    /// As [`Sessions::find`], without a search if it is the same as last time: answers of one session follow each
+    /// other.
     #[inline]
     pub(super) fn find_again(&mut self, id: SessionId) -> Option<u32> {
         if self.found.is_none_or(|(last, _)| last != id) {
@@ -125,25 +126,25 @@ impl Sessions {
     }
 
     fn at(session: u32, request: u64) -> usize {
-        place(session) * WINDOW + usize::try_from(request % wide(WINDOW)).expect("below WINDOW")
+        index(session) * WINDOW + usize::try_from(request % to_u64(WINDOW)).expect("below WINDOW")
     }
 
     /// Whether the session's next number may be used.
     #[inline]
-    fn has_room(&self, session: u32) -> bool {
+    fn is_window_open(&self, session: u32) -> bool {
         let it = self.get(session);
         let below = it.next.saturating_sub(it.window);
         it.state == State::Open && it.in_flight < it.window && self.slots[Self::at(session, below)] == NONE
     }
 
-    /// A session with room and its next request number. The same one again until [`Sessions::rotate`], so that requests
-    /// of one turn share a datagram.
+    /// A session with an open window, and its next request number. The same one again until [`Sessions::rotate`], so
+    /// that requests of one turn share a datagram.
     #[inline]
     pub(super) fn next(&mut self) -> Option<(u32, RequestNo)> {
         loop {
             let session = self.current.or_else(|| self.ready.pop_front())?;
             self.current = None;
-            if self.has_room(session) {
+            if self.is_window_open(session) {
                 self.current = Some(session);
                 return Some((session, RequestNo::new(self.get(session).next)));
             }
@@ -153,9 +154,9 @@ impl Sessions {
 
     /// Notes that the request of [`Sessions::next`] is in flight in this slot.
     #[inline]
-    pub(super) fn depart(&mut self, session: u32, request: RequestNo, flight: u32) {
+    pub(super) fn start_request(&mut self, session: u32, request: RequestNo, flight: u32) {
         let at = Self::at(session, request.get());
-        (self.slots[at], self.told[at]) = (flight, 0);
+        (self.slots[at], self.orders[at]) = (flight, 0);
         let it = self.get_mut(session);
         it.next += 1;
         it.in_flight += 1;
@@ -170,16 +171,16 @@ impl Sessions {
 
     /// Records that a request has finished, with its order number if it got one.
     #[inline]
-    pub(super) fn arrive(&mut self, session: u32, request: RequestNo, order: OrderNo) {
+    pub(super) fn finish_request(&mut self, session: u32, request: RequestNo, order: OrderNo) {
         let at = Self::at(session, request.get());
-        (self.slots[at], self.told[at]) = (NONE, order.get());
+        (self.slots[at], self.orders[at]) = (NONE, order.get());
         self.get_mut(session).in_flight -= 1;
-        self.offer(session);
+        self.mark_ready(session);
     }
 
     #[inline]
-    fn offer(&mut self, session: u32) {
-        if !self.get(session).is_ready && self.has_room(session) {
+    fn mark_ready(&mut self, session: u32) {
+        if !self.get(session).is_ready && self.is_window_open(session) {
             self.get_mut(session).is_ready = true;
             self.ready.push_back(session);
         }
@@ -198,20 +199,20 @@ impl Sessions {
     #[inline]
     fn is_recent(&self, session: u32, request: RequestNo) -> bool {
         let next = self.get(session).next;
-        request.get() > 0 && request.get() < next && request.get() + wide(WINDOW) >= next
+        request.get() > 0 && request.get() < next && request.get() + to_u64(WINDOW) >= next
     }
 
     /// Handles a late answer to a finished request: returns its earlier order number, if still remembered. Stores this
     /// number if it had none.
-    pub(super) fn told(&mut self, session: u32, request: RequestNo, order: OrderNo) -> Option<OrderNo> {
+    pub(super) fn on_late_answer(&mut self, session: u32, request: RequestNo, order: OrderNo) -> Option<OrderNo> {
         if !self.is_recent(session, request) {
             return None;
         }
-        let told = &mut self.told[Self::at(session, request.get())];
-        if *told == 0 {
-            *told = order.get();
+        let earlier = &mut self.orders[Self::at(session, request.get())];
+        if *earlier == 0 {
+            *earlier = order.get();
         }
-        Some(OrderNo::new(*told))
+        Some(OrderNo::new(*earlier))
     }
 
     /// Records that a server has opened the session.
@@ -219,12 +220,12 @@ impl Sessions {
         self.by_id.insert(id, session);
         self.found = None;
         self.open += 1;
-        let at = place(session) * WINDOW;
-        self.told[at..at + WINDOW].fill(0);
+        let at = index(session) * WINDOW;
+        self.orders[at..at + WINDOW].fill(0);
         let it = self.get_mut(session);
         (it.id, it.state, it.next) = (id, State::Open, 1);
-        it.window = u64::from(window).clamp(1, wide(WINDOW));
-        self.offer(session);
+        it.window = u64::from(window).clamp(1, to_u64(WINDOW));
+        self.mark_ready(session);
     }
 
     /// Whether it is open, and no request is in it.
@@ -271,7 +272,7 @@ impl Sessions {
     }
 }
 
-fn wide(count: usize) -> u64 {
+fn to_u64(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
@@ -291,14 +292,14 @@ mod tests {
             let mut sessions = one(window);
             for request in 1..=u64::from(window) {
                 assert_eq!(sessions.next(), Some((0, RequestNo::new(request))));
-                sessions.depart(0, RequestNo::new(request), 7);
+                sessions.start_request(0, RequestNo::new(request), 7);
             }
             assert_eq!(sessions.next(), None);
             if window > 1 {
-                sessions.arrive(0, RequestNo::new(2), OrderNo::new(1));
+                sessions.finish_request(0, RequestNo::new(2), OrderNo::new(1));
                 assert_eq!(sessions.next(), None, "request 1 is not finished");
             }
-            sessions.arrive(0, RequestNo::new(1), OrderNo::new(2));
+            sessions.finish_request(0, RequestNo::new(1), OrderNo::new(2));
             assert_eq!(sessions.next(), Some((0, RequestNo::new(u64::from(window) + 1))));
         }
     }
@@ -308,24 +309,24 @@ mod tests {
         let mut sessions = one(64);
         for request in 1..=100 {
             sessions.next().unwrap();
-            sessions.depart(0, RequestNo::new(request), 7);
-            sessions.arrive(0, RequestNo::new(request), OrderNo::new(1_000 + request));
+            sessions.start_request(0, RequestNo::new(request), 7);
+            sessions.finish_request(0, RequestNo::new(request), OrderNo::new(1_000 + request));
         }
         assert_eq!(sessions.flight(0, RequestNo::new(100)), None);
-        assert_eq!(sessions.told(0, RequestNo::new(100), OrderNo::new(9)), Some(OrderNo::new(1_100)));
-        assert_eq!(sessions.told(0, RequestNo::new(37), OrderNo::new(9)), Some(OrderNo::new(1_037)));
-        assert_eq!(sessions.told(0, RequestNo::new(36), OrderNo::new(9)), None);
-        assert_eq!(sessions.told(0, RequestNo::new(101), OrderNo::new(9)), None);
+        assert_eq!(sessions.on_late_answer(0, RequestNo::new(100), OrderNo::new(9)), Some(OrderNo::new(1_100)));
+        assert_eq!(sessions.on_late_answer(0, RequestNo::new(37), OrderNo::new(9)), Some(OrderNo::new(1_037)));
+        assert_eq!(sessions.on_late_answer(0, RequestNo::new(36), OrderNo::new(9)), None);
+        assert_eq!(sessions.on_late_answer(0, RequestNo::new(101), OrderNo::new(9)), None);
     }
 
     #[test]
     fn lost_session_is_renewed_after_its_last_request() {
         let mut sessions = one(4);
         sessions.next().unwrap();
-        sessions.depart(0, RequestNo::new(1), 7);
+        sessions.start_request(0, RequestNo::new(1), 7);
         assert!(!sessions.lost(0));
         assert_eq!(sessions.next(), None);
-        sessions.arrive(0, RequestNo::new(1), OrderNo::default());
+        sessions.finish_request(0, RequestNo::new(1), OrderNo::default());
         assert!(sessions.renewable(0));
         assert_eq!((sessions.open(), sessions.get(0).state), (0, State::Wanted));
     }

@@ -1,6 +1,4 @@
-//! What goes into a [`super::Machine`] and what comes out: configuration, requests, events.
-//!
-//! **Not here**: behaviour.
+//! The inputs and outputs of a [`super::Machine`]: configuration, requests, events.
 
 use std::error::Error;
 use std::fmt;
@@ -15,12 +13,12 @@ use crate::wire::answer::AnswerView;
 use crate::wire::auth::PrincipalKey;
 use crate::wire::{DropReason, PAYLOAD_DEFAULT, Participants};
 
-/// Which server a session's requests go to first.
+/// Which server a client sends its requests to first. It fails over to the others in either case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
-    /// This one.
+    /// Prefer this server, such as the nearest.
     Server(ServerId),
-    /// Sessions take turns; a server that fell silent is passed over.
+    /// Use all servers in turn, except those that do not respond.
     Spread,
 }
 
@@ -49,13 +47,13 @@ pub struct Config {
     pub payload_max: usize,
     /// Maximum number of requests in one datagram; its size limits them too.
     pub requests_per_datagram: usize,
-    /// Pause before the first retry while no answer of a server was measured; doubled for each later one.
+    /// The timeout of a first attempt until a response time has been measured. It doubles with each retry.
     pub retry_after: Span,
-    /// Minimum timeout of an attempt, however fast the server is.
+    /// Minimum failover timeout, however fast the server is.
     pub notice_min: Span,
-    /// Maximum timeout of a first attempt, unless the server's answers usually take longer.
+    /// Maximum failover timeout, unless the server's answers usually take longer.
     pub notice_max: Span,
-    /// Keep retrying after a temporary refusal (`overloaded`, `no_quorum`, `not_member`), until the timeout.
+    /// Retry after a temporary refusal (`overloaded`, `no_quorum`, `not_member`), until the timeout.
     pub insist: bool,
     /// How long to wait for a server to confirm or correct a provisional answer before asking another.
     pub confirm_wait: Span,
@@ -97,40 +95,40 @@ impl Config {
     }
 }
 
-/// A request to order a transaction.
+/// A request to order a transaction, for [`Client::try_submit`](crate::Client::try_submit).
 #[derive(Clone, Copy, Debug)]
 pub struct Ask<'a> {
-    /// The transaction.
+    /// The transaction's id, which must be unique. A retry has the same id and the same participants.
     pub tx: TxId,
-    /// Its participants.
+    /// Its participants: at least one, and none twice.
     pub participants: &'a [NodeId],
-    /// The history depth for each participant.
+    /// How many preceding transactions to return for each participant, 0 to 16.
     pub depth: u8,
-    /// The caller's mark, returned when the request ends.
+    /// Any value of yours. It is returned in [`Done::user`](crate::Done::user), and never sent.
     pub user: u64,
 }
 
-/// Why a request was not accepted. Nothing was sent. Each variant says what a Tx host should do.
+/// Why a request was not submitted. Nothing was sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum SubmitError {
-    /// Backpressure: too many requests are in flight or finished but not collected, or the servers accept no more now.
-    /// Collect the finished ones. Try again when a request has ended, or at the time that
-    /// [`crate::client::tx_host::Client::held_back`] returns. Meanwhile start fewer transactions.
+    /// Backpressure: too many requests are in flight or not yet collected, or the servers accept no more now. Collect
+    /// the results. Try again when a request has ended, or after the time that
+    /// [`Client::held_back`](crate::Client::held_back) returns. Meanwhile start fewer transactions.
     Full,
-    /// No session is open yet, or none is any more: try again after the next turn. If it goes on for seconds, no server
-    /// can be reached that is a member of the cluster.
+    /// No session is open: drive the client and try again. If this lasts for seconds, no member of the cluster is
+    /// reachable.
     NoSession,
     /// The cluster began a new order. The client accepts no requests until the program calls
-    /// [`crate::client::tx_host::Client::accept_instance`].
+    /// [`Client::accept_instance`](crate::Client::accept_instance).
     InstanceChanged(Instance),
-    /// More participants than this client was made for, or none: a defect of the Tx host.
+    /// The request has no participants, or more than [`Options::participants_max`](crate::Options::participants_max).
     Participants {
         /// The number given.
         got: usize,
         /// The maximum.
         most: usize,
     },
-    /// The history depth exceeds the maximum: a defect of the Tx host.
+    /// The history depth is greater than 16.
     Depth {
         /// The requested depth.
         got: u8,
@@ -140,14 +138,14 @@ pub enum SubmitError {
 impl fmt::Display for SubmitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Full => write!(f, "as many requests are in flight as may be; try again when one has ended"),
+            Self::Full => write!(f, "too many requests are in flight; try again when one has ended"),
             Self::NoSession => write!(f, "no session is open yet"),
             Self::InstanceChanged(instance) => write!(
                 f,
-                "the cluster began a new order (instance {instance}): places told before are void; accept it first"
+                "the cluster began a new order (instance {instance}): earlier places are void; call accept_instance first"
             ),
             Self::Participants { got, most } => write!(f, "{got} participants; 1 to {most} are allowed"),
-            Self::Depth { got } => write!(f, "a history of depth {got}; the deepest is {HISTORY_MAX}"),
+            Self::Depth { got } => write!(f, "history depth {got}; the maximum is {HISTORY_MAX}"),
         }
     }
 }
@@ -156,7 +154,8 @@ impl Error for SubmitError {}
 
 debug_as_text!(SubmitError);
 
-/// Identifies a request in flight, so that the caller can abandon it.
+/// Identifies a submitted request. Its results carry the same handle, and [`Client::give_up`](crate::Client::give_up)
+/// takes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handle {
     pub(super) slot: u32,
@@ -166,16 +165,16 @@ pub struct Handle {
 /// The status of a provisional answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Early {
-    /// When it was reported.
+    /// When the client reported it.
     pub told: LocalTime,
-    /// What is known of it now.
+    /// Whether it was confirmed or corrected.
     pub proof: Proof,
 }
 
-/// What a provisional answer turned out to be.
+/// Whether a provisional place was confirmed or corrected. See [`Provisional::PassOn`](crate::Provisional::PassOn).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proof {
-    /// Not known yet. If the request ended in this state, ask for the transaction again to find out.
+    /// Not known yet. If the request ended in this state, retry the transaction to find out.
     Open,
     /// It was right: the final result has the same place.
     Confirmed,
@@ -188,12 +187,12 @@ pub enum Proof {
 pub enum End<'a> {
     /// The transaction has its place. The view is complete, and certain except in [`Event::Provisional`].
     Ordered(AnswerView<'a>),
-    /// No final reply came in time. The transaction may have a place; ask for it again to find out. Also used when the
+    /// No final reply came in time. The transaction may have a place; retry it to find out. Also used when the
     /// servers can no longer tell: then [`Completion::said`] is [`Refusal::WindowExceeded`].
     Unanswered,
     /// It has no place, and no attempt at it can get one any more.
     Refused(Verdict),
-    /// The cluster lost its memory and the numbering restarts. Any place in the old order is void.
+    /// The cluster lost its state and the numbering restarts. Any place in the old order is void.
     InstanceChanged(Instance),
 }
 
@@ -226,7 +225,7 @@ pub struct Verdict {
 pub struct Completion<'a> {
     /// What [`super::Machine::submit`] returned.
     pub handle: Handle,
-    /// The caller's mark.
+    /// The caller's own value.
     pub user: u64,
     /// Its session.
     pub session: SessionId,
@@ -252,7 +251,7 @@ pub struct Completion<'a> {
     pub said: Option<Refusal>,
     /// The status of its provisional answer, if it got one.
     pub early: Option<Early>,
-    /// What to pass to [`super::Machine::submit_with`] to ask again; `None` if the next attempt counts as the first.
+    /// What to pass to [`super::Machine::submit_with`] for a retry; `None` if the next attempt counts as the first.
     pub token: Option<RetryToken>,
     /// How it ended.
     pub end: End<'a>,
@@ -306,43 +305,43 @@ pub enum Event<'a> {
         /// The new instance.
         to: Instance,
     },
-    /// A server speaks another version of the wire.
+    /// A server uses another wire version.
     OtherVersion(ServerId, u8),
 }
 
-/// What is known of a server.
+/// A client's view of one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerView {
-    /// When it was last heard.
+pub struct ServerView {
+    /// When its latest datagram arrived.
     pub heard: Option<LocalTime>,
-    /// It did not answer in time, or is about to stop: others are asked first.
+    /// It did not answer in time, or is about to stop, so the client prefers the others.
     pub silent: bool,
     /// Its usual round trip, if it was measured.
     pub round_trip: Option<Span>,
-    /// The timeout of a first attempt at this server.
+    /// The current failover timeout: how long the client waits for this server's answer to a first attempt.
     pub notice: Span,
 }
 
 /// Counts of the client's traffic and failures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Datagrams that came in.
+    /// Datagrams received.
     pub received: u64,
     /// Received datagrams that were dropped, by [`DropReason::index`].
     pub dropped: [u64; DropReason::COUNT],
-    /// Datagrams to be sent.
+    /// Datagrams sent.
     pub sent: u64,
-    /// Requests sent again.
+    /// Requests retransmitted.
     pub retries: u64,
-    /// Answers to requests that had ended, or that nobody asked.
+    /// Answers to requests that had ended, or were never sent.
     pub late: u64,
     /// How often a server was found silent: it sent nothing between a request and its timeout.
     pub noticed: u64,
-    /// How long it took to notice the latest silence.
+    /// How long it took to detect the latest silence.
     pub notice_last: Span,
-    /// The longest time it took to notice a silence.
+    /// The longest time it took to detect a silence.
     pub notice_longest: Span,
-    /// Requests moved to another session, as servers did not know theirs any more.
+    /// Requests moved to another session, because the servers had forgotten theirs.
     pub moved: u64,
     /// Requests that got a provisional place.
     pub provisional: u64,

@@ -14,12 +14,12 @@
 //! those of the certain answer. `"provisional":true` means that the answer never became certain. The status is then
 //! `unanswered`, or `ordered` if the provisional answer was written too; its numbers prove nothing.
 //!
-//! **Why by hand.** Hundreds of thousands of lines a second leave the load generator, which shares its processor with
+//! **Why not serde.** Hundreds of thousands of lines a second leave the load generator, which shares its processor with
 //! what it measures; so [`Line::write_to`] appends digits to a buffer the caller reuses.
 //! **Invariants.** What is written reads back equal. Histories of all participants lie in one flat list, so that a
 //! line is two allocations, and none when it is reused.
 //! **Limits.** Lines are held in memory: about 150 bytes, 16 a participant and 24 a history entry.
-//! **Not here**: reading ([`Reader`]), what the lines must satisfy together ([`crate::workload::verify`]).
+//! **Not here**: reading (`parse`), what the lines must satisfy together (`workload::verify`).
 
 #[cfg(feature = "server")]
 mod parse;
@@ -107,7 +107,7 @@ pub struct Line {
     pub outcome: Outcome,
     /// It got a provisional answer that was neither confirmed nor corrected.
     pub provisional: bool,
-    /// Its place in the order; zero unless ordered.
+    /// Its order number; zero unless ordered.
     pub order: OrderNo,
     /// Its timestamp; zero unless ordered.
     pub ts: Timestamp,
@@ -323,8 +323,8 @@ mod tests {
     fn line_reads_back_equal() {
         let unanswered = Line { asked: vec![NodeId::new(1), NodeId::new(2)], warmup: true, ..Line::default() };
         let refused = Line { outcome: Outcome::Refused(Refusal::SessionsFull), ..unanswered.clone() };
-        let told = Line { provisional: true, told_ns: Some(7), ..ordered() };
-        for line in [ordered(), told, unanswered, refused] {
+        let provisional = Line { provisional: true, told_ns: Some(7), ..ordered() };
+        for line in [ordered(), provisional, unanswered, refused] {
             assert_eq!(Line::parse(&text(&line)).unwrap(), line);
         }
     }

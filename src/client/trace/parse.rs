@@ -1,8 +1,8 @@
-//! Reads traces, as `ordain load` writes them and as other programs pass them on.
+//! Parses traces, as `ordain load` writes them and as other programs rewrite them.
 //!
-//! **Why two parsers.** A trace has millions of lines, nearly all exactly as [`Line::write_to`] writes them: these are read digit by
-//! digit into memory that is used again. Any other line goes through a JSON parser: fields in another order, spaces, objects over
-//! several lines, as `jq` prints them, numbers with an exponent.
+//! **Why two parsers.** A trace has millions of lines, nearly all exactly as [`Line::write_to`] writes them: these are
+//! read digit by digit into memory that is used again. Any other line goes through a JSON parser: fields in another
+//! order, spaces, objects over several lines, as `jq` prints them, numbers with an exponent.
 //! **Limits.** A line of more than [`LINE_MAX`] bytes is rejected. **Invariants.** Both parsers agree on every line
 //! that both accept.
 
@@ -18,7 +18,7 @@ use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, RequestNo, Session
 
 const ONE_LINE: &str = "several requests on one line: write each on a line of its own, as `jq -c .[]` does";
 
-/// Longest line that is taken: 64 participants with histories of 16 take 50 KB.
+/// Longest line that is accepted: 64 participants with histories of 16 take 50 KB.
 const LINE_MAX: u64 = 4 << 20;
 
 /// Why a line could not be read.
@@ -62,7 +62,7 @@ pub enum ReadError {
         /// What the system said.
         source: io::Error,
     },
-    /// A line of it is no trace line.
+    /// A line of it is not a trace line.
     #[error("{}:{line}: {reason}: is this a trace of `ordain load`, whole?", path.display())]
     Line {
         /// Which file.
@@ -91,7 +91,7 @@ pub struct Reader<'a> {
     text: Vec<u8>,
     line: Line,
     /// Start and end offset of the line read last.
-    place: (u64, u64),
+    span: (u64, u64),
     /// Lines of text read.
     number: u64,
     /// Nothing follows this text: its last line may have been cut short.
@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
             input: BufReader::with_capacity(256 * 1024, Box::new(input)),
             text: Vec::new(),
             line: Line::default(),
-            place: (0, 0),
+            span: (0, 0),
             number: 0,
             is_last: true,
             is_cut: false,
@@ -123,10 +123,11 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a part of a trace: whole lines from `offset` on. Only the last part can end with a line that was cut short.
+    /// Reads a part of a trace: whole lines from `offset` on. Only the last part can end with a line that was cut
+    /// short.
     #[must_use]
     pub(crate) const fn part(mut self, offset: u64, is_last: bool) -> Self {
-        self.place = (offset, offset);
+        self.span = (offset, offset);
         self.is_last = is_last;
         self
     }
@@ -147,7 +148,7 @@ impl<'a> Reader<'a> {
     /// Where in the text the line read last begins.
     #[must_use]
     pub const fn offset(&self) -> u64 {
-        self.place.0
+        self.span.0
     }
 
     /// Lines of text read so far.
@@ -175,13 +176,13 @@ impl<'a> Reader<'a> {
         // Nearly every line is complete in the buffer, and is parsed in place.
         if let Some(bytes) = self.line.read_whole_line(self.input.buffer(), self.with_histories) {
             self.input.consume(bytes);
-            self.place = (self.place.1, self.place.1 + bytes as u64);
+            self.span = (self.span.1, self.span.1 + bytes as u64);
             self.number += 1;
             return Ok(true);
         }
         loop {
             self.text.clear();
-            self.place.0 = self.place.1;
+            self.span.0 = self.span.1;
             if !self.more()? {
                 return Ok(false);
             }
@@ -216,7 +217,7 @@ impl<'a> Reader<'a> {
                 Err(_) => Reason::Text("not text"),
             };
             let unfinished = matches!(&reason, Reason::Json(error) if error.is_eof());
-            let is_first = self.place.0 == 0;
+            let is_first = self.span.0 == 0;
             if unfinished && self.is_last && !is_first && self.input.fill_buf().is_ok_and(<[u8]>::is_empty) {
                 self.is_cut = true;
                 return Ok(false);
@@ -242,7 +243,7 @@ impl<'a> Reader<'a> {
     fn more(&mut self) -> Result<bool, ReadError> {
         let read = Read::by_ref(&mut self.input).take(LINE_MAX).read_until(b'\n', &mut self.text);
         let read = read.map_err(|source| ReadError::File { path: self.path.clone(), source })?;
-        self.place.1 += read as u64;
+        self.span.1 += read as u64;
         self.number += u64::from(read > 0);
         if self.text.len() as u64 >= LINE_MAX {
             let is_array = self.text.starts_with(b"[");
@@ -521,8 +522,8 @@ struct RawPart<'a> {
     hist: Vec<(Whole<u64>, Cow<'a, str>)>,
 }
 
-/// A whole number, however it is written. Programs that know only floating-point numbers write `1.7e18` or `2.0`; others write in
-/// quotes what is greater than 2^53.
+/// A whole number, however it is written. Programs that know only floating-point numbers write `1.7e18` or `2.0`;
+/// others write in quotes what is greater than 2^53.
 #[derive(Clone, Copy, Default)]
 struct Whole<T>(T);
 
@@ -584,10 +585,10 @@ mod tests {
     #[test]
     fn plain_lines_are_read_digit_by_digit_and_alike_by_both_parsers() {
         let unanswered = Line { asked: vec![NodeId::new(1), NodeId::new(2)], warmup: true, ..Line::default() };
-        let told = Line { provisional: true, told_ns: Some(7), ..ordered() };
+        let provisional = Line { provisional: true, told_ns: Some(7), ..ordered() };
         let nobody = Line { parts: Vec::new(), history: Vec::new(), ..ordered() };
         let mut read = ordered();
-        for line in [ordered(), told, unanswered, Line::default(), nobody] {
+        for line in [ordered(), provisional, unanswered, Line::default(), nobody] {
             let text = text(&line);
             assert_eq!(read.read_plain(text.as_bytes(), true), Some(&b"\n"[..]), "{text}");
             assert_eq!(read, line);
@@ -602,7 +603,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named_with_file_and_line() {
+    fn errors_name_file_and_line() {
         let good = text(&ordered());
         let cases = [
             ("{]", "key must"),
@@ -624,7 +625,7 @@ mod tests {
         }
         let dir = tempfile::tempdir().unwrap();
         assert!(read(&dir.path().join("none")).unwrap_err().to_string().contains("none: No such file"));
-        assert!(lines("{").unwrap_err().contains("trace:1: "), "a first line that is none is no cut one");
+        assert!(lines("{").unwrap_err().contains("trace:1: "), "an invalid first line does not count as truncated");
     }
 
     #[test]

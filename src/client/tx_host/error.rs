@@ -11,20 +11,21 @@ use crate::client::human;
 use crate::client::sans_io::{SubmitError, Verdict};
 use crate::engine::net::SocketError;
 use crate::types::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
+use crate::wire::VERSION;
 use crate::wire::auth::NameError;
 use crate::wire::client::Fault;
 
-/// Why a client could not be opened.
+/// Why a client could not be created.
 pub enum OpenError {
-    /// The principal's name is invalid: the key was written wrongly.
+    /// The principal's name is invalid.
     Name(NameError),
     /// The socket could not be created; the message says how to fix that.
     Socket(SocketError),
-    /// The list of servers is empty or too long: correct it.
+    /// The list has this many servers, which is not 1 to 7.
     Servers(usize),
-    /// Addresses of IPv4 and of IPv6: one socket cannot reach both. Give all in one family.
+    /// The servers' addresses mix IPv4 and IPv6, which one socket cannot reach.
     Families,
-    /// A limit in the options is out of range: correct it.
+    /// A limit in the options is out of range.
     Limit {
         /// The option's name.
         what: &'static str,
@@ -35,7 +36,7 @@ pub enum OpenError {
         /// The maximum.
         most: usize,
     },
-    /// A duration in the options is out of range: correct it.
+    /// A duration in the options is out of range.
     Time {
         /// The option's name.
         what: &'static str,
@@ -54,7 +55,7 @@ impl fmt::Display for OpenError {
             Self::Name(error) => write!(f, "{error}"),
             Self::Socket(error) => write!(f, "{error}"),
             Self::Servers(count) => write!(f, "{count} servers; a cluster has 1 to {SERVERS_MAX}"),
-            Self::Families => write!(f, "the servers' addresses are of IPv4 and of IPv6; give all in one family"),
+            Self::Families => write!(f, "the servers' addresses mix IPv4 and IPv6; give all in one family"),
             Self::Limit { what, got, least, most } => write!(f, "{what} = {got}; allowed: {least} to {most}"),
             Self::Time { what, got, least, most } => {
                 write!(f, "{what} = {}; allowed: {} to {}", human(*got), human(*least), human(*most))
@@ -75,116 +76,117 @@ impl Error for OpenError {
 
 error_from!(OpenError: Name(NameError), Socket(SocketError));
 
-/// Why a transaction has no place, or no known one. Each variant says what a Tx host should do.
+/// Why a request returned no place. Each variant says what to do.
 ///
-/// In short: if [`OrderError::is_undecided`] is true (mainly after [`OrderError::Deadline`]), the transaction **may
-/// have its place**. Ask again with the same id until you get a place or a refusal, and neither commit nor abort
+/// If [`OrderError::is_undecided`] is true (mainly after [`OrderError::Deadline`]), the transaction
+/// **may have been ordered**. Retry with the same id until you get a place or a refusal, and neither commit nor abort
 /// before. [`OrderError::WindowExceeded`] and [`OrderError::TxDiffers`] concern an earlier request, which may have a
-/// place. After any other error it has no place, and the variant says whether to ask again or to abort
-/// ([`OrderError::may_mend`]).
+/// place. After any other error the transaction was not ordered, and [`OrderError::may_mend`] says whether to retry or
+/// to abort.
 pub enum OrderError {
-    /// No final reply came in time. The transaction may have its place: **ask again with the same id**, as often as
-    /// needed, through this client or with its [`RetryToken`](crate::RetryToken). It gets only one place. If the error
+    /// The request timed out. The transaction may have been ordered: **retry with the same id**, as often as needed,
+    /// through this client or with its [`RetryToken`](crate::RetryToken). It gets only one place. If the error
     /// persists, an operator must check the servers.
     Deadline(
         /// The latest refusal from any server.
         Option<Refusal>,
     ),
-    /// No server could be reached, nothing was sent. Check addresses, servers and key; ask again later.
+    /// No server replied, and the request was not sent. Check the addresses, the servers and the key, and retry later.
     Unreachable,
-    /// No session is open, as no server is a member of a cluster with a majority, or no majority names one instance.
-    /// Nothing was sent. Ask again later; an operator must see to the servers.
+    /// No session could be opened: the servers have no quorum, or no majority reports the same instance. The request
+    /// was not sent. Retry later; an operator must check the servers.
     NoSession(SessionRefusals),
-    /// The servers were overloaded the whole time. Nothing was ordered. Wait for the advised time, then ask again; keep
-    /// fewer requests in flight.
+    /// The servers are overloaded. Nothing was ordered. Retry after the given time, with fewer requests in flight.
     Overloaded(Span),
-    /// The servers reached hear no majority. Nothing was ordered. Ask again later; an operator must bring servers back.
+    /// The servers that replied cannot reach a majority. Nothing was ordered. Retry later; an operator must bring
+    /// servers back.
     NoQuorum,
-    /// The servers reached are not members of the cluster, yet or any more. Nothing was ordered. Ask again later.
+    /// The servers that replied are joining or leaving the cluster. Nothing was ordered. Retry later.
     NotMember,
-    /// The servers can no longer tell whether the transaction has a place, or which: its first attempt is further back
-    /// than they retain records (`ledger.retain_entries`, `ledger.retain_parts`; a higher rate uses them up sooner).
-    /// **Do not ask again without its token**: it could get a second place. If it has one, its participants know it once
-    /// they have received later ones. Raise the limits, or shorten the timeout.
+    /// The servers can no longer tell whether the transaction has a place: its first attempt is older than the records
+    /// that they retain (`ledger.retain_entries`, `ledger.retain_parts`; a higher rate uses them up sooner).
+    /// **Do not retry without its token**: it could get a second place. If it has a place, its participants learn that
+    /// once they receive later ones. Raise those limits, or shorten the timeout.
     WindowExceeded,
-    /// Servers open sessions and then do not know them. Nothing was ordered; the client tried several. Ask again later; if it
-    /// goes on, the servers' clocks or tables are at fault: an operator must look.
+    /// The servers did not recognise several sessions that they had just opened. Nothing was ordered. Retry later. If
+    /// the error persists, an operator must check the servers' clocks and session tables.
     SessionUnknown,
-    /// There is no room for another session, in all or of this principal. Close clients, or have the limit raised.
+    /// The limit on sessions is reached, for the cluster or for this principal. Close other clients, or have
+    /// `ledger.sessions` or `ledger.sessions_per_key` raised.
     SessionsFull,
-    /// There is no room for another participant id. Abort the transaction; an operator must raise `ledger.participants`.
+    /// The table of participants is full. Abort the transaction; an operator must raise `ledger.participants`.
     ParticipantsFull,
-    /// The request number was used for something else: two clients share a session, a defect. Make a new client.
+    /// The request number was used for another transaction, so two clients share a session. Create a new client.
     RequestDiffers,
-    /// The transaction has a place with other participants, or the same in another order. Its id is not unique, or its
-    /// participants changed between two attempts: a defect of the Tx host. Query the transaction to see its place.
+    /// The transaction already has a place, with other participants or the same in another order. Either its id is not
+    /// unique, or its participants changed between attempts. Look it up with [`Reader::tx`](crate::Reader::tx).
     TxDiffers,
-    /// The content is not allowed: a defect of the Tx host. Abort; asking again is of no use.
+    /// The request is invalid. Abort the transaction: a retry would fail too.
     Malformed(Option<Fault>),
-    /// The cluster lost its memory and began a new order: earlier places are void, and this transaction has none. Make
-    /// the participants discard what they know of the old order, then call [`super::Client::accept_instance`] and ask
-    /// again.
+    /// The cluster lost its state and began a new order: earlier places are void, and this transaction has none. Make
+    /// the participants discard what they know of the old order, then call
+    /// [`Client::accept_instance`](crate::Client::accept_instance) and retry.
     InstanceChanged(Instance),
-    /// Servers speak another version of the wire. Nothing was ordered. Use the client of their release.
+    /// A server uses another wire version. Nothing was ordered. Use the client of the servers' release.
     Version {
         /// Which server.
         server: ServerId,
         /// Its version.
         version: u8,
     },
-    /// The request was not taken; nothing was sent.
+    /// The request was not submitted; nothing was sent.
     Submit(SubmitError),
-    /// The client could not be opened.
+    /// The client could not be created.
     Open(OpenError),
-    /// The socket failed; requests stay in flight, and may be ordered. Make a new client, and ask again with the same ids
-    /// and their tokens.
+    /// The socket failed. Requests in flight may still be ordered. Create a new client, and retry them with the same
+    /// ids and their tokens.
     Io(io::Error),
 }
 
 impl fmt::Display for OrderError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Deadline(said) => write!(
-                f,
-                "no answer in time{}: the transaction may be ordered; ask again with the same id",
-                last(*said)
-            ),
+            Self::Deadline(said) => {
+                write!(f, "no answer in time{}: the transaction may be ordered; retry with the same id", last(*said))
+            }
             Self::Unreachable => write!(
                 f,
-                "no server answered in time: none runs, none can be reached at its address and client port (7101 by \
-                 default, not the peer port), or the key is another than theirs"
+                "no server answered in time: none is running, none is reachable at its address and client port (7101 \
+                 by default, not the peer port), or the key does not match theirs"
             ),
             Self::NoSession(said) if said.lacks_majority() => write!(f, "{said}"),
             Self::NoSession(said) => write!(f, "no server can order: {said}; their logs say what they wait for"),
-            Self::Overloaded(wait) => write!(f, "overloaded: ask again in {}", human(*wait)),
-            Self::NoQuorum => write!(f, "no quorum: ask again later"),
-            Self::NotMember => write!(f, "no server reached is a member of the cluster; ask again later"),
+            Self::Overloaded(wait) => write!(f, "overloaded: retry in {}", human(*wait)),
+            Self::NoQuorum => write!(f, "no quorum: retry later"),
+            Self::NotMember => write!(f, "no server reached is a member of the cluster; retry later"),
             Self::WindowExceeded => write!(
                 f,
                 "the servers can no longer tell whether the transaction has a place: its first attempt is past retention; \
                  ask its participants, not the servers"
             ),
             Self::SessionUnknown => {
-                write!(f, "servers open sessions that they do not know afterwards; ask again later")
+                write!(f, "the servers do not recognise sessions that they have just opened; retry later")
             }
             Self::SessionsFull => write!(
                 f,
-                "no room for another session: wait ledger.session_ttl, 60 s if not set, for those of earlier \
-                 clients to end, close other clients, or raise ledger.sessions or ledger.sessions_per_key"
+                "too many sessions: wait for those of earlier clients to expire (ledger.session_ttl, 60 s by \
+                 default), close other clients, or raise ledger.sessions or ledger.sessions_per_key"
             ),
-            Self::ParticipantsFull => write!(f, "no room for another participant id: raise ledger.participants"),
-            Self::RequestDiffers => write!(f, "the request number was used for another transaction: make a new client"),
+            Self::ParticipantsFull => write!(f, "too many participant ids: raise ledger.participants"),
+            Self::RequestDiffers => {
+                write!(f, "the request number was used for another transaction: create a new client")
+            }
             Self::TxDiffers => {
-                write!(f, "the transaction has a place already, with other participants: is its id unique?")
+                write!(f, "the transaction already has a place with other participants: is its id unique?")
             }
             Self::Malformed(fault) => {
-                write!(f, "not allowed: {}", fault.map_or("the servers do not say why", Fault::text))
+                write!(f, "not allowed: {}", fault.map_or("the servers give no reason", Fault::text))
             }
             Self::InstanceChanged(instance) => {
-                write!(f, "the cluster began a new order (instance {instance}): places told before are void")
+                write!(f, "the cluster began a new order (instance {instance}): earlier places are void")
             }
             Self::Version { server, version } => {
-                write!(f, "server {server} speaks wire version {version}, this client {}", crate::wire::VERSION)
+                write!(f, "server {server} uses wire version {version}, this client {VERSION}")
             }
             Self::Submit(error) => write!(f, "{error}"),
             Self::Open(error) => write!(f, "{error}"),
@@ -210,11 +212,12 @@ debug_as_text!(OpenError, OrderError);
 
 /// Formats the latest refusal for an error message.
 fn last(said: Option<Refusal>) -> String {
-    said.map(|refusal| format!(" (a server said {refusal} last)")).unwrap_or_default()
+    said.map(|refusal| format!(" (last refusal: {refusal})")).unwrap_or_default()
 }
 
 impl OrderError {
-    /// Converts a refusal into an error.
+    /// Converts a server's refusal into an error.
+    #[doc(hidden)]
     #[must_use]
     pub fn from_verdict(verdict: Verdict, server: ServerId) -> Self {
         match verdict.refusal {
@@ -233,14 +236,15 @@ impl OrderError {
         }
     }
 
-    /// Whether the transaction may have a place despite the error. To find out, ask again with the same id; after
+    /// Whether the transaction may have been ordered despite the error. To find out, retry with the same id; after
     /// [`OrderError::WindowExceeded`], ask its participants instead.
     #[must_use]
     pub const fn is_undecided(&self) -> bool {
         matches!(self, Self::Deadline(_) | Self::WindowExceeded | Self::Io(_))
     }
 
-    /// Whether the same request may succeed later. If not, the program or the configuration must change.
+    /// Whether the error is retryable: the same request may succeed later. If not, the program or the configuration
+    /// must change.
     #[must_use]
     pub const fn may_mend(&self) -> bool {
         match self {
@@ -262,13 +266,13 @@ mod tests {
 
     /// Formats the error the way Rust prints an error returned from `main`.
     #[test]
-    fn error_is_its_text_also_where_a_program_ends_with_it() {
+    fn debug_prints_the_message() {
         let error: Box<dyn Error> = OrderError::Unreachable.into();
-        assert!(format!("{error:?}").contains("the key is another than theirs"), "{error:?}");
+        assert!(format!("{error:?}").contains("the key does not match theirs"), "{error:?}");
     }
 
     #[test]
-    fn every_refusal_is_an_error_of_its_own_that_says_what_helps() {
+    fn every_refusal_has_its_own_message() {
         let mut texts: Vec<String> = Vec::new();
         for refusal in Refusal::ALL {
             let verdict = Verdict { refusal, retry_after: Span::millis(5), detail: 2 };

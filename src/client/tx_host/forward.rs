@@ -12,12 +12,13 @@ use crate::wire::PAYLOAD_MIN;
 use crate::wire::forward::{ForwardHead, ForwardWriter, PutError};
 
 impl Place {
-    /// Forwards this place in the name of `identity`: calls `send` with each participant and the bytes for it, at most
-    /// [`PAYLOAD_MIN`]. Any transport will do. Forwarding a place again does no harm.
+    /// Forwards this place to its participants: calls `send` with each participant and a message for it, authenticated
+    /// as `identity`. A message has at most 592 bytes, and any transport will do. The participant reads it with
+    /// [`Forward::open`](crate::Forward::open). Forwarding a place twice does no harm.
     ///
     /// # Errors
-    /// The first failure, with the participant's number in its text. The other participants are still served, so that one
-    /// that cannot be reached does not hold up their gates.
+    /// The first error of `send`, with the participant's id in its text. The other participants still get their
+    /// messages, so that an unreachable one does not block their gates.
     pub fn forward(
         &self,
         identity: &Identity,

@@ -1,158 +1,16 @@
-//! The client of a Tx host: it asks for transactions' places, one or thousands at a time, from any program.
+//! The client of a Tx host: a socket and a clock around [`super::sans_io`].
 //!
-//! # One at a time
-//! ```
-//! use ordain::{Client, Cluster, NodeId, Options, TxId};
-//!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let local = ordain::LocalCluster::start(3)?;
-//! # let (addresses, identity) = (local.addresses(), local.identity("bank-3")?);
-//! // let addresses = vec!["10.0.0.1:7101".parse()?, "10.0.0.2:7101".parse()?, "10.0.0.3:7101".parse()?];
-//! // let identity = Identity::read("bank-3.key".as_ref())?;
-//! let mut client = Client::connect(Cluster::new(addresses, &identity), Options::default())?;
-//! let tx = TxId::new(*b"transaction 4711");
-//! let place = client.order(tx, &[NodeId::new(12), NodeId::new(30)], 4)?;
-//! assert_eq!(place.order.get(), 1);
-//! for part in place.parts() {
-//!     println!("participant {}: {tx} is its number {}", part.id, part.seq);
-//! }
-//! // Asked again while the servers retain its record: the same place.
-//! assert_eq!(client.order(tx, &[NodeId::new(12), NodeId::new(30)], 4)?, place);
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Many at once
-//! Call [`Client::try_submit`] until it returns [`SubmitError::Full`], [`Client::poll`] to send, wait and receive, and
-//! [`Client::next`] to collect the results. Requests submitted between two polls share datagrams.
-//! ```
-//! # use ordain::{Ask, Client, Cluster, NodeId, Options, Span, SubmitError, TxId};
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let local = ordain::LocalCluster::start(1)?;
-//! # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
-//! let mut client = Client::connect(cluster, Options { in_flight_max: 512, ..Options::default() })?;
-//! let (mut submitted, mut ordered) = (0_u64, 0);
-//! while ordered < 2_000 {
-//!     while submitted < 2_000 {
-//!         let tx = TxId::new(u128::from(submitted).to_be_bytes());
-//!         match client.try_submit(&Ask { tx, participants: &[NodeId::new(7)], depth: 1, user: submitted }) {
-//!             Ok(_) => submitted += 1,
-//!             Err(SubmitError::Full) => break,
-//!             Err(error) => return Err(error.into()),
-//!         }
-//!     }
-//!     client.poll(Span::millis(100))?;
-//!     while let Some(done) = client.next() {
-//!         let place = done.result?;
-//!         assert!(place.order.get() <= 2_000 && done.user < 2_000);
-//!         ordered += 1;
-//!     }
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # When there is too much to do
-//! [`SubmitError::Full`] says at once that a transaction has to wait: nothing was sent, and nothing is queued. Either
-//! this client has [`Options::in_flight_max`] requests in flight, or the servers accept no more from it now: then
-//! [`Client::held_back`] says how long to wait at most. A caller that sleeps for [`Client::sleep_max`], or in
-//! [`Client::poll`], wakes up in time. Pass the backpressure on to the code that starts transactions: a queue here
-//! would only make all of them late.
-//! ```
-//! # use ordain::{Ask, Client, Cluster, NodeId, Options, SubmitError, TxId};
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let local = ordain::LocalCluster::start(1)?;
-//! # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
-//! let mut client = Client::connect(cluster, Options { in_flight_max: 1, ..Options::default() })?;
-//! for number in 0..2 {
-//!     let ask = Ask { tx: TxId::new([number; 16]), participants: &[NodeId::new(7)], depth: 0, user: 0 };
-//!     match (client.try_submit(&ask), client.held_back()) {
-//!         (Err(SubmitError::Full), Some(wait)) => println!("503 Service Unavailable, Retry-After: {wait:?}"),
-//!         (Err(SubmitError::Full), None) => println!("503 Service Unavailable: as many are in flight as may be"),
-//!         (submitted, _) => drop(submitted?),
-//!     }
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # In an event loop
-//! A client is one descriptor ([`AsFd`]) and one deadline. A turn of the loop: submit what there is, [`Client::drive`], take
-//! what ended, then sleep until the descriptor can be read or [`Client::sleep_max`] has passed. Neither threads nor a
-//! runtime are needed; async programs can use [`AsyncClient`] instead.
-//! ```
-//! # use std::os::fd::AsFd as _;
-//! # use ordain::{Ask, Client, Cluster, NodeId, Options, TxId};
-//! # fn wait(_: std::os::fd::BorrowedFd<'_>, at_most: Option<std::time::Duration>) {
-//! #     std::thread::park_timeout(at_most.unwrap_or_default().min(std::time::Duration::from_millis(1)));
-//! # }
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let local = ordain::LocalCluster::start(1)?;
-//! # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
-//! let mut client = Client::open(cluster, Options::default())?;
-//! let mut asked = false;
-//! let place = loop {
-//!     if !asked && client.is_ready() {
-//!         let ask = Ask { tx: TxId::new([9; 16]), participants: &[NodeId::new(7)], depth: 0, user: 0 };
-//!         asked = client.try_submit(&ask).is_ok();
-//!     }
-//!     let more = client.drive()?;
-//!     if let Some(done) = client.next() {
-//!         break done.result?;
-//!     }
-//!     if !more {
-//!         wait(client.as_fd(), client.sleep_max()); // poll(2), epoll, AsyncFd ..
-//!     }
-//! };
-//! assert_eq!(place.order.get(), 1);
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # What is its job, and what is yours
-//! The client handles sessions, request numbers, packing, flow control, retries with the same number, noticing a dead
-//! server ([`crate::client::sans_io`] says how long that takes), and the deadline. It ends every request exactly once.
-//!
-//! You must give every transaction a unique id, pass places on to participants, and ask again with the same id after
-//! [`OrderError::Deadline`]. That returns the same place, or [`OrderError::WindowExceeded`] once the servers can no longer
-//! tell. To ask again through another client, as after a restart of your own, save a [`RetryToken`] with the id.
-//!
-//! # Provisional places
-//! Servers with `insurance.mode = deadline` answer in time even while one of them is silent, and such an answer is provisional:
-//! nearly always right, and confirmed or corrected shortly after. A client holds it back until then, unless
-//! [`Options::provisional`] says otherwise: [`Provisional::PassOn`] says what may be done with it, and what that costs.
-//! ```
-//! # use ordain::{Ask, Client, Cluster, NodeId, Options, Proof, Provisional, Span, TxId};
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let local = ordain::LocalCluster::start(1)?;
-//! # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
-//! let mut client = Client::connect(cluster, Options { provisional: Provisional::PassOn, ..Options::default() })?;
-//! client.try_submit(&Ask { tx: TxId::new([9; 16]), participants: &[NodeId::new(7)], depth: 1, user: 0 })?;
-//! let mut in_flight = true;
-//! while in_flight {
-//!     client.poll(Span::millis(100))?;
-//!     while let Some(done) = client.next() {
-//!         in_flight = !done.is_last();
-//!         let order = done.result?.order;
-//!         match done.early.map(|early| early.proof) {
-//!             Some(Proof::Open) => println!("prepare {} as number {order}, and tell nobody", done.tx),
-//!             Some(Proof::Corrected) => println!("undo that: {} is number {order}", done.tx),
-//!             Some(Proof::Confirmed) | None => println!("{} is number {order}, for certain", done.tx),
-//!         }
-//!     }
-//! }
-//! # Ok(())
-//! # }
-//! ```
+//! | file | job |
+//! |---|---|
+//! | `mod` | [`Client`] and its [`Options`] |
+//! | `async_client` | [`AsyncClient`]: a thread that drives a `Client` for async tasks |
+//! | `place`, `error` | the results of a request |
+//! | `retry_tokens` | the tokens that make late retries idempotent |
+//! | `forward` | passes a place on to its participants |
+//! | `resolver` | resolves the host name of a silent server again |
 //!
 //! **Why one socket.** A server tells clients apart by session and key, not by port.
-//! **Why no ring.** A library must run where `io_uring` is forbidden, and be driven by its host's loop.
-//! **Invariants.** [`Client::order`] returns within the timeout, give or take one datagram. Datagrams that are not from
-//! a server to this principal are dropped and counted. Only answers of the current instance are reported as places.
-//! After the instance changes, the client accepts no request until [`Client::accept_instance`].
-//! **Limits**: see [`Options`]. Requests in flight plus uncollected results are limited to [`Options::in_flight_max`].
-//! A request whose place is still provisional counts as in flight.
-//! **Not here**: participants ([`crate::client`]), queries, reading configurations (`cli::target`).
+//! **Why no `io_uring`.** A library must run where it is forbidden, and be driven by its host's event loop.
 
 mod async_client;
 mod error;
@@ -171,7 +29,7 @@ pub use self::error::{OpenError, OrderError};
 pub use self::place::{Done, Place, PlacePart};
 use super::cluster::Cluster;
 use super::retry_token::RetryToken;
-use super::sans_io::{self, End, Event, Machine, PeerView, Verdict};
+use super::sans_io::{self, End, Event, Machine, ServerView, Verdict};
 pub use super::sans_io::{Ask, Choice, Early, Handle, Proof, SubmitError};
 use crate::engine::net::{Coalesce, Socket, SocketOptions};
 use crate::engine::route::{self, Fragments};
@@ -184,69 +42,93 @@ pub const IN_FLIGHT_MAX: usize = 1 << 16;
 /// The allowed range of [`Options::timeout`].
 const TIMEOUT: (Span, Span) = (Span::millis(1), Span::secs(3_600));
 /// The allowed range of [`Options::notice`]: a retry sooner than a quick round trip would only double the load.
-const NOTICE: (Span, Span) = (Span::micros(100), Span::secs(60));
+const FAILOVER_TIMEOUT: (Span, Span) = (Span::micros(100), Span::secs(60));
 /// The allowed range of [`Options::confirm_wait`].
 const CONFIRM_WAIT: (Span, Span) = (Span::millis(1), Span::secs(60));
 /// Datagrams read before retries and sends have their turn.
 const RECEIVE_BATCH: usize = 256;
 /// Delay before retrying a send that would have blocked.
-const SEND_AGAIN: Span = Span::millis(1);
-/// Room in the socket for answers, for each request in flight.
-const ANSWER_ROOM: usize = 1_024;
+const SEND_RETRY: Span = Span::millis(1);
+/// Bytes of the socket's receive buffer for each request in flight.
+const ANSWER_BYTES: usize = 1_024;
 
-/// What a client does with an answer that is not certain yet (`insurance.mode = deadline`).
+/// What a client does with a provisional place: one that a server sends before it is certain. Only servers with
+/// `insurance.mode = deadline` send any, and only while one of them is silent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Provisional {
-    /// Holds it until it is certain. Only certain places are reported.
+    /// Wait until the place is certain, and report only that.
     #[default]
     Hold,
-    /// Passes it on: the place comes at once as a [`Done`] with [`Place::provisional`], and later, exactly once, another `Done`
-    /// with the same handle and the request's end. [`Done::early`] says there whether the place had been right
-    /// ([`Proof::Confirmed`]), wrong ([`Proof::Corrected`]: the true place or refusal is in [`Done::result`]), or whether
-    /// nobody could tell in time ([`Proof::Open`]: ask again with the same id). [`Client::order`] returns certain places only.
+    /// Report the place at once, as a [`Done`] with [`Place::provisional`] set. Exactly one more `Done` with the same
+    /// handle follows. Its [`Done::early`] says whether the place was right ([`Proof::Confirmed`]), wrong
+    /// ([`Proof::Corrected`]: the true place or refusal is in [`Done::result`]), or still unknown at the timeout
+    /// ([`Proof::Open`]: retry with the same id). [`Client::order`] still returns only certain places.
     ///
-    /// **What may be done with a provisional place**: whatever can be undone. Forward it to the participants, whose gates carry
-    /// the flag; have them lock, execute and prepare in that order; begin what follows. **What may not**: tell anybody outside
-    /// that the transaction is done, or let anything become durable that no correction can reach. For that, wait for the second
-    /// `Done`, and forward the certain place too.
+    /// **Use a provisional place only for work that can be undone.** You may forward it to the participants, whose
+    /// gates pass the flag on, and have them lock, execute and prepare in that order. Do not report the transaction as
+    /// done, and do not make anything durable that a correction could not undo. For that, wait for the second `Done`,
+    /// and forward the certain place too.
     ///
-    /// **The price.** That a transaction is in the order is certain; only its place may be wrong, if a server that fell silent
-    /// had an earlier one that nobody knew. A participant that has applied a provisional place by then cannot take that back by
-    /// itself: the correction stops its gate as a contradiction ([`GateError`]), and its state must be restored from before.
+    /// **The risk.** The transaction is certain to be ordered. Its place is wrong only if the silent server had an
+    /// earlier transaction that no other server knew of. If a participant has already applied the wrong place, the
+    /// correction stops its gate with a [`GateError`](crate::GateError), and you must restore its earlier state.
     ///
-    /// [`GateError`]: crate::client::gate::GateError
+    /// ```
+    /// # use ordain::{Ask, Client, Cluster, NodeId, Options, Proof, Provisional, Span, TxId};
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let local = ordain::LocalCluster::start(1)?;
+    /// # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
+    /// let mut client = Client::connect(cluster, Options { provisional: Provisional::PassOn, ..Options::default() })?;
+    /// client.try_submit(&Ask { tx: TxId::new([9; 16]), participants: &[NodeId::new(7)], depth: 1, user: 0 })?;
+    /// let mut in_flight = true;
+    /// while in_flight {
+    ///     client.poll(Span::millis(100))?;
+    ///     while let Some(done) = client.next() {
+    ///         in_flight = !done.is_last();
+    ///         let order = done.result?.order;
+    ///         match done.early.map(|early| early.proof) {
+    ///             Some(Proof::Open) => println!("prepare {} as number {order}, and tell nobody", done.tx),
+    ///             Some(Proof::Corrected) => println!("undo that: {} is number {order}", done.tx),
+    ///             Some(Proof::Confirmed) | None => println!("{} is number {order}, for certain", done.tx),
+    ///         }
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     PassOn,
 }
 
-/// The settings of a client.
+/// The settings of a [`Client`] or an [`AsyncClient`].
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Maximum number of requests in flight plus uncollected results: 1 to [`IN_FLIGHT_MAX`]; 1,024 if not set. The
-    /// client opens one session at first, and one more for every 32 requests in flight. Each used session counts
-    /// against `ledger.sessions_per_key` until the client ends or, if it was killed, until `ledger.session_ttl` has
-    /// passed.
+    /// Maximum number of requests in flight plus uncollected results, 1 to 65,536. Default: 1,024.
+    ///
+    /// The client opens one session at first, and one more for every 32 requests in flight. Each used session counts
+    /// against the servers' `ledger.sessions_per_key` until the client ends or, if it was killed, until
+    /// `ledger.session_ttl` has passed.
     pub in_flight_max: usize,
-    /// Maximum number of participants of a transaction: 1 to [`PARTICIPANTS_MAX`], which is the default. Memory is
-    /// reserved for them.
+    /// Maximum number of participants of a transaction, 1 to 64. Memory is reserved for them. Default: 64.
     pub participants_max: usize,
-    /// How long a request is tried, 1 ms to 1 h; 5 s if not set.
+    /// How long a request is retried before it fails, 1 ms to 1 h. Default: 5 s.
     pub timeout: Span,
-    /// Which server to ask first: name the nearest if there is one, or use all in turn (the default).
+    /// Which server to send a request to first. Default: all in turn.
     pub choice: Choice,
-    /// Keep retrying after a temporary refusal, until the timeout (the default). If false, refusals are reported at
-    /// once.
+    /// Whether to retry after a temporary refusal, until the timeout. If false, refusals are reported at once. Default:
+    /// true.
     pub insist: bool,
-    /// The instance that the program knows from an earlier run. One server of it is then enough, and a majority of
-    /// another causes [`OrderError::InstanceChanged`]. With [`Instance::NONE`] (the default), the client waits until a
-    /// majority of the servers names an instance.
+    /// The instance that the program knows from an earlier run. One server of that instance is then enough to connect,
+    /// and a majority of another causes [`OrderError::InstanceChanged`]. Default: [`Instance::NONE`], with which the
+    /// client waits until a majority of the servers report the same instance.
     pub instance: Instance,
-    /// Minimum and maximum time to wait for a server's first answer before asking another, within 100 us and 60 s; 5 ms
-    /// and 250 ms if not set. The maximum rises above the usual response time of a distant server, up to 1 s.
+    /// The minimum and maximum failover timeout, each 100 us to 60 s: how long the client waits for a server before it
+    /// tries another. Between them, the timeout adapts to the server's response times. For a distant server the maximum
+    /// rises above its usual response time, up to 1 s. Default: 5 ms and 250 ms.
     pub notice: (Span, Span),
-    /// What is done with places that are not certain yet; they are held if not set.
+    /// What to do with places that are not certain yet. Default: wait until they are.
     pub provisional: Provisional,
-    /// How long to wait for a server to confirm or correct a provisional place before asking another, 1 ms to 60 s; 1 s
-    /// if not set. The client does not wait for a silent server.
+    /// How long to wait for a server to confirm or correct a provisional place before trying another, 1 ms to 60 s. The
+    /// client does not wait for a silent server. Default: 1 s.
     pub confirm_wait: Span,
 }
 
@@ -297,8 +179,8 @@ impl Options {
         config.insist = self.insist;
         config.instance = self.instance;
         let (least, most) = self.notice;
-        config.notice_max = within_time("notice.1", most, NOTICE)?;
-        config.notice_min = within_time("notice.0", least, (NOTICE.0, config.notice_max))?;
+        config.notice_max = within_time("notice.1", most, FAILOVER_TIMEOUT)?;
+        config.notice_min = within_time("notice.0", least, (FAILOVER_TIMEOUT.0, config.notice_max))?;
         Ok(config)
     }
 }
@@ -306,11 +188,11 @@ impl Options {
 /// Counts of a client's traffic and failures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Requests, retries, and how long it took to notice silent servers.
+    /// Datagrams, retries and failovers.
     pub machine: sans_io::Counters,
-    /// Datagrams that came from no server's address; they were not looked at.
+    /// Datagrams that were dropped because they did not come from a server's address.
     pub foreign: u64,
-    /// Datagrams the system would not send; their requests are retried.
+    /// Datagrams that the kernel refused to send. Their requests are retried.
     pub send_failed: u64,
 }
 
@@ -329,7 +211,7 @@ struct TurnResults {
 }
 
 impl TurnResults {
-    fn take(&mut self, now: LocalTime, event: Event<'_>) {
+    fn on_event(&mut self, now: LocalTime, event: Event<'_>) {
         if let Event::Done(sans_io::Completion { tx, token: Some(token), end: End::Unanswered, .. }) = event {
             self.undecided.keep(tx, token);
         }
@@ -350,7 +232,124 @@ impl TurnResults {
     }
 }
 
-/// The client of a Tx host. See the module documentation for how to use it.
+/// A blocking or polled client, which has transactions ordered, one or thousands at a time.
+///
+/// The client handles sessions, batching, flow control, retries and failover, and ends every request exactly once. It
+/// has one UDP socket, and needs no runtime. For async code, there is [`AsyncClient`](crate::AsyncClient).
+///
+/// You must give every transaction a unique id, [forward](Place::forward) its place to its participants, and retry with
+/// the same id after [`OrderError::Deadline`]. The retry returns the same place, or [`OrderError::WindowExceeded`] once
+/// the servers can no longer tell. To retry through another client, as after a restart, save a [`RetryToken`] with the
+/// id. `docs/clients.md` is the guide.
+///
+/// # One at a time
+/// ```
+/// use ordain::{Client, Cluster, NodeId, Options, TxId};
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let local = ordain::LocalCluster::start(3)?;
+/// # let (addresses, identity) = (local.addresses(), local.identity("bank-3")?);
+/// // let addresses = vec!["10.0.0.1:7101".parse()?, "10.0.0.2:7101".parse()?, "10.0.0.3:7101".parse()?];
+/// // let identity = Identity::read("bank-3.key".as_ref())?;
+/// let mut client = Client::connect(Cluster::new(addresses, &identity), Options::default())?;
+/// let tx = TxId::new(*b"transaction 4711");
+/// let place = client.order(tx, &[NodeId::new(12), NodeId::new(30)], 4)?;
+/// assert_eq!(place.order.get(), 1);
+/// for part in place.parts() {
+///     println!("participant {}: {tx} is its number {}", part.id, part.seq);
+/// }
+/// // A retry returns the same place.
+/// assert_eq!(client.order(tx, &[NodeId::new(12), NodeId::new(30)], 4)?, place);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Many at once
+/// Call [`Client::try_submit`] until it returns [`SubmitError::Full`], [`Client::poll`] to send, wait and receive, and
+/// [`Client::next`] to collect the results. Requests submitted between two polls share datagrams.
+/// ```
+/// # use ordain::{Ask, Client, Cluster, NodeId, Options, Span, SubmitError, TxId};
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let local = ordain::LocalCluster::start(1)?;
+/// # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
+/// let mut client = Client::connect(cluster, Options { in_flight_max: 512, ..Options::default() })?;
+/// let (mut submitted, mut ordered) = (0_u64, 0);
+/// while ordered < 2_000 {
+///     while submitted < 2_000 {
+///         let tx = TxId::new(u128::from(submitted).to_be_bytes());
+///         match client.try_submit(&Ask { tx, participants: &[NodeId::new(7)], depth: 1, user: submitted }) {
+///             Ok(_) => submitted += 1,
+///             Err(SubmitError::Full) => break,
+///             Err(error) => return Err(error.into()),
+///         }
+///     }
+///     client.poll(Span::millis(100))?;
+///     while let Some(done) = client.next() {
+///         let place = done.result?;
+///         assert!(place.order.get() <= 2_000 && done.user < 2_000);
+///         ordered += 1;
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Backpressure
+/// [`SubmitError::Full`] says at once that a transaction has to wait: nothing was sent, and nothing is queued. Either
+/// this client has [`Options::in_flight_max`] requests in flight, or the servers accept no more from it now; then
+/// [`Client::held_back`] returns the longest time to wait. A caller that sleeps for [`Client::sleep_max`], or in
+/// [`Client::poll`], wakes up in time. Pass the backpressure on to the code that starts transactions: a queue here
+/// would only make all of them late.
+/// ```
+/// # use ordain::{Ask, Client, Cluster, NodeId, Options, SubmitError, TxId};
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let local = ordain::LocalCluster::start(1)?;
+/// # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
+/// let mut client = Client::connect(cluster, Options { in_flight_max: 1, ..Options::default() })?;
+/// for number in 0..2 {
+///     let ask = Ask { tx: TxId::new([number; 16]), participants: &[NodeId::new(7)], depth: 0, user: 0 };
+///     match (client.try_submit(&ask), client.held_back()) {
+///         (Err(SubmitError::Full), Some(wait)) => println!("503 Service Unavailable, Retry-After: {wait:?}"),
+///         (Err(SubmitError::Full), None) => println!("503 Service Unavailable"),
+///         (submitted, _) => drop(submitted?),
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # In an event loop
+/// A client is one file descriptor ([`AsFd`]) and one deadline. In each turn of your loop, submit new requests, call
+/// [`Client::drive`] and collect the results. Then sleep until the descriptor is readable or [`Client::sleep_max`] has
+/// passed.
+/// ```
+/// # use std::os::fd::AsFd as _;
+/// # use ordain::{Ask, Client, Cluster, NodeId, Options, TxId};
+/// # fn wait(_: std::os::fd::BorrowedFd<'_>, at_most: Option<std::time::Duration>) {
+/// #     std::thread::park_timeout(at_most.unwrap_or_default().min(std::time::Duration::from_millis(1)));
+/// # }
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let local = ordain::LocalCluster::start(1)?;
+/// # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
+/// let mut client = Client::open(cluster, Options::default())?;
+/// let mut asked = false;
+/// let place = loop {
+///     if !asked && client.is_ready() {
+///         let ask = Ask { tx: TxId::new([9; 16]), participants: &[NodeId::new(7)], depth: 0, user: 0 };
+///         asked = client.try_submit(&ask).is_ok();
+///     }
+///     let more = client.drive()?;
+///     if let Some(done) = client.next() {
+///         break done.result?;
+///     }
+///     if !more {
+///         wait(client.as_fd(), client.sleep_max()); // poll(2), epoll, AsyncFd ..
+///     }
+/// };
+/// assert_eq!(place.order.get(), 1);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Client {
     machine: Machine,
@@ -358,33 +357,30 @@ pub struct Client {
     socket: Socket,
     in_flight_max: usize,
     timeout: Span,
-    told: TurnResults,
+    results: TurnResults,
     buffer: Vec<u8>,
     /// A datagram whose send would have blocked: its server, its length, and when to try again.
     unsent: Option<(ServerId, usize, LocalTime)>,
     out: Vec<u8>,
     counters: Counters,
-    lookout: Option<resolver::NameResolver>,
+    resolver: Option<resolver::NameResolver>,
 }
 
 impl Client {
-    /// Opens a client, which asks for its sessions once it is driven. Waits for nothing.
+    /// Creates a client without waiting for the servers. It opens its first session once it is driven.
     ///
     /// # Errors
-    /// [`OpenError`].
+    /// If the cluster or an option is invalid, or the socket cannot be created.
     pub fn open(cluster: Cluster, options: Options) -> Result<Self, OpenError> {
         let config = options.config(&cluster)?;
         let first = cluster.servers.first().copied().ok_or(OpenError::Servers(0))?;
         if cluster.servers.iter().any(|server| server.is_ipv4() != first.is_ipv4()) {
             return Err(OpenError::Families);
         }
-        // Bind to the loopback only if all servers are on it.
-        let locals = cluster.servers.iter().copied().map(Cluster::local_for);
-        let local = locals.clone().find(|local| !local.ip().is_loopback()).unwrap_or(Cluster::local_for(first));
-        let room = (options.in_flight_max * ANSWER_ROOM).clamp(256 << 10, 4 << 20);
-        let (receive_bytes, send_bytes) = (Some(room), Some(room / 2));
+        let bytes = (options.in_flight_max * ANSWER_BYTES).clamp(256 << 10, 4 << 20);
+        let (receive_bytes, send_bytes) = (Some(bytes), Some(bytes / 2));
         let socket = SocketOptions { receive_bytes, send_bytes, coalesce: Coalesce::Off, ..SocketOptions::default() };
-        let socket = Socket::bind_with(local, socket, Fragments::LastResort, true)?;
+        let socket = Socket::bind_with(cluster.bind_address(first), socket, Fragments::LastResort, true)?;
         let mut machine = Machine::new(sans_io::Config { receive_buffer: socket.receive_buffer().got, ..config })?;
         cluster.measure_paths(&mut machine);
         let passes_on = options.provisional == Provisional::PassOn;
@@ -394,30 +390,30 @@ impl Client {
             socket,
             in_flight_max: options.in_flight_max,
             timeout: options.timeout,
-            told: TurnResults {
+            results: TurnResults {
                 // A request with a provisional answer may have two results queued.
                 done: VecDeque::with_capacity(options.in_flight_max * (1 + usize::from(passes_on))),
                 provisional: options.provisional,
                 ..TurnResults::default()
             },
-            // One byte more than any datagram of a server, so that a longer one is known as such.
+            // One byte more than any datagram of a server, so that a longer one is detected.
             buffer: vec![0; PAYLOAD_MAX + 1],
             unsent: None,
             out: vec![0; PAYLOAD_MAX],
             counters: Counters::default(),
-            lookout: None,
+            resolver: None,
         })
     }
 
-    /// Opens a client and waits for its first session, for the timeout at most.
+    /// Creates a client and waits until it has a session, at most for [`Options::timeout`].
     ///
     /// # Errors
-    /// [`OrderError::Open`]; or why no server opens a session.
+    /// [`OrderError::Open`] if the client cannot be created; otherwise the reason why no server opened a session.
     pub fn connect(cluster: Cluster, options: Options) -> Result<Self, OrderError> {
         let mut client = Self::open(cluster, options)?;
         let deadline = clock::monotonic().plus(client.timeout);
         loop {
-            if let Some(to) = client.told.changed {
+            if let Some(to) = client.results.changed {
                 return Err(OrderError::InstanceChanged(to));
             }
             if client.is_ready() {
@@ -430,11 +426,13 @@ impl Client {
         }
     }
 
-    /// Orders a transaction. Returns its certain place, with each participant's last `depth` transactions before it,
-    /// within the timeout. Requests submitted earlier continue meanwhile; collect their results with [`Client::next`].
+    /// Orders a transaction, and returns its certain place within [`Options::timeout`]. For each participant, the place
+    /// lists up to `depth` (0 to 16) preceding transactions.
+    ///
+    /// Requests that were submitted earlier continue meanwhile; collect their results with [`Client::next`].
     ///
     /// # Errors
-    /// [`OrderError`]: see there whether the transaction may have its place all the same.
+    /// After some errors the transaction may still have been ordered: see [`OrderError::is_undecided`].
     pub fn order(&mut self, tx: TxId, participants: &[NodeId], depth: u8) -> Result<Place, OrderError> {
         self.order_by(&Ask { tx, participants, depth, user: 0 }, None)
     }
@@ -447,15 +445,15 @@ impl Client {
                 None => self.turn(deadline)?,
             }
         };
-        self.told.awaited = Some(handle);
+        self.results.awaited = Some(handle);
         let done = self.await_found(deadline);
         // After a failure of the socket, this keeps the request's token.
         self.give_up(handle);
-        (self.told.awaited, self.told.found) = (None, None);
+        (self.results.awaited, self.results.found) = (None, None);
         done?.result
     }
 
-    /// Submits a request that may wait for room or a session until `deadline`; `None` if it has to wait.
+    /// Submits a request that may wait for credit or a session until `deadline`; `None` if it has to wait.
     fn submit_by(
         &mut self,
         ask: &Ask<'_>,
@@ -476,11 +474,11 @@ impl Client {
 
     fn await_found(&mut self, deadline: LocalTime) -> Result<Done, OrderError> {
         loop {
-            if let Some(done) = self.told.found.take() {
+            if let Some(done) = self.results.found.take() {
                 return Ok(done);
             }
             if clock::monotonic() >= deadline
-                && let Some(handle) = self.told.awaited
+                && let Some(handle) = self.results.awaited
             {
                 self.give_up(handle);
             } else {
@@ -489,19 +487,20 @@ impl Client {
         }
     }
 
-    /// Takes a request, to be sent with others by the next [`Client::poll`] or [`Client::drive`].
+    /// Queues a request. The next [`Client::poll`] or [`Client::drive`] sends it, and [`Client::next`] returns its
+    /// result.
     ///
     /// # Errors
-    /// [`SubmitError`]: nothing was taken. [`SubmitError::Full`] is backpressure; [`Client::held_back`] says more.
+    /// The request was not queued. [`SubmitError::Full`] is backpressure: see [`Client::held_back`].
     pub fn try_submit(&mut self, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
         self.submit(ask, None)
     }
 
     fn submit(&mut self, ask: &Ask<'_>, token: Option<RetryToken>) -> Result<Handle, SubmitError> {
-        if let Some(to) = self.told.changed {
+        if let Some(to) = self.results.changed {
             return Err(SubmitError::InstanceChanged(to));
         }
-        if self.machine.in_flight() + self.told.done.len() >= self.in_flight_max {
+        if self.machine.in_flight() + self.results.done.len() >= self.in_flight_max {
             return Err(SubmitError::Full);
         }
         match self.earliest(ask.tx, token) {
@@ -510,37 +509,37 @@ impl Client {
         }
     }
 
-    /// After [`SubmitError::Full`]: the longest time to wait before trying again, if the servers accept no more now.
-    /// There may be room earlier whenever a request ends. `None` if [`Options::in_flight_max`] is the reason, or once
-    /// the servers accept more.
+    /// After [`SubmitError::Full`]: the longest time to wait before trying again, if the servers apply backpressure. It
+    /// may end earlier, whenever a request ends. `None` if [`Options::in_flight_max`] is the reason, or once the
+    /// servers accept more.
     #[must_use]
     pub fn held_back(&self) -> Option<Duration> {
         let until = self.machine.held_back()?;
         Some(Duration::from_nanos(until.since(clock::monotonic()).get()))
     }
 
-    /// Sends submitted requests and due retries, then waits at most `wait` for a result. Returns the number of results
-    /// to collect, without waiting if there are some already. Returns 0 early when the servers have room again after
-    /// the latest request was [held back](Client::held_back).
+    /// Sends queued requests and due retries, then waits at most `wait` for a result. Returns the number of results to
+    /// collect, without waiting if there are some already. Returns 0 early when the servers'
+    /// [backpressure](Client::held_back) ends.
     ///
     /// # Errors
     /// If the socket failed: see [`OrderError::Io`].
     pub fn poll(&mut self, wait: Span) -> io::Result<usize> {
         let until = clock::monotonic().plus(wait);
-        let was_held_back = self.machine.held_back().is_some();
+        let had_backpressure = self.machine.held_back().is_some();
         loop {
-            self.turn(if self.told.done.is_empty() { until } else { LocalTime::default() })?;
-            let takes_more = was_held_back && self.machine.held_back().is_none();
-            if !self.told.done.is_empty() || takes_more || clock::monotonic() >= until {
-                return Ok(self.told.done.len());
+            self.turn(if self.results.done.is_empty() { until } else { LocalTime::default() })?;
+            let takes_more = had_backpressure && self.machine.held_back().is_none();
+            if !self.results.done.is_empty() || takes_more || clock::monotonic() >= until {
+                return Ok(self.results.done.len());
             }
         }
     }
 
-    /// The oldest result not taken yet.
+    /// Collects the oldest result. `None` if there is none at the moment.
     #[expect(clippy::should_implement_trait, reason = "an iterator would end; this only has nothing now")]
     pub fn next(&mut self) -> Option<Done> {
-        self.told.done.pop_front()
+        self.results.done.pop_front()
     }
 
     /// Receives, retries and sends, without waiting. Returns true if more datagrams may be queued: then call it again
@@ -554,7 +553,8 @@ impl Client {
         Ok(more)
     }
 
-    /// When [`Client::drive`] is due even if nothing comes in; [`LocalTime::NEVER`] if it is not.
+    /// When [`Client::drive`] must be called even if no datagram arrives, on `CLOCK_MONOTONIC`; `LocalTime::NEVER` if
+    /// no timer is set. [`Client::sleep_max`] returns the same as a duration.
     #[must_use]
     pub fn deadline(&self) -> LocalTime {
         match self.unsent {
@@ -564,24 +564,25 @@ impl Client {
         }
     }
 
-    /// How long a loop may sleep before the next [`Client::drive`] if nothing comes in; `None`: for ever.
+    /// How long an event loop may sleep before the next [`Client::drive`] if no datagram arrives; `None` for no limit.
     #[must_use]
     pub fn sleep_max(&self) -> Option<Duration> {
         let deadline = self.deadline();
         (deadline != LocalTime::NEVER).then(|| Duration::from_nanos(deadline.since(clock::monotonic()).get()))
     }
 
-    /// Ends a request as [`OrderError::Deadline`], if it is still in flight. Use it to enforce your own deadlines.
+    /// Ends a request as [`OrderError::Deadline`], if it is still in flight. The transaction may still be ordered. Use
+    /// this to enforce your own deadlines.
     pub fn give_up(&mut self, handle: Handle) {
-        let (Self { machine, told, .. }, now) = (self, clock::monotonic());
-        machine.give_up(handle, &mut |event| told.take(now, event));
+        let (Self { machine, results, .. }, now) = (self, clock::monotonic());
+        machine.give_up(handle, &mut |event| results.on_event(now, event));
     }
 
-    /// Ends the client once nothing is in flight any more, which takes as long as the timeout at most; returns the results that
-    /// were not taken.
+    /// Waits until nothing is in flight, at most for the timeout, and closes the client. Returns the uncollected
+    /// results.
     ///
-    /// A client that is dropped ends too, but at once: what is in flight then may be ordered, and its sessions count against
-    /// `ledger.sessions_per_key` for `ledger.session_ttl` more.
+    /// Dropping a client closes it at once. Requests in flight may then still be ordered, and their sessions count
+    /// against `ledger.sessions_per_key` until `ledger.session_ttl` has passed.
     ///
     /// # Errors
     /// If the socket failed: see [`OrderError::Io`].
@@ -589,31 +590,32 @@ impl Client {
         while self.machine.in_flight() > 0 {
             self.turn(LocalTime::NEVER)?;
         }
-        Ok(std::mem::take(&mut self.told.done).into())
+        Ok(std::mem::take(&mut self.results.done).into())
     }
 
-    /// Whether a session is open.
+    /// Whether a session is open, so that requests can be submitted.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.machine.sessions_open() > 0
     }
 
-    /// Requests in flight.
+    /// The number of requests in flight, including those whose place is still provisional.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.machine.in_flight()
     }
 
-    /// The instance that reported places belong to; [`Instance::NONE`] before a majority has named it.
+    /// The instance that reported places belong to; [`Instance::NONE`] before a majority of the servers has reported
+    /// it.
     #[must_use]
     pub fn instance(&self) -> Instance {
         self.machine.instance()
     }
 
-    /// The servers that were last heard to be of another instance, each with that instance. The client passes over
-    /// them. Tell an operator: another cluster has this one's key, and one of its addresses.
-    pub fn strangers(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
-        self.machine.strangers()
+    /// The servers that last replied as part of another instance, each with that instance. The client avoids them.
+    /// Alert an operator: another cluster uses this one's key and one of its addresses.
+    pub fn other_instances(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
+        self.machine.other_instances()
     }
 
     /// Acknowledges that the cluster began a new order, and that earlier places are void. Returns true if `instance` is
@@ -621,16 +623,15 @@ impl Client {
     pub fn accept_instance(&mut self, instance: Instance) -> bool {
         let is_current = self.machine.instance() == instance;
         if is_current {
-            self.told.changed = None;
+            self.results.changed = None;
         }
         is_current
     }
 
-    /// What is known of each server, server 1 first.
+    /// The client's view of each server, server 1 first.
     #[must_use]
-    pub fn servers(&self) -> impl ExactSizeIterator<Item = PeerView> {
-        let server = |place| ServerId::from_index(place).unwrap_or_default();
-        (0..self.cluster.servers.len()).map(move |place| self.machine.peer(server(place)))
+    pub fn servers(&self) -> impl ExactSizeIterator<Item = ServerView> {
+        (0..self.cluster.servers.len()).map(|index| self.machine.peer(ServerId::from_index(index).unwrap_or_default()))
     }
 
     /// The client's counters.
@@ -641,20 +642,20 @@ impl Client {
 
     /// Why no session was opened in time.
     fn no_session(&self) -> OrderError {
-        if let Some((server, version)) = self.told.other_version {
+        if let Some((server, version)) = self.results.other_version {
             return OrderError::Version { server, version };
         }
         let machine = &self.machine;
         match machine.no_session() {
             None => OrderError::Unreachable,
             Some(Verdict { refusal: Refusal::NotMember | Refusal::NoQuorum, .. }) => {
-                OrderError::NoSession(self.cluster.heard(machine.open_refusals(), machine.census(), machine.instance()))
+                OrderError::NoSession(self.cluster.heard(machine.open_refusals(), machine.votes(), machine.instance()))
             }
             Some(verdict) => OrderError::from_verdict(verdict, ServerId::default()),
         }
     }
 
-    /// Sends, waits for a datagram until `until` or the next deadline, takes what has come.
+    /// Sends, waits for a datagram until `until` or the next deadline, and handles what has arrived.
     fn turn(&mut self, until: LocalTime) -> io::Result<()> {
         self.send();
         poll::readable(self.socket.plain().as_fd(), until.min(self.deadline()))?;
@@ -666,7 +667,7 @@ impl Client {
     /// Handles at most one batch of datagrams, then the timers; returns true if more may be queued. Reads the clock
     /// after each datagram has arrived, so that no answer is dated too early.
     fn receive(&mut self) -> io::Result<bool> {
-        let Self { machine, cluster, socket, told, buffer, counters, .. } = self;
+        let Self { machine, cluster, socket, results, buffer, counters, .. } = self;
         let mut taken = 0;
         while taken < RECEIVE_BATCH {
             match socket.plain().recv_from(buffer) {
@@ -677,7 +678,7 @@ impl Client {
                         continue;
                     };
                     let now = clock::monotonic();
-                    machine.receive(now, server, &buffer[..len], &mut |event| told.take(now, event));
+                    machine.receive(now, server, &buffer[..len], &mut |event| results.on_event(now, event));
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -685,8 +686,8 @@ impl Client {
             }
         }
         let now = clock::monotonic();
-        machine.tick(now, &mut |event| told.take(now, event));
-        self.look_for_silent(now);
+        machine.tick(now, &mut |event| results.on_event(now, event));
+        self.resolve_silent(now);
         Ok(taken == RECEIVE_BATCH)
     }
 
@@ -704,7 +705,7 @@ impl Client {
             match socket.plain().send_to(&out[..len], cluster.servers[server.index()]) {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    *unsent = Some((server, len, now.plus(SEND_AGAIN)));
+                    *unsent = Some((server, len, now.plus(SEND_RETRY)));
                     return;
                 }
                 Err(error) if route::is_too_long(&error) => {
@@ -758,7 +759,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_by_name_with_what_is_allowed() {
+    fn invalid_option_is_refused_with_its_name_and_range() {
         let (it, usual) = (cluster(), Options::default());
         assert!(Client::open(it.clone(), usual).is_ok());
         let other = "[::1]:7101".parse().unwrap();
@@ -792,11 +793,11 @@ mod tests {
     }
 
     #[test]
-    fn nothing_in_flight_is_nothing_due_but_sessions() {
+    fn idle_client_has_a_deadline_only_for_opening_sessions() {
         let mut client = Client::open(cluster(), Options::default()).unwrap();
-        assert_eq!(client.sleep_max(), Some(Duration::ZERO), "sessions are to be asked for");
+        assert_eq!(client.sleep_max(), Some(Duration::ZERO), "an OPEN is to be sent");
         assert!(!client.drive().unwrap());
-        assert!(client.sleep_max().is_some_and(|most| most > Duration::ZERO), "asked; to be asked again");
+        assert!(client.sleep_max().is_some_and(|most| most > Duration::ZERO), "the OPEN is to be retried");
         let ask = Ask { tx: TxId::default(), participants: &[NodeId::new(1)], depth: 0, user: 0 };
         assert_eq!(client.try_submit(&ask), Err(SubmitError::NoSession));
     }

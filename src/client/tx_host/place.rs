@@ -1,7 +1,7 @@
-//! A transaction's place, and how a request ended: owned, to be kept and passed on.
+//! The result of a request, and the place in it, as owned values.
 //!
-//! **Why flat.** Histories of all participants lie in one list, so that a place is two allocations whatever its participants.
-//! **Not here**: the answer as it travels (`wire::answer`), its compact form for participants.
+//! **Why flat.** The histories of all participants share one list, so that a place takes two allocations however many
+//! participants it has.
 
 use super::error::OrderError;
 use crate::client::sans_io::{Completion, Early, End, Handle, Proof};
@@ -12,19 +12,19 @@ use crate::types::{
 };
 use crate::wire::answer::AnswerView;
 
-/// A transaction's place in the one order, and in the sequence of each of its participants.
+/// A transaction's place: its number in the total order, and its number in the sequence of each participant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The transaction.
     pub tx: TxId,
     /// The instance of the order. If it differs from an earlier answer's, the numbering has restarted.
     pub instance: Instance,
-    /// The position in the one order.
+    /// The order number: the position in the total order, from 1.
     pub order: OrderNo,
-    /// The transaction's time stamp, in cluster time.
+    /// The transaction's timestamp, in cluster time.
     pub ts: Timestamp,
-    /// The place and its histories may still be corrected. Only set if [`super::Options::provisional`] is
-    /// [`super::Provisional::PassOn`], which also says what may be done with such a place.
+    /// Whether the place and its histories may still be corrected. Only ever set with
+    /// [`Provisional::PassOn`](crate::Provisional::PassOn), which says what you may do with such a place.
     pub provisional: bool,
     parts: Vec<(NodeId, ParticipantSeq, u8)>,
     history: Vec<(OrderNo, TxId)>,
@@ -35,14 +35,14 @@ pub struct Place {
 pub struct PlacePart<'a> {
     /// The participant.
     pub id: NodeId,
-    /// The position in its sequence.
+    /// The position in the participant's sequence, from 1.
     pub seq: ParticipantSeq,
-    /// The transactions before it there, newest first: as many as asked for, fewer near the sequence's beginning.
+    /// The preceding transactions in that sequence, newest first: as many as requested, or fewer at its start.
     pub history: &'a [(OrderNo, TxId)],
 }
 
 impl Place {
-    /// An answer's content.
+    /// Copies the place out of an answer.
     fn of(tx: TxId, view: &AnswerView<'_>) -> Self {
         let head = view.head();
         let (mut parts, mut history) = (Vec::with_capacity(usize::from(view.total())), Vec::new());
@@ -55,7 +55,7 @@ impl Place {
         Self { tx, instance, order, ts, provisional, parts, history }
     }
 
-    /// The participants' places, in the order asked for.
+    /// The place in each participant's sequence, in the order of the request.
     #[must_use]
     pub fn parts(&self) -> impl ExactSizeIterator<Item = PlacePart<'_>> {
         let mut rest = &self.history[..];
@@ -67,30 +67,31 @@ impl Place {
     }
 }
 
-/// The result of a request: its final one or, if the options ask for it, a provisional place.
+/// The result of a submitted request, from [`Client::next`](crate::Client::next). With
+/// [`Provisional::PassOn`](crate::Provisional::PassOn) a request may have two: see [`Done::is_last`].
 #[derive(Debug)]
 pub struct Done {
-    /// What [`super::Client::try_submit`] returned.
+    /// What [`Client::try_submit`](crate::Client::try_submit) returned.
     pub handle: Handle,
-    /// The caller's mark.
+    /// The value of [`Ask::user`](crate::Ask::user).
     pub user: u64,
     /// The transaction.
     pub tx: TxId,
-    /// Its place, or why it has none that is known.
+    /// Its place, or the error.
     pub result: Result<Place, OrderError>,
     /// If it got a provisional answer: when, and whether that was confirmed.
     pub early: Option<Early>,
-    /// The history depth asked for.
+    /// The history depth requested.
     pub depth: u8,
-    /// Its session.
+    /// The session that the request was sent in.
     pub session: SessionId,
-    /// Its number in the session.
+    /// The request's number in that session.
     pub request: RequestNo,
-    /// The server first asked.
+    /// The server that it was sent to first.
     pub server: ServerId,
     /// The instance known when it ended.
     pub instance: Instance,
-    /// When it was submitted.
+    /// When it was submitted. All times are on `CLOCK_MONOTONIC`.
     pub submitted: LocalTime,
     /// When it was first sent; `None` if it was not.
     pub sent: Option<LocalTime>,
@@ -136,13 +137,13 @@ impl Done {
         !self.result.as_ref().is_ok_and(|place| place.provisional)
     }
 
-    /// From its first send to its end.
+    /// The latency: the time from its first send to its end.
     #[must_use]
     pub fn took(&self) -> Span {
         self.ended.since(self.sent.unwrap_or(self.ended))
     }
 
-    /// Its line of a trace, for `ordain verify`; `asked` are the participants it was submitted with.
+    /// Converts it to a line of a trace, for `ordain verify`. `asked` are the participants that it was submitted with.
     #[must_use]
     pub fn line(&self, asked: &[NodeId]) -> Line {
         let mut line = Line {

@@ -1,6 +1,6 @@
 //! Finds servers that changed their address, by resolving a silent server's name again.
 //!
-//! **Limits**: one lookup of each silent server every [`LOOK_UP_EVERY`], on a short-lived thread; none if no names were
+//! **Limits**: one lookup of each silent server every [`RESOLVE_EVERY`], on a short-lived thread; none if no names were
 //! given.
 //! **Not here**: which server is silent ([`crate::client::sans_io`]).
 
@@ -11,13 +11,13 @@ use crate::engine::resolver::Names;
 use crate::types::{LocalTime, ServerId, Span};
 
 /// How often the name of a silent server is looked up.
-const LOOK_UP_EVERY: Span = Span::secs(2);
+const RESOLVE_EVERY: Span = Span::secs(2);
 
-/// The names, and when to look again.
+/// The names, and when to resolve them again.
 #[derive(Debug)]
 pub(super) struct NameResolver {
     names: Names,
-    again: LocalTime,
+    due: LocalTime,
 }
 
 impl Client {
@@ -25,27 +25,27 @@ impl Client {
     /// a silent server again, and so finds a host that has come back with another address.
     pub fn follow_names(&mut self, names: impl IntoIterator<Item = (String, u16)>) {
         let names = Names::new(names).like(self.cluster.servers.first().copied());
-        self.lookout = Some(NameResolver { names, again: LocalTime::default() });
+        self.resolver = Some(NameResolver { names, due: LocalTime::default() });
     }
 
     /// Applies finished lookups and starts new ones for silent servers. Does not block.
-    pub(super) fn look_for_silent(&mut self, now: LocalTime) {
-        let Self { machine, cluster, lookout: Some(lookout), .. } = self else { return };
-        while let Some((at, found)) = lookout.names.next(Duration::ZERO) {
+    pub(super) fn resolve_silent(&mut self, now: LocalTime) {
+        let Self { machine, cluster, resolver: Some(resolver), .. } = self else { return };
+        while let Some((at, found)) = resolver.names.next(Duration::ZERO) {
             if let (Some(server), Ok(found)) = (cluster.servers.get_mut(at), found)
                 && server.is_ipv4() == found.is_ipv4()
             {
                 *server = found;
             }
         }
-        if now < lookout.again {
+        if now < resolver.due {
             return;
         }
-        lookout.again = now.plus(LOOK_UP_EVERY);
+        resolver.due = now.plus(RESOLVE_EVERY);
         for server in (0..cluster.servers.len()).filter_map(ServerId::from_index) {
             let known = machine.peer(server);
             if known.silent || known.heard.is_none() {
-                lookout.names.look_up(server.index());
+                resolver.names.look_up(server.index());
             }
         }
     }

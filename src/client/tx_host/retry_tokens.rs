@@ -1,9 +1,9 @@
 //! Retry tokens in a [`Client`]: those that the program passes, and those that the client keeps by itself.
 //!
-//! **Why it keeps them.** A program that is told to ask again just calls `order` with the same id. That call must name the
-//! number of the first one.
-//! **Limits**: [`TOKENS_MAX`] transactions. Beyond that the oldest token is dropped and counted: refusing requests instead
-//! would stop a program that never asks again.
+//! **Why it keeps them.** A program retries by calling `order` with the same id. That call must carry the number of the
+//! first attempt.
+//! **Limits**: [`TOKENS_MAX`] transactions. Beyond that the oldest token is dropped and counted: refusing requests
+//! instead would stop a program that never retries.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -49,8 +49,9 @@ impl Undecided {
 }
 
 impl Client {
-    /// A token for transactions that have not been attempted yet. Save it with their ids, and pass it with every attempt
-    /// at them, including the first. If the client has been idle, this takes a round trip to a server.
+    /// Gets a token for transactions that have not been attempted yet. Save it with their ids, and pass it to
+    /// [`Client::order_with`] for every attempt, including the first. If the client has been idle, this takes a round
+    /// trip to a server.
     ///
     /// # Errors
     /// Why no server replied within the timeout. Nothing was ordered.
@@ -64,14 +65,15 @@ impl Client {
         }
     }
 
-    /// Like [`Client::retry_token`], without waiting. `None` while the client asks the servers: drive it, and call again.
+    /// Like [`Client::retry_token`], without waiting. `None` until a server has replied: drive the client, and call
+    /// again.
     pub fn try_retry_token(&mut self) -> Option<RetryToken> {
         self.machine.retry_token(clock::monotonic())
     }
 
-    /// A token that may be waited for until `deadline`; `None` if it has to be.
+    /// A token; `None` if the caller must wait for one, which it may until `deadline`.
     pub(super) fn token_by(&mut self, deadline: LocalTime) -> Result<Option<RetryToken>, OrderError> {
-        if let Some(to) = self.told.changed {
+        if let Some(to) = self.results.changed {
             return Err(OrderError::InstanceChanged(to));
         }
         match self.try_retry_token() {
@@ -83,7 +85,7 @@ impl Client {
     /// Like [`Client::order`], with the token from before the transaction's first attempt.
     ///
     /// # Errors
-    /// As [`Client::order`]. [`OrderError::InstanceChanged`] if the token is of another instance: take a new token then.
+    /// As [`Client::order`]. [`OrderError::InstanceChanged`] if the token is of another instance: get a new token then.
     pub fn order_with(
         &mut self,
         token: RetryToken,
@@ -102,22 +104,23 @@ impl Client {
         self.submit(ask, Some(token))
     }
 
-    /// The token that this client keeps for a transaction that ended undecided. Pass it on if another client is to ask again.
+    /// The token that this client keeps for a transaction that ended [undecided](OrderError::is_undecided). Pass it on
+    /// if another client is to retry.
     #[must_use]
     pub fn retry_token_of(&self, tx: TxId) -> Option<RetryToken> {
-        self.told.undecided.tokens.get(&tx).copied()
+        self.results.undecided.tokens.get(&tx).copied()
     }
 
     /// How many kept tokens were dropped, because more than 65,536 transactions had ended undecided.
     #[must_use]
     pub const fn retry_tokens_dropped(&self) -> u64 {
-        self.told.undecided.dropped
+        self.results.undecided.dropped
     }
 
     /// Keeps the token of a request whose end the program will not learn.
     pub(super) fn keep_token(&mut self, tx: TxId, token: RetryToken) {
         if token.instance() == self.instance() {
-            self.told.undecided.keep(tx, token);
+            self.results.undecided.keep(tx, token);
         }
     }
 
@@ -138,7 +141,7 @@ mod tests {
     use crate::types::{Instance, OrderNo};
 
     #[test]
-    fn the_earliest_token_stays_and_the_oldest_transaction_makes_room() {
+    fn the_earliest_token_is_kept_and_the_oldest_transaction_is_evicted() {
         let tx = |number: usize| TxId::new((number as u128).to_le_bytes());
         let token = |order| RetryToken::new(Instance::new(1), OrderNo::new(order));
         let mut undecided = Undecided::default();

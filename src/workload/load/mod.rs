@@ -323,7 +323,7 @@ impl Generator {
             }
             if let Some(verdict) = self.machine.no_session().filter(|_| now > give_up) {
                 let machine = &self.machine;
-                let said = self.plan.cluster.heard(machine.open_refusals(), machine.census(), machine.instance());
+                let said = self.plan.cluster.heard(machine.open_refusals(), machine.votes(), machine.instance());
                 return Err(LoadError::Refused { verdict, said, open, wanted });
             }
             if now > give_up {

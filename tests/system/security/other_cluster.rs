@@ -82,7 +82,7 @@ fn programs_order_and_read_only_their_own_instance() {
         }
         wait_for("the stranger to be named", || {
             client.order(tx_id(100 * number), &[NodeId::new(1)], 0).unwrap();
-            client.strangers().eq([(third, other)]).then_some(())
+            client.other_instances().eq([(third, other)]).then_some(())
         });
     }
     let mut reader = Reader::new(two.addresses(), None, PATIENCE).unwrap();

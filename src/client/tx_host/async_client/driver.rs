@@ -1,7 +1,8 @@
-//! The thread behind an async client: it submits queued requests in their order, drives the client, and wakes the tasks.
+//! The thread behind an async client: it submits queued requests in their order, drives the client, and wakes the
+//! tasks.
 //!
-//! **Why a weak reference.** The last handle drops the client itself, unless a turn is under way. So the sessions are freed
-//! even if the process exits right afterwards, and dropping never waits for this thread.
+//! **Why a weak reference.** The last handle drops the client itself, unless a turn is running. So the sessions are
+//! freed even if the process exits right afterwards, and dropping never waits for this thread.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
@@ -41,7 +42,7 @@ pub(super) struct Request {
 
 struct Driver {
     queue: Receiver<Call>,
-    /// The oldest call, while the client has no room or no token for it.
+    /// The oldest call, while the client is full or has no token for it.
     held: Option<Call>,
     /// By number of submission. All have the same timeout, so the first is due first.
     in_flight: BTreeMap<u64, (Handle, Request)>,
@@ -52,13 +53,13 @@ struct Driver {
 }
 
 /// Starts the thread. It ends when `shared` is dropped or the socket fails.
-pub(super) fn start(shared: &Arc<Shared>, queue: Receiver<Call>, bell: UnixStream) -> io::Result<()> {
+pub(super) fn start(shared: &Arc<Shared>, queue: Receiver<Call>, waker: UnixStream) -> io::Result<()> {
     let socket = lock(&shared.client).as_fd().try_clone_to_owned()?;
     let shared = Arc::downgrade(shared);
     let mut driver =
         Driver { queue, held: None, in_flight: BTreeMap::new(), submitted: 0, ended: Vec::new(), tokens: Vec::new() };
     let run = move || {
-        if let Err(error) = driver.run(&shared, &socket, &bell) {
+        if let Err(error) = driver.run(&shared, &socket, &waker) {
             for (_, request) in driver.in_flight.into_values() {
                 drop(request.reply.with(Err(io::Error::new(error.kind(), error.to_string()).into())));
             }
@@ -68,22 +69,22 @@ pub(super) fn start(shared: &Arc<Shared>, queue: Receiver<Call>, bell: UnixStrea
 }
 
 impl Driver {
-    fn run(&mut self, shared: &Weak<Shared>, socket: &OwnedFd, mut bell: &UnixStream) -> io::Result<()> {
+    fn run(&mut self, shared: &Weak<Shared>, socket: &OwnedFd, mut waker: &UnixStream) -> io::Result<()> {
         while let Some(shared) = shared.upgrade() {
-            // The bell may be empty. It is read before the flag is cleared, so that a later ring stays unread.
-            drop(bell.read(&mut [0; 64]));
+            // The waker may be empty. It is drained before the flag is cleared, so that a later wake-up is not lost.
+            drop(waker.read(&mut [0; 64]));
             // AcqRel: pairs with the swap of each task that queued a request.
-            shared.rung.swap(false, Ordering::AcqRel);
+            shared.is_woken.swap(false, Ordering::AcqRel);
             let due = self.turn(&mut lock(&shared.client))?;
             drop(shared);
             self.ended.clear();
             self.tokens.clear();
-            poll::any_readable([socket.as_fd(), bell.as_fd()], due)?;
+            poll::any_readable([socket.as_fd(), waker.as_fd()], due)?;
         }
         Ok(())
     }
 
-    /// Returns when the next turn is due. Results come first, because they make room for requests.
+    /// Returns when the next turn is due. Results come first, because they free capacity for requests.
     fn turn(&mut self, client: &mut Client) -> io::Result<LocalTime> {
         client.receive()?;
         let now = clock::monotonic();
@@ -100,7 +101,7 @@ impl Driver {
         Ok(client.deadline().min(queue_due).min(oldest_due))
     }
 
-    /// Submits requests while the client has room. Returns when the queue needs another look at the latest.
+    /// Submits requests until the client is full. Returns when the queue must be checked again at the latest.
     fn submit(&mut self, client: &mut Client) -> LocalTime {
         for _ in 0..SUBMIT_BATCH {
             match self.held.take().or_else(|| self.queue.try_recv().ok()) {

@@ -1,12 +1,12 @@
 //! A client for async programs: any number of tasks await their places, under any runtime.
 //!
 //! **Why a thread.** A future cannot wait for a socket or a timer without knowing its runtime. So one thread drives a
-//! [`Client`] and wakes the tasks. That costs two hand-overs between threads for each request; a program that cannot afford
-//! them drives a `Client` in its own event loop.
+//! [`Client`] and wakes the tasks. That costs two hand-overs between threads for each request; a program that cannot
+//! afford them drives a `Client` in its own event loop.
 //! **Invariants**: every call ends exactly once, also if the thread fails. The thread holds no lock while it sleeps or
 //! wakes a task.
 //! **Limits**: [`Options::in_flight_max`] requests are in flight, as many are queued, and one is between the two.
-//! **Not here**: what the thread does (`driver`).
+//! **Files**: `driver` is the thread; `oneshot` carries a result to its task.
 
 mod driver;
 mod oneshot;
@@ -24,7 +24,11 @@ use crate::client::retry_token::RetryToken;
 use crate::engine::clock;
 use crate::types::{Instance, NodeId, Span, TxId};
 
-/// A client for async programs, under any runtime. Clones share one socket and one thread, which end with the last clone.
+/// A client for async programs, under any runtime.
+///
+/// A background thread drives a [`Client`] and wakes the tasks, which costs two thread switches for each request.
+/// Clones share the thread and its socket, which close with the last clone. Only certain places are reported, whatever
+/// [`Options::provisional`] says. See [`Client`] for the rules on retries.
 ///
 /// ```
 /// use ordain::{AsyncClient, NodeId, OrderError, OrderNo, TxId};
@@ -43,9 +47,9 @@ struct Shared {
     queue: SyncSender<Call>,
     queue_full: AtomicU64,
     /// A byte written here wakes the thread, and so does closing it.
-    bell: UnixStream,
-    /// Set while the thread is sure to look at the queue again, so that a burst of requests writes one byte.
-    rung: AtomicBool,
+    waker: UnixStream,
+    /// Set while the thread is sure to check the queue again, so that a burst of requests writes one byte.
+    is_woken: AtomicBool,
 }
 
 /// Ignores poison: after a panic of the thread, callers get errors and no panic of their own.
@@ -69,40 +73,40 @@ impl Drop for Abandoned<'_> {
 }
 
 impl AsyncClient {
-    /// Opens a client and starts its thread. It does not wait: the first [`AsyncClient::order`] waits for a session.
+    /// Creates a client and starts its thread. It does not wait: the first [`AsyncClient::order`] waits for a session.
     ///
     /// # Errors
     /// [`OrderError::Open`], or [`OrderError::Io`] if the system refuses a thread or a descriptor.
     pub fn open(cluster: Cluster, options: Options) -> Result<Self, OrderError> {
         let client = Client::open(cluster, Options { provisional: Provisional::Hold, ..options })?;
         let (queue, queued) = mpsc::sync_channel(options.in_flight_max);
-        let (bell, heard) = UnixStream::pair()?;
-        bell.set_nonblocking(true)?;
-        heard.set_nonblocking(true)?;
+        let (waker, woken) = UnixStream::pair()?;
+        waker.set_nonblocking(true)?;
+        woken.set_nonblocking(true)?;
         let shared = Arc::new(Shared {
             client: Mutex::new(client),
             timeout: options.timeout,
             queue,
             queue_full: AtomicU64::new(0),
-            bell,
-            rung: AtomicBool::new(false),
+            waker,
+            is_woken: AtomicBool::new(false),
         });
-        driver::start(&shared, queued, heard)?;
+        driver::start(&shared, queued, woken)?;
         Ok(Self(shared))
     }
 
-    /// Has a transaction ordered, like [`Client::order`]: it ends within the timeout, and returns only certain places.
+    /// Orders a transaction, like [`Client::order`]. The future completes within [`Options::timeout`].
     ///
     /// Dropping the future does not withdraw the request. Treat that like [`OrderError::Deadline`]: the transaction may
-    /// have a place, so ask again with the same id.
+    /// have a place, so retry with the same id.
     ///
     /// # Errors
-    /// [`OrderError`]. If [`Options::in_flight_max`] calls wait to be sent already, it is [`SubmitError::Full`] at once.
+    /// As [`Client::order`], and [`SubmitError::Full`] at once if [`Options::in_flight_max`] calls are already queued.
     pub async fn order(&self, tx: TxId, participants: &[NodeId], depth: u8) -> Result<Place, OrderError> {
         self.order_by(None, tx, participants, depth).await
     }
 
-    /// See [`Client::order_with`].
+    /// Like [`AsyncClient::order`], with a token from before the transaction's first attempt.
     ///
     /// # Errors
     /// As [`AsyncClient::order`], and [`OrderError::InstanceChanged`] if the token is of another instance.
@@ -116,7 +120,7 @@ impl AsyncClient {
         self.order_by(Some(token), tx, participants, depth).await
     }
 
-    /// See [`Client::retry_token`].
+    /// Gets a token for transactions that have not been attempted yet. See [`Client::retry_token`].
     ///
     /// # Errors
     /// Why no server replied within the timeout, or [`SubmitError::Full`] as for [`AsyncClient::order`].
@@ -155,7 +159,7 @@ impl AsyncClient {
     }
 
     fn call(&self, call: Call) -> Result<(), OrderError> {
-        let Shared { queue, queue_full, bell, rung, .. } = &*self.0;
+        let Shared { queue, queue_full, waker, is_woken, .. } = &*self.0;
         // If the thread has ended, the call is dropped here, and its reply says so.
         if let Err(TrySendError::Full(_)) = queue.try_send(call) {
             // Relaxed: only a count.
@@ -163,9 +167,9 @@ impl AsyncClient {
             return Err(SubmitError::Full.into());
         }
         // AcqRel: pairs with the thread's swap, after which the thread sees this request.
-        if !rung.swap(true, Ordering::AcqRel) {
+        if !is_woken.swap(true, Ordering::AcqRel) {
             // The write fails if the thread has ended, or if unread bytes wake it anyway.
-            drop((&*bell).write(&[0]));
+            drop((&*waker).write(&[0]));
         }
         Ok(())
     }
@@ -193,7 +197,7 @@ impl AsyncClient {
         lock(&self.0.client).counters()
     }
 
-    /// How many calls were refused because too many waited to be sent.
+    /// How many calls failed with [`SubmitError::Full`] because the queue was full.
     #[must_use]
     pub fn queue_full(&self) -> u64 {
         // Relaxed: only a count.

@@ -71,7 +71,7 @@ impl<T> Reply<T> {
 
 impl<T> Drop for Reply<T> {
     fn drop(&mut self) {
-        let ended = || Err(io::Error::other("the client's thread has ended; make a new client").into());
+        let ended = || Err(io::Error::other("the client's thread has ended; create a new client").into());
         let mut slot = lock(&self.slot);
         slot.result = Some(self.result.take().unwrap_or_else(ended));
         let waker = slot.waker.take();
