@@ -36,13 +36,13 @@ const ROOM_MIN: u64 = super::body_max(super::PAYLOAD_MIN) as u64 - 48;
 
 /// The measured round trip, and the retransmission timeout that follows from it (RFC 6298).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RoundTrip {
+pub(crate) struct RttEstimator {
     smoothed: u64,
     deviation: u64,
     least: Option<u64>,
 }
 
-impl RoundTrip {
+impl RttEstimator {
     /// `guess` is the timeout until the first sample.
     pub(crate) const fn new(guess: Span) -> Self {
         Self { smoothed: guess.get(), deviation: 0, least: None }
@@ -152,7 +152,7 @@ pub(crate) struct Transfer {
     /// When the requests so far would all have left at an even pace.
     paced: LocalTime,
     density: Density,
-    pub(crate) round_trip: RoundTrip,
+    pub(crate) round_trip: RttEstimator,
 }
 
 impl Transfer {
@@ -161,7 +161,7 @@ impl Transfer {
     pub(crate) const SLOT_BYTES: usize = size_of::<Segment>() + size_of::<Request>() + size_of::<usize>();
 
     /// A receiver with this many slots, which keeps `usual` pieces in flight however short the round trip is.
-    pub(crate) fn new(slots: usize, usual: u64, round_trip: RoundTrip) -> Self {
+    pub(crate) fn new(slots: usize, usual: u64, round_trip: RttEstimator) -> Self {
         Self {
             next: 0,
             end: 0,

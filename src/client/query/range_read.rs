@@ -10,7 +10,7 @@ use std::ops::Range;
 use super::pages::{Joiner, Record};
 use crate::types::{LocalTime, OrderNo, Span};
 use crate::wire::records::{Lookup, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordsView};
-use crate::wire::transfer::{RoundTrip, Transfer};
+use crate::wire::transfer::{RttEstimator, Transfer};
 
 /// The queries in flight on a short path: half of what a server lets one principal queue by default.
 const QUERIES_IN_FLIGHT: u64 = 32;
@@ -35,7 +35,7 @@ impl RangeRead {
     /// Buffers at most this many pages.
     pub(super) fn new(slots: usize) -> Self {
         Self {
-            transfer: Transfer::new(slots, QUERIES_IN_FLIGHT, RoundTrip::new(INITIAL_TIMEOUT)),
+            transfer: Transfer::new(slots, QUERIES_IN_FLIGHT, RttEstimator::new(INITIAL_TIMEOUT)),
             slots: vec![Vec::new(); slots],
             joiner: Joiner::default(),
             joined: Vec::new(),
@@ -123,7 +123,7 @@ pub(super) struct Retry {
 
 impl Retry {
     /// When to send it.
-    pub(super) fn due(&self, round_trip: &RoundTrip) -> LocalTime {
+    pub(super) fn due(&self, round_trip: &RttEstimator) -> LocalTime {
         self.tries.checked_sub(1).map_or(LocalTime::default(), |tries| self.last.plus(round_trip.timeout(tries)))
     }
 
@@ -135,7 +135,7 @@ impl Retry {
     }
 
     /// The answer to a repeated request only bounds the round trip, which is still better than a guess.
-    pub(super) fn answered(&self, now: LocalTime, round_trip: &mut RoundTrip) {
+    pub(super) fn answered(&self, now: LocalTime, round_trip: &mut RttEstimator) {
         if self.tries == 1 || (self.tries > 1 && !round_trip.is_measured()) {
             // A longer wait comes from a pause of either process.
             round_trip.sample(now.since(self.first).min(super::SERVER_TIMEOUT));

@@ -43,7 +43,7 @@ impl<W: Copy> Replica<W> {
         self.streams.close_frame(now.local);
         let step = self.state.configuration.as_ref().map(|before| self.step_to(now, before, &entered));
         let own_before = self.streams.own_id();
-        self.streams.enter(&entered, is_named);
+        self.streams.install(&entered, is_named);
         let votes_at_once = [RemovedRule::JumpWithoutBase, RemovedRule::EnterWithoutBase];
         self.join.lacks_bases =
             !self.streams.holds(&entered) && !votes_at_once.into_iter().any(|rule| self.settings.plant.is(rule));
@@ -67,7 +67,7 @@ impl<W: Copy> Replica<W> {
         self.state.reopening.note_left(leaving & !entered.open_places(), entered.open_places());
         self.leaving.enter(self.state.heartbeat.last_sent());
         self.delays.enter(&entered);
-        self.state.retransmit.enter(&entered);
+        self.state.retransmit.on_install(&entered);
         self.slow_servers.enter(Some(&entered));
         if !self.is_taking() {
             self.instance_loss.goes_on();

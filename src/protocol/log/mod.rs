@@ -153,7 +153,7 @@ impl Streams {
 
     /// The time stamp and server of the last delivered entry.
     #[inline]
-    pub(super) fn merged(&self) -> (Timestamp, ServerId) {
+    pub(super) fn last_delivered(&self) -> (Timestamp, ServerId) {
         self.merged
     }
 
@@ -201,7 +201,7 @@ impl Streams {
     /// # Panics
     /// If the order does not rise.
     #[inline]
-    pub(super) fn note_merged(&mut self, place: (Timestamp, ServerId)) {
+    pub(super) fn note_delivered(&mut self, place: (Timestamp, ServerId)) {
         assert!(place > self.merged, "delivered {:?} after {:?}", (place.0, place.1), self.merged);
         self.merged = place;
     }
@@ -228,7 +228,7 @@ impl Streams {
         id_share(self.all[row].store.bytes(frame).unwrap_or_default())
     }
 
-    pub(super) fn forget_foreseen(&mut self) {
+    pub(super) fn reset_speculation(&mut self) {
         self.all.iter_mut().for_each(Stream::forget_foreseen);
     }
 }
@@ -384,7 +384,7 @@ impl Streams {
     }
 
     /// Closes and opens streams as `entered` says. The caller has checked [`Self::has_room_for`].
-    pub(super) fn enter(&mut self, entered: &Configuration, is_named: bool) {
+    pub(super) fn install(&mut self, entered: &Configuration, is_named: bool) {
         for row in entered.rows().iter().filter(|row| !row.open) {
             if let Some(at) = self.place_of(row.stream).filter(|at| self.all[*at].fin().is_none()) {
                 let (cut, is_own) = (self.cut(at, row), self.writes(row.stream));

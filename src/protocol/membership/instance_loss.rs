@@ -130,7 +130,7 @@ impl<W: Copy> Replica<W> {
         // One may have become a member before the next one died, so each must still be fresh after the last appeared.
         let fresh = peers().filter(|place| last_fresh(*place).is_some());
         let appeared = fresh.map(|place| self.instance_loss.appeared[place].1).max().unwrap_or_default();
-        let is_later = |at: &LocalTime| at.since(appeared.plus(self.farthest(u8::MAX, now.local))) >= TOGETHER;
+        let is_later = |at: &LocalTime| at.since(appeared.plus(self.max_round_trip(now.local))) >= TOGETHER;
         let together = peers().filter_map(last_fresh).filter(is_later).count();
         together + peers().filter(is_vacant).count() + usize::from(!self.has_place())
     }

@@ -67,7 +67,7 @@ impl<W: Copy> Replica<W> {
         let bound = self.bound().unwrap_or(PROGRESS);
         let [last, _] = self.state.promotion.progress;
         let ends = last.0.plus(bound);
-        if now.local >= ends && now.local >= ends.plus(self.farthest(u8::MAX, now.local)) {
+        if now.local >= ends && now.local >= ends.plus(self.max_round_trip(now.local)) {
             self.state.promotion.progress = [(now.local, self.ledger.delivered()), last];
         }
     }

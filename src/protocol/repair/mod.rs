@@ -5,4 +5,4 @@ pub(crate) mod retransmit;
 pub(crate) mod selective_repeat;
 
 #[doc(hidden)]
-pub use nack::Ask;
+pub use nack::AskTimer as Ask;

@@ -27,13 +27,19 @@ const PULLS_AFTER_GONE: u32 = 6;
 
 /// The retry state of ASK, which requests promises and acknowledgements.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Ask {
+pub struct AskTimer {
     /// The time stamp and row of the entry that the last ASK was for.
     head: (crate::types::Timestamp, usize),
     /// When to ask again.
     due: LocalTime,
     /// How often it was asked for.
     tries: u32,
+}
+
+impl AskTimer {
+    pub(crate) fn reset(&mut self) {
+        *self = Self::default();
+    }
 }
 
 impl<W: Copy> Replica<W> {
@@ -67,7 +73,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Sends the PULLs and ASKs that are due. Returns when to call again.
-    pub(crate) fn repair(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+    pub(crate) fn poll_nacks(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let mut next = LocalTime::NEVER;
         for row in 0..self.streams.live().len() {
             let Some(due) = self.streams[row].pull_due() else { continue };
@@ -190,7 +196,7 @@ impl<W: Copy> Replica<W> {
             let first =
                 if was_quiet { self.late_after(eta) } else { Span::new(eta.get() + self.settings.delays.omega.get()) };
             self.state.nack =
-                Ask { head: (ts, row), due: accepted.max(self.delayed_acks.waits_from()).plus(first), tries: 0 };
+                AskTimer { head: (ts, row), due: accepted.max(self.delayed_acks.waits_from()).plus(first), tries: 0 };
         }
         if now.local < self.state.nack.due {
             return self.state.nack.due;
@@ -269,7 +275,7 @@ impl<W: Copy> Replica<W> {
     ) -> u64 {
         let header = self.header(now);
         let stream = self.streams[row].id;
-        let (begin, room) = (first.max(self.streams[row].store.first()), self.room_for(to));
+        let (begin, room) = (first.max(self.streams[row].store.first()), self.body_max_to(to));
         let mut next = begin;
         while next <= last && out.room(To::One(to)) > 0 {
             let start = next;

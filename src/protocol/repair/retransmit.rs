@@ -48,7 +48,7 @@ struct Probed {
 
 /// The progress of resending and relaying.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Copies {
+pub(crate) struct Retransmitter {
     /// The open stream of each place.
     of: [Option<StreamId>; SERVERS_MAX],
     /// By writer and peer: the last frame that this server has resent to the peer, or that the peer is known to hold.
@@ -68,9 +68,9 @@ pub(crate) struct Copies {
     least: Span,
 }
 
-impl Copies {
+impl Retransmitter {
     /// Adapts to a new configuration. Every peer that has entered it holds its bases.
-    pub(crate) fn enter(&mut self, entered: &Configuration) {
+    pub(crate) fn on_install(&mut self, entered: &Configuration) {
         let mut of = [None; SERVERS_MAX];
         for row in entered.rows().iter().filter(|row| row.open) {
             let place = row.stream.server.index();
@@ -89,26 +89,26 @@ impl Copies {
     pub(crate) fn anew(&mut self, writer: ServerId, peer: ServerId) {
         self.through[writer.index()][peer.index()] = FrameNo::default();
         self.probes[peer.index()] = Probe::default();
-        self.look_again();
+        self.reset_timer();
     }
 
     /// Ends the probe at `peer` if its newest header shows that it has read this far. `mine` is this server's among its
     /// `echoes`.
     #[inline]
-    pub(crate) fn note_echoes(&mut self, peer: ServerId, mine: Timestamp, echoes: &[Timestamp]) {
+    pub(crate) fn on_echoes(&mut self, peer: ServerId, mine: Timestamp, echoes: &[Timestamp]) {
         let Some((_, until)) = self.probes[peer.index()].began.filter(|(sent, _)| *sent <= mine) else { return };
         let heard = core::array::from_fn(|place| echoes.get(place).copied().unwrap_or_default());
         (self.probes[peer.index()], self.probed[peer.index()]) = (Probe::default(), Probed { until, heard });
-        self.look_again();
+        self.reset_timer();
     }
 
     /// The waits have changed.
-    pub(crate) fn look_again(&mut self) {
+    pub(crate) fn reset_timer(&mut self) {
         self.due = LocalTime::default();
     }
 
     /// How far the stream of `writer` has gone to all peers a second time.
-    pub(crate) fn least(&self, writer: ServerId, servers: usize) -> FrameNo {
+    pub(crate) fn sent_through(&self, writer: ServerId, servers: usize) -> FrameNo {
         let through = self.through[writer.index()].iter().enumerate().take(servers);
         let living = through.filter(|(place, _)| self.live & (1 << place) != 0);
         living.map(|(_, through)| *through).min().unwrap_or(FrameNo::new(u64::MAX))
@@ -135,7 +135,7 @@ impl<W: Copy> Replica<W> {
             let stream = &self.streams[row];
             let twice = Some(row) == self.streams.own_row() && always;
             let through = if twice {
-                self.state.retransmit.least(stream.id.server, self.settings.servers)
+                self.state.retransmit.sent_through(stream.id.server, self.settings.servers)
             } else {
                 acks.among(row, live)
             };
@@ -145,7 +145,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Resends the frames that are due. Returns when to call again.
-    pub(crate) fn copy_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+    pub(crate) fn poll_retransmit(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let off = self.settings.redundancy == Redundancy::Off;
         if off || self.settings.servers == 1 || !self.is_member() || self.fence() != 0 {
             return LocalTime::NEVER;

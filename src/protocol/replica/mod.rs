@@ -27,7 +27,7 @@ use super::replication::hlc::{Hlc, Pace};
 use super::requests::idempotency::Once;
 use super::requests::in_flight::Inflight;
 use super::slow_servers::SlowServers;
-use super::transport::Paths;
+use super::transport::Transport;
 use super::transport::round_trip::Distance;
 use crate::flow;
 use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, Timestamp};
@@ -81,7 +81,7 @@ pub struct Replica<W> {
     pub(super) instance_loss: Memory,
     pub(super) delayed_acks: Quiet,
     pub(super) delays: Box<DelaySampler>,
-    pub(super) transport: Box<Paths>,
+    pub(super) transport: Box<Transport>,
     pub(super) round_trips: [Distance; SERVERS_MAX],
     pub(super) idempotency: Once,
     pub(super) hlc: Hlc,
@@ -165,7 +165,7 @@ impl<W: Copy> Replica<W> {
     /// The second half of [`turn`](Self::turn): it delivers and repairs.
     pub fn end_turn(&mut self, now: Now, again: LocalTime, out: &mut impl Outbox<W>) -> LocalTime {
         if self.state.configuration.is_none() {
-            return again.min(self.paths_turn(now, out));
+            return again.min(self.poll_transport(now, out));
         }
         // Discard only frames that earlier rounds delivered, so that an observer between rounds sees every frame at
         // least once.
@@ -185,14 +185,14 @@ impl<W: Copy> Replica<W> {
         let again = again.min(repair_at).min(deliver_at).min(self.snapshot_request_due());
         self.fast_turn.expect(again);
         self.state.failure_detector.expect_poll(again.max(now.local));
-        again.min(self.paths_turn(now, out))
+        again.min(self.poll_transport(now, out))
     }
 
     /// Does what is due for frames that are missing, unacknowledged or undelivered. Returns when to call again.
     #[inline(never)]
     fn tend_waiting(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let answer_at = self.answer_early(now, out);
-        answer_at.min(self.repair(now, out)).min(self.copy_turn(now, out)).min(self.quiet_until())
+        answer_at.min(self.poll_nacks(now, out)).min(self.poll_retransmit(now, out)).min(self.quiet_until())
     }
 
     /// Creates a fresh core, which has no state, picks a random incarnation and waits for genesis. Allocates all its
@@ -216,7 +216,7 @@ impl<W: Copy> Replica<W> {
             instance_loss: Memory::new(settings.remembered),
             delayed_acks: Quiet::default(),
             delays: Box::new(DelaySampler::new(&settings)),
-            transport: Box::new(Paths::new(settings.servers, settings.body_max, &mut paths_rng)),
+            transport: Box::new(Transport::new(settings.servers, settings.body_max, &mut paths_rng)),
             round_trips: Default::default(),
             idempotency: Once::default(),
             hlc: Hlc::new(settings.plant),
@@ -239,7 +239,7 @@ impl<W: Copy> Replica<W> {
         Streams::memory(settings)
             + settings.limits.bytes() * if settings.servers > 1 { 2 } else { 1 }
             + DelaySampler::memory(settings.servers)
-            + Paths::memory(settings.servers, settings.body_max)
+            + Transport::memory(settings.servers, settings.body_max)
             + Inflight::<W>::memory(settings.inflight)
             + flow::Control::memory()
             + if settings.provisional_max > 0 { Overlay::bytes(settings.provisional_max) } else { 0 }
@@ -340,7 +340,7 @@ impl<W: Copy> Replica<W> {
         let mut body = BodyWriter::new(&mut scratch[..most]);
         write(&mut body, self);
         let len = body.len();
-        self.post(to, scratch.get(..len).unwrap_or_default(), out);
+        self.send_body(to, scratch.get(..len).unwrap_or_default(), out);
         self.scratch = scratch;
     }
 }

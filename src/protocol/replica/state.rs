@@ -9,8 +9,8 @@ use crate::protocol::failure_detector::FailureDetector;
 use crate::protocol::membership::bootstrap::Genesis;
 use crate::protocol::membership::promotion::Admission;
 use crate::protocol::membership::settings_exchange::SettingsExchange;
-use crate::protocol::repair::nack::Ask;
-use crate::protocol::repair::retransmit::Copies;
+use crate::protocol::repair::nack::AskTimer;
+use crate::protocol::repair::retransmit::Retransmitter;
 use crate::protocol::replication::acks::Acks;
 use crate::protocol::replication::heartbeat::Broadcast;
 use crate::protocol::requests::participant_expiry::Idle;
@@ -27,8 +27,8 @@ pub(crate) struct State {
     pub(crate) peers: [Peer; SERVERS_MAX],
     pub(crate) heartbeat: Broadcast,
 
-    pub(crate) nack: Ask,
-    pub(crate) retransmit: Copies,
+    pub(crate) nack: AskTimer,
+    pub(crate) retransmit: Retransmitter,
     pub(crate) failure_detector: FailureDetector,
 
     pub(crate) change: Change,

@@ -48,7 +48,7 @@ impl<W: Copy> Replica<W> {
         if header.flags.draining {
             self.leaving.on_stop_announced(from, self.state.heartbeat.last_sent());
         }
-        self.state.retransmit.note_echoes(from.server, echo, header.echo.as_slice());
+        self.state.retransmit.on_echoes(from.server, echo, header.echo.as_slice());
         let age = now.clock.since(stamps.received).get().saturating_add(way);
         let left = LocalTime::new(now.local.get().saturating_sub(age));
         let shown = header.flags.clock_ok.then_some(stamps.sent);
@@ -281,7 +281,7 @@ impl<W: Copy> Replica<W> {
         let goes_on_without = self.bound().is_some();
         // If every frame is sent twice, keep it until all second copies have gone out.
         let always = self.settings.redundancy == crate::protocol::replica::Redundancy::Always;
-        let twice = self.state.retransmit.least(self.settings.me, self.settings.servers);
+        let twice = self.state.retransmit.sent_through(self.settings.me, self.settings.servers);
         let own = self.streams.own_row();
         let streams = if is_learner { self.streams.live_mut() } else { self.streams.listed_mut() };
         for (row, stream) in streams.iter_mut().enumerate() {

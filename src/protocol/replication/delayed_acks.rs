@@ -223,8 +223,8 @@ impl<W: Copy> Replica<W> {
         }
         if (was_on, before) != (self.delayed_acks.is_on, self.delayed_acks.waits_from) {
             self.state.failure_detector.reset_timer();
-            self.state.retransmit.look_again();
-            self.state.nack = crate::protocol::repair::nack::Ask::default();
+            self.state.retransmit.reset_timer();
+            self.state.nack.reset();
         }
     }
 

@@ -142,7 +142,7 @@ impl<W: Copy> Replica<W> {
         let (mut left, mut so_far, has_overlay) = (Entries::from(frame, first), *delivered, self.speculation.is_some());
         let is_own = self.streams.is_awaited(id, oldest);
         // Time stamps rise within a frame, so the ends of a run stand for all of it.
-        self.streams.note_merged((oldest, id.server));
+        self.streams.note_delivered((oldest, id.server));
         let goes_on = loop {
             let since = Since::at(left.rest(), 0);
             let Some(entry) = left.next() else { panic!("stream {id} lost an undelivered entry") };
@@ -188,7 +188,7 @@ impl<W: Copy> Replica<W> {
         let (count, offset) = (so_far - core::mem::replace(delivered, so_far), frame.len() - left.rest().len());
         self.streams[row].store.take_back(bytes);
         if count > 1 {
-            self.streams.note_merged((self.ledger.time(), id.server));
+            self.streams.note_delivered((self.ledger.time(), id.server));
         }
         if !is_own {
             self.flow.merged(count, offset - first);

@@ -71,7 +71,7 @@ impl<W: Copy> Replica<W> {
         let waits = self.streams.has_undelivered();
         let moves = waits || self.draining || self.wants_open() || self.is_fenced() || self.suspects() != 0;
         let is_busy = moves || self.own_delay() == 0;
-        self.state.heartbeat.beat(now.local, self.settings.beat, is_busy, self.streams.merged().0)
+        self.state.heartbeat.beat(now.local, self.settings.beat, is_busy, self.streams.last_delivered().0)
     }
 
     /// Broadcasts the unsent own frames, as many per datagram as fit beside the header. Returns false if the outbox is
@@ -87,7 +87,7 @@ impl<W: Copy> Replica<W> {
         // After a jump, peers may have pulled frames that were then delivered and discarded before any broadcast.
         let discarded = FrameNo::new(self.streams[row].store.first().get() - 1);
         self.state.heartbeat.note_frames(self.state.heartbeat.sent_through().max(discarded));
-        let room = self.room_for_all() - header.len() - HEAD_LEN;
+        let room = self.broadcast_body_max() - header.len() - HEAD_LEN;
         while self.state.heartbeat.sent_through() < last {
             if out.room(To::Others) == 0 {
                 return false;
@@ -107,7 +107,7 @@ impl<W: Copy> Replica<W> {
                 }
                 assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
                 if through < last && core.all_support(Features::PAD, now) {
-                    pad(body, core.room_for_all());
+                    pad(body, core.broadcast_body_max());
                 }
             });
             self.counters.frames_sent += through.get() - self.state.heartbeat.sent_through().get();

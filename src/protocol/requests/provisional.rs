@@ -192,7 +192,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn discard_speculation(&mut self) {
         if let Some(overlay) = self.speculation.as_deref_mut() {
             overlay.clear();
-            self.streams.forget_foreseen();
+            self.streams.reset_speculation();
         }
     }
 }

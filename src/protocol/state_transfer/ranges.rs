@@ -12,7 +12,7 @@ use crate::protocol::replica::settings::Settings;
 use crate::types::{LocalTime, ServerId, Span};
 use crate::wire::Few;
 use crate::wire::peer::{Snap, SnapRange};
-use crate::wire::transfer::{RoundTrip, Transfer};
+use crate::wire::transfer::{RttEstimator, Transfer};
 
 const SHARE: usize = 16;
 const SLOTS_MIN: usize = 128;
@@ -35,7 +35,7 @@ impl Pieces {
     pub(crate) fn new(settings: &Settings) -> Self {
         let slots = Self::slots(settings);
         Self {
-            transfer: Transfer::new(slots, USUAL, RoundTrip::new(Span::default())),
+            transfer: Transfer::new(slots, USUAL, RttEstimator::new(Span::default())),
             bytes: vec![0; slots * settings.body_max].into_boxed_slice(),
             lens: vec![0; slots].into_boxed_slice(),
             slot_len: settings.body_max,
@@ -68,7 +68,7 @@ impl Pieces {
         true
     }
 
-    /// Copies the next piece into `rows`, if it has arrived. Returns its length.
+    /// Retransmitter the next piece into `rows`, if it has arrived. Returns its length.
     pub(crate) fn pop(&mut self, rows: &mut [u8]) -> Option<usize> {
         let slot = self.transfer.pop()?;
         let len = self.lens[slot];

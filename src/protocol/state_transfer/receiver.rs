@@ -15,7 +15,7 @@ use crate::protocol::replica::mutations::RemovedRule;
 use crate::types::{Incarnation, Instance, LocalTime, ServerId, Span};
 use crate::wire::peer::{Exists, Snap, SnapRequest};
 use crate::wire::snapshot::{Moment, Row, StreamRow, rows};
-use crate::wire::transfer::RoundTrip;
+use crate::wire::transfer::RttEstimator;
 use crate::wire::{Features, Few};
 
 /// The bytes of one credit. At most one and a half are in flight, which fits a default socket buffer.
@@ -95,7 +95,7 @@ impl<W: Copy> Replica<W> {
         let Some(seek) = self.state.receiving.as_ref() else { return now.local };
         if seek.heard.is_none() {
             let guess = self.eta_of(seek.source).max(WAIT_MIN);
-            self.join.pieces.transfer.round_trip = RoundTrip::new(guess);
+            self.join.pieces.transfer.round_trip = RttEstimator::new(guess);
         }
         let patience = SILENCE.max(Span::new(self.join.pieces.transfer.round_trip.timeout(0).get() * SILENT_TIMEOUTS));
         let Some(seek) = self.state.receiving.as_mut() else { return now.local };

@@ -168,7 +168,8 @@ impl<W: Copy> Replica<W> {
                 assert!(fits.is_ok(), "more streams than there is memory for");
             }
         }
-        let moment = Moment { hlc: self.hlc.last(), max_ts: self.streams.max_ts(), merged: self.streams.merged() };
+        let moment =
+            Moment { hlc: self.hlc.last(), max_ts: self.streams.max_ts(), merged: self.streams.last_delivered() };
         let limits = to.speaks.has(Features::SETTINGS).then(|| self.ledger.limits_row());
         let snapshot = self.ledger.begin_snapshot();
         let credit = usize::try_from(got.credit).unwrap_or(0);
@@ -230,7 +231,7 @@ impl<W: Copy> Replica<W> {
     /// Sends the next datagram, if one is wanted. Returns `None` if the order has overtaken the snapshot.
     fn give_next(&mut self, giving: &mut Giving, out: &mut impl Outbox<W>) -> Option<()> {
         if let Some(SnapRange { from, positions, room, .. }) = self.join.wanted.pop_front() {
-            let room = self.room_for(giving.to.server).min(room.into());
+            let room = self.body_max_to(giving.to.server).min(room.into());
             self.give_rows(giving, from..from + STRIDE_MAX.min(positions.into()), room, out)?;
         } else if giving.has_credit() {
             let (to, len) = self.give_rows(giving, giving.at..giving.at + STRIDE_MAX, self.settings.body_max, out)?;

@@ -32,7 +32,7 @@ const _: () = assert!(body_max(PAYLOAD_MAX).div_ceil(body_max(LEAST) - Piece::BE
 
 /// All paths of a server.
 #[derive(Debug)]
-pub(super) struct Paths {
+pub(super) struct Transport {
     of: [Path; SERVERS_MAX],
     /// Bit k: a datagram longer than [`LEAST`] went to place k since the last check.
     used: u8,
@@ -48,7 +48,7 @@ pub(super) struct Paths {
     scratch: Box<[u8]>,
 }
 
-impl Paths {
+impl Transport {
     /// Allocates all its memory here.
     pub(super) fn new(servers: usize, longest: usize, rng: &mut fastrand::Rng) -> Self {
         let full = longest + OVERHEAD;
@@ -100,12 +100,12 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The maximum length of a broadcast body. It fits every path whole, unless a path is too narrow for a frame.
-    pub(super) fn room_for_all(&self) -> usize {
+    pub(super) fn broadcast_body_max(&self) -> usize {
         self.transport.whole.max(body_max(PAYLOAD_MIN)).min(self.settings.body_max)
     }
 
     /// The maximum length of a body for one peer.
-    pub(super) fn room_for(&self, server: ServerId) -> usize {
+    pub(super) fn body_max_to(&self, server: ServerId) -> usize {
         body_max(self.carried_to(server)).max(body_max(PAYLOAD_MIN)).min(self.settings.body_max)
     }
 
@@ -120,7 +120,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Sends a body: whole where its path carries it, else in pieces.
-    pub(super) fn post(&mut self, to: To, body: &[u8], out: &mut impl Outbox<W>) {
+    pub(super) fn send_body(&mut self, to: To, body: &[u8], out: &mut impl Outbox<W>) {
         if body.len() > body_max(LEAST) {
             self.transport.used |= bits(to, self.everybody_else());
         }
@@ -176,7 +176,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Sends the probes that are due. Returns when to look again.
-    pub(super) fn paths_turn(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+    pub(super) fn poll_transport(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let used = core::mem::take(&mut self.transport.used);
         if used == 0 && now.local < self.transport.due {
             return self.transport.due;
@@ -213,7 +213,7 @@ impl<W: Copy> Replica<W> {
         let carries = path.carries();
         self.transport.look_again();
         if carries != before {
-            self.streams.limit_frames(Self::frame_room(self.room_for_all()));
+            self.streams.limit_frames(Self::frame_room(self.broadcast_body_max()));
         }
         if carries < before {
             // The large datagrams were lost. Resend their frames, now in pieces.

@@ -49,6 +49,11 @@ impl<W: Copy> Replica<W> {
         self.farthest(self.state.configuration.as_ref().map_or(0, Configuration::open_places), now)
     }
 
+    /// The longest round trip to any peer.
+    pub(crate) fn max_round_trip(&self, now: LocalTime) -> Span {
+        self.farthest(u8::MAX, now)
+    }
+
     /// The longest round trip to these places (a bit mask).
     pub(crate) fn farthest(&self, places: u8, now: LocalTime) -> Span {
         let among = self.others().filter(|server| places & (1 << server.index()) != 0);

@@ -396,7 +396,7 @@ impl Order {
         let ends_order = self.core.ends_order();
         self.free_since.take_if(|(_, ended)| *ended != ends_order);
         let free_since = self.free_since.get_or_insert((now.local, ends_order)).0;
-        let since = now.local.since(free_since.plus(self.core.farthest(u8::MAX, now.local)));
+        let since = now.local.since(free_since.plus(self.core.max_round_trip(now.local)));
         let complete = self.core.streams().iter().all(crate::protocol::log::stream::Stream::is_complete);
         let is_quiet = complete && self.core.blocked() == Blocked::Nothing;
         since
