@@ -5,7 +5,8 @@ use core::fmt;
 use super::numbers::number;
 use super::{Epoch, SERVERS_MAX, Timestamp};
 
-/// A server's index in the configuration, 0..n-1. People see ids 1..n, and so does `Display`.
+/// Identifies a server of a cluster. Its [id](ServerId::id) is 1 to n, as in `ordain.toml` and in `Display`; its
+/// [index](ServerId::index) is one less.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerId(u8);
 
@@ -25,7 +26,7 @@ impl ServerId {
     pub const fn byte(self) -> u8 {
         self.0
     }
-    /// The id people use, 1..n.
+    /// The id, 1 to n.
     #[must_use]
     pub const fn id(self) -> u8 {
         self.0 + 1
@@ -38,37 +39,20 @@ impl fmt::Display for ServerId {
     }
 }
 
-/// Identifies one run of a server process: a random non-zero number. In a configuration, zero marks a server that is absent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Incarnation(u64);
-
-impl Incarnation {
-    /// Wraps a plain number.
-    #[must_use]
-    pub const fn new(value: u64) -> Self {
-        Self(value)
-    }
-    /// The plain number.
-    #[must_use]
-    pub const fn get(self) -> u64 {
-        self.0
-    }
-}
-
-impl fmt::Display for Incarnation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
+number!(
+    /// Identifies one run of a server process: a random non-zero number. In a configuration, zero means that the server
+    /// is absent.
+    Incarnation(u64), "{:016x}"
+);
 
 number!(
-    /// Identifies one run of the cluster's numbering: chosen at random at genesis, zero if unknown. In a new instance,
-    /// numbering restarts.
+    /// Identifies one lifetime of the order: a random number that is chosen when the cluster bootstraps. In a new
+    /// instance, numbering restarts at 1.
     Instance(u64), "{:016x}"
 );
 
 impl Instance {
-    /// Before genesis, or not known yet.
+    /// No instance: the cluster has not bootstrapped, or the client does not know its instance yet.
     pub const NONE: Self = Self(0);
 }
 
@@ -88,7 +72,8 @@ impl fmt::Display for StreamId {
 }
 
 number!(
-    /// The 64-bit digest of a Tx host's name (`wire::auth`). Authentication and fair sharing work per principal.
+    /// Identifies a client: a 64-bit hash of the name in its key. Servers authenticate clients, and share their
+    /// capacity, by principal.
     Principal(u64), "{:016x}"
 );
 
@@ -124,7 +109,8 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// A transaction's id: 16 bytes chosen by its Tx host, UUID-sized.
+/// A transaction's id: any 16 bytes, such as a UUID. Its Tx host chooses it, and it must be unique in the cluster. A
+/// random id keeps other clients from ordering it first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TxId([u8; 16]);
 

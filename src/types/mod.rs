@@ -1,5 +1,13 @@
 //! The types and limits that all other modules share. This module uses no other, and compiles without std.
 //!
+//! | file | holds |
+//! |---|---|
+//! | `ids`, `numbers` | ids; times and counters |
+//! | `participants` | a transaction's list of participants |
+//! | `refusal` | why a server refuses a request |
+//! | `server_set` | sets of servers, and the size of a majority |
+//! | `round_trip`, `prefetch`, `mutation` | a windowed minimum; a cache hint; the hook for mutation tests |
+//!
 //! **Budget**: 275 instructions an entry for numbers, ids and lists of participants (`bench/budget.rs`).
 
 mod ids;
@@ -36,7 +44,7 @@ pub const SERVERS_MAX: usize = 7;
 pub const ROWS_MAX: usize = 2 * SERVERS_MAX;
 /// Maximum number of participants of a transaction.
 pub const PARTICIPANTS_MAX: usize = 64;
-/// Deepest history that can be asked for.
+/// Maximum depth of a history.
 pub const HISTORY_MAX: usize = 16;
 /// How many of a session's latest request numbers the servers remember. Also the maximum number of requests that a
 /// client may have in flight in one session.

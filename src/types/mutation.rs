@@ -1,8 +1,8 @@
-//! A fault that is planted on purpose, to test the tests. Outside test builds it has no size and is never there.
+//! The hook for mutation tests: a deliberate bug that the tests must catch. Outside test builds it has no size.
 
 use core::marker::PhantomData;
 
-/// Which fault of kind `F`, if any, is planted.
+/// Which fault of kind `F`, if any, is injected.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutated<F> {
     #[cfg(test)]
@@ -18,21 +18,21 @@ impl<F: Copy + PartialEq> Mutated<F> {
         kind: PhantomData,
     };
 
-    /// Plants this fault.
+    /// Injects this fault.
     #[cfg(test)]
     #[must_use]
     pub fn new(fault: F) -> Self {
         Self { fault: Some(fault), kind: PhantomData }
     }
 
-    /// Whether `fault` is planted here; always false outside test builds.
+    /// Whether `fault` is injected here; always false outside test builds.
     #[cfg(test)]
     #[must_use]
     pub fn is(self, fault: F) -> bool {
         self.fault == Some(fault)
     }
 
-    /// Whether `fault` is planted here; always false outside test builds.
+    /// Whether `fault` is injected here; always false outside test builds.
     #[cfg(not(test))]
     #[must_use]
     #[inline]

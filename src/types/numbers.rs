@@ -31,7 +31,8 @@ macro_rules! number {
 pub(super) use number;
 
 number!(
-    /// Nanoseconds of cluster time, used to stamp entries. Zero precedes all other time stamps.
+    /// A point in cluster time, in nanoseconds. Cluster time is the clock that the servers synchronise among
+    /// themselves; timestamps never fall along the order.
     Timestamp(u64), "{} ns"
 );
 number!(
@@ -44,15 +45,15 @@ number!(
     Reading(u64), "{} ns (oscillator)"
 );
 number!(
-    /// A length of time in nanoseconds.
+    /// A duration in nanoseconds, such as `Span::millis(250)`.
     Span(u64), "{} ns"
 );
 number!(
-    /// Position in the one total order, dense from 1. Zero: none.
+    /// A transaction's position in the total order. Order numbers are consecutive from 1; zero means none.
     OrderNo(u64), "{}"
 );
 number!(
-    /// Position in one participant's own sequence, dense from 1. Zero: none.
+    /// A transaction's position in one participant's sequence. These numbers are consecutive from 1; zero means none.
     ParticipantSeq(u64), "{}"
 );
 number!(
@@ -68,18 +69,18 @@ number!(
     RequestNo(u64), "{}"
 );
 number!(
-    /// A participant's id, chosen by the users. Those from [`NodeId::FIRST_TEST`] on are reserved for tests.
+    /// A participant's id, which you choose. Ids from [`NodeId::FIRST_TEST`] on are reserved for tests.
     NodeId(u32), "{}"
 );
 
 impl NodeId {
     /// The ids from this one, 4,200,000,001, up to `u32::MAX` are reserved for tests, such as `ordain load --test-ids`.
     ///
-    /// Give none to a real participant: it would wait for the transactions of the test, which nobody forwards. The
+    /// Do not give one to a real participant: it would wait for the test's transactions, which nobody forwards. The
     /// servers treat these ids like any other.
     pub const FIRST_TEST: Self = Self(4_200_000_001);
 
-    /// Whether the id is reserved for tests. A reader of the whole order can skip their transactions by it.
+    /// Whether the id is reserved for tests. A reader of the whole order can skip test transactions with this.
     #[must_use]
     pub const fn is_test(self) -> bool {
         self.0 >= Self::FIRST_TEST.0
@@ -104,14 +105,6 @@ macro_rules! instants {
 }
 
 instants!(Timestamp, LocalTime, Reading);
-
-impl Timestamp {
-    /// The next instant.
-    #[must_use]
-    pub const fn next(self) -> Self {
-        Self(self.0 + 1)
-    }
-}
 
 impl LocalTime {
     /// A time that is never reached. It means "no deadline".
@@ -163,34 +156,16 @@ impl Span {
     }
 }
 
-impl OrderNo {
-    /// The number after this one.
-    #[must_use]
-    pub const fn next(self) -> Self {
-        Self(self.0 + 1)
-    }
+macro_rules! successors {
+    ($($name:ident),+) => {
+        $(impl $name {
+            /// The value after this one.
+            #[must_use]
+            pub const fn next(self) -> Self {
+                Self(self.0 + 1)
+            }
+        })+
+    };
 }
 
-impl ParticipantSeq {
-    /// The number after this one.
-    #[must_use]
-    pub const fn next(self) -> Self {
-        Self(self.0 + 1)
-    }
-}
-
-impl FrameNo {
-    /// The number after this one.
-    #[must_use]
-    pub const fn next(self) -> Self {
-        Self(self.0 + 1)
-    }
-}
-
-impl Epoch {
-    /// The epoch after this one.
-    #[must_use]
-    pub const fn next(self) -> Self {
-        Self(self.0 + 1)
-    }
-}
+successors!(Timestamp, OrderNo, ParticipantSeq, FrameNo, Epoch);

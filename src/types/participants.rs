@@ -5,7 +5,7 @@
 //! body.
 //! **Invariants**: the type guarantees whole ids. [`Participants::check`] verifies that there are 1..64 and that they
 //! are distinct. The parser calls it before stamping, and the ledger again before numbering.
-//! **Limits**: [`PARTICIPANTS_MAX`]. **Not here**: their position in a datagram (`wire`).
+//! **Limits**: [`PARTICIPANTS_MAX`].
 
 use core::error::Error;
 use core::fmt;
@@ -31,7 +31,9 @@ impl fmt::Display for ParticipantsError {
         match self {
             Self::Empty => write!(f, "a transaction has 1..{PARTICIPANTS_MAX} participants, not none"),
             Self::TooMany(count) => write!(f, "a transaction has 1..{PARTICIPANTS_MAX} participants, not {count}"),
-            Self::Ragged(count) => write!(f, "participants are 4 bytes each, and {count} bytes are no multiple of 4"),
+            Self::Ragged(count) => {
+                write!(f, "participants are 4 bytes each, and {count} bytes are not a multiple of 4")
+            }
             Self::Twice(id) => write!(f, "participant {id} is named twice"),
         }
     }
@@ -114,11 +116,11 @@ impl<'a> Participants<'a> {
         }
         // Hash each id to one of 512 bits. Compare it with the earlier ids only if its bit is already set.
         let mut seen = [0_u64; 8];
-        for (place, id) in self.0.iter().enumerate() {
+        for (index, id) in self.0.iter().enumerate() {
             let plain = u32::from_le_bytes(*id);
             let top = u64::from(plain).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 55;
             let (word, bit) = (&mut seen[top as usize >> 6], 1_u64 << (top & 63));
-            if *word & bit != 0 && self.0[..place].contains(id) {
+            if *word & bit != 0 && self.0[..index].contains(id) {
                 return Err(ParticipantsError::Twice(NodeId::new(plain)));
             }
             *word |= bit;
@@ -140,8 +142,8 @@ impl<'a> Participants<'a> {
 
     /// The id at an index; `None` beyond the end.
     #[must_use]
-    pub fn get(self, place: usize) -> Option<NodeId> {
-        self.0.get(place).map(|id| NodeId::new(u32::from_le_bytes(*id)))
+    pub fn get(self, index: usize) -> Option<NodeId> {
+        self.0.get(index).map(|id| NodeId::new(u32::from_le_bytes(*id)))
     }
 
     /// The ids in the order of the request.
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_list_is_named() {
+    fn invalid_lists_are_rejected_with_the_reason() {
         assert_eq!(Participants::parse(&[]), Err(ParticipantsError::Empty));
         assert_eq!(Participants::parse(&[1, 2, 3, 4, 5]), Err(ParticipantsError::Ragged(5)));
         assert_eq!(Participants::parse(&bytes(0..65)), Err(ParticipantsError::TooMany(65)));
@@ -220,6 +222,27 @@ mod tests {
         for twice in 0..63 {
             let wire = bytes((0..63).chain([twice]));
             assert_eq!(Participants::parse(&wire), Err(ParticipantsError::Twice(NodeId::new(twice))));
+        }
+    }
+
+    #[test]
+    fn ids_are_little_endian_and_repeats_are_seen() {
+        let bytes = [1, 0, 0, 0, 2, 1, 0, 0, 1, 0, 0, 0];
+        let all = Participants::new(&bytes);
+        assert_eq!((all.len(), all.get(1), all.get(3)), (3, Some(NodeId::new(258)), None));
+        assert_eq!(all.repeated(), Some(NodeId::new(1)));
+        assert_eq!(Participants::new(&bytes[..8]).repeated(), None);
+        assert!(Participants::default().is_empty());
+    }
+
+    #[test]
+    fn repeat_is_found_wherever_it_is() {
+        for len in [2_u32, 8, 9, 64] {
+            for (first, second) in (0..len).flat_map(|first| (first + 1..len).map(move |second| (first, second))) {
+                let wire = bytes((0..len).map(|id| 7919 * if id == second { first } else { id }));
+                assert_eq!(Participants::new(&wire).repeated(), Some(NodeId::new(first * 7919)));
+                assert_eq!(Participants::new(&wire[..4 * second as usize]).repeated(), None);
+            }
         }
     }
 }

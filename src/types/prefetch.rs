@@ -1,6 +1,6 @@
 //! A hint to the processor to fetch memory while it goes on working. It changes nothing but speed.
 
-/// Starts to bring the cache lines of `value` near.
+/// Starts to load the cache lines of `value`.
 #[inline(always)]
 #[cfg(target_arch = "x86_64")]
 #[expect(unsafe_code, reason = "the standard library has no safe prefetch")]

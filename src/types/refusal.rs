@@ -6,9 +6,9 @@ use core::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Refusal {
-    /// The server's queues are full: come back later.
+    /// The server's queues are full: retry later.
     Overloaded = 1,
-    /// The server hears fewer than a majority.
+    /// The server cannot reach a majority.
     NoQuorum = 2,
     /// The server is not a member of the cluster (it has just started, or is draining).
     NotMember = 3,
@@ -19,7 +19,7 @@ pub enum Refusal {
     SessionUnknown = 5,
     /// The limit on sessions is reached, in total or for this principal.
     SessionsFull = 6,
-    /// No room for another participant id.
+    /// The table of participants is full.
     ParticipantsFull = 7,
     /// This request number was used for another transaction or other participants.
     RequestDiffers = 8,

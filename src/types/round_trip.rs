@@ -1,7 +1,7 @@
 //! The round trip of a path: the minimum of its last few samples.
 //!
-//! **Why the minimum.** Queues and stalls only ever add to a sample, so the minimum is the distance itself. Timeouts add
-//! their own margin. **Why few.** A route that has become longer must show soon.
+//! **Why the minimum.** Queues and stalls only ever add to a sample, so the minimum is the distance itself. Timeouts
+//! add their own margin. **Why few.** A route that has become longer must show soon.
 use super::Span;
 
 const SAMPLES: usize = 4;

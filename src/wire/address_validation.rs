@@ -1,19 +1,19 @@
-//! CHALLENGE and PROOF: a client shows a server that it receives at its address.
+//! Address validation with CHALLENGE and PROOF: a client shows a server that it receives at its address.
 //!
 //! ```text
 //! client                                          server
 //!   | any datagram, with bit 1 set in byte 6        |
-//!   |---------------------------------------------->| holds it back
+//!   |---------------------------------------------->| buffers it
 //!   |<----------------------------------- CHALLENGE |
-//!   | PROOF, with the same cookie ----------------->| acts on what it held back
+//!   | PROOF, with the same cookie ----------------->| handles the buffered datagram
 //! ```
 //!
-//! A client sets the bit to say that it answers every CHALLENGE. It keeps no other state: the server asks again when it has
-//! restarted, when the address has changed, and before a proof expires. If either message is lost, the client's usual retry
-//! brings another CHALLENGE. Each of the two messages is alone in its datagram.
+//! A client sets the bit to announce that it answers every CHALLENGE. It keeps no other state: the server challenges it
+//! again after a restart, when the address has changed, and before the validation expires. If either message is lost,
+//! the client's usual retry causes another CHALLENGE. Each of the two messages is alone in its datagram.
 //!
-//! **Why.** A tag shows who wrote a datagram, but not who sent it or from where. Without a proof, whoever recorded a datagram
-//! could take its answer, or aim a much longer answer at another host (RFC 9000, section 8).
+//! **Why.** A MAC shows who wrote a datagram, but not who sent it or from where. Without validation, whoever recorded a
+//! datagram could take its answer, or aim a much longer answer at another host (RFC 9000, section 8).
 //!
 //! # Clients that do not set the bit
 //! They never get a CHALLENGE, and the server acts on their datagrams at once. It limits what it sends back:
@@ -21,11 +21,11 @@
 //! - An address gets one datagram for each that it sent, or more as long as they stay within three times its bytes.
 //! - The answer of a request that is newly ordered goes, whole, to the address from which the server first heard that
 //!   request. That lifts the limit for this address.
-//! - A follower gets one page for each FOLLOW, until one of its FOLLOWs starts exactly where a non-empty page ended.
-//! - Answers to retries, and the second half of a cut record, may draw on a small reserve that all such addresses share.
+//! - A subscriber gets one page for each FOLLOW, until one of its FOLLOWs starts exactly where a non-empty page ended.
+//! - Answers to retries, and the second half of a split record, may draw on a small reserve that all such addresses
+//!   share.
 //!
 //! **Compatibility**: a server without CHALLENGE ignores the bit, and so never gets a PROOF.
-//! **Not here**: what a cookie is made of, and how long a proof holds (`server::ingress`).
 
 use super::bytes::{RawMessages, fixed_message};
 
@@ -50,7 +50,7 @@ fixed_message! {
     ///
     /// **Replay**: the client sends the server one PROOF of the same length.
     Challenge = 0x69, 8 {
-        /// What PROOF must say.
+        /// The value that PROOF must echo.
         cookie: u64,
     }
 }

@@ -19,11 +19,11 @@
 //!
 //! CORRECTED (the true answer after a provisional one that was wrong) has the same payload.
 //!
-//! **Replay.** Both name instance, session and request, and a client takes them only while it waits for that request.
+//! **Replay.** Both name instance, session and request, and a client accepts them only while it waits for that request.
 //!
 //! **Invariants**: an [`AnswerView`] was validated whole; its parts cannot fail to be read.
-//! **Limits**: a part is at most [`PART_LEN_MAX`] bytes, so one always fits the least datagram.
-//! **Not here**: what a client does with a contradiction (`client`).
+//!
+//! **Limits**: a part is at most [`PART_LEN_MAX`] bytes, so one always fits the smallest datagram.
 //!
 //! **Budget**: 600 instructions an entry to write and read its answer (`bench/budget.rs`).
 
@@ -71,11 +71,11 @@ pub const fn part_len(depth: usize) -> usize {
 pub struct AnswerHead {
     /// Which request.
     pub request: RequestNo,
-    /// Its place in the one order.
+    /// Its order number.
     pub order: OrderNo,
     /// Its timestamp.
     pub ts: Timestamp,
-    /// The instance in which that place is.
+    /// The instance that the number belongs to.
     pub instance: Instance,
     /// Whether CONFIRMED or CORRECTED will follow.
     pub provisional: bool,
@@ -109,7 +109,7 @@ pub trait AnswerSource {
 /// [`Full`] if not even one part fits; nothing is written then.
 ///
 /// # Panics
-/// If `first` is not below the total, the total not in 1..=64 or a history too deep: defects of the caller.
+/// If `first` is not below the total, the total not in 1..=64 or a history too deep.
 pub fn put_answer(
     body: &mut BodyWriter<'_>,
     kind: AnswerKind,
@@ -143,7 +143,7 @@ pub fn put_parts(
 ) -> Option<u8> {
     let Range { start: first, end: total } = left;
     assert!(first < total && usize::from(total) <= PARTICIPANTS_MAX, "part {first} of {total}");
-    let room = body.spare().len();
+    let space = body.spare().len();
     let (fixed, mut rest) = body.spare().split_first_chunk_mut::<ANSWER_HEAD_LEN>()?;
     let (mut count, mut unused) = (0, 0);
     for (id, seq, history) in parts {
@@ -157,19 +157,19 @@ pub fn put_parts(
     let mut f = Fields::new(fixed);
     f.field(head.request).field(head.order).field(head.ts).field(head.instance);
     f.field(u8::from(head.provisional) * PROVISIONAL).field(total).field(first).field(count).done();
-    body.message(kind as u8, 0, room - unused).ok()?;
+    body.message(kind as u8, 0, space - unused).ok()?;
     Some(first + count)
 }
 
-/// Writes one part, and returns the room behind it; `None` if it does not fit.
+/// Writes one part, and returns the space after it; `None` if it does not fit.
 #[inline(always)]
 fn put_part(
-    room: &mut [u8],
+    space: &mut [u8],
     id: NodeId,
     seq: ParticipantSeq,
     history: impl Iterator<Item = (OrderNo, TxId)>,
 ) -> Option<&mut [u8]> {
-    let (fixed, mut rest) = room.split_first_chunk_mut::<PART_HEAD_LEN>()?;
+    let (fixed, mut rest) = space.split_first_chunk_mut::<PART_HEAD_LEN>()?;
     let mut depth = 0_u8;
     for (order, tx) in history {
         assert!(usize::from(depth) < HISTORY_MAX, "history of more than {HISTORY_MAX}");
@@ -297,7 +297,7 @@ impl<'a> AnswerView<'a> {
         self.head.provisional = false;
         self
     }
-    /// The payload as it came: to be sent on with [`BodyWriter::put_payload`].
+    /// The payload as received, to be sent on with [`BodyWriter::put_payload`].
     #[must_use]
     pub const fn payload(&self) -> &'a [u8] {
         self.payload
@@ -411,7 +411,7 @@ impl Assembly {
         Self { head: first.head, total: first.total, seen: first.bits() }
     }
 
-    /// Takes another ANSWER to the same request; returns a bit for each part that had not come before.
+    /// Adds another ANSWER to the same request; returns a bit for each part that had not come before.
     ///
     /// A retry may be answered by another server, which matters only if an answer is provisional. A provisional and a
     /// certain answer count as different even with equal numbers, because their histories may differ. So may two

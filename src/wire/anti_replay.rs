@@ -1,16 +1,16 @@
-//! Replay protection between servers: the mark in a datagram's envelope, and CHECK.
+//! Replay protection between servers: the packet number in a datagram's envelope, and CHECK.
 //!
-//! A server that speaks [`Features::FRESH`] fills the three bytes of the envelope that version 1 reserves:
+//! A server that supports [`Features::FRESH`] fills the three bytes of the envelope that version 1 reserves:
 //!
 //! ```text
 //! bytes 5..7, little-endian      bits 0..2: id of the addressee, 0: all servers      bits 3..23: era
 //! ```
 //!
-//! The era and the envelope's `sent` are the datagram's [`Mark`]. The marks of one process rise strictly.
+//! The era and the envelope's `sent` form the datagram's packet number ([`Mark`]). The packet numbers of one process
+//! rise strictly. R-FRESH says which datagrams a server accepts.
 //!
-//! **Why no counter.** A counter that never wraps does not fit three bytes. A longer envelope would leave no room for the
-//! frames that older servers build.
-//! **Not here**: which datagrams a server takes (R-FRESH, `protocol::fresh`).
+//! **Why no counter.** A counter that never wraps does not fit three bytes, and with a longer envelope the frames that
+//! older servers build would not fit.
 
 use super::bytes::{RawMessages, fixed_message};
 use super::{Features, PeerEnvelope};
@@ -18,10 +18,10 @@ use crate::types::{Incarnation, ServerId, Timestamp};
 
 /// The largest era.
 pub const ERA_MAX: u32 = (1 << 21) - 1;
-/// Where addressee and era stand in a datagram.
+/// The offset of addressee and era in a datagram.
 const AT: usize = 5;
 
-/// The position of a datagram among all that its process has sent.
+/// A packet number: the position of a datagram among all that its process has sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark {
     /// How often the sender's clock has stepped back.
@@ -30,17 +30,17 @@ pub struct Mark {
     pub sent: Timestamp,
 }
 
-/// The mark of a datagram, and its addressee.
+/// The packet number of a datagram, and its addressee.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Postmark {
     /// The addressee; none: all servers.
     pub to: Option<ServerId>,
-    /// The mark.
+    /// The packet number.
     pub mark: Mark,
 }
 
 impl Postmark {
-    /// Reads it from a datagram that was opened. It means something only if the sender speaks [`Features::FRESH`].
+    /// Reads it from a datagram that was opened. It means something only if the sender supports [`Features::FRESH`].
     #[must_use]
     pub fn of(datagram: &[u8], envelope: &PeerEnvelope) -> Self {
         let bytes = datagram.get(AT..).and_then(<[u8]>::first_chunk);
@@ -49,16 +49,17 @@ impl Postmark {
         Self { to, mark: Mark { era: u32::from_le_bytes([low, middle, high, 0]) >> 3, sent: envelope.sent } }
     }
 
-    /// Addressee and era as they travel; zeros from a sender that does not mark its datagrams.
-    pub(super) fn bytes(self, speaks: Features) -> [u8; 3] {
+    /// Addressee and era as they travel; zeros from a sender that sends no packet numbers.
+    pub(super) fn bytes(self, features: Features) -> [u8; 3] {
         let word = self.mark.era << 3 | u32::from(self.to.map_or(0, ServerId::id));
         let [low, middle, high, _] = word.to_le_bytes();
-        if speaks.has(Features::FRESH) { [low, middle, high] } else { [0; 3] }
+        if features.has(Features::FRESH) { [low, middle, high] } else { [0; 3] }
     }
 }
 
 fixed_message! {
-    /// CHECK: asks an incarnation whether it lives now, answers that question, or both. It travels alone in its datagram.
+    /// CHECK: asks an incarnation whether it is alive, answers that question, or both. It travels alone in its
+    /// datagram.
     ///
     /// ```text
     /// offset  0     8          16        24          28           36       44             52
@@ -74,13 +75,13 @@ fixed_message! {
         question: u64,
         /// The addressee's question; 0: no answer.
         answer: u64,
-        /// The era of the newest mark that the sender has taken from the addressee.
+        /// The era of the newest packet number that the sender has accepted from the addressee.
         heard_era: u32,
-        /// The `sent` of that mark.
+        /// The `sent` of that packet number.
         heard_sent: Timestamp,
-        /// How many answers the sender has taken from the addressee's place.
+        /// How many answers the sender has accepted from any incarnation of the addressed server.
         proofs: u64,
-        /// The largest `proofs` that the addressee has told the sender.
+        /// The largest `proofs` that the addressee has reported to the sender.
         heard_proofs: u64,
     }
 }
@@ -110,8 +111,8 @@ mod tests {
         let (key, sent) = (ClusterKey::PUBLIC.peer(), Timestamp::new(7));
         let (from, instance, inc) = (ServerId::default(), Instance::new(5), Incarnation::new(6));
         let envelope = PeerEnvelope { from, instance, inc, sent, eps_ns: 8 };
-        for (place, era, bytes) in [(9, 1, [8, 0, 0]), (0, 32, [1, 1, 0]), (6, ERA_MAX, [255; 3])] {
-            let postmark = Postmark { to: ServerId::from_index(place), mark: Mark { era, sent } };
+        for (index, era, bytes) in [(9, 1, [8, 0, 0]), (0, 32, [1, 1, 0]), (6, ERA_MAX, [255; 3])] {
+            let postmark = Postmark { to: ServerId::from_index(index), mark: Mark { era, sent } };
             let mut datagram = [0; OVERHEAD];
             let _len = seal_marked(&mut datagram, &envelope, Features::ALL, postmark, 0, &key);
             assert_eq!(datagram[5..8], bytes);
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn check_is_laid_out_as_drawn_and_no_part_of_it_passes_for_one() {
+    fn check_is_laid_out_as_drawn_and_a_truncated_one_is_rejected() {
         let (inc, heard_sent) = (Incarnation::new(1), Timestamp::new(5));
         let check = Check { inc, question: 2, answer: 3, heard_era: 4, heard_sent, proofs: 6, heard_proofs: 7 };
         let mut bytes = [0; 56];

@@ -1,4 +1,4 @@
-//! Keys and authentication tags.
+//! Keys and message authentication codes (MACs).
 //!
 //! ```text
 //! cluster key (32 bytes, a file)
@@ -9,10 +9,10 @@
 //! a principal that was revoked n times has keyed_hash(root, principal id, 8 bytes LE, then n, 4 bytes LE) instead
 //! principal id = first 8 bytes, LE, of derive_key("ordain 2026 principal names", name)
 //! a monitor's name is "monitor:NAME"; the upper 4 bytes of its id are ff, and its key is as above with n from 0
-//! tag          = SipHash-2-4, 128-bit output, key = first 16 bytes of the key, over envelope and body
+//! MAC          = SipHash-2-4, 128-bit output, key = first 16 bytes of the key, over envelope and body
 //! ```
 //!
-//! `derive_key` and `keyed_hash` are those of BLAKE3. The tag is the 16 bytes of the reference implementation: first
+//! `derive_key` and `keyed_hash` are those of BLAKE3. The MAC is the 16 bytes of the reference implementation: first
 //! `u64`, then second `u64`, both little-endian.
 //!
 //! To check an implementation: with the cluster key `00 01 .. 1f` and the name `alpha`,
@@ -22,12 +22,13 @@
 //! peer key       3b77aac73897b4a697b8475e65a499e7235f2e9ff872acdda5517599986df3eb
 //! principal key  99c6e671e28200b19fb881f76053003a3768025f91d706c239e488b3881cf235
 //! forward key    6f1b61f4ecc4177328509f81e63efe912cad80e78a3ba34c0f6253d242638bb5 (of alpha to participant 258)
-//! tag of nothing under the peer key        72bb240038c3f0478ac873f0715c27cf
-//! tag of nothing under the key 00 .. 1f    a3817f04ba25a8e66df67214c7550293 (the reference vector of SipHash-2-4-128)
+//! MAC of nothing under the peer key        72bb240038c3f0478ac873f0715c27cf
+//! MAC of nothing under the key 00 .. 1f    a3817f04ba25a8e66df67214c7550293 (the reference vector of SipHash-2-4-128)
 //! ```
 //!
 //! **Why SipHash-2-4.** A datagram is short, and SipHash (Aumasson, Bernstein, 2012) is made for short input: a 128-bit
-//! key, a 128-bit tag, no special instructions, pure Rust. Median ns a tag on two busy cores (`cargo bench --bench mac`):
+//! key, a 128-bit MAC, no special instructions, pure Rust. Median ns a MAC on two busy cores
+//! (`cargo bench --bench mac`):
 //!
 //! | bytes | SipHash-2-4 | SipHash-1-3 | keyed BLAKE3 |
 //! |---|---|---|---|
@@ -36,19 +37,19 @@
 //! | 1024 | 564 | 346 | 1237 |
 //! | 1472 | 830 | 514 | 1839 |
 //!
-//! SipHash-1-3 is a third faster, with fewer rounds than its authors propose. Measured elsewhere: AEGIS-128L is faster on
-//! long datagrams, but only in C with AES instructions (its portable Rust is more than ten times slower than SipHash), and
-//! HMAC-SHA256 takes a microsecond for 64 bytes. The choice stands in two functions, [`tag`] and [`verify`].
+//! SipHash-1-3 is a third faster, with fewer rounds than its authors propose. Measured elsewhere: AEGIS-128L is faster
+//! on long datagrams, but only in C with AES instructions (its portable Rust is more than ten times slower than
+//! SipHash), and HMAC-SHA256 takes a microsecond for 64 bytes. Only [`tag`] and [`verify`] depend on the choice.
 //!
-//! Long datagrams may have a quicker tag instead ([`super::bulk`]).
+//! Long datagrams may have a faster MAC instead ([`super::bulk`]).
 //!
 //! **Invariants**: a principal's key says nothing about another's or about the peers' (one-way derivation); the `kind`
-//! byte is under the tag, so that nothing sent to a client verifies as sent by one. Debug output of a key has no secret.
+//! byte is covered by the MAC, so that nothing sent to a client verifies as sent by one. Debug output of a key has no
+//! secret.
 //!
-//! **Limits.** The tag does not prevent replays; sequence numbers and windows make them harmless. Nothing is encrypted.
-//! Two names with the same 64-bit id would be one principal: finding one for a given name takes 2^64 work. One name in 2^32
-//! has a monitor's id by chance, and cannot order.
-//! **Not here**: key files (`keys`).
+//! **Limits.** The MAC does not prevent replays; sequence numbers and windows make them harmless. Nothing is encrypted.
+//! Two names with the same 64-bit id would be one principal: finding one for a given name takes 2^64 work. One name in
+//! 2^32 has a monitor's id by chance, and cannot order.
 
 use alloc::collections::BTreeMap;
 use core::error::Error;
@@ -59,7 +60,7 @@ use crate::types::{NodeId, Principal};
 
 /// Bytes of a key.
 pub const KEY_LEN: usize = 32;
-/// Bytes of a tag.
+/// Bytes of a MAC.
 pub const TAG_LEN: usize = 16;
 /// Longest name of a principal.
 pub const NAME_MAX: usize = 32;
@@ -123,7 +124,7 @@ key!(
 );
 
 impl ClusterKey {
-    /// The key that everybody knows: `auth = "none"`. Tags are then checksums.
+    /// The key that everybody knows: `auth = "none"`. MACs are then checksums.
     pub const PUBLIC: Self = Self([0; KEY_LEN]);
 
     /// The servers' key.
@@ -231,8 +232,8 @@ pub fn principal_id(name: &str) -> Result<Principal, NameError> {
     check_name(name.as_bytes())?;
     let digest = blake3::derive_key(NAME_CONTEXT, name.as_bytes());
     let [a, b, c, d, e, f, g, h, ..] = digest;
-    let mark = if name.starts_with(MONITOR) { MONITOR_BITS } else { 0 };
-    Ok(Principal::new(u64::from_le_bytes([a, b, c, d, e, f, g, h]) | mark))
+    let monitor_bits = if name.starts_with(MONITOR) { MONITOR_BITS } else { 0 };
+    Ok(Principal::new(u64::from_le_bytes([a, b, c, d, e, f, g, h]) | monitor_bits))
 }
 
 /// Whether this principal may only read the servers' status.
@@ -241,7 +242,7 @@ pub(crate) const fn is_monitor(principal: Principal) -> bool {
     principal.get() >= MONITOR_BITS
 }
 
-/// A key that tags can be made with.
+/// A key that can compute MACs.
 pub trait Mac: sealed::Sealed {}
 impl Mac for PeerKey {}
 impl Mac for PrincipalKey {}
@@ -270,7 +271,7 @@ mod sealed {
     }
 }
 
-/// The tag of `bytes` under `key`.
+/// The MAC of `bytes` under `key`.
 #[must_use]
 pub fn tag(key: &impl Mac, bytes: &[u8]) -> [u8; TAG_LEN] {
     let (half, _) = key.bytes().split_at(16);
@@ -279,18 +280,18 @@ pub fn tag(key: &impl Mac, bytes: &[u8]) -> [u8; TAG_LEN] {
     siphasher::sip128::SipHasher24::new_with_key(&short).hash(bytes).as_bytes()
 }
 
-/// Whether `claimed` is the tag of `bytes` under `key`, in a time that does not depend on where they differ.
+/// Whether `claimed` is the MAC of `bytes` under `key`, in a time that does not depend on where they differ.
 #[must_use]
 pub fn verify(key: &impl Mac, bytes: &[u8], claimed: &[u8; TAG_LEN]) -> bool {
     is_same(tag(key, bytes), claimed)
 }
 
-/// Compares two tags in constant time.
+/// Compares two MACs in constant time.
 pub(super) fn is_same(real: [u8; TAG_LEN], claimed: &[u8; TAG_LEN]) -> bool {
     black_box(u128::from_le_bytes(real) ^ u128::from_le_bytes(*claimed)) == 0
 }
 
-/// The keys of the principals heard last: direct-mapped, filled only after a tag has verified, so that garbage under
+/// The keys of the principals seen last: direct-mapped, filled only after a MAC has verified, so that garbage under
 /// made-up principals evicts nothing.
 pub struct KeyCache {
     root: Root,
@@ -329,7 +330,7 @@ impl KeyCache {
         matches!(self.slots[Self::slot(principal)], Some((held, _)) if held == principal)
     }
 
-    /// Verifies a tag of `principal`, and keeps its key if it is valid.
+    /// Verifies a MAC of `principal`, and keeps its key if it is valid.
     pub(super) fn verify(&mut self, principal: Principal, bytes: &[u8], claimed: &[u8; TAG_LEN]) -> bool {
         let key = self.key(principal);
         let valid = verify(&key, bytes, claimed);

@@ -1,28 +1,28 @@
-//! Messages by which servers find each other: HELLO, PLEDGE, EXISTS, SETTINGS_MISMATCH, CHALLENGE, JOIN, OFFER.
+//! Bootstrap and membership: HELLO, PLEDGE, EXISTS, SETTINGS_MISMATCH, CHALLENGE, JOIN, OFFER.
 //!
-//! **Why settings travel.** Servers whose limits differ would number differently; the one that differs is named.
-//! **Limits**: [`SETTINGS_MAX`] settings. **Not here**: who may form an instance (`protocol`), what the settings are
-//! (`server`).
+//! These messages carry settings, because servers with different limits would assign different numbers.
+//!
+//! **Limits**: [`SETTINGS_MAX`] settings.
 
 use super::bytes::{BodyWriter, Few, Field, Fields, Full, HEAD_LEN, Reader, fixed_message};
 use super::{PAYLOAD_MIN, WireError, body_max};
 use crate::types::{Epoch, Incarnation, Instance, SERVERS_MAX};
 
-/// Most settings that servers compare.
+/// The maximum number of settings that servers compare.
 pub const SETTINGS_MAX: usize = 24;
 
-/// The settings that servers exchange in HELLO, PLEDGE, JOIN and OFFER. Some must be equal everywhere; the protocol
-/// decides which may differ.
+/// The shared settings that servers exchange in HELLO, PLEDGE, JOIN and OFFER. Some must be equal everywhere; the
+/// protocol decides which may differ.
 ///
 /// ```text
 /// offset  0      1          2           3             4
-///         | n u8 | vacant   | count u8  | reserved 0  | count x value, u64 |      vacant: bit k: place k is vacant
+///         | n u8 | vacant   | count u8  | reserved 0  | count x value, u64 |      vacant: bit k: server k is vacant
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
-    /// Places, 1..7.
+    /// The number of servers, 1 to 7.
     pub servers: u8,
-    /// Bit k: place k is left out of genesis.
+    /// Bit k: the server with index k is left out of the bootstrap.
     pub vacant: u8,
     /// Values in an order that the configuration fixes, so that the one that differs can be named.
     pub settings: Few<u64, SETTINGS_MAX>,
@@ -123,14 +123,14 @@ macro_rules! with_terms {
 }
 
 with_terms! {
-    /// HELLO: the lowest place not vacant asks the others to pledge themselves to its incarnation.
+    /// HELLO: the lowest server that is not vacant asks the others to vote for its incarnation.
     ///
     /// ```text
     /// offset  0     8
     ///         | inc | terms |
     /// ```
     ///
-    /// Replayed: only R-FRESH stops it. It would win a pledge for a dead process, or pass for a server without memory.
+    /// Replayed: only R-FRESH stops it. It would win a vote for a dead process, or pass for a stateless server.
     Hello = 9, 8 {
         /// The sender's incarnation.
         inc: Incarnation,
@@ -138,32 +138,33 @@ with_terms! {
 }
 
 with_terms! {
-    /// PLEDGE: the sender's incarnation is pledged to the incarnation `to`, and to no other.
+    /// PLEDGE: the sender's incarnation votes for the incarnation `to`, and for no other.
     ///
     /// ```text
     /// offset  0     8    16
     ///         | inc | to | terms |
     /// ```
     ///
-    /// Replayed: it counts only for the incarnation that it names. Only R-FRESH keeps it from passing for a server without
-    /// memory.
+    /// Replayed: it counts only for the incarnation that it names. Only R-FRESH keeps it from passing for a stateless
+    /// server.
     Pledge = 10, 16 {
-        /// The pledger's incarnation.
+        /// The sender's incarnation.
         inc: Incarnation,
-        /// The incarnation that it is pledged to.
+        /// The incarnation that it votes for.
         to: Incarnation,
     }
 }
 
 with_terms! {
-    /// JOIN: a learner asks to be admitted.
+    /// JOIN: a learner asks to be promoted to a member.
     ///
     /// ```text
     /// offset  0     8       16        24
     ///         | inc | nonce | pos,u64 | terms |      nonce: the addressee's, of its CHALLENGE; 0: none had yet
     /// ```
     ///
-    /// Replayed: it admits nobody once its nonce has expired. Only R-FRESH keeps it from passing for a server without memory.
+    /// Replayed: it promotes nobody once its nonce has expired. Only R-FRESH keeps it from passing for a stateless
+    /// server.
     Join = 14, 24 {
         /// The learner's incarnation.
         inc: Incarnation,
@@ -192,7 +193,8 @@ with_terms! {
 }
 
 fixed_message! {
-    /// EXISTS: a member's reply to HELLO. It names the existing instance, and the incarnation at the receiver's place.
+    /// EXISTS: a member's reply to HELLO. It names the existing instance, and the incarnation that it has for the
+    /// receiver.
     ///
     /// ```text
     /// offset  0          8                 16       20
@@ -203,9 +205,9 @@ fixed_message! {
     Exists = 11, 20 {
         /// The instance.
         instance: Instance,
-        /// The incarnation at the addressee's place; zero: vacant.
+        /// The addressee's incarnation in the configuration; zero if it is vacant.
         standing: Incarnation,
-        /// The epoch the sender has entered.
+        /// The epoch the sender has installed.
         epoch: Epoch,
     }
 }
@@ -215,7 +217,7 @@ fixed_message! {
     ///
     /// ```text
     /// offset  0           8            16         17
-    ///         | mine, u64 | yours, u64 | index u8 |      index 0..23: a setting; 254: n; 255: the vacant places
+    ///         | mine, u64 | yours, u64 | index u8 |      index 0..23: a setting; 254: n; 255: the vacant servers
     /// ```
     ///
     /// Replayed: only R-FRESH stops it. It would cause a wrong line in the log.
@@ -230,11 +232,11 @@ fixed_message! {
 }
 
 impl SettingsMismatch {
-    /// Another live process holds the receiver's place, so the receiver is not admitted.
+    /// Another live process has the receiver's id, so the receiver is kept out.
     pub const SECOND: u8 = 253;
     /// The number of servers differs.
     pub const SERVERS: u8 = 254;
-    /// The list of vacant places differs.
+    /// The list of vacant servers differs.
     pub const VACANT: u8 = 255;
 }
 

@@ -1,10 +1,12 @@
-//! Builds one frame from the entries that the core stamps in a round, in memory that is allocated once.
+//! Builds one frame from the entries that a server stamps in one turn, in memory that is allocated once.
 //!
 //! **Why.** Entries are written into the frame as they are stamped; nothing is copied again before the frame is stored.
-//! **Invariants**: a finished frame parses; the builder is empty then.
-//! **Limits**: the capacity given at construction. **Not here**: the layout ([`super::frame`]).
 //!
-//! **Budget**: 400 instructions an entry to stamp it and keep it under way (`bench/budget.rs`).
+//! **Invariants**: a finished frame parses; the builder is empty then.
+//!
+//! **Limits**: the capacity given at construction. [`super::frame`] has the layout.
+//!
+//! **Budget**: 400 instructions an entry to stamp it and keep it in flight (`bench/budget.rs`).
 
 use alloc::boxed::Box;
 use alloc::vec;
@@ -50,7 +52,7 @@ impl FrameBuilder {
     }
 
     /// The largest size that a frame can ever have. Callers reserve this much whatever the current limit is, because
-    /// other servers must find room for the same frames at other positions in their memory.
+    /// other servers must find space for the same frames at other positions in their memory.
     #[must_use]
     pub const fn capacity(&self) -> usize {
         self.buf.len()
@@ -75,7 +77,7 @@ impl FrameBuilder {
     /// Starts frame `s` of `stream`, discarding any unfinished frame.
     ///
     /// # Panics
-    /// If `s` is zero: a defect of the caller.
+    /// If `s` is zero.
     pub fn start(&mut self, stream: StreamId, s: FrameNo) {
         assert!(s.get() > 0, "frames are numbered from 1");
         let zero = Timestamp::new(0);
@@ -93,11 +95,11 @@ impl FrameBuilder {
     /// Appends an entry.
     ///
     /// # Errors
-    /// [`Full`] if there is no room, or the frame would span more than 4.29 s: finish it and start the next.
+    /// [`Full`] if it does not fit, or the frame would span more than 4.29 s: finish it and start the next.
     ///
     /// # Panics
-    /// If the entry has too many participants, or its time stamp does not rise above the one before or is past
-    /// [`TS_MAX`]: a defect of the caller.
+    /// If the entry has too many participants, or its timestamp does not rise above the one before or is past
+    /// [`TS_MAX`].
     #[inline]
     pub fn push(&mut self, entry: &EntryView<'_>) -> Result<(), Full> {
         self.push_since(entry, None)
@@ -139,7 +141,7 @@ impl FrameBuilder {
     /// Writes count and base, returns the frame, and leaves the builder empty.
     ///
     /// # Panics
-    /// If no entry was pushed: a defect of the caller.
+    /// If no entry was pushed.
     pub fn finish(&mut self) -> FrameView<'_> {
         assert!(self.count > 0, "a frame without entries");
         Fields::new(&mut self.buf[2..4]).field(self.count).done();

@@ -1,15 +1,15 @@
-//! Two extras that make long datagrams cheaper: the AES tag between clients and servers, and PAD. A client needs neither.
+//! Two optional extensions that make long datagrams cheaper: an AES-based MAC, and padding.
 //!
-//! Client and server each state in byte 6 of the envelope what they can read: 0x02 the AES tag, 0x04 PAD, and 0x08
+//! Client and server each state in byte 6 of the envelope what they can read: 0x02 the AES MAC, 0x04 PAD, and 0x08
 //! [SINCE](super::since). Version 1 sends zero there and ignores it.
-//! Servers offer both extras to each other in [`super::features`].
+//! Servers announce both extensions to each other in [`super::features`].
 //!
-//! # The AES tag
+//! # The AES MAC
 //! Byte 3 of the envelope is 6 from a client, and 7 from a server. The rest of the layout stays.
 //!
 //! ```text
 //! key = first 16 bytes of derive_key("ordain 2026 client datagrams, AES-GCM-SIV", the principal's key)
-//! tag = that of AEAD_AES_128_GCM_SIV (RFC 8452): nonce of 12 zeros, no plaintext, envelope and body as associated data
+//! MAC = that of AEAD_AES_128_GCM_SIV (RFC 8452): nonce of 12 zeros, no plaintext, envelope and body as associated data
 //! ```
 //!
 //! # PAD
@@ -17,8 +17,8 @@
 //!
 //! **Why.** The kernel moves a burst of datagrams in one trip only if they have the same length. So a sender fills up a
 //! nearly full datagram when another one follows it.
-//! **Replay**: PAD says nothing. Only an address that was proved gets it.
-//! **Not here**: computing the tag (`keys`).
+//!
+//! **Replay**: PAD has no effect. Only a validated address gets it.
 
 use core::fmt::Debug;
 use core::panic::{RefUnwindSafe, UnwindSafe};
@@ -32,14 +32,14 @@ use crate::types::Principal;
 
 /// Message type of PAD.
 pub const PAD: u8 = 0x60;
-/// Byte 3 of a client's datagram that has the AES tag.
+/// Byte 3 of a client's datagram that has the AES MAC.
 pub const KIND_CLIENT_AES: u8 = 6;
-/// Byte 3 of a datagram to a client that has the AES tag.
+/// Byte 3 of a datagram to a client that has the AES MAC.
 pub const KIND_SERVER_AES: u8 = 7;
-/// Shorter bodies get SipHash. The AES tag would save them little, and every build can read them.
+/// Shorter bodies get SipHash. The AES MAC would save them little, and every release can read them.
 pub const AES_BODY_MIN: usize = 384;
 
-/// The extras that the sender of a datagram can read.
+/// The extensions that the sender of a datagram supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras(u8);
 
@@ -48,19 +48,19 @@ impl Extras {
     const PAD: u8 = 4;
     const SINCE: u8 = 8;
 
-    /// What this build offers: PAD, SINCE, and the AES tag if `has_aes`.
+    /// What this release supports: PAD, SINCE, and the AES MAC if `has_aes`.
     #[must_use]
     pub const fn offer(has_aes: bool) -> Self {
         Self(Self::PAD | Self::SINCE | if has_aes { Self::AES } else { 0 })
     }
 
-    /// The offer in an opened datagram between a client and a server.
+    /// The extensions announced in an opened datagram between a client and a server.
     #[must_use]
     pub fn of(datagram: &[u8]) -> Self {
         Self(datagram.get(FLAGS_AT).map_or(0, |flags| flags & Self::offer(true).0))
     }
 
-    /// Whether a body of this length should get the AES tag.
+    /// Whether a body of this length should get the AES MAC.
     #[must_use]
     pub const fn wants_aes(self, body_len: usize) -> bool {
         self.0 & Self::AES != 0 && body_len >= AES_BODY_MIN
@@ -79,28 +79,30 @@ impl Extras {
     }
 }
 
-/// A principal's key for the AES tag.
+/// A principal's key for the AES MAC.
 pub trait AesMac: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
-    /// The tag of `bytes`.
+    /// The MAC of `bytes`.
     fn aes_tag(&self, bytes: &[u8]) -> [u8; TAG_LEN];
 }
 
-/// How one datagram between a client and a server is sealed.
+/// How one datagram between a client and a server is authenticated.
 #[derive(Clone, Copy, Debug)]
 pub struct Seal<'a> {
     /// The principal's key.
     pub key: &'a PrincipalKey,
-    /// If present, it makes the tag instead.
+    /// If present, it computes the MAC instead.
     pub aes: Option<&'a dyn AesMac>,
-    /// What the sender can read.
+    /// The extensions that the sender supports.
     pub offer: Extras,
 }
 
 impl Seal<'_> {
     /// Like [`super::seal_client_proving`].
+    ///
+    /// `reply_max` is the size limit for replies.
     #[must_use]
-    pub fn for_server(&self, buf: &mut [u8], envelope: &ClientEnvelope, room: u16, body_len: usize) -> usize {
-        self.with_serial(buf, envelope, room, 0, body_len)
+    pub fn for_server(&self, buf: &mut [u8], envelope: &ClientEnvelope, reply_max: u16, body_len: usize) -> usize {
+        self.with_serial(buf, envelope, reply_max, 0, body_len)
     }
 
     /// The same, with a [serial number](super::serial).
@@ -108,11 +110,11 @@ impl Seal<'_> {
         &self,
         buf: &mut [u8],
         envelope: &ClientEnvelope,
-        room: u16,
+        reply_max: u16,
         serial: u8,
         body_len: usize,
     ) -> usize {
-        let word = u32::from(room) | u32::from(PROVES) << 16 | u32::from(serial) << 24;
+        let word = u32::from(reply_max) | u32::from(PROVES) << 16 | u32::from(serial) << 24;
         self.put(buf, (Kind::ClientToServer, KIND_CLIENT_AES), envelope, word, body_len)
     }
 
@@ -131,18 +133,18 @@ impl Seal<'_> {
     }
 }
 
-/// Opens a client's datagram that has the AES tag. `tag` computes the tag of some bytes under a principal's key.
+/// Opens a client's datagram that has the AES MAC. `mac` computes the MAC of some bytes under a principal's key.
 ///
 /// # Errors
-/// Why it is dropped; [`DropReason::Kind`] if it has the other tag.
+/// Why it is dropped; [`DropReason::Kind`] if it has the other MAC.
 pub fn open_client_aes(
     datagram: &[u8],
-    tag: impl FnOnce(Principal, &[u8]) -> [u8; TAG_LEN],
+    mac: impl FnOnce(Principal, &[u8]) -> [u8; TAG_LEN],
 ) -> Result<Opened<'_>, DropReason> {
-    open_either(datagram, KIND_CLIENT_AES, |principal, covered| Ok(tag(principal, covered)))
+    open_either(datagram, KIND_CLIENT_AES, |principal, covered| Ok(mac(principal, covered)))
 }
 
-/// Opens a server's datagram that has the AES tag, at a client that is `me`.
+/// Opens a server's datagram that has the AES MAC, at a client that is `me`.
 ///
 /// # Errors
 /// As [`open_client_aes`].
@@ -152,8 +154,8 @@ pub fn open_server_aes<'a>(datagram: &'a [u8], me: Principal, key: &dyn AesMac) 
     })
 }
 
-/// Fills a body up to `full` bytes with PAD. Does nothing if that would take more than a third of it, or if PAD does not
-/// fit.
+/// Fills a body up to `full` bytes with PAD. Does nothing if that would take more than a third of it, or if PAD does
+/// not fit.
 pub fn pad(body: &mut BodyWriter<'_>, full: usize) {
     let gap = full.saturating_sub(body.len());
     let Some(len) = gap.checked_sub(super::bytes::HEAD_LEN).filter(|_| gap <= full / 3) else { return };

@@ -1,6 +1,6 @@
 //! Reading and writing little-endian fields in place, and messages in a body.
 //!
-//! A **body** is a run of messages, each with a head of 4 bytes:
+//! A **body** is a run of messages, each with a header of 4 bytes:
 //!
 //! ```text
 //! byte   0      1      2      3      4 ..
@@ -13,7 +13,9 @@
 //!
 //! **Why no serialisation crate.** The layout is the contract with clients in other languages, so diagrams specify it,
 //! not derived code.
+//!
 //! **Invariants**: reading never panics, whatever the bytes; a writer writes a message whole or not at all.
+//!
 //! **Limits**: one payload, 65,535 bytes by its length field, [`super::PAYLOAD_MAX`] by the datagram.
 //!
 //! **Budget**: 400 instructions an entry for fields and rings (`bench/budget.rs`).
@@ -30,7 +32,7 @@ use crate::types::{
 /// Bytes of a message head.
 pub const HEAD_LEN: usize = 4;
 
-/// The message does not fit into what is left of the buffer: send what there is and start another datagram.
+/// The message does not fit into the rest of the buffer: send it, and start another datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full {
     /// Bytes needed, head included.
@@ -214,7 +216,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Fills the payload of one message, whose length was reserved; leaving a byte unwritten or writing one too many is a
-/// defect of ours.
+/// bug.
 pub(super) struct Fields<'b> {
     left: &'b mut [u8],
 }
@@ -263,7 +265,7 @@ impl<'b> BodyWriter<'b> {
     pub const fn new(buf: &'b mut [u8]) -> Self {
         Self { buf, len: 0 }
     }
-    /// Goes on after the first `len` bytes of `buf`, which hold whole messages.
+    /// Continues after the first `len` bytes of `buf`, which hold whole messages.
     pub fn after(buf: &'b mut [u8], len: usize) -> Self {
         Self { len: len.min(buf.len()), buf }
     }
@@ -306,7 +308,8 @@ impl<'b> BodyWriter<'b> {
         self.message(kind, aux, payload.len())?.bytes(payload);
         Ok(())
     }
-    /// The room for the payload of the next message. What is written there counts once [`BodyWriter::message`] claims it.
+    /// The space for the payload of the next message. What is written there counts once [`BodyWriter::message`] claims
+    /// it.
     #[inline]
     pub(super) fn spare(&mut self) -> &mut [u8] {
         self.buf.get_mut(self.len + HEAD_LEN..).unwrap_or_default()
@@ -429,8 +432,8 @@ impl Field for ServerId {
     const LEN: usize = 1;
     #[inline]
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
-        let place: u8 = r.field(name)?;
-        Self::from_index(usize::from(place)).ok_or_else(|| r.range(name, place, 0, crate::types::SERVERS_MAX - 1))
+        let index: u8 = r.field(name)?;
+        Self::from_index(usize::from(index)).ok_or_else(|| r.range(name, index, 0, crate::types::SERVERS_MAX - 1))
     }
     #[inline]
     fn write(self, f: &mut Fields<'_>) {
@@ -476,8 +479,8 @@ impl Field for TxId {
     }
 }
 
-/// Declares a message whose payload is its fields in the order written, nothing between them; `check` may refuse
-/// contents. Every one gets `LEN`, `put` and a reader.
+/// Declares a message whose payload is its fields in the order written, without padding. It gets `KIND`, `LEN`, `put`
+/// and `read`.
 macro_rules! fixed_message {
     ($(#[$doc:meta])* $name:ident = $kind:literal, $len:literal {
         $($(#[$field_doc:meta])* $field:ident: $ty:ty),* $(,)?

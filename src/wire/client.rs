@@ -1,6 +1,6 @@
 //! Messages between clients and servers, and how to write a client.
 //!
-//! | type | from client | drawn at | type | from server | drawn at |
+//! | type | from client | layout | type | from server | layout |
 //! |---|---|---|---|---|---|
 //! | 0x40 | SESSION | below | 0x40 | SESSION | below |
 //! | 0x41 | OPEN | [`Open`] | 0x61 | OPENED | [`OpenedSession`] |
@@ -16,10 +16,10 @@
 //! | 0x4e | STOP | [`super::stop`] | 0x6e | STOP_WORD | [`super::stop`] |
 //! | 0x4f | LOOK | [`super::status`] | 0x6f | STATE | [`super::status`] |
 //!
-//! `aux` is zero in all of them. Fields stand in the order drawn, nothing between them.
+//! `aux` is zero in all of them. Fields follow each other as in the diagrams, without padding.
 //!
-//! # A client in ten lines
-//! 1. Derive the principal's id from its name and have its key ([`super::auth`]). One UDP socket is enough.
+//! # A client in ten steps
+//! 1. Derive the principal's id from its name and get its key ([`super::auth`]). One UDP socket is enough.
 //! 2. Send OPEN with a random nonce and the name; envelope: instance 0, session 0. Repeat until OPENED with that nonce.
 //! 3. OPENED gives the session (created in cluster time), the window, the largest datagram, the credit. The envelope
 //!    gives the instance: put it into every further envelope. If the instance changes later, the numbering has
@@ -27,24 +27,25 @@
 //! 4. Number requests from 1 in each session. Never send number r before r - `window` is answered: servers refuse a
 //!    request that far behind the newest, and forget its answer. Put as many REQUESTs into a datagram as fit. A session
 //!    is valid at every server. A retry must list the participants in the same order.
-//! 5. ANSWER: done, once all its parts have come. Numbers are the same however often and wherever it is asked.
-//! 6. No answer: send the same request again, with the `retry` flag, after a growing pause. Use the same server while
-//!    it sends anything at all, since a retry there costs it nothing; use another once it is silent.
+//! 5. ANSWER: done, once all its parts have come. Numbers are the same at every server, and for every retry.
+//! 6. No answer: send the same request again, with the `retry` flag, with exponential backoff. Use the same server
+//!    while it sends anything at all, since a retry there costs it nothing; use another once it is silent.
 //! 7. REFUSED and not final: retry as in 6, but not before `retry after`. Final: no attempt at this request was or can
 //!    be admitted anywhere, so it will never have a number. `window_exceeded` is never final: the request may have been
 //!    numbered and its answer forgotten.
-//! 8. Every datagram of a server says how many requests this client may have in flight there ([`super::features`]). Keep
-//!    to that: further requests are refused as `overloaded`, while an unsent request costs nothing. CREDIT says how
-//!    many more requests this session may send to this server until the time given in it (4,294,967,295: no limit).
+//! 8. Every datagram of a server carries credit: how many requests this client may have in flight there
+//!    ([`super::features`]). Stay within it: further requests are refused as `overloaded`, while an unsent request
+//!    costs nothing. CREDIT says how many more requests this session may send to this server until the time given in it
+//!    (4,294,967,295: no limit).
 //! 9. A provisional answer is followed by CONFIRMED, which refers to the answer of the same server, or by CORRECTED
 //!    with the true answer. If neither comes, retry as in 6; a certain answer from any server settles it. Until then
 //!    the request does not count as answered in 4.
 //! 10. Answers may come twice, late, or from a server that was asked long ago: match them by session and request.
 //!
-//! A client should also say when it first attempted each transaction ([`super::since`]), so that no retry gets a second
-//! place. And it should prove its address ([`super::address_validation`]), so that replaying its datagrams from another address has
-//! no effect. With serial numbers ([`super::serial`]), a refusal also holds for a copy that the network has made.
-//! Each message's **Replay** note says what happens if a server or client does process a replay.
+//! A client should also send a retry token ([`super::since`]), which keeps late retries idempotent. It should support
+//! [address validation](super::address_validation), so that a replay of its datagrams from another address has no
+//! effect. With [serial numbers](super::serial), a refusal also holds for a duplicate that the network has made. Each
+//! message's **Replay** note says what happens if a server or client does process a replay.
 //!
 //! # A first datagram
 //! OPEN with nonce 1 of principal `alpha`, in a cluster with the key `00 01 .. 1f`: 74 bytes.
@@ -56,7 +57,7 @@
 //! 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00  session: none yet
 //! 41 00 0e 00                                      OPEN, aux 0, 14 bytes
 //! 01 00 00 00 00 00 00 00 05 61 6c 70 68 61        nonce, length of the name, "alpha"
-//! d7 8f 60 11 e2 57 e7 d4 f4 94 2d f1 3f 9d 4a f7  tag
+//! d7 8f 60 11 e2 57 e7 d4 f4 94 2d f1 3f 9d 4a f7  MAC
 //! ```
 //!
 //! # SESSION
@@ -67,31 +68,31 @@
 //! The messages after a SESSION belong to that session; those before the first belong to the envelope's. SESSION may
 //! appear any number of times, which lets many sessions share a datagram.
 //!
-//! CLOSE: the session asks for nothing more at this server; its credit returns. (The session itself stays remembered until
-//! it has been unused for the servers' `session_ttl`: exactly-once needs that.) DRAINING: the server will stop; turn to
-//! another.
+//! CLOSE: the session sends nothing more to this server, and returns its credit. The servers still remember the session
+//! until it has been unused for `ledger.session_ttl`, to detect duplicates.
+//!
+//! DRAINING: the server is about to stop; fail over to another.
 //!
 //! END: the session is over, at all servers. Its slot is freed at once; a late copy of one of its requests is refused
-//! and never numbered. Send END only to a server that supports it ([`super::features`]), and only when no request of the
-//! session is in flight. It gets no reply: if it is lost, the session expires after `session_ttl`.
+//! and never numbered. Send END only to a server that supports it ([`super::features`]), and only when no request of
+//! the session is in flight. It gets no reply: if it is lost, the session expires after `session_ttl`.
 //!
-//! **Replay.** SESSION and CLOSE change nothing. END ends a session that its client has given up, and no session's id is used
-//! twice. DRAINING makes a client avoid that server until it hears it again.
+//! **Replay.** SESSION and CLOSE change nothing. END ends a session that its client has given up, and no session's id
+//! is used twice. DRAINING makes a client avoid that server until it hears it again.
 //!
-//! **Why a fault is no error.** An invalid REQUEST comes from an authenticated client with a defect, so the server
-//! replies with the [`Fault`]. A body that cannot be parsed at all is dropped whole; the server may reply with
-//! [`Fault::Unreadable`], since the sender is authenticated.
+//! **Invalid requests.** An invalid REQUEST comes from an authenticated client, so the server replies with the
+//! [`Fault`]. A body that cannot be parsed at all is dropped whole; the server may reply with [`Fault::Unreadable`].
+//!
 //! **Invariants**: what [`parse_to_server`] and [`parse_to_client`] return cannot fail to be read.
-//! **Not here**: retries, backoff, the participant gate (`client`); admission (`protocol::machine`).
 
 use core::error::Error;
 use core::fmt;
 
+use super::Participants;
 use super::answer::{ANSWER, AnswerKind, AnswerView, CORRECTED};
 use super::auth::{NAME_MAX, NameError, check_name};
 use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
-use super::participants::Participants;
 use super::records::{Follow, Query, RECORDS, RecordsView};
 use super::since::of_session;
 use super::status::{Look, StateView};
@@ -152,7 +153,8 @@ impl Field for bool {
 ///         | nonce, u64 | length u8 | name, 1..32 bytes of A-Z a-z 0-9 . _ - |
 /// ```
 ///
-/// **Replay**: the sender gets the id of a new session. That takes no room until a request uses it, which needs the key.
+/// **Replay**: the sender gets the id of a new session. That takes no memory until a request uses it, which needs the
+/// key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Open<'a> {
     /// A random number, echoed in OPENED.
@@ -198,7 +200,7 @@ fixed_message! {
     ///         | nonce, u64 | session | window u16| payload u16 | credit u32| server u8| servers u8 |
     /// ```
     ///
-    /// **Replay**: a client takes it only while it waits for this nonce.
+    /// **Replay**: a client accepts it only while it waits for this nonce.
     OpenedSession = 0x61, 34 {
         /// The nonce of the OPEN.
         nonce: u64,
@@ -240,9 +242,9 @@ fixed_message! {
     ///         | request, u64 | retry after, us, u32  | reason u8 | final u8 | detail u8 |
     /// ```
     ///
-    /// `request` 0: all of the datagram. `reason` is a code of [`Refusal`]; `detail` is for reason `malformed` a code of
-    /// [`Fault`], for `version` the server's version, for `not_member` 1 if the memory of the instance that the envelope
-    /// names is lost ([`Refused::LOST`]), else 0. Final 1: no attempt at the request was or can be admitted
+    /// `request` 0: all of the datagram. `reason` is a code of [`Refusal`]; `detail` is for reason `malformed` a code
+    /// of [`Fault`], for `version` the server's version, for `not_member` 1 if the state of the instance that the
+    /// envelope names is lost ([`Refused::LOST`]), else 0. Final 1: no attempt at the request was or can be admitted
     /// anywhere; 0: send it again, not before `retry after` (0: no advice), best to another server.
     ///
     /// | code | reason | code | reason | code | reason |
@@ -271,12 +273,13 @@ fixed_message! {
 }
 
 impl Refused {
-    /// `detail` of `not_member`: the memory of the instance that the envelope names is lost, an operator must decide.
+    /// `detail` of `not_member`: the state of the instance that the envelope names is lost, and an operator must
+    /// decide.
     pub const LOST: u8 = 1;
     /// `detail` of `malformed`, beside the codes of [`Fault`]: this principal may not read what it asks for.
     pub const FORBIDDEN: u8 = 9;
 
-    /// Whether it says that the memory of the instance its envelope names is lost.
+    /// Whether it says that the state of the instance its envelope names is lost.
     #[must_use]
     pub fn tells_loss(&self) -> bool {
         self.reason == Refusal::NotMember && self.detail == Self::LOST
@@ -382,7 +385,7 @@ impl fmt::Display for RequestFault {
 
 impl Error for RequestFault {}
 
-/// REQUEST: a place for a transaction.
+/// REQUEST: asks for a transaction's place.
 ///
 /// ```text
 /// offset size field
@@ -395,9 +398,9 @@ impl Error for RequestFault {}
 ///     28   4n participants, u32, distinct
 /// ```
 ///
-/// **Replay**: a request has one place. Its session remembers the answer, or refuses a number that is too old. A session that
-/// is over never begins again, and another instance refuses the one that the envelope names. While the request is under way,
-/// only a copy from a proved address can redirect its answer.
+/// **Replay**: a request gets one place. Its session remembers the answer, or refuses a number that is too old. A
+/// session that has ended never begins again, and another instance refuses the one that the envelope names. While the
+/// request is in flight, only a duplicate from a validated address can redirect its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestView<'a> {
     /// Its number in its session.

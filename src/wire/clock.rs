@@ -1,4 +1,4 @@
-//! Messages of the clock: one server asks another what its clock shows, in the terms of IEEE 1588 (two steps).
+//! Clock synchronisation: one server reads another's clock, as in two-step IEEE 1588.
 //!
 //! The requester sends DELAY_REQ at t1. The responder receives it at t2 and replies with one datagram at t3, which
 //! arrives at t4. That reply, [`Sync`], combines the standard's Delay_Resp (it carries t2) and Sync (it is sent at t3).
@@ -8,9 +8,9 @@
 //! The three travel in datagrams of their own, which hold nothing else.
 //!
 //! **Why no broadcast**, unlike the standard: each pair measures for itself, so no server has to be trusted by all.
+//!
 //! **Invariants**: a reply names the requester's incarnation and its t1, so that an older reply cannot be mistaken for
 //! it.
-//! **Not here**: what follows from the readings (`clock`).
 
 use super::WireError;
 use super::bytes::{BodyWriter, Full, Raw, Reader, fixed_message};
@@ -18,7 +18,7 @@ use super::frame::TS_MAX;
 use crate::types::{Incarnation, Reading, ServerId, Timestamp};
 
 fixed_message! {
-    /// DELAY_REQ: what does your clock show?
+    /// DELAY_REQ: requests a SYNC.
     ///
     /// ```text
     /// offset  0          8
@@ -39,10 +39,10 @@ fixed_message! {
 ///         | asker inc | t1, ns | t2, ns | t3, ns | cluster ns | rate    | eps    | ref  | flags | zeros |
 /// ```
 /// rate, a signed u32: how much faster than its oscillator the sender's cluster time runs, in 1e-9. eps, ns: its bound
-/// on the error of its cluster time; all ones: not trusted. ref: the place of the server that it follows, its own if it
+/// on the error of its cluster time; all ones: not trusted. ref: the index of the server that it follows, its own if it
 /// is the source of cluster time, 255 if none. flags: 1 it is a member.
 ///
-/// Replayed: it counts once, for the incarnation and the question that it names.
+/// Replayed: it counts once, for the incarnation and the request that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sync {
     /// The requester's incarnation.
@@ -65,7 +65,7 @@ pub struct Sync {
     pub is_member: bool,
 }
 
-/// No place.
+/// No server.
 const NOBODY: u8 = u8::MAX;
 /// No bound.
 const UNTRUSTED: u32 = u32::MAX;
@@ -105,9 +105,9 @@ impl Sync {
         let eps_ns = Some(r.field("eps")?).filter(|eps| *eps != UNTRUSTED);
         let reference = match r.field::<u8>("ref")? {
             NOBODY => None,
-            place => match ServerId::from_index(usize::from(place)) {
+            index => match ServerId::from_index(usize::from(index)) {
                 Some(server) => Some(server),
-                None => return Err(r.range("ref", place, 0, crate::types::SERVERS_MAX - 1)),
+                None => return Err(r.range("ref", index, 0, crate::types::SERVERS_MAX - 1)),
             },
         };
         let flags: u8 = r.field("flags")?;
@@ -128,7 +128,7 @@ fixed_message! {
     ///         | asker inc | t1, ns | t3, ns |
     /// ```
     ///
-    /// Replayed: it counts once, for the SYNC that was taken last.
+    /// Replayed: it counts once, for the SYNC that was accepted last.
     FollowUp = 27, 24 {
         /// The requester's incarnation.
         asker: Incarnation,

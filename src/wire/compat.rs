@@ -8,6 +8,10 @@ pub use crate::wire::epoch_change as change;
 pub use crate::wire::features::Features as Speaks;
 pub use crate::wire::status as state;
 
+pub mod participants {
+    pub use crate::types::Participants;
+}
+
 pub mod speaks {
     pub use crate::wire::features::{Features as Speaks, *};
 }

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! offset size field                     row: offset size field
-//!      0    4 e, epoch                            0    1 k, place
-//!      4    1 n, places, 1..7                     1    1 state, 0 open, 1 closed
+//!      0    4 e, epoch                            0    1 k, server index
+//!      4    1 n, servers, 1..7                     1    1 state, 0 open, 1 closed
 //!      5    1 r, rows, 0..2n                      2    4 g, epoch that opened the stream
 //!      6    2 reserved, 0                         6    8 ts0, ns
 //!      8    8 instance                           14    8 base; of a closed stream: its cut
@@ -12,12 +12,12 @@
 //! ```
 //!
 //! Both ends use the same order of rows: acknowledgements index the open rows, and reports index all. No stream appears
-//! twice, each place has at most one open stream, and no `g` is above `e`.
+//! twice, each server has at most one open stream, and no `g` is above `e`.
 //!
-//! Replayed: an epoch has one configuration. A server enters only the next one, or a first one that names its incarnation.
+//! Replayed: an epoch has one configuration. A server installs only the next one, or a first one that names its
+//! incarnation.
 //!
-//! **Why plain.** The wire knows what a configuration looks like, the protocol what it means.
-//! **Limits**: [`CONFIG_LEN_MAX`] bytes, which fits the least payload. **Not here**: majorities, entering (`protocol`).
+//! **Limits**: [`CONFIG_LEN_MAX`] bytes, which fits the smallest datagram.
 
 use super::WireError;
 use super::bytes::{BodyWriter, Few, Field, Fields, Full, HEAD_LEN, Reader};
@@ -34,11 +34,11 @@ const _: () = {
     assert!(HEAD_LEN + 8 + CONFIG_LEN_MAX <= super::body_max(super::PAYLOAD_MIN));
 };
 
-/// Whether a stream goes on in a configuration.
+/// Whether a stream continues in a configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RowState {
-    /// It goes on.
+    /// It continues.
     #[default]
     Open = 0,
     /// It ends at its base.
@@ -50,11 +50,11 @@ pub enum RowState {
 pub struct ConfigRow {
     /// Which stream.
     pub stream: StreamId,
-    /// Whether it goes on.
+    /// Whether it continues.
     pub state: RowState,
     /// All its timestamps are above this.
     pub ts0: Timestamp,
-    /// The last frame that a server must hold to enter the configuration; for a closed stream, its end.
+    /// The last frame that a server must hold to install the configuration; for a closed stream, its end.
     pub base: FrameNo,
 }
 
@@ -65,7 +65,7 @@ pub struct ConfigBody {
     pub epoch: Epoch,
     /// The instance it belongs to.
     pub instance: Instance,
-    /// The incarnation at each place; zero if the place is vacant.
+    /// Each server's incarnation, by index; zero if the server is vacant.
     pub incs: Few<Incarnation, SERVERS_MAX>,
     /// The streams open before, and those it opens.
     pub rows: Few<ConfigRow, ROWS_MAX>,
@@ -123,10 +123,10 @@ impl ConfigBody {
     /// Reads one configuration, and leaves any further bytes unread.
     pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, WireError> {
         let epoch: Epoch = r.field("e")?;
-        let (n, rows): (u8, u8) = (r.field("places")?, r.field("rows")?);
+        let (n, rows): (u8, u8) = (r.field("servers")?, r.field("rows")?);
         r.zeros::<2>()?;
         if n == 0 || usize::from(n) > SERVERS_MAX {
-            return Err(r.range("places", n, 1, SERVERS_MAX));
+            return Err(r.range("servers", n, 1, SERVERS_MAX));
         }
         if rows > 2 * n {
             return Err(r.range("rows", rows, 0, 2 * usize::from(n)));

@@ -1,34 +1,32 @@
-//! The first 40 and the last 16 bytes of a datagram: envelopes, sealing, opening.
+//! The envelope and the MAC: the first 40 and the last 16 bytes of a datagram. *Sealing* adds them, and *opening*
+//! checks them.
 //!
-//! Between servers ([`PeerEnvelope`], kind 1; kind 5 with the AES tag):
+//! Between servers ([`PeerEnvelope`], kind 1; kind 5 with the AES MAC):
 //!
 //! ```text
 //! byte  0   1   2   3     4     5   6   7     8 .. 15      16 .. 23      24 .. 31     32 .. 35   36 .. 39    40 ..
 //!     +-------+----+----+----+-------------+------------+-------------+------------+----------+-----------+------+-----+
-//!     | magic | v  | 1  |from| reserved    | instance   | incarnation | sent, ns   | eps, ns  | reserved  | body | tag |
+//!     | magic | v  | 1  |from| reserved    | instance   | incarnation | sent, ns   | eps, ns  | reserved  | body | MAC |
 //!     +-------+----+----+----+-------------+------------+-------------+------------+----------+-----------+------+-----+
 //! ```
 //!
-//! Between clients and servers ([`ClientEnvelope`], kind 2 from a client, 3 from a server; for 6 and 7 see [`super::bulk`]):
+//! Between clients and servers ([`ClientEnvelope`], kind 2 from a client, 3 from a server; for 6 and 7 see
+//! [`super::bulk`]):
 //!
 //! ```text
 //! byte  0   1   2    3     4 .. 7        8 .. 15      16 .. 23     24 .. 39     40 ..
 //!     +-------+----+------+-------------+------------+------------+------------+------+-----+
-//!     | magic | v  | 2, 3 | reserved    | instance   | principal  | session    | body | tag |
+//!     | magic | v  | 2, 3 | reserved    | instance   | principal  | session    | body | MAC |
 //!     +-------+----+------+-------------+------------+------------+------------+------+-----+
 //! ```
 //!
-//! `tag` is the last 16 bytes of the datagram, over all bytes before it ([`super::auth`]). Bytes 2 and 3 are version and
-//! kind. Reserved bytes say what a process speaks beyond version 1 ([`super::features`], [`super::anti_replay`]); version 1 sends them as zero and does
-//! not look at them. The layout of both envelopes is the same in all versions.
+//! The MAC covers all bytes before it ([`super::auth`]). Bytes 2 and 3 are the version and the kind. The reserved bytes
+//! carry extensions ([`super::features`], [`super::anti_replay`]); version 1 sends them as zero and ignores them. The
+//! layout of both envelopes is the same in all versions. A datagram has at most [`PAYLOAD_MAX`] bytes.
 //!
-//! **Why this order of checks**: length, magic, kind, version and place come first because they are cheap; then the
-//! tag; only then is anything parsed. A client's version is checked after its tag, so that the server can reply to a
-//! mismatch.
-//! **Invariants**: nothing of a body is seen before its tag has verified. Sealing panics on a buffer that is too small,
-//! which only a defect of ours can cause.
-//! **Limits**: [`PAYLOAD_MAX`] bytes. **Not here**: checks of instance and incarnation, and for the receiver's own
-//! reflected datagrams; the receiver does those.
+//! Opening checks the length, magic, kind, version and sender's index first, because that is cheap, and then the MAC.
+//! No message is parsed before that. A client's version is checked after its MAC, so that the server can reply to a
+//! mismatch. The receiver must still check the instance and the incarnation, and drop its own reflected datagrams.
 
 use super::address_validation::PROVES;
 use super::anti_replay::Postmark;
@@ -48,19 +46,20 @@ pub enum Kind {
     ClientToServer = 2,
     /// Server to client.
     ServerToClient = 3,
-    /// Tx host to participant: drawn in [`super::forward`].
+    /// Tx host to participant: specified in [`super::forward`].
     TxHostToParticipant = 4,
 }
 
-/// Byte 3 of a datagram between servers that has the AES tag. It is no [`Kind`], because programs match on all of those.
+/// Byte 3 of a datagram between servers that has the AES MAC. It is not a [`Kind`], because programs match exhaustively
+/// on those.
 pub const KIND_PEER_AES: u8 = 5;
 
 /// A key for datagrams between servers, with its function.
 pub trait PeerMac {
-    /// Byte 3 of the datagrams that have this tag.
+    /// Byte 3 of the datagrams that have this MAC.
     const KIND: u8;
 
-    /// The tag of `bytes`.
+    /// The MAC of `bytes`.
     fn tag(&self, bytes: &[u8]) -> [u8; TAG_LEN];
 }
 
@@ -75,9 +74,9 @@ impl PeerMac for PeerKey {
 /// Which server sent a datagram, and when. It describes this datagram only and is never relayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerEnvelope {
-    /// The sender's place.
+    /// The sender.
     pub from: ServerId,
-    /// The instance it belongs to; none before genesis.
+    /// The instance it belongs to; none before bootstrap.
     pub instance: Instance,
     /// Its incarnation.
     pub inc: Incarnation,
@@ -90,15 +89,15 @@ pub struct PeerEnvelope {
 /// The instance, principal and session of a datagram between a client and a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientEnvelope {
-    /// From a client: the instance it believes in, none before it knows. From a server: its instance.
+    /// From a client: the instance it expects, none before it knows. From a server: its instance.
     pub instance: Instance,
-    /// The principal whose key made the tag.
+    /// The principal whose key computed the MAC.
     pub principal: Principal,
     /// The session of the messages before any SESSION message; zero before a session is opened.
     pub session: SessionId,
 }
 
-/// A client's or server's datagram whose tag has verified.
+/// A client's or server's datagram whose MAC has verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Opened<'a> {
     /// Of this version: its messages can be read.
@@ -107,7 +106,7 @@ pub enum Opened<'a> {
     OtherVersion(ClientEnvelope, u8),
 }
 
-/// Puts envelope and tag around the `body_len` bytes that lie at [`ENVELOPE_LEN`]; returns the datagram's length.
+/// Puts envelope and MAC around the `body_len` bytes that lie at [`ENVELOPE_LEN`]; returns the datagram's length.
 ///
 /// # Panics
 /// If `buf` is shorter than body and [`OVERHEAD`].
@@ -124,14 +123,14 @@ pub fn seal_peer(buf: &mut [u8], envelope: &PeerEnvelope, body_len: usize, key: 
 pub fn seal_peer_with(
     buf: &mut [u8],
     envelope: &PeerEnvelope,
-    speaks: Features,
+    features: Features,
     body_len: usize,
     key: &PeerKey,
 ) -> usize {
-    seal_marked(buf, envelope, speaks, Postmark::default(), body_len, key)
+    seal_marked(buf, envelope, features, Postmark::default(), body_len, key)
 }
 
-/// The same, with the addressee and the era of a postmark. The envelope's `sent` must be that of its mark.
+/// The same, with the addressee and the era of a [`Postmark`]. The envelope's `sent` must be that of its packet number.
 ///
 /// # Panics
 /// If `buf` is shorter than body and [`OVERHEAD`].
@@ -139,18 +138,18 @@ pub fn seal_peer_with(
 pub fn seal_marked<M: PeerMac>(
     buf: &mut [u8],
     envelope: &PeerEnvelope,
-    speaks: Features,
+    features: Features,
     postmark: Postmark,
     body_len: usize,
     key: &M,
 ) -> usize {
     let mut fields = head(buf, M::KIND);
-    fields.field(envelope.from).bytes(&postmark.bytes(speaks)).field(envelope.instance).field(envelope.inc);
-    fields.field(envelope.sent).field(envelope.eps_ns).field(speaks.word()).done();
-    put_tag(buf, body_len, |covered| key.tag(covered))
+    fields.field(envelope.from).bytes(&postmark.bytes(features)).field(envelope.instance).field(envelope.inc);
+    fields.field(envelope.sent).field(envelope.eps_ns).field(features.word()).done();
+    put_mac(buf, body_len, |covered| key.tag(covered))
 }
 
-/// Puts a client's envelope and tag around the `body_len` bytes at [`ENVELOPE_LEN`]; returns the datagram's length.
+/// Puts a client's envelope and MAC around the `body_len` bytes at [`ENVELOPE_LEN`]; returns the datagram's length.
 ///
 /// # Panics
 /// If `buf` is shorter than body and [`OVERHEAD`].
@@ -167,11 +166,11 @@ pub fn seal_client(buf: &mut [u8], envelope: &ClientEnvelope, body_len: usize, k
 pub fn seal_client_with(
     buf: &mut [u8],
     envelope: &ClientEnvelope,
-    room: u16,
+    reply_max: u16,
     body_len: usize,
     key: &PrincipalKey,
 ) -> usize {
-    seal_either(buf, Kind::ClientToServer, envelope, u32::from(room), body_len, key)
+    seal_either(buf, Kind::ClientToServer, envelope, u32::from(reply_max), body_len, key)
 }
 
 /// The same, and says that the client answers CHALLENGE ([`super::address_validation`]).
@@ -182,15 +181,15 @@ pub fn seal_client_with(
 pub fn seal_client_proving(
     buf: &mut [u8],
     envelope: &ClientEnvelope,
-    room: u16,
+    reply_max: u16,
     body_len: usize,
     key: &PrincipalKey,
 ) -> usize {
-    let [low, high] = room.to_le_bytes();
+    let [low, high] = reply_max.to_le_bytes();
     seal_either(buf, Kind::ClientToServer, envelope, u32::from_le_bytes([low, high, PROVES, 0]), body_len, key)
 }
 
-/// Puts a server's envelope and tag around the `body_len` bytes at [`ENVELOPE_LEN`]; returns the datagram's length.
+/// Puts a server's envelope and MAC around the `body_len` bytes at [`ENVELOPE_LEN`]; returns the datagram's length.
 ///
 /// # Panics
 /// If `buf` is shorter than body and [`OVERHEAD`].
@@ -199,7 +198,7 @@ pub fn seal_server(buf: &mut [u8], envelope: &ClientEnvelope, body_len: usize, k
     seal_server_with(buf, envelope, Notice::default(), body_len, key)
 }
 
-/// Like `seal_server`, with a notice for the client.
+/// Like `seal_server`, with credit for the client.
 ///
 /// # Panics
 /// If `buf` is shorter than body and [`OVERHEAD`].
@@ -231,11 +230,11 @@ pub(super) fn seal_by(
     envelope: &ClientEnvelope,
     word: u32,
     body_len: usize,
-    tag: impl FnOnce(&[u8]) -> [u8; TAG_LEN],
+    mac: impl FnOnce(&[u8]) -> [u8; TAG_LEN],
 ) -> usize {
     let mut fields = head(buf, kind);
     fields.field(word).field(envelope.instance).field(envelope.principal).field(envelope.session).done();
-    put_tag(buf, body_len, tag)
+    put_mac(buf, body_len, mac)
 }
 
 fn head(buf: &mut [u8], kind: u8) -> Fields<'_> {
@@ -244,10 +243,10 @@ fn head(buf: &mut [u8], kind: u8) -> Fields<'_> {
     fields
 }
 
-fn put_tag(buf: &mut [u8], body_len: usize, tag: impl FnOnce(&[u8]) -> [u8; TAG_LEN]) -> usize {
+fn put_mac(buf: &mut [u8], body_len: usize, mac: impl FnOnce(&[u8]) -> [u8; TAG_LEN]) -> usize {
     let end = ENVELOPE_LEN + body_len;
     let (covered, rest) = buf.split_at_mut(end);
-    rest[..TAG_LEN].copy_from_slice(&tag(covered));
+    rest[..TAG_LEN].copy_from_slice(&mac(covered));
     end + TAG_LEN
 }
 
@@ -258,7 +257,7 @@ struct Sealed<'a> {
     envelope: [u8; ENVELOPE_LEN - 4],
     covered: &'a [u8],
     body: &'a [u8],
-    tag: &'a [u8; TAG_LEN],
+    mac: &'a [u8; TAG_LEN],
 }
 
 fn split(datagram: &[u8], kind: u8) -> Result<Sealed<'_>, DropReason> {
@@ -268,7 +267,7 @@ fn split(datagram: &[u8], kind: u8) -> Result<Sealed<'_>, DropReason> {
     if datagram.len() < OVERHEAD {
         return Err(DropReason::TooShort);
     }
-    let Some((covered, tag)) = datagram.split_last_chunk::<TAG_LEN>() else { return Err(DropReason::TooShort) };
+    let Some((covered, mac)) = datagram.split_last_chunk::<TAG_LEN>() else { return Err(DropReason::TooShort) };
     let Some((&[low, high, version, claimed], rest)) = covered.split_first_chunk::<4>() else {
         return Err(DropReason::TooShort);
     };
@@ -279,7 +278,7 @@ fn split(datagram: &[u8], kind: u8) -> Result<Sealed<'_>, DropReason> {
     if claimed != kind {
         return Err(DropReason::Kind);
     }
-    Ok(Sealed { version, envelope: *envelope, covered, body, tag })
+    Ok(Sealed { version, envelope: *envelope, covered, body, mac })
 }
 
 /// Opens a datagram of the peer socket.
@@ -290,17 +289,17 @@ pub fn open_peer<'a>(datagram: &'a [u8], key: &PeerKey) -> Result<(PeerEnvelope,
     open_peer_with(datagram, key)
 }
 
-/// The same for either tag.
+/// The same for either MAC.
 ///
 /// # Errors
-/// Why it is dropped; [`DropReason::Kind`] if it has the other tag.
+/// Why it is dropped; [`DropReason::Kind`] if it has the other MAC.
 pub fn open_peer_with<'a, M: PeerMac>(datagram: &'a [u8], key: &M) -> Result<(PeerEnvelope, &'a [u8]), DropReason> {
     let sealed = split(datagram, M::KIND)?;
     if sealed.version != VERSION {
         return Err(DropReason::Version);
     }
     let envelope = read_peer(&sealed.envelope).ok_or(DropReason::Place)?;
-    if !auth::is_same(key.tag(sealed.covered), sealed.tag) {
+    if !auth::is_same(key.tag(sealed.covered), sealed.mac) {
         return Err(DropReason::Tag);
     }
     Ok((envelope, sealed.body))
@@ -313,7 +312,7 @@ pub fn open_peer_with<'a, M: PeerMac>(datagram: &'a [u8], key: &M) -> Result<(Pe
 pub fn open_client<'a>(datagram: &'a [u8], keys: &mut KeyCache) -> Result<Opened<'a>, DropReason> {
     let sealed = split(datagram, Kind::ClientToServer as u8)?;
     let envelope = read_client(&sealed.envelope).ok_or(DropReason::TooShort)?;
-    if !keys.verify(envelope.principal, sealed.covered, sealed.tag) {
+    if !keys.verify(envelope.principal, sealed.covered, sealed.mac) {
         return Err(DropReason::Tag);
     }
     Ok(opened(&sealed, envelope))
@@ -329,15 +328,15 @@ pub fn open_server<'a>(datagram: &'a [u8], principal: Principal, key: &Principal
     })
 }
 
-/// Opens a datagram between a client and a server. `tag` computes the true tag for the principal that it names.
+/// Opens a datagram between a client and a server. `mac` computes the true MAC for the principal that it names.
 pub(super) fn open_either(
     datagram: &[u8],
     kind: u8,
-    tag: impl FnOnce(Principal, &[u8]) -> Result<[u8; TAG_LEN], DropReason>,
+    mac: impl FnOnce(Principal, &[u8]) -> Result<[u8; TAG_LEN], DropReason>,
 ) -> Result<Opened<'_>, DropReason> {
     let sealed = split(datagram, kind)?;
     let envelope = read_client(&sealed.envelope).ok_or(DropReason::TooShort)?;
-    if !auth::is_same(tag(envelope.principal, sealed.covered)?, sealed.tag) {
+    if !auth::is_same(mac(envelope.principal, sealed.covered)?, sealed.mac) {
         return Err(DropReason::Tag);
     }
     Ok(opened(&sealed, envelope))

@@ -2,7 +2,7 @@
 //!
 //! One step of single-decree Paxos (Lamport, "The Part-Time Parliament") among the members of an epoch; a value is a
 //! configuration. **Why frames are not in REPORT and ACCEPT**: they follow as FRAME messages, so that a message has a
-//! bound. **Limits**: one configuration a message. **Not here**: who may propose what (`protocol`).
+//! bound. **Limits**: one configuration a message.
 
 use super::bytes::{BodyWriter, Few, Field, Fields, Full, HEAD_LEN, Reader, fixed_message};
 use super::config::{CONFIG_LEN_MAX, ConfigView};
@@ -10,7 +10,7 @@ use super::{PAYLOAD_MIN, WireError, body_max};
 use crate::types::{Epoch, FrameNo, ROWS_MAX, Timestamp};
 
 fixed_message! {
-    /// PREPARE: fence yourself under ballot `b` of epoch `e`, and report.
+    /// PREPARE: phase 1. The receiver fences itself under ballot `b` of epoch `e`, and replies with REPORT.
     ///
     /// ```text
     /// offset  0        4        8        9
@@ -65,7 +65,7 @@ fixed_message! {
 }
 
 fixed_message! {
-    /// REFUSE: your ballot, or your epoch, is too old.
+    /// REFUSE: the receiver's ballot or epoch is too old.
     ///
     /// ```text
     /// offset  0        4             8           12
@@ -78,7 +78,7 @@ fixed_message! {
         epoch: Epoch,
         /// The highest ballot seen in it; 0: none.
         ballot: u32,
-        /// The epoch the sender has entered.
+        /// The epoch the sender has installed.
         entered: Epoch,
     }
 }
@@ -91,7 +91,7 @@ pub enum Reason {
     Suspected = 1,
     /// A learner has caught up.
     Admit = 2,
-    /// A member leaves in good order.
+    /// A member leaves gracefully.
     Drain = 3,
     /// A member wants a stream again.
     Reopen = 4,
@@ -231,7 +231,7 @@ macro_rules! with_value {
 }
 
 with_value! {
-    /// ACCEPT: accept this configuration; frames that the receiver lacks follow as FRAME messages.
+    /// ACCEPT: phase 2. It proposes this configuration. Frames that the receiver lacks follow as FRAME messages.
     ///
     /// Replayed: a ballot has one value. The vote is repeated, or an old ballot is refused.
     Accept = 17

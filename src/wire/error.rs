@@ -1,14 +1,13 @@
-//! What can be wrong with a datagram: [`WireError`] under a valid tag, [`DropReason`] for the counters.
+//! What can be wrong with a datagram: a [`DropReason`], or a [`WireError`] once its MAC has verified.
 //!
-//! **Why two.** Unauthenticated datagrams never get a reply, so before the tag is verified a reason is only counted.
-//! With a valid tag the sender is trusted, and the error says exactly which byte of which message is wrong.
-//! **Invariants**: the index of a [`DropReason`] never changes its meaning (counters are kept by it).
-//! **Not here**: a request whose *content* is not allowed, which is answered ([`super::client::Fault`]).
+//! An unauthenticated datagram never gets a reply, so its reason is only counted. With a valid MAC the sender is
+//! trusted, and the error says exactly which field of which message is wrong. A request with invalid *content* is
+//! answered with a [`Fault`](super::client::Fault).
 
 use core::error::Error;
 use core::fmt;
 
-/// Why a body under a valid tag cannot be read. A defect of the sender, or of the network between tag and sender.
+/// Why an authenticated body cannot be parsed. It indicates a bug in the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WireError {
     /// Fewer bytes are left than a message head has.
@@ -46,7 +45,7 @@ pub enum WireError {
         /// Actual length.
         got: usize,
     },
-    /// The payload goes on after its end.
+    /// The payload continues after its end.
     Long {
         /// Message type.
         kind: u8,
@@ -70,9 +69,9 @@ pub enum WireError {
         field: &'static str,
         /// Its value.
         value: u64,
-        /// Least allowed.
+        /// The minimum.
         low: u64,
-        /// Most allowed.
+        /// The maximum.
         high: u64,
     },
     /// A number of variable length that is not in its shortest form, or has more than 64 bits.
@@ -139,7 +138,7 @@ impl fmt::Display for WireError {
             }
             Self::ParticipantTwice { index, id } => write!(f, "participant {id} appears twice in entry {index}"),
             Self::Rows { first, second } => {
-                write!(f, "configuration: rows {first} and {second} are the same stream, or both open at one place")
+                write!(f, "configuration: rows {first} and {second} are the same stream, or both open at one server")
             }
             Self::Name { kind, byte } => {
                 write!(f, "message {kind:#04x}: byte {byte:#04x} in a name, allowed are A-Z a-z 0-9 . _ -")
@@ -154,23 +153,23 @@ impl Error for WireError {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum DropReason {
-    /// Shorter than envelope and tag.
+    /// Shorter than envelope and MAC.
     TooShort = 0,
     /// Longer than [`super::PAYLOAD_MAX`].
     TooLong = 1,
     /// Does not begin with [`super::MAGIC`].
     Magic = 2,
-    /// Another version (of a peer; a client's version is answered once its tag is verified).
+    /// Another version (of a peer; a client's version is answered once its MAC is verified).
     Version = 3,
-    /// Not of the kind that this socket takes.
+    /// Not of the kind that this socket accepts.
     Kind = 4,
-    /// A place that no server can have.
+    /// The sender's index is out of range.
     Place = 5,
     /// A server's datagram for another principal than this client's.
     Principal = 6,
-    /// The tag does not verify.
+    /// The MAC does not verify.
     Tag = 7,
-    /// Valid, but its sender is the receiver's own place: a reflection.
+    /// Valid, but its sender is the receiver itself: a reflection.
     Own = 8,
     /// Valid, but of another instance of the cluster.
     Instance = 9,
@@ -203,7 +202,7 @@ impl DropReason {
         self as usize
     }
 
-    /// The word in statistics and JSON.
+    /// The word in metrics and JSON.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -1,39 +1,41 @@
-//! The features that a process supports beyond version 1, announced in the envelope bytes that version 1 reserves.
+//! Feature negotiation and credit, in the envelope bytes that version 1 reserves.
 //!
 //! ```text
-//! between servers, bytes 36..39                 from a server to a client, bytes 4..7
-//! | speaks, u32 |                               | grant, u16 | speaks, u8 | reserved, 0 |
-//!
-//! speaks, between servers: 1 the end of a session as an entry of the order
-//!                          2 marks in the envelope, and CHECK ([`super::anti_replay`])
-//!                          4 PAD ([`super::bulk`])
-//!                          8 settings that differ: OFFER, and new limits as an entry of the order
-//!                          16 the sender has 512 in force
-//!                          32 the quota of participant ids, in frames and snapshots
-//!                          64 the sender wants the AES tag on long datagrams
-//!                          128 the sender can wait for acknowledgements of frames that are not its own
-//!                          256 the messages of [`super::path`]
-//!                          512 entries that name a number from before the first attempt, and ids in snapshots
-//!                          1024 SNAP_RANGE: snapshots by selective repeat
-//!                          2048 PING and PONG ([`super::ping`])
-//!                          8192 the sender is slow, and wants no stream
-//! speaks, to a client:     1 END (message 0x46); 2 and 4: see [`super::bulk`]; 8: see [`super::since`]
-//! grant: how many requests of this client may be under way at this server
-//!        0: the server says nothing about it; 65,535: as many as the client likes
+//! between servers, bytes 36..39        from a server to a client, bytes 4..7
+//! | features, u32 |                    | credit, u16 | features, u8 | reserved, 0 |
 //! ```
 //!
-//! A client's bytes 4 and 5 are drawn in [`super::path`], and its byte 6 in [`super::address_validation`] and [`super::bulk`].
+//! | bit | between servers, the sender |
+//! |---|---|
+//! | 1 | supports the end of a session as an entry of the order |
+//! | 2 | sends packet numbers, and answers CHECK ([`super::anti_replay`]) |
+//! | 4 | supports PAD ([`super::bulk`]) |
+//! | 8 | supports settings that differ: OFFER, and new limits as an entry of the order |
+//! | 16 | has feature 512 in force |
+//! | 32 | supports the quota of participant ids, in frames and snapshots |
+//! | 64 | wants the AES MAC on long datagrams |
+//! | 128 | accepts delayed acknowledgements of frames that are not its own |
+//! | 256 | supports the messages of [`super::path`] |
+//! | 512 | supports retry tokens in entries, and transaction ids in snapshots |
+//! | 1024 | answers SNAP_RANGE: snapshots by selective repeat |
+//! | 2048 | supports PING and PONG ([`super::ping`]) |
+//! | 8192 | is slow, and wants no stream |
 //!
-//! **Why here.** Version 1 sends these bytes as zero and never looks at them, so old and new processes understand each
-//! other. An unknown message or flag is an error in version 1: nobody sends one before the receiver has said that it
-//! speaks it.
+//! To a client, 1 means that the server supports END; [`super::bulk`] has 2 and 4, and [`super::since`] has 8. The
+//! credit is how many requests this client may have in flight at this server: 0 if not stated, 65,535 for no limit.
+//!
+//! A client's bytes 4 and 5 are specified in [`super::path`], and its byte 6 in [`super::address_validation`] and
+//! [`super::bulk`].
+//!
+//! **Compatibility.** Version 1 sends these bytes as zero and ignores them, so old and new processes understand each
+//! other. An unknown message or flag is an error in version 1, so nobody sends one before the receiver has announced
+//! it.
 //!
 //! **When a feature is in force.** Between servers: when every member of the configuration is known to support it, and
 //! no process without it asks to join. So a cluster can be upgraded, and downgraded, one server at a time. A feature
-//! needs no vote: a server that supports it accepts it at any time, and only the sender has to hold back.
+//! needs no vote: a server that supports it accepts it at any time, and only the sender has to wait.
 //!
-//! **Invariants**: these bytes are under the datagram's tag. Read them only after the datagram was opened.
-//! **Not here**: how large a grant is (`flow`), when an entry ends a session (`protocol`).
+//! **Invariants**: these bytes are covered by the MAC. Read them only after the datagram was opened.
 
 /// Offset of these bytes in a datagram to a client.
 const TO_CLIENT: usize = 4;
@@ -49,22 +51,25 @@ impl Features {
     pub const NOTHING: Self = Self(0);
     /// An entry without participants ends its session.
     pub const SESSION_END: Self = Self(1);
-    /// Every datagram has a mark, and CHECK is answered. It is in force between any two processes that speak it.
+    /// Every datagram has a packet number, and CHECK is answered. It is in force between any two processes that support
+    /// it.
     pub const FRESH: Self = Self(2);
-    /// The sender wants the AES tag on long datagrams. That depends on its processor, so it is no part of [`Self::ALL`].
+    /// The sender wants the AES MAC on long datagrams. That depends on its processor, so it is not part of
+    /// [`Self::ALL`].
     pub const AES_TAG: Self = Self(64);
-    /// Servers may be configured differently where the order allows it: they tell each other what they have (OFFER), and an
+    /// Servers may be configured differently where the order allows it: they exchange their settings (OFFER), and an
     /// entry puts new limits in force.
     pub const SETTINGS: Self = Self(8);
     /// Frames carry a quota of participant ids, and snapshots carry its counts.
     pub const QUOTA: Self = Self(32);
-    /// The sender consents to R-QUIET. Unlike the other bits, this one comes and goes while a process runs.
+    /// The sender accepts delayed acknowledgements (R-QUIET). Unlike the other bits, this one comes and goes while a
+    /// process runs.
     pub const QUIET: Self = Self(128);
-    /// Probes of a path, and large datagrams in pieces.
+    /// Path MTU probes, and fragmentation of large datagrams.
     pub const PATHS: Self = Self(256);
-    /// Entries name an order number from before their first attempt, and snapshots carry ids without a record.
+    /// Idempotent retries: entries carry a retry token, and snapshots carry ids without a record.
     pub const ONCE: Self = Self(512);
-    /// The sender has [`Self::ONCE`] in force. That comes and goes, so it is no part of [`Self::ALL`].
+    /// The sender has [`Self::ONCE`] in force. That comes and goes, so it is not part of [`Self::ALL`].
     pub const ONCE_IN_FORCE: Self = Self(16);
     /// SNAP_RANGE is answered.
     pub const RANGES: Self = Self(1024);
@@ -72,9 +77,9 @@ impl Features {
     pub const PAD: Self = Self(4);
     /// PING and PONG, and a slow server that steps aside.
     pub const SLOW: Self = Self(2048);
-    /// The sender has stepped aside (R-ASIDE). That comes and goes, so it is no part of [`Self::ALL`].
+    /// The sender has stepped aside (R-ASIDE). That comes and goes, so it is not part of [`Self::ALL`].
     pub const ASIDE: Self = Self(8192);
-    /// All features that this build supports.
+    /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::SESSION_END.0
             | Self::FRESH.0
@@ -125,26 +130,27 @@ impl Features {
     }
 }
 
-/// The grant and the features that a server sends to a client in the envelope.
+/// The credit and the features that a server sends to a client in the envelope.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Notice {
-    /// How many requests this client may have in flight at this server; 0: not stated; [`Notice::FREELY`]: any number.
+    /// The credit: how many requests this client may have in flight at this server. 0: not stated; [`Notice::FREELY`]:
+    /// no limit.
     pub grant: u16,
     /// The server supports END.
     pub ends_sessions: bool,
 }
 
 impl Notice {
-    /// A grant without limit.
+    /// Credit without limit.
     pub const FREELY: u16 = u16::MAX;
     const END: u8 = 1;
 
-    /// Reads the notice from an opened datagram.
+    /// Reads it from an opened datagram.
     #[must_use]
     pub fn of(datagram: &[u8]) -> Self {
         let bytes = datagram.get(TO_CLIENT..).and_then(<[u8]>::first_chunk::<4>);
-        let [low, high, speaks, _] = bytes.copied().unwrap_or_default();
-        Self { grant: u16::from_le_bytes([low, high]), ends_sessions: speaks & Self::END != 0 }
+        let [low, high, features, _] = bytes.copied().unwrap_or_default();
+        Self { grant: u16::from_le_bytes([low, high]), ends_sessions: features & Self::END != 0 }
     }
 
     /// The value on the wire.
@@ -162,7 +168,7 @@ mod tests {
     use crate::wire::{ClientEnvelope, ENVELOPE_LEN, OVERHEAD, Opened, PeerEnvelope, envelope, open_peer, open_server};
 
     #[test]
-    fn bytes_that_version_1_reserves_carry_what_is_said_and_change_nothing_else() {
+    fn reserved_bytes_carry_features_and_credit_and_change_nothing_else() {
         let key = ClusterKey::PUBLIC;
         let peer = PeerEnvelope {
             from: ServerId::default(),
@@ -186,6 +192,6 @@ mod tests {
         let opened = open_server(&datagram, principal, &keys.key(principal));
         assert_eq!(opened, Ok(Opened::Body(client, &[][..])));
         assert_eq!(Notice::of(&datagram), notice);
-        assert_eq!(Notice::of(&datagram[..ENVELOPE_LEN / 20]), Notice::default(), "too short says nothing");
+        assert_eq!(Notice::of(&datagram[..ENVELOPE_LEN / 20]), Notice::default(), "a short datagram has no credit");
     }
 }

@@ -1,9 +1,10 @@
-//! Responses on their way from a Tx host to one participant: compact, under a tag, over whatever transport the users have.
+//! Forwards: places on their way from a Tx host to one participant. They are compact and authenticated, and any
+//! transport can carry them.
 //!
 //! ```text
 //! byte  0   1   2   3      4 .. 7        8 .. 15      16 .. 23     24 ..
 //!     +-------+----+---+---------------+------------+------------+-----------------------+-----+
-//!     | magic | v  | 4 | participant   | instance   | principal  | responses, any number | tag |
+//!     | magic | v  | 4 | participant   | instance   | principal  | responses, any number | MAC |
 //!     +-------+----+---+---------------+------------+------------+-----------------------+-----+
 //!
 //! response: 1 byte    history's depth, 0..16, and 32 if provisional
@@ -12,7 +13,7 @@
 //!           8 bytes   ts, ns of cluster time
 //!          16 bytes   tx id
 //!           depth times, newest first:
-//!             number  how much smaller its order number is than the one told before it
+//!             number  how much smaller its order number is than the one before it
 //!            16 bytes its tx id
 //! number:   7 bits a byte, the lowest first, 128 in every byte but the last; the shortest form only
 //! ```
@@ -20,27 +21,27 @@
 //! The first four bytes have the same layout as in every datagram ([`super::envelope`]), so that the two cannot be
 //! confused. A forward carries only what its participant needs. An answer for two participants with histories of four
 //! is a datagram of 314 bytes; the forward to each is about 140, plus 100 for each further response under the same head
-//! and tag.
+//! and MAC.
 //!
 //! # Whom a participant must trust
-//! The tag is made with the [`ForwardKey`] of one Tx host and one participant, which is derived from the Tx host's own
+//! The MAC is made with the [`ForwardKey`] of one Tx host and one participant, which is derived from the Tx host's own
 //! key. It proves that the Tx host `principal` wrote these bytes for this participant, in this cluster. Forwards that
 //! are altered, forged, from another cluster or for another participant are refused before they are parsed. The key
 //! does not let a participant act as the Tx host towards servers or other participants. A replay is harmless, because
 //! it reports the same places.
 //!
-//! *It is not the service's tag*, so a participant trusts its Tx hosts to forward answers unchanged. A dishonest Tx
-//! host can make the gate release a transaction at a place that the service gave to another. As soon as the gate gets a
+//! *It is not the servers' MAC*, so a participant trusts its Tx hosts to forward answers unchanged. A dishonest Tx host
+//! can make the gate release a transaction at a place that the servers gave to another. As soon as the gate gets a
 //! different report of that place, it stops and names both. A participant that does not trust its Tx hosts can query
-//! its own sequence at the service, with its own key as a principal. It can feed those records to the gate instead of
+//! its own sequence at the servers, with its own key as a principal. It can feed those records to the gate instead of
 //! responses, or compare them with what was released.
 //!
-//! **Why not the service's tag.** An answer would carry one for each participant: for two of them two more derivations and
-//! two more tags, half a microsecond a transaction (`cargo bench --bench mac`) at the server that answers, and 32 bytes,
-//! whether they are wanted or not; and a participant trusts its Tx hosts with what their transactions do anyway.
-//! **Invariants.** What [`Forward::open`] returned cannot fail to be read. Each response has one form. Nothing allocates.
-//! **Limits**: a forward is at most [`PAYLOAD_MAX`] bytes; a response at most [`RESPONSE_LEN_MAX`], so one always fits the
-//! least datagram. **Not here**: transport, and when to apply what was forwarded (the gate).
+//! **Why not the servers' MAC.** An answer would need one for each participant. For two participants that costs the
+//! answering server half a microsecond (`cargo bench --bench mac`) and 32 bytes a transaction, wanted or not. A
+//! participant trusts its Tx hosts with the contents of their transactions anyway.
+//!
+//! **Limits**: a forward is at most [`PAYLOAD_MAX`] bytes, and a response at most [`RESPONSE_LEN_MAX`], so one always
+//! fits the smallest datagram. Each response has exactly one encoding.
 
 use core::error::Error;
 use core::fmt;
@@ -82,15 +83,15 @@ pub struct ForwardHead {
 /// A transaction's place, as far as it concerns one participant; `H` is its history, newest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forwarded<H> {
-    /// The place in the participant's sequence.
+    /// The position in the participant's sequence.
     pub seq: ParticipantSeq,
-    /// The place in the one order.
+    /// The order number.
     pub order: OrderNo,
-    /// The transaction's time stamp, in cluster time.
+    /// The transaction's timestamp, in cluster time.
     pub ts: Timestamp,
     /// The transaction.
     pub tx: TxId,
-    /// It may be corrected yet.
+    /// Whether it may still be corrected.
     pub provisional: bool,
     /// The preceding transactions.
     pub history: H,
@@ -99,9 +100,9 @@ pub struct Forwarded<H> {
 /// Why a response was not written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PutError {
-    /// No room: seal this forward, begin another.
+    /// It does not fit: seal this forward, and begin another.
     Full(Full),
-    /// The response is invalid: a defect of the server or of the caller.
+    /// The response is invalid: a bug in the server or the caller.
     Impossible(WireError),
 }
 
@@ -109,7 +110,7 @@ impl fmt::Display for PutError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Full(error) => write!(f, "{error}"),
-            Self::Impossible(error) => write!(f, "no response: {error}"),
+            Self::Impossible(error) => write!(f, "invalid response: {error}"),
         }
     }
 }
@@ -129,14 +130,14 @@ impl From<Full> for PutError {
     }
 }
 
-/// Why a forward was not taken.
+/// Why [`Forward::open`] rejected a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ForwardError {
-    /// Shorter than head and tag, or longer than [`PAYLOAD_MAX`].
+    /// The message has this length, which is not 40 to 8,972 bytes.
     Length(usize),
-    /// Does not begin as a forward does.
+    /// The message does not start like a forward.
     NotForward,
-    /// Of another version.
+    /// The message has this wire version, which is not ours.
     Version(u8),
     /// It is addressed to another participant.
     Participant {
@@ -145,11 +146,11 @@ pub enum ForwardError {
         /// The participant that it is addressed to.
         told: NodeId,
     },
-    /// Nobody gave a key for this Tx host.
+    /// There is no key for this Tx host.
     Unknown(Principal),
-    /// It was altered in transit, comes from another cluster, or is forged.
+    /// The MAC does not verify: the message was altered in transit, comes from another cluster, or is forged.
     Tag(Principal),
-    /// Under a valid tag, and yet not readable: a defect of the Tx host.
+    /// The MAC is valid, but the content is not: a bug in the Tx host.
     Malformed {
         /// Who wrote it.
         principal: Principal,
@@ -163,20 +164,19 @@ impl fmt::Display for ForwardError {
         match self {
             Self::Length(count) => write!(
                 f,
-                "a forward of {count} bytes: it has {least} to {PAYLOAD_MAX}",
+                "a forward of {count} bytes: the length must be {least} to {PAYLOAD_MAX}",
                 least = FORWARD_HEAD_LEN + TAG_LEN
             ),
-            Self::NotForward => write!(f, "these bytes are no forward: they begin otherwise"),
+            Self::NotForward => write!(f, "not a forward: the first bytes do not match"),
             Self::Version(version) => write!(
                 f,
-                "a forward of version {version}, this is version {VERSION}: bring Tx host and participant to the same"
+                "a forward of version {version}, but this is version {VERSION}: use the same in Tx host and participant"
             ),
             Self::Participant { me, told } => write!(f, "a forward for participant {told}, not for {me}"),
             Self::Unknown(principal) => write!(f, "a forward of principal {principal}, whose key is not known here"),
             Self::Tag(principal) => write!(
                 f,
-                "a forward of principal {principal} whose tag does not verify: altered, of another cluster, or made \
-                 by somebody else"
+                "a forward of principal {principal} whose MAC does not verify: altered, from another cluster, or forged"
             ),
             Self::Malformed { principal, error } => write!(f, "a forward of principal {principal}: {error}"),
         }
@@ -273,7 +273,7 @@ impl<'b> ForwardWriter<'b> {
     /// Over `buf`, of which at most [`PAYLOAD_MAX`] bytes are used.
     ///
     /// # Errors
-    /// If there is no room for head and tag.
+    /// If the header and the MAC do not fit.
     pub fn new(buf: &'b mut [u8], head: &ForwardHead) -> Result<Self, Full> {
         let room = buf.len();
         let need = FORWARD_HEAD_LEN + TAG_LEN;
@@ -323,7 +323,7 @@ impl<'b> ForwardWriter<'b> {
         Ok(())
     }
 
-    /// Appends the tag; returns the length in all.
+    /// Appends the MAC; returns the total length.
     #[must_use]
     pub fn seal(self, key: &ForwardKey) -> usize {
         let (covered, rest) = self.buf.split_at_mut(self.len);
@@ -332,7 +332,8 @@ impl<'b> ForwardWriter<'b> {
     }
 }
 
-/// A forward whose tag has verified and whose responses have been read.
+/// An authenticated message from a Tx host to a participant, as [`Place::forward`](crate::Place::forward) writes it.
+/// [`Participant`](crate::Participant) shows how to pass its responses to the gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forward<'a> {
     head: ForwardHead,
@@ -340,10 +341,12 @@ pub struct Forward<'a> {
 }
 
 impl<'a> Forward<'a> {
-    /// Opens a forward for participant `me`; `keys` returns the key that it shares with a Tx host.
+    /// Authenticates and parses a message for participant `me`. `keys` gets the sending Tx host, and returns the key
+    /// that it shares with this participant, or `None` if it is unknown.
     ///
     /// # Errors
-    /// [`ForwardError`]: nothing was taken. The Tx host, or the service, can be asked again.
+    /// If the message is invalid, is not for `me`, or fails authentication. The place can still be had from its Tx host
+    /// or from the servers.
     pub fn open(
         bytes: &'a [u8],
         me: NodeId,
@@ -352,7 +355,8 @@ impl<'a> Forward<'a> {
         Self::open_with_any(bytes, me, keys)
     }
 
-    /// The same during a key change: `keys` gives several keys for a Tx host, and any of them opens the forward.
+    /// Like [`Forward::open`], for a key rotation: `keys` returns several keys for a Tx host, and any of them is
+    /// accepted.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -397,13 +401,13 @@ impl<'a> Forward<'a> {
         Ok((version, ForwardHead { participant, instance, principal: r.field("principal")? }))
     }
 
-    /// What the responses share.
+    /// The participant, the instance and the sending Tx host.
     #[must_use]
     pub const fn head(&self) -> ForwardHead {
         self.head
     }
 
-    /// The responses, in the order written.
+    /// The places in it, in the order written. Convert each with [`Response::forwarded`](crate::Response::forwarded).
     #[must_use]
     pub const fn responses(&self) -> Responses<'a> {
         Responses { left: self.responses }
@@ -449,14 +453,7 @@ pub struct Responses<'a> {
 impl<'a> Iterator for Responses<'a> {
     type Item = Forwarded<Steps<'a>>;
     fn next(&mut self) -> Option<Self::Item> {
-        if self.left.is_empty() {
-            return None;
-        }
-        let mut r = Reader::new(RESPONSE, self.left);
-        let response = read_response(&mut r).ok();
-        debug_assert!(response.is_some(), "validated when opened");
-        self.left = r.rest();
-        response
+        Reader::next_item(RESPONSE, &mut self.left, read_response)
     }
 }
 

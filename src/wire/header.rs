@@ -1,16 +1,17 @@
-//! HDR: what a server says of itself in every datagram it sends to its peers.
+//! HDR: the header that a server puts into every datagram to its peers. It carries its promise and its
+//! acknowledgements.
 //!
 //! ```text
 //! offset size field                       offset size field
-//!      0    1 from, place                     24    8 own: last frame, s
+//!      0    1 from, index                     24    8 own: last frame, s
 //!      1    1 flags                           32    8 own: promise, ns
-//!      2    1 suspects, bit k: place k        40    8 N, order number reached
-//!      3    1 ahead, bit k: place k           48    8 hash of the order up to N
+//!      2    1 suspects, bit k: index k        40    8 N, order number reached
+//!      3    1 ahead, bit k: index k           48    8 hash of the order up to N
 //!      4    1 a: acks, 0..7                   56    8 sent, ns
 //!      5    1 n: echoes, 0..7                 64    4 d, ns (0: unknown)
 //!      6    2 load, in 16 us                  68    4 eta, ns
 //!      8    4 e, epoch                        72   8a acks: frames held of each open row of C_e
-//!     12    4 own: g                       72+8a   8n echoes: newest `sent` heard of place 0, 1, ..
+//!     12    4 own: g                       72+8a   8n echoes: newest `sent` from server index 0, 1, ..
 //!     16    8 incarnation
 //!
 //! flags: 1 member, 2 fenced, 4 want_open, 8 draining, 16 clock_ok, 128 own stream present
@@ -20,12 +21,14 @@
 //! (the other fields) counts only from an incarnation's header with the newest `sent`. Without the own-stream flag the
 //! three `own` fields are zero; without acknowledgements (no member, or fenced) `a` is zero.
 //!
-//! Replayed: its statements stay true, and its news is not the newest, so it shows nobody alive.
+//! Replayed: its statements stay true, and its news is not the newest, so it is no sign of life.
 //!
-//! **Why echoes of all places.** The header is broadcast; each receiver finds its own echo by its place.
-//! **Limits**: [`HEADER_LEN_MAX`] bytes. **Not here**: what a receiver may conclude (R-TAKE, `protocol`).
+//! The header is broadcast, so it has echoes for all servers; each receiver finds its own by its index. R-TAKE says
+//! what a receiver may conclude from a header.
 //!
-//! **Budget**: 300 instructions an entry to make and take headers at three servers (`bench/budget.rs`).
+//! **Limits**: [`HEADER_LEN_MAX`] bytes.
+//!
+//! **Budget**: 300 instructions an entry to write and read headers at three servers (`bench/budget.rs`).
 
 use super::bytes::{BodyWriter, Few, Full, Reader};
 use super::{PAYLOAD_MIN, WireError, body_max};
@@ -51,14 +54,14 @@ pub struct OwnPart {
     pub opened: Epoch,
     /// Its last frame.
     pub last: FrameNo,
-    /// No entry after frame `last` has a time stamp at or below this.
+    /// No entry after frame `last` has a timestamp at or below this.
     pub promise: Timestamp,
 }
 
 /// The flags of a header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeaderFlags {
-    /// Its incarnation is named in the configuration that it has entered.
+    /// Its incarnation is named in the configuration that it has installed.
     pub member: bool,
     /// It has promised a ballot: no acknowledgements in this epoch any more.
     pub fenced: bool,
@@ -77,7 +80,7 @@ pub struct Header {
     pub from: ServerId,
     /// Its incarnation.
     pub inc: Incarnation,
-    /// The epoch it has entered.
+    /// The epoch it has installed.
     pub epoch: Epoch,
     /// Its own stream, if it has one open.
     pub own: Option<OwnPart>,
@@ -91,18 +94,18 @@ pub struct Header {
     pub sent: Timestamp,
     /// Flags.
     pub flags: HeaderFlags,
-    /// Bit k: suspects the server at place k.
+    /// Bit k: suspects the server with index k.
     pub suspects: u8,
-    /// Bit k: sees the clock of the server at place k ahead.
+    /// Bit k: sees the clock of the server with index k ahead.
     pub ahead: u8,
     /// Its worst one-way delay, ns; 0: unknown.
     pub d_ns: u32,
-    /// Its largest eta over live peers, ns.
+    /// Its largest retransmission timeout over live peers, ns.
     pub eta_ns: u32,
-    /// Its lag, for admission, in units of 16 us: how much older entries are when they are delivered than at light load.
-    /// All ones asks every server to admit very little, for the sake of a learner.
+    /// Its lag, for admission, in units of 16 us: how much older entries are when they are delivered than at light
+    /// load. All ones asks every server to admit very little, for the sake of a learner.
     pub load: u16,
-    /// By place: the newest `sent` heard from there, zero for none.
+    /// By server index: the newest `sent` received from that server, zero for none.
     pub echo: Few<Timestamp, SERVERS_MAX>,
 }
 

@@ -1,37 +1,33 @@
-//! Datagrams: layout, limits, authentication.
+//! The wire format: the byte layout and authentication of every datagram, for writing a client in another language or
+//! reading a packet capture. `docs/wire.md` is the overview. **To write a client**, start with [`client`].
 //!
-//! Everything that travels is one UDP datagram: an envelope of 40 bytes, messages, a tag of 16 bytes over all before it.
-//! All integers are little-endian; nothing is aligned, nothing is padded beyond what is drawn. This version is
-//! [`VERSION`]; the set of messages belongs to the version, so an unknown message type is an error.
+//! A UDP datagram has an envelope of 40 bytes, then messages, then a MAC of 16 bytes over all that precedes it.
+//! Integers are little-endian. Nothing is aligned, and nothing is padded unless a diagram shows it. The set of messages
+//! belongs to the [`VERSION`], so an unknown message type is an error.
 //!
-//! | module | layouts specified there |
-//! |---|---|
-//! | [`envelope`] | the first 40 bytes and the tag, for servers and for clients |
-//! | [`features`] | features that processes announce in the bytes that version 1 reserves |
-//! | [`bytes`] | the head of a message: type, aux, length |
-//! | [`auth`] | keys, principals, how the tag is made |
-//! | [`peer`], [`header`], [`frame`], [`config`], [`bootstrap`], [`epoch_change`], [`snapshot`] | messages among servers |
-//! | [`anti_replay`] | replay protection between servers |
-//! | [`ping`] | how soon servers respond, and which are slow |
-//! | [`clock`] | messages of the servers' clocks |
-//! | [`path`] | size probes between servers, and pieces of larger datagrams |
-//! | [`client`], [`answer`], [`records`], [`status`], [`stop`] | messages between clients and servers |
-//! | [`since`] | how a request says when its transaction was first attempted |
-//! | [`address_validation`] | how a client shows that it receives at its address |
-//! | [`bulk`] | optional extras for long datagrams: a quicker tag, and padding |
-//! | [`forward`] | responses from a Tx host to a participant |
-//! | [`participants`] | a transaction's list of participants |
+//! | used by | module | specifies |
+//! |---|---|---|
+//! | all | [`envelope`], [`bytes`] | the envelope; the header of a message |
+//! | | [`auth`] | keys, principals and MACs |
+//! | | [`features`], [`bulk`] | feature negotiation and credit; a faster MAC, and padding |
+//! | | [`mod@error`] | what can be wrong with a datagram |
+//! | clients | [`client`], [`answer`] | sessions, requests and answers |
+//! | | [`since`], [`serial`] | idempotent retries; detection of duplicated datagrams |
+//! | | [`address_validation`] | CHALLENGE and PROOF |
+//! | | [`records`] | queries and subscriptions |
+//! | | [`status`], [`stop`] | an operator's commands |
+//! | participants | [`forward`] | places that a Tx host forwards |
+//! | servers | [`peer`] | the list of all messages between servers |
+//! | | [`header`], [`frame`], [`builder`] | replication |
+//! | | [`config`], [`epoch_change`], [`bootstrap`] | configurations, the epoch change, and membership |
+//! | | [`snapshot`] | state transfer |
+//! | | [`anti_replay`], [`path`] | replay protection; path MTU discovery and fragmentation |
+//! | | [`ping`], [`clock`] | detection of slow servers; clock synchronisation |
 //!
-//! **To write a client**, read [`client`] first; it says who sends what when. [`builder`] builds frames, and
-//! [`mod@error`] lists what can be wrong with a datagram.
+//! Names such as R-FRESH refer to the rules in `docs/protocol.md`.
 //!
-//! **Why by hand.** The layout is a contract with programs in other languages. Parsing copies nothing it need not:
-//! views borrow from the datagram.
-//!
-//! **Invariants.** A body is validated once, by `parse`; iterating over what it returned cannot fail. Bad bytes never
-//! panic. Every message is written whole or not at all, and no writer allocates.
-//!
-//! **Limits** are the constants below. **Not here**: sockets (`engine`), what messages mean (`protocol`).
+//! Parsing borrows from the datagram, and never panics. A body is validated once, so iterating over the result cannot
+//! fail. A message is written whole or not at all, and no writer allocates.
 
 pub mod address_validation;
 pub mod answer;
@@ -51,7 +47,6 @@ pub mod features;
 pub mod forward;
 pub mod frame;
 pub mod header;
-pub mod participants;
 pub mod path;
 pub mod peer;
 pub mod ping;
@@ -69,6 +64,7 @@ mod compat;
 #[doc(hidden)]
 pub use compat::*;
 
+pub use crate::types::Participants;
 pub use bytes::{BodyWriter, Few, Full};
 pub use envelope::{
     ClientEnvelope, Kind, Opened, PeerEnvelope, open_client, open_peer, open_server, seal_client, seal_client_proving,
@@ -76,27 +72,27 @@ pub use envelope::{
 };
 pub use error::{DropReason, WireError};
 pub use features::{Features, Notice};
-pub use participants::Participants;
 
 /// First two bytes of every datagram: `4f 44`, "OD".
 pub const MAGIC: u16 = u16::from_le_bytes(*b"OD");
-/// Version of the layouts drawn here.
+/// Version of the layouts in this module.
 pub const VERSION: u8 = 1;
 /// Bytes before the body.
 pub const ENVELOPE_LEN: usize = 40;
 /// Bytes of a datagram that are not body.
 pub const OVERHEAD: usize = ENVELOPE_LEN + auth::TAG_LEN;
-/// Least UDP payload that can be configured: every message must fit, the widest being a header with the longest entry.
+/// The smallest UDP payload that can be configured. Every message fits it; the largest is a header with the longest
+/// entry.
 pub const PAYLOAD_MIN: usize = 592;
-/// UDP payload of an Ethernet packet: 1500 less IP and UDP heads.
+/// The UDP payload of an Ethernet packet: 1,500 bytes less the IP and UDP headers.
 pub const PAYLOAD_DEFAULT: usize = 1472;
-/// Most UDP payload that can be configured: a jumbo packet. Longer datagrams are dropped.
+/// The largest UDP payload that can be configured: a jumbo frame. Longer datagrams are dropped.
 pub const PAYLOAD_MAX: usize = 8972;
 
 const _: () =
     assert!(PAYLOAD_MIN < PAYLOAD_DEFAULT && PAYLOAD_DEFAULT < PAYLOAD_MAX && PAYLOAD_MAX < u16::MAX as usize);
 
-/// Most bytes of messages in a datagram of `payload` bytes.
+/// The maximum bytes of messages in a datagram of `payload` bytes.
 #[must_use]
 pub const fn body_max(payload: usize) -> usize {
     payload.saturating_sub(OVERHEAD)

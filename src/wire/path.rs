@@ -1,4 +1,4 @@
-//! PROBE, PROBED, PIECE: measure the largest datagram that a path between servers carries, and split larger ones.
+//! Path MTU discovery and fragmentation between servers: PROBE, PROBED, PIECE.
 //!
 //! ```text
 //! PROBE   offset  0            8
@@ -9,19 +9,20 @@
 //!                 | id, u64 | part u8 | parts u8 | whole u16 | bytes |      2 <= parts <= 32, part < parts
 //! ```
 //!
-//! The body of a datagram too long for its path is cut into `parts` pieces of `whole / parts` bytes, rounded up; the last may
-//! be shorter. Put together they are that body. Each of these messages is alone in its datagram, and goes only to a server
-//! that says that it speaks them ([`super::features`]).
+//! The body of a datagram that is too long for its path is split into `parts` fragments of `whole / parts` bytes,
+//! rounded up; the last may be shorter. Each of these messages is alone in its datagram, and goes only to a server that
+//! supports them ([`super::features`]).
 //!
 //! **Clients** do not use these messages, because all theirs fit [`super::PAYLOAD_MIN`] bytes. But a client sets a size
 //! limit for replies in bytes 4 and 5 of its envelope, which version 1 reserves ([`room_of`]).
 //!
-//! **Why not the network's own fragments.** A network that silently drops large datagrams often drops fragments too.
-//! **Limits**: [`PARTS_MAX`] pieces. **Not here**: which size a path carries (`protocol::path`).
+//! **Why not IP fragmentation.** A network that silently drops large datagrams often drops IP fragments too.
+//!
+//! **Limits**: [`PARTS_MAX`] fragments.
 use super::WireError;
 use super::bytes::{BodyWriter, Full, HEAD_LEN, Raw, Reader, fixed_message};
 
-/// Most pieces of a body.
+/// The maximum number of fragments of a body.
 pub const PARTS_MAX: usize = 32;
 const ZEROS: [u8; 64] = [0; 64];
 
@@ -37,7 +38,7 @@ pub fn room_of(datagram: &[u8]) -> Option<u16> {
 /// Replayed: one short PROBED goes to the server that asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Probe {
-    /// Comes back in the answer.
+    /// Echoed in PROBED.
     pub nonce: u64,
     /// How many zeros follow, to make it as long as is wanted.
     pub padding: usize,
@@ -77,7 +78,7 @@ impl Probe {
 }
 
 fixed_message! {
-    /// PROBED: a PROBE came.
+    /// PROBED: the reply to a PROBE.
     ///
     /// Replayed: its nonce counts only for the probe that it answers.
     Probed = 41, 12 {
@@ -88,9 +89,9 @@ fixed_message! {
     }
 }
 
-/// PIECE: a part of another datagram's body.
+/// PIECE: a fragment of another datagram's body.
 ///
-/// Replayed: at most its whole datagram comes again, or another one loses its pieces and is sent again.
+/// Replayed: at most its whole datagram comes again, or another one loses its fragments and is retransmitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece<'a> {
     /// Identifies the body among those of this sender.
@@ -220,21 +221,21 @@ mod tests {
     }
 
     #[test]
-    fn pieces_cover_a_body_without_gap_or_overlap() {
+    fn fragments_cover_a_body_without_gap_or_overlap() {
         for (parts, whole) in [(2, 1_416), (2, 1_417), (3, 1_416), (21, 8_916), (32, 4_000)] {
             let mut end = 0;
             for part in 0..parts {
-                let place = Piece::place(part, parts, whole);
-                assert_eq!(place.start, end);
-                assert!(!place.is_empty());
-                end = place.end;
+                let range = Piece::place(part, parts, whole);
+                assert_eq!(range.start, end);
+                assert!(!range.is_empty());
+                end = range.end;
             }
             assert_eq!(end, whole);
         }
     }
 
     #[test]
-    fn piece_that_cannot_be_is_refused() {
+    fn invalid_fragment_is_refused() {
         let bytes = [5; 100];
         let good = Piece { id: 3, part: 1, parts: 2, whole: 199, bytes: &bytes[..99] };
         let bad = [

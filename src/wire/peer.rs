@@ -1,6 +1,6 @@
-//! Messages among servers.
+//! Messages between servers. `docs/protocol.md` says what they mean.
 //!
-//! | type | message | drawn at | type | message | drawn at |
+//! | type | message | layout | type | message | layout |
 //! |---|---|---|---|---|---|
 //! | 1 | HDR | [`super::header`] | 14 | JOIN | [`Join`] |
 //! | 2 | FRAME | [`super::frame`] | 15 | PREPARE | [`Prepare`] |
@@ -19,19 +19,20 @@
 //! | 96 | PAD | [`super::bulk`] | 28 | SNAP_RANGE | [`SnapRange`] |
 //! | 44, 45 | PING, PONG | [`super::ping`] | | | |
 //!
-//! `aux` is zero in all of them. Fields stand in the order drawn, nothing between them. A **stream** is 8 bytes:
-//! place `k` u8, three zeros, `g` u32.
+//! `aux` is zero in all of them. Fields follow each other as in the diagrams, without padding. A **stream** is 8 bytes:
+//! server index `k` u8, three zeros, `g` u32.
 //!
 //! A body may hold several messages; a header, if there is one, comes first. Frames that belong to a REPORT or ACCEPT
 //! follow it as FRAME messages of the same datagram, or of others.
 //!
 //! **Replays.** A server accepts each datagram once, and only from an incarnation that has proved to be alive
 //! (R-FRESH). That check parses CHECK itself, so [`messages`] does not. Each message's note "Replayed" says what a
-//! replay could do without the check. This matters because an older build has no check, and replays of a running older
-//! build's datagrams pass it.
+//! replay could do without the check. This matters because an older release has no check, and replays of a running
+//! older release's datagrams pass it.
 //!
 //! **Invariants**: [`messages`] gives whole, validated messages, up to the first that cannot be read.
-//! **Limits**: [`PULL_MAX`] frames a PULL. **Not here**: what follows from a message (`protocol`).
+//!
+//! **Limits**: [`PULL_MAX`] frames a PULL.
 
 use super::WireError;
 use super::bulk::is_pad;
@@ -47,13 +48,13 @@ use crate::types::{Epoch, FrameNo, ServerId, StreamId, Timestamp};
 pub use super::bootstrap::{Challenge, Exists, Hello, Join, Offer, Pledge, SETTINGS_MAX, SettingsMismatch, Terms};
 pub use super::epoch_change::{Accept, Accepted, Prepare, Reason, Refuse, Report, Value, ValueRequest};
 
-/// Most frames of one PULL.
+/// The maximum number of frames of one PULL.
 pub const PULL_MAX: u64 = 64;
 /// Points of a delay sketch.
 pub const SKETCH_POINTS: usize = 32;
 
 fixed_message! {
-    /// PULL: requests frames; the reply is FRAMEs or GONE.
+    /// PULL: a NACK, which requests frames; the reply is FRAMEs or GONE.
     ///
     /// ```text
     /// offset  0        8           16        24
@@ -72,7 +73,7 @@ fixed_message! {
 }
 
 fixed_message! {
-    /// GONE: a frame that was pulled and is held no more; take a snapshot.
+    /// GONE: a requested frame has been truncated from the log, so the receiver needs a snapshot.
     ///
     /// ```text
     /// offset  0        8        16
@@ -117,7 +118,7 @@ fixed_message! {
         stream: StreamId,
         /// The stream's last frame at the time of the promise.
         last: FrameNo,
-        /// No entry after frame `last` has a time stamp at or below this.
+        /// No entry after frame `last` has a timestamp at or below this.
         promise: Timestamp,
     }
 }
@@ -143,7 +144,8 @@ fixed_message! {
 }
 
 fixed_message! {
-    /// SNAP_RANGE: requests one SNAP of a snapshot that has begun. It ends with the range, or when its room is full.
+    /// SNAP_RANGE: requests one SNAP of a snapshot that has begun. It ends with the range, or when it has reached
+    /// `room` bytes.
     ///
     /// ```text
     /// offset  0         8           16               18          20
@@ -170,10 +172,10 @@ fixed_message! {
 ///         | e, u32 | has one  |      has one: 1, or 0 (then e is 0) before any
 /// ```
 ///
-/// Replayed: the server that asked is told a decided configuration once more.
+/// Replayed: the server that asked is sent a decided configuration once more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConfigRequest {
-    /// The epoch entered, if any.
+    /// The epoch installed, if any.
     pub have: Option<Epoch>,
 }
 
@@ -225,7 +227,7 @@ pub struct Snap<'a> {
     pub to: u64,
     /// The position after the snapshot's last.
     pub end: u64,
-    /// The rows, as [`super::snapshot`] draws them.
+    /// The rows, as [`super::snapshot`] specifies them.
     pub rows: &'a [u8],
 }
 
@@ -265,7 +267,7 @@ impl<'a> Snap<'a> {
 /// Replayed: it counts only behind a header that is newer than all before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sketch {
-    /// The link from this place to the sender.
+    /// The link from this server to the sender.
     pub link: ServerId,
     /// How many samples it rests on.
     pub samples: u32,

@@ -1,7 +1,6 @@
 //! PING and PONG: how soon a server responds, and whether its peers find it slow.
 //!
-//! They are sent only while all servers speak [`Features::SLOW`](super::Features::SLOW).
-//! **Not here**: how servers are judged, and what follows (`protocol::slow`).
+//! They are sent only while all servers support [`Features::SLOW`](super::Features::SLOW).
 
 use super::WireError;
 use super::bytes::{Field, Fields, Reader, fixed_message};
@@ -35,11 +34,11 @@ fixed_message! {
     ///
     /// Replayed: the sender looks slower than it is, and an old verdict stands until the next one comes.
     Pong = 45, 18 {
-        /// That of the PING.
+        /// Echoed from the PING.
         sent: u64,
         /// Why the sender finds the receiver slow, if it does.
         verdict: Option<Slow>,
-        /// How long the PING lay unread on the sender's host, in us.
+        /// How long the PING waited unread on the sender's host, in us.
         unread_us: u32,
         /// The processor time that another server's entry costs the sender, in ns; 0: unknown.
         cost_ns: u32,

@@ -1,10 +1,9 @@
 //! QUERY, FOLLOW and RECORDS: reading the order.
 //!
-//! Any server answers, from what it has delivered by then: another may be ahead, never in contradiction. A session is not
-//! needed. A server that is no member answers REFUSED `not_member` with request 0, one with too many readers `overloaded`,
-//! and one of another instance than the envelope names `wrong_instance`.
-//! A principal that may not read what it asks for gets `malformed` with the detail
-//! [`FORBIDDEN`](super::client::Refused::FORBIDDEN).
+//! Any server answers from what it has delivered. Another may be ahead, but never contradicts it. No session is needed.
+//! A server that is not a member answers REFUSED `not_member` with request 0, one with too many readers `overloaded`,
+//! and one of another instance than the envelope names `wrong_instance`. A principal that may not read what it asks for
+//! gets `malformed` with the detail [`FORBIDDEN`](super::client::Refused::FORBIDDEN).
 //!
 //! QUERY:
 //!
@@ -41,12 +40,11 @@
 //! the default. The first page then ends within the record, with `more` and the record's own number as `next`; the
 //! second begins with the rest.
 //!
-//! **Replay.** A QUERY changes nothing, and [`super::address_validation`] limits its answer. Old RECORDS and refusals name another reader's
-//! session: a reader puts a random one into its envelope, and the server echoes it. Its own old pages name an old id, or numbers
-//! that it has.
+//! **Replay.** A QUERY changes nothing, and [`super::address_validation`] limits its answer. Old RECORDS and refusals
+//! name another reader's session: a reader puts a random one into its envelope, and the server echoes it. Its own old
+//! pages name an old id, or numbers that it has.
 //!
 //! **Invariants**: a [`RecordsView`] was validated whole. **Limits**: one datagram a page.
-//! **Not here**: retention (`protocol::ledger`).
 
 use super::WireError;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Reader, fixed_message};
@@ -72,19 +70,19 @@ const _: () = {
     assert!(one <= super::body_max(super::PAYLOAD_MIN));
 };
 
-/// What is asked for.
+/// Which records to read with [`Reader::page`](crate::Reader::page).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// The record of a transaction.
     Tx(TxId),
-    /// A participant's sequence, from a number on.
+    /// A participant's sequence, starting at this number.
     Participant(NodeId, ParticipantSeq),
-    /// The order, from a number on.
+    /// The total order, starting at this number.
     Order(OrderNo),
 }
 
 impl Lookup {
-    /// The same lookup starting at `next`; a transaction lookup stays unchanged.
+    /// The same lookup starting at `next`, to continue after a page. A transaction lookup stays unchanged.
     #[must_use]
     pub const fn at(self, next: u64) -> Self {
         match self {
@@ -161,7 +159,7 @@ impl Query {
 }
 
 fixed_message! {
-    /// FOLLOW: the order from a number on, as it grows; answered by RECORDS with its id.
+    /// FOLLOW: subscribes to the order from a number on. The replies are RECORDS with its id.
     ///
     /// ```text
     /// offset  0        4             8
@@ -175,13 +173,14 @@ fixed_message! {
     /// The client repeats FOLLOW, with `from` set to the next record that it lacks, before the credit is used up and at
     /// least every second. The server drops a subscription that was not renewed for five seconds. A repetition resends
     /// nothing, because the records in between are in transit. If a page begins above the expected number, pages were
-    /// lost. The client fetches them by QUERY and sets `from` past them; or it sends FOLLOW with another id, and the server
-    /// restarts from there. `gone_below` shows a client that has fallen behind retention where the records continue.
+    /// lost. The client fetches them by QUERY and sets `from` past them; or it sends FOLLOW with another id, and the
+    /// server restarts from there. `gone_below` shows a client that has fallen behind retention where the records
+    /// continue.
     ///
-    /// Until a client has shown that it receives, it gets one page for each FOLLOW ([`super::address_validation`]).
+    /// Until a client has validated its address, it gets one page for each FOLLOW ([`super::address_validation`]).
     ///
-    /// **Replay**: from another address it takes no follower's place. With the forged address of a live follower it can end or
-    /// rewind that subscription until the follower's next FOLLOW. The follower loses no record.
+    /// **Replay**: from another address it evicts no subscriber. With the forged address of a live subscriber it can
+    /// end or rewind that subscription until the subscriber's next FOLLOW. The subscriber loses no record.
     Follow = 0x44, 16 {
         /// Echoed in the replies; the same id continues the same subscription.
         id: u32,
@@ -216,7 +215,7 @@ impl<'b> RecordsWriter<'b> {
     /// Starts a page in `buf`, whose length is the limit.
     ///
     /// # Panics
-    /// If `buf` has no room for the head of a page: a defect of the caller.
+    /// If `buf` is too short for the head of a page.
     #[must_use]
     pub fn new(buf: &'b mut [u8], id: u32) -> Self {
         let mut f = Fields::new(&mut buf[..RECORDS_HEAD_LEN]);
@@ -227,10 +226,10 @@ impl<'b> RecordsWriter<'b> {
     /// Starts a page in `buf`, whose length is the limit, with the head of a message before it.
     ///
     /// # Panics
-    /// If `buf` has no room for both heads: a defect of the caller.
+    /// If `buf` is too short for both heads.
     #[must_use]
     pub fn message(buf: &'b mut [u8], id: u32) -> Self {
-        let (head, payload) = buf.split_first_chunk_mut().expect("room for the head of a message");
+        let (head, payload) = buf.split_first_chunk_mut().expect("space for the head of a message");
         Self { head: Some(head), ..Self::new(payload, id) }
     }
 
@@ -241,7 +240,7 @@ impl<'b> RecordsWriter<'b> {
     /// [`Full`] if not even one part fits; nothing is written then.
     ///
     /// # Panics
-    /// If `first` is not below the total, or that not in 1..=64: a defect of the caller.
+    /// If `first` is not below the total, or that not in 1..=64.
     pub fn push(&mut self, record: &impl RecordSource, first: u8) -> Result<u8, Full> {
         let total = record.total();
         assert!(first < total && usize::from(total) <= PARTICIPANTS_MAX, "part {first} of {total}");
@@ -295,12 +294,12 @@ impl<'b> RecordsWriter<'b> {
     }
 }
 
-/// The position of a page of records.
+/// Where a page of records starts and ends. The numbers are sequence or order numbers, as in the lookup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// There is more: ask again from `next`.
+    /// There are more records: continue with `lookup.at(next)`.
     pub more: bool,
-    /// What was asked for below `from` is past retention.
+    /// The requested records before `from` are past retention.
     pub gone_below: bool,
     /// Number of the first record.
     pub from: u64,
@@ -378,7 +377,7 @@ impl<'a> Iterator for Records<'a> {
 /// One record, or some of its parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordView<'a> {
-    /// Its place in the one order.
+    /// Its order number.
     pub order: OrderNo,
     /// Its timestamp.
     pub ts: Timestamp,

@@ -1,15 +1,15 @@
 //! The serial number of a client's datagram, in byte 7 of its envelope. It tells a retry from a duplicate.
 //!
 //! A client counts its datagrams from 1 to 251, and round again. So a retry differs from the attempt before it, even if
-//! it has the same messages. A server that gets the same bytes twice from a proved address ([`super::address_validation`]) drops the
-//! second datagram, unless its serial number is 0.
+//! it has the same messages. A server that gets the same bytes twice from a validated address
+//! ([`super::address_validation`]) drops the second datagram, unless its serial number is 0.
 //!
 //! **Why.** Otherwise one copy of a request could be refused and the other ordered, and its client would be told that a
 //! transaction with a place has none.
+//!
 //! **Compatibility**: version 1 sends 0 there, and ignores the byte.
-//! **Not here**: how long a server remembers a datagram (`server::ingress`).
 
-/// Its place in the envelope.
+/// Its offset in the envelope.
 const AT: usize = 7;
 /// A prime, so that each server sees every number, however many servers take turns.
 const LAST: u64 = 251;
@@ -20,8 +20,8 @@ pub const fn of_count(sent: u64) -> u8 {
     (sent % LAST) as u8 + 1
 }
 
-/// Half the tag of a client's opened datagram, if it has a serial number. Only a duplicate has the same.
+/// Half the MAC of a client's opened datagram, if it has a serial number. Only a duplicate has the same.
 #[must_use]
 pub fn identity(datagram: &[u8]) -> Option<u64> {
-    datagram.get(AT).filter(|serial| **serial != 0).and(datagram.last_chunk()).map(|tag| u64::from_le_bytes(*tag))
+    datagram.get(AT).filter(|serial| **serial != 0).and(datagram.last_chunk()).map(|mac| u64::from_le_bytes(*mac))
 }

@@ -1,7 +1,7 @@
-//! SINCE: an order number that a client learnt before its first attempt at a transaction.
+//! SINCE: the retry token, an order number that a client knew before its first attempt at a transaction.
 //!
-//! Every place of that transaction lies after the number. So a ledger that has forgotten ids after it can no longer tell
-//! whether the transaction is new, and refuses it as `window_exceeded`.
+//! Every place of that transaction lies after the number. So a ledger that has forgotten ids after it can no longer
+//! tell whether the transaction is new, and refuses it as `window_exceeded`.
 //!
 //! ```text
 //! a SESSION message, or the session of an envelope:
@@ -9,15 +9,16 @@
 //!         | ff ff ff ff ff ff ff ff | order number, u64 |
 //! ```
 //!
-//! - **From a client**, it applies to all REQUESTs after it in the datagram, up to the next SINCE. A SESSION must follow
-//!   it. Send the same number with every attempt at a transaction, including the first, in whatever session.
-//! - **From a server**, it is the session of an OPENED, and tells the last order number that the server knows. Only a
-//!   client that sets 0x08 in byte 6 of its envelope and has proved its address gets it. Servers that read SINCE set that
-//!   bit too. The order number of any certain answer serves as well.
+//! - **From a client**, it applies to all REQUESTs after it in the datagram, up to the next SINCE. A SESSION must
+//!   follow it. Send the same number with every attempt at a transaction, including the first, in whatever session.
+//! - **From a server**, it is the session of an OPENED, and carries the last order number that the server knows. Only a
+//!   client that sets 0x08 in byte 6 of its envelope and has validated its address gets it. Servers that read SINCE set
+//!   that bit too. The order number of any certain answer serves as well.
 //!
-//! **Why a session's form.** No session is created at that time, and version 1 reads any number of SESSION messages in a
-//! row. So a client need not know which build it speaks to, and never loses the number by guessing wrong.
-//! **Replay**: a number that was given stays given. **Not here**: the number in an entry ([`super::frame`]).
+//! **Why a session's form.** No session is created at that time, and version 1 reads any number of SESSION messages in
+//! a row. So a client need not know the server's release, and never loses the number by guessing wrong.
+//!
+//! **Replay**: a number that was given stays given.
 use super::bytes::{BodyWriter, Full};
 use super::client::put_session;
 use crate::types::{OrderNo, SessionId, Timestamp};

@@ -1,25 +1,24 @@
-//! Rows of a snapshot, as they travel in SNAP messages: a tag of one byte, then the row's fields.
+//! State transfer: the rows of a snapshot, as SNAP messages carry them. A row has a type of one byte, then its fields.
 //!
-//! | tag | row | bytes |
+//! | type | row | bytes |
 //! |---|---|---|
 //! | 1 | [`Head`]: the totals of all other rows | 56, then [`COUNTED`] counters of 8 |
 //! | 2 | [`NodeRow`]: a participant | 28 |
 //! | 3 | [`SessionRow`]: a session, and the first half of its window | 48, a mask of 4, then 8 for each slot in use |
 //! | 4 | [`RecordRow`]: up to [`PIECE_PARTS`] parts of a record | 27, then 24 for each part |
 //! | 5 | [`Slots`]: the second half of the window of the session before | a mask of 4, then 8 for each slot in use |
-//! | 6 | the configuration that the sender had entered | as in [`super::config`] |
+//! | 6 | the configuration that the sender had installed | as in [`super::config`] |
 //! | 7 | [`Moment`]: where the order stood | 25 |
 //! | 8 | [`StreamRow`]: a stream that is open, or not delivered to its end | 50 |
 //! | 9 | a session that its client ended | 16 |
-//! | 10 | [`LimitsRow`]: the limits in force, and the room that all other rows need | 104 |
+//! | 10 | [`LimitsRow`]: the limits in force, and the capacities that all other rows need | 104 |
 //! | 11 | [`QuotaRow`]: a principal's count of participant ids | 14 |
 //! | 12 | [`NodeRow`], then the [`QuotaRow::owner`] that the participant counts for | 30 |
 //! | 13 | how many ids without a record follow; only after the head, and only if entries name a number | 8 |
-//! | 14 | the time stamp and id of a transaction without a record; oldest first, between the records | 24 |
+//! | 14 | the timestamp and id of a transaction without a record; oldest first, between the records | 24 |
 //!
 //! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
 //! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
-//! **Not here**: which rows there are, and what they mean (`protocol::ledger`).
 use super::bytes::{Few, Field as _, Fields, Reader};
 use super::config::{CONFIG_LEN_MAX, ConfigBody};
 use super::{PAYLOAD_MIN, WireError, body_max};
@@ -30,7 +29,7 @@ use crate::types::{
 
 /// Message type of SNAP, for errors.
 const SNAP: u8 = 23;
-/// Most parts of a record in one row.
+/// The maximum number of parts of a record in one row.
 pub const PIECE_PARTS: usize = 16;
 /// Slots in half a window.
 pub const HALF: usize = WINDOW / 2;
@@ -38,7 +37,7 @@ pub const HALF: usize = WINDOW / 2;
 pub type Slots = [u64; HALF];
 /// How many counters a head carries.
 pub const COUNTED: usize = 6 + Refusal::ALL.len();
-/// Longest row of all, with some to spare.
+/// An upper bound on the length of any row.
 const LONGEST_MAX: usize = 480;
 /// Longest row of a ledger.
 pub const ROW_MAX: usize = 1 + RECORD_LEN + PIECE_PARTS * PART_LEN;
@@ -68,7 +67,7 @@ pub struct Head {
     pub first: OrderNo,
     /// Hash of all records so far.
     pub hash: u64,
-    /// Time stamp of the last entry delivered.
+    /// Timestamp of the last entry delivered.
     pub time: Timestamp,
     /// Parts of all records that follow.
     pub parts: u64,
@@ -134,7 +133,7 @@ pub struct PartFields {
 /// A record, or some of its parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordRow {
-    /// Time stamp.
+    /// Timestamp.
     pub ts: Timestamp,
     /// The transaction.
     pub tx: TxId,
@@ -149,11 +148,11 @@ pub struct RecordRow {
 /// The state of the order when the snapshot was taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
-    /// The largest time stamp that the sender had given, accepted or promised.
+    /// The largest timestamp that the sender had given, accepted or promised.
     pub hlc: Timestamp,
-    /// The largest time stamp of any entry it ever held.
+    /// The largest timestamp of any entry it ever held.
     pub max_ts: Timestamp,
-    /// Time stamp and server of the last entry delivered.
+    /// Timestamp and server of the last entry delivered.
     pub merged: (Timestamp, ServerId),
 }
 
@@ -162,7 +161,7 @@ pub struct Moment {
 pub struct StreamRow {
     /// The stream's id.
     pub stream: StreamId,
-    /// All its time stamps are above this.
+    /// All its timestamps are above this.
     pub ts0: Timestamp,
     /// Where it ends, if it is closed.
     pub fin: Option<FrameNo>,
@@ -170,7 +169,7 @@ pub struct StreamRow {
     pub next: FrameNo,
     /// The byte of that frame at which the next entry begins; zero: at its first.
     pub offset: u64,
-    /// Time stamp of the last entry of the frame before.
+    /// Timestamp of the last entry of the frame before.
     pub done_ts: Timestamp,
 }
 
@@ -186,7 +185,7 @@ pub struct LimitsRow {
     pub oldest: Timestamp,
 }
 
-/// How many participant ids a principal has introduced. Only servers that speak the quota get these rows.
+/// How many participant ids a principal has introduced. Only servers that support the quota get these rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QuotaRow {
     /// The principal.
@@ -210,7 +209,7 @@ pub enum Row {
     Record(RecordRow),
     /// The second half of the preceding session's window.
     Slots(Slots),
-    /// The configuration that the sender had entered.
+    /// The configuration that the sender had installed.
     Configuration(ConfigBody),
     /// Where the order stood.
     Moment(Moment),
@@ -252,7 +251,7 @@ impl Row {
         }
     }
 
-    /// Writes it at the start of `buf`: how many bytes; `None` if there is not room for it.
+    /// Writes it at the start of `buf`: returns its length, or `None` if it does not fit.
     #[must_use]
     pub fn write(&self, buf: &mut [u8]) -> Option<usize> {
         let len = self.bytes();
@@ -396,7 +395,7 @@ fn read_limits(r: &mut Reader<'_>) -> Result<LimitsRow, WireError> {
 }
 
 fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
-    Ok(match r.field::<u8>("row tag")? {
+    Ok(match r.field::<u8>("row type")? {
         1 => {
             let mut head = Head {
                 last: r.field("last")?,
@@ -457,7 +456,7 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         12 => Row::OwnedNode(read_node(r)?, r.field("owner")?),
         13 => Row::Ids(r.field("ids")?),
         14 => Row::Id(r.field("ts")?, r.field("tx")?),
-        other => return Err(r.range("row tag", other, 1, 14)),
+        other => return Err(r.range("row type", other, 1, 14)),
     })
 }
 
@@ -509,7 +508,7 @@ mod tests {
         let (mut bytes, mut len) = (vec![0; 9 * ROW_MAX], 0);
         for row in samples() {
             assert!(row.bytes() <= ROW_MAX);
-            assert_eq!(row.write(&mut bytes[len..len + row.bytes() - 1]), None, "no room");
+            assert_eq!(row.write(&mut bytes[len..len + row.bytes() - 1]), None, "too short");
             len += row.write(&mut bytes[len..]).unwrap();
         }
         let read: Vec<Row> = rows(&bytes[..len]).map(Result::unwrap).collect();
@@ -517,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_rows_are_refused_and_nothing_after_them_is_read() {
+    fn invalid_rows_are_refused_and_nothing_after_them_is_read() {
         let (mut bytes, mut len) = (vec![0; 9 * ROW_MAX], 0);
         for row in samples() {
             len += row.write(&mut bytes[len..]).unwrap();

@@ -4,38 +4,40 @@
 //!
 //! ```text
 //! offset  0            4
-//!         | nonce, u32 | zeros: room for the answer |
+//!         | nonce, u32 | zeros: as long as the reply |
 //! ```
 //!
 //! STATE, from a server:
 //!
 //! ```text
 //! offset  0            4          5           6                    12            20          28
-//!         | nonce, u32 | server u8| servers u8| version, 3 x u16   | started, u64| now, u64  | figures |
+//!         | nonce, u32 | server u8| servers u8| version, 3 x u16   | started, u64| now, u64  | metrics |
 //! ```
 //!
-//! `version` is the program's (major, minor, patch). `started` is when the server began, in ns since 1970; `now` is the
-//! server's monotonic clock, which every time among the figures refers to. The figures are drawn in `stats::digest`.
+//! `version` is the program's (major, minor, patch). `started` is when the server started, in ns since 1970. `now` is
+//! the server's monotonic clock, which all times among the metrics refer to. The encoding of the metrics is internal to
+//! `ordain status`.
 //!
-//! **Why the question is as long as the answer.** An address in a datagram can be forged. A server never sends more to an
-//! address than came from there, so nobody can use it to flood another host.
-//! **Replay.** An old LOOK changes nothing, but its sender reads today's figures, which are not encrypted. An old STATE has
-//! another nonce, and the operator's command ignores it.
+//! **Why the request is as long as the reply.** A source address can be forged. The server never sends more to an
+//! address than it received from there, so it cannot be used for amplification.
+//!
+//! **Replay.** An old LOOK changes nothing, but its sender reads today's metrics, which are not encrypted. An old STATE
+//! has another nonce, and the operator's command ignores it.
+//!
 //! **Compatibility**: a server without LOOK refuses it as [`Fault::Unreadable`](super::client::Fault::Unreadable).
-//! **Not here**: which figures are sent and how they are packed (`stats::digest`).
 
 use super::bytes::{BodyWriter, Full, Reader};
 use super::{PAYLOAD_MAX, WireError};
 
-/// Bytes of a STATE before its figures.
+/// Bytes of a STATE before its metrics.
 pub const STATE_HEAD_LEN: usize = 28;
-/// Zeros to pad a question with.
+/// Zeros to pad a request with.
 const ZEROS: [u8; PAYLOAD_MAX] = [0; PAYLOAD_MAX];
 
 /// LOOK: requests the server's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Look {
-    /// Matches the answer to the question.
+    /// Matches the reply to the request.
     pub nonce: u32,
     /// Bytes of this message's payload: the answer's payload has at most as many.
     pub room: usize,
@@ -76,7 +78,7 @@ pub struct StateView<'a> {
     pub started_ns: u64,
     /// The server's monotonic clock when it answered.
     pub now_ns: u64,
-    /// Its figures, packed.
+    /// Its metrics, packed.
     pub figures: &'a [u8],
 }
 

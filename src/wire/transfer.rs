@@ -1,16 +1,16 @@
 //! Bulk transfer by selective repeat: the receiver's side, for snapshots and for readers.
 //!
-//! **How.** What is sent has *positions*: rows of a snapshot, or numbers of records. The receiver asks for many short
-//! ranges at once. The sender answers each with one datagram, a *piece*, that begins where the range begins and may end
-//! early. So the sender keeps no state, and the window counts datagrams exactly. Pieces wait here for their turn.
-//! **Loss.** A range is asked for again once a later request has been answered and a round trip has passed (RACK,
-//! RFC 8985). After an RTO without any answer only the last request is repeated, so a stalled sender gets no flood.
-//! **The window** doubles every round trip, up to a rate of one piece per [`PIECE_TIME`]. It shrinks while round trips
-//! show a queue, or while more than a third of the pieces are lost. Less loss than that says little about congestion.
+//! **How.** The data has *positions*: rows of a snapshot, or numbers of records. The receiver requests many short
+//! ranges at once. The sender answers each with one datagram, a *chunk*, that begins where the range begins and may end
+//! early. So the sender keeps no state, and the window counts datagrams exactly. Chunks are reordered here.
+//! **Loss.** A range is requested again once a later request has been answered and a round trip has passed (RACK, RFC
+//! 8985). After an RTO without any answer only the last request is repeated, so a stalled sender is not flooded.
+//! **The window** doubles every round trip, up to a rate of one chunk per [`CHUNK_TIME`]. It shrinks while round trips
+//! show a queue, or while more than a third of the chunks are lost. Less loss than that says little about congestion.
 //! Requests are paced over half a round trip.
-//! **Invariants**: pieces are handed on in order, once, and without a gap.
+//! **Invariants**: chunks are delivered in order, once, and without a gap. The caller keeps their bytes in numbered
+//! slots.
 //! **Limits**: a fixed number of ranges, requested or waiting. Nothing is allocated after [`Transfer::new`].
-//! **Not here**: the messages, and the bytes of the pieces. The caller keeps those in numbered slots.
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -19,11 +19,11 @@ use crate::types::{LocalTime, Span};
 
 /// The most positions in one request.
 pub(crate) const STRIDE_MAX: u64 = 1_024;
-/// The window grows by one piece for each such part of the shortest round trip.
-const PIECE_TIME: Span = Span::micros(50);
+/// The window grows by one chunk for each such part of the shortest round trip.
+const CHUNK_TIME: Span = Span::micros(50);
 /// The window at the start, and the least that loss leaves of it.
 const WINDOW_MIN: u64 = 8;
-/// The window is counted in these parts of a piece.
+/// The window is counted in these parts of a chunk.
 const PARTS: u64 = 4;
 /// Requests that may leave at once in spite of pacing.
 const BURST: u64 = 16;
@@ -31,8 +31,8 @@ const BURST: u64 = 16;
 const JITTER: Span = Span::millis(1);
 /// An RTO doubles up to this, or not at all if it is longer.
 const BACKOFF_MAX: Span = Span::millis(50);
-/// Every datagram has room for about this many bytes of a piece.
-const ROOM_MIN: u64 = super::body_max(super::PAYLOAD_MIN) as u64 - 48;
+/// Every datagram holds about this many bytes of a chunk.
+const CHUNK_BYTES_MIN: u64 = super::body_max(super::PAYLOAD_MIN) as u64 - 48;
 
 /// The measured round trip, and the retransmission timeout that follows from it (RFC 6298).
 #[derive(Clone, Copy, Debug)]
@@ -81,7 +81,7 @@ impl RttEstimator {
 #[derive(Clone, Debug)]
 struct Segment {
     range: Range<u64>,
-    /// Where its piece is kept, once that has arrived.
+    /// Where its chunk is kept, once that has arrived.
     slot: Option<usize>,
 }
 
@@ -97,28 +97,28 @@ struct Request {
 /// Estimates how many positions fill a datagram.
 #[derive(Clone, Copy, Debug)]
 struct Density {
-    /// Decaying sums over recent pieces.
+    /// Decaying sums over recent chunks.
     positions: u64,
     bytes: u64,
-    /// The longest piece so far.
-    room: u64,
-    /// A piece has ended before its range did, so datagrams have no more room than that.
+    /// The longest chunk so far.
+    longest: u64,
+    /// A chunk has ended before its range did, so datagrams hold no more than that.
     was_full: bool,
 }
 
 impl Density {
-    const UNKNOWN: Self = Self { positions: 8, bytes: ROOM_MIN, room: ROOM_MIN, was_full: false };
+    const UNKNOWN: Self = Self { positions: 8, bytes: CHUNK_BYTES_MIN, longest: CHUNK_BYTES_MIN, was_full: false };
 
     fn note(&mut self, positions: u64, bytes: u64) {
         self.positions = self.positions - self.positions / 8 + positions.min(STRIDE_MAX) * 8;
         self.bytes = self.bytes - self.bytes / 8 + bytes * 8;
-        self.room = self.room.max(bytes);
+        self.longest = self.longest.max(bytes);
     }
 
     /// Leaves an eighth free, because the rest of a range that does not fit costs another round trip. Until a datagram
     /// was full, it tries for more.
     fn stride(&self) -> u64 {
-        self.fitting(if self.was_full { self.room - self.room / 8 } else { 2 * self.room })
+        self.fitting(if self.was_full { self.longest - self.longest / 8 } else { 2 * self.longest })
     }
 
     fn fitting(&self, bytes: u64) -> u64 {
@@ -129,7 +129,7 @@ impl Density {
 /// The state of one transfer at its receiver.
 #[derive(Debug)]
 pub(crate) struct Transfer {
-    /// The first position that was not handed on, and the end of what may be requested.
+    /// The first position that was not delivered, and the end of what may be requested.
     next: u64,
     end: u64,
     /// Sorted and disjoint. What lies between them is still to be requested, but nothing below `covered`.
@@ -144,9 +144,9 @@ pub(crate) struct Transfer {
     overtaken: usize,
     /// Timeouts since the last answer.
     tries: u32,
-    /// In [`PARTS`] of a piece.
+    /// In [`PARTS`] of a chunk.
     window: u64,
-    /// The pieces in flight on the shortest path, and the most on any.
+    /// The chunks in flight on the shortest path, and the most on any.
     usual: u64,
     most: u64,
     /// When the requests so far would all have left at an even pace.
@@ -160,7 +160,7 @@ impl Transfer {
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers state their memory"))]
     pub(crate) const SLOT_BYTES: usize = size_of::<Segment>() + size_of::<Request>() + size_of::<usize>();
 
-    /// A receiver with this many slots, which keeps `usual` pieces in flight however short the round trip is.
+    /// A receiver with this many slots, which keeps `usual` chunks in flight however short the round trip is.
     pub(crate) fn new(slots: usize, usual: u64, round_trip: RttEstimator) -> Self {
         Self {
             next: 0,
@@ -182,7 +182,7 @@ impl Transfer {
         }
     }
 
-    /// Drops all requests and pieces, and goes on with `range`. Keeps what was learnt about the path.
+    /// Drops all requests and chunks, and continues with `range`. Keeps what was learnt about the path.
     pub(crate) fn seek(&mut self, range: Range<u64>) {
         self.free.extend(self.segments.drain(..).filter_map(|segment| segment.slot));
         self.requests.clear();
@@ -208,12 +208,13 @@ impl Transfer {
         }
     }
 
-    /// How many positions a sender may push unasked: the window and `more` pieces, as far as slots are free.
+    /// How many positions a sender may push unasked: the window and `more` chunks, as far as slots are free.
     pub(crate) fn credit(&self, more: u64) -> u64 {
-        (self.limit() + more).min((self.slots - self.segments.len()) as u64) * self.density.fitting(self.density.room)
+        (self.limit() + more).min((self.slots - self.segments.len()) as u64)
+            * self.density.fitting(self.density.longest)
     }
 
-    /// The first position that was not handed on.
+    /// The first position that was not delivered.
     pub(crate) const fn next(&self) -> u64 {
         self.next
     }
@@ -222,13 +223,13 @@ impl Transfer {
         self.end
     }
 
-    /// How many pieces may be in flight.
+    /// How many chunks may be in flight.
     fn limit(&self) -> u64 {
         (self.window / PARTS).min(self.ceiling())
     }
 
     fn ceiling(&self) -> u64 {
-        (self.usual + self.round_trip.least() / PIECE_TIME.get()).min(self.most)
+        (self.usual + self.round_trip.least() / CHUNK_TIME.get()).min(self.most)
     }
 
     /// The next range to request, and whether it is a retransmission. Call it until it returns `None`.
@@ -246,7 +247,7 @@ impl Transfer {
         Some((range, is_repeated))
     }
 
-    /// When [`Self::request`] has something, if no piece arrives.
+    /// When [`Self::request`] has something, if no chunk arrives.
     pub(crate) fn due(&self) -> LocalTime {
         let fresh = if self.next_gap().is_some() { self.paced_until(BURST / 2) } else { LocalTime::NEVER };
         fresh.min(self.retransmit_at())
@@ -281,7 +282,7 @@ impl Transfer {
         self.requests.pop_front().map(|request| request.range)
     }
 
-    /// The first positions that nobody has asked for, and their place among the segments, if the window has room.
+    /// The first positions not yet requested, and their index among the segments, if the window is open.
     fn next_gap(&self) -> Option<(usize, Range<u64>)> {
         if self.requests.len() as u64 >= self.limit() {
             return None;
@@ -322,7 +323,7 @@ impl Transfer {
         }
     }
 
-    /// Takes a piece of `bytes` bytes, requested or not. Returns the slot to keep it in; `None` if it is not needed.
+    /// Handles a chunk of `bytes` bytes, requested or not. Returns the slot to keep it in; `None` if it is not needed.
     pub(crate) fn arrived(&mut self, now: LocalTime, range: Range<u64>, bytes: usize) -> Option<usize> {
         if range.is_empty() || range.start < self.next {
             return None;
@@ -362,12 +363,12 @@ impl Transfer {
         self.tries = 0;
     }
 
-    /// Whether the next piece has arrived.
+    /// Whether the next chunk has arrived.
     pub(crate) fn is_ready(&self) -> bool {
         self.segments.front().is_some_and(|first| first.range.start == self.next && first.slot.is_some())
     }
 
-    /// Hands on the next piece, if it has arrived. Its slot may be given out again by the next arrival.
+    /// Delivers the next chunk, if it has arrived. Its slot may be given out again by the next arrival.
     pub(crate) fn pop(&mut self) -> Option<usize> {
         let Segment { range, slot } = self.is_ready().then(|| self.segments.pop_front())??;
         self.next = range.end;

@@ -101,14 +101,14 @@ mod tests {
     }
 
     #[test]
-    fn place_told_before_it_is_certain_ends_a_gap() {
-        let told = Line { told_ns: Some(30), ..line(5, 90, Outcome::Ordered) };
-        let lines = [line(0, 10, Outcome::Ordered), told, line(60, 95, Outcome::Ordered)];
+    fn provisional_place_ends_a_gap() {
+        let provisional = Line { told_ns: Some(30), ..line(5, 90, Outcome::Ordered) };
+        let lines = [line(0, 10, Outcome::Ordered), provisional, line(60, 95, Outcome::Ordered)];
         assert_eq!(gap(&lines, 0, 1_000), 35);
     }
 
     #[test]
-    fn who_gives_up_ends_a_gap_and_is_no_answer() {
+    fn timeout_ends_a_gap_but_is_not_an_answer() {
         let lines = [line(0, 10, Outcome::Ordered), line(5, 40, Outcome::Unanswered), line(6, 100, Outcome::Ordered)];
         assert_eq!(gap(&lines, 0, 1_000), 90);
         assert_eq!(gap(&lines[..2], 0, 1_000), 30);

@@ -34,7 +34,7 @@ pub enum Kind {
 pub const REPORT_MARK: &str = "<meta name=\"generator\" content=\"ordain\">";
 
 impl Kind {
-    const fn words(self) -> &'static str {
+    const fn description(self) -> &'static str {
         match self {
             Self::Trace => "a trace",
             Self::Log => "an interval log",
@@ -44,7 +44,7 @@ impl Kind {
     }
 
     /// Whether a file that begins with `head` is of this kind.
-    fn is_that_of(self, head: &[u8]) -> bool {
+    fn matches(self, head: &[u8]) -> bool {
         let text = String::from_utf8_lossy(head);
         let text = text.trim_start_matches('\u{feff}').trim_start();
         match self {
@@ -60,7 +60,7 @@ impl Kind {
 #[derive(Debug, thiserror::Error)]
 pub enum OutputError {
     /// The file has content of another kind.
-    #[error("{flag} {}: this file is not {}, and is not overwritten; choose another name, or remove it first", path.display(), kind.words())]
+    #[error("{flag} {}: this file is not {}, and is not overwritten; choose another name, or remove it first", path.display(), kind.description())]
     Foreign {
         /// The flag that names it.
         flag: &'static str,
@@ -142,13 +142,13 @@ impl Output {
     fn is_same(&self, other: &Self) -> bool {
         match (fs::metadata(&self.path), fs::metadata(&other.path)) {
             (Ok(one), Ok(two)) => one.is_file() && (one.dev(), one.ino()) == (two.dev(), two.ino()),
-            (Err(_), Err(_)) => self.place() == other.place(),
+            (Err(_), Err(_)) => self.location() == other.location(),
             _ => false,
         }
     }
 
     /// The canonical directory and the name of a file that does not exist yet.
-    fn place(&self) -> (Option<PathBuf>, Option<&std::ffi::OsStr>) {
+    fn location(&self) -> (Option<PathBuf>, Option<&std::ffi::OsStr>) {
         (self.directory().canonicalize().ok(), self.path.file_name())
     }
 
@@ -182,7 +182,7 @@ impl Output {
         let mut head = vec![0; HEAD];
         let len = file.read_at(&mut head, 0).map_err(|source| self.io(source))?;
         let is_blank = head[..len].iter().all(u8::is_ascii_whitespace) && len < HEAD;
-        if is_blank || self.kind.is_that_of(&head[..len]) {
+        if is_blank || self.kind.matches(&head[..len]) {
             Ok(file)
         } else {
             Err(OutputError::Foreign { flag: self.flag, path: self.path.clone(), kind: self.kind })

@@ -1,8 +1,8 @@
-//! FRAME: a numbered piece of one server's stream, one or more entries.
+//! FRAME: a numbered batch of entries in one server's stream.
 //!
 //! ```text
 //! offset size field                       entry: offset size field
-//!      0    1 k, place of the writer                  0    4 ts less the frame's base, ns
+//!      0    1 k, index of the writer                  0    4 ts less the frame's base, ns
 //!      1    1 quota, 0..99                            4    8 principal
 //!      2    2 entries, from 1                        12   16 session
 //!      4    4 g, epoch that opened it                28    8 request number, from 1
@@ -18,26 +18,28 @@
 //! ledger, encoded in its session and transaction fields. Both kinds go only to servers that support them
 //! ([`super::features`]).
 //!
-//! Flag 3 is like flag 2, but the first half of the session is 0 and the second is an order number: the ledger forgets the
-//! participants that no later record names. It goes only to servers that speak the quota.
+//! Flag 3 is like flag 2, but the first half of the session is 0 and the second is an order number: the ledger forgets
+//! the participants that no later record names. It goes only to servers that support the quota.
 //!
-//! `since` is the low 48 bits of an order number from before the transaction's first attempt ([`super::since`]). It goes only to servers that speak
-//! it.
+//! `since` is the low 48 bits of an order number from before the transaction's first attempt ([`super::since`]). It
+//! goes only to servers that support it.
 //!
-//! `quota` is the [`IdShare`] that applies to the frame's entries. It is 0 unless all servers speak it.
+//! `quota` is the [`IdShare`] that applies to the frame's entries. It is 0 unless all servers support it.
 //!
 //! The first entry's delta is 0, and deltas rise strictly; a frame spans at most 4.29 s, and ends by [`TS_MAX`].
 //!
-//! Replayed: a frame never changes, and a stream takes each number once (R-ACCEPT).
+//! Replayed: a frame never changes, and a stream accepts each number once (R-ACCEPT).
 //!
-//! **Why bytes.** A frame is stored and sent again as the bytes it came in: a relay needs no writer, and an entry is
+//! **Why bytes.** A frame is stored and retransmitted as the bytes it came in: a relay needs no writer, and an entry is
 //! decoded where it lies, by its offset.
+//!
 //! **Invariants**: a [`FrameView`] has been validated whole, so its entries cannot fail to be read.
-//! **Limits**: one datagram. **Not here**: whether a frame is accepted (R-ACCEPT, `protocol`).
+//!
+//! **Limits**: one datagram.
 
+use super::Participants;
 use super::WireError;
 use super::bytes::{BodyWriter, Field, Full, Reader};
-use super::participants::Participants;
 use crate::types::{
     Epoch, FrameNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, StreamId, Timestamp, TxId,
 };
@@ -60,7 +62,7 @@ const LIMITS: u8 = 2;
 const FORGET: u8 = 3;
 /// Bytes of an entry before its participants.
 pub const ENTRY_HEAD_LEN: usize = 56;
-/// The largest valid time stamp, in the year 2262. However wrong a peer's clock is, a server that has accepted its
+/// The largest valid timestamp, in the year 2262. However wrong a peer's clock is, a server that has accepted its
 /// frame can keep stamping without overflow.
 pub const TS_MAX: u64 = i64::MAX as u64;
 /// Longest entry.
@@ -157,7 +159,7 @@ impl<'a> EntryView<'a> {
         (next <= frame.len()).then_some(next)
     }
 
-    /// The time stamp of the entry at `offset`, as [`EntryView::at`] gives it.
+    /// The timestamp of the entry at `offset`, as [`EntryView::at`] gives it.
     #[must_use]
     #[inline]
     pub fn ts_at(frame: &[u8], offset: usize) -> Option<Timestamp> {
@@ -179,7 +181,7 @@ impl<'a> EntryView<'a> {
     }
 }
 
-/// An entry's time stamp minus the frame's base.
+/// An entry's timestamp minus the frame's base.
 #[inline]
 fn delta(head: &[u8; ENTRY_HEAD_LEN]) -> u32 {
     u32::from_le_bytes(part(head, 0))
@@ -241,13 +243,6 @@ pub fn id_share(frame: &[u8]) -> IdShare {
     frame.get(1).and_then(|byte| IdShare::from_byte(*byte)).unwrap_or(IdShare::ALL)
 }
 
-/// Whether a payload is seen for the first time.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Look {
-    First,
-    Again,
-}
-
 /// A frame payload that has been validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameView<'a> {
@@ -264,7 +259,7 @@ impl<'a> FrameView<'a> {
     /// # Errors
     /// What is wrong with it.
     pub fn parse(payload: &'a [u8]) -> Result<Self, WireError> {
-        Self::read(payload, Look::First)
+        Self::read(payload, true)
     }
 
     /// The view of a payload that [`FrameView::parse`] has validated before; skips the most expensive check.
@@ -272,7 +267,7 @@ impl<'a> FrameView<'a> {
     /// # Errors
     /// Only if it was never validated; even then its entries can be read without a panic.
     pub fn again(payload: &'a [u8]) -> Result<Self, WireError> {
-        Self::read(payload, Look::Again)
+        Self::read(payload, false)
     }
 
     /// The view of a payload that this process has built, entry by entry, from what was validated.
@@ -280,7 +275,7 @@ impl<'a> FrameView<'a> {
         Self { bytes, stream, s, count, last }
     }
 
-    fn read(payload: &'a [u8], look: Look) -> Result<Self, WireError> {
+    fn read(payload: &'a [u8], check_participants: bool) -> Result<Self, WireError> {
         let mut r = Reader::new(FRAME, payload);
         let server: ServerId = r.field("k")?;
         let quota: u8 = r.field("quota")?;
@@ -305,9 +300,7 @@ impl<'a> FrameView<'a> {
             if !rises {
                 return Err(WireError::EntryOrder { index, delta, before: before.unwrap_or(0) });
             }
-            if look == Look::First
-                && let Some(id) = entry.participants.repeated()
-            {
+            if check_participants && let Some(id) = entry.participants.repeated() {
                 return Err(WireError::ParticipantTwice { index, id: id.get() });
             }
             (before, last) = (Some(delta), entry.ts);
@@ -316,7 +309,7 @@ impl<'a> FrameView<'a> {
         Ok(Self { bytes: payload, stream: StreamId { server, opened }, s, count, last })
     }
 
-    /// The payload: what is stored and sent again.
+    /// The payload: what is stored and retransmitted.
     #[must_use]
     pub const fn bytes(&self) -> &'a [u8] {
         self.bytes
@@ -385,7 +378,7 @@ impl<'a> Entries<'a> {
         }
     }
 
-    /// The time stamp of the next entry.
+    /// The timestamp of the next entry.
     #[inline(always)]
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers deliver"))]
     pub(crate) fn next_ts(&self) -> Option<Timestamp> {

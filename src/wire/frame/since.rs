@@ -1,4 +1,4 @@
-//! The order number that an entry names: no attempt at its transaction was made before that number was given.
+//! The retry token in an entry: an order number that was assigned before the transaction's first attempt.
 use crate::types::OrderNo;
 
 /// The low 48 bits of the number. A ledger reads them as the nearest number at or before its last one.

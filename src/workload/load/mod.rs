@@ -3,14 +3,21 @@
 //! It uses one thread, one ring, and one socket for each server. A [`Generator`] opens its sessions once and then runs
 //! phases. A phase is a warm-up and a measured time at one rate; then it waits for the requests still in flight.
 //!
+//! | file | job |
+//! |---|---|
+//! | `schedule` | start times and participants, from a seed |
+//! | `recorder` | records each request of a phase |
+//! | [`report`], `timeline` | counts and latencies of a run; its rates and failovers over time |
+//! | `outputs` | the trace and the interval log |
+//!
 //! **Why open.** A closed loop waits for the servers and so hides their stalls. Here latency counts from the intended
 //! start ([`report`]). A request that cannot be sent on time is sent late; one that cannot be sent within the
 //! timeout is `unanswered` and `never_sent`. A request that is due while the servers accept no more is dropped and
 //! counted as refused ([`HELD_BACK`]), as a program under backpressure would do.
 //! **Provisional answers** (`insurance.mode = deadline`) end a user's wait, so latency is measured up to them. A
 //! request is finished and traced only when its place is certain.
-//! **Why parked.** The generator shares processors with what it measures; it sleeps until the next start, an answer or a
-//! retry. At low rates, where a late wake-up would be most of the latency, it wakes early and spins the last stretch.
+//! **Why parked.** The generator shares processors with what it measures; it sleeps until the next start, an answer or
+//! a retry. At low rates, where a late wake-up would be most of the latency, it wakes early and spins the last stretch.
 //! **Invariants.** After construction a phase allocates nothing but for progress, rows of the log and the trace's file.
 //! **Not here**: the search for the highest rate, printing (`cli::load`).
 
@@ -37,6 +44,7 @@ use crate::engine::route::Fragments;
 use crate::engine::uring::{Uring, UringConfig, UringError};
 use crate::engine::wake::Bell;
 use crate::types::{Instance, LocalTime, NodeId, Refusal, ServerId, Span, TxId};
+use crate::wire::VERSION;
 use crate::wire::auth::NameError;
 pub use report::HELD_BACK;
 
@@ -131,7 +139,7 @@ pub enum LoadError {
         waited: Span,
     },
     /// Sessions were refused.
-    #[error("sessions are refused: {open} of {wanted} are open; {said}{}", mend(verdict.refusal))]
+    #[error("sessions are refused: {open} of {wanted} are open; {said}{}", remedy(verdict.refusal))]
     Refused {
         /// The latest refusal.
         verdict: Verdict,
@@ -142,10 +150,9 @@ pub enum LoadError {
         /// Number of sessions wanted.
         wanted: usize,
     },
-    /// A server speaks another version of the wire.
+    /// A server uses another wire version.
     #[error(
-        "server {server} speaks wire version {version}, this client {}: use the client of the servers' release",
-        crate::wire::VERSION
+        "server {server} uses wire version {version}, this client {VERSION}: use the client of the servers' release"
     )]
     Version {
         /// Which server.
@@ -159,7 +166,7 @@ pub enum LoadError {
 }
 
 /// What to do about refused sessions.
-const fn mend(refusal: Refusal) -> &'static str {
+const fn remedy(refusal: Refusal) -> &'static str {
     match refusal {
         Refusal::SessionsFull => {
             "; give fewer --clients than ledger.sessions_per_key, or wait ledger.session_ttl, 60 s if not set, for sessions \
@@ -170,7 +177,7 @@ const fn mend(refusal: Refusal) -> &'static str {
     }
 }
 
-/// The generator: its sockets, its sessions, its place in the plan.
+/// The generator: its sockets, its sessions, its progress in the plan.
 #[derive(Debug)]
 pub struct Generator {
     plan: Plan,
@@ -188,7 +195,7 @@ pub struct Generator {
 enum Backlog {
     /// None are waiting.
     None,
-    /// Some wait until an answer makes room.
+    /// Some wait until an answer frees capacity.
     Blocked,
     /// Some wait for the next turn.
     More,
@@ -203,7 +210,7 @@ impl std::fmt::Debug for Ring {
     }
 }
 
-/// Ends the sessions, to make room for those of the next run.
+/// Ends the sessions, so that they do not count against the next run's.
 impl Drop for Generator {
     fn drop(&mut self) {
         let Self { machine, backend: Ring(backend), plan, .. } = self;
@@ -218,12 +225,12 @@ impl Drop for Generator {
 }
 
 impl Generator {
-    /// Creates the sockets, allocates memory and opens the sessions. Waits at most `patience`.
+    /// Creates the sockets, allocates memory and opens the sessions. Waits at most `timeout`.
     ///
     /// # Errors
     /// [`LoadError`], which says what failed and how to fix it.
-    pub fn connect(plan: Plan, files: Files, patience: Span, stop: &dyn Fn() -> bool) -> Result<Self, LoadError> {
-        Self::connect_to(Instance::NONE, plan, files, patience, stop)
+    pub fn connect(plan: Plan, files: Files, timeout: Span, stop: &dyn Fn() -> bool) -> Result<Self, LoadError> {
+        Self::connect_to(Instance::NONE, plan, files, timeout, stop)
     }
 
     /// The same, for a caller that knows the instance.
@@ -231,7 +238,7 @@ impl Generator {
         instance: Instance,
         plan: Plan,
         files: Files,
-        patience: Span,
+        timeout: Span,
         stop: &dyn Fn() -> bool,
     ) -> Result<Self, LoadError> {
         let Cluster { servers, name, key, payload_max } = &plan.cluster;
@@ -266,7 +273,7 @@ impl Generator {
         let ids = Vec::with_capacity(most);
         let mut generator =
             Self { plan, machine, backend: Ring(backend), participants, ids, transactions: 0, phases: 0, files };
-        generator.open_sessions(patience, stop)?;
+        generator.open_sessions(timeout, stop)?;
         Ok(generator)
     }
 
@@ -299,17 +306,17 @@ impl Generator {
     }
 
     /// Datagrams sent and received since the start.
-    fn moved(&self) -> Datagrams {
+    fn datagrams(&self) -> Datagrams {
         let counters = self.backend.0.counters();
         Datagrams { sent: counters.sent, received: counters.received, syscalls: counters.enters }
     }
 
-    fn open_sessions(&mut self, patience: Span, stop: &dyn Fn() -> bool) -> Result<(), LoadError> {
+    fn open_sessions(&mut self, timeout: Span, stop: &dyn Fn() -> bool) -> Result<(), LoadError> {
         let wanted = self.machine.sessions();
-        let give_up = clock::monotonic().plus(patience);
+        let give_up = clock::monotonic().plus(timeout);
         let mut version = None;
         loop {
-            let now = self.take(&mut |_, event| {
+            let now = self.receive(&mut |_, event| {
                 if let Event::OtherVersion(server, theirs) = event {
                     version = Some((server, theirs));
                 }
@@ -328,7 +335,7 @@ impl Generator {
             }
             if now > give_up {
                 let servers: Vec<String> = self.plan.cluster.servers.iter().map(ToString::to_string).collect();
-                return Err(LoadError::Unreachable { servers: servers.join(", "), waited: patience });
+                return Err(LoadError::Unreachable { servers: servers.join(", "), waited: timeout });
             }
             if stop() {
                 return Err(LoadError::Interrupted);
@@ -352,48 +359,48 @@ impl Generator {
         self.phases += 1;
         let start = clock::monotonic();
         self.files.open(start.plus(phase.warmup))?;
-        let mut book = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files));
+        let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files));
         let seed = self.plan.seed.wrapping_add(self.phases);
         let mut due = Schedule::new(seed, self.plan.arrival, phase.rate, start);
-        let mut handed_over = due.clone();
+        let mut submitted = due.clone();
         let pace = if phase.rate >= PACE_RATE_MIN { PACE } else { Span::default() };
         let (mut next_progress, mut next_turn) = (start, start);
-        let before = (self.machine.counters(), self.moved());
+        let before = (self.machine.counters(), self.datagrams());
         loop {
-            let now = self.take(&mut |now, event| book.take(now, event));
-            let end = book.end_at(stop(), now);
+            let now = self.receive(&mut |now, event| recorder.on_event(now, event));
+            let end = recorder.end_at(stop(), now);
             while due.next() <= now && due.next() < end {
-                book.due(due.next());
+                recorder.due(due.next());
                 due.advance();
             }
             let mut backlog = Backlog::None;
             if now >= next_turn {
-                backlog = self.hand_over(now, end, &due, &mut handed_over, &mut book);
+                backlog = self.submit_due(now, end, &due, &mut submitted, &mut recorder);
                 next_turn = now.plus(pace);
             }
             self.send(now);
-            book.rows(now);
-            book.servers(&self.machine, self.plan.cluster.servers.len(), now);
+            recorder.rows(now);
+            recorder.servers(&self.machine, self.plan.cluster.servers.len(), now);
             if now >= next_progress {
-                watch(&book.progress(now, self.machine.in_flight()));
+                watch(&recorder.progress(now, self.machine.in_flight()));
                 next_progress = now.plus(PROGRESS);
             }
-            let all = handed_over.next() >= due.next().min(end);
+            let all = submitted.next() >= due.next().min(end);
             if now >= end && all && self.machine.in_flight() == 0 {
-                return Ok(self.close(book, now, end, before));
+                return Ok(self.close(recorder, now, end, before));
             }
             let start = match backlog {
                 Backlog::Blocked => LocalTime::NEVER,
                 Backlog::More => next_turn,
-                Backlog::None if handed_over.next() < end => handed_over.next().max(next_turn),
+                Backlog::None if submitted.next() < end => submitted.next().max(next_turn),
                 Backlog::None => LocalTime::NEVER,
             };
             self.sleep(now, start, end, next_progress, phase.rate);
         }
     }
 
-    /// Keeps as many requests in flight as sessions and servers allow, for `duration`. This closed loop finds the highest
-    /// rate. Its latencies count from the moment at which there was room, so they hide stalls.
+    /// Keeps as many requests in flight as sessions and servers allow, for `duration`. This closed loop finds the
+    /// highest rate. Its latencies count from the moment at which a request could be submitted, so they hide stalls.
     ///
     /// # Errors
     /// As [`Generator::run`].
@@ -401,32 +408,32 @@ impl Generator {
         let start = clock::monotonic();
         self.files.open(start)?;
         let phase = Phase { rate: f64::INFINITY, warmup: Span::default(), duration };
-        let mut book = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files));
-        let (end, before) = (start.plus(duration), (self.machine.counters(), self.moved()));
+        let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files));
+        let (end, before) = (start.plus(duration), (self.machine.counters(), self.datagrams()));
         loop {
-            let now = self.take(&mut |now, event| book.take(now, event));
-            while now < end && self.submit(now, now, &mut book).is_ok() {
-                book.due(now);
+            let now = self.receive(&mut |now, event| recorder.on_event(now, event));
+            while now < end && self.submit(now, now, &mut recorder).is_ok() {
+                recorder.due(now);
             }
             self.send(now);
-            book.rows(now);
+            recorder.rows(now);
             if now >= end && self.machine.in_flight() == 0 {
-                return Ok(self.close(book, now, end, before));
+                return Ok(self.close(recorder, now, end, before));
             }
             self.sleep(now, LocalTime::NEVER, end, now.plus(PROGRESS), phase.rate);
         }
     }
 
-    /// Ends a phase. `before` and `moved_before` are the counts at its start.
+    /// Ends a phase. The last argument has the counts at its start.
     fn close(
         &mut self,
-        book: PhaseRecorder,
+        recorder: PhaseRecorder,
         now: LocalTime,
         end: LocalTime,
-        (before, moved_before): (Counters, Datagrams),
+        (before, datagrams_before): (Counters, Datagrams),
     ) -> Report {
         let counters = self.machine.counters();
-        let (files, mut report) = book.close(now, end, self.plan.cluster.servers.len());
+        let (files, mut report) = recorder.close(now, end, self.plan.cluster.servers.len());
         report.duplicates = counters.duplicates - before.duplicates;
         report.retries = counters.retries - before.retries;
         report.silent = Silent {
@@ -434,11 +441,11 @@ impl Generator {
             notice_max_ms: micros(counters.notice_longest.get()) / 1_000.0,
         };
         report.engine = self.engine();
-        let moved = self.moved();
+        let datagrams = self.datagrams();
         report.datagrams = Datagrams {
-            sent: moved.sent - moved_before.sent,
-            received: moved.received - moved_before.received,
-            syscalls: moved.syscalls - moved_before.syscalls,
+            sent: datagrams.sent - datagrams_before.sent,
+            received: datagrams.received - datagrams_before.received,
+            syscalls: datagrams.syscalls - datagrams_before.syscalls,
         };
         self.files = files;
         report
@@ -464,31 +471,31 @@ impl Generator {
     }
 
     /// Submits the requests that are due.
-    fn hand_over(
+    fn submit_due(
         &mut self,
         now: LocalTime,
         end: LocalTime,
         due: &Schedule,
-        handed_over: &mut Schedule,
-        book: &mut PhaseRecorder,
+        submitted: &mut Schedule,
+        recorder: &mut PhaseRecorder,
     ) -> Backlog {
         for _ in 0..SUBMIT_BATCH {
-            let start = handed_over.next();
+            let start = submitted.next();
             if start >= due.next() || start >= end {
                 return Backlog::None;
             }
             if start.plus(self.plan.timeout) < now {
-                book.never_asked(start, now);
-                handed_over.advance();
+                recorder.never_asked(start, now);
+                submitted.advance();
                 continue;
             }
-            match self.submit(now, start, book) {
-                Ok(()) => handed_over.advance(),
+            match self.submit(now, start, recorder) {
+                Ok(()) => submitted.advance(),
                 Err(SubmitError::Full) if self.machine.held_back().is_some() => {
-                    // No room can come before the next datagram, so all that is due now is held back.
-                    while handed_over.next() < due.next().min(end) {
-                        book.held_back(handed_over.next(), now);
-                        handed_over.advance();
+                    // No credit can arrive before the next datagram, so all requests that are due now are dropped.
+                    while submitted.next() < due.next().min(end) {
+                        recorder.held_back(submitted.next(), now);
+                        submitted.advance();
                     }
                 }
                 Err(SubmitError::Full | SubmitError::NoSession) => return Backlog::Blocked,
@@ -500,14 +507,14 @@ impl Generator {
 
     /// Submits the next transaction, which was due at `start`.
     #[inline]
-    fn submit(&mut self, now: LocalTime, start: LocalTime, book: &mut PhaseRecorder) -> Result<(), SubmitError> {
+    fn submit(&mut self, now: LocalTime, start: LocalTime, recorder: &mut PhaseRecorder) -> Result<(), SubmitError> {
         if self.ids.is_empty() {
             self.participants.draw(&mut self.ids);
         }
         let tx = TxId::new(((u128::from(self.plan.run) << 64) | u128::from(self.transactions)).to_be_bytes());
-        let ask = Ask { tx, participants: &self.ids, depth: self.plan.depth, user: book.mark(start) };
+        let ask = Ask { tx, participants: &self.ids, depth: self.plan.depth, user: recorder.user_value(start) };
         let handle = self.machine.submit(now, &ask)?;
-        book.asked(self.machine.first_server(handle), start);
+        recorder.asked(self.machine.first_server(handle), start);
         self.transactions += 1;
         self.ids.clear();
         Ok(())
@@ -515,7 +522,7 @@ impl Generator {
 
     /// Handles received datagrams and the machine's timers. Reads the clock after each datagram has arrived, so that no
     /// answer is dated too early.
-    fn take(&mut self, sink: &mut impl FnMut(LocalTime, Event<'_>)) -> LocalTime {
+    fn receive(&mut self, sink: &mut impl FnMut(LocalTime, Event<'_>)) -> LocalTime {
         let Self { machine, backend: Ring(backend), plan, .. } = self;
         backend.fetch();
         let mut now = clock::monotonic();

@@ -1,6 +1,6 @@
-//! Records each request of a phase once: always in the trace, and in the figures if it was due in the measured time.
+//! Records each request of a phase once: always in the trace, and in the report if it was due in the measured time.
 //!
-//! **Not here**: figures ([`crate::workload::load::report`]), files ([`Files`]).
+//! **Not here**: the report ([`super::report`]), files ([`Files`]).
 
 use hdrhistogram::Histogram;
 
@@ -14,7 +14,7 @@ use crate::types::{LocalTime, ServerId, Span};
 
 /// Longest row of the log.
 const ROW: Span = Span::millis(1_000);
-/// Flag in a request's mark, beside its intended start: the request was due in the measured time.
+/// Flag in a request's `user` value, beside its intended start: the request was due in the measured time.
 const MEASURED: u64 = 1 << 63;
 
 /// The progress of a phase, for display.
@@ -80,8 +80,8 @@ impl PhaseRecorder {
         self.stopped.unwrap_or(self.measured.1)
     }
 
-    /// The mark of a request due at `start`.
-    pub(super) fn mark(&self, start: LocalTime) -> u64 {
+    /// The `user` value of a request due at `start`.
+    pub(super) fn user_value(&self, start: LocalTime) -> u64 {
         if start < self.measured.0 { start.get() } else { start.get() | MEASURED }
     }
 
@@ -125,17 +125,17 @@ impl PhaseRecorder {
         }
     }
 
-    pub(super) fn take(&mut self, now: LocalTime, event: Event<'_>) {
+    pub(super) fn on_event(&mut self, now: LocalTime, event: Event<'_>) {
         match event {
             Event::Done(done) => self.done(now, &done),
-            Event::Provisional(done) => self.told(now, &done),
+            Event::Provisional(done) => self.on_provisional(now, &done),
             Event::InstanceChanged { .. } => self.recorder.forget_numbers(),
             Event::OtherVersion(..) => {}
         }
     }
 
     /// Records a provisional answer, which ends the user's wait.
-    fn told(&mut self, now: LocalTime, done: &Completion<'_>) {
+    fn on_provisional(&mut self, now: LocalTime, done: &Completion<'_>) {
         let due = LocalTime::new(done.user & !MEASURED);
         if done.user & MEASURED != 0 {
             self.recorder.sent(due, done.sent);

@@ -3,11 +3,11 @@
 //! **Why from the intended start.** A stalled server also stalls a generator that waits for it; counted from the actual
 //! send, the requests that were never sent in time would look fast. Latency counts from when the request was due,
 //! service time from its first send, and the lag between the two is reported by itself.
-//! **Why gaps by server.** A gap belongs to the server first asked: it is what clients of that server went through, even
-//! if another one helped them in the end.
+//! **Why gaps by server.** A gap belongs to the server first asked: it is what clients of that server went through,
+//! even if another one answered them in the end.
 //! **Invariants.** Nothing here allocates after construction, except for reports.
-//! **Limits.** Latencies up to an hour, to three digits. Numbers given twice are noticed within the last [`Numbers::SPAN`]
-//! of them; a trace and `verify` see all.
+//! **Limits.** Latencies up to an hour, to three digits. Numbers given twice are noticed within the last
+//! [`Numbers::SPAN`] of them; a trace and `verify` see all.
 //! **Not here**: rows of the interval log ([`crate::hist`]), who sends what when (`cli::load`).
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use crate::client::trace::Outcome;
 use crate::hist::histogram;
 use crate::types::{LocalTime, OrderNo, Refusal, SERVERS_MAX, ServerId, Span};
 
-/// In [`Report::refused`]: requests that were due when there was no room for them, and that were never sent.
+/// In [`Report::refused`]: requests that were never sent, because of backpressure when they were due.
 pub const HELD_BACK: &str = "held_back";
 
 /// The times of one request.
@@ -237,11 +237,11 @@ impl Recorder {
             ordered_per_s: if seconds > 0.0 { rounded(float(self.ordered) / seconds) } else { 0.0 },
             seconds,
             latency_us: Latency::of(&self.latency),
-            service_us: Service::of(&self.service),
-            send_lag_us: Lag::of(&self.lag),
+            service_us: Latency::of(&self.service),
+            send_lag_us: Latency::of(&self.lag),
             longest_gap_ms: LongestGap {
                 overall: millis(self.gap.longest(now)),
-                by_server: by_server.map(|(place, gap)| ((place + 1).to_string(), millis(gap.longest(now)))).collect(),
+                by_server: by_server.map(|(index, gap)| ((index + 1).to_string(), millis(gap.longest(now)))).collect(),
             },
             contradictions: self.contradictions,
             ..Report::default()
@@ -292,9 +292,9 @@ pub struct Report {
     /// From the intended start to the answer.
     pub latency_us: Latency,
     /// From the first send to the answer.
-    pub service_us: Service,
+    pub service_us: Latency,
     /// From the intended start to the first send.
-    pub send_lag_us: Lag,
+    pub send_lag_us: Latency,
     /// Longest time without an answer, certain or provisional, while requests were due.
     pub longest_gap_ms: LongestGap,
     /// Requests that got two different numbers.
@@ -333,7 +333,7 @@ pub struct Datagrams {
     pub syscalls: u64,
 }
 
-/// Percentiles of the latency from the intended start, in microseconds.
+/// Percentiles of a duration, in microseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 #[expect(missing_docs, reason = "each field is the quantile its name says")]
 pub struct Latency {
@@ -344,6 +344,10 @@ pub struct Latency {
     pub p9999: f64,
     pub max: f64,
 }
+
+// The released names.
+#[doc(hidden)]
+pub use {Latency as Lag, Latency as Service};
 
 impl Report {
     /// Whether any request got a place. If not, the latency fields are zero and meaningless.
@@ -359,25 +363,11 @@ impl Report {
 
     /// The six percentiles of the latency, the service time and the send lag; `None` for what was not measured.
     pub(crate) fn percentiles(&self) -> [Option<[f64; 6]>; 3] {
-        let (latency, service, lag) = (&self.latency_us, &self.service_us, &self.send_lag_us);
+        let all = |it: Latency| [it.p50, it.p90, it.p99, it.p999, it.p9999, it.max];
         [
-            self.has_latency().then_some([
-                latency.p50,
-                latency.p90,
-                latency.p99,
-                latency.p999,
-                latency.p9999,
-                latency.max,
-            ]),
-            self.has_latency().then_some([
-                service.p50,
-                service.p90,
-                service.p99,
-                service.p999,
-                service.p9999,
-                service.max,
-            ]),
-            (self.sent > 0).then_some([lag.p50, lag.p90, lag.p99, lag.p999, lag.p9999, lag.max]),
+            self.has_latency().then(|| all(self.latency_us)),
+            self.has_latency().then(|| all(self.service_us)),
+            (self.sent > 0).then(|| all(self.send_lag_us)),
         ]
     }
 }
@@ -389,44 +379,6 @@ impl Latency {
         let at = |quantile| micros(histogram.value_at_quantile(quantile));
         let (p50, p90, p99) = (at(0.5), at(0.9), at(0.99));
         Self { p50, p90, p99, p999: at(0.999), p9999: at(0.9999), max: micros(histogram.max()) }
-    }
-}
-
-/// Percentiles of the service time, in microseconds.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
-#[expect(missing_docs, reason = "each field is the quantile its name says")]
-pub struct Service {
-    pub p50: f64,
-    pub p90: f64,
-    pub p99: f64,
-    pub p999: f64,
-    pub p9999: f64,
-    pub max: f64,
-}
-
-impl Service {
-    fn of(histogram: &Histogram<u64>) -> Self {
-        let Latency { p50, p90, p99, p999, p9999, max } = Latency::of(histogram);
-        Self { p50, p90, p99, p999, p9999, max }
-    }
-}
-
-/// Percentiles of the generator's own lateness, in microseconds.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
-#[expect(missing_docs, reason = "each field is the quantile its name says")]
-pub struct Lag {
-    pub p50: f64,
-    pub p90: f64,
-    pub p99: f64,
-    pub p999: f64,
-    pub p9999: f64,
-    pub max: f64,
-}
-
-impl Lag {
-    fn of(histogram: &Histogram<u64>) -> Self {
-        let Latency { p50, p90, p99, p999, p9999, max } = Latency::of(histogram);
-        Self { p50, p90, p99, p999, p9999, max }
     }
 }
 
@@ -489,11 +441,11 @@ impl Numbers {
         Self { bits: (0..Self::WORDS).map(|_| 0).collect(), base: 0 }
     }
 
-    /// Marks the number; true if it was marked before. One older than the ring is taken for new.
+    /// Records the number, and returns whether it was seen before. One older than the ring counts as new.
     fn seen_before(&mut self, order: OrderNo) -> bool {
         let word = order.get() / 64;
         if self.base == 0 {
-            // Room below the first one seen: answers come out of order.
+            // Leave space below the first one seen: answers come out of order.
             self.base = word.saturating_sub(Self::WORDS / 2).max(1) * 64;
         }
         let first = self.base / 64;
@@ -501,7 +453,7 @@ impl Numbers {
             return false;
         }
         for fresh in first + Self::WORDS..=word {
-            // What leaves the ring makes room for the new word.
+            // The oldest word leaves the ring.
             *self.slot(fresh) = 0;
             self.base += 64;
         }
@@ -601,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn number_told_twice_is_noticed_and_others_are_not() {
+    fn duplicate_number_is_detected_and_others_are_not() {
         let mut recorder = Recorder::new();
         let far = Numbers::SPAN * 3 / 2;
         for order in (1..2_000).chain(far..far + 2_000) {

@@ -125,7 +125,7 @@ impl Participants {
     }
 }
 
-/// Walker's alias tables (1977) for weights `1 / k^exponent`: one draw is two random numbers and one look.
+/// Walker's alias tables (1977) for weights `1 / k^exponent`: one draw is two random numbers and one lookup.
 fn walker(space: u32, exponent: f64) -> Box<[(f32, u32)]> {
     let weights: Vec<f64> = (1..=space).map(|k| f64::from(k).powf(-exponent)).collect();
     let mean = weights.iter().sum::<f64>() / f64::from(space);

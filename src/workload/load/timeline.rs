@@ -1,7 +1,8 @@
-//! What became of a run's requests over time, and when the generator turned away from a server.
+//! What became of a run's requests over time, and when the generator failed over from a server.
 //!
 //! **Why seen from the generator.** It usually runs on a host of its own, where no server's stats file is.
-//! **Limits.** [`SLOTS`] slots, whose width doubles when the run outgrows them; the [`FAILOVERS_MAX`] longest failovers.
+//! **Limits.** [`SLOTS`] slots, whose width doubles when the run outgrows them; the [`FAILOVERS_MAX`] longest
+//! failovers.
 //! **Not here**: drawing (`cli::load`).
 
 use super::report::{float, seconds};
@@ -56,7 +57,7 @@ pub(crate) struct Timeline {
     /// The failovers that are not over, by server.
     open: [Option<Failover>; SERVERS_MAX],
     failovers: Vec<Failover>,
-    /// Failovers that had no room.
+    /// Failovers beyond [`FAILOVERS_MAX`].
     pub(crate) dropped: usize,
     /// What the servers report.
     pub(crate) events: Vec<(Span, String)>,
@@ -83,7 +84,7 @@ impl Timeline {
         }
     }
 
-    /// The slot of a time, after making room for it.
+    /// The slot of a time, after widening the slots if needed.
     fn slot(&mut self, at: Span) -> usize {
         loop {
             if let Some(slot) = usize::try_from(at.get() / self.width.get()).ok().filter(|slot| *slot < SLOTS) {
@@ -192,7 +193,7 @@ mod tests {
     #[test]
     fn longest_failovers_are_kept_and_an_open_one_ends_with_the_run() {
         let (mut timeline, [one, two]) =
-            (Timeline::new(BASE), [0, 1].map(|place| ServerId::from_index(place).unwrap()));
+            (Timeline::new(BASE), [0, 1].map(|index| ServerId::from_index(index).unwrap()));
         for (from, to) in (0..600).map(|ms| (2 * ms, 2 * ms + 1)).chain([(2_000, 2_700)]) {
             timeline.server(one, true, at(from));
             timeline.server(one, false, at(to));

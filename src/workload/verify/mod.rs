@@ -1,22 +1,27 @@
-//! What traces must satisfy together: the contract with a user, checked from the answers alone.
+//! Checks traces against the guarantees, from the answers alone. Each [`Kind`] is one guarantee.
 //!
-//! Each [`Kind`] is one promise. The order is rebuilt from the answered lines; everything else follows from it.
+//! | file | job |
+//! |---|---|
+//! | `parallel_read`, `table` | read the traces, and hold their lines in memory |
+//! | `total_order` | one number for each transaction, no gaps, real-time order |
+//! | `sequences` | each participant's sequence, and the histories |
 //!
-//! **Why with holes.** An unanswered request may have got a number. So missing numbers are a contradiction only if
+//! **Why gaps can pass.** An unanswered request may have got a number. So missing numbers are a contradiction only if
 //! there are more of them than unanswered requests; the same holds in a participant's sequence. A history may name an
 //! unanswered transaction, but no unknown one. Numbers before the first one seen belong to earlier runs: they are
 //! counted, not checked, unless [`Options::from`] says that the traces begin at a given number.
-//! **Other clients.** Their requests leave the same holes as a number that was skipped, and often nothing in a trace
-//! tells the two apart. [`check`] takes the traces for all there is. `check_among` can instead count such findings as
-//! [`Report::unchecked`]. What no further request could explain stays a contradiction, and so do holes that the traces'
-//! own missing lines account for: a session numbers its requests without gaps.
+//! **Other clients.** Their requests leave the same gaps as a number that was skipped, and often nothing in a trace
+//! tells the two apart. [`check`] assumes that the traces are complete. `check_among` can instead count such findings
+//! as [`Report::unchecked`]. What no further request could explain stays a contradiction, and so do gaps that the
+//! traces' own missing lines account for: a session numbers its requests without gaps.
 //! **Provisional answers.** An answer that never became certain (`insurance.mode = deadline`) proves nothing: its line
 //! counts as unanswered.
 //! **Why equal timestamps pass.** Two servers may stamp the same nanosecond; the order is by (timestamp, server), so as
 //! many equal ones in a row as there are servers are right, and they never fall.
 //! **Invariants.** Sound: a trace of a correct cluster, whole, is never rejected, whatever was lost or retried.
-//! **Why rounded timestamps pass.** They are greater than 2^53, and programs that know only floating-point numbers, such as `jq` 1.6
-//! and JavaScript, round them when they pass a trace on. Rounding never turns an order round, so that is still checked.
+//! **Why rounded timestamps pass.** They are greater than 2^53, and programs that know only floating-point numbers,
+//! such as `jq` 1.6 and JavaScript, round them when they pass a trace on. Rounding never reverses an order, so that is
+//! still checked.
 //! **Limits.** All contradictions are counted; the first [`SHOWN_MAX`] of each kind are kept.
 //! **Not here**: reading lines ([`crate::client::trace`]), printing (`cli::verify`).
 
@@ -55,12 +60,12 @@ pub struct Options {
 /// What the caller knows of clients whose traces are not given.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Others {
-    /// There were none: every hole is a contradiction.
+    /// There were none: every gap is a contradiction.
     #[default]
     None,
-    /// There may have been some: a hole is no contradiction, and prevents a proof.
+    /// There may have been some: a gap is no contradiction, but leaves the order unverified.
     Unknown,
-    /// There were some: holes are expected.
+    /// There were some: gaps are expected.
     Expected,
 }
 
@@ -78,7 +83,7 @@ pub enum Kind {
     NumberTwice,
     /// More numbers missing than there are unanswered requests.
     NumberHole,
-    /// Two answers for one transaction differ in time stamp, participants or sequence numbers.
+    /// Two answers for one transaction differ in timestamp, participants or sequence numbers.
     AnswerDiffers,
     /// An answer has no participants, too many, a duplicate, or others than requested.
     Participants,
@@ -102,10 +107,10 @@ pub enum Kind {
     Backwards,
 }
 
-/// One broken promise.
+/// One broken guarantee.
 #[derive(Clone, Debug, Serialize)]
 pub struct Contradiction {
-    /// Which promise.
+    /// Which guarantee.
     pub kind: Kind,
     /// What is wrong, in words.
     pub what: String,
@@ -126,11 +131,11 @@ pub struct Report {
     pub refused: BTreeMap<&'static str, u64>,
     /// Lines whose provisional place never became certain; they also count as unanswered.
     pub provisional: u64,
-    /// The number the traces are judged from; numbers before it belong to earlier runs.
+    /// The number the traces are checked from; numbers before it belong to earlier runs.
     pub order_first: u64,
     /// The largest number seen.
     pub order_last: u64,
-    /// Numbers between `order_first` and `order_last` that no line has.
+    /// The number of gaps: numbers between `order_first` and `order_last` that no line has.
     pub holes: u64,
     /// Different participants in the answers.
     pub participants: u64,
@@ -201,22 +206,22 @@ pub(crate) fn check_among(traces: &[Trace], options: Options, others: Others) ->
             *seen += 1;
             *all = *all && total_order::looks_rounded(line.ts.get());
         }
-        total_order::line(&mut Judge { lines, report: &mut report, others }, at, line, &mut first);
+        total_order::line(&mut Checker { lines, report: &mut report, others }, at, line, &mut first);
     })?;
-    // Fewer lines may look rounded by chance, and are too few to break the limit on equal time stamps.
+    // Fewer lines may look rounded by chance, and are too few to break the limit on equal timestamps.
     let rounded = traces.iter().zip(rounded).filter(|(_, (seen, all))| *all && *seen > crate::types::SERVERS_MAX);
     report.rounded = rounded.map(|(trace, _)| trace.name().to_owned()).collect();
     let named = |(instance, trace): (Instance, u16)| (instance, traces[usize::from(trace)].name().to_owned());
     report.instances = instances.into_iter().map(named).collect();
     report.cut = std::mem::take(&mut lines.cut);
     lines.share_times(options.clock_per_trace);
-    let judge = &mut Judge { lines: &lines, report: &mut report, others };
-    let index = Index::build(judge, options);
-    total_order::requests(judge);
-    total_order::dense(judge, &index);
-    total_order::timestamps(judge, &index);
-    total_order::real_time(judge, &index, options);
-    sequences::check(judge, &index)?;
+    let checker = &mut Checker { lines: &lines, report: &mut report, others };
+    let index = Index::build(checker, options);
+    total_order::requests(checker);
+    total_order::dense(checker, &index);
+    total_order::timestamps(checker, &index);
+    total_order::real_time(checker, &index, options);
+    sequences::check(checker, &index)?;
     let counts = &report.contradiction_counts;
     report.seems_incomplete = report.unchecked.contains_key(&Kind::NumberHole)
         || (counts.contains_key(&Kind::NumberHole) && counts.contains_key(&Kind::HistoryUnknown));
@@ -224,24 +229,24 @@ pub(crate) fn check_among(traces: &[Trace], options: Options, others: Others) ->
 }
 
 /// The lines, and the report being built.
-struct Judge<'a> {
+struct Checker<'a> {
     lines: &'a Lines<'a>,
     report: &'a mut Report,
     others: Others,
 }
 
-impl Judge<'_> {
+impl Checker<'_> {
     /// Notes what is a contradiction only if there were no other clients.
-    fn against_if_alone(&mut self, kind: Kind, lines: &[LineIndex], what: impl FnOnce() -> String) {
+    fn violation_if_alone(&mut self, kind: Kind, lines: &[LineIndex], what: impl FnOnce() -> String) {
         if self.others == Others::None {
-            self.against(kind, lines, what);
+            self.violation(kind, lines, what);
         } else {
             *self.report.unchecked.entry(kind).or_default() += 1;
         }
     }
 
     /// Notes a contradiction; its text is made only if it will be shown.
-    fn against(&mut self, kind: Kind, lines: &[LineIndex], what: impl FnOnce() -> String) {
+    fn violation(&mut self, kind: Kind, lines: &[LineIndex], what: impl FnOnce() -> String) {
         let count = self.report.contradiction_counts.entry(kind).or_default();
         *count += 1;
         if *count <= SHOWN_MAX {
@@ -281,7 +286,7 @@ impl Known {
 struct Index {
     /// The first line with each order number, sorted by number.
     order: Vec<LineIndex>,
-    /// Numbers before it are not judged.
+    /// Numbers before it are not checked.
     from: u64,
     /// Number of unanswered transactions, which may have an unreported number.
     may_be_placed: u64,
@@ -290,8 +295,8 @@ struct Index {
 }
 
 impl Index {
-    fn build(judge: &mut Judge<'_>, options: Options) -> Self {
-        let lines = judge.lines;
+    fn build(checker: &mut Checker<'_>, options: Options) -> Self {
+        let lines = checker.lines;
         let number = |at: LineIndex| lines.entry(at).order;
         let mut may_be_placed = 0;
         for first in lines.txs() {
@@ -305,7 +310,7 @@ impl Index {
             let Some(placed) = known.placed else { continue };
             let is_other = |at: &LineIndex| lines.entry(*at).end == End::Ordered && number(*at) != number(placed);
             for at in lines.of_tx(tx).filter(is_other) {
-                judge.against(Kind::TxTwice, &[placed, at], || {
+                checker.violation(Kind::TxTwice, &[placed, at], || {
                     format!("transaction {tx} has the numbers {} and {}", number(placed), number(at))
                 });
             }
@@ -315,20 +320,20 @@ impl Index {
         order.dedup_by(|again, first| {
             let is_same = number(*again) == number(*first);
             if is_same {
-                total_order::same_number(judge, *first, *again);
+                total_order::same_number(checker, *first, *again);
             }
             is_same
         });
         let smallest = order.first().map_or(1, |at| number(*at));
         let last = order.last().map_or(0, |at| number(*at));
         let from = options.from.map_or(smallest, |from| from.get().min(smallest));
-        (judge.report.order_first, judge.report.order_last) = (from, last);
+        (checker.report.order_first, checker.report.order_last) = (from, last);
         let retained_from = options.retained.map_or(0, |kept| last.saturating_sub(kept) + 1);
         Self { order, from, may_be_placed, retained_from }
     }
 
     /// How many numbers are missing between `from` and the number at `position`.
-    fn holes_before(&self, lines: &Lines<'_>, position: usize) -> u64 {
+    fn gaps_before(&self, lines: &Lines<'_>, position: usize) -> u64 {
         let known = u64::try_from(position).unwrap_or(u64::MAX);
         lines.entry(self.order[position]).order.saturating_sub(self.from).saturating_sub(known)
     }
@@ -375,11 +380,11 @@ mod tests {
     use super::first_not;
 
     #[test]
-    fn place_is_found_from_every_guess() {
+    fn index_is_found_from_every_guess() {
         for len in 0..40 {
-            for place in 0..=len {
+            for index in 0..=len {
                 for guess in 0..=len + 2 {
-                    assert_eq!(first_not(len, guess, |at| at < place), place, "{len} places, guess {guess}");
+                    assert_eq!(first_not(len, guess, |at| at < index), index, "{len} elements, guess {guess}");
                 }
             }
         }

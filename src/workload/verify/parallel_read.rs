@@ -1,9 +1,10 @@
-//! Reads a trace on all processors: threads read pieces of it, and the caller sees every line, one after the other.
+//! Reads a trace on all processors: threads read chunks of it, and the caller sees every line, one after the other.
 //!
-//! **Why pieces.** Most of the work is parsing, and lines can be parsed independently. A piece begins where one line
+//! **Why chunks.** Most of the work is parsing, and lines can be parsed independently. A chunk begins where one line
 //! ends with a closing brace and the next starts with an opening one. That never happens inside a request, even a
-//! multi-line one. A text without such a boundary is one piece.
-//! **Limits.** A thread is at most [`AHEAD`] batches of [`BATCH_LINES`] lines ahead of the caller, and there are at most [`THREADS_MAX`].
+//! multi-line one. A text without such a boundary is one chunk.
+//! **Limits.** A thread is at most [`AHEAD`] batches of [`BATCH_LINES`] lines ahead of the caller, and there are at
+//! most [`THREADS_MAX`].
 //! **Not here**: what a line is ([`crate::client::trace`]), and what the lines say together.
 
 use std::fs::File;
@@ -15,8 +16,8 @@ use std::thread;
 
 use crate::client::trace::{Line, ReadError, Reader};
 
-/// Where pieces begin: at the first object after each multiple of this.
-const PIECE_BYTES: u64 = 512 << 10;
+/// Where chunks begin: at the first object after each multiple of this.
+const CHUNK_BYTES: u64 = 512 << 10;
 
 /// Lines handed over at once.
 const BATCH_LINES: usize = 1_024;
@@ -59,13 +60,13 @@ impl Source {
         Reader::new(path, Part { source: self, offset, end: self.len() }).part(offset, true)
     }
 
-    /// The offset of the first boundary between requests from this multiple of [`PIECE_BYTES`] to the next.
-    fn first_in(&self, piece: u64) -> io::Result<Option<u64>> {
-        if piece == 0 {
+    /// The offset of the first boundary between requests from this multiple of [`CHUNK_BYTES`] to the next.
+    fn first_in(&self, chunk: u64) -> io::Result<Option<u64>> {
+        if chunk == 0 {
             return Ok(Some(0));
         }
-        let mut from = piece * PIECE_BYTES;
-        let until = (from + PIECE_BYTES).min(self.len());
+        let mut from = chunk * CHUNK_BYTES;
+        let until = (from + CHUNK_BYTES).min(self.len());
         let mut text = [0; 4096];
         while from < until {
             let read = self.read_at(&mut text, from)?;
@@ -83,10 +84,10 @@ impl Source {
         Ok(None)
     }
 
-    /// The start and end of a piece; `None` if the previous piece covers it.
-    fn piece(&self, piece: u64) -> io::Result<Option<(u64, u64)>> {
-        let Some(begin) = self.first_in(piece)? else { return Ok(None) };
-        for next in piece + 1..self.pieces() {
+    /// The start and end of a chunk; `None` if the previous chunk covers it.
+    fn chunk(&self, chunk: u64) -> io::Result<Option<(u64, u64)>> {
+        let Some(begin) = self.first_in(chunk)? else { return Ok(None) };
+        for next in chunk + 1..self.chunks() {
             if let Some(end) = self.first_in(next)? {
                 return Ok(Some((begin, end)));
             }
@@ -94,21 +95,21 @@ impl Source {
         Ok(Some((begin, self.len())))
     }
 
-    fn pieces(&self) -> u64 {
-        self.len().div_ceil(PIECE_BYTES).max(1)
+    fn chunks(&self) -> u64 {
+        self.len().div_ceil(CHUNK_BYTES).max(1)
     }
 
-    /// Reads every line once. `look` gets them in order, each with its place; it returns false when it has seen enough. Returns
-    /// whether the last line was cut short, and so is missing.
+    /// Reads every line once. `visit` gets them in order, each with its position; it returns false when it has seen
+    /// enough. Returns whether the last line was cut short, and so is missing.
     pub(super) fn each_line(
         &self,
         path: &Path,
         with_histories: bool,
-        look: &mut dyn FnMut(LinePosition, &Line) -> Result<bool, ReadError>,
+        visit: &mut dyn FnMut(LinePosition, &Line) -> Result<bool, ReadError>,
     ) -> Result<bool, ReadError> {
-        let pieces = self.pieces();
+        let chunks = self.chunks();
         let wanted = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
-        let wanted = wanted.min(usize::try_from(pieces).unwrap_or(THREADS_MAX));
+        let wanted = wanted.min(usize::try_from(chunks).unwrap_or(THREADS_MAX));
         let file_error = |source| ReadError::File { path: path.to_owned(), source };
         thread::scope(|scope| {
             let mut threads = Vec::new();
@@ -116,18 +117,18 @@ impl Source {
                 let (filled, batches) = sync_channel(AHEAD);
                 let (used, empty) = channel();
                 let worker = Worker { source: self, path, with_histories, filled, empty };
-                let mine = (first as u64..pieces).step_by(wanted);
+                let mine = (first as u64..chunks).step_by(wanted);
                 let name = thread::Builder::new().name("read".to_owned());
                 name.spawn_scoped(scope, move || worker.run(mine)).map_err(file_error)?;
                 threads.push((batches, used));
             }
             let (mut lines_before, mut is_cut) = (0, false);
-            for (batches, used) in (0..pieces).zip((0..wanted).cycle()).map(|(_, thread)| &threads[thread]) {
+            for (batches, used) in (0..chunks).zip((0..wanted).cycle()).map(|(_, thread)| &threads[thread]) {
                 loop {
                     // A thread ends early only if the caller does.
                     let Ok(mut batch) = batches.recv() else { return Ok(is_cut) };
-                    for (place, line) in batch.places.iter().zip(&batch.lines) {
-                        if !look(LinePosition { number: lines_before + place.number, ..*place }, line)? {
+                    for (position, line) in batch.positions.iter().zip(&batch.lines) {
+                        if !visit(LinePosition { number: lines_before + position.number, ..*position }, line)? {
                             return Ok(is_cut);
                         }
                     }
@@ -161,9 +162,9 @@ pub(super) struct LinePosition {
 #[derive(Default)]
 struct Batch {
     /// The position of each line. Entries of `lines` beyond these are stale.
-    places: Vec<LinePosition>,
+    positions: Vec<LinePosition>,
     lines: Vec<Line>,
-    /// The piece ends with this batch.
+    /// The chunk ends with this batch.
     end: Option<End>,
 }
 
@@ -172,7 +173,7 @@ enum End {
     Wrong(ReadError),
 }
 
-/// One of n threads, which reads every n-th piece.
+/// One of n threads, which reads every n-th chunk.
 struct Worker<'a> {
     source: &'a Source,
     path: &'a Path,
@@ -182,9 +183,9 @@ struct Worker<'a> {
 }
 
 impl Worker<'_> {
-    fn run(self, pieces: impl Iterator<Item = u64>) {
-        for piece in pieces {
-            let mut reader = match self.source.piece(piece) {
+    fn run(self, chunks: impl Iterator<Item = u64>) {
+        for chunk in chunks {
+            let mut reader = match self.source.chunk(chunk) {
                 Ok(Some((offset, end))) => {
                     let part = Part { source: self.source, offset, end };
                     let reader = Reader::new(self.path, part).part(offset, end == self.source.len());
@@ -214,12 +215,12 @@ impl Worker<'_> {
 
 impl Batch {
     fn fill(&mut self, reader: Option<&mut Reader<'_>>) {
-        self.places.clear();
+        self.positions.clear();
         let Some(reader) = reader else {
             self.end = Some(End::Read { lines: 0, cut: false });
             return;
         };
-        while self.places.len() < BATCH_LINES {
+        while self.positions.len() < BATCH_LINES {
             match reader.advance() {
                 Ok(true) => {}
                 Ok(false) => {
@@ -231,11 +232,11 @@ impl Batch {
                     return;
                 }
             }
-            if self.lines.len() == self.places.len() {
+            if self.lines.len() == self.positions.len() {
                 self.lines.push(Line::default());
             }
-            reader.swap(&mut self.lines[self.places.len()]);
-            self.places.push(LinePosition { offset: reader.offset(), number: reader.number() });
+            reader.swap(&mut self.lines[self.positions.len()]);
+            self.positions.push(LinePosition { offset: reader.offset(), number: reader.number() });
         }
     }
 }
@@ -261,20 +262,20 @@ mod tests {
     use super::*;
     use crate::types::{NodeId, RequestNo};
 
-    /// Enough requests for several pieces.
+    /// Enough requests for several chunks.
     const REQUESTS: u64 = 12_000;
 
     /// Returns each request's number and line number, and whether the last line was cut short.
     fn read(text: &str) -> Result<(Vec<(u64, u64)>, bool), String> {
         let (source, path) = (Source::Memory(text.as_bytes().to_vec()), Path::new("trace"));
-        assert!(source.pieces() > 3, "{} bytes", text.len());
+        assert!(source.chunks() > 3, "{} bytes", text.len());
         let mut found = Vec::new();
-        let cut = source.each_line(path, true, &mut |place, line| {
+        let cut = source.each_line(path, true, &mut |position, line| {
             if found.len() % 1_000 == 0 {
-                let mut reader = source.reader(path, place.offset);
-                assert!(reader.advance()? && reader.line() == line, "{place:?}");
+                let mut reader = source.reader(path, position.offset);
+                assert!(reader.advance()? && reader.line() == line, "{position:?}");
             }
-            found.push((line.req.get(), place.number));
+            found.push((line.req.get(), position.number));
             Ok(true)
         });
         cut.map(|cut| (found, cut)).map_err(|error| error.to_string())
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn every_line_comes_once_and_in_order_whatever_a_piece_holds() {
+    fn every_line_comes_once_and_in_order_whatever_a_chunk_holds() {
         let text = text();
         let on = |lines_each: u64, first: u64| {
             (1..=REQUESTS).map(|req| (req, (req - 1) * lines_each + first)).collect::<Vec<_>>()

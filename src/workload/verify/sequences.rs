@@ -6,7 +6,7 @@
 
 use hashbrown::HashMap;
 
-use super::{End, Index, Judge, Kind, Known, LineIndex, Lines, first_not};
+use super::{Checker, End, Index, Kind, Known, LineIndex, Lines, first_not};
 use crate::client::trace::{Earlier, Line, Outcome, Part, ReadError};
 use crate::types::{NodeId, TxId};
 
@@ -77,26 +77,26 @@ impl Participants {
 
 /// What histories report about transactions without an answered line: by participant and sequence, and by number.
 #[derive(Default)]
-struct Heard {
+struct Reported {
     by_seq: HashMap<(NodeId, u64), (Earlier, LineIndex)>,
     by_order: HashMap<u64, (TxId, LineIndex)>,
     by_tx: HashMap<TxId, (u64, LineIndex)>,
 }
 
-pub(super) fn check(judge: &mut Judge<'_>, index: &Index) -> Result<(), ReadError> {
-    let lines = judge.lines;
+pub(super) fn check(checker: &mut Checker<'_>, index: &Index) -> Result<(), ReadError> {
+    let lines = checker.lines;
     let participants = Participants::new(lines, index);
     let budget = Budget::new(lines);
     let mut ids: Vec<NodeId> = participants.of.keys().copied().collect();
     ids.sort_unstable();
-    judge.report.participants = ids.len() as u64;
+    checker.report.participants = ids.len() as u64;
     for id in ids {
-        dense(judge, index, id, participants.own(id), budget.of(id));
+        dense(checker, index, id, participants.own(id), budget.of(id));
     }
-    let mut heard = Heard::default();
+    let mut reported = Reported::default();
     lines.again(&mut |at, line| {
         if line.certain() == Outcome::Ordered {
-            histories(judge, index, &participants, &mut heard, at, line);
+            histories(checker, index, &participants, &mut reported, at, line);
         }
     })
 }
@@ -128,19 +128,19 @@ impl Budget {
     }
 }
 
-/// A participant's sequence rises with the order, without holes but those that unanswered requests explain.
-fn dense(judge: &mut Judge<'_>, index: &Index, id: NodeId, own: ParticipantRows<'_>, budget: u64) {
-    let lines = judge.lines;
+/// A participant's sequence rises with the order, without gaps but those that unanswered requests explain.
+fn dense(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: ParticipantRows<'_>, budget: u64) {
+    let lines = checker.lines;
     let at = |row: Row| index.order[row.position as usize];
-    let holes_before = |row: Row| index.holes_before(lines, row.position as usize);
+    let gaps_before = |row: Row| index.gaps_before(lines, row.position as usize);
     let first = own.rows[0];
     let first_seq = own.seq(first);
     if first_seq == 0 {
-        judge.against(Kind::SequenceTwice, &[at(first)], || format!("participant {id} at 0: sequences begin at 1"));
+        checker.violation(Kind::SequenceTwice, &[at(first)], || format!("participant {id} at 0: sequences begin at 1"));
     }
-    let before = index.from.saturating_sub(1).saturating_add(holes_before(first));
+    let before = index.from.saturating_sub(1).saturating_add(gaps_before(first));
     if first_seq.saturating_sub(1) > before {
-        judge.against(Kind::SequenceHole, &[at(first)], || {
+        checker.violation(Kind::SequenceHole, &[at(first)], || {
             format!("participant {id} begins at {first_seq}, with {before} transactions that could come before")
         });
     }
@@ -149,25 +149,25 @@ fn dense(judge: &mut Judge<'_>, index: &Index, id: NodeId, own: ParticipantRows<
         let (one, two) = (own.seq(pair[0]), own.seq(pair[1]));
         let both = [at(pair[0]), at(pair[1])];
         if two == one {
-            judge.against(Kind::SequenceTwice, &both, || format!("participant {id}: {one} has two transactions"));
+            checker.violation(Kind::SequenceTwice, &both, || format!("participant {id}: {one} has two transactions"));
         } else if two < one {
-            judge.against(Kind::SequenceFalls, &both, || {
+            checker.violation(Kind::SequenceFalls, &both, || {
                 format!("participant {id}: from {one} to {two} while the order rises")
             });
         } else if two - one > 1 {
             let missing = two - one - 1;
-            let holes = holes_before(pair[1]) - holes_before(pair[0]);
+            let gaps = gaps_before(pair[1]) - gaps_before(pair[0]);
             missing_total = missing_total.saturating_add(missing);
             let what = || {
                 format!(
-                    "participant {id}: {missing} missing between {one} and {two}; {holes} numbers are missing there, and \
+                    "participant {id}: {missing} missing between {one} and {two}; {gaps} numbers are missing there, and \
                      {budget} unanswered requests may have named it"
                 )
             };
-            if missing > holes {
-                judge.against(Kind::SequenceHole, &both, what);
+            if missing > gaps {
+                checker.violation(Kind::SequenceHole, &both, what);
             } else if missing_total > budget {
-                judge.against_if_alone(Kind::SequenceHole, &both, what);
+                checker.violation_if_alone(Kind::SequenceHole, &both, what);
             }
         }
     }
@@ -181,54 +181,54 @@ fn number_of(lines: &Lines<'_>, index: &Index, own: ParticipantRows<'_>, seq: u6
 }
 
 /// Checks that a history is as long as was asked for, or ends where retention does.
-fn length(judge: &mut Judge<'_>, index: &Index, own: ParticipantRows<'_>, at: LineIndex, part: Part, h: u8) {
+fn length(checker: &mut Checker<'_>, index: &Index, own: ParticipantRows<'_>, at: LineIndex, part: Part, h: u8) {
     let (depth, wanted) = (u64::from(part.depth), u64::from(h).min(part.seq.get().saturating_sub(1)));
     if depth == wanted {
         return;
     }
-    let next = number_of(judge.lines, index, own, part.seq.get().saturating_sub(depth + 1));
+    let next = number_of(checker.lines, index, own, part.seq.get().saturating_sub(depth + 1));
     let what = || {
         format!("participant {} at {}: {depth} entries of history, not min({h}, {} - 1)", part.id, part.seq, part.seq)
     };
     match next {
-        _ if depth > wanted => judge.against(Kind::HistoryLength, &[at], what),
-        Some(next) if next >= index.retained_from => judge.against(Kind::HistoryLength, &[at], what),
+        _ if depth > wanted => checker.violation(Kind::HistoryLength, &[at], what),
+        Some(next) if next >= index.retained_from => checker.violation(Kind::HistoryLength, &[at], what),
         // Another client's transaction may be of any age.
-        None if index.retained_from == 0 => judge.against_if_alone(Kind::HistoryLength, &[at], what),
+        None if index.retained_from == 0 => checker.violation_if_alone(Kind::HistoryLength, &[at], what),
         _ => {}
     }
 }
 
 fn histories(
-    judge: &mut Judge<'_>,
+    checker: &mut Checker<'_>,
     index: &Index,
     participants: &Participants,
-    heard: &mut Heard,
+    reported: &mut Reported,
     at: LineIndex,
     line: &Line,
 ) {
-    let lines = judge.lines;
+    let lines = checker.lines;
     let position = index.position(lines, line.order.get());
     for (part, history) in line.parts() {
         let own = participants.own(part.id);
-        length(judge, index, own, at, part, line.h);
+        length(checker, index, own, at, part, line.h);
         let Some(position) = position else { continue };
-        // Where it is if the participant has no holes.
+        // Where it is if the participant has no gaps.
         let guess = usize::try_from(part.seq.get().saturating_sub(own.smallest)).unwrap_or(usize::MAX);
         let mut row = first_not(own.rows.len(), guess, |row| (own.rows[row].position as usize) < position);
         let (mut seq, mut above) = (part.seq.get(), line.order.get());
         for earlier in history {
-            judge.report.history_entries += 1;
+            checker.report.history_entries += 1;
             seq = seq.saturating_sub(1);
             while row > 0 && own.seq(own.rows[row - 1]) > seq {
                 row -= 1;
             }
             let known = row.checked_sub(1).map(|below| own.rows[below]).filter(|row| own.seq(*row) == seq);
             if let Some(known) = known {
-                says_the_order(judge, at, (part, seq), *earlier, index.order[known.position as usize]);
+                check_entry(checker, at, (part, seq), *earlier, index.order[known.position as usize]);
             } else {
                 let before = row.checked_sub(1).map(|below| index.order[own.rows[below].position as usize]);
-                Unplaced { at, part, seq, earlier: *earlier, above, before }.check(judge, index, heard);
+                Unplaced { at, part, seq, earlier: *earlier, above, before }.check(checker, index, reported);
             }
             above = earlier.order.get();
         }
@@ -236,14 +236,14 @@ fn histories(
 }
 
 /// Checks a history entry against the line that has its place.
-fn says_the_order(judge: &mut Judge<'_>, at: LineIndex, place: (Part, u64), said: Earlier, truth: LineIndex) {
-    let lines = judge.lines;
+fn check_entry(checker: &mut Checker<'_>, at: LineIndex, place: (Part, u64), said: Earlier, truth: LineIndex) {
+    let lines = checker.lines;
     let line = lines.entry(truth);
     if said.order.get() == line.order && said.tx == line.tx {
         return;
     }
     let (part, seq) = place;
-    judge.against(Kind::HistoryWrong, &[at, truth], || {
+    checker.violation(Kind::HistoryWrong, &[at, truth], || {
         let placed = Known::of(lines, said.tx).and_then(|known| known.placed);
         let own = placed.map_or(String::new(), |at| format!(" (whose own number is {})", lines.entry(at).order));
         format!(
@@ -266,62 +266,63 @@ struct Unplaced {
 }
 
 impl Unplaced {
-    fn check(&self, judge: &mut Judge<'_>, index: &Index, heard: &mut Heard) {
+    fn check(&self, checker: &mut Checker<'_>, index: &Index, reported: &mut Reported) {
         let (order, tx, id, seq) = (self.earlier.order.get(), self.earlier.tx, self.part.id, self.seq);
         let says = || format!("participant {id} at {seq}: the history says number {order}, {tx}");
-        let lines = judge.lines;
+        let lines = checker.lines;
         let known = Known::of(lines, tx);
         if order >= self.above || order == 0 {
-            judge.against(Kind::HistoryWrong, &[self.at], || {
+            checker.violation(Kind::HistoryWrong, &[self.at], || {
                 format!("{}, which is not between 0 and the later number {}", says(), self.above)
             });
         } else if let Some(line) = known.and_then(|known| known.placed) {
-            judge.against(Kind::HistoryWrong, &[self.at, line], || {
+            checker.violation(Kind::HistoryWrong, &[self.at, line], || {
                 format!("{}, whose own line has number {} and not this place", says(), lines.entry(line).order)
             });
         } else if let Some(position) = index.position(lines, order) {
-            judge.against(Kind::HistoryWrong, &[self.at, index.order[position]], || {
+            checker.violation(Kind::HistoryWrong, &[self.at, index.order[position]], || {
                 format!("{}, but this number is another transaction's", says())
             });
         } else if let Some(line) = known.filter(|known| known.unanswered.is_none()).map(|known| known.any) {
-            judge.against(Kind::HistoryUnknown, &[self.at, line], || format!("{}, which was refused", says()));
+            checker.violation(Kind::HistoryUnknown, &[self.at, line], || format!("{}, which was refused", says()));
         } else if let Some(before) = self.before.filter(|before| lines.entry(*before).order > order) {
-            judge.against(Kind::HistoryWrong, &[self.at, before], || {
+            checker.violation(Kind::HistoryWrong, &[self.at, before], || {
                 format!("{}, but an earlier place of it has the later number {}", says(), lines.entry(before).order)
             });
         } else {
             if known.is_none() && order >= index.from {
-                judge.against_if_alone(Kind::HistoryUnknown, &[self.at], || {
+                checker.violation_if_alone(Kind::HistoryUnknown, &[self.at], || {
                     format!("{}, which no line of these traces asked for", says())
                 });
             }
-            self.agrees(judge, known.and_then(|known| known.unanswered), heard, &says());
+            self.agrees(checker, known.and_then(|known| known.unanswered), reported, &says());
         }
     }
 
     /// Checks a plausible entry against its transaction's participants and against all other histories.
-    fn agrees(&self, judge: &mut Judge<'_>, unanswered: Option<LineIndex>, heard: &mut Heard, says: &str) {
+    fn agrees(&self, checker: &mut Checker<'_>, unanswered: Option<LineIndex>, reported: &mut Reported, says: &str) {
         if let Some(line) = unanswered {
-            let asked = judge.lines.ids(line);
+            let asked = checker.lines.ids(line);
             if !asked.is_empty() && !asked.contains(&self.part.id) {
-                judge.against(Kind::HistoryWrong, &[self.at, line], || {
+                checker.violation(Kind::HistoryWrong, &[self.at, line], || {
                     format!("{says}, which did not name this participant")
                 });
             }
         }
         let Earlier { order, tx } = self.earlier;
         let key = (self.part.id, self.seq);
-        let (said, first) = *heard.by_seq.entry(key).or_insert((self.earlier, self.at));
-        let (tx_said, tx_first) = *heard.by_order.entry(order.get()).or_insert((tx, self.at));
-        let (order_said, order_first) = *heard.by_tx.entry(tx).or_insert((order.get(), self.at));
+        let (said, first) = *reported.by_seq.entry(key).or_insert((self.earlier, self.at));
+        let (tx_said, tx_first) = *reported.by_order.entry(order.get()).or_insert((tx, self.at));
+        let (order_said, order_first) = *reported.by_tx.entry(tx).or_insert((order.get(), self.at));
         if said != self.earlier {
-            judge.against(Kind::HistoryWrong, &[self.at, first], || {
+            checker.violation(Kind::HistoryWrong, &[self.at, first], || {
                 format!("{says}; another history says number {}, {}", said.order, said.tx)
             });
         } else if tx_said != tx {
-            judge.against(Kind::HistoryWrong, &[self.at, tx_first], || format!("{says}; another history: {tx_said}"));
+            checker
+                .violation(Kind::HistoryWrong, &[self.at, tx_first], || format!("{says}; another history: {tx_said}"));
         } else if order_said != order.get() {
-            judge.against(Kind::HistoryWrong, &[self.at, order_first], || {
+            checker.violation(Kind::HistoryWrong, &[self.at, order_first], || {
                 format!("{says}; another history has this transaction at number {order_said}")
             });
         }

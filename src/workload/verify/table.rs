@@ -1,10 +1,10 @@
 //! The lines of all traces as the verifier holds them in memory: without their histories.
 //!
-//! **Why without.** Histories are most of a trace, and are compared with an order that is known only once all lines are. So traces
-//! are read twice: first for the order, then for the histories, line by line. A pipe, which can be read once only, is copied to a
-//! temporary file first.
+//! **Why without.** Histories are most of a trace, and are compared with an order that is known only once all lines
+//! are. So traces are read twice: first for the order, then for the histories, line by line. A pipe, which can be read
+//! once only, is copied to a temporary file first.
 //! **Limits.** A line takes 80 bytes, and 12 for each participant; more than 2^32 - 1 lines are refused.
-//! **Not here**: what is wrong with them (`numbers`, `sequences`).
+//! **Not here**: what is wrong with them (`total_order`, `sequences`).
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, Hash};
@@ -35,7 +35,7 @@ impl Trace {
         let fail = |source| ReadError::File { path: path.to_owned(), source };
         let mut file = File::open(path).map_err(fail)?;
         if file.metadata().map_err(fail)?.is_file() {
-            // The search for pieces would go through all of a file without line ends.
+            // The search for chunks would go through all of a file without line ends.
             Reader::new(path, &file).advance()?;
         } else {
             let input = std::mem::replace(&mut file, tee::copy().map_err(fail)?);
@@ -125,8 +125,8 @@ pub(super) struct Lines<'a> {
 }
 
 impl<'a> Lines<'a> {
-    /// Reads all traces; `look` sees every line once, mostly without its histories.
-    pub(super) fn read(traces: &'a [Trace], look: &mut dyn FnMut(&Self, LineIndex, &Line)) -> Result<Self, ReadError> {
+    /// Reads all traces; `visit` sees every line once, mostly without its histories.
+    pub(super) fn read(traces: &'a [Trace], visit: &mut dyn FnMut(&Self, LineIndex, &Line)) -> Result<Self, ReadError> {
         let mut lines = Self {
             traces,
             entries: Vec::new(),
@@ -146,7 +146,7 @@ impl<'a> Lines<'a> {
             lines.starts.push(start);
             lines.shifts.push((start, 0));
             let mut last_session = None;
-            let is_cut = trace.source.each_line(trace.path(), false, &mut |place, line| {
+            let is_cut = trace.source.each_line(trace.path(), false, &mut |position, line| {
                 let session = match last_session {
                     Some((id, session)) if id == line.session => session,
                     _ => *sessions.entry(line.session).or_insert_with(|| {
@@ -155,17 +155,17 @@ impl<'a> Lines<'a> {
                     }),
                 };
                 last_session = Some((line.session, session));
-                let (Ok(trace_number), Some(at)) = (u16::try_from(number), lines.add(line, session, place.offset))
+                let (Ok(trace_number), Some(at)) = (u16::try_from(number), lines.add(line, session, position.offset))
                 else {
-                    let reason = Reason::Text("more lines or traces than can be judged together");
-                    return Err(ReadError::Line { path: trace.path().to_owned(), line: place.number, reason });
+                    let reason = Reason::Text("more lines or traces than can be checked together");
+                    return Err(ReadError::Line { path: trace.path().to_owned(), line: position.number, reason });
                 };
                 lines.entries[at as usize].trace = trace_number;
-                let shift = place.number - u64::from(at - start) - 1;
+                let shift = position.number - u64::from(at - start) - 1;
                 if lines.shifts.last().is_none_or(|(_, last)| *last != shift) {
                     lines.shifts.push((at, shift));
                 }
-                look(&lines, at, line);
+                visit(&lines, at, line);
                 Ok(true)
             })?;
             if is_cut {
@@ -274,8 +274,8 @@ impl<'a> Lines<'a> {
             let is_spread = clock_per_trace && all.iter().any(|at| self.entry(*at).trace != self.entry(first).trace);
             let sent = if is_spread { 0 } else { all.iter().map(|at| self.entry(*at).sent_ns).min().unwrap_or(0) };
             let known = |trace: u16| {
-                let told = all.iter().map(|at| self.entry(*at)).filter(|entry| entry.end == End::Ordered);
-                told.filter(|entry| !clock_per_trace || entry.trace == trace).map(|entry| entry.done_ns).min()
+                let ordered = all.iter().map(|at| self.entry(*at)).filter(|entry| entry.end == End::Ordered);
+                ordered.filter(|entry| !clock_per_trace || entry.trace == trace).map(|entry| entry.done_ns).min()
             };
             let done: Vec<u64> = all.iter().map(|at| known(self.entry(*at).trace).unwrap_or(u64::MAX)).collect();
             for (at, done) in all.into_iter().zip(done) {
@@ -306,7 +306,7 @@ impl<'a> Lines<'a> {
     }
 
     /// Reads all lines once more, with their histories.
-    pub(super) fn again(&self, look: &mut dyn FnMut(LineIndex, &Line)) -> Result<(), ReadError> {
+    pub(super) fn again(&self, visit: &mut dyn FnMut(LineIndex, &Line)) -> Result<(), ReadError> {
         for (number, trace) in self.traces.iter().enumerate() {
             let end = self.starts.get(number + 1).copied().unwrap_or(self.end());
             let mut all = self.starts[number]..end;
@@ -316,7 +316,7 @@ impl<'a> Lines<'a> {
             };
             trace.source.each_line(trace.path(), true, &mut |_, line| match all.next() {
                 Some(at) if line.tx == self.entry(at).tx => {
-                    look(at, line);
+                    visit(at, line);
                     Ok(true)
                 }
                 _ => Err(changed()),

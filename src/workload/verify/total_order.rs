@@ -3,61 +3,63 @@
 //! **Why one pass each.** Lines are sorted by number once; real time needs only the latest send among smaller numbers.
 //! **Not here**: what each participant sees of it ([`super::sequences`]).
 
-use super::{End, Index, Judge, Kind, LineIndex, Lines, Options, Others};
+use super::{Checker, End, Index, Kind, LineIndex, Lines, Options, Others};
 use crate::client::trace::{Line, Outcome};
 use crate::types::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Timestamp};
 
 /// Checks one line by itself: its times, its participants, and that its instance is that of `first`.
-pub(super) fn line(judge: &mut Judge<'_>, at: LineIndex, line: &Line, first: &mut Option<(LineIndex, Instance)>) {
+pub(super) fn line(checker: &mut Checker<'_>, at: LineIndex, line: &Line, first: &mut Option<(LineIndex, Instance)>) {
     if line.done_ns < line.sent_ns {
-        judge.against(Kind::Backwards, &[at], || format!("done {} ns before it was sent", line.sent_ns - line.done_ns));
+        checker.violation(Kind::Backwards, &[at], || {
+            format!("done {} ns before it was sent", line.sent_ns - line.done_ns)
+        });
     }
     if line.certain() == Outcome::Ordered {
-        participants(judge, at, line);
+        participants(checker, at, line);
     }
     if line.instance != Instance::NONE {
         let (first, instance) = *first.get_or_insert((at, line.instance));
         if instance != line.instance {
-            judge.against(Kind::Instance, &[first, at], || {
-                format!("instances {instance} and {}: numbers began anew", line.instance)
+            checker.violation(Kind::Instance, &[first, at], || {
+                format!("instances {instance} and {}: the numbering restarted", line.instance)
             });
         }
     }
 }
 
-fn participants(judge: &mut Judge<'_>, at: LineIndex, line: &Line) {
+fn participants(checker: &mut Checker<'_>, at: LineIndex, line: &Line) {
     let ids = || line.parts.iter().map(|part| part.id);
     let count = line.parts.len();
     if count == 0 || count > PARTICIPANTS_MAX {
-        judge.against(Kind::Participants, &[at], || format!("{count} participants, not 1 to {PARTICIPANTS_MAX}"));
+        checker.violation(Kind::Participants, &[at], || format!("{count} participants, not 1 to {PARTICIPANTS_MAX}"));
     }
     if !line.asked.is_empty() && !line.asked.iter().copied().eq(ids()) {
-        judge.against(Kind::Participants, &[at], || "answered for other participants than asked".to_owned());
+        checker.violation(Kind::Participants, &[at], || "answered for other participants than asked".to_owned());
     }
-    let twice = ids().enumerate().find(|(place, id)| ids().take(*place).any(|other| other == *id));
+    let twice = ids().enumerate().find(|(index, id)| ids().take(*index).any(|other| other == *id));
     if let Some((_, id)) = twice.filter(|_| count <= PARTICIPANTS_MAX) {
-        judge.against(Kind::Participants, &[at], || format!("participant {id} twice"));
+        checker.violation(Kind::Participants, &[at], || format!("participant {id} twice"));
     }
 }
 
 /// Checks that each request has one transaction and one number.
-pub(super) fn requests(judge: &mut Judge<'_>) {
-    for (first, again) in judge.lines.requests_twice.iter().copied() {
-        let (one, two) = (judge.lines.entry(first), judge.lines.entry(again));
-        let session = judge.lines.sessions[one.session as usize];
+pub(super) fn requests(checker: &mut Checker<'_>) {
+    for (first, again) in checker.lines.requests_twice.iter().copied() {
+        let (one, two) = (checker.lines.entry(first), checker.lines.entry(again));
+        let session = checker.lines.sessions[one.session as usize];
         if one.tx != two.tx {
-            judge.against(Kind::RequestTwice, &[first, again], || {
+            checker.violation(Kind::RequestTwice, &[first, again], || {
                 format!("request {} of session {session} has two transactions", one.req)
             });
         } else if one.end == End::Ordered && two.end == End::Ordered && one.order != two.order {
-            judge.against(Kind::RequestTwice, &[first, again], || {
+            checker.violation(Kind::RequestTwice, &[first, again], || {
                 format!("request {} of session {session} has the numbers {} and {}", one.req, one.order, two.order)
             });
         }
     }
 }
 
-/// Whether a time stamp has the trailing zeros, binary or decimal, left by a program that stores numbers as floating
+/// Whether a timestamp has the trailing zeros, binary or decimal, left by a program that stores numbers as floating
 /// point.
 pub(super) fn looks_rounded(ts: u64) -> bool {
     ts > 1 << 53 && (ts.is_multiple_of(100) || whole(float(ts)) == ts)
@@ -73,57 +75,57 @@ const fn float(ts: u64) -> f64 {
     ts as f64
 }
 
-/// Compares two time stamps; at floating-point precision if either looks rounded.
+/// Compares two timestamps; at floating-point precision if either looks rounded.
 fn compared(one: u64, two: u64) -> std::cmp::Ordering {
     if looks_rounded(one) || looks_rounded(two) { float(one).total_cmp(&float(two)) } else { one.cmp(&two) }
 }
 
 /// Checks that two lines with the same number have the same transaction and the same answer.
-pub(super) fn same_number(judge: &mut Judge<'_>, first: LineIndex, again: LineIndex) {
-    let lines = judge.lines;
+pub(super) fn same_number(checker: &mut Checker<'_>, first: LineIndex, again: LineIndex) {
+    let lines = checker.lines;
     let (one, two) = (lines.entry(first), lines.entry(again));
     if one.tx != two.tx {
-        judge.against(Kind::NumberTwice, &[first, again], || format!("number {} has two transactions", one.order));
+        checker.violation(Kind::NumberTwice, &[first, again], || format!("number {} has two transactions", one.order));
     } else if compared(one.ts, two.ts).is_ne()
         || lines.ids(first) != lines.ids(again)
         || lines.seqs(first) != lines.seqs(again)
     {
-        judge.against(Kind::AnswerDiffers, &[first, again], || {
+        checker.violation(Kind::AnswerDiffers, &[first, again], || {
             format!("number {} is reported with different timestamps, participants or sequences", one.order)
         });
     }
 }
 
 /// Checks that no more numbers are missing than unanswered transactions can explain.
-pub(super) fn dense(judge: &mut Judge<'_>, index: &Index) {
+pub(super) fn dense(checker: &mut Checker<'_>, index: &Index) {
     let Some(last) = index.order.len().checked_sub(1) else { return };
-    let lines = judge.lines;
+    let lines = checker.lines;
     let number = |at: LineIndex| lines.entry(at).order;
     let first = index.order[0];
     if number(first) == 0 {
-        judge.against(Kind::NumberTwice, &[first], || "number 0: numbers begin at 1".to_owned());
+        checker.violation(Kind::NumberTwice, &[first], || "number 0: numbers begin at 1".to_owned());
     }
-    let holes = index.holes_before(lines, last);
-    judge.report.holes = holes;
-    if holes <= index.may_be_placed {
+    let gaps = index.gaps_before(lines, last);
+    checker.report.holes = gaps;
+    if gaps <= index.may_be_placed {
         return;
     }
-    judge.report.lines_missing = lines_missing(lines);
-    if holes <= index.may_be_placed.saturating_add(judge.report.lines_missing) {
-        // The holes are the traces' own, so nothing points to another client.
-        judge.others = Others::None;
+    checker.report.lines_missing = lines_missing(lines);
+    if gaps <= index.may_be_placed.saturating_add(checker.report.lines_missing) {
+        // The gaps are the traces' own, so nothing points to another client.
+        checker.others = Others::None;
     }
     let say = |from: u64, to: u64| {
         let unanswered = index.may_be_placed;
-        format!("{from}..{to} missing; {holes} in all, and only {unanswered} unanswered requests could have them")
+        format!("{from}..{to} missing; {gaps} in all, and only {unanswered} unanswered requests could have them")
     };
     if number(first) > index.from {
-        judge.against_if_alone(Kind::NumberHole, &[first], || say(index.from, number(first) - 1));
+        checker.violation_if_alone(Kind::NumberHole, &[first], || say(index.from, number(first) - 1));
     }
     for pair in index.order.windows(2) {
         let (one, two) = (number(pair[0]), number(pair[1]));
         if two - one > 1 {
-            judge.against_if_alone(Kind::NumberHole, pair, || say(one + 1, two - 1));
+            checker.violation_if_alone(Kind::NumberHole, pair, || say(one + 1, two - 1));
         }
     }
 }
@@ -141,29 +143,29 @@ fn lines_missing(lines: &Lines<'_>) -> u64 {
     sessions.into_iter().map(|(largest, count)| largest - count).fold(0, u64::saturating_add)
 }
 
-/// Checks that time stamps never fall, and that no more are equal than there can be servers.
-pub(super) fn timestamps(judge: &mut Judge<'_>, index: &Index) {
-    let (mut equal, lines) = (1, judge.lines);
-    let is_rounded = !judge.report.rounded.is_empty();
+/// Checks that timestamps never fall, and that no more are equal than there can be servers.
+pub(super) fn timestamps(checker: &mut Checker<'_>, index: &Index) {
+    let (mut equal, lines) = (1, checker.lines);
+    let is_rounded = !checker.report.rounded.is_empty();
     for pair in index.order.windows(2) {
         let (one, two) = (lines.entry(pair[0]), lines.entry(pair[1]));
         let (earlier, later) = (Timestamp::new(one.ts), Timestamp::new(two.ts));
         equal = if one.ts == two.ts { equal + 1 } else { 1 };
         if compared(two.ts, one.ts).is_lt() {
-            judge.against(Kind::Timestamp, pair, || {
+            checker.violation(Kind::Timestamp, pair, || {
                 format!("number {} has {earlier}, number {} the earlier {later}", one.order, two.order)
             });
         } else if equal > SERVERS_MAX && !is_rounded {
-            judge.against(Kind::Timestamp, pair, || {
-                format!("{equal} numbers up to {} share {later}; {SERVERS_MAX} servers are the most", two.order)
+            checker.violation(Kind::Timestamp, pair, || {
+                format!("{equal} numbers up to {} share {later}; there are at most {SERVERS_MAX} servers", two.order)
             });
         }
     }
 }
 
 /// Checks that a transaction answered before another was sent has the smaller number.
-pub(super) fn real_time(judge: &mut Judge<'_>, index: &Index, options: Options) {
-    let lines = judge.lines;
+pub(super) fn real_time(checker: &mut Checker<'_>, index: &Index, options: Options) {
+    let lines = checker.lines;
     let mut latest_sent: Vec<Option<(u64, LineIndex)>> = Vec::new();
     for at in &index.order {
         let this = lines.entry(*at);
@@ -175,7 +177,7 @@ pub(super) fn real_time(judge: &mut Judge<'_>, index: &Index, options: Options) 
         if let Some((sent_ns, other)) = *latest
             && this.done_ns < sent_ns
         {
-            judge.against(Kind::RealTime, &[*at, other], || {
+            checker.violation(Kind::RealTime, &[*at, other], || {
                 format!(
                     "number {} was known {} ns before number {} was sent",
                     this.order,
