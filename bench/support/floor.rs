@@ -135,7 +135,7 @@ pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
     let addresses: Result<Vec<SocketAddr>, _> = arguments.iter().map(|text| text.parse()).collect();
     let addresses = addresses?;
     let (me, peers) = addresses.split_first().ok_or("a node needs an address")?;
-    let mut ring = ring(*me, mode)?.with_alarm();
+    let mut ring = ring(*me, mode)?;
     ordain::engine::affinity::shorten_slice();
     if mode == DUTIFUL {
         ordain::engine::huge_pages::gather();

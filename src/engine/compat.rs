@@ -13,3 +13,13 @@ pub use crate::engine::tx_timestamps as stamped;
 pub use crate::engine::vm_generation as generation;
 #[cfg(feature = "server")]
 pub use crate::engine::worker as cores;
+
+#[cfg(feature = "server")]
+#[doc(hidden)]
+impl super::uring::Uring {
+    /// Does nothing: each sleep has its own timeout.
+    #[must_use]
+    pub fn with_alarm(self) -> Self {
+        self
+    }
+}

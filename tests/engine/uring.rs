@@ -252,13 +252,13 @@ fn sleep_ends_at_its_deadline() {
     });
 }
 
-/// Each sleep ends in time, whether the alarm must be set, made earlier or made later, and the worker really sleeps.
+/// Each sleep ends in time, whatever timeout the previous one had, and the worker really sleeps.
 #[test]
-fn alarm_follows_the_deadlines() {
-    let (uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
-    let (to, mut uring) = (local(&uring), uring.with_alarm());
+fn each_sleep_ends_at_its_own_deadline() {
+    let (mut uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
+    let to = local(&uring);
     for (first, second) in [(60_000, 20), (20, 60), (20, 25), (20, 20), (1, 1)] {
-        // The datagram ends the first sleep, and leaves the alarm set.
+        // The datagram ends the first sleep before its timeout.
         send(&mut uring, to, b"wake up");
         uring.wait(Some(clock::monotonic().plus(Span::millis(first))));
         uring.fetch();
@@ -269,7 +269,7 @@ fn alarm_follows_the_deadlines() {
             uring.fetch();
             uring.receive(8, &mut |_| ());
         }
-        assert!(clock::monotonic().since(until) < Span::secs(10), "the alarm stayed at {first} ms");
+        assert!(clock::monotonic().since(until) < Span::secs(10), "the timeout stayed at {first} ms");
         assert!(uring.counters().waits - waits <= 4, "{first} ms, {second} ms: {:?}", uring.counters());
     }
 }

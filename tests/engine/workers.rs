@@ -53,7 +53,7 @@ impl Role for Player {
 }
 
 fn backend(sockets: Vec<Socket>, bell: Bell) -> Uring {
-    Uring::new(UringConfig::default(), sockets, bell).expect("a ring").with_alarm()
+    Uring::new(UringConfig::default(), sockets, bell).expect("a ring")
 }
 
 fn config(waiting: Waiting) -> CoreConfig {

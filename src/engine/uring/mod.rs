@@ -26,10 +26,9 @@
 //! **Limits.** [`UringConfig`]; payloads up to [`PAYLOAD_MAX`]. Needs Linux 6.0, or 6.1 for deferred task work
 //! (`describe` reports a fallback).
 //!
-//! **Not here**: sockets (`net`), sleeping protocol (`wake`), the timer that ends a server's sleep (`alarm`).
+//! **Not here**: sockets (`net`), sleeping protocol (`wake`).
 //! Source: io_uring(7), io_uring_setup(2), io_uring_enter(2).
 
-mod alarm;
 mod forbidden;
 mod locals;
 mod memory;
@@ -45,7 +44,6 @@ use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 
-use self::alarm::Alarm;
 use self::locals::Locals;
 use self::memory::BufferRing;
 use self::message::Shape;
@@ -65,8 +63,6 @@ const KIND_SHIFT: u32 = 56;
 const RECEIVE: u64 = 1;
 const SEND: u64 = 2;
 const BELL: u64 = 3;
-const ALARM: u64 = 4;
-const ALARM_MOVED: u64 = 5;
 
 /// What a send's user data holds.
 #[derive(Clone, Copy, Debug)]
@@ -187,8 +183,6 @@ pub struct Uring {
     shape: Shape,
     bell: Bell,
     bell_armed: bool,
-    /// Without it, each sleep has a timeout of its own.
-    alarm: Option<Alarm>,
     /// Whether the kernel flagged deferred work but had none. The kernel sets its flag after queueing the work, so if
     /// this thread takes the work in between, the flag stays set until the next datagram. Trusting it would make the
     /// thread spin until then. A sleep always checks for work first, whatever the flag says.
@@ -233,18 +227,10 @@ impl Uring {
             shape,
             bell,
             bell_armed: false,
-            alarm: None,
             empty_flag: false,
             features,
             counters: Counters::default(),
         })
-    }
-
-    /// Ends sleeps with one timer that stays set. That suits a server, whose sleeps mostly end long before their time.
-    #[must_use]
-    pub fn with_alarm(mut self) -> Self {
-        self.alarm = Some(Alarm::default());
-        self
     }
 
     /// The sockets, in index order.
@@ -281,7 +267,7 @@ impl Uring {
     }
 
     fn push(&mut self, entry: &squeue::Entry) -> bool {
-        // SAFETY: what the entry points to (send buffers, addresses, the shape, the alarm's time) lives in `self`, at
+        // SAFETY: what the entry points to (send buffers, addresses, the shape) lives in `self`, at
         // fixed addresses, and longer than the ring; no send buffer is written before the kernel has taken its entry.
         unsafe { self.ring.submission().push(entry) }.is_ok()
     }
@@ -297,21 +283,6 @@ impl Uring {
             self.counters.batches += u64::from(count > 1);
             self.counters.batched += if count > 1 { u64::from(count) } else { 0 };
         }
-    }
-
-    /// Sees to it that the next sleep ends by `until`. Returns the timeout that the sleep needs for that, if any.
-    #[inline]
-    fn timeout(&mut self, now: LocalTime, until: LocalTime) -> Option<Duration> {
-        // The datagrams go first, because setting a timer can take as long as sending them.
-        self.queue_sends();
-        let has_room = !self.ring.submission().is_full();
-        let Some(alarm) = self.alarm.as_mut().filter(|_| has_room) else {
-            return Some(Duration::from_nanos(until.since(now).get()));
-        };
-        let entry = alarm.entry(now, until)?;
-        let is_queued = self.push(&entry);
-        debug_assert!(is_queued, "the ring had room");
-        None
     }
 
     /// One system call: submits everything queued, runs deferred work, and sleeps if `sleep` says so.
@@ -531,8 +502,6 @@ impl Backend for Uring {
             match done.user_data() >> KIND_SHIFT {
                 RECEIVE => handed += self.received(place, &done, take),
                 SEND => Sent::of(done.user_data()).into_iter().for_each(|sent| self.send_failed(sent, -done.result())),
-                ALARM => self.alarm.iter_mut().for_each(Alarm::note_ended),
-                ALARM_MOVED => self.alarm.iter_mut().for_each(Alarm::note_unmoved),
                 _ => {
                     self.counters.rung += 1;
                     self.bell_armed &= cqueue::more(done.flags());
@@ -560,9 +529,9 @@ impl Backend for Uring {
         self.arm();
         let retries = self.ports.iter().filter(|port| !port.armed).filter_map(|port| port.retry.due());
         let until = retries.chain(until).min();
-        let span = until.filter(|until| *until != LocalTime::NEVER).map(|until| (clock::monotonic(), until));
-        // Input that has come meanwhile would end the sleep at once, and the alarm would be set for nothing.
-        if span.is_some_and(|(now, until)| until <= now) || (self.alarm.is_some() && self.more()) {
+        let timeout =
+            until.filter(|until| *until != LocalTime::NEVER).map(|until| until.since(clock::monotonic()).get());
+        if timeout == Some(0) {
             return self.flush();
         }
         if !self.bell.fall_asleep() {
@@ -570,8 +539,7 @@ impl Backend for Uring {
             return self.flush();
         }
         self.counters.waits += 1;
-        let limit = span.and_then(|(now, until)| self.timeout(now, until));
-        self.enter(Some(limit));
+        self.enter(Some(timeout.map(Duration::from_nanos)));
         self.bell.hear();
     }
 

@@ -94,13 +94,13 @@ impl UringConfig {
         Ok(())
     }
 
-    /// Room for every send, and for arming every socket, the bell and the alarm.
+    /// Room for every send, and for arming every socket and the bell.
     fn submissions(&self) -> u32 {
-        let armings = u32::try_from(SOCKETS_MAX).unwrap_or(u32::MAX) + 2;
+        let armings = u32::try_from(SOCKETS_MAX).unwrap_or(u32::MAX) + 1;
         (u32::from(self.send_buffers) + armings).next_power_of_two()
     }
 
-    /// Room for a completion of every receive buffer, the end of every receive, every failed send, the bell and the alarm.
+    /// Room for a completion of every receive buffer, the end of every receive, every failed send, and the bell.
     fn completions(&self, sockets: usize) -> u32 {
         let sockets = u32::try_from(sockets.min(SOCKETS_MAX)).unwrap_or(0);
         (sockets * (u32::from(self.receive_buffers) + 2) + 2 * u32::from(self.send_buffers) + 64).next_power_of_two()

@@ -340,7 +340,7 @@ fn run(
             cast.extend(if *part == Part::Order { order.take() } else { ingresses.next() });
         }
         let (roles, sockets): (Vec<_>, Vec<_>) = cast.into_iter().map(|Cast { role, sockets }| (role, sockets)).unzip();
-        let uring = Uring::new(plan.uring(), sockets.into_iter().flatten().collect(), bell)?.with_alarm();
+        let uring = Uring::new(plan.uring(), sockets.into_iter().flatten().collect(), bell)?;
         let mut core = Worker::new(plan.core(&name, place.cpu), uring).counting(counting);
         for (at, role) in roles.into_iter().enumerate() {
             let sockets: Vec<_> = (first_socket(plan, at)..first_socket(plan, at + 1)).map(SocketId::new).collect();
