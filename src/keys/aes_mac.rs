@@ -26,9 +26,6 @@ use crate::wire::auth::{ClusterKey, PrincipalKey, TAG_LEN};
 use crate::wire::bulk::{AES_BODY_MIN as BODY_MIN, AesMac};
 use crate::wire::envelope::{KIND_PEER_AES, PeerMac};
 
-#[cfg(target_arch = "x86_64")]
-mod wide;
-
 const CONTEXT: &str = "ordain 2026 peer datagrams, AES-GCM-SIV";
 const CLIENT_CONTEXT: &str = "ordain 2026 client datagrams, AES-GCM-SIV";
 /// How long a place gets SipHash after a process there did not offer this tag. Two processes may claim one place.
@@ -38,8 +35,6 @@ const HOLD: Span = Span::secs(1);
 #[derive(Clone)]
 pub struct AesKey {
     hash: Polyval,
-    #[cfg(target_arch = "x86_64")]
-    wide: Option<wide::Powers>,
     cipher: Aes128Enc,
 }
 
@@ -66,33 +61,16 @@ impl AesKey {
         let mut blocks = [0_u128, 1, 2, 3].map(|counter| counter.to_le_bytes().into());
         Aes128Enc::new(&key.into()).encrypt_blocks(&mut blocks);
         let halves = |first: usize| -> [u8; 16] { std::array::from_fn(|at| blocks[first + at / 8][at % 8]) };
-        Self {
-            hash: Polyval::new(&halves(0).into()),
-            #[cfg(target_arch = "x86_64")]
-            wide: wide::Powers::new(halves(0)),
-            cipher: Aes128Enc::new(&halves(2).into()),
-        }
-    }
-
-    fn hash(&self, bytes: &[u8]) -> [u8; 16] {
-        #[cfg(target_arch = "x86_64")]
-        if let Some(wide) = &self.wide {
-            return wide.hash(bytes);
-        }
-        self.plain_hash(bytes)
-    }
-
-    fn plain_hash(&self, bytes: &[u8]) -> [u8; 16] {
-        let mut hash = self.hash.clone();
-        hash.update_padded(bytes);
-        hash.update(&[(bytes.len() as u128 * 8).to_le_bytes().into()]);
-        hash.finalize().into()
+        Self { hash: Polyval::new(&halves(0).into()), cipher: Aes128Enc::new(&halves(2).into()) }
     }
 }
 
 impl AesMac for AesKey {
     fn aes_tag(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
-        let mut block = (u128::from_le_bytes(self.hash(bytes)) & (u128::MAX >> 1)).to_le_bytes().into();
+        let mut hash = self.hash.clone();
+        hash.update_padded(bytes);
+        hash.update(&[(bytes.len() as u128 * 8).to_le_bytes().into()]);
+        let mut block = (u128::from_le_bytes(hash.finalize().into()) & (u128::MAX >> 1)).to_le_bytes().into();
         self.cipher.encrypt_block(&mut block);
         block.into()
     }
@@ -193,17 +171,6 @@ mod tests {
         ] {
             let bytes: Vec<u8> = (0..=250).cycle().take(len).collect();
             assert_eq!(format!("{:032x}", u128::from_be_bytes(key.tag(&bytes))), tag, "{len} bytes");
-        }
-    }
-
-    #[test]
-    fn the_wide_and_the_plain_hash_are_equal_at_every_length() {
-        let mut random = fastrand::Rng::with_seed(1);
-        let mut bytes = vec![0; crate::wire::PAYLOAD_MAX + 32];
-        for len in 0..=crate::wire::PAYLOAD_MAX {
-            random.fill(&mut bytes);
-            let (key, bytes) = (AesKey::expand(random.u128(..).to_le_bytes()), &bytes[random.usize(..32)..][..len]);
-            assert_eq!(key.hash(bytes), key.plain_hash(bytes), "{len} bytes");
         }
     }
 
