@@ -1,10 +1,10 @@
-//! What a tag costs: candidates for the MAC of a datagram, at the sizes datagrams have.
+//! What the candidates for the MAC of a datagram cost, at the sizes datagrams have.
 //!
 //! `cargo bench --bench mac -- [--json] [--quick]`. The candidates run in turn, repeatedly, so that a disturbance hits
-//! all of them. A run is short (a hundred tags), so that most runs are not interrupted. The result is the median of the
+//! all of them. A run is short (a hundred MACs), so that most runs are not interrupted. The result is the median of the
 //! runs, with the first and third quartiles.
 //!
-//! **Why.** `wire::auth` and `keys::aes_tag` choose by these figures. **Not here**: MACs that need C.
+//! **Why.** `wire::auth` and `keys::aes_mac` choose by these figures. **Not here**: MACs that need C.
 
 use std::hint::black_box;
 use std::io::Write as _;
@@ -15,12 +15,12 @@ use ordain::keys::aes_mac::AesKey;
 use ordain::wire::auth::ClusterKey;
 use ordain::wire::envelope::PeerMac as _;
 
-/// A datagram's length: a bare header, a small batch, the shortest with the AES tag, a large batch, a full Ethernet
+/// A datagram's length: a bare header, a small batch, the shortest with the AES MAC, a large batch, a full Ethernet
 /// packet, a jumbo packet.
 const SIZES: [usize; 6] = [64, 256, 424, 1024, 1472, 8972];
 const KEY: [u8; 32] = [7; 32];
 
-/// One way to make a tag, folded to a word so that all are used alike.
+/// One way to make a MAC, folded to a word so that all are used alike.
 struct Candidate {
     name: &'static str,
     tag: fn(&[u8]) -> u64,
@@ -73,7 +73,7 @@ fn aes_tag(bytes: &[u8]) -> u64 {
     xor(&AES.tag(bytes))
 }
 
-/// First quartile, median, third quartile of one candidate at one size, in ns a tag.
+/// First quartile, median, third quartile of one candidate at one size, in ns a MAC.
 struct Figure {
     size: usize,
     name: &'static str,
@@ -85,7 +85,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Nanoseconds a tag in one run of `rounds`; every input differs from the one before.
+/// Nanoseconds a MAC in one run of `rounds`; every input differs from the one before.
 fn run(candidate: &Candidate, input: &mut [u8], rounds: u32) -> f64 {
     let start = now();
     let mut sum = 0;

@@ -5,7 +5,7 @@
 use loom::sync::atomic::AtomicU32;
 use loom::sync::{Arc, Notify};
 
-use self::doze::SleepState;
+use self::sleep_state::SleepState;
 use self::ring::ring;
 use self::sync::Ordering;
 
@@ -18,7 +18,7 @@ mod sync {
 }
 
 #[path = "../src/engine/sleep_state.rs"]
-mod doze;
+mod sleep_state;
 #[expect(dead_code, unreachable_pub, reason = "the product's source; a model uses a part of it")]
 #[path = "../src/engine/ring.rs"]
 mod ring;
@@ -77,29 +77,29 @@ fn sleeper_sees_all(wakers: u32) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(3);
     model.check(move || {
-        let doze = Arc::new(SleepState::new());
+        let state = Arc::new(SleepState::new());
         let event = Arc::new(Notify::new());
         let pushed: Vec<_> = (0..wakers).map(|_| Arc::new(AtomicU32::new(0))).collect();
         let threads: Vec<_> = pushed
             .iter()
             .map(|slot| {
-                let (doze, event, slot) = (Arc::clone(&doze), Arc::clone(&event), Arc::clone(slot));
+                let (state, event, slot) = (Arc::clone(&state), Arc::clone(&event), Arc::clone(slot));
                 loom::thread::spawn(move || {
-                    // Relaxed: `ring` and `hear` order it; its partner is the load below.
+                    // Relaxed: `wake` and `clear` order it; its partner is the load below.
                     slot.store(1, Ordering::Relaxed);
-                    if doze.ring() {
+                    if state.wake() {
                         event.notify();
                     }
                 })
             })
             .collect();
         loop {
-            doze.hear();
+            state.clear();
             // Relaxed: partner of the store above.
             if pushed.iter().all(|slot| slot.load(Ordering::Relaxed) == 1) {
                 break;
             }
-            if doze.fall_asleep() {
+            if state.fall_asleep() {
                 event.wait();
             }
         }

@@ -1,5 +1,5 @@
 #![expect(unsafe_code, reason = "scheduler calls that nix lacks")]
-//! Where a thread runs: its processor and its scheduling class.
+//! A thread's CPU affinity and scheduling class.
 //!
 //! **Why.** A pinned thread keeps its caches, and SCHED_FIFO keeps other work from delaying it. Neither is always
 //! allowed, and a refusal must be reported. **Invariants**: a refusal never fails the start; the result is a [`Placed`]
@@ -21,9 +21,9 @@ const SLICE: Span = Span::micros(100);
 /// The processor and priority requested for a thread, and whether they were granted.
 #[derive(Debug, Default)]
 pub struct Placed {
-    /// The processor asked for, and whether the thread is there.
+    /// The processor asked for, and whether the thread is pinned to it.
     pub cpu: Option<(usize, bool)>,
-    /// The SCHED_FIFO priority asked for, and the system's answer.
+    /// The SCHED_FIFO priority asked for, and the result.
     pub fifo: Option<(u8, Result<(), io::Error>)>,
 }
 
@@ -31,7 +31,7 @@ impl Placed {
     /// The processor in one word, for tables.
     #[must_use]
     pub fn processor(&self) -> String {
-        self.cpu.filter(|(_, there)| *there).map_or_else(|| "any".to_owned(), |(cpu, _)| cpu.to_string())
+        self.cpu.filter(|(_, is_pinned)| *is_pinned).map_or_else(|| "any".to_owned(), |(cpu, _)| cpu.to_string())
     }
 
     /// The priority in a word or two, for tables.
@@ -46,7 +46,7 @@ impl Placed {
     /// Whether everything asked for was granted.
     #[must_use]
     pub fn is_granted(&self) -> bool {
-        self.cpu.is_none_or(|(_, there)| there) && self.fifo.as_ref().is_none_or(|(_, answer)| answer.is_ok())
+        self.cpu.is_none_or(|(_, is_pinned)| is_pinned) && self.fifo.as_ref().is_none_or(|(_, result)| result.is_ok())
     }
 }
 
@@ -70,7 +70,7 @@ impl fmt::Display for Placed {
     }
 }
 
-/// Puts the calling thread on `cpu` and into SCHED_FIFO with priority `fifo`, as far as asked and allowed.
+/// Pins the calling thread to `cpu` and puts it into SCHED_FIFO with priority `fifo`, as far as asked and allowed.
 #[must_use]
 pub fn place(cpu: Option<usize>, fifo: Option<u8>) -> Placed {
     Placed { cpu: cpu.map(|cpu| (cpu, pin(cpu))), fifo: fifo.map(|priority| (priority, set_fifo(priority))) }
@@ -94,7 +94,7 @@ pub fn allowed_cpus() -> Option<Vec<usize>> {
 /// Such a thread runs as soon as it wakes, instead of waiting for the slice of another to end. Its share of the processor
 /// stays the same, so this needs no privilege. Linux before 6.12 ignores it.
 pub fn shorten_slice() {
-    if let Some(normal) = attributes().filter(|held| held.sched_policy == libc::SCHED_OTHER.unsigned_abs()) {
+    if let Some(normal) = attributes().filter(|current| current.sched_policy == libc::SCHED_OTHER.unsigned_abs()) {
         let short = libc::sched_attr { sched_runtime: SLICE.get(), ..normal };
         // SAFETY: thread 0 is the caller, and the attributes state their own size.
         let _it_runs_all_the_same = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const short, 0) };
@@ -104,10 +104,10 @@ pub fn shorten_slice() {
 /// How the calling thread is scheduled.
 fn attributes() -> Option<libc::sched_attr> {
     // SAFETY: all its fields are integers.
-    let mut held: libc::sched_attr = unsafe { std::mem::zeroed() };
-    // SAFETY: thread 0 is the caller, and the size is that of the place for the answer.
-    let status = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &raw mut held, size_of_val(&held), 0) };
-    (status == 0).then_some(held)
+    let mut current: libc::sched_attr = unsafe { std::mem::zeroed() };
+    // SAFETY: thread 0 is the caller, and the size is that of `current`.
+    let status = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &raw mut current, size_of_val(&current), 0) };
+    (status == 0).then_some(current)
 }
 
 /// Gives the calling thread the lowest priority (nice 19), if that is allowed.
@@ -122,20 +122,20 @@ pub fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Whether `cpu` is kept free for threads that are pinned to it: the kernel isolates it, or it is none of those that this
-/// thread was given and a thread may go there all the same. [`cpus`] does not count such a processor as spare.
+/// Whether `cpu` is reserved for pinned threads: the kernel isolates it, or it lies outside this thread's affinity mask
+/// and pinning to it is allowed. [`cpus`] does not count such a processor as spare.
 pub(crate) fn is_set_apart(cpu: usize) -> bool {
-    let is_given = allowed_cpus().is_none_or(|given| given.contains(&cpu));
+    let is_in_mask = allowed_cpus().is_none_or(|mask| mask.contains(&cpu));
     let isolated = std::fs::read_to_string("/sys/devices/system/cpu/isolated").unwrap_or_default();
     let is_isolated = isolated.trim().split(',').any(|run| {
         let (first, last) = run.split_once('-').unwrap_or((run, run));
         matches!((first.parse(), last.parse()), (Ok(first), Ok(last)) if (first..=last).contains(&cpu))
     });
-    let may_go_there = || {
-        let trial = std::thread::Builder::new().spawn(move || pin(cpu));
-        trial.is_ok_and(|trial| trial.join().unwrap_or(false))
+    let may_pin = || {
+        let probe = std::thread::Builder::new().spawn(move || pin(cpu));
+        probe.is_ok_and(|probe| probe.join().unwrap_or(false))
     };
-    (is_isolated || !is_given) && may_go_there()
+    (is_isolated || !is_in_mask) && may_pin()
 }
 
 fn set_fifo(priority: u8) -> io::Result<()> {
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn impossible_processor_is_said_aloud() {
+    fn a_processor_that_does_not_exist_is_reported() {
         let placed = std::thread::scope(|scope| {
             scope.spawn(|| place(Some(1000), None)).join().expect("the thread ends").to_string()
         });

@@ -9,7 +9,7 @@
 //! of the network is fatal or blocks: it is counted.
 //!
 //! **Limits**: sockets are given at construction; payloads are at most [`Io::payload_max`].
-//! **Not here**: creating sockets (`net`), routing datagrams to roles (`cores`).
+//! **Not here**: creating sockets (`net`), routing datagrams to roles (`worker`).
 
 use std::fmt;
 use std::io;
@@ -21,30 +21,30 @@ use crate::types::{LocalTime, Timestamp};
 
 /// Identifies a worker's socket by its index in the list that the backend was created with.
 ///
-/// If the socket is bound to all addresses, the id of a [`Received`] also stands for the address that was asked, and
+/// If the socket is bound to all addresses, the id of a [`Received`] also stands for its destination address, and
 /// what is sent with that id leaves from there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SocketId {
-    place: u16,
+    index: u16,
     /// The backend's number for the local address; 0 is the socket's own.
     pub(super) local: u8,
 }
 
 impl SocketId {
-    /// The socket at `place` of the backend's list.
+    /// The socket at `index` of the backend's list.
     #[must_use]
-    pub const fn new(place: u16) -> Self {
-        Self { place, local: 0 }
+    pub const fn new(index: u16) -> Self {
+        Self { index, local: 0 }
     }
-    /// The place in the backend's list.
+    /// The index in the backend's list.
     #[must_use]
-    pub const fn place(self) -> usize {
-        self.place as usize
+    pub const fn index(self) -> usize {
+        self.index as usize
     }
-    /// The place as a number.
+    /// The index as a number.
     #[must_use]
     pub const fn get(self) -> u16 {
-        self.place
+        self.index
     }
 }
 
@@ -61,26 +61,26 @@ pub struct ShortSocketId(u8, u8);
 
 impl From<SocketId> for ShortSocketId {
     fn from(id: SocketId) -> Self {
-        Self(u8::try_from(id.place).unwrap_or(u8::MAX), id.local)
+        Self(u8::try_from(id.index).unwrap_or(u8::MAX), id.local)
     }
 }
 
 impl From<ShortSocketId> for SocketId {
-    fn from(ShortSocketId(place, local): ShortSocketId) -> Self {
-        Self { place: place.into(), local }
+    fn from(ShortSocketId(index, local): ShortSocketId) -> Self {
+        Self { index: index.into(), local }
     }
 }
 
-/// A datagram that came in.
+/// A received datagram.
 #[derive(Clone, Copy, Debug)]
 pub struct Received<'a> {
     /// The socket that it arrived on.
     pub socket: SocketId,
     /// The source address, which is not authenticated.
     pub from: SocketAddr,
-    /// When the kernel received it (`CLOCK_REALTIME`), if reported.
+    /// The kernel's rx timestamp (`CLOCK_REALTIME`), if reported.
     pub stamp: Option<Timestamp>,
-    /// When the device received it, by the device's own clock, if reported.
+    /// The hardware rx timestamp, by the device's own clock, if reported.
     pub device_stamp: Option<Timestamp>,
     /// The payload, whole: a datagram longer than the buffers is counted and not handed on.
     pub data: &'a [u8],
@@ -93,7 +93,7 @@ pub enum SendRefused {
     #[error("no send buffer is free")]
     Full,
     /// The worker has no such socket.
-    #[error("{0} is not one of this core's")]
+    #[error("{0} is not one of this worker's")]
     NoSocket(SocketId),
 }
 
@@ -139,7 +139,7 @@ pub trait Io {
         })
     }
 
-    /// Sends the queued datagrams now instead of at the end of the turn, at the price of a system call.
+    /// Flushes the queued datagrams now instead of at the end of the turn, at the price of a system call.
     fn hurry(&mut self) {}
 
     /// The address from which datagrams sent with this id leave; `None` if the kernel picks it.
@@ -147,11 +147,11 @@ pub trait Io {
         None
     }
 
-    /// Says whether a socket's datagrams that are too long for their path are fragmented, or lost.
+    /// Sets whether a socket's datagrams that are too long for their path are fragmented, or lost.
     fn allow_fragments(&mut self, _socket: SocketId, _is_allowed: bool) {}
 
     /// Takes the next client to which a datagram had to be fragmented, with the longest payload that reaches it whole.
-    /// Bit k of `sockets` is set if the caller owns the socket at place k.
+    /// Bit k of `sockets` is set if the caller owns the socket with index k.
     fn narrow_path(&mut self, _sockets: u64) -> Option<(SocketAddr, usize)> {
         None
     }
@@ -164,7 +164,7 @@ pub trait Io {
 ///
 /// A turn is: [`Backend::fetch`], [`Backend::receive`], the roles' turns, then [`Backend::flush`] when there is more to
 /// do or [`Backend::wait`] when there is not. The turns after the next `receive` see all messages that were pushed to a
-/// role before its worker's waker rang.
+/// role before its worker was woken.
 pub trait Backend: Io + Send {
     /// Initialises the backend on the thread that will use it. Called once, before any other method.
     ///
@@ -185,7 +185,7 @@ pub trait Backend: Io + Send {
     /// Sends what is queued and fetches what has come in; at most one system call, none if there is nothing of either.
     fn flush(&mut self);
 
-    /// Sends what is queued and sleeps, in one system call, until something arrives, the worker's waker rings, or the
+    /// Sends what is queued and sleeps, in one system call, until something arrives, a waker wakes it, or the
     /// monotonic clock reaches `until` (`None` or [`LocalTime::NEVER`]: no timeout). May return early.
     fn wait(&mut self, until: Option<LocalTime>);
 

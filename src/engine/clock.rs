@@ -3,7 +3,7 @@
 //! **Why.** All other code gets time as an input. All reads go through the vDSO, in about 25 ns and with no system
 //! call.
 //! **Why three clocks.** Timers and traces use the monotonic clock. But time synchronisation speeds it up or slows it
-//! down by up to a tenth, so the bounds of cluster time rely on the raw oscillator. The kernel's time stamps use the
+//! down by up to a tenth, so the bounds of cluster time rely on the raw oscillator. The kernel's timestamps use the
 //! wall clock.
 //! **Invariants**: [`monotonic`] and [`oscillator`] never go back; [`realtime`] may, whenever somebody sets the clock.
 //! **Not here**: cluster time, which the clock role derives from these and from its peers.
@@ -19,7 +19,7 @@ pub fn monotonic() -> LocalTime {
     LocalTime::new(read(ClockId::CLOCK_MONOTONIC))
 }
 
-/// The system's wall clock (`CLOCK_REALTIME`) in nanoseconds since 1970: the clock of kernel receive stamps.
+/// The system's wall clock (`CLOCK_REALTIME`) in nanoseconds since 1970: the clock of the kernel's rx timestamps.
 #[inline]
 #[must_use]
 pub fn realtime() -> Timestamp {
@@ -45,16 +45,16 @@ pub fn wall() -> Look {
 }
 
 /// Samples any clock between two oscillator readings. Stops early if they are at most `close` apart.
-pub(super) fn closest(close: u64, mut shows: impl FnMut() -> Option<Timestamp>) -> Option<Look> {
+pub(super) fn closest(close: u64, mut read: impl FnMut() -> Option<Timestamp>) -> Option<Look> {
     const TRIES: u32 = 8;
     let mut best: Option<Look> = None;
     for _ in 0..TRIES {
-        let look = Look { before: oscillator(), shown: shows()?, after: oscillator() };
-        let width = |look: &Look| look.after.since(look.before).get();
-        if best.is_none_or(|best| width(&look) < width(&best)) {
-            best = Some(look);
+        let sample = Look { before: oscillator(), shown: read()?, after: oscillator() };
+        let width = |sample: &Look| sample.after.since(sample.before).get();
+        if best.is_none_or(|best| width(&sample) < width(&best)) {
+            best = Some(sample);
         }
-        if width(&look) <= close {
+        if width(&sample) <= close {
             break;
         }
     }
@@ -79,7 +79,7 @@ mod tests {
     use super::{monotonic, nanoseconds, oscillator, realtime, wall};
 
     #[test]
-    fn a_look_at_the_wall_clock_lies_between_two_readings() {
+    fn a_sample_of_the_wall_clock_lies_between_two_readings() {
         let (first, second) = (wall(), wall());
         assert!(first.before <= first.after && first.after <= second.before && second.after <= oscillator());
         assert!(first.shown <= second.shown, "{first:?} {second:?}");

@@ -1,25 +1,56 @@
 //! Paths that released programs use. Unit tests are built without them, so our own code cannot.
+#![expect(missing_docs, reason = "hidden from the documentation")]
 
 #[cfg(feature = "server")]
-pub use crate::engine::affinity as place;
-#[cfg(feature = "server")]
-pub use crate::engine::huge_pages as pages;
-pub use crate::engine::resolver as names;
-#[cfg(feature = "server")]
-pub use crate::engine::sleep_state as doze;
-#[cfg(feature = "server")]
-pub use crate::engine::tx_timestamps as stamped;
-#[cfg(feature = "server")]
-pub use crate::engine::vm_generation as generation;
-#[cfg(feature = "server")]
-pub use crate::engine::worker as cores;
+pub use server::*;
+
+pub mod names {
+    pub use crate::engine::resolver::{Resolver as Names, *};
+}
 
 #[cfg(feature = "server")]
-#[doc(hidden)]
-impl super::uring::Uring {
-    /// Does nothing: each sleep has its own timeout.
-    #[must_use]
-    pub fn with_alarm(self) -> Self {
-        self
+mod server {
+    pub use crate::engine::{huge_pages as pages, sleep_state as doze, vm_generation as generation};
+
+    pub mod cores {
+        pub use crate::engine::worker::{
+            WorkerConfig as CoreConfig, WorkerError as CoreError, WorkerReport as CoreReport, WorkerStats as CoreStats, *,
+        };
+    }
+
+    pub mod place {
+        pub use crate::engine::affinity::{Placement as Placed, *};
+    }
+
+    pub mod stamped {
+        pub use crate::engine::tx_timestamps::{TxTimestampSocket as Stamped, *};
+    }
+
+    pub mod wake {
+        pub use crate::engine::waker::{Sleeper as Bell, *};
+    }
+
+    #[doc(hidden)]
+    impl crate::engine::backend::SocketId {
+        #[must_use]
+        pub const fn place(self) -> usize {
+            self.index()
+        }
+    }
+
+    #[doc(hidden)]
+    impl crate::engine::uring::Uring {
+        /// Does nothing: each sleep has its own timeout.
+        #[must_use]
+        pub fn with_alarm(self) -> Self {
+            self
+        }
+    }
+
+    #[doc(hidden)]
+    impl crate::engine::waker::Sleeper {
+        pub fn hear(&self) {
+            self.clear();
+        }
     }
 }

@@ -1,10 +1,10 @@
 #![expect(unsafe_code, reason = "the ioctl that asks a device for its clock")]
-//! Finds out whether the network device of an address time-stamps datagrams, and reads its PTP hardware clock.
+//! Finds out whether the network device of an address timestamps datagrams, and reads its PTP hardware clock.
 //!
-//! **Why nothing is enabled here.** A device's receive stamping is one setting for the whole host, and a time daemon
-//! may depend on it. So it is left to the operator (`hwstamp_ctl -i DEVICE -r 1`), and stamps are used if they
+//! **Why nothing is enabled here.** A device's rx timestamping is one setting for the whole host, and a time daemon
+//! may depend on it. So it is left to the operator (`hwstamp_ctl -i DEVICE -r 1`), and timestamps are used if they
 //! arrive.
-//! **Invariants**: the clock is opened read-only. **Not here**: whether its stamps are trusted (`server`).
+//! **Invariants**: the clock is opened read-only. **Not here**: whether its timestamps are trusted (`server`).
 //! Sources: Documentation/networking/timestamping.rst, clock_getres(2) on dynamic clocks, Documentation/driver-api/ptp.rst.
 
 use std::fs::File;
@@ -19,12 +19,12 @@ use super::clock;
 use crate::types::{Look, Timestamp};
 
 const ETHTOOL_GET_TS_INFO: u32 = 0x41;
-/// The capabilities that a device needs to stamp received datagrams with its own clock.
-const RECEIVES: u32 = libc::SOF_TIMESTAMPING_RX_HARDWARE | libc::SOF_TIMESTAMPING_RAW_HARDWARE;
+/// The capabilities that a device needs to timestamp received datagrams with its own clock.
+const HARDWARE_RX: u32 = libc::SOF_TIMESTAMPING_RX_HARDWARE | libc::SOF_TIMESTAMPING_RAW_HARDWARE;
 /// Two oscillator readings around a reading of the device's clock are seldom closer than this.
 const CLOSE: u64 = 1_500;
 
-/// The number of the clock of the device with this address; `None` if the device cannot stamp received datagrams.
+/// The number of the clock of the device with this address; `None` if the device takes no rx timestamps.
 #[must_use]
 pub fn clock_of(address: IpAddr) -> Option<u32> {
     let has_address = |interface: &InterfaceAddress| match (interface.address, address) {
@@ -45,7 +45,7 @@ pub fn clock_of(address: IpAddr) -> Option<u32> {
     let status = unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL, &raw mut request) };
     let [_, capabilities, clock, ..] = info;
     // A device without a clock has the number -1 for it.
-    (status == 0 && capabilities & RECEIVES == RECEIVES && clock.cast_signed() >= 0).then_some(clock)
+    (status == 0 && capabilities & HARDWARE_RX == HARDWARE_RX && clock.cast_signed() >= 0).then_some(clock)
 }
 
 /// A device's clock.
@@ -76,10 +76,10 @@ impl DeviceClock {
     /// unreadable.
     #[must_use]
     pub fn look(&self) -> Option<Look> {
-        clock::closest(CLOSE, || self.shows())
+        clock::closest(CLOSE, || self.read())
     }
 
-    fn shows(&self) -> Option<Timestamp> {
+    fn read(&self) -> Option<Timestamp> {
         let time = ClockId::from_raw(self.id).now().ok()?;
         Some(Timestamp::new(clock::nanoseconds(time.tv_sec(), time.tv_nsec())))
     }
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_clock_shows_nothing() {
+    fn a_file_that_is_no_clock_cannot_be_read() {
         let file = File::open("/dev/null").expect("it is there");
         let device = DeviceClock { id: id(file.as_raw_fd()), _file: Some(file) };
         assert!(device.look().is_none());

@@ -1,10 +1,10 @@
 #![expect(unsafe_code, reason = "calls about memory that is already ours")]
 //! Backs large tables with huge pages, faults them in before the first request, and keeps them out of swap.
 //!
-//! **Why.** The ledger's tables are read at random places, and with pages of 4 KiB nearly each read misses the
-//! processor's translation cache as well as its data caches; under a hypervisor such a miss walks two page tables. Pages
+//! **Why.** The ledger's tables are read at random offsets, and with pages of 4 KiB nearly each read misses the
+//! TLB as well as its data caches; under a hypervisor such a miss walks two page tables. Pages
 //! of 2 MiB make that rare. And a page that is first touched while an entry is delivered costs that entry a fault.
-//! A server that wakes from a sleep finds that cache empty, and misses it once for each of its many small objects.
+//! A server that wakes from a sleep finds the TLB empty, and misses it once for each of its many small objects.
 //! So [`gather`] puts these into huge pages too, which saves 2 to 3 % of the latency at light load. Prefetching after a
 //! sleep, or placing the hot functions together, saves 1 % at most.
 //! **How.** [`advise`] calls madvise(2) (`MADV_HUGEPAGE`, `MADV_POPULATE_WRITE`, `MADV_COLLAPSE`) on every existing
@@ -21,7 +21,7 @@ use std::ops::Range;
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
-/// The smallest mapping worth advising about, in bytes: two large pages.
+/// The smallest mapping worth advising about, in bytes: two huge pages.
 pub const LEAST: usize = 4 << 20;
 
 /// How much of the tables is resident, and how much is in huge pages.
@@ -36,9 +36,9 @@ pub struct Advised {
 impl fmt::Display for Advised {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mib = |bytes: usize| bytes >> 20;
-        write!(f, "{} MiB of tables present, {} MiB of it in large pages", mib(self.present), mib(self.large))?;
+        write!(f, "{} MiB of tables present, {} MiB of it in huge pages", mib(self.present), mib(self.large))?;
         if self.large == 0 && self.present > 0 {
-            write!(f, " (to have them: echo madvise > /sys/kernel/mm/transparent_hugepage/enabled)")?;
+            write!(f, " (to enable them: echo madvise > /sys/kernel/mm/transparent_hugepage/enabled)")?;
         }
         Ok(())
     }
@@ -79,7 +79,7 @@ pub fn advise() -> Advised {
         // Memory that was touched earlier is still in small pages.
         advise(&range, libc::MADV_COLLAPSE);
     }
-    Advised { present, large: large_bytes() }
+    Advised { present, large: huge_bytes() }
 }
 
 /// Locks this process's pages in memory, so that none is swapped out or dropped. A page is locked when it is first used,
@@ -125,7 +125,7 @@ fn large_mapping(line: &str) -> Option<Range<usize>> {
     (range.len() >= LEAST).then_some(range)
 }
 
-fn large_bytes() -> usize {
+fn huge_bytes() -> usize {
     let rollup = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap_or_default();
     let line = rollup.lines().find_map(|line| line.strip_prefix("AnonHugePages:"));
     let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<usize>().ok());

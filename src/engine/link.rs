@@ -5,7 +5,7 @@
 //! Two roles on one worker need no wake-up: [`local_link`] has no waker and costs no extra turn.
 //! **Invariants**: after `flush`, the reader's worker begins a turn that sees everything pushed before. The reader of a
 //! local link has its turns after the writer's, in the same round.
-//! **Limits**: the ring's. **Not here**: the ring and the bell themselves.
+//! **Limits**: the ring's. **Not here**: the ring and the waker themselves.
 
 use super::ring::{Consumer, Full, Producer, ring};
 use super::wake::Waker;
@@ -15,7 +15,7 @@ use super::wake::Waker;
 pub struct Outlet<T> {
     ring: Producer<T>,
     waker: Option<Waker>,
-    unrung: bool,
+    must_wake: bool,
 }
 
 /// Creates a ring of `capacity` slots (a power of two) to a role on the worker that `waker` wakes.
@@ -25,7 +25,7 @@ pub struct Outlet<T> {
 #[must_use]
 pub fn link<T: Default + Send>(capacity: usize, waker: Waker) -> (Outlet<T>, Consumer<T>) {
     let (tx, rx) = ring(capacity);
-    (Outlet { ring: tx, waker: Some(waker), unrung: false }, rx)
+    (Outlet { ring: tx, waker: Some(waker), must_wake: false }, rx)
 }
 
 /// Creates a link to a role that runs after the writer on the same worker, and so needs no wake-up.
@@ -35,7 +35,7 @@ pub fn link<T: Default + Send>(capacity: usize, waker: Waker) -> (Outlet<T>, Con
 #[must_use]
 pub fn local_link<T: Default + Send>(capacity: usize) -> (Outlet<T>, Consumer<T>) {
     let (tx, rx) = ring(capacity);
-    (Outlet { ring: tx, waker: None, unrung: false }, rx)
+    (Outlet { ring: tx, waker: None, must_wake: false }, rx)
 }
 
 impl<T> Outlet<T> {
@@ -46,7 +46,7 @@ impl<T> Outlet<T> {
     #[inline]
     pub fn push_with(&mut self, fill: impl FnOnce(&mut T)) -> Result<(), Full> {
         self.ring.push_with(fill)?;
-        self.unrung = true;
+        self.must_wake = true;
         Ok(())
     }
 
@@ -57,7 +57,7 @@ impl<T> Outlet<T> {
     #[inline]
     pub fn push(&mut self, value: T) -> Result<(), T> {
         self.ring.push(value)?;
-        self.unrung = true;
+        self.must_wake = true;
         Ok(())
     }
 
@@ -70,8 +70,8 @@ impl<T> Outlet<T> {
     /// Wakes the reader if something was pushed since the last call. For the end of a role's turn.
     #[inline]
     pub fn flush(&mut self) {
-        if self.unrung {
-            self.unrung = false;
+        if self.must_wake {
+            self.must_wake = false;
             self.wake();
         }
     }
@@ -84,7 +84,7 @@ impl<T> Outlet<T> {
         }
     }
 
-    /// The ring, for its figures.
+    /// The ring, for its metrics.
     #[must_use]
     pub fn ring(&self) -> &Producer<T> {
         &self.ring

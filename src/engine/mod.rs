@@ -1,15 +1,15 @@
 //! The engine: pinned worker threads that poll roles, rings between roles, and datagram I/O through io_uring.
 //!
 //! **Map.**
-//! - [`worker`] defines roles and the workers that poll them; [`affinity`] pins those threads; [`stop`] asks them to end.
+//! - [`worker`] defines roles and the worker threads that poll them; [`affinity`] pins those; [`stop`] asks them to end.
 //! - [`ring`] is a bounded single-producer single-consumer queue; [`link`] combines a ring with a waker.
 //! - [`wake`] wakes a sleeping thread; [`sleep_state`] decides when a thread may sleep; [`sync`] lets loom replace the
 //!   atomics.
 //! - [`backend`] is a worker's I/O interface; [`uring`] implements it; [`poll`] waits for descriptors without io_uring.
-//! - [`net`] creates UDP sockets; [`tx_timestamps`] is a socket with send time stamps; [`resolver`] resolves host names.
+//! - [`net`] creates UDP sockets; [`tx_timestamps`] is a socket with tx timestamps; [`resolver`] resolves host names.
 //! - `route` sets a datagram's source address, and whether it may be fragmented.
 //! - [`clock`] is the only reader of the system's clocks; [`device`] reads a network device's clock.
-//! - [`huge_pages`] backs tables and the heap with huge pages; [`vm_generation`] detects that the virtual machine was restored.
+//! - [`huge_pages`] backs tables and the heap with huge pages; [`vm_generation`] detects a restored virtual machine.
 //!
 //! **Why.** A datagram costs microseconds whatever its size and waking an idle processor ten times that, so the engine
 //! spends one `io_uring_enter` a turn, which both sends what is queued and, when there is nothing to do, sleeps.

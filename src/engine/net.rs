@@ -1,6 +1,6 @@
-//! Creates and binds UDP sockets, sizes their buffers and enables receive time stamps. Errors say what to do.
+//! Creates and binds UDP sockets, sizes their buffers and enables rx timestamps. Errors say what to do.
 //!
-//! **Why.** A server that cannot bind its port must name the port, the cause and the remedy in one line. A socket
+//! **Why.** A server that cannot bind its port must name the port, the cause and the fix in one line. A socket
 //! buffer that the kernel silently capped must be noticed before datagrams are lost.
 //!
 //! **Invariants.** Sockets are nonblocking and close-on-exec. IPv6 sockets take IPv6 only, so that both families can have
@@ -19,7 +19,7 @@ use nix::sys::socket::{
 };
 use nix::{getsockopt_impl, sockopt_impl};
 
-use super::route::{self, Discovery, Fragments};
+use super::route::{self, MtuDiscovery, Fragments};
 
 /// The options for a new socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl Granted {
     }
 }
 
-/// A log warning, with its remedy, about a buffer that is smaller than requested.
+/// A log warning, with its fix, about a buffer that is smaller than requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
     local: SocketAddr,
@@ -120,7 +120,7 @@ pub enum SocketError {
         step: &'static str,
         /// The address asked for.
         address: SocketAddr,
-        /// What the system said.
+        /// The system's error.
         cause: io::Error,
     },
 }
@@ -165,10 +165,10 @@ pub struct Socket {
     local: SocketAddr,
     receive: Granted,
     send: Granted,
-    stamps: bool,
-    gathers: bool,
-    merges: bool,
-    discovery: Discovery,
+    rx_timestamps: bool,
+    gso: bool,
+    gro: bool,
+    discovery: MtuDiscovery,
     fragments: Fragments,
 }
 
@@ -176,7 +176,7 @@ impl Socket {
     /// Makes a socket at `address` (port 0: one the system chooses).
     ///
     /// # Errors
-    /// [`SocketError`]: what failed, why and what helps.
+    /// [`SocketError`]: what failed, why, and the fix.
     pub fn bind(address: SocketAddr, options: SocketOptions) -> Result<Self, SocketError> {
         Self::bind_with(address, options, Fragments::Allowed, true)
     }
@@ -188,7 +188,7 @@ impl Socket {
         fragments: Fragments,
         is_here: bool,
     ) -> Result<Self, SocketError> {
-        let fd = open(address.ip()).map_err(|cause| refusal("make a socket for", address, cause))?;
+        let fd = open(address.ip()).map_err(|cause| classify("make a socket for", address, cause))?;
         let other = |step, cause| SocketError::Other { step, address, cause };
         let failed = |step| move |errno: nix::Error| other(step, errno.into());
         if address.is_ipv6() {
@@ -217,16 +217,16 @@ impl Socket {
             | TimestampingFlag::SOF_TIMESTAMPING_SOFTWARE
             | TimestampingFlag::SOF_TIMESTAMPING_RX_HARDWARE
             | TimestampingFlag::SOF_TIMESTAMPING_RAW_HARDWARE;
-        let stamps = setsockopt(&fd, sockopt::Timestamping, &timestamping).is_ok();
+        let rx_timestamps = setsockopt(&fd, sockopt::Timestamping, &timestamping).is_ok();
         // Setting a segment size of 0 only probes whether the kernel supports a size per send (Linux 4.18).
-        let gathers = options.coalesce != Coalesce::Off && setsockopt(&fd, sockopt::UdpGsoSegment, &0).is_ok();
-        let merges = options.coalesce == Coalesce::Both && setsockopt(&fd, sockopt::UdpGroSegment, &true).is_ok();
-        bind(&fd, address).map_err(|cause| refusal("bind", address, cause))?;
+        let gso = options.coalesce != Coalesce::Off && setsockopt(&fd, sockopt::UdpGsoSegment, &0).is_ok();
+        let gro = options.coalesce == Coalesce::Both && setsockopt(&fd, sockopt::UdpGroSegment, &true).is_ok();
+        bind(&fd, address).map_err(|cause| classify("bind", address, cause))?;
         let socket = UdpSocket::from(fd);
         let local = socket.local_addr().map_err(|cause| other("read the address of", cause))?;
-        let discovery = Discovery::of(&socket, local);
+        let discovery = MtuDiscovery::of(&socket, local);
         discovery.set(&socket, fragments).map_err(|cause| other("forbid fragments on", cause))?;
-        Ok(Self { socket, local, receive, send, stamps, gathers, merges, discovery, fragments })
+        Ok(Self { socket, local, receive, send, rx_timestamps, gso, gro, discovery, fragments })
     }
 
     #[cfg(feature = "server")]
@@ -271,22 +271,22 @@ impl Socket {
         self.send
     }
 
-    /// Whether the kernel stamps what is received.
+    /// Whether the kernel takes rx timestamps.
     #[must_use]
     pub fn stamps(&self) -> bool {
-        self.stamps
+        self.rx_timestamps
     }
 
-    /// Whether the kernel supports sending several datagrams as one. The device may still refuse.
+    /// Whether the kernel supports GSO: sending several datagrams as one. The device may still refuse.
     #[must_use]
     pub fn gathers(&self) -> bool {
-        self.gathers
+        self.gso
     }
 
-    /// Whether several datagrams of one sender can be received as one.
+    /// Whether GRO is on: several datagrams of one sender can be received as one.
     #[must_use]
     pub fn merges(&self) -> bool {
-        self.merges
+        self.gro
     }
 
     /// Warnings for the log: buffers that are smaller than asked.
@@ -348,7 +348,7 @@ fn dropped(socket: &UdpSocket) -> Option<u32> {
     getsockopt(socket, MemInfo).ok().map(|info| info[8])
 }
 
-fn refusal(step: &'static str, address: SocketAddr, cause: io::Error) -> SocketError {
+fn classify(step: &'static str, address: SocketAddr, cause: io::Error) -> SocketError {
     match cause.raw_os_error() {
         Some(libc::EADDRINUSE) => SocketError::InUse { address },
         Some(libc::EADDRNOTAVAIL) => SocketError::NotHere { address },
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn port_in_use_says_which_and_what_helps() {
+    fn port_in_use_names_the_port_and_the_fix() {
         let first = Socket::bind(any(), SocketOptions::default()).expect("a port");
         let error = Socket::bind(first.local(), SocketOptions::default()).expect_err("the port is taken");
         assert!(matches!(error, SocketError::InUse { .. }));

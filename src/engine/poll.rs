@@ -1,7 +1,7 @@
 //! Waiting for descriptors, for callers that have no ring: `ppoll(2)`, whose timeout is in nanoseconds.
 //!
 //! **Why not a socket timeout.** That rounds up to the tick of the kernel's timer wheel, milliseconds here, and costs a
-//! system call to change. **Not here**: cores, which wait in their ring (`cores`).
+//! system call to change. **Not here**: workers, which wait in their ring (`worker`).
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -27,7 +27,7 @@ pub fn readable(fd: BorrowedFd<'_>, until: LocalTime) -> io::Result<bool> {
 /// Like [`readable`], for several descriptors; true if any of them can be read.
 ///
 /// # Errors
-/// What the system says of the descriptors.
+/// If polling the descriptors fails.
 pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) -> io::Result<bool> {
     let timeout = Duration::from_nanos(until.since(clock::monotonic()).min(WAIT_MAX).get());
     match ppoll(&mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)), Some(timeout.into()), None) {

@@ -1,11 +1,11 @@
-//! Looks up host names in background threads.
+//! Resolves host names in background threads.
 //!
 //! **Why.** A name service that does not answer blocks its caller for half a minute. So each lookup has its own thread,
 //! and the caller polls for the result.
 //! **Several addresses.** A server listens at all addresses of its name, so any of them will do. Callers get one of a
 //! family that all names have, IPv4 if they can, and the loopback last. Looking a name up again soon means that its
 //! host is still silent, and gives its next address.
-//! **Limits**: one lookup per name at a time. **Not here**: using the addresses (`server::whereabouts`, `client`).
+//! **Limits**: one lookup per name at a time. **Not here**: using the addresses (`server::order`, `client`).
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
@@ -20,26 +20,26 @@ use crate::types::{LocalTime, Span};
 /// What Debian's installer writes into /etc/hosts for a host's own name.
 pub(crate) const OWN_NAME: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
 /// A lookup within this time of the last one gives the name's next address.
-const AGAIN: Span = Span::secs(5);
+const ROTATE_WITHIN: Span = Span::secs(5);
 
 /// The result of a lookup: the index of the name, and its address.
 pub type Found = (usize, io::Result<SocketAddr>);
 
 type AllFound = (usize, io::Result<Vec<SocketAddr>>);
 
-/// Names, each with a port, and the lookups that are under way.
+/// Names, each with a port, and the lookups in flight.
 #[derive(Debug)]
 pub struct Names {
     hosts: Vec<Arc<(String, u16)>>,
-    under_way: Vec<bool>,
+    in_flight: Vec<bool>,
     /// Each name's addresses at its last lookup.
     known: Vec<Vec<SocketAddr>>,
-    /// The address that [`Names::next`] last gave for each name, and when.
-    given: Vec<Option<(SocketAddr, LocalTime)>>,
+    /// The address that [`Names::next`] last returned for each name, and when.
+    returned: Vec<Option<(SocketAddr, LocalTime)>>,
     /// The family to choose, once it is known.
     is_ipv6: Option<bool>,
-    tell: Sender<AllFound>,
-    told: Receiver<AllFound>,
+    sender: Sender<AllFound>,
+    results: Receiver<AllFound>,
 }
 
 impl Names {
@@ -47,9 +47,9 @@ impl Names {
     #[must_use]
     pub fn new(hosts: impl IntoIterator<Item = (String, u16)>) -> Self {
         let hosts: Vec<_> = hosts.into_iter().map(Arc::new).collect();
-        let (tell, told) = mpsc::channel();
-        let (known, given) = (vec![Vec::new(); hosts.len()], vec![None; hosts.len()]);
-        Self { under_way: vec![false; hosts.len()], hosts, known, given, is_ipv6: None, tell, told }
+        let (sender, results) = mpsc::channel();
+        let (known, returned) = (vec![Vec::new(); hosts.len()], vec![None; hosts.len()]);
+        Self { in_flight: vec![false; hosts.len()], hosts, known, returned, is_ipv6: None, sender, results }
     }
 
     /// Prefers addresses of the same family as `address`.
@@ -69,18 +69,18 @@ impl Names {
         self.hosts.get(at).map_or("", |host| &host.0)
     }
 
-    /// Begins to look up a name, unless that is under way.
+    /// Begins to look up a name, unless a lookup is in flight.
     pub fn look_up(&mut self, at: usize) {
-        let (Some(host), Some(under_way)) = (self.hosts.get(at), self.under_way.get_mut(at)) else { return };
-        if std::mem::replace(under_way, true) {
+        let (Some(host), Some(in_flight)) = (self.hosts.get(at), self.in_flight.get_mut(at)) else { return };
+        if std::mem::replace(in_flight, true) {
             return;
         }
-        let (asked, tell) = (Arc::clone(host), self.tell.clone());
-        let look = move || {
-            let _nobody_waits_any_more = tell.send((at, resolve_all(&asked.0, asked.1)));
+        let (host, sender) = (Arc::clone(host), self.sender.clone());
+        let look_up = move || {
+            let _nobody_waits_any_more = sender.send((at, resolve_all(&host.0, host.1)));
         };
-        if let Err(cause) = thread::Builder::new().name("names".to_owned()).spawn(look) {
-            let _we_hold_the_other_end = self.tell.send((at, Err(cause)));
+        if let Err(cause) = thread::Builder::new().name("names".to_owned()).spawn(look_up) {
+            let _we_hold_the_other_end = self.sender.send((at, Err(cause)));
         }
     }
 
@@ -91,8 +91,8 @@ impl Names {
     }
 
     fn finished(&mut self, wait: Duration) -> Option<(usize, io::Result<()>)> {
-        let (at, found) = self.told.recv_timeout(wait).ok()?;
-        self.under_way[at] = false;
+        let (at, found) = self.results.recv_timeout(wait).ok()?;
+        self.in_flight[at] = false;
         Some((at, found.map(|found| self.known[at] = found)))
     }
 
@@ -101,12 +101,12 @@ impl Names {
         let rank = |address: &SocketAddr| (self.is_ipv6 == Some(address.is_ipv4()), rank(address));
         let first = self.known[at].iter().copied().min_by_key(rank).expect("`resolve_all` finds one at least");
         let equals = || self.known[at].iter().copied().filter(|address| rank(address) == rank(&first));
-        let chosen = match self.given[at].filter(|(last, _)| equals().any(|address| address == *last)) {
-            // By value, because a name service may turn its list with every lookup.
-            Some((last, when)) if now.since(when) < AGAIN => equals().min_by_key(|next| (*next <= last, *next)),
-            given => given.map(|(last, _)| last),
+        let chosen = match self.returned[at].filter(|(last, _)| equals().any(|address| address == *last)) {
+            // By value, because a name service may rotate its list with every lookup.
+            Some((last, when)) if now.since(when) < ROTATE_WITHIN => equals().min_by_key(|next| (*next <= last, *next)),
+            returned => returned.map(|(last, _)| last),
         };
-        self.given[at].insert((chosen.unwrap_or(first), now)).0
+        self.returned[at].insert((chosen.unwrap_or(first), now)).0
     }
 
     /// Whether IPv6 is the family to use; `None` if the names that have addresses have no family in common.
@@ -117,9 +117,9 @@ impl Names {
         [preferred, !preferred].into_iter().find(all_have)
     }
 
-    /// Looks up all names. Lookups that take longer than `patience` fail with [`ErrorKind::TimedOut`].
-    pub fn all(&mut self, patience: Span) -> Vec<io::Result<SocketAddr>> {
-        let until = clock::monotonic().plus(patience);
+    /// Looks up all names. Lookups that take longer than `timeout` fail with [`ErrorKind::TimedOut`].
+    pub fn all(&mut self, timeout: Span) -> Vec<io::Result<SocketAddr>> {
+        let until = clock::monotonic().plus(timeout);
         let mut found: Vec<Option<io::Result<()>>> = self.hosts.iter().map(|_| None).collect();
         (0..found.len()).for_each(|at| self.look_up(at));
         while found.iter().any(Option::is_none) {
@@ -129,7 +129,7 @@ impl Names {
         }
         let late = || Err(io::Error::new(ErrorKind::TimedOut, "the name service does not answer"));
         self.is_ipv6 = self.common_family();
-        self.given.fill(None);
+        self.returned.fill(None);
         let now = clock::monotonic();
         let choose = |(at, found): (usize, Option<_>)| found.unwrap_or_else(late).map(|()| self.choose(at, now));
         found.into_iter().enumerate().map(choose).collect()
@@ -151,12 +151,12 @@ const fn rank(address: &SocketAddr) -> (bool, bool) {
 /// All addresses of a host, at least one, the preferred first. Blocks on the name service.
 pub(crate) fn resolve_all(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let none = |why: String| io::Error::new(ErrorKind::AddrNotAvailable, why);
-    let told = (host, port).to_socket_addrs().map_err(|cause| match host.split_once('%') {
+    let resolved = (host, port).to_socket_addrs().map_err(|cause| match host.split_once('%') {
         Some((_, zone)) => none(format!("the zone {zone} is no interface of this host; `ip link` lists them")),
         None => cause,
     })?;
     let mut found = Vec::new();
-    for mut address in told {
+    for mut address in resolved {
         address.set_ip(address.ip().to_canonical());
         let lacks_zone = matches!(address, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() && v6.scope_id() == 0);
         if !lacks_zone && !found.contains(&address) {
@@ -204,12 +204,12 @@ mod tests {
     #[test]
     fn name_that_is_looked_up_again_soon_gives_its_next_address() {
         let mut names = knowing(&["10.0.0.2 10.0.0.3 10.0.0.1 fd00::1 127.0.1.1"]);
-        let given = [0, 2, 4, 6, 8, 60].map(|second| {
+        let returned = [0, 2, 4, 6, 8, 60].map(|second| {
             let address = names.choose(0, LocalTime::default().plus(Span::secs(second)));
             names.known[0].rotate_left(1);
             address.ip().to_string()
         });
-        assert_eq!(given, [2, 3, 1, 2, 3, 3].map(|last| format!("10.0.0.{last}")));
+        assert_eq!(returned, [2, 3, 1, 2, 3, 3].map(|last| format!("10.0.0.{last}")));
     }
 
     #[test]
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(found[0].as_ref().unwrap(), &"127.0.0.1:1".parse().unwrap());
         assert!(found[1].is_err());
         assert_eq!(found[2].as_ref().unwrap(), &"[::1]:3".parse().unwrap());
-        assert!(names.next(Duration::ZERO).is_none() && names.under_way == [false; 3]);
+        assert!(names.next(Duration::ZERO).is_none() && names.in_flight == [false; 3]);
         names.look_up(2);
         assert_eq!(names.next(Duration::from_secs(30)).unwrap().1.unwrap(), "[::1]:3".parse().unwrap());
     }

@@ -59,7 +59,7 @@ unsafe impl<T: Send> Sync for Shared<T> {}
 pub struct Producer<T> {
     shared: Arc<Shared<T>>,
     tail: usize,
-    head_seen: usize,
+    cached_head: usize,
     refused: u64,
     one_thread: PhantomData<Cell<()>>,
 }
@@ -89,7 +89,7 @@ pub struct Producer<T> {
 pub struct Consumer<T> {
     shared: Arc<Shared<T>>,
     head: usize,
-    tail_seen: usize,
+    cached_tail: usize,
     one_thread: PhantomData<Cell<()>>,
 }
 
@@ -106,8 +106,8 @@ pub fn ring<T: Default + Send>(capacity: usize) -> (Producer<T>, Consumer<T>) {
         tail: CachePadded::new(AtomicUsize::new(0)),
         head: CachePadded::new(AtomicUsize::new(0)),
     });
-    let producer = Producer { shared: Arc::clone(&shared), tail: 0, head_seen: 0, refused: 0, one_thread: PhantomData };
-    (producer, Consumer { shared, head: 0, tail_seen: 0, one_thread: PhantomData })
+    let producer = Producer { shared: Arc::clone(&shared), tail: 0, cached_head: 0, refused: 0, one_thread: PhantomData };
+    (producer, Consumer { shared, head: 0, cached_tail: 0, one_thread: PhantomData })
 }
 
 impl<T> Producer<T> {
@@ -177,7 +177,7 @@ impl<T> Producer<T> {
     /// Messages not yet taken by the consumer; it may be taking some now.
     #[must_use]
     pub fn len(&self) -> usize {
-        // Pairs with the Release store in `Consumer::give_back`.
+        // Pairs with the Release store in `Consumer::release`.
         self.tail.wrapping_sub(self.shared.head.load(Ordering::Acquire))
     }
 
@@ -191,22 +191,22 @@ impl<T> Producer<T> {
     #[inline]
     pub fn has_room(&mut self, least: usize) -> bool {
         let free = |tail: usize, seen: usize, capacity: usize| capacity - tail.wrapping_sub(seen);
-        if free(self.tail, self.head_seen, self.capacity()) < least {
-            // Pairs with the Release store in `Consumer::give_back`: the consumer has finished reading these slots.
-            self.head_seen = self.shared.head.load(Ordering::Acquire);
+        if free(self.tail, self.cached_head, self.capacity()) < least {
+            // Pairs with the Release store in `Consumer::release`: the consumer has finished reading these slots.
+            self.cached_head = self.shared.head.load(Ordering::Acquire);
         }
-        free(self.tail, self.head_seen, self.capacity()) >= least
+        free(self.tail, self.cached_head, self.capacity()) >= least
     }
 
     /// The number of slots known to be free. Reads the consumer's index only if the cached one shows none.
     #[inline]
     fn free(&mut self) -> usize {
         let capacity = self.shared.mask + 1;
-        if self.tail.wrapping_sub(self.head_seen) == capacity {
-            // Pairs with the Release store in `Consumer::give_back`: the consumer has finished reading these slots.
-            self.head_seen = self.shared.head.load(Ordering::Acquire);
+        if self.tail.wrapping_sub(self.cached_head) == capacity {
+            // Pairs with the Release store in `Consumer::release`: the consumer has finished reading these slots.
+            self.cached_head = self.shared.head.load(Ordering::Acquire);
         }
-        capacity - self.tail.wrapping_sub(self.head_seen)
+        capacity - self.tail.wrapping_sub(self.cached_head)
     }
 
     #[inline]
@@ -236,7 +236,7 @@ impl<T> Consumer<T> {
         }
         if count > 0 {
             self.head = self.head.wrapping_add(count);
-            self.give_back();
+            self.release();
         }
         count
     }
@@ -263,15 +263,15 @@ impl<T> Consumer<T> {
     /// The number of messages known to be ready. Reads the producer's index only if the cached one shows none.
     #[inline]
     fn ready(&mut self) -> usize {
-        if self.tail_seen == self.head {
+        if self.cached_tail == self.head {
             // Pairs with the Release store in `Producer::publish`: the slots up to it are written.
-            self.tail_seen = self.shared.tail.load(Ordering::Acquire);
+            self.cached_tail = self.shared.tail.load(Ordering::Acquire);
         }
-        self.tail_seen.wrapping_sub(self.head)
+        self.cached_tail.wrapping_sub(self.head)
     }
 
     #[inline]
-    fn give_back(&self) {
+    fn release(&self) {
         // Pairs with the Acquire loads in `Producer::free` and `Producer::len`: the reads of the slots are over.
         self.shared.head.store(self.head, Ordering::Release);
     }

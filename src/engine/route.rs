@@ -1,10 +1,11 @@
 #![expect(unsafe_code, reason = "sendmsg, because that of nix allocates its control messages")]
-//! How a datagram leaves this host: from which address, and whether IP may cut it into fragments.
+//! How a datagram leaves this host: from which address, and whether IP may fragment it.
 //!
 //! **Why a source address.** On a socket bound to all addresses, the kernel picks the source by the route. Clients and
-//! firewalls drop an answer that does not come from the address that was asked.
-//! **Why no fragments.** They hide a narrow path from probes (RFC 8899, 4.5), and many networks drop them.
-//! **Invariants**: nothing blocks or allocates. **Not here**: choosing a size (`protocol::path`, `client::machine`).
+//! firewalls drop an answer that does not come from the address that they sent to.
+//! **Why no fragments.** They hide a low path MTU from probes (RFC 8899, 4.5), and many networks drop them.
+//! **Invariants**: nothing blocks or allocates.
+//! **Not here**: choosing a size (`path_mtu` in `protocol::transport` and `client::sans_io`).
 //! Source: ip(7), ipv6(7), cmsg(3).
 
 use std::io;
@@ -21,19 +22,19 @@ sockopt_impl!(Ipv6Mtu, GetOnly, libc::IPPROTO_IPV6, libc::IPV6_MTU, libc::c_int)
 /// Whether a socket's datagrams may be fragmented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fragments {
-    /// As the system has it: the kernel fragments what is too long, and tells nobody.
+    /// The system's default: the kernel fragments what is too long, and tells nobody.
     Allowed,
     /// The kernel refuses what is too long for its device or for what ICMP has reported. The sender learns the size
     /// that way, and sends that one datagram again in fragments.
     LastResort,
-    /// What is too long is lost. ICMP is ignored, so that probes also find a path that has become wider.
+    /// What is too long is lost. ICMP is ignored, so that probes also find a path MTU that has grown.
     #[cfg(feature = "server")]
     Never,
 }
 
-/// The socket option for fragments, and the system's default for it.
+/// The socket option for path MTU discovery, and the system's default for it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Discovery {
+pub(super) struct MtuDiscovery {
     is_ipv4: bool,
     default: libc::c_int,
 }
@@ -42,7 +43,7 @@ pub(super) struct Discovery {
 const _: () = assert!(libc::IP_PMTUDISC_DO == libc::IPV6_PMTUDISC_DO);
 const _: () = assert!(libc::IP_PMTUDISC_PROBE == libc::IPV6_PMTUDISC_PROBE);
 
-impl Discovery {
+impl MtuDiscovery {
     /// Reads the option of a new socket.
     pub(super) fn of(socket: &UdpSocket, local: SocketAddr) -> Self {
         let is_ipv4 = local.is_ipv4();
@@ -72,7 +73,7 @@ pub(crate) fn is_too_long(error: &io::Error) -> bool {
 }
 
 /// The longest payload that reaches `to` whole, as far as the kernel knows from its device and from ICMP. Sends nothing.
-pub(crate) fn carries(to: SocketAddr) -> Option<usize> {
+pub(crate) fn path_payload_max(to: SocketAddr) -> Option<usize> {
     let any = if to.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from(Ipv6Addr::UNSPECIFIED) };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(to).ok()?;

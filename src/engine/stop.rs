@@ -12,7 +12,7 @@ use std::sync::PoisonError;
 use super::sync::{AtomicU64, Ordering};
 use super::wake::Waker;
 
-const GOING: u64 = 0;
+const RUNNING: u64 = 0;
 const REQUESTED: u64 = 1;
 #[cfg(feature = "server")]
 const WITH_ALL: u64 = 2;
@@ -62,7 +62,7 @@ impl Stop {
     #[must_use]
     pub fn is_requested(&self) -> bool {
         // Relaxed: orders nothing else; its partner is the store in `raise`, and the wake-up makes it seen soon.
-        self.0.state.load(Ordering::Relaxed) != GOING
+        self.0.state.load(Ordering::Relaxed) != RUNNING
     }
 
     /// Whether workers must end without waiting for their roles.
@@ -94,14 +94,14 @@ mod tests {
     use crate::engine::wake::Bell;
 
     #[test]
-    fn force_outranks_request_and_rings() {
+    fn force_outranks_request_and_wakes() {
         let (stop, bell) = (Stop::new(), Bell::new().expect("an event descriptor"));
         stop.watch(bell.waker());
         assert!(!stop.is_requested() && bell.fall_asleep());
-        bell.hear();
+        bell.clear();
         stop.force();
         stop.request();
         assert!(stop.is_forced() && stop.is_requested());
-        assert!(!bell.fall_asleep(), "the bell was rung");
+        assert!(!bell.fall_asleep(), "it was woken");
     }
 }

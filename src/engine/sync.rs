@@ -10,7 +10,7 @@ pub(crate) use std::sync::{
     atomic::{AtomicU8, AtomicUsize},
 };
 
-/// For figures and flags that order nothing else; models leave them out.
+/// For metrics and flags that order nothing else; models leave them out.
 pub(crate) use std::sync::atomic::AtomicU64;
 pub(crate) use std::sync::atomic::Ordering;
 

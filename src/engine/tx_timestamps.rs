@@ -1,10 +1,10 @@
-//! A socket whose datagrams the kernel time-stamps when they leave.
+//! A socket with tx timestamps: the kernel reports when each datagram left.
 //!
-//! **Why a separate socket**, outside the io_uring: it sends only a few datagrams a second, and the stamps come back
+//! **Why a separate socket**, outside the io_uring: it sends only a few datagrams a second, and the timestamps come back
 //! through its error queue, which would wake an armed receive. The system chooses its port; receivers identify the
 //! sender by the datagram's content, not by its address.
-//! **Invariants**: nothing blocks. Each stamp identifies its datagram by its sequence number among those sent.
-//! **Limits**: [`PAYLOAD_MAX`] bytes; IPv4 and IPv6. **Not here**: what the stamps mean (`server`).
+//! **Invariants**: nothing blocks. Each timestamp identifies its datagram by its sequence number among those sent.
+//! **Limits**: [`PAYLOAD_MAX`] bytes; IPv4 and IPv6. **Not here**: what the timestamps mean (`server`).
 //! Source: Documentation/networking/timestamping.rst.
 
 use std::io;
@@ -18,7 +18,7 @@ use crate::types::Timestamp;
 
 /// Longest datagram.
 pub const PAYLOAD_MAX: usize = 512;
-/// Room for a stamp and an extended error with an address.
+/// Enough for a timestamp and an extended error with an address.
 const CONTROL: usize = 256;
 
 /// A word-aligned buffer for control messages.
@@ -31,28 +31,28 @@ pub struct Stamped {
     socket: UdpSocket,
     /// Datagrams sent since the kernel's count began.
     sent: u32,
-    stamps: bool,
+    enabled: bool,
 }
 
 impl Stamped {
     /// A socket at an address of this host, with a port that the system chooses.
     ///
     /// # Errors
-    /// What the system said.
+    /// If the socket cannot be created or bound.
     pub fn bind(host: IpAddr) -> io::Result<Self> {
-        let mut made = Self { socket: net::sender(host)?, sent: 0, stamps: false };
-        made.stamps = made.ask().is_ok();
-        Ok(made)
+        let mut socket = Self { socket: net::sender(host)?, sent: 0, enabled: false };
+        socket.enabled = socket.enable().is_ok();
+        Ok(socket)
     }
 
-    /// Whether the kernel accepted the request for send time stamps.
+    /// Whether the kernel accepted the request for tx timestamps.
     #[must_use]
     pub fn stamps(&self) -> bool {
-        self.stamps
+        self.enabled
     }
 
-    /// Enables time stamps and resets the count of datagrams.
-    fn ask(&mut self) -> nix::Result<()> {
+    /// Enables timestamps and resets the count of datagrams.
+    fn enable(&mut self) -> nix::Result<()> {
         self.sent = 0;
         let flags = TimestampingFlag::SOF_TIMESTAMPING_TX_SOFTWARE
             | TimestampingFlag::SOF_TIMESTAMPING_SOFTWARE
@@ -70,17 +70,17 @@ impl Stamped {
     /// The same from `source`, an address of this host.
     pub(crate) fn send_from(&mut self, source: Option<IpAddr>, to: SocketAddr, data: &[u8]) -> Option<u32> {
         if route::send(&self.socket, source, to, data).is_ok() {
-            let place = self.sent;
+            let number = self.sent;
             self.sent = self.sent.wrapping_add(1);
-            return Some(place);
+            return Some(number);
         }
         // Kernels differ in whether they count a failed send.
         while self.left().is_some() {}
-        self.stamps = self.ask().is_ok();
+        self.enabled = self.enable().is_ok();
         None
     }
 
-    /// Takes the next send stamp from the kernel: the datagram's sequence number and when it left, by the wall clock.
+    /// Takes the next tx timestamp from the kernel: the datagram's sequence number and when it left, by the wall clock.
     pub fn left(&mut self) -> Option<(u32, Timestamp)> {
         let mut control = Control([0; CONTROL]);
         let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
@@ -107,9 +107,9 @@ mod tests {
 
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-    /// The loopback stamps a datagram before `send` returns, so each stamp lies within its own call.
+    /// The loopback takes the timestamp before `send` returns, so each one lies within its own call.
     #[test]
-    fn what_left_is_dated_and_told_apart() {
+    fn each_datagram_gets_a_timestamp_and_a_sequence_number() {
         let receiver = UdpSocket::bind((HERE, 0)).expect("a port");
         let to = receiver.local_addr().expect("its address");
         let mut socket = Stamped::bind(HERE).expect("a socket");
@@ -117,21 +117,21 @@ mod tests {
         for wanted in 0..3 {
             let before = clock::realtime();
             assert_eq!(socket.send(to, &[7; 40]), Some(wanted));
-            let (place, left) = socket.left().expect("a stamp");
-            assert_eq!(place, wanted);
+            let (number, left) = socket.left().expect("a timestamp");
+            assert_eq!(number, wanted);
             assert!(left >= before && left <= clock::realtime(), "{left} is not in between");
         }
         assert_eq!(socket.left(), None);
     }
 
     #[test]
-    fn a_datagram_that_does_not_go_leaves_the_count_right() {
+    fn sequence_numbers_stay_right_after_a_failed_send() {
         let receiver = UdpSocket::bind((HERE, 0)).expect("a port");
         let to = receiver.local_addr().expect("its address");
         let mut socket = Stamped::bind(HERE).expect("a socket");
         socket.send(to, &[1; 10]).expect("sent");
         assert_eq!(socket.send(to, &vec![1; 70_000]), None, "too long");
-        let place = socket.send(to, &[1; 10]).expect("sent");
-        assert_eq!(socket.left().map(|(at, _)| at), Some(place));
+        let number = socket.send(to, &[1; 10]).expect("sent");
+        assert_eq!(socket.left().map(|(at, _)| at), Some(number));
     }
 }

@@ -4,7 +4,7 @@
 //! **Why VMClock.** Linux keeps the ACPI generation id to itself. VMClock (`/dev/vmclock0`, `linux/vmclock-abi.h`) shows a
 //! counter in a page that a process can map. The counter changes before the machine runs again, and reading it takes no
 //! system call. A live migration leaves it as it is.
-//! **Not here**: what a restored server does (`protocol::fresh`).
+//! **Not here**: what a restored server does (`protocol::transport::anti_replay`).
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};

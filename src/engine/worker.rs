@@ -1,4 +1,4 @@
-//! Roles and workers: polled state machines, and the threads (also called cores) that poll them.
+//! Roles and workers: polled state machines, and the threads that poll them.
 //!
 //! **Why.** Each thread runs one loop to completion: it receives datagrams, runs the roles' turns, sends, then sleeps
 //! or continues. Any mapping of roles to workers works, even all on one, because roles know only their sockets and
@@ -6,7 +6,7 @@
 //! sleep in between.
 //!
 //! **Invariants.** A worker sleeps only if its roles have no work left, no input is pending, and no
-//! waker rang. A role is called by one thread only. Every turn ends with one `flush` or one `wait`; a role may
+//! wake-up is pending. A role is called by one thread only. Every turn ends with one `flush` or one `wait`; a role may
 //! send earlier with [`Io::hurry`].
 //!
 //! **Limits**: [`ROUNDS_MAX`] rounds of role turns before datagrams leave; [`CoreConfig::batch`] datagrams a turn.
@@ -223,17 +223,17 @@ impl CoreViews {
 pub struct Worker<B> {
     config: CoreConfig,
     backend: B,
-    roles: Vec<Seat>,
+    roles: Vec<RoleSlot>,
     /// Which role has which socket; `usize::MAX`: none.
     owners: Vec<usize>,
-    figures: CoreFigures,
+    metrics: CoreFigures,
     stats: CoreStats,
     last_busy: LocalTime,
     /// The count of refused sends at the end of the last turn under pressure.
     refused: u64,
 }
 
-struct Seat {
+struct RoleSlot {
     role: Box<dyn Role>,
     wake: LocalTime,
     finished: bool,
@@ -241,7 +241,7 @@ struct Seat {
 
 struct Round {
     /// Another round might find work.
-    goes_on: bool,
+    may_continue: bool,
     work: usize,
     wake: LocalTime,
     finished: bool,
@@ -257,7 +257,7 @@ impl<B: Backend> Worker<B> {
             backend,
             roles: Vec::new(),
             owners: Vec::new(),
-            figures: CoreFigures::default(),
+            metrics: CoreFigures::default(),
             stats: CoreStats::in_memory(),
             last_busy: LocalTime::new(0),
             refused: 0,
@@ -271,14 +271,14 @@ impl<B: Backend> Worker<B> {
     #[must_use]
     pub fn with(mut self, role: Box<dyn Role>, sockets: &[SocketId]) -> Self {
         for socket in sockets {
-            if self.owners.len() <= socket.place() {
-                self.owners.resize(socket.place() + 1, usize::MAX);
+            if self.owners.len() <= socket.index() {
+                self.owners.resize(socket.index() + 1, usize::MAX);
             }
-            let owner = &mut self.owners[socket.place()];
+            let owner = &mut self.owners[socket.index()];
             assert_eq!(*owner, usize::MAX, "{socket} has two owners, the second is {}", role.name());
             *owner = self.roles.len();
         }
-        self.roles.push(Seat { role, wake: LocalTime::NEVER, finished: false });
+        self.roles.push(RoleSlot { role, wake: LocalTime::NEVER, finished: false });
         self
     }
 
@@ -301,7 +301,7 @@ impl<B: Backend> Worker<B> {
         while !self.turn(stop) {}
         self.backend.flush();
         self.publish();
-        CoreReport { core: self.figures, io: *self.backend.counters() }
+        CoreReport { core: self.metrics, io: *self.backend.counters() }
     }
 
     /// One turn; `true` once every role has finished or `stop` is forced.
@@ -313,7 +313,7 @@ impl<B: Backend> Worker<B> {
         let (mut now, mut work) = (begun, got);
         let mut round = self.round(now, more);
         for _ in 1..ROUNDS_MAX {
-            if !round.goes_on {
+            if !round.may_continue {
                 break;
             }
             work += round.work;
@@ -325,10 +325,10 @@ impl<B: Backend> Worker<B> {
         if work > 0 {
             self.last_busy = now.local;
         }
-        // Check `stop` after `receive` has reset the bell and before sleeping. An earlier stop is seen here, and a
+        // Check `stop` after `receive` has cleared the wake-ups and before sleeping. An earlier stop is seen here, and a
         // later one ends the sleep. With the check anywhere else, the worker could sleep through a stop.
         let ended = round.finished || stop.is_forced();
-        if ended || round.goes_on || more {
+        if ended || round.may_continue || more {
             self.backend.flush();
             self.publish();
         } else {
@@ -340,18 +340,18 @@ impl<B: Backend> Worker<B> {
     fn receive(&mut self, now: Now) -> usize {
         let Self { backend, roles, owners, config, .. } = self;
         backend.receive(config.batch, &mut |got| {
-            let seat = owners.get(got.socket.place()).and_then(|owner| roles.get_mut(*owner));
-            if let Some(seat) = seat.filter(|seat| !seat.finished) {
-                seat.role.datagram(now, got);
+            let slot = owners.get(got.socket.index()).and_then(|owner| roles.get_mut(*owner));
+            if let Some(slot) = slot.filter(|slot| !slot.finished) {
+                slot.role.datagram(now, got);
             }
         })
     }
 
     fn round(&mut self, now: Now, more: bool) -> Round {
-        let mut round = Round { goes_on: false, work: 0, wake: LocalTime::NEVER, finished: true };
-        for seat in self.roles.iter_mut().filter(|seat| !seat.finished) {
-            let turn = seat.role.turn(now, more, &mut self.backend);
-            (seat.wake, seat.finished) = (turn.wake, turn.finished);
+        let mut round = Round { may_continue: false, work: 0, wake: LocalTime::NEVER, finished: true };
+        for slot in self.roles.iter_mut().filter(|slot| !slot.finished) {
+            let turn = slot.role.turn(now, more, &mut self.backend);
+            (slot.wake, slot.finished) = (turn.wake, turn.finished);
             round.work += turn.work;
             if turn.finished {
                 // Another role may be waiting for this one to end, and must see that before the worker sleeps.
@@ -361,40 +361,40 @@ impl<B: Backend> Worker<B> {
                 round.finished = false;
             }
         }
-        let may_have_work = |seat: &Seat| seat.finished || seat.role.may_have_work();
-        round.goes_on = round.work > 0 && (round.wake <= now.local || self.roles.iter().any(may_have_work));
-        self.figures.rounds += 1;
+        let may_have_work = |slot: &RoleSlot| slot.finished || slot.role.may_have_work();
+        round.may_continue = round.work > 0 && (round.wake <= now.local || self.roles.iter().any(may_have_work));
+        self.metrics.rounds += 1;
         round
     }
 
     /// Counts the turn as idle, busy or under pressure. `more` means that there was more input than one turn takes.
     fn account(&mut self, begun: LocalTime, work: usize, more: bool) {
-        let figures = &mut self.figures;
-        figures.turns += 1;
-        figures.work += u64::try_from(work).unwrap_or(u64::MAX);
+        let metrics = &mut self.metrics;
+        metrics.turns += 1;
+        metrics.work += u64::try_from(work).unwrap_or(u64::MAX);
         let took = clock::monotonic().since(begun).get();
         if work == 0 {
             return;
         }
-        figures.longest_turn_ns = figures.longest_turn_ns.max(took);
-        figures.busy_turns += 1;
-        figures.busy_ns += took;
+        metrics.longest_turn_ns = metrics.longest_turn_ns.max(took);
+        metrics.busy_turns += 1;
+        metrics.busy_ns += took;
         let refused = self.backend.counters().send_refused;
         if more || refused > self.refused {
-            figures.pressed_turns += 1;
-            figures.pressed_ns += took;
+            metrics.pressed_turns += 1;
+            metrics.pressed_ns += took;
             self.refused = refused;
         }
         self.stats.core.turn_ns.record(took);
     }
 
     fn idle(&mut self, now: LocalTime, wake: LocalTime, work: usize) {
-        let look_again = match self.config.waiting {
+        let spins = match self.config.waiting {
             Waiting::Spin => true,
             Waiting::Hybrid { spin } => now.since(self.last_busy) < spin,
             Waiting::Park | Waiting::Auto => false,
         };
-        if look_again {
+        if spins {
             self.backend.flush();
             if work > 0 {
                 self.publish();
@@ -402,14 +402,14 @@ impl<B: Backend> Worker<B> {
             std::hint::spin_loop();
             return;
         }
-        self.figures.sleeps += 1;
-        self.figures.overdue += u64::from(wake <= now && work == 0);
+        self.metrics.sleeps += 1;
+        self.metrics.overdue += u64::from(wake <= now && work == 0);
         self.publish();
         self.backend.wait(Some(wake));
     }
 
     fn publish(&self) {
-        self.figures.publish(&self.stats.core);
+        self.metrics.publish(&self.stats.core);
         self.backend.counters().publish(&self.stats.io);
     }
 }
@@ -418,23 +418,23 @@ impl<B: Backend> Worker<B> {
 #[derive(Debug, thiserror::Error)]
 pub enum CoreError {
     /// The thread could not be created.
-    #[error("cannot start the thread of core {core}: {cause}; see `ulimit -u` and TasksMax=")]
+    #[error("cannot start the thread of worker {core}: {cause}; see `ulimit -u` and TasksMax=")]
     Thread {
         /// The worker's name.
         core: String,
-        /// What the system said.
+        /// The system's error.
         cause: io::Error,
     },
     /// The backend failed to start.
-    #[error("cannot start core {core}: {cause}")]
+    #[error("cannot start worker {core}: {cause}")]
     Backend {
         /// The worker's name.
         core: String,
-        /// What the backend said.
+        /// The backend's error.
         cause: io::Error,
     },
     /// The thread panicked (where panics do not end the process at once).
-    #[error("core {core} panicked")]
+    #[error("worker {core} panicked")]
     Panicked {
         /// The worker's name.
         core: String,
@@ -453,21 +453,21 @@ pub struct Running {
 }
 
 impl<B: Backend + 'static> Worker<B> {
-    /// Polls on a thread of its own, placed as configured, until every role has finished or `stop` is forced. Returns once
+    /// Polls on a thread of its own, pinned as configured, until every role has finished or `stop` is forced. Returns once
     /// the backend has started there.
     ///
     /// # Errors
     /// [`CoreError`], if the thread cannot be created or the backend cannot start.
     pub fn spawn(mut self, stop: &Stop) -> Result<Running, CoreError> {
         let (name, waiting, stats) = (self.config.name.clone(), self.config.waiting, self.stats.views());
-        let (tell, told) = mpsc::sync_channel(1);
+        let (report, started) = mpsc::sync_channel(1);
         let stop = stop.clone();
         let body = move || {
             let placed = place(self.config.cpu, self.config.fifo);
             shorten_slice();
-            let started = self.backend.start().map(|()| (placed, self.backend.describe()));
-            let failed = started.is_err();
-            if tell.send(started).is_err() || failed {
+            let result = self.backend.start().map(|()| (placed, self.backend.describe()));
+            let failed = result.is_err();
+            if report.send(result).is_err() || failed {
                 return CoreReport::default();
             }
             self.poll(&stop)
@@ -476,7 +476,7 @@ impl<B: Backend + 'static> Worker<B> {
             .name(name.clone())
             .spawn(body)
             .map_err(|cause| CoreError::Thread { core: name.clone(), cause })?;
-        match told.recv() {
+        match started.recv() {
             Ok(Ok((placed, engine))) => Ok(Running { name, engine, placed, waiting, stats, thread }),
             Ok(Err(cause)) => Err(CoreError::Backend { core: name, cause }),
             Err(_) => Err(CoreError::Panicked { core: name }),
@@ -491,7 +491,7 @@ impl Running {
         &self.name
     }
 
-    /// Where it runs.
+    /// Its processor and priority.
     #[must_use]
     pub fn placed(&self) -> &Placed {
         &self.placed
@@ -509,7 +509,7 @@ impl Running {
         &self.engine
     }
 
-    /// Its figures now.
+    /// Its metrics now.
     #[must_use]
     pub fn report(&self) -> CoreReport {
         self.stats.read()
@@ -538,8 +538,8 @@ impl fmt::Display for Running {
 
 impl<B> fmt::Debug for Worker<B> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let roles: Vec<_> = self.roles.iter().map(|seat| seat.role.name()).collect();
-        f.debug_struct("Core").field("config", &self.config).field("roles", &roles).finish_non_exhaustive()
+        let roles: Vec<_> = self.roles.iter().map(|slot| slot.role.name()).collect();
+        f.debug_struct("Worker").field("config", &self.config).field("roles", &roles).finish_non_exhaustive()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The keys that a running server accepts from other servers and from clients.
 //!
 //! A datagram does not say which key sealed it. The server tries the current key first. During a key change it then tries
-//! the second one, which costs one more tag.
+//! the second one, which costs one more MAC.
 //! **Invariants**: a server seals with its current key for other servers, and with the client's own key for a client.
 //! **Not here**: the steps of a change ([`super::keyring`]).
 
@@ -20,7 +20,7 @@ pub struct PeerKeys {
     aes: Pair<AesKey>,
 }
 
-/// The keys of one kind of tag.
+/// The keys of one kind of MAC.
 #[derive(Clone, Debug)]
 struct Pair<M> {
     current: M,
@@ -53,7 +53,7 @@ impl PeerKeys {
         self.sip.current
     }
 
-    /// The same for the AES tag.
+    /// The same for the AES MAC.
     #[must_use]
     pub fn current_aes(&self) -> AesKey {
         self.aes.current.clone()
@@ -77,14 +77,14 @@ impl PeerKeys {
 pub struct ClientKeys {
     current: KeyCache,
     second: Option<(KeySlot, KeyCache)>,
-    /// The AES keys of the principals that use long datagrams. Only a valid AES tag evicts another principal.
-    aes: Box<[Option<HeldAes>]>,
+    /// The AES keys of the principals that use long datagrams. Only a valid AES MAC evicts another principal.
+    aes: Box<[Option<CachedAes>]>,
     /// Counts reloads. Answers to what came before the last one find their keys through `previous`.
     generation: u8,
     previous: Option<Box<Self>>,
 }
 
-type HeldAes = ((Principal, KeySlot), AesKey);
+type CachedAes = ((Principal, KeySlot), AesKey);
 const AES_SLOTS: usize = 128;
 
 fn aes_slot(principal: Principal, slot: KeySlot) -> usize {
@@ -93,7 +93,7 @@ fn aes_slot(principal: Principal, slot: KeySlot) -> usize {
 
 impl ClientKeys {
     /// The memory that they take.
-    pub const BYTES: usize = size_of::<Self>() + AES_SLOTS * size_of::<Option<HeldAes>>();
+    pub const BYTES: usize = size_of::<Self>() + AES_SLOTS * size_of::<Option<CachedAes>>();
 
     /// Derives them from `ring`.
     #[must_use]
@@ -158,7 +158,7 @@ impl ClientKeys {
     }
 
     #[cold]
-    fn derive_aes(&self, principal: Principal, slot: KeySlot) -> HeldAes {
+    fn derive_aes(&self, principal: Principal, slot: KeySlot) -> CachedAes {
         ((principal, slot), AesKey::of_principal(&self.key(principal, slot)))
     }
 
@@ -199,21 +199,21 @@ mod tests {
         [before, added, switched.clone(), switched.end().unwrap()]
     }
 
-    fn hears(receiver: &Keyring, sender: &Keyring) -> bool {
+    fn accepts(receiver: &Keyring, sender: &Keyring) -> bool {
         let (from, inc, sent) = (ServerId::default(), Incarnation::new(1), Timestamp::new(1));
         let envelope = PeerEnvelope { from, instance: Instance::NONE, inc, sent, eps_ns: 0 };
         let mut datagram = [0; OVERHEAD];
         let len = seal_peer(&mut datagram, &envelope, 0, &PeerKeys::new(sender).current());
         let (keys, aes) = (PeerKeys::new(receiver), PeerKeys::new(sender).current_aes());
-        let hears = keys.open(&datagram[..len]).is_ok();
+        let accepts = keys.open(&datagram[..len]).is_ok();
         let len = seal_marked(&mut datagram, &envelope, Features::ALL, Postmark::default(), 0, &aes);
-        assert_eq!(keys.open(&datagram[..len]).is_ok(), hears, "both tags follow the keyring");
+        assert_eq!(keys.open(&datagram[..len]).is_ok(), accepts, "both MACs follow the keyring");
         for bit in 0..len * 8 {
             let mut changed = datagram;
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert!(keys.open(&changed).is_err(), "bit {bit} is not under the tag");
+            assert!(keys.open(&changed).is_err(), "bit {bit} is not covered by the MAC");
         }
-        hears
+        accepts
     }
 
     fn serves(ring: &Keyring, client: &Identity) -> Option<KeySlot> {
@@ -228,10 +228,10 @@ mod tests {
         for bit in 0..len * 8 {
             let mut changed = datagram;
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert!(keys.open(&changed).is_err(), "bit {bit} is not under the tag");
-            assert_eq!(keys.open(&datagram).ok().map(|(_, slot)| slot), slot, "both tags follow the keyring");
+            assert!(keys.open(&changed).is_err(), "bit {bit} is not covered by the MAC");
+            assert_eq!(keys.open(&datagram).ok().map(|(_, slot)| slot), slot, "both MACs follow the keyring");
         }
-        assert_eq!(keys.aes.iter().flatten().count(), usize::from(slot.is_some()), "only a valid tag fills a slot");
+        assert_eq!(keys.aes.iter().flatten().count(), usize::from(slot.is_some()), "only a valid MAC fills a slot");
         let slot = slot?;
         assert_eq!(keys.aes_key(principal, slot).unwrap().aes_tag(b"a"), aes.aes_tag(b"a"));
         assert!(keys.aes_key(Principal::new(principal.get() ^ 256), slot).is_none(), "it shares the slot, not the key");
@@ -240,12 +240,12 @@ mod tests {
     }
 
     #[test]
-    fn servers_hear_each_other_exactly_if_they_are_at_most_one_step_apart() {
+    fn servers_accept_each_other_exactly_if_they_are_at_most_one_step_apart() {
         let steps = steps();
         for (a, b) in (0..4_usize).flat_map(|a| (0..4).map(move |b| (a, b))) {
-            assert_eq!(hears(&steps[a], &steps[b]) && hears(&steps[b], &steps[a]), a.abs_diff(b) <= 1, "{a}, {b}");
+            assert_eq!(accepts(&steps[a], &steps[b]) && accepts(&steps[b], &steps[a]), a.abs_diff(b) <= 1, "{a}, {b}");
         }
-        assert!(!hears(&steps[3], &steps[0]));
+        assert!(!accepts(&steps[3], &steps[0]));
     }
 
     #[test]

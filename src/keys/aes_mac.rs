@@ -1,17 +1,17 @@
-//! The tag of long datagrams, made with the processor's AES and carry-less multiplication.
+//! The MAC of long datagrams, made with the processor's AES and carry-less multiplication.
 //!
 //! ```text
 //! key = first 16 bytes of derive_key("ordain 2026 peer datagrams, AES-GCM-SIV", cluster key)
-//! tag = that of AEAD_AES_128_GCM_SIV (RFC 8452): nonce of 12 zeros, no plaintext, envelope and body as associated data
+//! MAC = that of AEAD_AES_128_GCM_SIV (RFC 8452): nonce of 12 zeros, no plaintext, envelope and body as associated data
 //!     = AES(POLYVAL(bytes, their length) without its top bit)
 //! ```
 //!
 //! That is the key between servers. [`crate::wire::bulk`] has the key and the negotiation of clients.
 //!
 //! **Why a fixed nonce.** A restored virtual machine would repeat any other. The page on security says why this one is safe.
-//! **Why not the crate `aes-gcm-siv`.** It derives the two inner keys for every tag, which takes away most of the gain.
-//! **Negotiation.** A server that has the instructions says [`Features::AES_TAG`]. Short datagrams always have the SipHash tag,
-//! so servers of any two builds hear each other, whatever they believe of each other. Every server of this build opens both.
+//! **Why not the crate `aes-gcm-siv`.** It derives the two inner keys for every MAC, which takes away most of the gain.
+//! **Negotiation.** A server that has the instructions offers [`Features::AES_TAG`]. Short datagrams always use SipHash,
+//! so servers of any two builds can talk, whatever they believe of each other. This build accepts both MACs.
 //! **Not here**: the envelope ([`crate::wire::envelope`]).
 use std::fmt;
 
@@ -20,7 +20,7 @@ use aes::cipher::{BlockCipherEncrypt as _, KeyInit as _};
 use polyval::Polyval;
 use polyval::universal_hash::UniversalHash as _;
 
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span};
+use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 use crate::wire::Features;
 use crate::wire::auth::{ClusterKey, PrincipalKey, TAG_LEN};
 use crate::wire::bulk::{AES_BODY_MIN as BODY_MIN, AesMac};
@@ -28,10 +28,10 @@ use crate::wire::envelope::{KIND_PEER_AES, PeerMac};
 
 const CONTEXT: &str = "ordain 2026 peer datagrams, AES-GCM-SIV";
 const CLIENT_CONTEXT: &str = "ordain 2026 client datagrams, AES-GCM-SIV";
-/// How long a place gets SipHash after a process there did not offer this tag. Two processes may claim one place.
+/// How long a server gets SipHash after it did not offer this MAC. Two processes may claim to be the same server.
 const HOLD: Span = Span::secs(1);
 
-/// The key of these tags.
+/// The key of these MACs.
 #[derive(Clone)]
 pub struct AesKey {
     hash: Polyval,
@@ -100,54 +100,53 @@ pub fn is_accelerated() -> bool {
     aes::hardware_accelerated()
 }
 
-/// Decides which datagrams get this tag.
+/// Decides which datagrams get this MAC.
 #[derive(Debug)]
 pub struct TagChoice {
     /// `None` if SipHash is faster on this processor.
     key: Option<AesKey>,
-    /// Bit k: place k is a peer that is not known to want this tag.
-    plain: u8,
-    plain_until: [LocalTime; SERVERS_MAX],
-    peers: u8,
+    /// The servers that are not known to accept this MAC.
+    siphash: ServerSet,
+    siphash_until: [LocalTime; SERVERS_MAX],
+    peers: ServerSet,
 }
 
 impl TagChoice {
     /// Creates the state for server `me`, before any peer has been heard.
     #[must_use]
     pub fn new(key: Option<AesKey>, me: ServerId, servers: usize) -> Self {
-        let peers = (0..servers).filter(|place| *place != me.index()).fold(0, |peers, place| peers | 1 << place);
-        Self { key, plain: u8::MAX, plain_until: Default::default(), peers }
+        let peers = ServerSet::all(servers).without(me);
+        Self { key, siphash: ServerSet::all(SERVERS_MAX), siphash_until: Default::default(), peers }
     }
 
-    /// Seals with `key` from now on, if it seals with this tag at all.
+    /// Seals with `key` from now on, if it seals with this MAC at all.
     pub(crate) fn replace_key(&mut self, key: AesKey) {
         self.key = self.key.is_some().then_some(key);
     }
 
-    /// What this server adds to the features that it speaks.
+    /// What this server adds to the features that it offers.
     #[must_use]
     pub const fn offer(&self) -> Features {
         if self.key.is_some() { Features::AES_TAG } else { Features::NOTHING }
     }
 
-    /// Takes a peer's offer from a fresh datagram.
+    /// Records a peer's features, from a datagram that is no replay.
     #[inline]
-    pub fn note(&mut self, now: LocalTime, from: ServerId, speaks: Features) {
-        let place = from.index();
-        if !speaks.has(Features::AES_TAG) {
-            self.plain |= 1 << place;
-            self.plain_until[place] = now.plus(HOLD);
-        } else if now >= self.plain_until[place] {
-            self.plain &= !(1 << place);
+    pub fn note(&mut self, now: LocalTime, from: ServerId, features: Features) {
+        if !features.has(Features::AES_TAG) {
+            self.siphash.insert(from);
+            self.siphash_until[from.index()] = now.plus(HOLD);
+        } else if now >= self.siphash_until[from.index()] {
+            self.siphash.remove(from);
         }
     }
 
-    /// The key for a datagram to one peer or to all, unless it gets the SipHash tag.
+    /// The key for a datagram to one peer or to all, unless it gets the SipHash MAC.
     #[inline]
     #[must_use]
     pub fn key(&self, to: Option<ServerId>, body_len: usize) -> Option<&AesKey> {
-        let addressees = to.map_or(self.peers, |to| 1 << to.index());
-        self.key.as_ref().filter(|_| body_len >= BODY_MIN && addressees & self.plain == 0)
+        let recipients = to.map_or(self.peers, ServerSet::of);
+        self.key.as_ref().filter(|_| body_len >= BODY_MIN && (recipients & self.siphash).is_empty())
     }
 }
 
@@ -155,9 +154,9 @@ impl TagChoice {
 mod tests {
     use super::*;
 
-    /// The expected tags are those of OpenSSL's AES-128-GCM-SIV.
+    /// The expected MACs are those of OpenSSL's AES-128-GCM-SIV.
     #[test]
-    fn tag_is_that_of_rfc_8452() {
+    fn the_mac_is_that_of_rfc_8452() {
         let key = AesKey::expand([7; 16]);
         for (len, tag) in [
             (0, "6b110d8662232132e518bb7e7efe9e08"),
@@ -188,8 +187,8 @@ mod tests {
     }
 
     #[test]
-    fn only_long_datagrams_get_it_and_only_if_every_addressee_offers_it() {
-        let [me, b, c] = [0, 1, 2].map(|place| ServerId::from_index(place).unwrap());
+    fn only_long_datagrams_get_it_and_only_if_every_recipient_offers_it() {
+        let [me, b, c] = [0, 1, 2].map(|index| ServerId::from_index(index).unwrap());
         let (mut choice, now) = (TagChoice::new(Some(AesKey::expand([7; 16])), me, 3), LocalTime::new(1));
         let chosen = |choice: &TagChoice| [Some(b), Some(c), None].map(|to| choice.key(to, BODY_MIN).is_some());
         assert_eq!(chosen(&choice), [false; 3]);

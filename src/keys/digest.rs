@@ -95,7 +95,7 @@ impl RingDigest {
         self.keys().any(|key| key.id == id)
     }
 
-    /// Whether servers with these two keyrings hear each other.
+    /// Whether servers with these two keyrings accept each other's datagrams.
     pub(crate) fn is_in_touch(&self, other: &Self) -> bool {
         self.accepts(other.current.id) && other.accepts(self.current.id)
     }

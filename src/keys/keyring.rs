@@ -236,7 +236,7 @@ impl Keyring {
     /// Starts a change: `key` becomes the next key.
     ///
     /// # Errors
-    /// If a change is under way.
+    /// If a change is in progress.
     pub fn add_key(mut self, key: ClusterKey) -> Result<Self, StepError> {
         self.expect_second(None)?;
         self.second = Some((KeySlot::Next, Entry::new(key)));

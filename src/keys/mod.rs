@@ -107,11 +107,11 @@ pub enum KeyError {
         /// What is wrong with the name.
         source: NameError,
     },
-    /// The system refused.
+    /// An I/O error.
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
 }
@@ -273,7 +273,7 @@ impl Identity {
         let name = line(path, &text, "name")?;
         let principal = principal(path, name)?;
         let key = PrincipalKey::from_bytes(parse_hex(path, line(path, &text, "key")?)?);
-        no_more(path, &text, &["name", "key"], "a principal's key has one `name = ..` and one `key = ..`")?;
+        check_no_other_lines(path, &text, &["name", "key"], "a principal's key has one `name = ..` and one `key = ..`")?;
         Ok(Self { name: name.to_owned(), principal, key })
     }
 
@@ -341,7 +341,7 @@ impl Forwarding {
         let participant = NodeId::new(value.parse().map_err(wrong)?);
         let key = ForwardKey::from_bytes(parse_hex(path, line(path, &text, "key")?)?);
         let what = "a key to a participant has one `name = ..`, one `participant = ..` and one `key = ..`";
-        no_more(path, &text, &["name", "participant", "key"], what)?;
+        check_no_other_lines(path, &text, &["name", "participant", "key"], what)?;
         Ok(Self { name: name.to_owned(), principal, participant, key })
     }
 
@@ -389,7 +389,7 @@ fn principal(path: &Path, name: &str) -> Result<Principal, KeyError> {
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let feeds_alone = !text.contains('\r') || text.contains('\n');
     let lines = text.split(if feeds_alone { '\n' } else { '\r' }).enumerate();
-    let lines = lines.map(|(at, line)| (at + 1, line.split_once('#').map_or(line, |(said, _)| said).trim()));
+    let lines = lines.map(|(at, line)| (at + 1, line.split_once('#').map_or(line, |(before, _)| before).trim()));
     lines.filter(|(_, line)| !line.is_empty())
 }
 
@@ -407,7 +407,7 @@ fn line<'a>(path: &Path, text: &'a str, key: &'static str) -> Result<&'a str, Ke
 }
 
 /// Checks that the file has one line for each of `keys` and no other. With two keys, the wrong one might be read.
-fn no_more(path: &Path, text: &str, keys: &[&str], what: &'static str) -> Result<(), KeyError> {
+fn check_no_other_lines(path: &Path, text: &str, keys: &[&str], what: &'static str) -> Result<(), KeyError> {
     let mut expected = keys.to_vec();
     for (number, line) in lines(text) {
         let name = line.split_once('=').map(|(name, _)| name.trim());
@@ -434,19 +434,8 @@ fn parse_hex(path: &Path, text: &str) -> Result<[u8; KEY_LEN], KeyError> {
     if text.len() != 2 * KEY_LEN {
         return Err(KeyError::Length { path: path.to_owned(), got: text.len() });
     }
-    let mut key = [0; KEY_LEN];
-    for (byte, pair) in key.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-        *byte = pair.iter().fold(0, |sum, digit| (sum << 4) | nibble(*digit));
-    }
-    Ok(key)
-}
-
-/// A hexadecimal digit's value; the caller has checked that it is one.
-fn nibble(digit: u8) -> u8 {
-    match digit {
-        b'0'..=b'9' => digit - b'0',
-        _ => (digit.to_ascii_lowercase() - b'a') + 10,
-    }
+    let byte = |at: usize| u8::from_str_radix(&text[2 * at..][..2], 16).expect("two hexadecimal digits");
+    Ok(std::array::from_fn(byte))
 }
 
 /// Reads a file that only its owner may read; `missing` makes the error if it is not there.
@@ -455,18 +444,18 @@ fn read_private(path: &Path, missing: impl Fn(PathBuf) -> KeyError) -> Result<St
         io::ErrorKind::NotFound => missing(path.to_owned()),
         _ => io_error(path, error),
     };
-    let (file, about) = match regular::open(path) {
+    let (file, metadata) = match regular::open(path) {
         // systemd's copy is always private, so check the permissions of the configured file, if they can be read.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            (handed_over(path).ok_or_else(|| fail(error))?, fs::metadata(path).ok())
+            (systemd_credential(path).ok_or_else(|| fail(error))?, fs::metadata(path).ok())
         }
         opened => {
             let file = opened.map_err(fail)?;
-            let about = file.metadata().map_err(fail)?;
-            (file, Some(about))
+            let metadata = file.metadata().map_err(fail)?;
+            (file, Some(metadata))
         }
     };
-    let mode = about.map_or(0, |about| about.permissions().mode() & 0o7777);
+    let mode = metadata.map_or(0, |metadata| metadata.permissions().mode() & 0o7777);
     if mode & 0o077 != 0 {
         return Err(KeyError::Exposed { path: path.to_owned(), mode });
     }
@@ -493,7 +482,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
 }
 
 /// The copy of a private file that systemd hands to a service which may not read the file itself (`LoadCredential=`).
-fn handed_over(path: &Path) -> Option<fs::File> {
+fn systemd_credential(path: &Path) -> Option<fs::File> {
     let dir = std::env::var_os("CREDENTIALS_DIRECTORY")?;
     regular::open(&Path::new(&dir).join(path.file_name()?)).ok()
 }
@@ -616,7 +605,7 @@ mod tests {
     fn line_too_many_is_refused_by_its_number() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("k");
-        let told = |text: &str, read: &dyn Fn(&Path) -> Option<KeyError>| {
+        let refused_line = |text: &str, read: &dyn Fn(&Path) -> Option<KeyError>| {
             fs::write(&path, text).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
             match read(&path) {
@@ -627,17 +616,17 @@ mod tests {
         };
         let (digits, other) = ("ab".repeat(32), "cd".repeat(32));
         let cluster = |path: &Path| read_cluster(path).err();
-        assert_eq!(told(&format!("# a comment\n\n{digits}\n\n"), &cluster), None);
-        assert_eq!(told(&format!("{digits}\n# another\n{other}\n"), &cluster), Some(3));
+        assert_eq!(refused_line(&format!("# a comment\n\n{digits}\n\n"), &cluster), None);
+        assert_eq!(refused_line(&format!("{digits}\n# another\n{other}\n"), &cluster), Some(3));
         let principal = |path: &Path| Identity::read(path).err();
         let whole = format!("name = a\nkey = {digits}\n");
-        assert_eq!(told(&format!("# a comment\n\n{whole}"), &principal), None);
+        assert_eq!(refused_line(&format!("# a comment\n\n{whole}"), &principal), None);
         for surplus in [format!("key = {other}"), "name = b".to_owned(), "kye = 1".to_owned(), other.clone()] {
-            assert_eq!(told(&format!("{whole}{surplus}\n"), &principal), Some(3), "{surplus}");
+            assert_eq!(refused_line(&format!("{whole}{surplus}\n"), &principal), Some(3), "{surplus}");
         }
         let forwarding = |path: &Path| Forwarding::read(path).err();
-        assert_eq!(told(&format!("{whole}participant = 7\n"), &forwarding), None);
-        assert_eq!(told(&format!("{whole}participant = 7\nparticipant = 8\n"), &forwarding), Some(4));
+        assert_eq!(refused_line(&format!("{whole}participant = 7\n"), &forwarding), None);
+        assert_eq!(refused_line(&format!("{whole}participant = 7\nparticipant = 8\n"), &forwarding), Some(4));
     }
 
     #[test]

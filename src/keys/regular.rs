@@ -3,7 +3,7 @@
 //! **Why.** If the path of a key or a configuration names a pipe, opening it blocks for ever; a device returns
 //! arbitrary data. So the file type is checked before opening, and again on the descriptor, since the path may have
 //! changed in between.
-//! **Limits**: links are followed. **Not here**: traces and interval logs (`client`), which may come from a pipe.
+//! **Limits**: links are followed. **Not here**: traces and interval logs (`workload`), which may come from a pipe.
 
 use std::fs::{self, File, FileType, OpenOptions};
 use std::io;

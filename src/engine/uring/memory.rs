@@ -17,7 +17,7 @@ use crate::engine::sync::Ordering;
 
 pub(super) const PAGE: usize = 4_096;
 
-/// Zeroed pages of our own, faulted in, given back on drop.
+/// An anonymous mapping: zeroed, faulted in, unmapped on drop.
 #[derive(Debug)]
 pub(super) struct Pages(MmapRaw);
 

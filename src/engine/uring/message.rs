@@ -8,10 +8,10 @@
 //! +---+---------------+------------------+---------
 //! ```
 //! `out` is `io_uring_recvmsg_out`; the address is a `sockaddr_in` or `sockaddr_in6`, padded to the longer; the control
-//! messages are the receive stamps (`SCM_TIMESTAMPING`, three `timespec`: the kernel's, none, the device's), the socket's
+//! messages are the rx timestamps (`SCM_TIMESTAMPING`, three `timespec`: the kernel's, none, the device's), the socket's
 //! drop counter (`SO_RXQ_OVFL`, a `u32`, only once something was dropped) and, where several datagrams came as one, the
-//! length of each but the last (`UDP_GRO`, an `int`). A socket bound to all addresses also gets the address that was
-//! asked (`IP_PKTINFO`, `IPV6_PKTINFO`).
+//! length of each but the last (`UDP_GRO`, an `int`). A socket bound to all addresses also gets the destination
+//! address (`IP_PKTINFO`, `IPV6_PKTINFO`).
 //!
 //! **Why** it parses bytes by hand: that needs neither alignment nor trust, and a truncated control message is ignored.
 //! **Limits**: the lengths above. **Not here**: buffers (`memory`). Source: recvmsg(2), cmsg(3), socket(7).
@@ -49,10 +49,10 @@ pub(super) const NO_HEADER: libc::msghdr = libc::msghdr {
 
 /// The lengths of address and control data asked of the kernel. Boxed: the kernel reads it whenever a receive is armed.
 #[derive(Debug)]
-pub(super) struct Shape(Box<libc::msghdr>);
+pub(super) struct Layout(Box<libc::msghdr>);
 
 // SAFETY: its pointers are null.
-unsafe impl Send for Shape {}
+unsafe impl Send for Layout {}
 
 /// A parsed receive buffer.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ pub(super) struct Message<'a> {
     /// The address to answer from, if the socket is bound to all.
     pub(super) local: Option<IpAddr>,
     pub(super) stamp: Option<Timestamp>,
-    /// The device's time stamp, by its own clock.
+    /// The hardware timestamp, by the device's clock.
     pub(super) device_stamp: Option<Timestamp>,
     /// The socket's drop counter, if anything was ever dropped.
     pub(super) drops: Option<u32>,
@@ -71,7 +71,7 @@ pub(super) struct Message<'a> {
     pub(super) segment: usize,
 }
 
-impl Shape {
+impl Layout {
     pub(super) fn new() -> Self {
         let msg_namelen = libc::socklen_t::try_from(ADDRESS).unwrap_or(0);
         Self(Box::new(libc::msghdr { msg_namelen, msg_controllen: CONTROL, ..NO_HEADER }))

@@ -26,16 +26,16 @@
 //! **Limits.** [`UringConfig`]; payloads up to [`PAYLOAD_MAX`]. Needs Linux 6.0, or 6.1 for deferred task work
 //! (`describe` reports a fallback).
 //!
-//! **Not here**: sockets (`net`), sleeping protocol (`wake`).
+//! **Not here**: sockets (`net`), wake-ups (`wake`).
 //! Source: io_uring(7), io_uring_setup(2), io_uring_enter(2).
 
 mod forbidden;
-mod locals;
+mod local_addresses;
 mod memory;
 mod message;
 mod outbox;
 pub mod probe;
-mod refused;
+mod send_errors;
 mod setup;
 
 use std::io;
@@ -44,9 +44,9 @@ use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 
-use self::locals::Locals;
+use self::local_addresses::LocalAddresses;
 use self::memory::BufferRing;
-use self::message::Shape;
+use self::message::Layout;
 use self::outbox::Outbox;
 pub use self::setup::{
     BUFFERS_MAX, Features, MERGING_BUFFERS_MAX, PAYLOAD_MAX, SOCKETS_MAX, TaskWork, UringConfig, UringError,
@@ -62,7 +62,7 @@ use crate::types::{LocalTime, Span};
 const KIND_SHIFT: u32 = 56;
 const RECEIVE: u64 = 1;
 const SEND: u64 = 2;
-const BELL: u64 = 3;
+const WAKE: u64 = 3;
 
 /// What a send's user data holds.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +71,7 @@ struct Sent {
     /// The number of datagrams, and their length (the last may be shorter).
     count: u8,
     segment: u16,
-    /// Their place in the outbox.
+    /// Their batch in the outbox.
     batch: u16,
 }
 
@@ -90,12 +90,12 @@ impl Sent {
 
 /// Backoff for re-arming a receive that failed. Re-arming at once would cost a system call every turn.
 #[derive(Clone, Copy, Debug, Default)]
-struct Retry {
+struct Backoff {
     failures: u32,
     at: LocalTime,
 }
 
-impl Retry {
+impl Backoff {
     /// The first pause; each failure without a datagram in between doubles it, to about a second.
     const PAUSE: Span = Span::millis(1);
     const DOUBLINGS_MAX: u32 = 10;
@@ -116,7 +116,7 @@ impl Retry {
 /// **Why a length and a time.** The kernel refuses to split a batch into datagrams longer than the path's packets.
 /// Shorter datagrams still work, and the path may change later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Gathering {
+struct GsoLimit {
     /// Only datagrams shorter than this are batched.
     below: usize,
     /// When the limit `below` expires.
@@ -124,13 +124,13 @@ struct Gathering {
     refusals: u32,
 }
 
-impl Gathering {
+impl GsoLimit {
     /// How long to wait before retrying refused batches. Each further refusal doubles it, up to about a minute.
     const PAUSE: Span = Span::secs(1);
     const DOUBLINGS_MAX: u32 = 6;
 
-    const fn new(gathers: bool) -> Self {
-        let below = if gathers { usize::MAX } else { 0 };
+    const fn new(is_supported: bool) -> Self {
+        let below = if is_supported { usize::MAX } else { 0 };
         Self { below, until: LocalTime::NEVER, refusals: 0 }
     }
 
@@ -161,11 +161,11 @@ struct Port {
     socket: Socket,
     buffers: BufferRing,
     armed: bool,
-    retry: Retry,
+    backoff: Backoff,
     /// Buffers were put back and not published yet.
     unpublished: bool,
-    gathering: Gathering,
-    locals: Locals,
+    gso: GsoLimit,
+    locals: LocalAddresses,
     /// The kernel's drop counter as last seen; it wraps.
     drops_seen: u32,
 }
@@ -176,13 +176,13 @@ pub struct Uring {
     ring: IoUring,
     ports: Vec<Port>,
     sends: Outbox,
-    /// Socket and destination of datagrams that were too long, each with the size that its path carries.
-    narrow: Vec<(u8, SocketAddr, usize)>,
-    /// The sockets that allow fragments for a while, as a bit mask of places, and until when.
-    lenient: (u64, LocalTime),
-    shape: Shape,
+    /// Socket and destination of datagrams that were too long, each with the longest payload that its path MTU allows.
+    low_mtus: Vec<(u8, SocketAddr, usize)>,
+    /// The sockets that allow fragments for a while, as a bit mask of indexes, and until when.
+    fragmenting: (u64, LocalTime),
+    layout: Layout,
     bell: Bell,
-    bell_armed: bool,
+    wake_armed: bool,
     /// Whether the kernel flagged deferred work but had none. The kernel sets its flag after queueing the work, so if
     /// this thread takes the work in between, the flag stays set until the next datagram. Trusting it would make the
     /// thread spin until then. A sleep always checks for work first, whatever the flag says.
@@ -196,24 +196,24 @@ impl Uring {
     /// The ring works after [`Backend::start`], on the thread that calls it.
     ///
     /// # Errors
-    /// [`UringError`]: what the kernel refused, why, and what helps.
+    /// [`UringError`]: what the kernel refused, why, and the fix.
     pub fn new(config: UringConfig, sockets: Vec<Socket>, bell: Bell) -> Result<Self, UringError> {
         config.check(sockets.len())?;
         let (ring, features) = setup::open(&config, &sockets, &bell)?;
-        let shape = Shape::new();
+        let layout = Layout::new();
         let mut ports = Vec::with_capacity(sockets.len());
         for (group, socket) in (0_u16..).zip(sockets) {
             let (count, payload) = config.receive(socket.merges());
-            let buffers = BufferRing::new(&ring, group, count, shape.buffer_len(payload))?;
-            let gathering = Gathering::new(socket.gathers());
+            let buffers = BufferRing::new(&ring, group, count, layout.buffer_len(payload))?;
+            let gso = GsoLimit::new(socket.gathers());
             ports.push(Port {
-                locals: Locals::new(socket.local().ip().is_unspecified()),
+                locals: LocalAddresses::new(socket.local().ip().is_unspecified()),
                 socket,
                 buffers,
                 armed: false,
-                retry: Retry::default(),
+                backoff: Backoff::default(),
                 unpublished: false,
-                gathering,
+                gso,
                 drops_seen: 0,
             });
         }
@@ -222,11 +222,11 @@ impl Uring {
             ring,
             ports,
             sends,
-            narrow: Vec::with_capacity(refused::NARROW_MAX),
-            lenient: Default::default(),
-            shape,
+            low_mtus: Vec::with_capacity(send_errors::REPORTS_MAX),
+            fragmenting: Default::default(),
+            layout,
             bell,
-            bell_armed: false,
+            wake_armed: false,
             empty_flag: false,
             features,
             counters: Counters::default(),
@@ -244,37 +244,37 @@ impl Uring {
         self.features
     }
 
-    /// Queues what must be armed again: receives that ended, and the watch on the bell.
+    /// Queues what must be armed again: receives that ended, and the poll for wake-ups.
     fn arm(&mut self) {
-        for place in 0..self.ports.len() {
-            let Port { armed, retry, .. } = self.ports[place];
-            if armed || retry.due().is_some_and(|at| clock::monotonic() < at) {
+        for index in 0..self.ports.len() {
+            let Port { armed, backoff, .. } = self.ports[index];
+            if armed || backoff.due().is_some_and(|at| clock::monotonic() < at) {
                 continue;
             }
-            let index = u16::try_from(place).expect("`check` bounds the number of sockets");
-            let entry = opcode::RecvMsgMulti::new(types::Fixed(u32::from(index)), self.shape.as_ptr(), index)
+            let group = u16::try_from(index).expect("`check` bounds the number of sockets");
+            let entry = opcode::RecvMsgMulti::new(types::Fixed(u32::from(group)), self.layout.as_ptr(), group)
                 .build()
-                .user_data((RECEIVE << KIND_SHIFT) | u64::from(index));
-            self.ports[place].armed = self.push(&entry);
+                .user_data((RECEIVE << KIND_SHIFT) | u64::from(group));
+            self.ports[index].armed = self.push(&entry);
         }
-        if !self.bell_armed {
-            let place = u32::try_from(self.ports.len()).expect("`check` bounds the number of sockets");
+        if !self.wake_armed {
+            let index = u32::try_from(self.ports.len()).expect("`check` bounds the number of sockets");
             let readable = u32::from(libc::POLLIN.unsigned_abs());
             let entry =
-                opcode::PollAdd::new(types::Fixed(place), readable).multi(true).build().user_data(BELL << KIND_SHIFT);
-            self.bell_armed = self.push(&entry);
+                opcode::PollAdd::new(types::Fixed(index), readable).multi(true).build().user_data(WAKE << KIND_SHIFT);
+            self.wake_armed = self.push(&entry);
         }
     }
 
     fn push(&mut self, entry: &squeue::Entry) -> bool {
-        // SAFETY: what the entry points to (send buffers, addresses, the shape) lives in `self`, at
+        // SAFETY: what the entry points to (send buffers, addresses, the layout) lives in `self`, at
         // fixed addresses, and longer than the ring; no send buffer is written before the kernel has taken its entry.
         unsafe { self.ring.submission().push(entry) }.is_ok()
     }
 
     /// Puts what was queued into the submission ring, which has room for all of it.
     fn queue_sends(&mut self) {
-        while let Some((entry, sent)) = self.sends.entry(|id| self.ports[id.place()].locals.address(id.local)) {
+        while let Some((entry, sent)) = self.sends.entry(|id| self.ports[id.index()].locals.address(id.local)) {
             let count = sent.count;
             if !self.push(&entry.flags(squeue::Flags::SKIP_SUCCESS).user_data(sent.user_data())) {
                 break;
@@ -303,16 +303,16 @@ impl Uring {
         };
         if let Err(error) = result {
             // Transient errors: a timeout, a signal, unreaped completions or lack of memory. The next turn continues.
-            let passing = [libc::ETIME, libc::EINTR, libc::EBUSY, libc::EAGAIN, libc::ENOMEM];
+            let transient = [libc::ETIME, libc::EINTR, libc::EBUSY, libc::EAGAIN, libc::ENOMEM];
             assert!(
-                error.raw_os_error().is_some_and(|errno| passing.contains(&errno)),
+                error.raw_os_error().is_some_and(|errno| transient.contains(&errno)),
                 "io_uring_enter refused a ring that it accepted at start: {error}"
             );
         }
         if let Some(old) = old {
-            self.look_at_refusals(old);
+            self.handle_failed_sends(old);
         }
-        if self.ring.submission().is_empty() && !self.sends.waits() {
+        if self.ring.submission().is_empty() && !self.sends.has_pending() {
             // The kernel took every queued send, and with `MSG_DONTWAIT` none is still pending.
             self.sends.release_all();
         }
@@ -332,8 +332,8 @@ impl Uring {
     }
 
     /// Handles the completion of a receive. Returns the number of datagrams passed on.
-    fn received(&mut self, place: usize, done: &cqueue::Entry, take: &mut dyn FnMut(Received<'_>)) -> usize {
-        let Some(port) = self.ports.get_mut(place) else { return 0 };
+    fn received(&mut self, index: usize, done: &cqueue::Entry, take: &mut dyn FnMut(Received<'_>)) -> usize {
+        let Some(port) = self.ports.get_mut(index) else { return 0 };
         if !cqueue::more(done.flags()) {
             port.armed = false;
             self.counters.rearmed += 1;
@@ -346,14 +346,14 @@ impl Uring {
             }
             Err(_) => {
                 self.counters.receive_failed += 1;
-                port.retry.failed(clock::monotonic());
+                port.backoff.failed(clock::monotonic());
                 return 0;
             }
         };
-        port.retry = Retry::default();
+        port.backoff = Backoff::default();
         let Some(buffer) = cqueue::buffer_select(done.flags()) else { return 0 };
-        let mut socket = SocketId::new(u16::try_from(place).expect("`check` bounds the number of sockets"));
-        let handed = match self.shape.parse(port.buffers.filled(buffer, length), self.sends.payload_max()) {
+        let mut socket = SocketId::new(u16::try_from(index).expect("`check` bounds the number of sockets"));
+        let count = match self.layout.parse(port.buffers.filled(buffer, length), self.sends.payload_max()) {
             None => {
                 self.counters.malformed += 1;
                 0
@@ -367,23 +367,23 @@ impl Uring {
                     socket.local = port.locals.number(local);
                 }
                 self.counters.truncated += u64::from(message.truncated);
-                let (mut handed, from, stamp) = (0, message.from, message.stamp);
-                // The device's stamp applies only to the first of several coalesced datagrams.
+                let (mut count, from, stamp) = (0, message.from, message.stamp);
+                // The hardware timestamp applies only to the first of several coalesced datagrams.
                 let device_stamp = message.device_stamp.filter(|_| message.datagrams().nth(1).is_none());
                 for data in message.datagrams().take_while(|_| !message.truncated) {
                     self.counters.received += 1;
                     self.counters.received_bytes += u64::try_from(data.len()).unwrap_or(0);
                     self.counters.stamps_missing += u64::from(stamp.is_none());
                     take(Received { socket, from, stamp, device_stamp, data });
-                    handed += 1;
+                    count += 1;
                 }
-                self.counters.merged += if handed > 1 { u64::try_from(handed).unwrap_or(0) } else { 0 };
-                handed
+                self.counters.merged += if count > 1 { u64::try_from(count).unwrap_or(0) } else { 0 };
+                count
             }
         };
         port.buffers.put_back(buffer);
         port.unpublished = true;
-        handed
+        count
     }
 
     fn publish(&mut self) {
@@ -402,12 +402,12 @@ impl Io for Uring {
         to: SocketAddr,
         fill: &mut dyn FnMut(&mut [u8]) -> usize,
     ) -> Result<(), SendRefused> {
-        if socket.place() >= self.ports.len() {
+        if socket.index() >= self.ports.len() {
             self.counters.send_refused += 1;
             return Err(SendRefused::NoSocket(socket));
         }
-        let gathered = self.ports[socket.place()].gathering.below(clock::monotonic);
-        self.queue(socket, to, gathered, fill)
+        let batch_below = self.ports[socket.index()].gso.below(clock::monotonic);
+        self.queue(socket, to, batch_below, fill)
     }
 
     fn send_alone(
@@ -416,7 +416,7 @@ impl Io for Uring {
         to: SocketAddr,
         fill: &mut dyn FnMut(&mut [u8]) -> usize,
     ) -> Result<(), SendRefused> {
-        if socket.place() >= self.ports.len() {
+        if socket.index() >= self.ports.len() {
             self.counters.send_refused += 1;
             return Err(SendRefused::NoSocket(socket));
         }
@@ -424,24 +424,24 @@ impl Io for Uring {
     }
 
     fn hurry(&mut self) {
-        if self.sends.waits() {
+        if self.sends.has_pending() {
             self.enter(None);
         }
     }
 
     fn source(&self, socket: SocketId) -> Option<IpAddr> {
-        let port = self.ports.get(socket.place())?;
+        let port = self.ports.get(socket.index())?;
         Some(port.socket.local().ip()).filter(|own| !own.is_unspecified()).or(port.locals.address(socket.local))
     }
 
     fn allow_fragments(&mut self, socket: SocketId, is_allowed: bool) {
-        if let Some(port) = self.ports.get_mut(socket.place()) {
+        if let Some(port) = self.ports.get_mut(socket.index()) {
             port.socket.set_fragments(if is_allowed { Fragments::Allowed } else { Fragments::Never });
         }
     }
 
     fn narrow_path(&mut self, sockets: u64) -> Option<(SocketAddr, usize)> {
-        self.next_narrow(sockets)
+        self.next_low_mtu(sockets)
     }
 
     fn payload_max(&self) -> usize {
@@ -450,19 +450,19 @@ impl Io for Uring {
 }
 
 impl Uring {
-    /// Queues one datagram, with others to the same destination if it is shorter than `gathered`.
+    /// Queues one datagram, with others to the same destination if it is shorter than `batch_below`.
     #[inline]
     fn queue(
         &mut self,
         socket: SocketId,
         to: SocketAddr,
-        gathered: usize,
+        batch_below: usize,
         fill: &mut dyn FnMut(&mut [u8]) -> usize,
     ) -> Result<(), SendRefused> {
         if self.sends.is_full() {
             self.enter(None);
         }
-        let Some(length) = self.sends.add(socket, to, gathered, fill) else {
+        let Some(length) = self.sends.add(socket, to, batch_below, fill) else {
             self.counters.send_refused += 1;
             return Err(SendRefused::Full);
         };
@@ -494,22 +494,22 @@ impl Backend for Uring {
     }
 
     fn receive(&mut self, max: usize, take: &mut dyn FnMut(Received<'_>)) -> usize {
-        self.bell.hear();
-        let mut handed = 0;
-        while handed < max {
+        self.bell.clear();
+        let mut count = 0;
+        while count < max {
             let Some(done) = self.ring.completion().next() else { break };
-            let place = usize::from(u16::try_from(done.user_data() & u64::from(u16::MAX)).unwrap_or(u16::MAX));
+            let index = usize::from(u16::try_from(done.user_data() & u64::from(u16::MAX)).unwrap_or(u16::MAX));
             match done.user_data() >> KIND_SHIFT {
-                RECEIVE => handed += self.received(place, &done, take),
+                RECEIVE => count += self.received(index, &done, take),
                 SEND => Sent::of(done.user_data()).into_iter().for_each(|sent| self.send_failed(sent, -done.result())),
                 _ => {
                     self.counters.rung += 1;
-                    self.bell_armed &= cqueue::more(done.flags());
+                    self.wake_armed &= cqueue::more(done.flags());
                 }
             }
         }
         self.publish();
-        handed
+        count
     }
 
     #[inline]
@@ -520,15 +520,15 @@ impl Backend for Uring {
     #[inline]
     fn flush(&mut self) {
         self.arm();
-        if self.sends.waits() || !self.ring.submission().is_empty() || self.deferred() {
+        if self.sends.has_pending() || !self.ring.submission().is_empty() || self.deferred() {
             self.enter(None);
         }
     }
 
     fn wait(&mut self, until: Option<LocalTime>) {
         self.arm();
-        let retries = self.ports.iter().filter(|port| !port.armed).filter_map(|port| port.retry.due());
-        let until = retries.chain(until).min();
+        let backoffs = self.ports.iter().filter(|port| !port.armed).filter_map(|port| port.backoff.due());
+        let until = backoffs.chain(until).min();
         let timeout =
             until.filter(|until| *until != LocalTime::NEVER).map(|until| until.since(clock::monotonic()).get());
         if timeout == Some(0) {
@@ -540,7 +540,7 @@ impl Backend for Uring {
         }
         self.counters.waits += 1;
         self.enter(Some(timeout.map(Duration::from_nanos)));
-        self.bell.hear();
+        self.bell.clear();
     }
 
     fn counters(&self) -> &Counters {
@@ -549,11 +549,11 @@ impl Backend for Uring {
 
     fn describe(&self) -> String {
         let mut text = self.features.to_string();
-        let (all, gathering) = (self.ports.len(), self.ports.iter().filter(|port| port.gathering.is_on()).count());
-        text += match gathering {
+        let (all, with_gso) = (self.ports.len(), self.ports.iter().filter(|port| port.gso.is_on()).count());
+        text += match with_gso {
             _ if all == 0 => "",
             0 => ", no gso (off or refused by kernel or device: datagrams leave singly)",
-            _ if gathering == all => " gso",
+            _ if with_gso == all => " gso",
             _ => " gso (on some sockets off or refused: there datagrams leave singly)",
         };
         if self.ports.iter().any(|port| port.socket.merges()) {
@@ -571,12 +571,14 @@ impl std::fmt::Debug for Uring {
 
 #[cfg(test)]
 mod tests {
-    use super::{Gathering, Retry, Uring, UringConfig};
+    use super::{GsoLimit, Backoff, Uring, UringConfig};
     use crate::engine::backend::{Backend, Io, SocketId};
     use crate::engine::clock;
     use crate::engine::net::{Socket, SocketOptions};
     use crate::engine::wake::Bell;
     use crate::types::{LocalTime, Span};
+    use nix::sys::socket::setsockopt;
+    use nix::{setsockopt_impl, sockopt_impl};
     use std::net::UdpSocket;
     use std::os::fd::AsRawFd;
 
@@ -601,15 +603,11 @@ mod tests {
     }
 
     #[test]
-    fn batch_that_cannot_be_cut_is_counted_and_such_datagrams_leave_singly_for_a_while() {
+    fn a_refused_gso_batch_is_counted_and_pauses_gso() {
         let socket = socket();
         // With checksums off the kernel refuses to segment. It returns EINVAL, as for a device without support.
-        let (on, length) = (1_i32, libc::socklen_t::try_from(size_of::<i32>()).expect("four"));
-        let fd = socket.as_raw_fd();
-        // SAFETY: the value is an int and its length is given.
-        let status =
-            unsafe { libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_NO_CHECK, (&raw const on).cast(), length) };
-        assert_eq!(status, 0);
+        sockopt_impl!(NoCheck, SetOnly, libc::SOL_SOCKET, libc::SO_NO_CHECK, libc::c_int);
+        setsockopt(socket.plain(), NoCheck, &1).expect("the option exists");
         let mut uring = started(socket);
         assert!(uring.describe().contains(" gso"), "{}", uring.describe());
         let peer = UdpSocket::bind("127.0.0.1:0").expect("a port");
@@ -628,34 +626,34 @@ mod tests {
         (0..5).for_each(|_| assert_eq!(peer.recv(&mut buffer).expect("a datagram"), 8));
         assert_eq!((uring.counters().batches, uring.counters().send_failed), (1, 5));
         // After the pause, batching is tried again, refused again, and paused for longer.
-        let until = uring.ports[0].gathering.until;
-        uring.ports[0].gathering.until = LocalTime::default();
+        let until = uring.ports[0].gso.until;
+        uring.ports[0].gso.until = LocalTime::default();
         send(&mut uring);
         turns(&mut uring, |uring| uring.counters().send_failed > 5);
         assert_eq!((uring.counters().batches_refused, uring.counters().send_failed), (2, 10));
-        assert!(uring.ports[0].gathering.until > until);
+        assert!(uring.ports[0].gso.until > until);
     }
 
     #[test]
-    fn only_datagrams_as_long_as_those_refused_leave_singly_and_not_for_good() {
-        let (now, mut gathering) = (LocalTime::new(5), Gathering::new(true));
-        assert_eq!(gathering.below(|| now), usize::MAX);
-        gathering.refused(1_400, now);
-        assert_eq!(gathering.below(|| now), 1_400);
-        gathering.refused(900, now);
-        assert_eq!(gathering.below(|| now.plus(Span::millis(1_999))), 900);
-        assert_eq!(gathering.below(|| now.plus(Span::secs(2))), usize::MAX);
-        assert_eq!(Gathering::new(false).below(|| LocalTime::NEVER), 0, "it was never on");
+    fn gso_pauses_only_for_the_refused_length_and_only_for_a_while() {
+        let (now, mut gso) = (LocalTime::new(5), GsoLimit::new(true));
+        assert_eq!(gso.below(|| now), usize::MAX);
+        gso.refused(1_400, now);
+        assert_eq!(gso.below(|| now), 1_400);
+        gso.refused(900, now);
+        assert_eq!(gso.below(|| now.plus(Span::millis(1_999))), 900);
+        assert_eq!(gso.below(|| now.plus(Span::secs(2))), usize::MAX);
+        assert_eq!(GsoLimit::new(false).below(|| LocalTime::NEVER), 0, "it was never on");
     }
 
     #[test]
-    fn probe_finds_that_stamps_come_where_they_do() {
-        // This kernel is known to provide stamps: `datagrams_carry_the_kernels_stamp` checks each datagram's.
+    fn the_probe_finds_rx_timestamps() {
+        // This kernel is known to provide them: the engine's tests check each datagram's.
         assert_eq!(super::probe::stamps_come(), Some(true));
     }
 
     #[test]
-    fn receive_that_cannot_work_is_tried_again_at_growing_distance_only() {
+    fn a_failing_receive_is_rearmed_with_exponential_backoff() {
         let socket = socket();
         let nothing = std::fs::File::open("/dev/null").expect("a file that is no socket");
         // SAFETY: both descriptors are open and owned here; the first now means a file that cannot receive.
@@ -673,11 +671,11 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_about_a_second() {
-        let (mut retry, now) = (Retry::default(), LocalTime::new(5));
-        assert_eq!(retry.due(), None);
+        let (mut backoff, now) = (Backoff::default(), LocalTime::new(5));
+        assert_eq!(backoff.due(), None);
         for failures in 0..40_u32 {
-            retry.failed(now);
-            assert_eq!(retry.due(), Some(now.plus(Span::millis(1 << failures.min(10)))));
+            backoff.failed(now);
+            assert_eq!(backoff.due(), Some(now.plus(Span::millis(1 << failures.min(10)))));
         }
     }
 }

@@ -35,7 +35,7 @@ const PROBES: usize = 8;
 const NO_BATCH: u16 = u16::MAX;
 const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
 
-/// A datagram: its payload's place, and the slot that follows it in its batch.
+/// A datagram: its payload's offset, and the slot that follows it in its batch.
 #[derive(Clone, Copy)]
 struct Slot {
     start: usize,
@@ -156,14 +156,14 @@ impl Outbox {
         usize::from(self.used) == self.slots.len()
     }
 
-    /// Lets `fill` write the next datagram and queues it. It may join a batch if it is shorter than `gathered`. Returns
+    /// Lets `fill` write the next datagram and queues it. It may join a batch if it is shorter than `batch_below`. Returns
     /// its length, which is 0 if `fill` wrote nothing, or `None` if every buffer is in use.
     #[inline]
     pub(super) fn add(
         &mut self,
         socket: SocketId,
         to: SocketAddr,
-        gathered: usize,
+        batch_below: usize,
         fill: &mut dyn FnMut(&mut [u8]) -> usize,
     ) -> Option<usize> {
         if self.is_full() {
@@ -182,19 +182,19 @@ impl Outbox {
         let slot = self.used;
         self.slots[usize::from(slot)] = Slot { start: self.filled, len, next: slot };
         (self.used, self.filled) = (slot + 1, self.filled + len);
-        let place = self.recent_slot(socket, to);
-        let latest = usize::from(self.recent[place]);
+        let cached = self.recent_slot(socket, to);
+        let latest = usize::from(self.recent[cached]);
         // Never batch to port 0: anyone can forge that address, and its error looks like a refusal to split a batch.
-        let gather = len < gathered && to.port() != 0;
-        if gather && latest >= self.submitted && latest < self.begun && self.batches[latest].takes(socket, to, len) {
+        let may_batch = len < batch_below && to.port() != 0;
+        if may_batch && latest >= self.submitted && latest < self.begun && self.batches[latest].takes(socket, to, len) {
             let batch = &mut self.batches[latest];
             self.slots[usize::from(batch.last)].next = slot;
             (batch.last, batch.count, batch.bytes) = (slot, batch.count + 1, batch.bytes + len);
             batch.ended = len < batch.segment;
         } else {
             self.batches[self.begun].begin(socket, to, slot, len);
-            self.batches[self.begun].ended = !gather;
-            self.recent[place] = u16::try_from(self.begun).expect("no more batches than slots, counted in 16 bits");
+            self.batches[self.begun].ended = !may_batch;
+            self.recent[cached] = u16::try_from(self.begun).expect("no more batches than slots, counted in 16 bits");
             self.begun += 1;
         }
         Some(len)
@@ -202,7 +202,7 @@ impl Outbox {
 
     /// The destination's slot in `recent`: its own, else a free one, else one that another destination loses.
     fn recent_slot(&self, socket: SocketId, to: SocketAddr) -> usize {
-        let first = recent_place(socket, to);
+        let first = hash_slot(socket, to);
         let fits = |slot: &usize| {
             let batch = self.batches.get(usize::from(self.recent[*slot]));
             batch.is_none_or(|batch| batch.socket == socket && batch.to == to)
@@ -211,7 +211,7 @@ impl Outbox {
     }
 
     /// Whether something waits to be put into the submission ring.
-    pub(super) fn waits(&self) -> bool {
+    pub(super) fn has_pending(&self) -> bool {
         self.submitted < self.begun
     }
 
@@ -219,7 +219,7 @@ impl Outbox {
     /// that a socket's id stands for. Returns the same batch until `entry_queued` is called.
     #[inline]
     pub(super) fn entry(&mut self, source: impl Fn(SocketId) -> Option<IpAddr>) -> Option<(squeue::Entry, Sent)> {
-        if !self.waits() {
+        if !self.has_pending() {
             return None;
         }
         let batch = &mut self.batches[self.submitted];
@@ -232,7 +232,7 @@ impl Outbox {
             opcode::Send::new(file, data, segment.into()).flags(FLAGS).dest_addr(to).dest_addr_len(to_len).build()
         } else {
             let vectors = &mut self.vectors[self.vectors_used..];
-            let used = gather(batch, &self.slots, &self.data, vectors);
+            let used = fill_vectors(batch, &self.slots, &self.data, vectors);
             batch.controls = Controls::NONE;
             if batch.count > 1 {
                 batch.controls.push(libc::SOL_UDP, libc::UDP_SEGMENT, &segment.to_ne_bytes());
@@ -262,7 +262,7 @@ impl Outbox {
     /// The source, destination and datagrams of a batch that was submitted and not yet released.
     pub(super) fn batch(&self, number: u16) -> Option<(Option<IpAddr>, SocketAddr, impl Iterator<Item = &[u8]>)> {
         let batch = self.batches[..self.submitted].get(usize::from(number))?;
-        let slot = |place: u16| self.slots[usize::from(place)];
+        let slot = |index: u16| self.slots[usize::from(index)];
         let slots = std::iter::successors(Some(slot(batch.first)), move |before| Some(slot(before.next)));
         // SAFETY: a used slot lies in `data` and was written by `add`. Nobody writes to it while `self` is borrowed.
         let payload =
@@ -278,23 +278,23 @@ impl Outbox {
 }
 
 /// Fills `vectors` with a batch's payloads, merging adjacent ones. Returns the number of vectors used.
-fn gather(batch: &Batch, slots: &[Slot], data: &Pages, vectors: &mut [libc::iovec]) -> usize {
+fn fill_vectors(batch: &Batch, slots: &[Slot], data: &Pages, vectors: &mut [libc::iovec]) -> usize {
     let (mut used, mut end) = (0, usize::MAX);
-    let mut place = batch.first;
+    let mut index = batch.first;
     for _ in 0..batch.count {
-        let slot = slots[usize::from(place)];
+        let slot = slots[usize::from(index)];
         if slot.start == end {
             vectors[used - 1].iov_len += slot.len;
         } else {
             vectors[used] = libc::iovec { iov_base: data.at(slot.start).cast(), iov_len: slot.len };
             used += 1;
         }
-        (end, place) = (slot.start + slot.len, slot.next);
+        (end, index) = (slot.start + slot.len, slot.next);
     }
     used
 }
 
-fn recent_place(socket: SocketId, to: SocketAddr) -> usize {
+fn hash_slot(socket: SocketId, to: SocketAddr) -> usize {
     let host = match to.ip() {
         IpAddr::V4(ip) => ip.to_bits(),
         IpAddr::V6(ip) => {
@@ -304,8 +304,8 @@ fn recent_place(socket: SocketId, to: SocketAddr) -> usize {
     };
     let mixed = host ^ (u32::from(to.port()) << 12) ^ (u32::from(socket.get()) << 6);
     // Fibonacci hashing (Knuth, TAOCP 6.4): the high bits of a product with 2^32 over the golden ratio.
-    let place = mixed.wrapping_mul(0x9e37_79b1) >> (u32::BITS - RECENT_BITS);
-    usize::try_from(place).unwrap_or(0)
+    let hash = mixed.wrapping_mul(0x9e37_79b1) >> (u32::BITS - RECENT_BITS);
+    usize::try_from(hash).unwrap_or(0)
 }
 
 impl std::fmt::Debug for Outbox {
@@ -316,7 +316,7 @@ impl std::fmt::Debug for Outbox {
 
 #[cfg(test)]
 mod tests {
-    use super::{BYTES_MAX, Outbox, Sent, recent_place};
+    use super::{BYTES_MAX, Outbox, Sent, hash_slot};
     use crate::engine::backend::SocketId;
     use std::net::SocketAddr;
 
@@ -340,21 +340,21 @@ mod tests {
     }
 
     #[test]
-    fn equal_ones_gather_a_shorter_one_ends_and_a_longer_one_begins() {
+    fn equal_lengths_share_a_batch_a_shorter_ends_it_and_a_longer_starts_another() {
         let queued = [(1, 100), (1, 100), (1, 60), (1, 60), (1, 61), (1, 61)];
         assert_eq!(batches(8, &queued), [(1, 3, 1), (1, 1, 0), (1, 2, 1)]);
     }
 
     #[test]
-    fn destinations_in_turn_gather_each_their_own() {
+    fn interleaved_destinations_get_a_batch_each() {
         let queued: Vec<_> = (0..30).map(|n| (1 + n % 3, 500)).collect();
         assert_eq!(batches(32, &queued), [(1, 10, 10), (2, 10, 10), (3, 10, 10)]);
     }
 
     #[test]
-    fn destinations_with_equal_hashes_gather_too() {
+    fn destinations_with_equal_hashes_get_a_batch_each() {
         let ports: Vec<u16> =
-            (1..2_000).filter(|port| recent_place(SocketId::new(0), to(*port)) == 63).take(6).collect();
+            (1..2_000).filter(|port| hash_slot(SocketId::new(0), to(*port)) == 63).take(6).collect();
         let queued: Vec<_> = (0..30).map(|n| (ports[n % 6], 500)).collect();
         assert_eq!(batches(32, &queued), ports.iter().map(|port| (*port, 5, 5)).collect::<Vec<_>>());
     }
@@ -385,10 +385,10 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_alone_joins_no_batch_and_nothing_joins_it() {
+    fn a_datagram_sent_alone_is_never_batched() {
         let mut outbox = Outbox::new(8, 100).expect("memory");
-        for gathered in [usize::MAX, usize::MAX, 0, usize::MAX, usize::MAX, 10, 11] {
-            outbox.add(SocketId::new(0), to(1), gathered, &mut |_| 10).expect("room");
+        for batch_below in [usize::MAX, usize::MAX, 0, usize::MAX, usize::MAX, 10, 11] {
+            outbox.add(SocketId::new(0), to(1), batch_below, &mut |_| 10).expect("room");
         }
         let mut counts = Vec::new();
         while let Some((_, Sent { count, segment, .. })) = outbox.entry(|_| None) {

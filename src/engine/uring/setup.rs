@@ -1,7 +1,7 @@
 //! Opening a ring: sizes, features of this kernel, and errors that say what to do.
 //!
 //! **Why.** A ring needs locked memory and kernel features that may be missing or forbidden. Each failure has its own
-//! remedy, and a fallback must not be silent. **Invariants**: the ring is opened disabled, so that errors come before
+//! fix, and a fallback must not be silent. **Invariants**: the ring is opened disabled, so that errors come before
 //! any thread starts and the thread that enables it becomes its only issuer.
 //! **Limits**: the constants here. **Not here**: use of the ring.
 
@@ -12,7 +12,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use io_uring::{IoUring, Probe, opcode};
 
 use super::memory::BufferRing;
-use super::message::Shape;
+use super::message::Layout;
 use super::outbox::Outbox;
 use crate::engine::huge_pages;
 use crate::engine::net::Socket;
@@ -39,10 +39,10 @@ const _: () = assert!(SOCKETS_MAX * (BUFFERS_MAX as usize + 2) < u32::MAX as usi
 /// Sizes of a ring. All memory is allocated at construction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UringConfig {
-    /// Receive buffers of each socket, a power of two: how many datagrams may come in while the core is busy before the
+    /// Receive buffers of each socket, a power of two: how many datagrams may come in while the worker is busy before the
     /// receive must be armed again. More wait in the socket's own buffer.
     pub receive_buffers: u16,
-    /// Send buffers of the core, a power of two: datagrams of one turn sent in one system call.
+    /// Send buffers of the worker, a power of two: datagrams of one turn sent in one system call.
     pub send_buffers: u16,
     /// Longest payload sent or received.
     pub payload_max: usize,
@@ -56,8 +56,8 @@ impl Default for UringConfig {
 
 impl UringConfig {
     /// The number and payload size of a socket's receive buffers. They are fewer and larger if datagrams are coalesced.
-    pub(super) fn receive(&self, merges: bool) -> (u16, usize) {
-        if merges {
+    pub(super) fn receive(&self, gro: bool) -> (u16, usize) {
+        if gro {
             (self.receive_buffers.min(MERGING_BUFFERS_MAX), MERGED_MAX)
         } else {
             (self.receive_buffers, self.payload_max)
@@ -69,9 +69,9 @@ impl UringConfig {
     /// ones; the larger total is counted.
     #[must_use]
     pub fn bytes(&self, sockets: usize) -> usize {
-        let receive = |merges| {
-            let (count, payload) = self.receive(merges);
-            BufferRing::bytes(count, Shape::new().buffer_len(payload))
+        let receive = |gro| {
+            let (count, payload) = self.receive(gro);
+            BufferRing::bytes(count, Layout::new().buffer_len(payload))
         };
         let rings = 64 * self.submissions() as usize + 16 * self.completions(sockets) as usize;
         sockets * receive(true).max(receive(false)) + Outbox::bytes(self.send_buffers, self.payload_max) + rings
@@ -94,13 +94,13 @@ impl UringConfig {
         Ok(())
     }
 
-    /// Room for every send, and for arming every socket and the bell.
+    /// Room for every send, and for arming every socket and the eventfd.
     fn submissions(&self) -> u32 {
         let armings = u32::try_from(SOCKETS_MAX).unwrap_or(u32::MAX) + 1;
         (u32::from(self.send_buffers) + armings).next_power_of_two()
     }
 
-    /// Room for a completion of every receive buffer, the end of every receive, every failed send, and the bell.
+    /// Room for a completion of every receive buffer, the end of every receive, every failed send, and wake-ups.
     fn completions(&self, sockets: usize) -> u32 {
         let sockets = u32::try_from(sockets.min(SOCKETS_MAX)).unwrap_or(0);
         (sockets * (u32::from(self.receive_buffers) + 2) + 2 * u32::from(self.send_buffers) + 64).next_power_of_two()
@@ -155,7 +155,7 @@ pub enum UringError {
     /// More buffers than the kernel's rings have entries for.
     #[error(
         "engine.receive_buffers = {receive}, engine.send_buffers = {send}: the kernel's rings have no room for so many with \
-         {sockets} sockets on one core; halve the larger one, or give each role a core of its own (engine.map)"
+         {sockets} sockets on one worker; halve the larger one, or give each role a worker of its own (engine.map)"
     )]
     Entries {
         /// As configured.
@@ -172,7 +172,7 @@ pub enum UringError {
         payload_max: usize,
     },
     /// Too many sockets.
-    #[error("{sockets} sockets for one core: at most {max}", max = SOCKETS_MAX)]
+    #[error("{sockets} sockets for one worker: at most {max}", max = SOCKETS_MAX)]
     Sockets {
         /// As asked.
         sockets: usize,
@@ -205,7 +205,7 @@ pub enum UringError {
     Other {
         /// What was being done.
         what: &'static str,
-        /// What the system said.
+        /// The system's error.
         cause: io::Error,
     },
 }
@@ -232,7 +232,7 @@ impl UringError {
     }
 }
 
-/// Opens the best ring this kernel has, disabled, with the sockets and then the bell as its files.
+/// Opens the best ring this kernel has, disabled, with the sockets and then the eventfd as its files.
 pub(super) fn open(config: &UringConfig, sockets: &[Socket], bell: &Bell) -> Result<(IoUring, Features), UringError> {
     let (ring, task_work) = build(config, sockets.len())?;
     let mut probe = Probe::new();
@@ -251,7 +251,7 @@ pub(super) fn open(config: &UringConfig, sockets: &[Socket], bell: &Bell) -> Res
 
 fn build(config: &UringConfig, sockets: usize) -> Result<(IoUring, TaskWork), UringError> {
     // Try the best mode first without the submission index array (Linux 6.6), then with it.
-    let ladder = [
+    let modes = [
         (TaskWork::Deferred, false),
         (TaskWork::Deferred, true),
         (TaskWork::Cooperative, true),
@@ -260,7 +260,7 @@ fn build(config: &UringConfig, sockets: usize) -> Result<(IoUring, TaskWork), Ur
     let (submissions, completions) = (config.submissions(), config.completions(sockets));
     let bytes = 64 * submissions as usize + 16 * completions as usize;
     let mut refused = io::Error::from_raw_os_error(libc::EINVAL);
-    for (task_work, index_array) in ladder {
+    for (task_work, index_array) in modes {
         let mut builder = IoUring::builder();
         builder.setup_r_disabled().setup_submit_all().setup_cqsize(completions);
         match task_work {
@@ -286,7 +286,7 @@ mod tests {
     use std::io;
 
     #[test]
-    fn want_of_locked_memory_names_limit_unit_setting_and_capability() {
+    fn lack_of_locked_memory_names_limit_unit_setting_and_capability() {
         let cause = io::Error::from_raw_os_error(libc::ENOMEM);
         let text = UringError::from_system("opening the ring", 65_536, cause).to_string();
         for word in ["RLIMIT_MEMLOCK", "LimitMEMLOCK=", "CAP_IPC_LOCK", "65536"] {
@@ -307,17 +307,17 @@ mod tests {
     #[test]
     fn sizes_that_the_kernels_rings_cannot_have_are_refused_by_the_names_of_the_settings() {
         let many = UringConfig { receive_buffers: 1 << 15, ..UringConfig::default() };
-        let told = many.check(2).expect_err("too many").to_string();
-        assert!(told.contains("engine.receive_buffers = 32768") && told.contains("engine.map"), "{told}");
+        let error = many.check(2).expect_err("too many").to_string();
+        assert!(error.contains("engine.receive_buffers = 32768") && error.contains("engine.map"), "{error}");
         assert!(many.check(1).is_ok() && UringConfig { receive_buffers: 1 << 14, ..many }.check(2).is_ok());
         assert!(UringConfig { send_buffers: 1 << 15, ..UringConfig::default() }.check(1).is_err());
     }
 
     #[test]
     fn a_filter_is_not_taken_for_an_old_kernel() {
-        let told = UringError::from_system("opening the ring", 0, io::Error::from_raw_os_error(libc::ENOSYS));
-        let is_old = matches!(told, UringError::TooOld(_));
-        assert_eq!(is_old, UringError::missing().is_some(), "{told}");
+        let error = UringError::from_system("opening the ring", 0, io::Error::from_raw_os_error(libc::ENOSYS));
+        let is_old = matches!(error, UringError::TooOld(_));
+        assert_eq!(is_old, UringError::missing().is_some(), "{error}");
     }
 
     #[test]

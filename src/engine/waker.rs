@@ -1,9 +1,9 @@
 //! Wakes another thread from its sleep in the kernel. Makes no system call if that thread is awake.
 //!
 //! **Why.** A worker must not miss a message pushed just before it sleeps, and must not be sent an event for every
-//! message while it is awake. `doze` decides both; this file adds the event descriptor.
+//! message while it is awake. `sleep_state` decides both; this file adds the event descriptor.
 //! **Invariants**: no wake-up is lost. Spurious ones happen and are harmless.
-//! **Not here**: the protocol of sleeping (`doze`); what watches the descriptor (the backend).
+//! **Not here**: when a thread may sleep (`sleep_state`); what watches the descriptor (the backend).
 
 use std::io;
 use std::os::fd::{AsRawFd as _, RawFd};
@@ -15,7 +15,7 @@ use super::sync::Arc;
 
 #[derive(Debug)]
 struct Shared {
-    doze: SleepState,
+    state: SleepState,
     event: EventFd,
 }
 
@@ -28,15 +28,15 @@ pub struct Bell(Arc<Shared>);
 pub struct Waker(Arc<Shared>);
 
 impl Bell {
-    /// Makes a bell nobody has rung yet.
+    /// Creates one with no wake-up pending.
     ///
     /// # Errors
     /// If no event descriptor can be created.
     pub fn new() -> io::Result<Self> {
-        Ok(Self(Arc::new(Shared { doze: SleepState::new(), event: EventFd::from_flags(EfdFlags::EFD_CLOEXEC)? })))
+        Ok(Self(Arc::new(Shared { state: SleepState::new(), event: EventFd::from_flags(EfdFlags::EFD_CLOEXEC)? })))
     }
 
-    /// A waker for this bell.
+    /// A waker for this sleeper.
     #[must_use]
     pub fn waker(&self) -> Waker {
         Waker(Arc::clone(&self.0))
@@ -44,15 +44,15 @@ impl Bell {
 
     /// Clears pending wake-ups at the start of a turn. The polls that follow see everything pushed before them.
     #[inline]
-    pub fn hear(&self) {
-        self.0.doze.hear();
+    pub fn clear(&self) {
+        self.0.state.clear();
     }
 
-    /// Whether the thread may now sleep on the event descriptor: nobody rang since [`Bell::hear`].
+    /// Whether the thread may now sleep on the event descriptor: nobody woke it since [`Bell::clear`].
     #[inline]
     #[must_use]
     pub fn fall_asleep(&self) -> bool {
-        self.0.doze.fall_asleep()
+        self.0.state.fall_asleep()
     }
 
     /// The event descriptor, readable once a waker found the thread asleep. It is never drained: watch it
@@ -68,7 +68,7 @@ impl Waker {
     /// asleep.
     #[inline]
     pub fn wake(&self) {
-        if self.0.doze.ring() {
+        if self.0.state.wake() {
             self.signal();
         }
     }
@@ -89,8 +89,8 @@ mod tests {
         let bell = Bell::new().expect("an event descriptor");
         let waker = bell.waker();
         waker.wake();
-        assert!(!bell.fall_asleep(), "a ring since the turn began forbids sleep");
-        bell.hear();
+        assert!(!bell.fall_asleep(), "a wake-up since the turn began forbids sleep");
+        bell.clear();
         assert!(bell.fall_asleep());
         waker.wake();
         waker.wake();

@@ -1,7 +1,7 @@
-//! Numbers the addresses at which a wildcard socket was asked, so that a [`SocketId`] can say where to answer from.
+//! Numbers the addresses at which a wildcard socket has received, so that a [`SocketId`] can name the source of a reply.
 //!
 //! **Limits**: [`LOCALS_MAX`] addresses. A further one takes the number of the oldest, and an answer that is still
-//! under way for that one leaves from the wrong address; its client retries.
+//! in flight for that one leaves from the wrong address; its client retries.
 //!
 //! [`SocketId`]: crate::engine::backend::SocketId
 use std::net::IpAddr;
@@ -10,12 +10,12 @@ const LOCALS_MAX: u8 = u8::MAX;
 
 /// The addresses of one socket. Number 0 means none: the kernel picks the source.
 #[derive(Debug)]
-pub(super) struct Locals {
+pub(super) struct LocalAddresses {
     known: Vec<Option<IpAddr>>,
     oldest: u8,
 }
 
-impl Locals {
+impl LocalAddresses {
     pub(super) fn new(is_wildcard: bool) -> Self {
         Self { known: Vec::with_capacity(if is_wildcard { LOCALS_MAX.into() } else { 0 }), oldest: 0 }
     }
@@ -38,7 +38,7 @@ impl Locals {
         *self.known.get(usize::from(number.checked_sub(1)?))?
     }
 
-    /// Stops sending from an address that the host may have lost. It gets a new number when it is asked again.
+    /// Stops sending from an address that the host may have lost. It gets a new number when a datagram arrives there again.
     pub(super) fn forget(&mut self, address: IpAddr) {
         self.known.iter_mut().filter(|known| **known == Some(address)).for_each(|known| *known = None);
     }
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn each_address_keeps_its_number_until_there_are_too_many() {
-        let (mut locals, address) = (Locals::new(true), |n: u32| IpAddr::from(n.to_be_bytes()));
+        let (mut locals, address) = (LocalAddresses::new(true), |n: u32| IpAddr::from(n.to_be_bytes()));
         assert_eq!([1, 2, 1].map(|n| locals.number(address(n))), [1, 2, 1]);
         locals.forget(address(2));
         assert_eq!([0, 1, 2].map(|number| locals.address(number)), [None, Some(address(1)), None]);
