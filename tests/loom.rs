@@ -5,8 +5,8 @@
 use loom::sync::atomic::AtomicU32;
 use loom::sync::{Arc, Notify};
 
-use self::sleep_state::SleepState;
 use self::ring::ring;
+use self::sleep_state::SleepState;
 use self::sync::Ordering;
 
 /// What the product has in `engine::sync`.
@@ -17,11 +17,11 @@ mod sync {
     pub(crate) use std::sync::atomic::Ordering;
 }
 
-#[path = "../src/engine/sleep_state.rs"]
-mod sleep_state;
 #[expect(dead_code, unreachable_pub, reason = "the product's source; a model uses a part of it")]
 #[path = "../src/engine/ring.rs"]
 mod ring;
+#[path = "../src/engine/sleep_state.rs"]
+mod sleep_state;
 
 /// Two slots, four items: `write` puts items from its value on into the ring and returns how many went in.
 fn four_items_arrive_whole_and_in_order(write: fn(&mut ring::Producer<u32>, u32) -> u32) {

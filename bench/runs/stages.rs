@@ -18,10 +18,10 @@ use ordain::clock::fault_injection::Hook;
 use ordain::engine::backend::{Io, Received, SendRefused, SocketId};
 use ordain::engine::clock;
 use ordain::engine::link::link;
-use ordain::engine::resolver::Names;
+use ordain::engine::resolver::Resolver;
 use ordain::engine::ring::{Consumer, ring};
 use ordain::engine::stop::Stop;
-use ordain::engine::wake::Bell;
+use ordain::engine::waker::Sleeper;
 use ordain::engine::worker::{Now, Role};
 use ordain::flow;
 use ordain::keys::accepted::{ClientKeys, PeerKeys};
@@ -190,11 +190,11 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
     let (done, stop) = (Done::default(), Stop::new());
     let counted = Owner::<metrics::Order>::in_memory();
     let counts = counted.view();
-    let (order_bell, ingress_bell) = (Bell::new()?, Bell::new()?);
-    let (asked_in, asked) = link(4_096, order_bell.waker());
-    let (told_in, told) = link(4_096, ingress_bell.waker());
-    let (inquiries_in, inquiries) = link(queries::INQUIRIES, order_bell.waker());
-    let (sheets_in, sheets) = link(queries::SHEETS, ingress_bell.waker());
+    let (order_sleeper, ingress_sleeper) = (Sleeper::new()?, Sleeper::new()?);
+    let (asked_in, asked) = link(4_096, order_sleeper.waker());
+    let (told_in, told) = link(4_096, ingress_sleeper.waker());
+    let (inquiries_in, inquiries) = link(queries::INQUIRIES, order_sleeper.waker());
+    let (sheets_in, sheets) = link(queries::SHEETS, ingress_sleeper.waker());
     let (events_in, events) = ring(64);
     let settings = protocol_settings(me, servers, insured)?;
     let is_peer = |place: usize| place < servers && place != me.index();
@@ -205,7 +205,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
         kept: kept.clone(),
         socket: PEERS,
         peers,
-        whereabouts: whereabouts(Names::new([]), peers).0,
+        whereabouts: whereabouts(Resolver::new([]), peers).0,
         keys: PeerKeys::new(&keyring),
         payload_max: PAYLOAD_DEFAULT,
         gates: vec![IngressLink { asked, told: told_in, desk: ReaderLink { inquiries, sheets: sheets_in } }],

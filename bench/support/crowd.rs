@@ -17,7 +17,7 @@ use ordain::engine::backend::{Backend as _, Io as _, Received, SocketId};
 use ordain::engine::clock;
 use ordain::engine::net::{Coalesce, Socket, SocketOptions};
 use ordain::engine::uring::{Uring, UringConfig};
-use ordain::engine::wake::Bell;
+use ordain::engine::waker::Sleeper;
 use ordain::keys::Identity;
 use ordain::server::config::Config as Configuration;
 use ordain::types::{LocalTime, NodeId, ServerId, Span, TxId};
@@ -156,7 +156,7 @@ impl Crowd {
         };
         let socket = Socket::bind(Addresses::local_for(servers[0]), options)?;
         let config = UringConfig { receive_buffers: 1024, send_buffers: 256, payload_max };
-        let mut ring = Uring::new(config, vec![socket], Bell::new()?)?;
+        let mut ring = Uring::new(config, vec![socket], Sleeper::new()?)?;
         ring.start()?;
         let participants = Participants::new(run, 2, 2, 1_000, Skew::Uniform);
         let mut crowd = Self { clients, places, servers, ring, participants, ids: Vec::new(), run, transactions: 0 };

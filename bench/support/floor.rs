@@ -22,7 +22,7 @@ use ordain::engine::backend::{Backend, Io as _, SocketId};
 use ordain::engine::clock;
 use ordain::engine::net::{Coalesce, Socket, SocketOptions};
 use ordain::engine::uring::{Uring, UringConfig};
-use ordain::engine::wake::Bell;
+use ordain::engine::waker::Sleeper;
 use ordain::types::{LocalTime, ServerId, Span};
 use ordain::workload::load::report::{Recorder, Report, Times};
 use ordain::workload::load::{Arrival, Schedule};
@@ -119,7 +119,7 @@ fn ring(address: SocketAddr, mode: &str) -> Result<Uring, Failure> {
     let socket = Socket::bind(address, options)?;
     // The sizes the servers use.
     let config = UringConfig { receive_buffers: 1024, send_buffers: 1024, payload_max: 1_472 };
-    let mut ring = Uring::new(config, vec![socket], Bell::new()?)?;
+    let mut ring = Uring::new(config, vec![socket], Sleeper::new()?)?;
     ring.start()?;
     Ok(ring)
 }

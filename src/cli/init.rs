@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use super::target::number;
 use super::{Error, keygen, out};
-use crate::engine::resolver::Names;
+use crate::engine::resolver::Resolver;
 use crate::keys::{self, regular};
 use crate::server::config::server_list::{NAMES_PATIENCE, mixed_families};
 use crate::server::config::value::{Kind, Wrong};
@@ -120,7 +120,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 /// Whether the servers will use IPv6, as far as this host can look their names up.
 fn is_ipv6(hosts: &[String]) -> Result<bool, Error> {
     let hosts: Vec<&str> = hosts.iter().map(|host| host.trim_matches(['[', ']'])).take(SERVERS_MAX).collect();
-    let mut names = Names::new(hosts.iter().map(|host| ((*host).to_owned(), 0)));
+    let mut names = Resolver::new(hosts.iter().map(|host| ((*host).to_owned(), 0)));
     let _each_may_fail = names.all(NAMES_PATIENCE);
     if let Some(text) = mixed_families(&names) {
         return Err(Error::usage(format!("--hosts: {text}")));

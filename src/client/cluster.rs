@@ -118,7 +118,7 @@ impl Cluster {
     /// Tells a client how long its datagrams to each server may be, as far as the kernel knows.
     pub(crate) fn measure_paths(&self, machine: &mut Machine) {
         for (index, address) in self.servers.iter().enumerate() {
-            if let Some((server, bytes)) = ServerId::from_index(index).zip(route::carries(*address)) {
+            if let Some((server, bytes)) = ServerId::from_index(index).zip(route::path_payload_max(*address)) {
                 machine.path_carries(server, bytes, clock::monotonic());
             }
         }

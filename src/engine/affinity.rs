@@ -2,7 +2,7 @@
 //! A thread's CPU affinity and scheduling class.
 //!
 //! **Why.** A pinned thread keeps its caches, and SCHED_FIFO keeps other work from delaying it. Neither is always
-//! allowed, and a refusal must be reported. **Invariants**: a refusal never fails the start; the result is a [`Placed`]
+//! allowed, and a refusal must be reported. **Invariants**: a refusal never fails the start; the result is a [`Placement`]
 //! to be logged. **Limits**: one processor per thread. **Not here**: isolating processors (tuning).
 
 use std::fmt;
@@ -20,14 +20,14 @@ const SLICE: Span = Span::micros(100);
 
 /// The processor and priority requested for a thread, and whether they were granted.
 #[derive(Debug, Default)]
-pub struct Placed {
+pub struct Placement {
     /// The processor asked for, and whether the thread is pinned to it.
     pub cpu: Option<(usize, bool)>,
     /// The SCHED_FIFO priority asked for, and the result.
     pub fifo: Option<(u8, Result<(), io::Error>)>,
 }
 
-impl Placed {
+impl Placement {
     /// The processor in one word, for tables.
     #[must_use]
     pub fn processor(&self) -> String {
@@ -50,7 +50,7 @@ impl Placed {
     }
 }
 
-impl fmt::Display for Placed {
+impl fmt::Display for Placement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.cpu {
             None => write!(f, "any processor")?,
@@ -72,8 +72,8 @@ impl fmt::Display for Placed {
 
 /// Pins the calling thread to `cpu` and puts it into SCHED_FIFO with priority `fifo`, as far as asked and allowed.
 #[must_use]
-pub fn place(cpu: Option<usize>, fifo: Option<u8>) -> Placed {
-    Placed { cpu: cpu.map(|cpu| (cpu, pin(cpu))), fifo: fifo.map(|priority| (priority, set_fifo(priority))) }
+pub fn place(cpu: Option<usize>, fifo: Option<u8>) -> Placement {
+    Placement { cpu: cpu.map(|cpu| (cpu, pin(cpu))), fifo: fifo.map(|priority| (priority, set_fifo(priority))) }
 }
 
 /// Pins the calling thread to `cpu`. Returns whether that was allowed.

@@ -14,7 +14,8 @@ mod server {
 
     pub mod cores {
         pub use crate::engine::worker::{
-            WorkerConfig as CoreConfig, WorkerError as CoreError, WorkerReport as CoreReport, WorkerStats as CoreStats, *,
+            WorkerConfig as CoreConfig, WorkerError as CoreError, WorkerReport as CoreReport, WorkerStats as CoreStats,
+            *,
         };
     }
 

@@ -8,7 +8,7 @@
 //! **Limits**: the ring's. **Not here**: the ring and the waker themselves.
 
 use super::ring::{Consumer, Full, Producer, ring};
-use super::wake::Waker;
+use super::waker::Waker;
 
 /// The writing end of a link.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 //! **Map.**
 //! - [`worker`] defines roles and the worker threads that poll them; [`affinity`] pins those; [`stop`] asks them to end.
 //! - [`ring`] is a bounded single-producer single-consumer queue; [`link`] combines a ring with a waker.
-//! - [`wake`] wakes a sleeping thread; [`sleep_state`] decides when a thread may sleep; [`sync`] lets loom replace the
+//! - [`waker`] wakes a sleeping thread; [`sleep_state`] decides when a thread may sleep; [`sync`] lets loom replace the
 //!   atomics.
 //! - [`backend`] is a worker's I/O interface; [`uring`] implements it; [`poll`] waits for descriptors without io_uring.
 //! - [`net`] creates UDP sockets; [`tx_timestamps`] is a socket with tx timestamps; [`resolver`] resolves host names.
@@ -15,7 +15,7 @@
 //! spends one `io_uring_enter` a turn, which both sends what is queued and, when there is nothing to do, sleeps.
 //!
 //! **Invariants.** After start nothing here allocates, locks or makes a system call per message. A full queue refuses
-//! and counts the message. No wake-up is lost (`wake`, modelled with loom).
+//! and counts the message. No wake-up is lost (`waker`, modelled with loom).
 //!
 //! **Limits** are arguments of constructors; memory is taken at construction ([`uring::UringConfig::bytes`]).
 //!
@@ -51,7 +51,7 @@ pub mod uring;
 #[cfg(feature = "server")]
 pub mod vm_generation;
 #[cfg(feature = "server")]
-pub mod wake;
+pub mod waker;
 #[cfg(feature = "server")]
 pub mod worker;
 

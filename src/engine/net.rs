@@ -19,7 +19,7 @@ use nix::sys::socket::{
 };
 use nix::{getsockopt_impl, sockopt_impl};
 
-use super::route::{self, MtuDiscovery, Fragments};
+use super::route::{self, Fragments, MtuDiscovery};
 
 /// The options for a new socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

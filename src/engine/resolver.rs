@@ -29,12 +29,12 @@ type AllFound = (usize, io::Result<Vec<SocketAddr>>);
 
 /// Names, each with a port, and the lookups in flight.
 #[derive(Debug)]
-pub struct Names {
+pub struct Resolver {
     hosts: Vec<Arc<(String, u16)>>,
     in_flight: Vec<bool>,
     /// Each name's addresses at its last lookup.
     known: Vec<Vec<SocketAddr>>,
-    /// The address that [`Names::next`] last returned for each name, and when.
+    /// The address that [`Resolver::next`] last returned for each name, and when.
     returned: Vec<Option<(SocketAddr, LocalTime)>>,
     /// The family to choose, once it is known.
     is_ipv6: Option<bool>,
@@ -42,7 +42,7 @@ pub struct Names {
     results: Receiver<AllFound>,
 }
 
-impl Names {
+impl Resolver {
     /// Creates the list without starting a lookup. An IP address resolves to itself.
     #[must_use]
     pub fn new(hosts: impl IntoIterator<Item = (String, u16)>) -> Self {
@@ -184,9 +184,9 @@ pub(crate) fn listed(addresses: &[SocketAddr]) -> String {
 mod tests {
     use super::*;
 
-    fn knowing(lists: &[&str]) -> Names {
+    fn knowing(lists: &[&str]) -> Resolver {
         let list = |text: &&str| text.split_whitespace().map(|ip| SocketAddr::new(ip.parse().unwrap(), 1)).collect();
-        Names { known: lists.iter().map(list).collect(), ..Names::new(lists.iter().map(|_| (String::new(), 1))) }
+        Resolver { known: lists.iter().map(list).collect(), ..Resolver::new(lists.iter().map(|_| (String::new(), 1))) }
     }
 
     #[test]
@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn all_names_are_looked_up_at_once_and_one_without_address_costs_no_other() {
         let hosts = [("127.0.0.1", 1), ("no host has this name", 2), ("::1", 3)];
-        let mut names = Names::new(hosts.map(|(host, port)| (host.to_owned(), port)));
+        let mut names = Resolver::new(hosts.map(|(host, port)| (host.to_owned(), port)));
         let found = names.all(Span::secs(30));
         assert_eq!(found[0].as_ref().unwrap(), &"127.0.0.1:1".parse().unwrap());
         assert!(found[1].is_err());

@@ -106,7 +106,8 @@ pub fn ring<T: Default + Send>(capacity: usize) -> (Producer<T>, Consumer<T>) {
         tail: CachePadded::new(AtomicUsize::new(0)),
         head: CachePadded::new(AtomicUsize::new(0)),
     });
-    let producer = Producer { shared: Arc::clone(&shared), tail: 0, cached_head: 0, refused: 0, one_thread: PhantomData };
+    let producer =
+        Producer { shared: Arc::clone(&shared), tail: 0, cached_head: 0, refused: 0, one_thread: PhantomData };
     (producer, Consumer { shared, head: 0, cached_tail: 0, one_thread: PhantomData })
 }
 

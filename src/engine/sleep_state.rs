@@ -16,7 +16,7 @@
 //! all their pushes.
 //!
 //! **Invariants**: no wake-up is lost: modelled in `tests/loom.rs`, which includes this file with loom's atomics.
-//! **Not here**: what is signalled (`wake`).
+//! **Not here**: what is signalled (`waker`).
 
 use super::sync::{AtomicU8, Ordering};
 

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::sync::PoisonError;
 
 use super::sync::{AtomicU64, Ordering};
-use super::wake::Waker;
+use super::waker::Waker;
 
 const RUNNING: u64 = 0;
 const REQUESTED: u64 = 1;
@@ -82,7 +82,7 @@ impl Stop {
     }
 
     fn raise(&self, state: u64) {
-        // Relaxed: the wake-up that follows orders it before the turn that looks (`wake`: Release and Acquire).
+        // Relaxed: the wake-up that follows orders it before the turn that looks (`waker`: Release and Acquire).
         self.0.state.fetch_max(state, Ordering::Relaxed);
         self.0.wakers.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(Waker::wake);
     }
@@ -91,17 +91,17 @@ impl Stop {
 #[cfg(test)]
 mod tests {
     use super::Stop;
-    use crate::engine::wake::Bell;
+    use crate::engine::waker::Sleeper;
 
     #[test]
     fn force_outranks_request_and_wakes() {
-        let (stop, bell) = (Stop::new(), Bell::new().expect("an event descriptor"));
-        stop.watch(bell.waker());
-        assert!(!stop.is_requested() && bell.fall_asleep());
-        bell.clear();
+        let (stop, sleeper) = (Stop::new(), Sleeper::new().expect("an event descriptor"));
+        stop.watch(sleeper.waker());
+        assert!(!stop.is_requested() && sleeper.fall_asleep());
+        sleeper.clear();
         stop.force();
         stop.request();
         assert!(stop.is_forced() && stop.is_requested());
-        assert!(!bell.fall_asleep(), "it was woken");
+        assert!(!sleeper.fall_asleep(), "it was woken");
     }
 }

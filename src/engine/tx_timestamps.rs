@@ -27,14 +27,14 @@ struct Control([u8; CONTROL]);
 
 /// The socket.
 #[derive(Debug)]
-pub struct Stamped {
+pub struct TxTimestampSocket {
     socket: UdpSocket,
     /// Datagrams sent since the kernel's count began.
     sent: u32,
     enabled: bool,
 }
 
-impl Stamped {
+impl TxTimestampSocket {
     /// A socket at an address of this host, with a port that the system chooses.
     ///
     /// # Errors
@@ -112,7 +112,7 @@ mod tests {
     fn each_datagram_gets_a_timestamp_and_a_sequence_number() {
         let receiver = UdpSocket::bind((HERE, 0)).expect("a port");
         let to = receiver.local_addr().expect("its address");
-        let mut socket = Stamped::bind(HERE).expect("a socket");
+        let mut socket = TxTimestampSocket::bind(HERE).expect("a socket");
         assert!(socket.stamps());
         for wanted in 0..3 {
             let before = clock::realtime();
@@ -128,7 +128,7 @@ mod tests {
     fn sequence_numbers_stay_right_after_a_failed_send() {
         let receiver = UdpSocket::bind((HERE, 0)).expect("a port");
         let to = receiver.local_addr().expect("its address");
-        let mut socket = Stamped::bind(HERE).expect("a socket");
+        let mut socket = TxTimestampSocket::bind(HERE).expect("a socket");
         socket.send(to, &[1; 10]).expect("sent");
         assert_eq!(socket.send(to, &vec![1; 70_000]), None, "too long");
         let number = socket.send(to, &[1; 10]).expect("sent");

@@ -21,13 +21,13 @@ struct Shared {
 
 /// The sleeper's end, given to the backend of the worker that is to be woken.
 #[derive(Debug)]
-pub struct Bell(Arc<Shared>);
+pub struct Sleeper(Arc<Shared>);
 
 /// A waker's end: may be cloned and used from any thread.
 #[derive(Clone, Debug)]
 pub struct Waker(Arc<Shared>);
 
-impl Bell {
+impl Sleeper {
     /// Creates one with no wake-up pending.
     ///
     /// # Errors
@@ -48,7 +48,7 @@ impl Bell {
         self.0.state.clear();
     }
 
-    /// Whether the thread may now sleep on the event descriptor: nobody woke it since [`Bell::clear`].
+    /// Whether the thread may now sleep on the event descriptor: nobody woke it since [`Sleeper::clear`].
     #[inline]
     #[must_use]
     pub fn fall_asleep(&self) -> bool {
@@ -82,18 +82,18 @@ impl Waker {
 
 #[cfg(test)]
 mod tests {
-    use super::Bell;
+    use super::Sleeper;
 
     #[test]
     fn waker_signals_only_a_sleeper() {
-        let bell = Bell::new().expect("an event descriptor");
-        let waker = bell.waker();
+        let sleeper = Sleeper::new().expect("an event descriptor");
+        let waker = sleeper.waker();
         waker.wake();
-        assert!(!bell.fall_asleep(), "a wake-up since the turn began forbids sleep");
-        bell.clear();
-        assert!(bell.fall_asleep());
+        assert!(!sleeper.fall_asleep(), "a wake-up since the turn began forbids sleep");
+        sleeper.clear();
+        assert!(sleeper.fall_asleep());
         waker.wake();
         waker.wake();
-        assert_eq!(bell.0.event.read(), Ok(1), "one signal for one sleep");
+        assert_eq!(sleeper.0.event.read(), Ok(1), "one signal for one sleep");
     }
 }

@@ -9,7 +9,7 @@
 //! wake-up is pending. A role is called by one thread only. Every turn ends with one `flush` or one `wait`; a role may
 //! send earlier with [`Io::hurry`].
 //!
-//! **Limits**: [`ROUNDS_MAX`] rounds of role turns before datagrams leave; [`CoreConfig::batch`] datagrams a turn.
+//! **Limits**: [`ROUNDS_MAX`] rounds of role turns before datagrams leave; [`WorkerConfig::batch`] datagrams a turn.
 //! **Not here**: which roles there are and where (`server`).
 
 use std::fmt;
@@ -17,7 +17,7 @@ use std::io;
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 
-use super::affinity::{Placed, cpus, place, shorten_slice};
+use super::affinity::{Placement, cpus, place, shorten_slice};
 use super::backend::{Backend, Counters, Io, Received, SocketId};
 use super::clock;
 use super::stop::Stop;
@@ -143,7 +143,7 @@ impl fmt::Display for Waiting {
 
 /// The configuration of a worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CoreConfig {
+pub struct WorkerConfig {
     /// The thread's name (the kernel keeps 15 bytes).
     pub name: String,
     /// The processor to run on.
@@ -156,7 +156,7 @@ pub struct CoreConfig {
     pub batch: usize,
 }
 
-impl CoreConfig {
+impl WorkerConfig {
     /// The defaults: unpinned, normal priority, automatic waiting, 256 datagrams per turn.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
@@ -166,14 +166,14 @@ impl CoreConfig {
 
 /// A worker's counters since its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CoreReport {
+pub struct WorkerReport {
     /// The counters of its loop.
     pub core: CoreFigures,
     /// The counters of its backend.
     pub io: Counters,
 }
 
-impl CoreReport {
+impl WorkerReport {
     /// Every counter by name: first the worker's own, then its backend's.
     pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         self.core.named().chain(self.io.named())
@@ -188,46 +188,46 @@ impl CoreReport {
 
 /// A worker's blocks in a stats file. Only that worker writes them.
 #[derive(Debug)]
-pub struct CoreStats {
+pub struct WorkerStats {
     /// The metrics of its loop.
     pub core: Owner<stats::metrics::WorkerFigures>,
     /// The metrics of its backend.
     pub io: Owner<stats::metrics::Io>,
 }
 
-impl CoreStats {
+impl WorkerStats {
     /// Blocks without a file, for a worker that belongs to no server.
     fn in_memory() -> Self {
         Self { core: Owner::in_memory(), io: Owner::in_memory() }
     }
 
-    fn views(&self) -> CoreViews {
-        CoreViews { core: self.core.view(), io: self.io.view() }
+    fn views(&self) -> WorkerViews {
+        WorkerViews { core: self.core.view(), io: self.io.view() }
     }
 }
 
 /// Views of a running worker's blocks, for other threads. Each value is exact, but they are not read at one instant.
 #[derive(Clone, Debug)]
-struct CoreViews {
+struct WorkerViews {
     core: View<stats::metrics::WorkerFigures>,
     io: View<stats::metrics::Io>,
 }
 
-impl CoreViews {
-    fn read(&self) -> CoreReport {
-        CoreReport { core: self.core.look(CoreFigures::of), io: self.io.look(Counters::of) }
+impl WorkerViews {
+    fn read(&self) -> WorkerReport {
+        WorkerReport { core: self.core.look(CoreFigures::of), io: self.io.look(Counters::of) }
     }
 }
 
 /// One backend and the roles that use it. Runs on the calling thread ([`Worker::run`]) or its own ([`Worker::spawn`]).
 pub struct Worker<B> {
-    config: CoreConfig,
+    config: WorkerConfig,
     backend: B,
     roles: Vec<RoleSlot>,
     /// Which role has which socket; `usize::MAX`: none.
     owners: Vec<usize>,
     metrics: CoreFigures,
-    stats: CoreStats,
+    stats: WorkerStats,
     last_busy: LocalTime,
     /// The count of refused sends at the end of the last turn under pressure.
     refused: u64,
@@ -250,7 +250,7 @@ struct Round {
 impl<B: Backend> Worker<B> {
     /// A worker without roles yet.
     #[must_use]
-    pub fn new(mut config: CoreConfig, backend: B) -> Self {
+    pub fn new(mut config: WorkerConfig, backend: B) -> Self {
         config.waiting = config.waiting.resolve(1);
         Self {
             config,
@@ -258,7 +258,7 @@ impl<B: Backend> Worker<B> {
             roles: Vec::new(),
             owners: Vec::new(),
             metrics: CoreFigures::default(),
-            stats: CoreStats::in_memory(),
+            stats: WorkerStats::in_memory(),
             last_busy: LocalTime::new(0),
             refused: 0,
         }
@@ -284,7 +284,7 @@ impl<B: Backend> Worker<B> {
 
     /// Makes the worker keep its metrics in `stats`.
     #[must_use]
-    pub fn counting(self, stats: CoreStats) -> Self {
+    pub fn counting(self, stats: WorkerStats) -> Self {
         Self { stats, ..self }
     }
 
@@ -292,16 +292,16 @@ impl<B: Backend> Worker<B> {
     ///
     /// # Errors
     /// If the backend cannot start.
-    pub fn run(mut self, stop: &Stop) -> io::Result<CoreReport> {
+    pub fn run(mut self, stop: &Stop) -> io::Result<WorkerReport> {
         self.backend.start()?;
         Ok(self.poll(stop))
     }
 
-    fn poll(mut self, stop: &Stop) -> CoreReport {
+    fn poll(mut self, stop: &Stop) -> WorkerReport {
         while !self.turn(stop) {}
         self.backend.flush();
         self.publish();
-        CoreReport { core: self.metrics, io: *self.backend.counters() }
+        WorkerReport { core: self.metrics, io: *self.backend.counters() }
     }
 
     /// One turn; `true` once every role has finished or `stop` is forced.
@@ -416,7 +416,7 @@ impl<B: Backend> Worker<B> {
 
 /// Why a worker did not start.
 #[derive(Debug, thiserror::Error)]
-pub enum CoreError {
+pub enum WorkerError {
     /// The thread could not be created.
     #[error("cannot start the thread of worker {core}: {cause}; see `ulimit -u` and TasksMax=")]
     Thread {
@@ -446,10 +446,10 @@ pub enum CoreError {
 pub struct Running {
     name: String,
     engine: String,
-    placed: Placed,
+    placed: Placement,
     waiting: Waiting,
-    stats: CoreViews,
-    thread: JoinHandle<CoreReport>,
+    stats: WorkerViews,
+    thread: JoinHandle<WorkerReport>,
 }
 
 impl<B: Backend + 'static> Worker<B> {
@@ -457,8 +457,8 @@ impl<B: Backend + 'static> Worker<B> {
     /// the backend has started there.
     ///
     /// # Errors
-    /// [`CoreError`], if the thread cannot be created or the backend cannot start.
-    pub fn spawn(mut self, stop: &Stop) -> Result<Running, CoreError> {
+    /// [`WorkerError`], if the thread cannot be created or the backend cannot start.
+    pub fn spawn(mut self, stop: &Stop) -> Result<Running, WorkerError> {
         let (name, waiting, stats) = (self.config.name.clone(), self.config.waiting, self.stats.views());
         let (report, started) = mpsc::sync_channel(1);
         let stop = stop.clone();
@@ -468,18 +468,18 @@ impl<B: Backend + 'static> Worker<B> {
             let result = self.backend.start().map(|()| (placed, self.backend.describe()));
             let failed = result.is_err();
             if report.send(result).is_err() || failed {
-                return CoreReport::default();
+                return WorkerReport::default();
             }
             self.poll(&stop)
         };
         let thread = thread::Builder::new()
             .name(name.clone())
             .spawn(body)
-            .map_err(|cause| CoreError::Thread { core: name.clone(), cause })?;
+            .map_err(|cause| WorkerError::Thread { core: name.clone(), cause })?;
         match started.recv() {
             Ok(Ok((placed, engine))) => Ok(Running { name, engine, placed, waiting, stats, thread }),
-            Ok(Err(cause)) => Err(CoreError::Backend { core: name, cause }),
-            Err(_) => Err(CoreError::Panicked { core: name }),
+            Ok(Err(cause)) => Err(WorkerError::Backend { core: name, cause }),
+            Err(_) => Err(WorkerError::Panicked { core: name }),
         }
     }
 }
@@ -493,7 +493,7 @@ impl Running {
 
     /// Its processor and priority.
     #[must_use]
-    pub fn placed(&self) -> &Placed {
+    pub fn placed(&self) -> &Placement {
         &self.placed
     }
 
@@ -511,16 +511,16 @@ impl Running {
 
     /// Its metrics now.
     #[must_use]
-    pub fn report(&self) -> CoreReport {
+    pub fn report(&self) -> WorkerReport {
         self.stats.read()
     }
 
     /// Waits for its end.
     ///
     /// # Errors
-    /// [`CoreError::Panicked`].
-    pub fn join(self) -> Result<CoreReport, CoreError> {
-        self.thread.join().map_err(|_| CoreError::Panicked { core: self.name })
+    /// [`WorkerError::Panicked`].
+    pub fn join(self) -> Result<WorkerReport, WorkerError> {
+        self.thread.join().map_err(|_| WorkerError::Panicked { core: self.name })
     }
 
     /// Whether it has ended.

@@ -102,7 +102,7 @@ pub fn is_accelerated() -> bool {
 
 /// Decides which datagrams get this MAC.
 #[derive(Debug)]
-pub struct TagChoice {
+pub struct MacChoice {
     /// `None` if SipHash is faster on this processor.
     key: Option<AesKey>,
     /// The servers that are not known to accept this MAC.
@@ -111,7 +111,7 @@ pub struct TagChoice {
     peers: ServerSet,
 }
 
-impl TagChoice {
+impl MacChoice {
     /// Creates the state for server `me`, before any peer has been heard.
     #[must_use]
     pub fn new(key: Option<AesKey>, me: ServerId, servers: usize) -> Self {
@@ -189,8 +189,8 @@ mod tests {
     #[test]
     fn only_long_datagrams_get_it_and_only_if_every_recipient_offers_it() {
         let [me, b, c] = [0, 1, 2].map(|index| ServerId::from_index(index).unwrap());
-        let (mut choice, now) = (TagChoice::new(Some(AesKey::expand([7; 16])), me, 3), LocalTime::new(1));
-        let chosen = |choice: &TagChoice| [Some(b), Some(c), None].map(|to| choice.key(to, BODY_MIN).is_some());
+        let (mut choice, now) = (MacChoice::new(Some(AesKey::expand([7; 16])), me, 3), LocalTime::new(1));
+        let chosen = |choice: &MacChoice| [Some(b), Some(c), None].map(|to| choice.key(to, BODY_MIN).is_some());
         assert_eq!(chosen(&choice), [false; 3]);
         choice.note(now, b, Features::AES_TAG);
         assert_eq!(chosen(&choice), [true, false, false]);
@@ -201,6 +201,6 @@ mod tests {
         assert_eq!(chosen(&choice), [false, true, false]);
         choice.note(now.plus(HOLD), b, Features::AES_TAG);
         assert_eq!(chosen(&choice), [true; 3]);
-        assert_eq!(TagChoice::new(None, me, 3).offer(), Features::NOTHING);
+        assert_eq!(MacChoice::new(None, me, 3).offer(), Features::NOTHING);
     }
 }

@@ -273,7 +273,7 @@ impl Identity {
         let name = line(path, &text, "name")?;
         let principal = principal(path, name)?;
         let key = PrincipalKey::from_bytes(parse_hex(path, line(path, &text, "key")?)?);
-        check_no_other_lines(path, &text, &["name", "key"], "a principal's key has one `name = ..` and one `key = ..`")?;
+        only_lines(path, &text, &["name", "key"], "a principal's key has one `name = ..` and one `key = ..`")?;
         Ok(Self { name: name.to_owned(), principal, key })
     }
 
@@ -341,7 +341,7 @@ impl Forwarding {
         let participant = NodeId::new(value.parse().map_err(wrong)?);
         let key = ForwardKey::from_bytes(parse_hex(path, line(path, &text, "key")?)?);
         let what = "a key to a participant has one `name = ..`, one `participant = ..` and one `key = ..`";
-        check_no_other_lines(path, &text, &["name", "participant", "key"], what)?;
+        only_lines(path, &text, &["name", "participant", "key"], what)?;
         Ok(Self { name: name.to_owned(), principal, participant, key })
     }
 
@@ -407,7 +407,7 @@ fn line<'a>(path: &Path, text: &'a str, key: &'static str) -> Result<&'a str, Ke
 }
 
 /// Checks that the file has one line for each of `keys` and no other. With two keys, the wrong one might be read.
-fn check_no_other_lines(path: &Path, text: &str, keys: &[&str], what: &'static str) -> Result<(), KeyError> {
+fn only_lines(path: &Path, text: &str, keys: &[&str], what: &'static str) -> Result<(), KeyError> {
     let mut expected = keys.to_vec();
     for (number, line) in lines(text) {
         let name = line.split_once('=').map(|(name, _)| name.trim());

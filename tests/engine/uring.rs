@@ -7,7 +7,7 @@ use ordain::engine::backend::{Backend, Io, SendRefused, SocketId};
 use ordain::engine::clock;
 use ordain::engine::net::{Coalesce, Socket, SocketOptions};
 use ordain::engine::uring::{Uring, UringConfig};
-use ordain::engine::wake::{Bell, Waker};
+use ordain::engine::waker::{Sleeper, Waker};
 use ordain::types::{LocalTime, Span};
 
 use crate::again::until_undisturbed;
@@ -19,9 +19,9 @@ fn socket(host: &str, options: SocketOptions) -> Socket {
 }
 
 fn uring(config: UringConfig, sockets: Vec<Socket>) -> (Uring, Waker) {
-    let bell = Bell::new().expect("an event descriptor");
-    let waker = bell.waker();
-    let mut uring = Uring::new(config, sockets, bell).expect("a ring");
+    let sleeper = Sleeper::new().expect("an event descriptor");
+    let waker = sleeper.waker();
+    let mut uring = Uring::new(config, sockets, sleeper).expect("a ring");
     uring.start().expect("the ring starts");
     (uring, waker)
 }

@@ -12,8 +12,8 @@ use ordain::engine::net::{Socket, SocketOptions};
 use ordain::engine::ring::Consumer;
 use ordain::engine::stop::Stop;
 use ordain::engine::uring::{Uring, UringConfig};
-use ordain::engine::wake::Bell;
-use ordain::engine::worker::{CoreConfig, Now, Role, Running, Turn, Waiting, Worker};
+use ordain::engine::waker::Sleeper;
+use ordain::engine::worker::{Now, Role, Running, Turn, Waiting, Worker, WorkerConfig};
 use ordain::types::{LocalTime, Span};
 
 /// One of two ping-pong roles: one sends numbers up to `last`, one at a time, and the other adds one.
@@ -52,17 +52,17 @@ impl Role for Player {
     }
 }
 
-fn backend(sockets: Vec<Socket>, bell: Bell) -> Uring {
-    Uring::new(UringConfig::default(), sockets, bell).expect("a ring")
+fn backend(sockets: Vec<Socket>, sleeper: Sleeper) -> Uring {
+    Uring::new(UringConfig::default(), sockets, sleeper).expect("a ring")
 }
 
-fn config(waiting: Waiting) -> CoreConfig {
-    CoreConfig { waiting, ..CoreConfig::new("test") }
+fn config(waiting: Waiting) -> WorkerConfig {
+    WorkerConfig { waiting, ..WorkerConfig::new("test") }
 }
 
-fn players(last: u64, bells: [&Bell; 2]) -> ([Box<dyn Role>; 2], [Arc<AtomicU64>; 2]) {
-    let (to_right, from_left) = link(4, bells[1].waker());
-    let (to_left, from_right) = link(4, bells[0].waker());
+fn players(last: u64, sleepers: [&Sleeper; 2]) -> ([Box<dyn Role>; 2], [Arc<AtomicU64>; 2]) {
+    let (to_right, from_left) = link(4, sleepers[1].waker());
+    let (to_left, from_right) = link(4, sleepers[0].waker());
     let reached: [Arc<AtomicU64>; 2] = [Arc::default(), Arc::default()];
     let left = Player { inbox: from_right, outbox: to_right, serves: Some(1), last, reached: Arc::clone(&reached[0]) };
     let right = Player { inbox: from_left, outbox: to_left, serves: None, last, reached: Arc::clone(&reached[1]) };
@@ -71,9 +71,9 @@ fn players(last: u64, bells: [&Bell; 2]) -> ([Box<dyn Role>; 2], [Arc<AtomicU64>
 
 #[test]
 fn roles_on_one_core_exchange_messages_without_sleeping() {
-    let bell = Bell::new().expect("an event descriptor");
-    let ([left, right], reached) = players(10_000, [&bell, &bell]);
-    let core = Worker::new(config(Waiting::Park), backend(Vec::new(), bell)).with(left, &[]).with(right, &[]);
+    let sleeper = Sleeper::new().expect("an event descriptor");
+    let ([left, right], reached) = players(10_000, [&sleeper, &sleeper]);
+    let core = Worker::new(config(Waiting::Park), backend(Vec::new(), sleeper)).with(left, &[]).with(right, &[]);
     let report = core.run(&Stop::new()).expect("the core starts");
     assert_eq!(reached.map(|ball| ball.load(Ordering::Relaxed)).into_iter().max(), Some(10_000));
     assert_eq!(report.io.waits, 0, "{report:?}");
@@ -81,14 +81,14 @@ fn roles_on_one_core_exchange_messages_without_sleeping() {
 }
 
 fn across_two_cores(waiting: Waiting, last: u64) {
-    let bells = [Bell::new().expect("an event descriptor"), Bell::new().expect("an event descriptor")];
-    let ([left, right], reached) = players(last, [&bells[0], &bells[1]]);
+    let sleepers = [Sleeper::new().expect("an event descriptor"), Sleeper::new().expect("an event descriptor")];
+    let ([left, right], reached) = players(last, [&sleepers[0], &sleepers[1]]);
     let stop = Stop::new();
     let running: Vec<Running> = [left, right]
         .into_iter()
-        .zip(bells)
-        .map(|(role, bell)| {
-            Worker::new(config(waiting), backend(Vec::new(), bell)).with(role, &[]).spawn(&stop).expect("it starts")
+        .zip(sleepers)
+        .map(|(role, sleeper)| {
+            Worker::new(config(waiting), backend(Vec::new(), sleeper)).with(role, &[]).spawn(&stop).expect("it starts")
         })
         .collect();
     for core in running {
@@ -134,12 +134,12 @@ impl Role for Echo {
 }
 
 fn echo(waiting: Waiting) -> (Running, SocketAddr, Stop) {
-    let (stop, bell) = (Stop::new(), Bell::new().expect("an event descriptor"));
-    stop.watch(bell.waker());
+    let (stop, sleeper) = (Stop::new(), Sleeper::new().expect("an event descriptor"));
+    stop.watch(sleeper.waker());
     let socket = Socket::bind("127.0.0.1:0".parse().expect("an address"), SocketOptions::default()).expect("a port");
     let address = socket.local();
     let role = Echo { socket: SocketId::new(0), stop: stop.clone(), waiting: Vec::new() };
-    let core = Worker::new(config(waiting), backend(vec![socket], bell)).with(Box::new(role), &[SocketId::new(0)]);
+    let core = Worker::new(config(waiting), backend(vec![socket], sleeper)).with(Box::new(role), &[SocketId::new(0)]);
     (core.spawn(&stop).expect("the core starts"), address, stop)
 }
 
@@ -214,9 +214,9 @@ fn forced_stop_ends_a_role_that_does_not_listen() {
     }
     // Many times: the second ring must not be lost while the core is between its turn and its sleep.
     for _ in 0..100 {
-        let (stop, bell) = (Stop::new(), Bell::new().expect("an event descriptor"));
-        stop.watch(bell.waker());
-        let core = Worker::new(config(Waiting::Park), backend(Vec::new(), bell)).with(Box::new(Deaf), &[]);
+        let (stop, sleeper) = (Stop::new(), Sleeper::new().expect("an event descriptor"));
+        stop.watch(sleeper.waker());
+        let core = Worker::new(config(Waiting::Park), backend(Vec::new(), sleeper)).with(Box::new(Deaf), &[]);
         let core = core.spawn(&stop).expect("the core starts");
         assert!(core.to_string().starts_with("core test: any processor, park, io_uring"), "{core}");
         stop.request();
@@ -244,9 +244,9 @@ fn timer_of_a_role_fires_on_time_and_does_not_spin() {
             Turn { finished: self.fired >= 10, ..Turn::new(work, self.due) }
         }
     }
-    let bell = Bell::new().expect("an event descriptor");
+    let sleeper = Sleeper::new().expect("an event descriptor");
     let role = Timer { due: LocalTime::new(0), fired: 0 };
-    let core = Worker::new(config(Waiting::Park), backend(Vec::new(), bell)).with(Box::new(role), &[]);
+    let core = Worker::new(config(Waiting::Park), backend(Vec::new(), sleeper)).with(Box::new(role), &[]);
     let begun = clock::monotonic();
     let report = core.run(&Stop::new()).expect("the core starts");
     assert!(clock::monotonic().since(begun) >= Span::millis(18));

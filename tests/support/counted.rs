@@ -1,7 +1,7 @@
 //! The names that a server's `counted:` line can have.
 //!
 //! **Why.** The line leaves out what is zero, so without this list a wrong name would read as zero.
-use ordain::engine::worker::CoreReport;
+use ordain::engine::worker::WorkerReport;
 use ordain::stats::cells::Kind;
 use ordain::stats::metrics::{Block as _, Ingress, Metric, Order};
 
@@ -14,6 +14,6 @@ pub(crate) fn assert_is_counter(name: &str) {
         None => false,
     };
     let of_roles = Order::METRICS.iter().chain(Ingress::METRICS).filter(|metric| metric.kind == Kind::Counter).any(has);
-    let of_workers = CoreReport::default().named().any(|(known, _)| known == name);
+    let of_workers = WorkerReport::default().named().any(|(known, _)| known == name);
     assert!(of_roles || of_workers || ["ordered", "core_turns"].contains(&name), "no counter is named {name}");
 }

@@ -68,7 +68,7 @@ fn exchange(cluster: &Cluster, server: SocketAddr) -> Result<Report, &'static st
         attempt(cluster, &socket, (nonce, size), AGAIN.min(left))
     };
     for most in SIZES {
-        let size = route::carries(server).unwrap_or(full).clamp(PAYLOAD_MIN, full).min(most);
+        let size = route::path_payload_max(server).unwrap_or(full).clamp(PAYLOAD_MIN, full).min(most);
         match ask(size)? {
             Some((report, len)) if size < full && len + ROW_MAX > size => {
                 return Ok(ask(full).ok().flatten().map_or(report, |(whole, _)| whole));

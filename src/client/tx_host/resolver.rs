@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::Client;
-use crate::engine::resolver::Names;
+use crate::engine::resolver::Resolver;
 use crate::types::{LocalTime, ServerId, Span};
 
 /// How often the name of a silent server is looked up.
@@ -16,7 +16,7 @@ const RESOLVE_EVERY: Span = Span::secs(2);
 /// The names, and when to resolve them again.
 #[derive(Debug)]
 pub(super) struct NameResolver {
-    names: Names,
+    names: Resolver,
     due: LocalTime,
 }
 
@@ -24,7 +24,7 @@ impl Client {
     /// Gives the client its servers' host names and client ports, server 1 first. The client then resolves the name of
     /// a silent server again, and so finds a host that has come back with another address.
     pub fn follow_names(&mut self, names: impl IntoIterator<Item = (String, u16)>) {
-        let names = Names::new(names).like(self.cluster.servers.first().copied());
+        let names = Resolver::new(names).like(self.cluster.servers.first().copied());
         self.resolver = Some(NameResolver { names, due: LocalTime::default() });
     }
 

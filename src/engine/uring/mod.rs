@@ -26,7 +26,7 @@
 //! **Limits.** [`UringConfig`]; payloads up to [`PAYLOAD_MAX`]. Needs Linux 6.0, or 6.1 for deferred task work
 //! (`describe` reports a fallback).
 //!
-//! **Not here**: sockets (`net`), wake-ups (`wake`).
+//! **Not here**: sockets (`net`), wake-ups (`waker`).
 //! Source: io_uring(7), io_uring_setup(2), io_uring_enter(2).
 
 mod forbidden;
@@ -55,7 +55,7 @@ use super::backend::{Backend, Counters, Io, Received, SendRefused, SocketId};
 use super::clock;
 use super::net::Socket;
 use super::route::Fragments;
-use super::wake::Bell;
+use super::waker::Sleeper;
 use crate::types::{LocalTime, Span};
 
 /// An entry's user data has its kind in the highest byte.
@@ -71,7 +71,7 @@ struct Sent {
     /// The number of datagrams, and their length (the last may be shorter).
     count: u8,
     segment: u16,
-    /// Their batch in the outbox.
+    /// Their index in the outbox.
     batch: u16,
 }
 
@@ -181,7 +181,7 @@ pub struct Uring {
     /// The sockets that allow fragments for a while, as a bit mask of indexes, and until when.
     fragmenting: (u64, LocalTime),
     layout: Layout,
-    bell: Bell,
+    sleeper: Sleeper,
     wake_armed: bool,
     /// Whether the kernel flagged deferred work but had none. The kernel sets its flag after queueing the work, so if
     /// this thread takes the work in between, the flag stays set until the next datagram. Trusting it would make the
@@ -192,14 +192,14 @@ pub struct Uring {
 }
 
 impl Uring {
-    /// Creates a ring over `sockets` (indexed by [`SocketId`]) that `bell`'s wakers can wake, and allocates all memory.
+    /// Creates a ring over `sockets` (indexed by [`SocketId`]) that `sleeper`'s wakers can wake, and allocates all memory.
     /// The ring works after [`Backend::start`], on the thread that calls it.
     ///
     /// # Errors
     /// [`UringError`]: what the kernel refused, why, and the fix.
-    pub fn new(config: UringConfig, sockets: Vec<Socket>, bell: Bell) -> Result<Self, UringError> {
+    pub fn new(config: UringConfig, sockets: Vec<Socket>, sleeper: Sleeper) -> Result<Self, UringError> {
         config.check(sockets.len())?;
-        let (ring, features) = setup::open(&config, &sockets, &bell)?;
+        let (ring, features) = setup::open(&config, &sockets, &sleeper)?;
         let layout = Layout::new();
         let mut ports = Vec::with_capacity(sockets.len());
         for (group, socket) in (0_u16..).zip(sockets) {
@@ -225,7 +225,7 @@ impl Uring {
             low_mtus: Vec::with_capacity(send_errors::REPORTS_MAX),
             fragmenting: Default::default(),
             layout,
-            bell,
+            sleeper,
             wake_armed: false,
             empty_flag: false,
             features,
@@ -494,7 +494,7 @@ impl Backend for Uring {
     }
 
     fn receive(&mut self, max: usize, take: &mut dyn FnMut(Received<'_>)) -> usize {
-        self.bell.clear();
+        self.sleeper.clear();
         let mut count = 0;
         while count < max {
             let Some(done) = self.ring.completion().next() else { break };
@@ -534,13 +534,13 @@ impl Backend for Uring {
         if timeout == Some(0) {
             return self.flush();
         }
-        if !self.bell.fall_asleep() {
+        if !self.sleeper.fall_asleep() {
             self.counters.rung += 1;
             return self.flush();
         }
         self.counters.waits += 1;
         self.enter(Some(timeout.map(Duration::from_nanos)));
-        self.bell.clear();
+        self.sleeper.clear();
     }
 
     fn counters(&self) -> &Counters {
@@ -571,11 +571,11 @@ impl std::fmt::Debug for Uring {
 
 #[cfg(test)]
 mod tests {
-    use super::{GsoLimit, Backoff, Uring, UringConfig};
+    use super::{Backoff, GsoLimit, Uring, UringConfig};
     use crate::engine::backend::{Backend, Io, SocketId};
     use crate::engine::clock;
     use crate::engine::net::{Socket, SocketOptions};
-    use crate::engine::wake::Bell;
+    use crate::engine::waker::Sleeper;
     use crate::types::{LocalTime, Span};
     use nix::sys::socket::setsockopt;
     use nix::{setsockopt_impl, sockopt_impl};
@@ -587,8 +587,8 @@ mod tests {
     }
 
     fn started(socket: Socket) -> Uring {
-        let bell = Bell::new().expect("an event descriptor");
-        let mut uring = Uring::new(UringConfig::default(), vec![socket], bell).expect("a ring");
+        let sleeper = Sleeper::new().expect("an event descriptor");
+        let mut uring = Uring::new(UringConfig::default(), vec![socket], sleeper).expect("a ring");
         uring.start().expect("the ring starts");
         uring
     }

@@ -353,8 +353,7 @@ mod tests {
 
     #[test]
     fn destinations_with_equal_hashes_get_a_batch_each() {
-        let ports: Vec<u16> =
-            (1..2_000).filter(|port| hash_slot(SocketId::new(0), to(*port)) == 63).take(6).collect();
+        let ports: Vec<u16> = (1..2_000).filter(|port| hash_slot(SocketId::new(0), to(*port)) == 63).take(6).collect();
         let queued: Vec<_> = (0..30).map(|n| (ports[n % 6], 500)).collect();
         assert_eq!(batches(32, &queued), ports.iter().map(|port| (*port, 5, 5)).collect::<Vec<_>>());
     }

@@ -1,13 +1,13 @@
 //! Start-up probe: do datagrams carry the kernel's rx timestamp, through a ring like those that will be used?
 //!
-//! **Why tried, not is_enabled.** A kernel may accept SO_TIMESTAMPING and deliver no timestamps with a multishot receive. A server that
+//! **Why a probe.** A kernel may accept SO_TIMESTAMPING and deliver no timestamps with a multishot receive. A server that
 //! learns that from its peers' first datagrams has measured delays wrongly by then.
 //! **Limits**: `TRIES` datagrams of this process to itself over the loopback, `TIMEOUT` each.
 use super::{Uring, UringConfig};
 use crate::engine::backend::{Backend as _, Io as _, SocketId};
 use crate::engine::clock;
 use crate::engine::net::{Socket, SocketOptions};
-use crate::engine::wake::Bell;
+use crate::engine::waker::Sleeper;
 use crate::types::Span;
 
 /// The kernel enables timestamping for the host shortly after the first request, so the first datagrams may lack it.
@@ -25,7 +25,7 @@ pub fn stamps_come() -> Option<bool> {
         return Some(false);
     }
     let config = UringConfig { receive_buffers: 4, send_buffers: 4, ..UringConfig::default() };
-    let mut ring = Uring::new(config, vec![socket], Bell::new().ok()?).ok()?;
+    let mut ring = Uring::new(config, vec![socket], Sleeper::new().ok()?).ok()?;
     ring.start().ok()?;
     let (mut arrived, mut stamped) = (false, false);
     for _ in 0..TRIES {

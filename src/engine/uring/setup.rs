@@ -16,7 +16,7 @@ use super::message::Layout;
 use super::outbox::Outbox;
 use crate::engine::huge_pages;
 use crate::engine::net::Socket;
-use crate::engine::wake::Bell;
+use crate::engine::waker::Sleeper;
 
 /// Longest payload: that of a jumbo frame of 9000 bytes.
 pub const PAYLOAD_MAX: usize = 8_972;
@@ -233,7 +233,11 @@ impl UringError {
 }
 
 /// Opens the best ring this kernel has, disabled, with the sockets and then the eventfd as its files.
-pub(super) fn open(config: &UringConfig, sockets: &[Socket], bell: &Bell) -> Result<(IoUring, Features), UringError> {
+pub(super) fn open(
+    config: &UringConfig,
+    sockets: &[Socket],
+    sleeper: &Sleeper,
+) -> Result<(IoUring, Features), UringError> {
     let (ring, task_work) = build(config, sockets.len())?;
     let mut probe = Probe::new();
     let submitter = ring.submitter();
@@ -243,7 +247,7 @@ pub(super) fn open(config: &UringConfig, sockets: &[Socket], bell: &Bell) -> Res
         let cause = io::Error::from_raw_os_error(libc::EOPNOTSUPP);
         return Err(UringError::missing().unwrap_or(UringError::Other { what: "multishot receive", cause }));
     }
-    let files: Vec<RawFd> = sockets.iter().map(AsRawFd::as_raw_fd).chain([bell.event()]).collect();
+    let files: Vec<RawFd> = sockets.iter().map(AsRawFd::as_raw_fd).chain([sleeper.event()]).collect();
     submitter.register_files(&files).map_err(|cause| UringError::from_system("registering sockets", 0, cause))?;
     let no_iowait = ring.params().is_feature_no_iowait();
     Ok((ring, Features { task_work, no_iowait }))

@@ -25,7 +25,7 @@ use super::supervisor::stats_file::House;
 use crate::engine::clock;
 use crate::engine::link::{Outlet, link};
 use crate::engine::ring::Consumer;
-use crate::engine::wake::Bell;
+use crate::engine::waker::Sleeper;
 use crate::keys::accepted::{ClientKeys, PeerKeys};
 use crate::keys::digest::RingDigest;
 use crate::keys::keyring::{KeySlot, Keyring};
@@ -114,16 +114,16 @@ impl Reload {
         }
     }
 
-    /// The ring to `order`, whose worker has this bell.
-    pub(super) fn link_order(&mut self, bell: &Bell) -> NewKeys<PeerKeys> {
-        let (outlet, end) = link(1, bell.waker());
+    /// The ring to `order`, whose worker has this sleeper.
+    pub(super) fn link_order(&mut self, sleeper: &Sleeper) -> NewKeys<PeerKeys> {
+        let (outlet, end) = link(1, sleeper.waker());
         self.to_order.push(outlet);
         end
     }
 
     /// The ring to one more ingress.
-    pub(super) fn link_ingress(&mut self, bell: &Bell) -> NewKeys<Box<ClientKeys>> {
-        let (outlet, end) = link(1, bell.waker());
+    pub(super) fn link_ingress(&mut self, sleeper: &Sleeper) -> NewKeys<Box<ClientKeys>> {
+        let (outlet, end) = link(1, sleeper.waker());
         self.to_ingresses.push(outlet);
         end
     }

@@ -24,7 +24,7 @@ use crate::engine::stop::Stop;
 use crate::engine::vm_generation::Generation;
 use crate::engine::worker::{Now as EngineNow, Role, Turn};
 use crate::keys::accepted::PeerKeys;
-use crate::keys::aes_mac::{self, TagChoice};
+use crate::keys::aes_mac::{self, MacChoice};
 use crate::protocol::epoch_change::Stays;
 use crate::protocol::ledger::Participants;
 use crate::protocol::replica::{Event, Now, Replica, Request, Sender, Settings, Stamps, To};
@@ -161,7 +161,7 @@ struct Out {
     waiting: Vec<(To, usize, usize)>,
     bytes: Box<[u8]>,
     key: PeerKey,
-    tags: TagChoice,
+    tags: MacChoice,
     peers: [Option<SocketAddr>; SERVERS_MAX],
     sources: Sources,
     told: Vec<Outlet<Outgoing>>,
@@ -228,7 +228,7 @@ impl Order {
             waiting: Vec::with_capacity(OUT_MAX),
             bytes: vec![0; out_bytes(payload_max)].into_boxed_slice(),
             key: keys.current(),
-            tags: TagChoice::new(aes_mac::is_accelerated().then(|| keys.current_aes()), me, servers),
+            tags: MacChoice::new(aes_mac::is_accelerated().then(|| keys.current_aes()), me, servers),
             peers,
             sources: Sources::new(socket),
             told,

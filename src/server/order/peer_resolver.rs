@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use crate::engine::resolver::{Names, listed};
+use crate::engine::resolver::{Resolver, listed};
 use crate::engine::ring::{Consumer, Producer, ring};
 use crate::protocol::transport::peer_addresses::{Addresses, SILENT};
 use crate::server::supervisor::metrics_view::Counts;
@@ -70,7 +70,7 @@ impl Whereabouts {
 /// The part of address tracking that runs in the log thread.
 #[derive(Debug)]
 pub struct PeerResolver {
-    names: Names,
+    names: Resolver,
     peers: [Option<SocketAddr>; SERVERS_MAX],
     found: Producer<Option<At>>,
     moved: Consumer<Option<At>>,
@@ -83,7 +83,7 @@ pub struct PeerResolver {
 
 /// Creates both parts. `names` lists all servers by place. `peers` has the peers' addresses, or [`NOWHERE`] if unknown.
 #[must_use]
-pub fn whereabouts(names: Names, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, PeerResolver) {
+pub fn whereabouts(names: Resolver, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, PeerResolver) {
     let ((found_in, found), (moved_in, moved)) = (ring(NEWS), ring(NEWS));
     let known = Addresses::new(peers);
     let (look_up_at, nameless, moved_to) = Default::default();
@@ -153,7 +153,7 @@ impl PeerResolver {
 }
 
 /// Says so if a server sends from an address that its name does not have here. Only servers can follow it there.
-fn tell_if_unnamed(names: &Names, at: usize, heard: SocketAddr) {
+fn tell_if_unnamed(names: &Resolver, at: usize, heard: SocketAddr) {
     if !names.known(at).contains(&heard) {
         info!(
             "server {}: its host {} leads to {} here, but it sends from {}; if clients do not reach it, give the name the \
@@ -185,7 +185,7 @@ mod tests {
     fn two() -> (Whereabouts, PeerResolver) {
         let mut peers = [None; SERVERS_MAX];
         peers[1] = Some(address(1));
-        whereabouts(Names::new([]), peers)
+        whereabouts(Resolver::new([]), peers)
     }
 
     #[test]

@@ -24,7 +24,7 @@ use super::order::{self, IngressLink, Order, PeerSocket};
 use super::supervisor::latency_logs::Stages;
 use super::supervisor::metrics_view::Counts;
 use super::supervisor::stats_file::{self, House};
-use crate::engine::affinity::Placed;
+use crate::engine::affinity::Placement;
 use crate::engine::backend::SocketId;
 use crate::engine::clock;
 use crate::engine::huge_pages::{self, Advised};
@@ -33,8 +33,8 @@ use crate::engine::net::{Drops, Socket, SocketError};
 use crate::engine::ring::{Consumer, ring};
 use crate::engine::stop::Stop;
 use crate::engine::uring::{Uring, UringError, probe};
-use crate::engine::wake::Bell;
-use crate::engine::worker::{CoreError, CoreReport, CoreStats, Role, Running, Worker};
+use crate::engine::waker::Sleeper;
+use crate::engine::worker::{Role, Running, Worker, WorkerError, WorkerReport, WorkerStats};
 use crate::keys::KeyError;
 use crate::keys::accepted::{ClientKeys, PeerKeys};
 use crate::keys::keyring::{KeyId, Keyring};
@@ -82,7 +82,7 @@ pub enum StartError {
     Ring(#[from] UringError),
     /// A worker thread did not start.
     #[error(transparent)]
-    Core(#[from] CoreError),
+    Core(#[from] WorkerError),
     /// The system did not provide random bytes or a file descriptor.
     #[error("{what}: {cause}")]
     System {
@@ -139,7 +139,7 @@ pub struct Assembly {
     /// The processor requested for `house`, the thread that monitors the server.
     pub house_cpu: Option<usize>,
     /// Where `house` really runs, once it has been placed.
-    pub house: Placed,
+    pub house: Placement,
     /// The address at which Prometheus reads the metrics; `None` if disabled.
     pub metrics: Option<SocketAddr>,
     /// All such addresses, if the server has several.
@@ -170,8 +170,8 @@ struct Row {
 impl Assembly {
     /// The counters of all workers since their start, added up.
     #[must_use]
-    pub fn report(&self) -> CoreReport {
-        self.cores.iter().map(Running::report).fold(CoreReport::default(), |sum, core| sum.plus(&core))
+    pub fn report(&self) -> WorkerReport {
+        self.cores.iter().map(Running::report).fold(WorkerReport::default(), |sum, core| sum.plus(&core))
     }
 
     /// Saves to disk which instance the server belongs to, if that is certain and not yet saved. Until then the server
@@ -223,7 +223,7 @@ impl fmt::Display for Assembly {
             "{:<8} {:<11} {:<4} {:<8} {:<13} {:<36} socket",
             "role", "core", "cpu", "priority", "waiting", "rings (slots)"
         )?;
-        let mut row = |role: &str, core: &str, placed: &Placed, waiting: &str, rings: &str, socket: &str| {
+        let mut row = |role: &str, core: &str, placed: &Placement, waiting: &str, rings: &str, socket: &str| {
             let (cpu, priority) = (placed.processor(), placed.priority());
             let row = format!("{role:<8} {core:<11} {cpu:<4} {priority:<8} {waiting:<13} {rings:<36} {socket}");
             writeln!(f, "{}", row.trim_end())
@@ -251,12 +251,12 @@ fn seed() -> Result<u64, StartError> {
     getrandom::u64().map_err(|cause| StartError::System { what: "getrandom", cause: cause.into() })
 }
 
-/// Creates a bell for each worker. A stop request rings all of them.
-fn bells(plan: &Plan<'_>, stop: &Stop) -> Result<Vec<Bell>, StartError> {
-    let bell = |_| Bell::new().map_err(|cause| StartError::System { what: "an event descriptor", cause });
-    let bells: Vec<Bell> = plan.map.cores().map(bell).collect::<Result<_, _>>()?;
-    bells.iter().for_each(|bell| stop.watch(bell.waker()));
-    Ok(bells)
+/// Creates a sleeper for each worker. A stop request wakes all of them.
+fn sleepers(plan: &Plan<'_>, stop: &Stop) -> Result<Vec<Sleeper>, StartError> {
+    let sleeper = |_| Sleeper::new().map_err(|cause| StartError::System { what: "an event descriptor", cause });
+    let sleepers: Vec<Sleeper> = plan.map.cores().map(sleeper).collect::<Result<_, _>>()?;
+    sleepers.iter().for_each(|sleeper| stop.watch(sleeper.waker()));
+    Ok(sleepers)
 }
 
 /// The index of `part` among a worker's roles.
@@ -326,21 +326,21 @@ fn rows(plan: &Plan<'_>, peer: &[Socket], clients: &[Vec<Socket>], stamped: bool
 /// Starts the workers of a map, each with the sockets of its roles, once all their memory is in place.
 fn run(
     plan: &Plan<'_>,
-    bells: Vec<Bell>,
+    sleepers: Vec<Sleeper>,
     mut order: Option<Cast>,
     ingresses: Vec<Cast>,
-    stats: Vec<CoreStats>,
+    stats: Vec<WorkerStats>,
     stop: &Stop,
 ) -> Result<(Vec<Running>, Advised), StartError> {
     let mut ingresses = ingresses.into_iter();
     let mut cores = Vec::new();
-    for (((place, bell), name), counting) in plan.map.cores().zip(bells).zip(plan.core_names()).zip(stats) {
+    for (((place, sleeper), name), counting) in plan.map.cores().zip(sleepers).zip(plan.core_names()).zip(stats) {
         let mut cast = Vec::new();
         for part in &place.roles {
             cast.extend(if *part == Part::Order { order.take() } else { ingresses.next() });
         }
         let (roles, sockets): (Vec<_>, Vec<_>) = cast.into_iter().map(|Cast { role, sockets }| (role, sockets)).unzip();
-        let uring = Uring::new(plan.uring(), sockets.into_iter().flatten().collect(), bell)?;
+        let uring = Uring::new(plan.uring(), sockets.into_iter().flatten().collect(), sleeper)?;
         let mut core = Worker::new(plan.core(&name, place.cpu), uring).counting(counting);
         for (at, role) in roles.into_iter().enumerate() {
             let sockets: Vec<_> = (first_socket(plan, at)..first_socket(plan, at + 1)).map(SocketId::new).collect();
@@ -389,12 +389,12 @@ impl Near {
     }
 }
 
-/// Creates the rings between `order` and an ingress at `place`. The bells are those of their two workers.
+/// Creates the rings between `order` and an ingress at `place`. The sleepers are those of their two workers.
 fn rings(
     plan: &Plan<'_>,
     place: &super::config::thread_map::CorePlan,
-    order: &Bell,
-    own: &Bell,
+    order: &Sleeper,
+    own: &Sleeper,
 ) -> (IngressLink, Near) {
     // A shared worker needs no wake-up: requests are pushed before the round begins, and `order` has the first turn.
     let here = place.roles.contains(&Part::Order);
@@ -410,17 +410,17 @@ fn rings(
 /// Creates every ingress of the map with `make`, each with its sockets, its metrics and its link to `order`.
 fn ingresses(
     plan: &Plan<'_>,
-    bells: &[Bell],
+    sleepers: &[Sleeper],
     order_core: usize,
     parts: impl Iterator<Item = (Vec<Socket>, Owner<metrics::Ingress>)>,
-    mut make: impl FnMut(Near, SocketId, Owner<metrics::Ingress>, &Bell) -> Ingress,
+    mut make: impl FnMut(Near, SocketId, Owner<metrics::Ingress>, &Sleeper) -> Ingress,
 ) -> (Vec<IngressLink>, Vec<Cast>) {
-    let places = plan.map.cores().zip(bells).flat_map(|(place, bell)| {
-        (0..place.roles.len()).filter(|at| place.roles[*at] == Part::Ingress).map(move |at| (place, bell, at))
+    let places = plan.map.cores().zip(sleepers).flat_map(|(place, sleeper)| {
+        (0..place.roles.len()).filter(|at| place.roles[*at] == Part::Ingress).map(move |at| (place, sleeper, at))
     });
-    let cast = places.zip(parts).map(|((place, bell, at), (sockets, counts))| {
-        let (gate, near) = rings(plan, place, &bells[order_core], bell);
-        (gate, Cast { role: Box::new(make(near, SocketId::new(first_socket(plan, at)), counts, bell)), sockets })
+    let cast = places.zip(parts).map(|((place, sleeper, at), (sockets, counts))| {
+        let (gate, near) = rings(plan, place, &sleepers[order_core], sleeper);
+        (gate, Cast { role: Box::new(make(near, SocketId::new(first_socket(plan, at)), counts, sleeper)), sockets })
     });
     cast.unzip()
 }
@@ -490,14 +490,15 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (rows, bytes) = (rows(&plan, &for_peers, &clients, stamped), plan.bytes(&protocol));
     let counts = stats_file::views(&blocks.order, &blocks.ingresses);
 
-    let (about, bells) = (about(&plan, &counts, &blocks.house), bells(&plan, &stop)?);
+    let (about, sleepers) = (about(&plan, &counts, &blocks.house), sleepers(&plan, &stop)?);
     let order_core = plan.map.cores().position(|place| at(place, Part::Order).is_some()).unwrap_or(0);
     let mut reload = Reload::new(config, &keyring);
-    let ingress = |near: Near, socket, counts, bell: &Bell| {
+    let ingress = |near: Near, socket, counts, sleeper: &Sleeper| {
         let (keys, ends) = (ClientKeys::new(&keyring), (done.clone(), stop.clone()));
-        near.ingress(&plan, socket, keys, counts, about.clone(), ends).reloading(reload.link_ingress(bell))
+        near.ingress(&plan, socket, keys, counts, about.clone(), ends).reloading(reload.link_ingress(sleeper))
     };
-    let (gates, ingresses) = ingresses(&plan, &bells, order_core, clients.into_iter().zip(blocks.ingresses), ingress);
+    let (gates, ingresses) =
+        ingresses(&plan, &sleepers, order_core, clients.into_iter().zip(blocks.ingresses), ingress);
     let order_at = plan.map.cores().nth(order_core).and_then(|place| at(place, Part::Order)).unwrap_or(0);
     let order = Order::new(order::OrderSetup {
         settings: protocol,
@@ -517,10 +518,10 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slow: plan.config.settings().engine_test.slow,
         slice: SLICE,
     });
-    let order = order.reloading(reload.link_order(&bells[order_core]));
+    let order = order.reloading(reload.link_order(&sleepers[order_core]));
     let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan, order_at));
     let role = Box::new(order.watching(&config.settings().cluster.vm_clock));
-    let (cores, pages) = run(&plan, bells, Some(Cast { role, sockets: for_peers }), ingresses, blocks.cores, &stop)?;
+    let (cores, pages) = run(&plan, sleepers, Some(Cast { role, sockets: for_peers }), ingresses, blocks.cores, &stop)?;
     blocks.house.publish(&plan.labels(&cores))?;
     blocks.house.watch(drops, Stages::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
     Ok(Assembly {
@@ -538,7 +539,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         shortage,
         servers: config.servers().len(),
         house_cpu: plan.map.house_cpu(),
-        house: Placed::default(),
+        house: Placement::default(),
         metrics: plan.metrics().first().copied(),
         all_metrics: plan.metrics(),
         shared: config.shared().names(),

@@ -14,7 +14,7 @@ use super::instance_file::MemoryError;
 use crate::engine::clock;
 use crate::engine::net::SocketError;
 use crate::engine::uring::UringError;
-use crate::engine::worker::CoreError;
+use crate::engine::worker::WorkerError;
 use crate::types::{LocalTime, Span};
 
 /// How long a starting server waits for a port that is in use. The kernel took up to 1.9 s to tear down an ended
@@ -46,7 +46,7 @@ pub(crate) fn may_pass(error: &StartError) -> bool {
         | StartError::Socket(SocketError::TooManyFiles { .. }) => true,
         StartError::Ring(UringError::Other { cause, .. })
         | StartError::Socket(SocketError::Other { cause, .. })
-        | StartError::Core(CoreError::Thread { cause, .. } | CoreError::Backend { cause, .. })
+        | StartError::Core(WorkerError::Thread { cause, .. } | WorkerError::Backend { cause, .. })
         | StartError::Memory(MemoryError::System { source: cause, .. })
         | StartError::System { cause, .. } => is_shortage(cause),
         StartError::Key(key) => key.io().is_some_and(is_shortage),
@@ -122,7 +122,7 @@ mod tests {
             let cause = || io::Error::from_raw_os_error(code);
             [
                 StartError::System { what: "", cause: cause() },
-                CoreError::Thread { core: String::new(), cause: cause() }.into(),
+                WorkerError::Thread { core: String::new(), cause: cause() }.into(),
                 FileError::Memory { bytes: 1, cause: cause() }.into(),
                 MemoryError::System { path: "lock".into(), source: cause() }.into(),
             ]

@@ -10,9 +10,9 @@ use crate::engine::clock;
 use crate::engine::device::{DeviceClock, clock_of};
 use crate::engine::net::{Coalesce, Socket, SocketOptions};
 use crate::engine::route::Fragments;
-use crate::engine::tx_timestamps::Stamped;
+use crate::engine::tx_timestamps::TxTimestampSocket;
 use crate::engine::uring::UringConfig;
-use crate::engine::worker::{CoreConfig, Running, Waiting};
+use crate::engine::worker::{Running, Waiting, WorkerConfig};
 use crate::flow;
 use crate::keys::accepted::ClientKeys;
 use crate::protocol::failure_detector::timeout::{self, Missed};
@@ -121,10 +121,10 @@ impl<'a> Plan<'a> {
         until_there(self.is_stopped, || Ok(Socket::bind_with(address, options, fragments, own.is_here)?))
     }
 
-    pub(super) fn core(&self, name: &str, cpu: Option<usize>) -> CoreConfig {
+    pub(super) fn core(&self, name: &str, cpu: Option<usize>) -> WorkerConfig {
         let priority = u8::try_from(self.engine().fifo_priority).unwrap_or(1);
         let fifo = self.engine().fifo.then_some(priority);
-        CoreConfig { cpu, fifo, waiting: self.waiting(cpu), ..CoreConfig::new(format!("{name}-{}", self.id)) }
+        WorkerConfig { cpu, fifo, waiting: self.waiting(cpu), ..WorkerConfig::new(format!("{name}-{}", self.id)) }
     }
 
     pub(super) fn depth(&self) -> usize {
@@ -226,7 +226,7 @@ impl<'a> Plan<'a> {
             _ if self.own.iter().any(|own| own.address.is_ipv6()) => Ipv6Addr::UNSPECIFIED.into(),
             _ => Ipv4Addr::UNSPECIFIED.into(),
         };
-        let socket = (servers > 1).then(|| Stamped::bind(host)).transpose();
+        let socket = (servers > 1).then(|| TxTimestampSocket::bind(host)).transpose();
         let socket = socket.map_err(|cause| StartError::System { what: "a socket for the clock", cause })?;
         let device = match (held.hardware, clock_of(address.ip())) {
             (schema::Hardware::Off, _) => Err(Device::Off),

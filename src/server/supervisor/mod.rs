@@ -35,7 +35,7 @@ use super::order::ENDS_ORDER;
 use super::startup::Assembly;
 use crate::engine::affinity::place;
 use crate::engine::clock;
-use crate::engine::worker::CoreReport;
+use crate::engine::worker::WorkerReport;
 use crate::stats::metrics::{Ended, State};
 use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 
@@ -123,7 +123,7 @@ pub fn follow(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
 
 fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
     let (counts, mut figures_of) = (server.counts, server.figures);
-    let (mut died, mut engine) = (false, CoreReport::default());
+    let (mut died, mut engine) = (false, WorkerReport::default());
     for core in server.cores {
         match core.join() {
             Ok(report) => engine = engine.plus(&report),
@@ -403,7 +403,7 @@ const UNKEPT: &str = "the disk has no room for the stats file: figures are kept 
                       not find them, until this server is restarted; free disk space";
 
 /// Datagrams dropped, by reason: those of the roles, and those of the engine and the kernel.
-fn drops(counts: &Counts, engine: &CoreReport) -> BTreeMap<String, u64> {
+fn drops(counts: &Counts, engine: &WorkerReport) -> BTreeMap<String, u64> {
     let io = &engine.io;
     let below = [("kernel_drops", io.kernel_drops), ("truncated", io.truncated), ("malformed", io.malformed)];
     let mut found = counts.drops();
@@ -422,7 +422,7 @@ fn grown(then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Option<(u
 }
 
 /// The engine's non-zero counters, each preceded by a space.
-fn figures(engine: &CoreReport) -> String {
+fn figures(engine: &WorkerReport) -> String {
     // The role `order` has `turns` of its own in the same line.
     let apart = |name| if name == "turns" { "core_turns" } else { name };
     engine.named().filter(|(_, value)| *value > 0).map(|(name, value)| format!(" {}={value}", apart(name))).collect()

@@ -17,7 +17,7 @@ use super::metrics_view::Counts;
 use super::stats_writer::{Files, Recorder};
 use crate::engine::clock;
 use crate::engine::net::Drops;
-use crate::engine::worker::{CoreReport, CoreStats, Running};
+use crate::engine::worker::{Running, WorkerReport, WorkerStats};
 use crate::protocol::replica::Step;
 use crate::stats::errors::{CHANGES, ErrorLog, Errors, LastWords};
 use crate::stats::file::{BlockSlot, Builder, FileError, Mirror, Owner, Stats, View};
@@ -52,7 +52,7 @@ pub(crate) struct Blocks {
     /// Written directly to the file, and only in tests.
     pub(crate) dial: Owner<metrics::Dial>,
     pub(crate) ingresses: Vec<Owner<metrics::Ingress>>,
-    pub(crate) cores: Vec<CoreStats>,
+    pub(crate) cores: Vec<WorkerStats>,
     pub(crate) house: House,
 }
 
@@ -91,7 +91,7 @@ impl Planned {
         let (order, dial, block) = (stats.owner(self.order), stats.direct(self.dial), stats.owner(self.house));
         let ingresses = self.ingresses.into_iter().map(|place| stats.owner(place)).collect();
         let cores = self.cores.into_iter();
-        let cores = cores.map(|(core, io)| CoreStats { core: stats.owner(core), io: stats.owner(io) }).collect();
+        let cores = cores.map(|(core, io)| WorkerStats { core: stats.owner(core), io: stats.owner(io) }).collect();
         let scrapes = Some(stats.owner(self.scrapes));
         let last_words = LastBreath { slot: Mutex::new(stats.direct(self.last_words)), mirror: stats.mirror().clone() };
         let recorder = Recorder::new(Files {
@@ -147,7 +147,7 @@ struct Sums {
     stamped: u64,
     answered: u64,
     refused: u64,
-    engine: CoreReport,
+    engine: WorkerReport,
 }
 
 /// What `house` writes, and the file itself.
@@ -205,7 +205,7 @@ impl House {
     }
 
     /// Reads the sockets' drop counters, which may be ahead of the counts that came with received datagrams.
-    pub(crate) fn ask_sockets(&mut self, engine: &mut CoreReport) {
+    pub(crate) fn ask_sockets(&mut self, engine: &mut WorkerReport) {
         let dropped = self.drops.as_mut().map_or(0, Drops::total);
         self.block.kernel_drops.set(dropped);
         engine.io.kernel_drops = engine.io.kernel_drops.max(dropped);
@@ -239,7 +239,7 @@ impl House {
     }
 
     /// Marks the server as alive, and computes rates once a second.
-    pub(crate) fn look(&mut self, counts: &Counts, engine: &CoreReport, now: LocalTime) {
+    pub(crate) fn look(&mut self, counts: &Counts, engine: &WorkerReport, now: LocalTime) {
         if now.since(self.since) >= RATES_EVERY {
             self.recorder.write_unless_busy(row(counts, now));
             self.look_at_rates(counts, engine, now);
@@ -248,7 +248,7 @@ impl House {
         self.fresh();
     }
 
-    fn look_at_rates(&mut self, counts: &Counts, engine: &CoreReport, now: LocalTime) {
+    fn look_at_rates(&mut self, counts: &Counts, engine: &WorkerReport, now: LocalTime) {
         let over = now.since(self.since);
         let (stamped, answered) = counts.order.look(|order| (order.stamped.get(), order.answered.get()));
         let (state, known_until) = counts.order.look(|order| (order.state.get(), order.known_until_ns.get()));
@@ -374,7 +374,7 @@ mod tests {
         assert!(path.ends_with("server-2.stats"));
         let rate = || Snapshot::read(&path).unwrap().block("house").unwrap().value("ordered_per_s").unwrap();
         let begun = blocks.house.since;
-        let mut look = |ms| blocks.house.look(&counts, &CoreReport::default(), begun.plus(Span::millis(ms)));
+        let mut look = |ms| blocks.house.look(&counts, &WorkerReport::default(), begun.plus(Span::millis(ms)));
         // Entries taken over from the peers while catching up do not count towards the rate.
         blocks.order.state.set(State::Learner.number());
         blocks.order.ordered.set(1_000_000);

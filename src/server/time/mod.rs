@@ -5,7 +5,7 @@
 //! stamped by the kernel if possible, or else just before sending. All errors only widen the bound.
 //! **Where.** It runs in the `order` role, whose socket receives the peers' datagrams. The kernel stamps them, so a
 //! separate thread would gain nothing, and the exchange costs a thousandth of a processor.
-//! **Invariants**: clock requests and replies are sent at once, through a separate socket ([`Stamped`]).
+//! **Invariants**: clock requests and replies are sent at once, through a separate socket ([`TxTimestampSocket`]).
 //! **Not here**: which server to follow and which readings to trust (`clock`).
 
 pub mod rx_timestamps;
@@ -18,7 +18,7 @@ use crate::clock::fault_injection::Hook;
 use crate::clock::line::Line;
 use crate::clock::machine::{self, Clock, Now as ClockNow, Role};
 use crate::engine::clock;
-use crate::engine::tx_timestamps::Stamped;
+use crate::engine::tx_timestamps::TxTimestampSocket;
 use crate::engine::worker::Now as EngineNow;
 use crate::protocol::replica::Sender;
 use crate::protocol::transport::anti_replay::Marker;
@@ -49,7 +49,7 @@ pub struct TimekeeperSetup {
     /// The source of datagram time stamps.
     pub stamps: Stamps,
     /// The socket that sends and stamps the clock's datagrams; `None` if there is no peer.
-    pub socket: Option<Stamped>,
+    pub socket: Option<TxTimestampSocket>,
     /// Where to publish cluster time at every change, if enabled.
     pub shown: Option<Owner<metrics::Dial>>,
 }
@@ -136,7 +136,7 @@ pub struct Timekeeper {
     clock: Clock,
     hook: Hook,
     stamps: Stamps,
-    socket: Option<Stamped>,
+    socket: Option<TxTimestampSocket>,
     shown: Option<Owner<metrics::Dial>>,
     peers: [Option<SocketAddr>; SERVERS_MAX],
     /// The address of this host from which each peer is sent to.

@@ -42,7 +42,7 @@ use crate::engine::clock;
 use crate::engine::net::{Coalesce, Socket, SocketError, SocketOptions};
 use crate::engine::route::Fragments;
 use crate::engine::uring::{Uring, UringConfig, UringError};
-use crate::engine::wake::Bell;
+use crate::engine::waker::Sleeper;
 use crate::types::{Instance, LocalTime, NodeId, Refusal, ServerId, Span, TxId};
 use crate::wire::VERSION;
 use crate::wire::auth::NameError;
@@ -266,7 +266,7 @@ impl Generator {
         let mut machine = Machine::new(config)?;
         plan.cluster.measure_paths(&mut machine);
         let uring = UringConfig { receive_buffers: 1024, send_buffers: 256, payload_max: *payload_max };
-        let mut backend = Uring::new(uring, sockets, Bell::new()?)?;
+        let mut backend = Uring::new(uring, sockets, Sleeper::new()?)?;
         backend.start()?;
         let (least, most) = plan.participants;
         let participants = Participants::new(plan.seed, least, most, plan.participant_space, plan.skew);
@@ -527,7 +527,7 @@ impl Generator {
         backend.fetch();
         let mut now = clock::monotonic();
         while backend.receive(RECEIVE_BATCH, &mut |got: Received<'_>| {
-            let server = ServerId::from_index(got.socket.place());
+            let server = ServerId::from_index(got.socket.index());
             if let Some(server) = server.filter(|server| plan.cluster.servers[server.index()] == got.from) {
                 now = clock::monotonic();
                 machine.receive(now, server, got.data, &mut |event| sink(now, event));
