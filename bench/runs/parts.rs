@@ -29,7 +29,8 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "admit",
         budget_in: Some("src/protocol/requests/admission.rs"),
-        paths: "flow/ protocol/requests/ server/config/flow_weights.rs server/config/read_acl.rs server/ingress/
+        paths: "flow/ protocol/replica/wiring/requests.rs protocol/requests/
+                server/config/flow_weights.rs server/config/read_acl.rs server/ingress/
                 server/key_rotation/usage.rs wire/address_validation.rs",
     },
     Part {
@@ -46,7 +47,8 @@ pub(crate) const PARTS: &[Part] = &[
         name: "header_make_and_take",
         budget_in: Some("src/wire/header.rs"),
         paths: "protocol/configuration.rs protocol/repair/nack.rs protocol/replication/acks.rs
-                protocol/replication/append.rs wire/header.rs wire/peer.rs",
+                protocol/replication/append.rs protocol/replication/header_rx.rs protocol/replica/peer.rs
+                protocol/log/truncation.rs wire/header.rs wire/peer.rs",
     },
     Part {
         name: "broadcast",
@@ -84,6 +86,7 @@ pub(crate) const PARTS: &[Part] = &[
         budget_in: Some("src/protocol/replica/fast_turn.rs"),
         paths: "cli/ hist/ lib.rs main.rs protocol/compat.rs protocol/epoch_change/ protocol/failure_detector/mod.rs
                 protocol/membership/ protocol/replica/fast_turn.rs protocol/replica/mutations.rs
+                protocol/replica/wiring/fast_turn.rs
                 protocol/state_transfer/ server/compat.rs server/config/ server/key_rotation/ server/local.rs
                 server/mod.rs server/order/delivery_budget.rs server/order/queries.rs server/order/subscriptions.rs
                 server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/compat.rs wire/config.rs

@@ -15,12 +15,18 @@ pub use crate::protocol::failure_detector::deadline_misses as case2;
 pub use crate::protocol::log::frame_ring as store;
 pub use crate::protocol::log::stream;
 pub use crate::protocol::membership::bootstrap as genesis;
-pub use crate::protocol::replication::delivery as merge;
-pub use crate::protocol::replication::hlc;
-pub use crate::protocol::requests::in_flight as inflight;
+pub use crate::protocol::replication::blocked as merge;
 pub use crate::protocol::transport::anti_replay as fresh;
 pub use crate::protocol::transport::path_mtu as path;
 pub use crate::types::*;
+
+pub mod hlc {
+    pub use crate::protocol::replication::hlc::{Hlc, PeerClocks as Pace};
+}
+
+pub mod inflight {
+    pub use crate::protocol::requests::in_flight::{InFlight as Inflight, *};
+}
 
 pub mod machine {
     pub use crate::protocol::replica::*;

@@ -17,7 +17,7 @@ use super::log::stream::Stream;
 use super::replica::Replica;
 use super::replica::events::{Event, Waited};
 use super::replica::io::{Now, Outbox};
-use super::replication::heartbeat::REST_BEATS;
+use super::replication::heartbeat::IDLE_BEATS;
 use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 
 /// A server is suspected after this many idle beats of silence, or after D if that is longer. An entry never waits
@@ -283,7 +283,7 @@ impl<W: Copy> Replica<W> {
 
     /// How long an idle server may be silent.
     fn silence_bound(&self, bound: Span) -> Span {
-        Span::new(self.settings.beat.get() * REST_BEATS * BEATS).max(bound)
+        Span::new(self.settings.beat.get() * IDLE_BEATS * BEATS).max(bound)
     }
 
     /// When the silence of a place has lasted too long.

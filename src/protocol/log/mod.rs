@@ -15,6 +15,7 @@
 pub mod frame_ring;
 pub(crate) mod reorder_buffer;
 pub mod stream;
+mod truncation;
 use self::stream::{Acceptance, Stream, is_possible};
 use super::configuration::{Configuration, Row};
 use super::failure_detector::deadline_misses::FrameArrival;

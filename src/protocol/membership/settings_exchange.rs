@@ -16,9 +16,8 @@
 use crate::protocol::ledger::{Entry, Limits};
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::{Apart, Event};
-use crate::protocol::replica::io::{Now, Outbox, Request, Sender, To};
+use crate::protocol::replica::io::{Now, Outbox, Sender, To};
 use crate::protocol::replica::settings::Differs;
-use crate::protocol::requests::admission::control_entry;
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 use crate::wire::Features;
@@ -32,12 +31,6 @@ const ASK_EVERY: Span = Span::millis(100);
 const TURN: Span = Span::millis(50);
 /// If the limits are not in force after this time, they are put into the order again.
 const AGAIN: Span = Span::secs(1);
-
-/// Builds the request for the entry that puts these limits in force.
-fn bringing(limits: &Limits) -> Request<'static> {
-    let Entry { principal, session, request, tx, .. } = limits.entry(Timestamp::default());
-    control_entry(RequestKey { principal, session, request }, tx)
-}
 
 /// What members offer.
 #[derive(Clone, Copy, Debug, Default)]
@@ -120,11 +113,9 @@ impl<W: Copy> Replica<W> {
         if now.local < due {
             return ask_at.min(due);
         }
-        let is_ready = self.streams.own_row().is_some()
-            && !self.draining
-            && !self.streams.has_backlog()
-            && !self.in_flight.is_full();
-        if is_ready && self.has_quorum(now) && self.append_control_entry(now, &bringing(&limits)) {
+        let Entry { principal, session, request, tx, .. } = limits.entry(Timestamp::default());
+        let key = RequestKey { principal, session, request };
+        if self.streams.own_row().is_some() && self.append_control_entry(now, key, tx) {
             self.state.settings_exchange.due = Some((limits, now.local.plus(AGAIN)));
             return ask_at;
         }

@@ -12,7 +12,7 @@ use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::SnapshotReason;
 use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replication::delivery::Blocked;
+use crate::protocol::replication::blocked::Blocked;
 use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;

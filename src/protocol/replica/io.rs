@@ -1,4 +1,4 @@
-//! The inputs of a core (time, senders, requests) and the outbox that takes its outputs.
+//! The inputs of a replica (time, senders, requests) and the outbox that takes its outputs.
 use super::events::Event;
 use crate::protocol::ledger::Ledger;
 use crate::protocol::requests::answer::Answer;
@@ -9,7 +9,7 @@ use crate::types::{
 };
 use crate::wire::Features;
 
-/// The two clocks, read once per round.
+/// The two clocks, read once per turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
     /// Cluster time.
@@ -23,11 +23,11 @@ pub struct Now {
 /// The sender of a datagram, as its envelope states it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sender {
-    /// The place.
+    /// The server.
     pub server: ServerId,
     /// The incarnation.
     pub incarnation: Incarnation,
-    /// The instance it belongs to; none before genesis.
+    /// The instance it belongs to; none before bootstrap.
     pub instance: Instance,
     /// The features it supports beyond wire version 1.
     pub speaks: Features,
@@ -36,14 +36,14 @@ pub struct Sender {
 /// Who a datagram goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum To {
-    /// Every other place.
+    /// All peers.
     Others,
-    /// One place.
+    /// One peer.
     One(ServerId),
 }
 
 impl To {
-    /// The one place, unless it goes to all.
+    /// The one peer, unless the datagram goes to all.
     #[must_use]
     pub const fn one(self) -> Option<ServerId> {
         match self {
@@ -74,6 +74,13 @@ pub struct Request<'a> {
     pub is_retry: bool,
 }
 
+impl Request<'_> {
+    #[inline(always)]
+    pub(crate) fn key(&self) -> RequestKey {
+        RequestKey { principal: self.principal, session: self.session, request: self.request }
+    }
+}
+
 /// A refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refused {
@@ -85,11 +92,11 @@ pub struct Refused {
     pub is_final: bool,
     /// When to retry, if the refusal is not final.
     pub retry_after: Span,
-    /// How many requests the client may have under way here; 0: that is not said.
+    /// How many requests the client may have in flight here; 0 if unspecified.
     pub grant: u16,
 }
 
-/// Where a core's output goes.
+/// Where a replica's output goes.
 pub trait Outbox<W> {
     /// Sends `body` to peers, in an envelope that names `sender`.
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]);
@@ -105,11 +112,11 @@ pub trait Outbox<W> {
     fn has_memory(&mut self, _bytes: usize) -> bool {
         true
     }
-    /// How many more datagrams can be sent to `to` in this round. Further ones would be lost.
+    /// How many more datagrams can be sent to `to` in this turn. Further ones would be lost.
     fn room(&self, _to: To) -> usize {
         usize::MAX
     }
-    /// Whether this round has time to deliver another entry, and room for its answer, given the number delivered so
+    /// Whether this turn has time to deliver another entry, and room for its answer, given the number delivered so
     /// far.
     fn goes_on(&mut self, _delivered: u32) -> bool {
         true
@@ -120,7 +127,7 @@ pub trait Outbox<W> {
     fn merged(&mut self, _stream: StreamId, _ts: Timestamp) {}
 }
 
-/// The stamps of a datagram, in cluster time.
+/// The time stamps of a datagram, in cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamps {
     /// When it was sent, by its sender's clock.

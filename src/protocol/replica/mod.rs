@@ -10,7 +10,7 @@
 //! requests are refused as `overloaded` and counted.
 //! **Not here**: which requests are taken (`admit`); the rules themselves: `normal` (R-STAMP to R-TAKE), `merge` (R-DELIVER), `repair` (PULL, ASK),
 //! `genesis`, `epoch` (what changes when a server falls silent).
-use self::fast_turn::Chores;
+use self::fast_turn::FastTurn;
 use self::state::State;
 use super::configuration::Configuration;
 use super::epoch_change::Leaving;
@@ -22,10 +22,10 @@ use super::membership::instance_loss::Memory;
 use super::membership::rejoin::Join;
 use super::quorum::Quorum;
 use super::replication::acks::Acks;
-use super::replication::delayed_acks::Quiet;
-use super::replication::hlc::{Hlc, Pace};
-use super::requests::idempotency::Once;
-use super::requests::in_flight::Inflight;
+use super::replication::delayed_acks::DelayedAcks;
+use super::replication::hlc::{Hlc, PeerClocks};
+use super::requests::idempotency::Idempotency;
+use super::requests::in_flight::InFlight;
 use super::slow_servers::SlowServers;
 use super::transport::Transport;
 use super::transport::round_trip::Distance;
@@ -44,13 +44,13 @@ pub mod mutations;
 pub(crate) mod peer;
 pub(crate) mod settings;
 pub(crate) mod state;
+mod wiring;
 
 pub use super::requests::answer::{Answer, Standing};
-pub use super::requests::provisional::InForce;
 pub use counters::Counters;
 pub use events::{Apart, Event, SnapshotReason, Step, Waited};
 pub use io::{Now, Outbox, Refused, Request, Sender, Stamps, To};
-pub use settings::{Differs, Insurance, Redundancy, Settings};
+pub use settings::{Differs, InForce, Insurance, Redundancy, Settings};
 
 /// One server's protocol state machine. `W` is the caller's type for the destination of an answer.
 ///
@@ -76,21 +76,21 @@ pub struct Replica<W> {
     pub(super) ledger: Ledger,
     /// The predicted records behind provisional answers, if those are enabled.
     pub(super) speculation: Option<Box<Overlay>>,
-    pub(super) in_flight: Inflight<W>,
+    pub(super) in_flight: InFlight<W>,
     pub(super) join: Box<Join>,
     pub(super) instance_loss: Memory,
-    pub(super) delayed_acks: Quiet,
+    pub(super) delayed_acks: DelayedAcks,
     pub(super) delays: Box<DelaySampler>,
     pub(super) transport: Box<Transport>,
     pub(super) round_trips: [Distance; SERVERS_MAX],
-    pub(super) idempotency: Once,
+    pub(super) idempotency: Idempotency,
     pub(super) hlc: Hlc,
-    pub(super) pace: Pace,
+    pub(super) peer_clocks: PeerClocks,
     pub(super) flow: Box<flow::Control>,
     pub(super) draining: bool,
     pub(super) leaving: Leaving,
     pub(super) slow_servers: Box<SlowServers>,
-    pub(super) fast_turn: Chores,
+    pub(super) fast_turn: FastTurn,
     pub(super) scratch: Box<[u8]>,
     pub(super) counters: Counters,
 }
@@ -117,8 +117,8 @@ impl<W: Copy> Replica<W> {
     /// wire, and must then pass the result to [`end_turn`](Self::end_turn) before any other call.
     #[must_use]
     pub fn begin_turn(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
-        if !self.chores_can_wait(now) {
-            return self.begin_with_chores(now, more_input, out);
+        if !self.is_fast_turn(now) {
+            return self.begin_full_turn(now, more_input, out);
         }
         self.streams.close_frame(now.local);
         self.delays.end_turn();
@@ -126,7 +126,7 @@ impl<W: Copy> Replica<W> {
     }
 
     #[inline(never)]
-    fn begin_with_chores(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+    fn begin_full_turn(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         self.poll_instance_loss(now, out);
         if self.state.configuration.is_none() {
             return self.poll_bootstrap(now, out);
@@ -136,11 +136,11 @@ impl<W: Copy> Replica<W> {
             // The process has discarded its state.
             return now.local;
         }
-        let offers_at = self.poll_settings_exchange(now, out).min(self.idle_turn(now));
+        let offers_at = self.poll_settings_exchange(now, out).min(self.poll_participant_expiry(now));
         self.streams.close_frame(now.local);
         let measure_at = self.poll_delays(now, out).min(self.poll_slow_servers(now, out));
         self.update_deadline(now);
-        self.quiet_turn(now);
+        self.poll_delayed_acks(now);
         let change_at = self.poll_epoch_change(now, out);
         if self.state.configuration.is_none() {
             return now.local;
@@ -150,15 +150,15 @@ impl<W: Copy> Replica<W> {
         }
         self.streams.close_frame(now.local);
         let due = change_at.min(join_at).min(measure_at).min(offers_at);
-        self.note_chores(now, due);
+        self.plan_fast_turns(now, due);
         self.send_due(now, more_input, out).min(due)
     }
 
     /// Sends the frames and headers that are due.
     fn send_due(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         self.acknowledge();
-        let speak_at = self.speak(now, more_input, out);
-        self.pay_headers(now, out);
+        let speak_at = self.poll_broadcast(now, more_input, out);
+        self.send_scheduled_headers(now, out);
         speak_at
     }
 
@@ -169,9 +169,9 @@ impl<W: Copy> Replica<W> {
         }
         // Discard only frames that earlier rounds delivered, so that an observer between rounds sees every frame at
         // least once.
-        let is_brief = !self.fast_turn.take_done();
+        let is_brief = !self.fast_turn.take_full();
         if !is_brief {
-            self.discard();
+            self.truncate_log();
         }
         let deliver_at = if self.deliver(now, out) {
             LocalTime::NEVER
@@ -179,11 +179,11 @@ impl<W: Copy> Replica<W> {
             self.delayed_acks.note_backlog(now.local);
             now.local
         };
-        self.control_flow(now);
-        let rests_until = if is_brief { self.repair_rests_until() } else { now.local };
+        self.poll_flow_control(now);
+        let rests_until = if is_brief { self.repair_due() } else { now.local };
         let repair_at = if rests_until > now.local { rests_until } else { self.tend_waiting(now, out) };
         let again = again.min(repair_at).min(deliver_at).min(self.snapshot_request_due());
-        self.fast_turn.expect(again);
+        self.fast_turn.expect_poll(again);
         self.state.failure_detector.expect_poll(again.max(now.local));
         again.min(self.poll_transport(now, out))
     }
@@ -191,8 +191,8 @@ impl<W: Copy> Replica<W> {
     /// Does what is due for frames that are missing, unacknowledged or undelivered. Returns when to call again.
     #[inline(never)]
     fn tend_waiting(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let answer_at = self.answer_early(now, out);
-        answer_at.min(self.poll_nacks(now, out)).min(self.poll_retransmit(now, out)).min(self.quiet_until())
+        let answer_at = self.poll_provisional(now, out);
+        answer_at.min(self.poll_nacks(now, out)).min(self.poll_retransmit(now, out)).min(self.delayed_acks_due())
     }
 
     /// Creates a fresh core, which has no state, picks a random incarnation and waits for genesis. Allocates all its
@@ -211,21 +211,21 @@ impl<W: Copy> Replica<W> {
             ledger: planted_ledger(&settings),
             speculation: (settings.provisional_max > 0)
                 .then(|| Box::new(Overlay::new(settings.provisional_max, settings.table_seed))),
-            in_flight: Inflight::new(settings.inflight, settings.table_seed),
+            in_flight: InFlight::new(settings.inflight, settings.table_seed),
             join: Box::new(Join::new(&settings, spare)),
             instance_loss: Memory::new(settings.remembered),
-            delayed_acks: Quiet::default(),
+            delayed_acks: DelayedAcks::default(),
             delays: Box::new(DelaySampler::new(&settings)),
             transport: Box::new(Transport::new(settings.servers, settings.body_max, &mut paths_rng)),
             round_trips: Default::default(),
-            idempotency: Once::default(),
+            idempotency: Idempotency::default(),
             hlc: Hlc::new(settings.plant),
-            pace: Pace::default(),
+            peer_clocks: PeerClocks::default(),
             flow: Box::new(flow::Control::new(&settings.flow, settings.inflight, settings.me.byte())),
             draining: false,
             leaving: Leaving::default(),
             slow_servers: Box::new(SlowServers::new(&settings)),
-            fast_turn: Chores::default(),
+            fast_turn: FastTurn::default(),
             scratch: vec![0; body_max(PAYLOAD_MAX)].into_boxed_slice(),
             counters: Counters::default(),
             rng,
@@ -240,7 +240,7 @@ impl<W: Copy> Replica<W> {
             + settings.limits.bytes() * if settings.servers > 1 { 2 } else { 1 }
             + DelaySampler::memory(settings.servers)
             + Transport::memory(settings.servers, settings.body_max)
-            + Inflight::<W>::memory(settings.inflight)
+            + InFlight::<W>::memory(settings.inflight)
             + flow::Control::memory()
             + if settings.provisional_max > 0 { Overlay::bytes(settings.provisional_max) } else { 0 }
             + Join::memory(settings)
@@ -255,8 +255,9 @@ impl<W: Copy> Replica<W> {
         } else {
             Features::QUIET
         });
-        let speaks =
-            speaks.with(self.once_speech()).with(if self.is_aside() { Features::ASIDE } else { Features::NOTHING });
+        let speaks = speaks
+            .with(if self.ledger.checks_retries() { Features::ONCE_IN_FORCE } else { Features::NOTHING })
+            .with(if self.is_aside() { Features::ASIDE } else { Features::NOTHING });
         Sender { server: self.settings.me, incarnation: self.incarnation, instance: self.instance(), speaks }
     }
 

@@ -37,6 +37,43 @@ pub(crate) struct Peer {
     pub(crate) spoke_less: (LocalTime, Features),
 }
 
+impl Peer {
+    /// Smooths the one-way delay as in RFC 6298. Only timeouts depend on it. Clock offsets look like long delays, so the
+    /// timeouts are clamped where they are used.
+    #[inline]
+    pub(crate) fn sample_delay(&mut self, sample: Span) {
+        let sample = sample.min(Span::millis(100)).get();
+        let (mean, deviation) = self.delay.map_or((sample, sample / 2), |(mean, deviation)| {
+            ((mean.get() * 7 + sample) / 8, (deviation.get() * 3 + mean.get().abs_diff(sample)) / 4)
+        });
+        self.delay = Some((Span::new(mean), Span::new(deviation)));
+    }
+
+    /// Stores the status in `header`, unless a newer header has come.
+    #[inline]
+    pub(crate) fn update_status(&mut self, clock: Timestamp, header: &Header) {
+        // A send time far in the future would make all later headers look stale.
+        let sent = header.sent.min(clock.plus(Span::secs(1)));
+        if sent >= self.newest {
+            self.newest = sent;
+            self.news = News {
+                suspects: header.suspects,
+                want_open: header.flags.want_open,
+                leaves: header.flags.draining,
+                lag: header.load,
+            };
+        }
+    }
+
+    /// Keeps the newest header of an epoch that this server has not installed yet.
+    pub(crate) fn on_later_epoch(&mut self, now: LocalTime, header: &Header) {
+        self.heard_later = header.flags.member.then_some(now);
+        if self.later.is_none_or(|held| (held.epoch, held.sent) <= (header.epoch, header.sent)) {
+            self.later = Some(*header);
+        }
+    }
+}
+
 /// The latest status that a member reported in the current configuration.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct News {
@@ -45,6 +82,6 @@ pub(crate) struct News {
     pub(crate) want_open: bool,
     /// It has finished its requests and wants its stream closed.
     pub(crate) leaves: bool,
-    /// Its lag, as encoded by [`flow::Control::stated`].
+    /// Its lag, as encoded by [`crate::flow::Control::stated`].
     pub(crate) lag: u16,
 }

@@ -1,4 +1,4 @@
-//! The settings of one server's core.
+//! The settings of one replica.
 use super::mutations::Mutation;
 use crate::flow;
 use crate::protocol::failure_detector::timeout;
@@ -8,27 +8,27 @@ use crate::wire::Features;
 use crate::wire::frame::IdShare;
 use crate::wire::peer::{SETTINGS_MAX, Terms};
 
-/// The settings that a core is constructed with.
+/// The settings that a replica is constructed with.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// This server's place.
+    /// This server.
     pub me: ServerId,
-    /// How many places there are: 1, 3, 5 or 7.
+    /// How many servers there are: 1, 3, 5 or 7.
     pub servers: usize,
     /// The random seed for incarnations and the instance. It must never repeat in production.
     pub seed: u64,
     /// Lays out the hash tables. It must be independent of `seed`, because clients see numbers that are drawn from that.
     pub table_seed: u64,
-    /// Largest body of a datagram to a peer: the payload less envelope and tag.
+    /// Largest body of a datagram to a peer: the payload less envelope and MAC.
     pub body_max: usize,
     /// The heartbeat interval: a server sends a header when it has sent nothing for this long.
     pub beat: Span,
-    /// The timeouts of repair and relays, and the minimum and maximum of D. Includes omega: how long a missing frame
+    /// The timeouts of repair and relays, and the minimum and maximum of D. Includes the reordering window: how long a missing frame
     /// may still be in transit.
     pub delays: timeout::Limits,
     /// How long an acknowledgement may wait to be sent along with a frame, under load.
     pub ack_delay: Span,
-    /// Which peers get a second copy of a frame.
+    /// To which peers a frame is retransmitted.
     pub redundancy: Redundancy,
     /// What is done about a server that keeps the order waiting.
     pub insurance: Insurance,
@@ -38,7 +38,7 @@ pub struct Settings {
     pub eps: Span,
     /// How far, beyond eps, time stamps may lie ahead of the others' clocks.
     pub max_ahead: Span,
-    /// Minimum time between a change of configuration and the next admission.
+    /// Minimum time between an epoch change and the next promotion of a learner.
     pub min_gap: Span,
     /// Maximum number of this server's requests in flight.
     pub inflight: usize,
@@ -58,7 +58,7 @@ pub struct Settings {
     pub terms: Terms,
     /// For each setting in `terms`: the consequence if a peer has a different value.
     pub differ: [Differs; SETTINGS_MAX],
-    /// The instance that an earlier incarnation recorded. If there is none, this server may take part in genesis.
+    /// The instance that an earlier incarnation recorded. If there is none, this server may take part in bootstrap.
     pub remembered: Instance,
     /// A rule removed, in tests.
     pub plant: Mutation,
@@ -76,10 +76,10 @@ pub enum Differs {
     Limit(usize),
 }
 
-/// Which peers get a second copy of a frame from its sender.
+/// To which peers a frame's author retransmits it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Redundancy {
-    /// None, and there are no relays: missing frames are only pulled. Meant for comparisons.
+    /// None, and there are no relays: missing frames are only sent on request. Meant for comparisons.
     Off,
     /// Peers that have not acknowledged the frame.
     Missing,
@@ -96,4 +96,38 @@ pub enum Insurance {
     Fixed(Span),
     /// It is suspected after D, which is computed from measured delays.
     Measured,
+}
+
+/// How a silent server is handled at the moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u64)]
+pub enum InForce {
+    /// None: all servers wait until it responds again.
+    Off = 0,
+    /// A majority goes on without it; answers are certain.
+    Quorum = 1,
+    /// Like `Quorum`, and clients get provisional answers at the deadline.
+    Deadline = 2,
+    /// Provisional answers are suspended because cluster time is not trusted here.
+    DeadlineWithoutClock = 3,
+    /// Provisional answers are suspended because D is unknown or at its ceiling.
+    DeadlineWithoutBound = 4,
+}
+
+impl InForce {
+    /// All of them, by number.
+    pub const ALL: [Self; 5] =
+        [Self::Off, Self::Quorum, Self::Deadline, Self::DeadlineWithoutClock, Self::DeadlineWithoutBound];
+
+    /// The word in `ordain status`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Quorum => "quorum",
+            Self::Deadline => "deadline",
+            Self::DeadlineWithoutClock => "deadline_without_clock",
+            Self::DeadlineWithoutBound => "deadline_without_bound",
+        }
+    }
 }

@@ -12,8 +12,8 @@ use crate::protocol::membership::settings_exchange::SettingsExchange;
 use crate::protocol::repair::nack::AskTimer;
 use crate::protocol::repair::retransmit::Retransmitter;
 use crate::protocol::replication::acks::Acks;
-use crate::protocol::replication::heartbeat::Broadcast;
-use crate::protocol::requests::participant_expiry::Idle;
+use crate::protocol::replication::heartbeat::Heartbeat;
+use crate::protocol::requests::participant_expiry::ParticipantExpiry;
 use crate::protocol::state_transfer::lagging::CatchUp;
 use crate::protocol::state_transfer::receiver::SnapshotFetch;
 use crate::protocol::state_transfer::sender::Giving;
@@ -25,7 +25,7 @@ pub(crate) struct State {
     pub(crate) configuration: Option<Configuration>,
     pub(crate) acks: Option<Acks>,
     pub(crate) peers: [Peer; SERVERS_MAX],
-    pub(crate) heartbeat: Broadcast,
+    pub(crate) heartbeat: Heartbeat,
 
     pub(crate) nack: AskTimer,
     pub(crate) retransmit: Retransmitter,
@@ -41,7 +41,7 @@ pub(crate) struct State {
     /// The installed configuration has named this process.
     pub(crate) was_member: bool,
     pub(crate) settings_exchange: SettingsExchange,
-    pub(crate) participant_expiry: Idle,
+    pub(crate) participant_expiry: ParticipantExpiry,
 
     /// The snapshot being received. A stateless process requests one as soon as it hears of a running instance.
     pub(crate) receiving: Option<SnapshotFetch>,

@@ -5,10 +5,10 @@
 //! **Why in runs.** Neither promises nor acknowledgements change during delivery. So the rule is applied in full to one
 //! entry, and those behind it in its frame need one comparison each (`run_end`).
 //! **Invariants**, asserted in release: delivered time stamps rise strictly by (ts, server).
-//! **Limits**: none of its own; it stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
-//! **Not here**: which streams there are, and where a closed one ends (`epoch`).
+//! It stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
 //!
 //! **Budget**: 2,100 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
+use super::blocked::Blocked;
 use crate::protocol::ledger::{Ledger, Limits, Outcome};
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::Event;
@@ -16,38 +16,15 @@ use crate::protocol::replica::io::{Now, Outbox, Refused};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::requests::answer::{Answer, Standing};
 use crate::protocol::requests::in_flight::{AnswerState, Waiting};
-use crate::types::{FrameNo, Refusal, RequestNo, Span, Timestamp};
+use crate::types::{FrameNo, OrderNo, Refusal, RequestNo, Span, Timestamp};
 use crate::wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, Since, id_share};
-
-/// What holds back the first undelivered entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Blocked {
-    /// Nothing is undelivered.
-    Nothing,
-    /// A closed stream lacks its next frame, which may hold the smallest entry of all.
-    Lacking {
-        /// The stream's index among the held streams.
-        row: usize,
-    },
-    /// The entry at the head of this row waits: for a promise of some stream, or to be decided.
-    Head {
-        /// Whose stream the entry is in.
-        row: usize,
-        /// Its time stamp.
-        ts: Timestamp,
-        /// Bit r: the stream of row r has not promised past it.
-        unpromised: u16,
-        /// It is not held by a majority as far as is known here.
-        undecided: bool,
-    },
-}
 
 impl<W: Copy> Replica<W> {
     /// A closed or carried stream whose next frame is not held.
-    fn lacking(&self) -> Option<usize> {
-        let plain = self.settings.plant.is(RemovedRule::DeliverPastLacking);
+    fn lacking_row(&self) -> Option<usize> {
+        let skips = self.settings.plant.is(RemovedRule::DeliverPastLacking);
         let closed = self.streams.closed_rows();
-        closed.filter(|_| !plain).find(|row| self.streams[*row].is_lacking())
+        closed.filter(|_| !skips).find(|row| self.streams[*row].is_lacking())
     }
 
     /// What each open stream has promised, by row.
@@ -65,7 +42,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// R-DELIVER's two conditions for the entry `ts` at the head of `row`.
-    fn hindrance(&self, row: usize, ts: Timestamp) -> Blocked {
+    fn blocked_at(&self, row: usize, ts: Timestamp) -> Blocked {
         let plant = self.settings.plant;
         let needed = if plant.is(RemovedRule::DeliverWithEarlierPromise) {
             Timestamp::new(ts.get().saturating_sub(1))
@@ -86,7 +63,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Whether a majority is known to hold a frame. A closed stream is decided up to its end. So are the bases of the
-    /// next configuration, which matters because servers that have entered it no longer acknowledge in this one.
+    /// next configuration, which matters because servers that have installed it no longer acknowledge in this one.
     pub(crate) fn is_decided(&self, row: usize, frame: FrameNo) -> bool {
         !self.streams.is_open(row)
             || self.state.acks.as_ref().is_some_and(|acks| frame <= acks.decided(row))
@@ -96,27 +73,27 @@ impl<W: Copy> Replica<W> {
     /// What the order waits for now.
     #[must_use]
     pub fn blocked(&self) -> Blocked {
-        if let Some(row) = self.lacking() {
+        if let Some(row) = self.lacking_row() {
             return Blocked::Lacking { row };
         }
-        self.streams.smallest().map_or(Blocked::Nothing, |(row, ts)| self.hindrance(row, ts))
+        self.streams.smallest().map_or(Blocked::Nothing, |(row, ts)| self.blocked_at(row, ts))
     }
 
-    /// Applies R-DELIVER until an entry is blocked or the caller ends the round. Peers wait for this server's headers,
-    /// so a backlog must not prolong the round. Returns false if more entries are deliverable.
+    /// Applies R-DELIVER until an entry is blocked or the caller ends the turn. Peers wait for this server's headers,
+    /// so a backlog must not prolong the turn. Returns false if more entries are deliverable.
     pub(crate) fn deliver(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
         assert!(self.streams.is_frame_closed(), "stamped entries must be in the stream before the merge looks at it");
-        if self.lacking().is_some() || self.is_taking() {
+        if self.lacking_row().is_some() || self.is_taking() {
             return true;
         }
         let mut delivered = 0;
         while let Some((row, ts)) = self.streams.smallest() {
-            let Blocked::Head { unpromised: 0, undecided: false, .. } = self.hindrance(row, ts) else { return true };
+            let Blocked::Head { unpromised: 0, undecided: false, .. } = self.blocked_at(row, ts) else { return true };
             if !out.goes_on(delivered) || !self.deliver_run(now, row, &mut delivered, out) {
                 return false;
             }
             // The next frame of this closed stream may be missing (S39).
-            if !self.streams.is_open(row) && self.lacking() == Some(row) {
+            if !self.streams.is_open(row) && self.lacking_row() == Some(row) {
                 return true;
             }
         }
@@ -124,7 +101,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Delivers the head of `row`, which must satisfy R-DELIVER, and the following entries of its frame up to the end
-    /// of the run. Returns false if the caller ends the round first.
+    /// of the run. Returns false if the caller ends the turn first.
     #[inline(never)]
     fn deliver_run(&mut self, now: Now, row: usize, delivered: &mut u32, out: &mut impl Outbox<W>) -> bool {
         let (stream, end) = (&self.streams[row], self.run_end(row));
@@ -139,13 +116,14 @@ impl<W: Copy> Replica<W> {
         }
         let share = id_share(frame);
         let timing = self.timing(now, held.came(), id.server == self.settings.me);
-        let (mut left, mut so_far, has_overlay) = (Entries::from(frame, first), *delivered, self.speculation.is_some());
+        let (mut entries, mut so_far, has_overlay) =
+            (Entries::from(frame, first), *delivered, self.speculation.is_some());
         let is_own = self.streams.is_awaited(id, oldest);
         // Time stamps rise within a frame, so the ends of a run stand for all of it.
         self.streams.note_delivered((oldest, id.server));
         let goes_on = loop {
-            let since = Since::at(left.rest(), 0);
-            let Some(entry) = left.next() else { panic!("stream {id} lost an undelivered entry") };
+            let since = Since::at(entries.rest(), 0);
+            let Some(entry) = entries.next() else { panic!("stream {id} lost an undelivered entry") };
             self.ledger.expect(since);
             so_far += 1;
             // Control entries have no waiter, so their refusals are never sent.
@@ -165,27 +143,27 @@ impl<W: Copy> Replica<W> {
                     Outcome::Refused(Refusal::Malformed)
                 }
             };
-            let (request, place) = (entry.request, (entry.ts, id.server));
-            let foreseen = has_overlay && self.was_foreseen(place, outcome);
+            let (request, position) = (entry.request, (entry.ts, id.server));
+            let predicted = has_overlay && self.was_predicted(position, outcome);
             if has_overlay && purpose == Purpose::Forget {
                 // The overlay may have continued a sequence that is now forgotten.
                 self.discard_speculation();
             }
-            out.merged(id, place.0);
+            out.merged(id, position.0);
             if let Outcome::Numbered(order) = outcome {
                 out.delivered(order, &self.ledger);
             }
             if is_own {
-                self.finish_own(request, outcome, foreseen, out);
+                self.finish_own(request, outcome, predicted, out);
             }
-            if left.next_ts().is_none_or(|ts| ts > end) {
+            if entries.next_ts().is_none_or(|ts| ts > end) {
                 break true;
             }
             if !out.goes_on(so_far) {
                 break false;
             }
         };
-        let (count, offset) = (so_far - core::mem::replace(delivered, so_far), frame.len() - left.rest().len());
+        let (count, offset) = (so_far - core::mem::replace(delivered, so_far), frame.len() - entries.rest().len());
         self.streams[row].store.take_back(bytes);
         if count > 1 {
             self.streams.note_delivered((self.ledger.time(), id.server));
@@ -198,41 +176,41 @@ impl<W: Copy> Replica<W> {
         goes_on
     }
 
-    /// Ends the oldest request under way, whose entry has just been delivered.
+    /// Ends the oldest request in flight, whose entry has just been delivered.
     #[inline(never)]
-    fn finish_own(&mut self, request: RequestNo, outcome: Outcome, foreseen: bool, out: &mut impl Outbox<W>) {
+    fn finish_own(&mut self, request: RequestNo, outcome: Outcome, predicted: bool, out: &mut impl Outbox<W>) {
         let Some(waiting) = self.in_flight.pop() else {
             panic!("own entry of request {request} is missing from the in-flight table");
         };
-        assert_eq!(waiting.key.request, request, "own entries and those under way are out of step");
+        assert_eq!(waiting.key.request, request, "own entries and requests in flight are out of step");
         self.flow.leave(waiting.share);
         if let Some(waiter) = waiting.waiter {
-            self.answer(&waiting, waiter, outcome, foreseen, out);
+            self.answer(&waiting, waiter, outcome, predicted, out);
         }
     }
 
-    /// Answers a waiting client. A client with a provisional answer gets a confirmation if `foreseen`, otherwise a
+    /// Answers a waiting client. A client with a provisional answer gets a confirmation if `predicted`, otherwise a
     /// correction.
-    fn answer(&mut self, waiting: &Waiting<W>, waiter: W, outcome: Outcome, foreseen: bool, out: &mut impl Outbox<W>) {
-        let was_told = waiting.told == AnswerState::Provisionally;
-        if was_told && foreseen {
+    fn answer(&mut self, waiting: &Waiting<W>, waiter: W, outcome: Outcome, predicted: bool, out: &mut impl Outbox<W>) {
+        let was_provisional = waiting.told == AnswerState::Provisionally;
+        if was_provisional && predicted {
             self.counters.confirmed += 1;
             return out.confirm(waiter, &waiting.key);
         }
-        self.counters.corrected += u64::from(was_told);
-        if was_told && self.settings.plant.is(RemovedRule::WithholdCorrections) {
+        self.counters.corrected += u64::from(was_provisional);
+        if was_provisional && self.settings.plant.is(RemovedRule::WithholdCorrections) {
             return;
         }
         match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => {
                 let (key, depth, instance) = (waiting.key, waiting.depth, self.instance());
-                let standing = if was_told { Standing::Corrected } else { Standing::Certain };
+                let standing = if was_provisional { Standing::Corrected } else { Standing::Certain };
                 let (ledger, grant) = (&self.ledger, self.flow.grant(waiting.share));
                 out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: None });
-                self.counters.answered += u64::from(!was_told);
+                self.counters.answered += u64::from(!was_provisional);
             }
             Outcome::Refused(why) => {
-                self.state.participant_expiry.note_refusal(why);
+                self.state.participant_expiry.on_refusal(why);
                 // Three refusals are not final: a full session table may have room later, a session from the future
                 // becomes valid, and a request that has left the window may have been numbered.
                 let session = waiting.key.session;
@@ -252,7 +230,7 @@ impl<W: Copy> Replica<W> {
 /// Delivers an entry that forgets idle participants. Reports and returns how many they were.
 #[cold]
 fn forget_idle<W>(ledger: &mut Ledger, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> u64 {
-    let count = ledger.forget_idle(entry.ts, crate::types::OrderNo::new(entry.session.nonce));
+    let count = ledger.forget_idle(entry.ts, OrderNo::new(entry.session.nonce));
     if count > 0 {
         out.event(Event::IdsForgotten { count });
     }

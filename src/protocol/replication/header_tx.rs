@@ -1,14 +1,13 @@
 //! R-PROMISE: when a server broadcasts, and what its header says.
 //!
-//! **Invariants**: a header is made only when the frame of the round is closed, so its promise covers all stamped entries.
-//! **Limits**: a header is sent at most once per round, and at least once per `beat` (once per two beats when idle).
-//! **Not here**: the record of the last broadcast (`broadcast`).
+//! **Invariants**: a header is made only when the frame of the turn is closed, so its promise covers all stamped entries.
+//! **Limits**: a header is sent at most once per turn, and at least once per `beat` (once per two beats when idle).
 use super::delayed_acks::Audience;
-use super::heartbeat::Stance;
+use super::heartbeat::Advertised;
 use crate::protocol::log::stream::Stream;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox, To};
-use crate::types::{FrameNo, LocalTime, OrderNo, SERVERS_MAX, ServerId, Span};
+use crate::types::{FrameNo, LocalTime, OrderNo, ServerSet, Span};
 use crate::wire::bulk::pad;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;
@@ -25,11 +24,11 @@ impl<W: Copy> Replica<W> {
     /// This aligns the heartbeats of an idle cluster, so one wake-up serves several of them. A server's heartbeats are
     /// still between half a beat and a whole beat apart.
     ///
-    /// In a quiet cluster, a header that is due goes only to the author that waits for it (R-QUIET).
-    pub(crate) fn speak(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
-        let beat = self.present_beat(now);
-        let (beat_at, is_beat_due) = self.state.heartbeat.next_beat(now.local, beat);
-        if self.settings.servers == 1 {
+    /// While acknowledgements are delayed, a header that is due goes only to the author that waits for it (R-QUIET).
+    pub(crate) fn poll_broadcast(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+        let beat = self.heartbeat_interval(now);
+        let (beat_at, is_beat_due) = self.state.heartbeat.poll(now.local, beat);
+        if self.quorum.servers() == 1 {
             self.state.heartbeat.note_frames(self.streams.own().map(Stream::len).unwrap_or_default());
             return LocalTime::NEVER;
         }
@@ -41,9 +40,10 @@ impl<W: Copy> Replica<W> {
             let all = self.broadcast_frames(now, out);
             return if all { now.local.plus(beat) } else { now.local };
         }
-        let stance = self.stance();
-        let audience = if self.state.heartbeat.has_told(stance) { self.delayed_acks.audience() } else { Audience::All };
-        if audience != Audience::Nobody && self.state.heartbeat.is_outdated(stance, &self.streams) {
+        let advertised = self.advertised();
+        let audience =
+            if self.state.heartbeat.has_advertised(advertised) { self.delayed_acks.audience() } else { Audience::All };
+        if audience != Audience::Nobody && self.state.heartbeat.is_outdated(advertised, &self.streams) {
             let until = self.state.heartbeat.waiting_since(now.local).plus(self.settings.ack_delay);
             if more_input && now.local < until.min(beat_at) {
                 return until.min(beat_at);
@@ -53,8 +53,8 @@ impl<W: Copy> Replica<W> {
             {
                 self.counters.headers_to_author += 1;
                 self.send_header(now, To::One(author), out);
-                self.delayed_acks.note_answered();
-                return self.state.heartbeat.note_answered(now.local, author, self.others()).plus(beat);
+                self.delayed_acks.note_unicast();
+                return self.state.heartbeat.note_unicast(now.local, author, self.quorum.peers()).plus(beat);
             }
             self.counters.headers_alone += 1;
         } else if is_beat_due {
@@ -67,15 +67,14 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The longest time for which this server may be silent now.
-    fn present_beat(&mut self, now: Now) -> Span {
-        let waits = self.streams.has_undelivered();
-        let moves = waits || self.draining || self.wants_open() || self.is_fenced() || self.suspects() != 0;
-        let is_busy = moves || self.own_delay() == 0;
-        self.state.heartbeat.beat(now.local, self.settings.beat, is_busy, self.streams.last_delivered().0)
+    fn heartbeat_interval(&mut self, now: Now) -> Span {
+        let is_changing = || self.draining || self.wants_open() || self.is_fenced() || self.suspects() != 0;
+        let is_busy = self.streams.has_undelivered() || is_changing() || self.own_delay() == 0;
+        self.state.heartbeat.interval(now.local, self.settings.beat, is_busy, self.streams.last_delivered().0)
     }
 
     /// Broadcasts the unsent own frames, as many per datagram as fit beside the header. Returns false if the outbox is
-    /// full and some must wait for the next round.
+    /// full and some must wait for the next turn.
     ///
     /// Each datagram's header covers the stream only up to that datagram's last frame, and promises that frame's time
     /// stamp. Only the last datagram carries the full promise. So a receiver does not learn of frames that come later
@@ -93,21 +92,21 @@ impl<W: Copy> Replica<W> {
                 return false;
             }
             let first = self.state.heartbeat.sent_through().next();
-            let through = self.fitting(row, first, room);
+            let through = self.last_that_fits(row, first, room);
             let held = self.streams[row].store.held(through).map(|held| held.last_ts);
             let (Some(opened), Some(promise)) = (promised.map(|own| own.opened), held) else { return true };
             header.own = if through == last { promised } else { Some(OwnPart { opened, last: through, promise }) };
-            self.send(To::Others, out, |body, core| {
+            self.send(To::Others, out, |body, replica| {
                 let mut fits = header.put(body);
                 let mut next = first;
                 while next <= through {
-                    let bytes = core.streams[row].store.bytes(next).unwrap_or_default();
+                    let bytes = replica.streams[row].store.bytes(next).unwrap_or_default();
                     fits = fits.and_then(|()| put_frame(body, bytes));
                     next = next.next();
                 }
                 assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
-                if through < last && core.all_support(Features::PAD, now) {
-                    pad(body, core.broadcast_body_max());
+                if through < last && replica.all_support(Features::PAD, now) {
+                    pad(body, replica.broadcast_body_max());
                 }
             });
             self.counters.frames_sent += through.get() - self.state.heartbeat.sent_through().get();
@@ -119,7 +118,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The last of the own frames from `first` on that fit into `room` bytes together; `first` itself always does.
-    fn fitting(&self, row: usize, first: FrameNo, room: usize) -> FrameNo {
+    fn last_that_fits(&self, row: usize, first: FrameNo, room: usize) -> FrameNo {
         let size = |s| self.streams[row].store.bytes(s).map(|bytes| bytes.len() + HEAD_LEN);
         let (mut through, mut used) = (first, size(first).unwrap_or_default());
         while let Some(more) = size(through.next())
@@ -131,18 +130,15 @@ impl<W: Copy> Replica<W> {
         through
     }
 
-    /// Sends the headers scheduled for single peers, unless this round has broadcast one.
-    pub(crate) fn pay_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let owed = self.state.heartbeat.take_owed();
-        for server in (0..SERVERS_MAX).take_while(|place| owed >> place != 0).filter_map(ServerId::from_index) {
-            if owed & (1 << server.index()) != 0 {
-                self.send_header(now, To::One(server), out);
-            }
+    /// Sends the headers scheduled for single peers, unless this turn has broadcast one.
+    pub(crate) fn send_scheduled_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        for peer in self.state.heartbeat.take_scheduled() {
+            self.send_header(now, To::One(peer), out);
         }
     }
 
-    /// Sends a header alone. The frame of the round must be closed.
-    pub(crate) fn send_header(&mut self, now: Now, to: To, out: &mut impl Outbox<W>) {
+    /// Sends a header alone. The frame of the turn must be closed.
+    fn send_header(&mut self, now: Now, to: To, out: &mut impl Outbox<W>) {
         let header = self.header(now);
         self.send(to, out, |body, _| {
             let fits = header.put(body);
@@ -159,7 +155,7 @@ impl<W: Copy> Replica<W> {
     /// If stamped entries are not in a closed frame: the promise would not cover them.
     pub(crate) fn header(&mut self, now: Now) -> Header {
         assert!(self.streams.is_frame_closed(), "a promise must not overtake what is stamped");
-        let promise = self.hlc.promise(self.pace(now));
+        let promise = self.hlc.promise(self.capped_clock(now));
         let own = self.streams.own_mut().map(|own| {
             own.promise_own(promise);
             OwnPart { opened: own.id.opened, last: own.len(), promise }
@@ -167,7 +163,7 @@ impl<W: Copy> Replica<W> {
         let (is_member, fenced) = (self.is_member(), self.is_fenced());
         let sent = self.state.heartbeat.next_sent(now.clock);
         let mut echo = Few::new();
-        for peer in self.state.peers.iter().take(self.settings.servers) {
+        for peer in self.state.peers.iter().take(self.quorum.servers()) {
             let fits = echo.push(peer.heard_of.1);
             assert!(fits.is_ok(), "more peers than servers");
         }
@@ -204,22 +200,22 @@ impl<W: Copy> Replica<W> {
 
     /// Records that `header` went to all peers.
     pub(crate) fn note_broadcast(&mut self, now: Now, header: &Header) {
-        let stance = Stance { leaves: header.flags.draining, ..self.stance() };
-        self.state.heartbeat.note_header(now.local, stance, self.hlc.last(), header.acks.as_slice());
+        let advertised = Advertised { leaves: header.flags.draining, ..self.advertised() };
+        self.state.heartbeat.note_header(now.local, advertised, self.hlc.last(), header.acks.as_slice());
         self.delayed_acks.note_broadcast();
         if header.flags.draining {
             self.leaving.on_stop_announced(self.sender(), header.sent);
         }
     }
 
-    fn stance(&self) -> Stance {
-        Stance {
+    fn advertised(&self) -> Advertised {
+        Advertised {
             epoch: self.epoch(),
             fenced: self.is_fenced(),
-            suspects: self.suspects(),
+            suspects: ServerSet::from_bits(self.suspects()),
             wants_open: self.wants_open(),
             leaves: self.leaves(),
-            can_wait: self.delayed_acks.consents(),
+            accepts_delayed_acks: self.delayed_acks.consents(),
         }
     }
 }

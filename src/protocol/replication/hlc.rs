@@ -3,8 +3,7 @@
 //! **Why.** The order must survive clocks that stand still or step back; only its speed may depend on them
 //! (Kulkarni et al., *Logical Physical Clocks*, 2014; here with one word, since a time stamp has nanoseconds to spare).
 //! **Invariants**: the value never falls (S14: a promise is kept when the clock is set back); one clock that runs ahead
-//! moves nobody's value further than `max_ahead` past the others' clocks ([`Pace`], S36).
-//! **Not here**: cluster time itself (an argument).
+//! moves nobody's value further than `max_ahead` past the others' clocks ([`PeerClocks`], S36).
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
@@ -12,14 +11,14 @@ use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 #[derive(Debug, Default)]
 pub struct Hlc {
     last: Timestamp,
-    plant: Mutation,
+    mutation: Mutation,
 }
 
 impl Hlc {
     /// A clock that has seen nothing.
     #[must_use]
-    pub fn new(plant: Mutation) -> Self {
-        Self { last: Timestamp::default(), plant }
+    pub fn new(mutation: Mutation) -> Self {
+        Self { last: Timestamp::default(), mutation }
     }
 
     /// The largest time stamp given, accepted or promised so far.
@@ -30,8 +29,8 @@ impl Hlc {
 
     /// R-STAMP: `ts := max(hlc + 1, clock); hlc := ts`. Strictly above every promise made before (S14).
     pub fn stamp(&mut self, clock: Timestamp) -> Timestamp {
-        if self.plant.is(RemovedRule::StampBelowPromise) {
-            // The planted fault: a stamp follows the clock alone.
+        if self.mutation.is(RemovedRule::StampBelowPromise) {
+            // The mutation: a stamp follows the clock alone.
             self.last = clock;
             return clock;
         }
@@ -52,7 +51,7 @@ impl Hlc {
 }
 
 /// How long a sample of a peer's clock stays valid.
-const HEARD_FOR: Span = Span::secs(1);
+const VALID_FOR: Span = Span::secs(1);
 /// A datagram that was slower than earlier ones lowers the estimate of its sender's clock by only 1 / `LATE_PART` of
 /// the difference, because most of the difference is delay.
 const LATE_PART: i64 = 64;
@@ -65,26 +64,26 @@ const LATE_PART: i64 = 64;
 /// **Limits**: at most f of n clocks are wrong at a time, so the cap is the peer clock that is f-th furthest ahead.
 /// While fewer than f are known, there is no cap.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Pace {
-    /// By place: the offset of the peer's clock from this host's local clock, as fast datagrams show it, and when the
+pub struct PeerClocks {
+    /// By server: the offset of the peer's clock from this host's local clock, as fast datagrams show it, and when the
     /// peer was heard.
     ahead: [Option<(i64, LocalTime)>; SERVERS_MAX],
     /// The f-th largest offset in `ahead`.
     limit: Option<i64>,
 }
 
-impl Pace {
+impl PeerClocks {
     /// Records a datagram that was sent at `sent` by the peer's clock. `received` is its arrival, less half the round
     /// trip. `sent` is `None` if the peer does not trust its clock.
     pub fn heard(&mut self, from: ServerId, sent: Option<Timestamp>, received: LocalTime, servers: usize) {
         let held = &mut self.ahead[from.index()];
         *held = sent.map(|sent| {
-            let shown = sent.get().wrapping_sub(received.get()).cast_signed();
-            let before = held.filter(|(_, at)| received.since(*at) < HEARD_FOR).map_or(shown, |(ahead, _)| ahead);
-            let late = before.saturating_sub(shown).max(0);
-            (shown.max(before.saturating_sub(late / LATE_PART)), received)
+            let offset = sent.get().wrapping_sub(received.get()).cast_signed();
+            let before = held.filter(|(_, at)| received.since(*at) < VALID_FOR).map_or(offset, |(ahead, _)| ahead);
+            let late = before.saturating_sub(offset).max(0);
+            (offset.max(before.saturating_sub(late / LATE_PART)), received)
         });
-        let recent = |(ahead, at)| if received.since(at) < HEARD_FOR { ahead } else { i64::MIN };
+        let recent = |(ahead, at)| if received.since(at) < VALID_FOR { ahead } else { i64::MIN };
         let mut known = self.ahead.map(|held| held.map_or(i64::MIN, recent));
         known[..servers].sort_unstable();
         let wrong = (servers / 2).max(1);
@@ -104,32 +103,36 @@ impl Pace {
 mod tests {
     use super::*;
 
-    fn server(place: usize) -> ServerId {
-        ServerId::from_index(place).unwrap()
+    fn server(index: usize) -> ServerId {
+        ServerId::from_index(index).unwrap()
     }
 
     /// Two of five clocks may be wrong, so the peer clock second furthest ahead sets the cap. Late datagrams have
     /// little effect, and silent peers have none.
     #[test]
-    fn a_clock_is_held_to_what_enough_others_show() {
-        let (mut pace, max) = (Pace::default(), Span::new(100));
+    fn a_clock_is_capped_by_the_clocks_of_enough_peers() {
+        let (mut clocks, max) = (PeerClocks::default(), Span::new(100));
         let at = LocalTime::new;
-        assert_eq!(pace.hold(ns(9_000_000), at(0), max), ns(9_000_000), "nobody was heard");
-        pace.heard(server(1), Some(ns(80_000)), at(1_000), 5);
-        assert_eq!(pace.hold(ns(9_000_000), at(1_000), max), ns(9_000_000), "one may be wrong");
-        pace.heard(server(2), Some(ns(50_000)), at(1_000), 5);
-        pace.heard(server(3), Some(ns(51_000)), at(1_000), 5);
-        assert_eq!(pace.hold(ns(9_000_000), at(1_500), max), ns(51_600));
-        assert_eq!(pace.hold(ns(51_550), at(1_500), max), ns(51_550), "who is not ahead goes by its own clock");
-        pace.heard(server(3), Some(ns(51_600)), at(1_600 + 640), 5);
-        assert_eq!(pace.hold(ns(9_000_000), at(3_000), max), ns(53_090), "10 of 640 ns");
-        let later = 2 * HEARD_FOR.get();
-        pace.heard(server(3), Some(ns(later + 50_000)), at(later), 5);
-        assert_eq!(pace.hold(ns(2 * later), at(later), max), ns(2 * later));
-        pace.heard(server(2), Some(ns(later + 40_000)), at(later), 5);
-        assert_eq!(pace.hold(ns(2 * later), at(later), max), ns(later + 40_100));
-        pace.heard(server(2), None, at(later), 5);
-        assert_eq!(pace.hold(ns(2 * later), at(later), max), ns(2 * later), "a clock that nobody trusts shows nothing");
+        assert_eq!(clocks.hold(ns(9_000_000), at(0), max), ns(9_000_000), "nobody was heard");
+        clocks.heard(server(1), Some(ns(80_000)), at(1_000), 5);
+        assert_eq!(clocks.hold(ns(9_000_000), at(1_000), max), ns(9_000_000), "one may be wrong");
+        clocks.heard(server(2), Some(ns(50_000)), at(1_000), 5);
+        clocks.heard(server(3), Some(ns(51_000)), at(1_000), 5);
+        assert_eq!(clocks.hold(ns(9_000_000), at(1_500), max), ns(51_600));
+        assert_eq!(clocks.hold(ns(51_550), at(1_500), max), ns(51_550), "a clock that is not ahead is not capped");
+        clocks.heard(server(3), Some(ns(51_600)), at(1_600 + 640), 5);
+        assert_eq!(clocks.hold(ns(9_000_000), at(3_000), max), ns(53_090), "10 of 640 ns");
+        let later = 2 * VALID_FOR.get();
+        clocks.heard(server(3), Some(ns(later + 50_000)), at(later), 5);
+        assert_eq!(clocks.hold(ns(2 * later), at(later), max), ns(2 * later));
+        clocks.heard(server(2), Some(ns(later + 40_000)), at(later), 5);
+        assert_eq!(clocks.hold(ns(2 * later), at(later), max), ns(later + 40_100));
+        clocks.heard(server(2), None, at(later), 5);
+        assert_eq!(
+            clocks.hold(ns(2 * later), at(later), max),
+            ns(2 * later),
+            "a clock that nobody trusts shows nothing"
+        );
     }
 
     fn ns(value: u64) -> Timestamp {

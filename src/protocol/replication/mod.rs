@@ -1,9 +1,24 @@
-//! The normal path: a server appends to its stream, its peers acknowledge, and all deliver in one order.
+//! Replication, the normal path: leaderless atomic broadcast by time stamps.
+//!
+//! Each server appends entries to a stream of its own and broadcasts them in frames. Headers carry acknowledgements and
+//! a promise (a watermark) for the sender's stream. Every server merges the streams by time stamp, and delivers an entry
+//! once a majority holds it and every open stream has promised past it.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `append` | stamps own entries, stores peers' frames, acknowledges (R-STAMP, R-ACCEPT, R-ACK) |
+//! | `header_tx`, `heartbeat` | sends frames and headers (R-PROMISE); knows when the next header is due |
+//! | `header_rx`, `acks` | applies peers' headers (R-TAKE); knows what a majority holds |
+//! | `delivery`, `blocked` | merges the streams (R-DELIVER); says what the order waits for |
+//! | `delayed_acks` | at light load, acknowledges at once only to a frame's author (R-QUIET) |
+//! | `hlc` | the hybrid logical clock |
 
 pub mod acks;
-pub(crate) mod append;
+mod append;
+pub mod blocked;
 pub(crate) mod delayed_acks;
-pub mod delivery;
-pub(crate) mod header_tx;
+mod delivery;
+mod header_rx;
+mod header_tx;
 pub(crate) mod heartbeat;
 pub mod hlc;

@@ -5,8 +5,7 @@
 //! ([`crate::flow`]). A large answer that is repeated counts towards its principal's share. It may be withheld, but is
 //! never refused, because a refusal says that the request has no place.
 //! **Invariants**: nothing refused here was stamped here; every stamped request is in the in-flight table.
-//! **Limits**: the window, and never more than [`Settings::inflight`](crate::protocol::replica::Settings) requests in flight.
-//! **Not here**: stamping (`normal`), how large the window is (`flow`).
+//! **Limits**: the window, and never more than [`Settings::inflight`](crate::protocol::replica::settings::Settings) requests in flight.
 //!
 //! **Budget**: 350 instructions an entry to admit it, with flow control (`bench/budget.rs`).
 use super::answer::{Answer, Standing};
@@ -19,17 +18,11 @@ use crate::protocol::replica::mutations::RemovedRule;
 use crate::types::{Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
 use crate::wire::Features;
 
-/// The retry delay given to a client when there is no room for a frame.
+/// The retry delays given to a client when there is no room for a frame, and when this server cannot order at all.
 const NO_ROOM: Span = Span::millis(5);
+const UNAVAILABLE: Span = Span::millis(50);
 /// The request number of an entry that ends a session.
 const END: RequestNo = RequestNo::new(u64::MAX);
-
-/// Builds the request for a control entry, which gets no order number.
-pub(crate) fn control_entry(key: RequestKey, tx: TxId) -> Request<'static> {
-    let RequestKey { principal, session, request } = key;
-    let (participants, instance) = (Participants::default(), Instance::NONE);
-    Request { principal, session, request, tx, participants, depth: 0, instance, is_retry: false }
-}
 
 #[inline(always)]
 fn cost(request: &Request<'_>) -> Cost {
@@ -44,7 +37,7 @@ impl<W: Copy> Replica<W> {
             return None;
         }
         // This clock may lag behind the ledger's time. Use the later one, or the new session could already be expired.
-        let created = self.pace(now).max(self.ledger.time());
+        let created = self.capped_clock(now).max(self.ledger.time());
         Some(SessionId { created, nonce: self.rng.u64(..) })
     }
 
@@ -57,9 +50,11 @@ impl<W: Copy> Replica<W> {
         waiter: W,
         out: &mut impl Outbox<W>,
     ) {
-        let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
-        if let Some((why, is_final, retry_after)) = self.unwilling(request) {
-            self.refuse(key, waiter, why, is_final, retry_after, out);
+        let key = request.key();
+        if !self.is_member() || self.draining || self.is_catching_up() || self.steps_aside() {
+            self.turn_away(key, waiter, out);
+        } else if request.instance != Instance::NONE && request.instance != self.instance() {
+            self.refuse(key, waiter, Refusal::WrongInstance, None, out);
         } else if !self.answer_known(now, key, request, waiter, out) {
             let since = since.filter(|_| !self.settings.plant.is(RemovedRule::IgnoreFirstAttempt));
             // While an older build takes part, delivery cannot refuse a late retry. This server still can.
@@ -68,7 +63,7 @@ impl<W: Copy> Replica<W> {
             if !self.ledger.checks_retries() {
                 core::hint::cold_path();
                 if self.settings.speaks.has(Features::ONCE) && since.is_some_and(is_late) {
-                    return self.refuse(key, waiter, Refusal::WindowExceeded, false, Span::default(), out);
+                    return self.refuse(key, waiter, Refusal::WindowExceeded, Some(Span::default()), out);
                 }
             }
             self.admit(now, key, request, since.unwrap_or(self.ledger.last_order()), waiter, out);
@@ -98,15 +93,14 @@ impl<W: Copy> Replica<W> {
             }
             Lookup::Refused(why) => {
                 // A request that has left the window or retention may have been numbered, so that refusal is not final.
-                let is_final = why != Refusal::WindowExceeded;
-                self.refuse(key, waiter, why, is_final, Span::default(), out);
+                self.refuse(key, waiter, why, (why == Refusal::WindowExceeded).then(Span::default), out);
                 true
             }
             Lookup::Unknown => false,
         }
     }
 
-    /// Joins a request to its earlier copy if that is under way. Otherwise stamps it, if there is a quorum and room.
+    /// Joins a request to its earlier copy if that is in flight. Otherwise stamps it, if there is a quorum and room.
     fn admit(
         &mut self,
         now: Now,
@@ -128,43 +122,43 @@ impl<W: Copy> Replica<W> {
                 self.counters.retries_joined += 1;
                 if !has_quorum {
                     // The request stays in flight and is answered if a majority returns. Tell the client why it waits.
-                    self.refuse(key, waiter, Refusal::NoQuorum, false, Span::millis(50), out);
+                    self.refuse(key, waiter, Refusal::NoQuorum, Some(UNAVAILABLE), out);
                 }
             } else {
-                self.refuse(key, waiter, Refusal::RequestDiffers, true, Span::default(), out);
+                self.refuse(key, waiter, Refusal::RequestDiffers, None, out);
             }
             return;
         }
         if !has_quorum {
             // Repeating an answer (above) needs no quorum, but ordering a new request does.
-            self.refuse(key, waiter, Refusal::NoQuorum, false, Span::millis(50), out);
+            self.refuse(key, waiter, Refusal::NoQuorum, Some(UNAVAILABLE), out);
             return;
         }
         if self.streams.has_backlog() || self.in_flight.is_full() {
             // Older requests have priority and are still waiting for room.
-            self.refuse(key, waiter, Refusal::Overloaded, false, NO_ROOM, out);
+            self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
             return;
         }
         let share = match self.flow.admit_costing(now.local, key.principal, cost(request)) {
             Ok(share) => share,
-            Err(retry_after) => return self.refuse(key, waiter, Refusal::Overloaded, false, retry_after, out),
+            Err(retry_after) => return self.refuse(key, waiter, Refusal::Overloaded, Some(retry_after), out),
         };
         let told = if request.is_retry { AnswerState::Certainty } else { AnswerState::Nothing };
         let waiting = Waiting { key, tx: request.tx, body, depth: request.depth, told, waiter: Some(waiter), share };
-        if !self.put_under_way(now, request, since, waiting) {
-            self.refuse(key, waiter, Refusal::Overloaded, false, NO_ROOM, out);
+        if !self.put_in_flight(now, request, since, waiting) {
+            self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
         }
     }
 
-    /// Who waits for the answer to this request, if it is under way here.
+    /// Who waits for the answer to this request, if it is in flight here.
     pub fn waiter(&mut self, key: &RequestKey) -> Option<W> {
         self.in_flight.find(key)?.waiter
     }
 
     /// Stamps a request and records its waiter. Returns false if there is no room for its frame.
     #[inline(always)]
-    fn put_under_way(&mut self, now: Now, request: &Request<'_>, since: OrderNo, waiting: Waiting<W>) -> bool {
-        if !self.stamp_since(now, request, since) {
+    fn put_in_flight(&mut self, now: Now, request: &Request<'_>, since: OrderNo, waiting: Waiting<W>) -> bool {
+        if !self.stamp(now, request, since) {
             self.flow.leave(waiting.share);
             return false;
         }
@@ -175,78 +169,62 @@ impl<W: Copy> Replica<W> {
 
     /// Stamps a request in flight again. It names the same number as before, because it is as old as before.
     pub(crate) fn restamp(&mut self, now: Now, request: &Request<'_>) -> bool {
-        let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
         let as_new = self.settings.plant.is(RemovedRule::RestampAsNew);
-        let since = if as_new { self.last_given() } else { self.in_flight.since(&key).unwrap_or_default() };
-        self.stamp_since(now, request, since)
+        let since = if as_new { self.last_given() } else { self.in_flight.since(&request.key()).unwrap_or_default() };
+        self.stamp(now, request, since)
     }
 
     /// Ends a client's session by putting an entry into the order, if all members support that. If they do not, or
     /// there is no room now, the session expires once it has been unused for long enough.
     pub fn end_session(&mut self, now: Now, principal: Principal, session: SessionId) {
         if self.all_support(Features::SESSION_END, now) && self.ledger.has_session(principal, session) {
-            self.put_end(now, principal, session);
+            self.append_session_end(now, principal, session);
         }
     }
 
-    /// Stamps the entry that ends a session, if there is a quorum and room.
-    pub(crate) fn put_end(&mut self, now: Now, principal: Principal, session: SessionId) {
-        let is_ready = self.is_member() && !self.draining && !self.streams.has_backlog() && !self.in_flight.is_full();
-        if is_ready && self.has_quorum(now) {
-            self.append_control_entry(
-                now,
-                &control_entry(RequestKey { principal, session, request: END }, TxId::default()),
-            );
-        }
+    pub(crate) fn append_session_end(&mut self, now: Now, principal: Principal, session: SessionId) {
+        self.append_control_entry(now, RequestKey { principal, session, request: END }, TxId::default());
     }
 
-    /// Stamps a control entry, which gets no number and has no waiter. Returns false if there is no room for it.
-    pub(crate) fn append_control_entry(&mut self, now: Now, request: &Request<'_>) -> bool {
-        let &Request { principal, session, request: number, tx, .. } = request;
-        let key = RequestKey { principal, session, request: number };
-        if self.steps_aside() || self.in_flight.find(&key).is_some() {
+    /// Stamps a control entry, which gets no number and has no waiter. Returns false if there is no quorum or no room.
+    pub(crate) fn append_control_entry(&mut self, now: Now, key: RequestKey, tx: TxId) -> bool {
+        let has_room = !self.streams.has_backlog() && !self.in_flight.is_full();
+        let is_ready = self.is_member() && !self.draining && !self.steps_aside() && has_room && self.has_quorum(now);
+        if !is_ready || self.in_flight.find(&key).is_some() {
             return false;
         }
+        let RequestKey { principal, session, request } = key;
+        let (participants, instance) = (Participants::default(), Instance::NONE);
+        let request = &Request { principal, session, request, tx, participants, depth: 0, instance, is_retry: false };
         let share = self.flow.enter_always(now.local, principal);
         let waiting = Waiting { key, tx, body: 0, depth: 0, told: AnswerState::Certainty, waiter: None, share };
-        self.put_under_way(now, request, self.ledger.last_order(), waiting)
-    }
-
-    /// If the request cannot be admitted, returns the reason, whether the refusal is final, and the retry delay.
-    pub(crate) fn unwilling(&self, request: &Request<'_>) -> Option<(Refusal, bool, Span)> {
-        if !self.is_member() || self.draining || self.is_catching_up() || self.steps_aside() {
-            return Some((Refusal::NotMember, false, Span::millis(50)));
-        }
-        let other = request.instance != Instance::NONE && request.instance != self.instance();
-        other.then_some((Refusal::WrongInstance, true, Span::default()))
+        self.put_in_flight(now, request, self.ledger.last_order(), waiting)
     }
 
     /// Refuses a request with `not_member`.
     pub fn turn_away(&mut self, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
-        self.refuse(key, waiter, Refusal::NotMember, false, Span::millis(50), out);
+        self.refuse(key, waiter, Refusal::NotMember, Some(UNAVAILABLE), out);
     }
 
-    pub(crate) fn refuse(
+    /// Without `retry_after`, the refusal is final.
+    fn refuse(
         &mut self,
         key: RequestKey,
         waiter: W,
         why: Refusal,
-        is_final: bool,
-        retry_after: Span,
+        retry_after: Option<Span>,
         out: &mut impl Outbox<W>,
     ) {
+        let (is_final, retry_after) = (retry_after.is_none(), retry_after.unwrap_or_default());
         self.counters.refused[usize::from(why.code()) - 1] += 1;
         let grant = self.flow.grant_of(key.principal);
         out.refuse(waiter, &Refused { key, why, is_final, retry_after, grant });
     }
 
-    /// Passes the lags of live members that are not set aside to flow control, at the end of a round.
-    pub(crate) fn control_flow(&mut self, now: Now) {
-        let ignored = self.state.failure_detector.silent().bits() | self.aside().bits();
-        let me = self.settings.me.index();
-        let peers = self.state.peers.iter().enumerate().take(self.settings.servers);
-        let living = peers.filter(|(place, _)| *place != me && ignored & (1 << place) == 0);
-        let lags = living.map(|(place, peer)| (u8::try_from(place).unwrap_or(u8::MAX), peer.news.lag));
+    /// Passes the lags of live members that are not set aside to flow control, at the end of a turn.
+    pub(crate) fn poll_flow_control(&mut self, now: Now) {
+        let live = self.quorum.peers() - self.state.failure_detector.silent() - self.aside();
+        let lags = live.into_iter().map(|peer| (peer.byte(), self.state.peers[peer.index()].news.lag));
         let bound = self.bound();
         self.flow.turn(now.local, bound, lags);
     }

@@ -2,7 +2,7 @@
 //!
 //! **Why a view.** Answers are encoded into datagrams directly from the stored records. The encoder need not know
 //! whether these are in the ledger or in the overlay of predicted records.
-//! **Not here**: the encoding (`wire`), when an answer is given (`merge`, `provisional`).
+//! **Not here**: the encoding (`wire`), when an answer is given (`replication::delivery`, `provisional`).
 use super::in_flight::RequestKey;
 use crate::protocol::ledger::{History, Ledger, Overlay, Part, Record};
 use crate::types::{Instance, OrderNo};

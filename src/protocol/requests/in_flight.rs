@@ -34,7 +34,7 @@ pub enum AnswerState {
     Certainty,
 }
 
-/// One request under way.
+/// One request in flight.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiting<W> {
     /// Which request.
@@ -65,7 +65,7 @@ type Slot<W> = Option<(Waiting<W>, u32, OrderNo)>;
 /// order, so a search ends at the first ticket that is older than the queue. Tickets wrap around, and a stale one may
 /// then name a request of another bucket. That only prolongs a search.
 #[derive(Debug)]
-pub struct Inflight<W> {
+pub struct InFlight<W> {
     /// A ring. It starts anew when it is empty, so a light load stays in the cache.
     slots: Box<[Slot<W>]>,
     /// The newest ticket of each bucket.
@@ -75,44 +75,44 @@ pub struct Inflight<W> {
     first: u32,
     len: usize,
     /// Seeded: a client names its sessions and numbers its requests, and must not be able to make them meet in one bucket.
-    places: TableHasher,
+    hasher: TableHasher,
     /// The group of requests that was hashed last, and its hash.
     hashed: (RequestKey, u32),
 }
 
-fn hashed(places: TableHasher, group: RequestKey) -> (RequestKey, u32) {
-    (group, places.request(group.principal, group.session, group.request))
+fn hashed(hasher: TableHasher, group: RequestKey) -> (RequestKey, u32) {
+    (group, hasher.request(group.principal, group.session, group.request))
 }
 
-impl<W: Copy> Inflight<W> {
-    /// Creates a table for `most` requests (at least 1), hashed with `seed`. Allocates all its memory here.
+impl<W: Copy> InFlight<W> {
+    /// Creates a table for `capacity` requests (at least 1), hashed with `seed`. Allocates all its memory here.
     #[must_use]
-    pub fn new(most: usize, seed: u64) -> Self {
-        let most = most.clamp(1, 1 << 24);
+    pub fn new(capacity: usize, seed: u64) -> Self {
+        let capacity = capacity.clamp(1, 1 << 24);
         Self {
-            slots: vec![None; most].into_boxed_slice(),
-            index: vec![0; (most * 2).next_power_of_two()].into_boxed_slice(),
+            slots: vec![None; capacity].into_boxed_slice(),
+            index: vec![0; (capacity * 2).next_power_of_two()].into_boxed_slice(),
             head: 0,
             first: 1,
             len: 0,
-            places: TableHasher::new(seed),
+            hasher: TableHasher::new(seed),
             hashed: hashed(TableHasher::new(seed), RequestKey::default()),
         }
     }
 
-    /// Memory that a table for `most` requests takes.
+    /// Memory that a table for `capacity` requests takes.
     #[must_use]
-    pub fn memory(most: usize) -> usize {
-        most * size_of::<Slot<W>>() + (most * 2).next_power_of_two() * 4
+    pub fn memory(capacity: usize) -> usize {
+        capacity * size_of::<Slot<W>>() + (capacity * 2).next_power_of_two() * 4
     }
 
-    /// How many are under way.
+    /// How many are in flight.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Nothing is under way.
+    /// Nothing is in flight.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
@@ -136,7 +136,7 @@ impl<W: Copy> Inflight<W> {
         let (group, within) = (RequestNo::new(key.request.get() / 64), (key.request.get() % 64) as usize);
         let group = RequestKey { request: group, ..*key };
         if self.hashed.0 != group {
-            self.hashed = hashed(self.places, group);
+            self.hashed = hashed(self.hasher, group);
         }
         (self.hashed.1 as usize ^ within) & (self.index.len() - 1)
     }
@@ -174,7 +174,7 @@ impl<W: Copy> Inflight<W> {
         self.push_since(waiting, OrderNo::default())
     }
 
-    /// Like [`Inflight::push`], with a number from before the request's first attempt.
+    /// Like [`InFlight::push`], with a number from before the request's first attempt.
     #[inline(always)]
     #[expect(clippy::cast_possible_truncation, reason = "a table holds at most 2^24 requests")]
     pub(crate) fn push_since(&mut self, waiting: Waiting<W>, since: OrderNo) -> bool {
@@ -226,7 +226,7 @@ mod tests {
     /// Uses ids that would all collide under a simple hash (exclusive or with the multiplied request number).
     #[test]
     fn chosen_ids_do_not_crowd_one_bucket() {
-        let (mut table, mut filled) = (Inflight::<u64>::new(4_096, 5), vec![0; 8_192]);
+        let (mut table, mut filled) = (InFlight::<u64>::new(4_096, 5), vec![0; 8_192]);
         for n in 1..=2_048_u64 {
             let nonce = n.wrapping_mul(0xA076_1D64_78BD_642F);
             let key = RequestKey { session: SessionId { nonce, ..SessionId::default() }, ..waiting(n).key };
@@ -242,7 +242,7 @@ mod tests {
             steps in prop::collection::vec(0_u8..3, 1..400),
             stale in prop::collection::vec(0_u32..40, 32),
         ) {
-            let mut table = Inflight::new(13, 5);
+            let mut table = InFlight::new(13, 5);
             // The tickets are about to wrap around, and will meet those of the last lap.
             (table.first, table.index) = (u32::MAX - 20, stale.into());
             let mut plain = VecDeque::new();

@@ -1,8 +1,17 @@
-//! A client's request, from admission to its answer.
+//! A client's request at the server that it was sent to, from admission to its answer.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `admission` | accepts, deduplicates or refuses a request; appends control entries |
+//! | `in_flight` | the requests that are stamped but not delivered, and who waits for each |
+//! | `answer` | the view from which an answer is encoded |
+//! | `provisional` | speculative answers at a deadline, and their confirmation (R-PROVISIONAL, R-CONFIRM) |
+//! | `idempotency` | lets the ledger refuse a retry that it could no longer recognise (R-ONCE) |
+//! | `participant_expiry` | the time to live of participant ids |
 
-pub(crate) mod admission;
+mod admission;
 pub(crate) mod answer;
 pub(crate) mod idempotency;
 pub mod in_flight;
 pub(crate) mod participant_expiry;
-pub(crate) mod provisional;
+mod provisional;

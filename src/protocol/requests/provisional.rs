@@ -1,8 +1,8 @@
 //! R-PROVISIONAL and R-CONFIRM: answers at a deadline, before the order is certain, and their confirmation or
 //! correction.
 //!
-//! **Why.** An entry is certain when every open stream has promised past it. After a crash, that takes a change of
-//! configuration. Some users prefer an answer at time stamp + D + the clock error, and a correction in the rare case
+//! **Why.** An entry is certain when every open stream has promised past it. After a crash, that takes an epoch
+//! change. Some users prefer an answer at time stamp + D + the clock error, and a correction in the rare case
 //! that it was wrong. These answers come from an [`Overlay`], which numbers the entries known here in merge order, as
 //! if no smaller entry could still arrive. The rest of the protocol is unaffected.
 //! **Why errors are always noticed.** Only decided entries are answered, so this same server delivers each of them by
@@ -11,59 +11,25 @@
 //! **A retry gets only a certain answer**, and so does a second copy of a request. So no two servers or incarnations
 //! ever answer one request provisionally, and confirmations cannot be confused.
 //! **Invariants**, asserted in release: a provisionally answered entry is never cut off or skipped.
-//! **Limits**: [`Settings::provisional_max`](crate::protocol::replica::Settings) entries. No provisional answers are given while
+//! **Limits**: [`Settings::provisional_max`](crate::protocol::replica::settings::Settings) entries. No provisional answers are given while
 //! the clock is untrusted, while D is unknown or at its ceiling, or while the oldest has waited longer than
-//! [`PATIENCE`] times D, which means that nothing is being decided.
-//! **Not here**: predicting the numbers ([`crate::protocol::ledger::Overlay`]); D (`bound`).
+//! [`STUCK_AFTER`] times D, which means that nothing is being decided.
+//! **Not here**: predicting the numbers ([`crate::protocol::ledger::Overlay`]).
 use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey};
 use crate::protocol::ledger::{Outcome, Overlay};
 use crate::protocol::log::stream::Next;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox};
-use crate::protocol::replica::settings::Insurance;
+use crate::protocol::replica::settings::{InForce, Insurance};
 use crate::types::{LocalTime, OrderNo, ServerId, Span, Timestamp};
 use crate::wire::frame::Since;
 
 /// Provisional answers stop when the oldest has waited for this multiple of D.
-const PATIENCE: u64 = 20;
-
-/// The insurance against a silent server that is currently in effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u64)]
-pub enum InForce {
-    /// None: all servers wait until it responds again.
-    Off = 0,
-    /// A majority goes on without it; answers are certain.
-    Quorum = 1,
-    /// Like `Quorum`, and clients get provisional answers at the deadline.
-    Deadline = 2,
-    /// Provisional answers are suspended because cluster time is not trusted here.
-    DeadlineWithoutClock = 3,
-    /// Provisional answers are suspended because D is unknown or at its ceiling.
-    DeadlineWithoutBound = 4,
-}
-
-impl InForce {
-    /// All of them, by number.
-    pub const ALL: [Self; 5] =
-        [Self::Off, Self::Quorum, Self::Deadline, Self::DeadlineWithoutClock, Self::DeadlineWithoutBound];
-
-    /// The word in `ordain status`.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Off => "off",
-            Self::Quorum => "quorum",
-            Self::Deadline => "deadline",
-            Self::DeadlineWithoutClock => "deadline_without_clock",
-            Self::DeadlineWithoutBound => "deadline_without_bound",
-        }
-    }
-}
+const STUCK_AFTER: u64 = 20;
 
 impl<W: Copy> Replica<W> {
-    /// The insurance currently in effect.
+    /// How a silent server is handled at the moment.
     #[must_use]
     pub fn in_force(&self, now: Now) -> InForce {
         if self.bound().is_none() {
@@ -79,19 +45,19 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Applies R-PROVISIONAL to as many entries as possible. Returns the next deadline.
-    pub(crate) fn answer_early(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+    pub(crate) fn poll_provisional(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if self.speculation.is_none() || !self.is_member() || self.in_force(now) != InForce::Deadline {
             return LocalTime::NEVER;
         }
         let Some(mut overlay) = self.speculation.take() else { return LocalTime::NEVER };
-        let again = self.foresee(now, &mut overlay, out);
+        let wake = self.speculate(now, &mut overlay, out);
         self.speculation = Some(overlay);
-        again
+        wake
     }
 
     #[inline(never)]
-    fn foresee(&mut self, now: Now, overlay: &mut Overlay, out: &mut impl Outbox<W>) -> LocalTime {
-        let patience = Span::new(self.bound().unwrap_or_default().get() + self.settings.eps.get());
+    fn speculate(&mut self, now: Now, overlay: &mut Overlay, out: &mut impl Outbox<W>) -> LocalTime {
+        let deadline = Span::new(self.bound().unwrap_or_default().get() + self.settings.eps.get());
         // Unread input may hold a smaller entry, so use the time at which all input had been read.
         let unread = now.local.since(now.heard);
         let clock = Timestamp::new(now.clock.get().saturating_sub(unread.get()));
@@ -102,12 +68,12 @@ impl<W: Copy> Replica<W> {
                 // corrected them.
                 return LocalTime::NEVER;
             }
-            let due = ts.plus(patience);
+            let due = ts.plus(deadline);
             if clock < due {
                 return now.local.plus(due.since(clock));
             }
             let oldest = overlay.first().map_or(ts, |first| first.place.0);
-            let is_stuck = now.clock.since(oldest).get() > patience.get().saturating_mul(PATIENCE);
+            let is_stuck = now.clock.since(oldest).get() > deadline.get().saturating_mul(STUCK_AFTER);
             if is_stuck || !self.is_decided(row, self.streams[row].unforeseen().0) {
                 return LocalTime::NEVER;
             }
@@ -126,7 +92,7 @@ impl<W: Copy> Replica<W> {
             if let Outcome::Numbered(order) = outcome
                 && self.streams.is_awaited(self.streams[row].id, ts)
             {
-                self.tell_early(overlay, key, order, out);
+                self.answer_provisionally(overlay, key, order, out);
             }
         }
         LocalTime::NEVER
@@ -149,7 +115,13 @@ impl<W: Copy> Replica<W> {
         best.map(|(ts, _, row)| (row, ts))
     }
 
-    fn tell_early(&mut self, overlay: &mut Overlay, key: RequestKey, order: OrderNo, out: &mut impl Outbox<W>) {
+    fn answer_provisionally(
+        &mut self,
+        overlay: &mut Overlay,
+        key: RequestKey,
+        order: OrderNo,
+        out: &mut impl Outbox<W>,
+    ) {
         let instance = self.instance();
         let Some(waiting) = self.in_flight.find(&key) else {
             panic!("own entry of request {} is missing from the in-flight table", key.request);
@@ -168,20 +140,20 @@ impl<W: Copy> Replica<W> {
     /// R-CONFIRM: compares a delivered entry with the prediction. Returns true if its client got a correct provisional
     /// answer: this entry and all numbered entries before it came in the predicted order, with the predicted outcomes.
     #[inline]
-    pub(crate) fn was_foreseen(&mut self, place: (Timestamp, ServerId), outcome: Outcome) -> bool {
+    pub(crate) fn was_predicted(&mut self, position: (Timestamp, ServerId), outcome: Outcome) -> bool {
         let Some(overlay) = self.speculation.as_deref_mut() else { return false };
         let Some(first) = overlay.first().copied() else { return false };
         assert!(
-            place <= first.place,
-            "{place:?} is delivered, and {:?} before it was not, though decided",
+            position <= first.place,
+            "{position:?} is delivered, and {:?} before it was not, though decided",
             first.place
         );
-        if (first.place, first.outcome) == (place, outcome) {
+        if (first.place, first.outcome) == (position, outcome) {
             overlay.settle();
             return first.told;
         }
         // A smaller entry arrived late. If it uses no number, the provisional answers remain correct.
-        if first.place == place || matches!(outcome, Outcome::Numbered(_)) {
+        if first.place == position || matches!(outcome, Outcome::Numbered(_)) {
             self.counters.misorders += 1;
             self.discard_speculation();
         }

@@ -28,7 +28,7 @@ use crate::keys::aes_mac::{self, MacChoice};
 use crate::protocol::epoch_change::Stays;
 use crate::protocol::ledger::Participants;
 use crate::protocol::replica::{Event, Now, Replica, Request, Sender, Settings, Stamps, To};
-use crate::protocol::replication::delivery::Blocked;
+use crate::protocol::replication::blocked::Blocked;
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::protocol::transport::anti_replay::{Arrival, Freshness};
 use crate::stats::file::Owner;

@@ -1,0 +1,72 @@
+//! Connects delayed acknowledgements (R-QUIET) to the replica.
+use crate::protocol::configuration::Configuration;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::Now;
+use crate::protocol::replica::settings::Redundancy;
+use crate::protocol::replication::blocked::Blocked;
+use crate::protocol::replication::delayed_acks::waiting_since;
+use crate::types::{LocalTime, Span};
+use crate::wire::Features;
+
+impl<W: Copy> Replica<W> {
+    /// Withdraws consent to R-QUIET, because a client reads the order here and needs it up to date. Call it before
+    /// [`turn`](Self::turn).
+    pub fn note_reader(&mut self, now: LocalTime) {
+        self.delayed_acks.note_reader(now);
+    }
+
+    /// Whether acknowledgements are delayed, and only a few entries were delivered recently.
+    #[must_use]
+    pub fn is_nearly_idle(&self) -> bool {
+        self.delayed_acks.is_nearly_idle(self.counters.completions)
+    }
+
+    /// Until when readers should wait, if entries whose acknowledgements were held back are still undelivered.
+    #[must_use]
+    pub fn catches_up_until(&self, now: LocalTime) -> Option<LocalTime> {
+        self.delayed_acks.readers_wait_until(now, self.ordering_round_trip(now), &self.streams)
+    }
+
+    /// Whether this server may consent. It may not with provisional answers, which need prompt relays, or without
+    /// retransmissions, because then only the peers' headers reveal a lost frame.
+    pub(crate) fn may_delay_acks(&self) -> bool {
+        let settings = &self.settings;
+        let is_allowed = settings.provisional_max == 0 && settings.redundancy == Redundancy::Missing;
+        let all_write = || self.state.configuration.as_ref().map(Configuration::writers) == Some(self.quorum.all());
+        let is_stable = || self.is_member() && !self.draining && !self.is_fenced() && self.suspects() == 0;
+        settings.speaks.has(Features::QUIET) && self.quorum.servers() > 1 && is_allowed && is_stable() && all_write()
+    }
+
+    /// After how long an entry is late, given the retransmission timeout. At least half of D is left for the peers'
+    /// answers.
+    pub(crate) fn late_after(&self, timeout: Span) -> Span {
+        let half = self.bound().map_or(u64::MAX, |bound| bound.get() / 2);
+        Span::new((timeout.get() + self.settings.delays.omega.get()).min(half))
+    }
+
+    fn late_at(&self) -> LocalTime {
+        let since = waiting_since(&self.streams, self.settings.beat);
+        since.map_or(LocalTime::NEVER, |since| since.plus(self.late_after(self.eta())))
+    }
+
+    /// When the delay is turned off, unless something is delivered first.
+    pub(crate) fn delayed_acks_due(&self) -> LocalTime {
+        if self.delayed_acks.is_on() { self.late_at() } else { LocalTime::NEVER }
+    }
+
+    pub(crate) fn poll_delayed_acks(&mut self, now: Now) {
+        self.delayed_acks.note_load(now.local, self.counters.completions);
+        let is_allowed = self.delayed_acks.is_willing(now.local) && self.may_delay_acks();
+        // An entry that this very turn can deliver is no reason to turn the delay off.
+        let is_deliverable = || matches!(self.blocked(), Blocked::Head { unpromised: 0, undecided: false, .. });
+        if is_allowed && now.local >= self.late_at() && !(self.delayed_acks.is_on() && is_deliverable()) {
+            self.delayed_acks.note_late_entry(now.local);
+        }
+        let waited = self.delayed_acks.must_backdate().then(|| self.late_after(self.eta().max(self.bound_parts().eta)));
+        if self.delayed_acks.poll(now.local, self.quorum.peers(), is_allowed, waited) {
+            self.state.failure_detector.reset_timer();
+            self.state.retransmit.reset_timer();
+            self.state.nack.reset();
+        }
+    }
+}

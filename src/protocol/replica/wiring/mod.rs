@@ -1,0 +1,5 @@
+//! Thin wiring between the replica and its mechanisms: build the view, call, send, count.
+
+mod delayed_acks;
+mod fast_turn;
+mod requests;

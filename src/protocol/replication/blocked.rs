@@ -1,0 +1,25 @@
+//! What the order waits for. The failure detector and repair act on it.
+use crate::types::Timestamp;
+
+/// What holds back the first undelivered entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blocked {
+    /// Nothing is undelivered.
+    Nothing,
+    /// A closed stream lacks its next frame, which may hold the smallest entry of all.
+    Lacking {
+        /// The stream's index among the held streams.
+        row: usize,
+    },
+    /// The entry at the head of this row waits: for a promise of some stream, or to be decided.
+    Head {
+        /// Whose stream the entry is in.
+        row: usize,
+        /// Its time stamp.
+        ts: Timestamp,
+        /// Bit r: the stream of row r has not promised past it.
+        unpromised: u16,
+        /// It is not held by a majority as far as is known here.
+        undecided: bool,
+    },
+}

@@ -1,0 +1,132 @@
+//! R-TAKE: what a server learns from a peer's header: that the peer is alive, its acknowledgements, its promise and its
+//! status.
+//!
+//! **Why two steps.** [`Replica::on_header`] runs when the header is parsed. [`Replica::apply_header`] runs after the
+//! frames of the same datagram, because the promise refers to them.
+use super::heartbeat::IDLE_BEATS;
+use crate::protocol::configuration::Configuration;
+use crate::protocol::log::stream::Stream;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::Event;
+use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps};
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::types::{FrameNo, LocalTime, Span, StreamId, Timestamp};
+use crate::wire::header::Header;
+
+impl<W: Copy> Replica<W> {
+    /// Records that a peer is alive, whether it hears this server, its clock, and its datagram's delay. Returns false
+    /// if the configuration does not name the sender, or if the header is not its newest (it was replayed or
+    /// overtaken).
+    pub(crate) fn on_header(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
+        if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
+            return false;
+        }
+        let writers = self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default();
+        let one_way = self.round_trip(from.server).unwrap_or_default().get() / 2;
+        let Some(peer) = self.state.peers.get_mut(from.server.index()) else { return false };
+        let (of, newest) = peer.heard_of;
+        if of == header.inc && header.sent <= newest {
+            return false;
+        }
+        peer.heard_of = (header.inc, header.sent);
+        self.delayed_acks.on_header(from);
+        self.slow_servers.on_header(from);
+        let before = peer.heard.replace(now.local).unwrap_or_default();
+        if self.state.failure_detector.suspects().contains(from.server) {
+            peer.back = now.local;
+        }
+        if now.local.since(before) >= Span::new(self.settings.beat.get() * IDLE_BEATS * 2) {
+            // Reset the NACK backoff only when a peer returns from silence. Otherwise failed requests must keep backing
+            // off and move on to other peers.
+            self.streams.live_mut().iter_mut().for_each(|stream| stream.pull_anew(now.local));
+        }
+        let echo = header.echo.as_slice().get(self.settings.me.index()).copied().unwrap_or_default();
+        if echo > peer.echoed {
+            (peer.echoed, peer.hears) = (echo, Some(now.local));
+        }
+        if header.flags.draining {
+            self.leaving.on_stop_announced(from, self.state.heartbeat.last_sent());
+        }
+        self.state.retransmit.on_echoes(from.server, echo, header.echo.as_slice());
+        let age = now.clock.since(stamps.received).get().saturating_add(one_way);
+        let sent_at = LocalTime::new(now.local.get().saturating_sub(age));
+        let clock = header.flags.clock_ok.then_some(stamps.sent);
+        self.peer_clocks.heard(from.server, clock, sent_at, self.settings.servers);
+        if !writers.contains(from.server) {
+            self.state.failure_detector.on_heard(from.server);
+        }
+        peer.sample_delay(now.clock.since(stamps.sent));
+        true
+    }
+
+    /// R-TAKE: a header's acknowledgements count only if its epoch and incarnation match the configuration (I9). Its
+    /// promise counts only if that same stream is open here and the prefix is held (S16, S29). Missing frames that the
+    /// header reveals will be requested.
+    pub(crate) fn apply_header(&mut self, now: Now, header: &Header, is_direct: bool, out: &mut impl Outbox<W>) {
+        let Some(configuration) = &self.state.configuration else { return };
+        let epoch = configuration.epoch;
+        if header.from == self.settings.me || header.from.index() >= self.quorum.servers() {
+            return;
+        }
+        self.counters.headers_taken += 1;
+        let is_current =
+            header.epoch == configuration.epoch && configuration.incarnation(header.from) == Some(header.inc);
+        if is_current || self.settings.plant.is(RemovedRule::CountForeignAcks) {
+            if is_direct {
+                self.sample_acks(now, header.from, header.acks.as_slice());
+            }
+            if let Some(acks) = self.state.acks.as_mut() {
+                acks.take(header.from, header.acks.as_slice());
+            }
+            let own = self.streams.own_row();
+            for (row, (stream, held)) in self.streams.open_mut().iter_mut().zip(header.acks.as_slice()).enumerate() {
+                if Some(row) != own {
+                    stream.note_known(*held, now.local, self.settings.delays.omega);
+                }
+            }
+        }
+        if let Some(own) = header.own {
+            let stream = StreamId { server: header.from, opened: own.opened };
+            self.on_own(now, stream, own.last, own.promise);
+        }
+        if header.epoch > epoch && is_direct {
+            self.note_later_epoch(header.from);
+            self.state.peers[header.from.index()].on_later_epoch(now.local, header);
+        }
+        // Take the status and the prefix hash only from their author, not from a relay.
+        if is_current && is_direct {
+            self.state.heartbeat.on_peer_header();
+            self.apply_status(now, header, out);
+        }
+    }
+
+    /// Records a stream's promise, from a header's `own` field or from an OWN message. Either may be relayed.
+    pub(crate) fn on_own(&mut self, now: Now, stream: StreamId, last: FrameNo, promise: Timestamp) {
+        let omega = self.settings.delays.omega;
+        let own = self.streams.own_id();
+        let any_stream = self.settings.plant.is(RemovedRule::PromiseOfOtherStream);
+        let open = |held: &&mut Stream| held.id == stream || (any_stream && held.id.server == stream.server);
+        if let Some(held) = self.streams.open_mut().iter_mut().find(open)
+            && Some(held.id) != own
+        {
+            held.take_promise(last, promise, now.local, omega);
+        }
+    }
+
+    /// Stores a peer's status if this is its newest header. Compares the prefix hash of every header.
+    fn apply_status(&mut self, now: Now, header: &Header, out: &mut impl Outbox<W>) {
+        // While a snapshot is still arriving, the ledger has no order to compare.
+        let differs = !self.is_taking() && self.ledger.hash_at(header.ordered).is_some_and(|hash| hash != header.hash);
+        self.idempotency.on_reported(self.instance(), header.ordered);
+        let Some(peer) = self.state.peers.get_mut(header.from.index()) else { return };
+        peer.update_status(now.clock, header);
+        if differs && !peer.hash_differs {
+            peer.hash_differs = true;
+            out.event(Event::PeerDefect { server: header.from });
+        }
+        let disagreeing = self.state.peers.iter().filter(|peer| peer.hash_differs).count();
+        let majority = self.quorum.majority();
+        // A server whose hash differs from f + 1 others' is the one that erred, and stops.
+        assert!(disagreeing < majority, "this server's order differs from a majority's at number {}", header.ordered);
+    }
+}
