@@ -77,7 +77,8 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "measure",
         budget_in: Some("src/protocol/failure_detector/sampling.rs"),
-        paths: "clock/ protocol/failure_detector/ protocol/quorum.rs server/order/duplicate_id.rs
+        paths: "clock/ protocol/failure_detector/ protocol/quorum.rs protocol/replica/wiring/sampling.rs
+                server/order/duplicate_id.rs
                 server/order/publish_metrics.rs server/order/wait_timing.rs server/supervisor/stats_writer.rs
                 server/time/ stats/ wire/clock.rs",
     },
@@ -87,6 +88,7 @@ pub(crate) const PARTS: &[Part] = &[
         paths: "cli/ hist/ lib.rs main.rs protocol/compat.rs protocol/epoch_change/ protocol/failure_detector/mod.rs
                 protocol/membership/ protocol/replica/fast_turn.rs protocol/replica/mutations.rs
                 protocol/replica/wiring/fast_turn.rs
+                protocol/replica/wiring/failure_detector.rs
                 protocol/state_transfer/ server/compat.rs server/config/ server/key_rotation/ server/local.rs
                 server/mod.rs server/order/delivery_budget.rs server/order/queries.rs server/order/subscriptions.rs
                 server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/compat.rs wire/config.rs

@@ -10,7 +10,7 @@
 //! distributions.
 //! **Limits**: three servers; no delay is longer than the longest recorded. **Not here**: recording (`case2`).
 
-use ordain::protocol::failure_detector::deadline_misses::{Case2, Cause, FrameArrival};
+use ordain::protocol::failure_detector::deadline_misses::{Cause, DeadlineMisses, FrameArrival};
 use ordain::protocol::failure_detector::timeout::{Bound, Hops, Limits, PUBLISH_EVERY};
 use ordain::stats::cells::{BUCKETS, Distribution, bucket, bucket_end};
 use ordain::stats::poisson_bounds::Share;
@@ -119,7 +119,7 @@ struct World {
 /// One server, as a receiver.
 struct Server {
     bound: Bound,
-    counter: Case2,
+    counter: DeadlineMisses,
     d: Span,
     /// By sender: when its last entry was read here.
     read: [u64; SERVERS],
@@ -219,7 +219,7 @@ impl World {
         let (begun, mut rng, mut tally) = (thread_ns(), fastrand::Rng::with_seed(seed), Tally::new());
         let mut servers: [Server; SERVERS] = std::array::from_fn(|me| Server {
             bound: Bound::new(place(me), SERVERS, self.limits, Hops::Independent),
-            counter: Case2::default(),
+            counter: DeadlineMisses::default(),
             d: self.limits.ceil,
             read: [0; SERVERS],
             complete: 0,

@@ -11,7 +11,6 @@ pub mod bound {
 }
 
 pub use crate::protocol::configuration as config;
-pub use crate::protocol::failure_detector::deadline_misses as case2;
 pub use crate::protocol::log::frame_ring as store;
 pub use crate::protocol::log::stream;
 pub use crate::protocol::membership::bootstrap as genesis;
@@ -26,6 +25,10 @@ pub mod hlc {
 
 pub mod inflight {
     pub use crate::protocol::requests::in_flight::{InFlight as Inflight, *};
+}
+
+pub mod case2 {
+    pub use crate::protocol::failure_detector::deadline_misses::{DeadlineMisses as Case2, *};
 }
 
 pub mod machine {

@@ -66,9 +66,8 @@ impl<W: Copy> Replica<W> {
         self.state.failure_detector.on_install(now.local, &entered);
         self.state.reopening.note_left(leaving & !entered.open_places(), entered.open_places());
         self.leaving.enter(self.state.heartbeat.last_sent());
-        self.delays.enter(&entered);
+        self.slow_servers.forget(self.delays.on_install(&entered));
         self.state.retransmit.on_install(&entered);
-        self.slow_servers.enter(Some(&entered));
         if !self.is_taking() {
             self.instance_loss.goes_on();
         }

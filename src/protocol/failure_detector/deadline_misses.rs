@@ -1,9 +1,9 @@
-//! Counts the paper's Case 2: entries that the paper's rule would have ordered before a smaller entry was known here.
+//! Counts deadline misses: entries that ordering by deadline would have ordered before a smaller entry was known here.
 //!
-//! **Why.** The paper orders an entry at ts + D + eps, whichever entries have arrived by then, and requires at most one
-//! error in a million. Ordain waits for promises instead, so it is never wrong. But the delivered entries show
-//! afterwards what the paper's rule would have done with the same datagrams, so its error rate on real traffic is known
-//! in every mode.
+//! **Why.** *Ordering by deadline* orders an entry at ts + D + eps, whichever entries have arrived by then. That is the
+//! rule of the paper that Ordain follows (see the sources in `docs/protocol.md`), which calls a miss "Case 2" and allows
+//! one in a million. Ordain waits for promises instead, so it is never wrong. But the delivered entries show afterwards
+//! what the rule would have done with the same datagrams, so its error rate on real traffic is known in every mode.
 //!
 //! **How.** Entries are delivered in time stamp order. The rule would have ordered an entry when the clock first
 //! reached its time stamp + D + eps, and would have been wrong if a smaller entry was read after that. So only the
@@ -11,11 +11,11 @@
 //! **Not counted as errors**: entries that had arrived but were still unread. A server reads its input before it acts
 //! on a deadline, so after a short stall it orders nothing until it has caught up ([`FrameArrival::unread_ns`]).
 //! **Limits**: the last 16 values of D are kept, which covers more than a second. An entry that was due earlier counts
-//! as due at the start of that period. **Not here**: whether the rule is usable at all (`measure`).
-use crate::types::{LocalTime, Span};
+//! as due at the start of that period. **Not here**: whether the rule is usable at all (`replica/wiring/sampling.rs`).
+use crate::types::{LocalTime, Span, Timestamp};
 
 /// How many values of D are kept. D is recomputed ten times a second.
-const TERMS: usize = 16;
+const PERIODS: usize = 16;
 
 /// Why an entry was known late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub enum Cause {
     /// The entry waited longer at the server that stamped it than it spent in transit.
     #[default]
     Sender = 0,
-    /// The network was slow, or lost the first copy.
+    /// The network was slow, or lost the first transmission.
     Link = 1,
     /// Another server had to send it, or its author's stream was closed.
     Crash = 2,
@@ -69,11 +69,24 @@ impl FrameArrival {
     }
 }
 
+/// What the entries of one frame share when their delivery is counted.
+pub(crate) struct Timing {
+    pub(crate) arrival: FrameArrival,
+    /// D + eps.
+    pub(crate) deadline: Span,
+    /// How long the frame has been here.
+    pub(crate) held: Span,
+    /// Cluster time, or zero if it is not trusted.
+    pub(crate) clock: Timestamp,
+    /// The frame has waited for delayed acknowledgements (R-QUIET).
+    pub(crate) was_delayed: bool,
+}
+
 /// A value of D + eps, and the time at which it took effect.
 #[derive(Clone, Copy, Debug, Default)]
-struct Term {
+struct Period {
     from: LocalTime,
-    patience: Span,
+    deadline: Span,
 }
 
 /// An entry that the rule would have ordered too early.
@@ -85,35 +98,51 @@ pub struct Miss {
     pub late: Span,
 }
 
-/// Replays the paper's rule over the delivered entries.
+/// Replays ordering by deadline over the delivered entries.
 #[derive(Clone, Copy, Debug)]
-pub struct Case2 {
-    /// The latest terms, newest first. The first `held` are valid.
-    terms: [Term; TERMS],
+pub struct DeadlineMisses {
+    /// The latest periods, newest first. The first `held` are valid.
+    periods: [Period; PERIODS],
     held: usize,
-    /// The shortest `patience` in `terms`; infinite while the rule is not in force.
+    /// The shortest `deadline` in `periods`; infinite while the rule is not in force.
     least: Span,
     /// Of the late entries delivered, the one that was read last.
     latest: FrameArrival,
+    /// The D of the last [`update`](Self::update).
+    d: Option<Span>,
 }
 
-impl Default for Case2 {
+impl Default for DeadlineMisses {
     fn default() -> Self {
-        Self { terms: [Term::default(); TERMS], held: 0, least: Span::new(u64::MAX), latest: FrameArrival::default() }
+        Self {
+            periods: [Period::default(); PERIODS],
+            held: 0,
+            least: Span::new(u64::MAX),
+            latest: FrameArrival::default(),
+            d: None,
+        }
     }
 }
 
-impl Case2 {
-    /// From `now` on an entry is ordered `patience` (D + eps) after its time stamp; `None`: the rule cannot be used.
-    pub fn set(&mut self, now: LocalTime, patience: Option<Span>) {
-        let Some(patience) = patience else {
+impl DeadlineMisses {
+    /// From `now` on an entry is ordered `deadline` (D + eps) after its time stamp; `None`: the rule cannot be used.
+    pub fn set(&mut self, now: LocalTime, deadline: Option<Span>) {
+        let Some(deadline) = deadline else {
             (self.held, self.least) = (0, Span::new(u64::MAX));
             return;
         };
-        self.terms.rotate_right(1);
-        self.terms[0] = Term { from: now, patience };
-        self.held = (self.held + 1).min(TERMS);
-        self.least = self.terms[..self.held].iter().map(|term| term.patience).min().unwrap_or(patience);
+        self.periods.rotate_right(1);
+        self.periods[0] = Period { from: now, deadline };
+        self.held = (self.held + 1).min(PERIODS);
+        self.least = self.periods[..self.held].iter().map(|period| period.deadline).min().unwrap_or(deadline);
+    }
+
+    /// [Sets](Self::set) the deadline if D has changed. A new clock error alone changes nothing.
+    pub(crate) fn update(&mut self, now: LocalTime, d: Option<Span>, eps: Span) {
+        if d != self.d {
+            self.d = d;
+            self.set(now, d.map(|d| Span::new(d.get().saturating_add(eps.get()))));
+        }
     }
 
     /// Whether the rule is in force, so that entries are judged by it.
@@ -130,29 +159,29 @@ impl Case2 {
         after >= self.least
     }
 
-    /// Checks a [late](Self::is_late) entry on delivery, after all smaller ones. `shown` is the local time at which
+    /// Checks a [late](Self::is_late) entry on delivery, after all smaller ones. `stamped` is the local time at which
     /// cluster time reached its time stamp.
-    pub fn delivered(&mut self, shown: LocalTime, came: FrameArrival) -> Option<Miss> {
+    pub fn delivered(&mut self, stamped: LocalTime, arrival: FrameArrival) -> Option<Miss> {
         let latest = self.latest;
-        if came.at > latest.at {
-            self.latest = came;
+        if arrival.at > latest.at {
+            self.latest = arrival;
         }
-        let due = self.due(shown);
-        let wrong = latest.at > came.at && latest.unknown_until() > due;
-        wrong.then(|| Miss { cause: latest.cause, late: latest.at.since(due.max(came.at)) })
+        let due = self.due(stamped);
+        let wrong = latest.at > arrival.at && latest.unknown_until() > due;
+        wrong.then(|| Miss { cause: latest.cause, late: latest.at.since(due.max(arrival.at)) })
     }
 
-    /// When the rule would have ordered an entry stamped at local time `shown`.
-    fn due(&self, shown: LocalTime) -> LocalTime {
+    /// When the rule would have ordered an entry stamped at local time `stamped`.
+    fn due(&self, stamped: LocalTime) -> LocalTime {
         let mut until = LocalTime::NEVER;
         let mut due = until;
-        for term in &self.terms[..self.held] {
-            // Use the earliest term in which the deadline was reached.
-            let at = shown.plus(term.patience).max(term.from);
+        for period in &self.periods[..self.held] {
+            // Use the earliest period in which the deadline was reached.
+            let at = stamped.plus(period.deadline).max(period.from);
             if at < until {
                 due = at;
             }
-            until = term.from;
+            until = period.from;
         }
         due
     }
@@ -168,8 +197,8 @@ mod tests {
 
     /// Reference model: when the rule orders an entry stamped `ts`, given the changes of D + eps.
     fn ordered_at(ts: u64, changes: &[(u64, u64)]) -> u64 {
-        let patience = |at: u64| changes.iter().rev().find(|(from, _)| *from <= at).map(|(_, patience)| *patience);
-        (0..).find(|at| patience(*at).is_some_and(|patience| *at >= ts + patience)).unwrap()
+        let deadline = |at: u64| changes.iter().rev().find(|(from, _)| *from <= at).map(|(_, deadline)| *deadline);
+        (0..).find(|at| deadline(*at).is_some_and(|deadline| *at >= ts + deadline)).unwrap()
     }
 
     /// Replays the rule in arrival order. An entry that is known and due when a read begins has been ordered, and a
@@ -193,7 +222,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn counts_what_the_rule_replayed_by_arrival_gets_wrong(
+        fn misses_match_a_replay_in_arrival_order(
             stamps in prop::collection::btree_set(1_u64..400, 2..40),
             delays in prop::collection::vec(0_usize..12, 40),
             steps in prop::collection::vec((1_u64..30, 0_u64..30), 40),
@@ -212,43 +241,47 @@ mod tests {
                 (first + delay < readings.len()).then_some((*ts, first + delay))
             }).collect();
             let mut from = 0;
-            let changes: Vec<(u64, u64)> = changes.iter().enumerate().map(|(number, (after, patience))| {
+            let changes: Vec<(u64, u64)> = changes.iter().enumerate().map(|(number, (after, deadline))| {
                 from += if number == 0 { 0 } else { *after };
-                (from, *patience)
+                (from, *deadline)
             }).collect();
 
-            let (mut counter, mut next, mut delivered) = (Case2::default(), 0, 0);
+            let (mut counter, mut next, mut delivered) = (DeadlineMisses::default(), 0, 0);
             let mut found = Vec::new();
             for (ts, reading) in &sent {
-                let came = readings[*reading];
+                let arrival = readings[*reading];
                 // Deliver as soon as all smaller entries have arrived, with the D in force at that time.
-                delivered = came.1.max(delivered);
-                while let Some((from, patience)) = changes.get(next).filter(|(from, _)| *from <= delivered) {
-                    counter.set(LocalTime::new(*from), Some(Span::new(*patience)));
+                delivered = arrival.1.max(delivered);
+                while let Some((from, deadline)) = changes.get(next).filter(|(from, _)| *from <= delivered) {
+                    counter.set(LocalTime::new(*from), Some(Span::new(*deadline)));
                     next += 1;
                 }
-                let unread_ns = u32::try_from(came.1 - came.0).unwrap();
-                let came = FrameArrival { at: LocalTime::new(came.1), unread_ns, cause: Cause::Link };
+                let unread_ns = u32::try_from(arrival.1 - arrival.0).unwrap();
+                let arrival = FrameArrival { at: LocalTime::new(arrival.1), unread_ns, cause: Cause::Link };
                 let late = counter.is_late(Span::new(delivered - ts));
-                found.push(if late { counter.delivered(LocalTime::new(*ts), came) } else { None }.map(|miss| miss.late.get()));
+                found.push(if late { counter.delivered(LocalTime::new(*ts), arrival) } else { None }.map(|miss| miss.late.get()));
             }
             prop_assert_eq!(found, replayed(&sent, &readings, &changes));
         }
     }
 
     #[test]
-    fn nothing_is_judged_while_the_rule_cannot_be_used_nor_by_what_came_before() {
+    fn nothing_counts_from_a_time_without_a_deadline() {
         let at = LocalTime::new;
-        let mut counter = Case2::default();
+        let mut counter = DeadlineMisses::default();
         assert!(!counter.is_in_force() && !counter.is_late(Span::secs(9)));
         counter.set(at(0), Some(Span::new(10)));
-        let came = |at| FrameArrival { at, unread_ns: 0, cause: Cause::Crash };
-        assert_eq!(counter.delivered(at(1), came(at(50))), None);
+        let arrival = |at| FrameArrival { at, unread_ns: 0, cause: Cause::Crash };
+        assert_eq!(counter.delivered(at(1), arrival(at(50))), None);
         let wrong = Miss { cause: Cause::Crash, late: Span::new(38) };
-        assert_eq!(counter.delivered(at(2), came(at(3))), Some(wrong));
+        assert_eq!(counter.delivered(at(2), arrival(at(3))), Some(wrong));
         counter.set(at(60), None);
         assert!(!counter.is_late(Span::secs(9)));
         counter.set(at(70), Some(Span::new(10)));
-        assert_eq!(counter.delivered(at(3), came(at(4))), None, "the rule began again when the smaller one was known");
+        assert_eq!(
+            counter.delivered(at(3), arrival(at(4))),
+            None,
+            "the rule began again when the smaller one was known"
+        );
     }
 }

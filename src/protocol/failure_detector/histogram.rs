@@ -1,6 +1,6 @@
 //! A log-linear histogram of one link's delays, over two time windows.
 //!
-//! **Why.** The bound depends on the far tail of the delays, so every sample is counted, though none is stored. Old
+//! **Why.** D depends on the far tail of the delays, so every sample is counted, though none is stored. Old
 //! samples must expire without ever leaving the histogram empty. So two windows alternate: one fills while the previous
 //! one still counts, and results cover one to two window lengths.
 //! **Invariants**: a value read back is at least the sample and at most 1/32 above it. **Limits**: delays are capped at
@@ -25,8 +25,8 @@ fn bucket(delay: u64) -> usize {
     let delay = delay.min(DELAY_MAX.get());
     let top = 63 - (delay | 1).leading_zeros();
     let shift = top.saturating_sub(PARTS_BITS);
-    let place = (u64::from(shift) << PARTS_BITS) + (delay >> shift);
-    usize::try_from(place).unwrap_or(BUCKETS - 1)
+    let index = (u64::from(shift) << PARTS_BITS) + (delay >> shift);
+    usize::try_from(index).unwrap_or(BUCKETS - 1)
 }
 
 /// The largest delay of a bucket.
@@ -82,19 +82,19 @@ impl Delays {
 
     /// One delay, seen at `now`.
     pub fn record(&mut self, delay: Span, now: LocalTime) {
-        self.turn(now);
+        self.rotate(now);
         let window = &mut self.windows[self.filling];
-        let place = bucket(delay.get());
-        if let Some(count) = window.counts.get_mut(place) {
+        let index = bucket(delay.get());
+        if let Some(count) = window.counts.get_mut(index) {
             *count = count.saturating_add(1);
-            window.end = window.end.max(place + 1);
+            window.end = window.end.max(index + 1);
         }
         window.samples += 1;
         self.last = Some(now);
     }
 
     /// Swaps the windows when the current one has lasted `length`. After a longer silence, clears both.
-    fn turn(&mut self, now: LocalTime) {
+    fn rotate(&mut self, now: LocalTime) {
         let since = *self.since.get_or_insert(now);
         let age = now.since(since).get();
         if age < self.length.get() {
@@ -133,8 +133,8 @@ impl Delays {
     pub fn exceeded_by<const N: usize>(&self, above: &[u64; N]) -> [u64; N] {
         let mut found = [0; N];
         let (mut seen, mut at) = (0, N);
-        for place in (0..self.windows[0].end.max(self.windows[1].end)).rev() {
-            let here = self.windows.iter().map(|window| u64::from(window.counts[place])).sum::<u64>();
+        for index in (0..self.windows[0].end.max(self.windows[1].end)).rev() {
+            let here = self.windows.iter().map(|window| u64::from(window.counts[index])).sum::<u64>();
             if here == 0 {
                 continue;
             }
@@ -142,7 +142,7 @@ impl Delays {
             // Scanning from the largest delay down, this bucket answers every count that `seen` has just exceeded.
             while at > 0 && above[at - 1] < seen {
                 at -= 1;
-                found[at] = ceiling(place);
+                found[at] = ceiling(index);
             }
             if at == 0 {
                 break;
@@ -157,10 +157,10 @@ impl Delays {
         let first = bucket(delay) + 1;
         let mut sum = 0_u64;
         for window in &self.windows {
-            for (place, count) in
+            for (index, count) in
                 window.counts[..window.end].iter().enumerate().skip(first).filter(|(_, count)| **count > 0)
             {
-                let beyond = ceiling(place).saturating_sub(delay);
+                let beyond = ceiling(index).saturating_sub(delay);
                 sum = sum.saturating_add(u64::from(*count).saturating_mul(beyond));
             }
         }
@@ -178,12 +178,12 @@ mod tests {
         let values =
             (0..1_000).chain((10..33).flat_map(|top| [(1 << top) - 1, 1 << top, (1 << top) + (1 << (top - 3))]));
         for delay in values.chain([DELAY_MAX.get()]) {
-            let place = bucket(delay);
-            assert!(place >= last && place < BUCKETS, "{delay}: {place} after {last}");
-            last = place;
-            let ceiling = ceiling(place);
+            let index = bucket(delay);
+            assert!(index >= last && index < BUCKETS, "{delay}: {index} after {last}");
+            last = index;
+            let ceiling = ceiling(index);
             assert!(ceiling >= delay && ceiling - delay <= delay / 32, "{delay}: up to {ceiling}");
-            assert_eq!(bucket(ceiling), place);
+            assert_eq!(bucket(ceiling), index);
         }
         assert_eq!(bucket(u64::MAX), BUCKETS - 1);
     }

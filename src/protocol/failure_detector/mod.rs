@@ -1,339 +1,322 @@
-//! R-SUSPECT: detects servers that keep the order waiting for longer than D, and whether a majority is reachable.
+//! The failure detector (R-SUSPECT): a timeout detector whose timeout D adapts to the measured delays.
 //!
-//! **Why waiting time counts.** A server is suspected when an entry held here has waited for its promise for longer
-//! than promises take, or when it has been silent for that long. One server's suspicion has no effect; a majority's
-//! starts a change.
+//! **Rule.** A server is suspected when an entry held here has waited for its promise for longer than D, or when it has
+//! been silent for too long. One server's suspicion has no effect; a majority's starts an epoch change. The detector
+//! also tells which peers lag, and whether a majority is reachable.
 //! **Invariants**: a suspicion only ever costs time. Time in which this process was stalled, or left its input unread,
 //! does not count against peers, unless they stay silent over several stalls.
-//! **Limits**: the check runs at the earliest deadline, and in every round while a server is suspected or lags.
+//! **Limits**: the check runs at the earliest deadline, and in every turn while a server is suspected or lags.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `sampling`, `clock_steps` | samples delays while the clocks are trusted, and keeps D up to date |
+//! | [`timeout`], [`quantile`], [`histogram`] | the arithmetic of D |
+//! | [`deadline_misses`] | counts the entries that D alone would have misordered |
 
+mod clock_steps;
 pub mod deadline_misses;
 pub mod histogram;
 pub mod quantile;
 pub(crate) mod sampling;
 pub mod timeout;
+
 use super::configuration::Configuration;
+use super::log::Streams;
 use super::log::stream::Stream;
-use super::replica::Replica;
-use super::replica::events::{Event, Waited};
-use super::replica::io::{Now, Outbox};
+use super::quorum::Quorum;
+use super::replica::events::Waited;
+use super::replica::io::Now;
+use super::replica::peer::Peer;
+use super::replica::settings::Settings;
+use super::replication::acks::Acks;
 use super::replication::heartbeat::IDLE_BEATS;
 use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 
-/// A server is suspected after this many idle beats of silence, or after D if that is longer. An entry never waits
-/// longer than D, whatever the beat.
-const BEATS: u64 = 4;
-/// The quorum is lost if no majority was heard within this multiple of D or of the beat, whichever is longer. (A D of a
-/// few hundred microseconds says nothing about how long an idle server may be silent.)
-const QUORUM_BOUNDS: u64 = 20;
-
+/// A silent server is suspected after this many idle heartbeat intervals, or after D if that is longer.
+const HEARTBEATS_MISSED: u64 = 4;
+/// The quorum is lost if no majority was heard within this multiple of D or of the heartbeat interval, whichever is
+/// longer. (A D of a few hundred microseconds says nothing about how long an idle server may be silent.)
+const QUORUM_TIMEOUTS: u64 = 20;
 /// A peer that was not heard between so many stalls of this process is not given a new timeout. Otherwise a server that
 /// stutters would never suspect a dead one.
 const STALLS_EXCUSED: usize = 3;
+/// A server that is set aside (R-ASIDE) may be silent or behind for this much longer than others.
+const GRACE: Span = Span::secs(1);
 
-/// The state of the failure detector.
+/// The timeouts that follow from a value of D.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timeouts<'a> {
+    pub(crate) d: Span,
+    pub(crate) clock_is_trusted: bool,
+    pub(crate) settings: &'a Settings,
+}
+
+impl Timeouts<'_> {
+    /// How long an entry may wait for a promise: D plus the clock error. D is doubled if the clock is not trusted.
+    fn promise(self) -> Span {
+        let d = if self.clock_is_trusted { self.d.get() } else { 2 * self.d.get() };
+        Span::new(d + self.settings.eps.get())
+    }
+
+    /// How long an idle server may be silent.
+    fn silence(self) -> Span {
+        let idle = Span::new(self.settings.beat.get() * IDLE_BEATS * HEARTBEATS_MISSED);
+        Self { d: self.d.max(idle), ..self }.promise()
+    }
+
+    /// How old news of a peer may be, and still count as recent.
+    pub(crate) fn recent(self) -> Span {
+        Span::new(2 * self.silence().get())
+    }
+}
+
+/// What the failure detector reads of the replica.
+pub(crate) struct View<'a> {
+    pub(crate) quorum: Quorum,
+    pub(crate) timeouts: Timeouts<'a>,
+    pub(crate) configuration: &'a Configuration,
+    pub(crate) streams: &'a Streams,
+    pub(crate) acks: &'a Acks,
+    pub(crate) peers: &'a [Peer; SERVERS_MAX],
+    pub(crate) set_aside: ServerSet,
+    /// No entry's wait for a promise counts before this time; `None` while no promises are expected.
+    pub(crate) awaits_promises_since: Option<LocalTime>,
+}
+
+impl View<'_> {
+    fn grace(&self, server: ServerId) -> Span {
+        if self.set_aside.contains(server) { GRACE } else { Span::default() }
+    }
+
+    fn heard(&self, server: ServerId) -> LocalTime {
+        self.peers[server.index()].heard.unwrap_or_default()
+    }
+}
+
+/// Whom this server suspects, and its timers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FailureDetector {
-    /// Bit k: this server suspects place k.
-    pub(super) suspects: u8,
-    /// Bit k: it suspects place k, and does not hear it either.
-    silent: u8,
-    /// Bit k: place k did not keep up at the last check, suspected or not.
-    pub(super) lagging: u8,
-    /// When the configuration was entered, or this process last resumed after a stall. No timeout starts earlier.
-    pub(super) since: LocalTime,
-    /// When it resumed after its last few stalls in this configuration, the oldest first.
+    suspects: ServerSet,
+    silent: ServerSet,
+    lagging: ServerSet,
+    since: LocalTime,
+    /// When this process resumed after its last few stalls in this configuration, the oldest first.
     stalls: [LocalTime; STALLS_EXCUSED],
-    /// When the earliest deadline comes.
+    /// The earliest time at which anything can time out, also an entry that has not arrived yet.
     check_at: LocalTime,
     /// The earliest deadline for a peer's silence, or for an entry that was waiting at the last check.
-    silent_at: LocalTime,
-    /// When this server asked to be called.
+    deadline: LocalTime,
+    /// When the replica asked to be polled. A much later poll shows a stall.
     expected: Option<LocalTime>,
-    /// By place: the wait that caused the last suspicion in the current configuration.
+    /// By server: the wait that caused its first suspicion in this configuration.
     waits: [Option<Waited>; SERVERS_MAX],
-    /// By place: when the current suspicion was raised, and the D at that time.
+    /// By server: when the current suspicion was raised, and the D at that time.
     raised: [(LocalTime, Span); SERVERS_MAX],
-    /// The time up to which all received datagrams have been processed.
-    heard: LocalTime,
+    /// The time up to which all received datagrams have been processed. It never moves backwards.
+    read_until: LocalTime,
     /// How long a majority may be out of touch; `None` if servers are never suspected.
-    quorum_lapse: Option<Span>,
+    quorum_timeout: Option<Span>,
 }
 
 impl FailureDetector {
-    /// Restarts the timeouts on entering a configuration. A server without an open stream (`closed`) stays suspected
-    /// until it is heard.
-    pub(super) fn on_install(&mut self, now: LocalTime, installed: &Configuration) {
-        let closed = !installed.open_places();
-        self.suspects &= closed;
-        self.silent &= closed;
-        (self.waits, self.stalls) = Default::default();
-        self.restart(now);
+    pub(crate) fn suspects(&self) -> ServerSet {
+        self.suspects
     }
 
-    /// Restarts the timeouts, because this server could not watch until now.
-    pub(super) fn restart(&mut self, now: LocalTime) {
-        (self.since, self.check_at) = (now, now);
+    /// The suspects that are not heard either.
+    pub(crate) fn silent(&self) -> ServerSet {
+        self.silent
     }
 
-    /// When the configuration was entered, or this process last went on after a pause.
-    pub(super) fn since(&self) -> LocalTime {
+    /// The peers that did not keep up at the last check, suspected or not.
+    pub(crate) fn lagging(&self) -> ServerSet {
+        self.lagging
+    }
+
+    /// When the configuration was installed, or this process last resumed after a stall. No timeout starts earlier.
+    pub(crate) fn since(&self) -> LocalTime {
         self.since
     }
 
-    /// The deadlines have changed.
-    pub(super) fn reset_timer(&mut self) {
-        self.check_at = LocalTime::default();
-    }
-
-    /// When the core asked to be called again.
-    pub(super) fn expect_poll(&mut self, at: LocalTime) {
-        self.expected = Some(at);
-    }
-
-    /// Bit k: place k is suspected here.
-    pub(super) fn suspects(&self) -> ServerSet {
-        ServerSet::from_bits(self.suspects)
-    }
-
-    /// Bit k: place k is suspected here, and nothing is heard of it.
-    pub(super) fn silent(&self) -> ServerSet {
-        ServerSet::from_bits(self.silent)
-    }
-
-    /// Bit k: place k did not keep up at the last check.
-    pub(super) fn lagging(&self) -> ServerSet {
-        ServerSet::from_bits(self.lagging)
-    }
-
-    /// How long this server waited for a place before it suspected it, if it did in this configuration.
-    pub(super) fn waited_for(&self, server: ServerId) -> Option<Waited> {
+    /// How long this server waited for a peer before it suspected it, if it did in this configuration.
+    pub(crate) fn waited_for(&self, server: ServerId) -> Option<Waited> {
         self.waits[server.index()]
     }
 
-    /// A place without an open stream was heard.
-    pub(super) fn on_heard(&mut self, server: ServerId) {
-        let place = server.index();
-        self.suspects &= !(1 << place);
-        self.silent &= !(1 << place);
-    }
-}
-
-impl<W: Copy> Replica<W> {
-    /// Whom this server suspects; bit k: place k.
-    #[must_use]
-    pub fn suspects(&self) -> u8 {
-        self.state.failure_detector.suspects
+    /// When a peer last showed that it hears this server. If it never did, [`since`](Self::since).
+    pub(crate) fn last_heard_by(&self, peer: &Peer) -> LocalTime {
+        peer.hears.unwrap_or(self.since)
     }
 
-    /// How old news of a peer may be, and still count as recent: twice as long as an idle server may be silent.
-    pub(super) fn recently(&self) -> Span {
-        Span::new(2 * self.patience(self.silence_bound(self.bound().unwrap_or_default())).get())
+    /// How many members are known to suspect `server`, and the union of their suspects.
+    pub(crate) fn suspected_by(&self, server: ServerId, quorum: Quorum, peers: &[Peer]) -> (usize, ServerSet) {
+        let reported = quorum.peers().into_iter().map(|peer| ServerSet::from_bits(peers[peer.index()].news.suspects));
+        let accusers = reported.chain([self.suspects]).filter(|suspects| suspects.contains(server));
+        accusers.fold((0, ServerSet::EMPTY), |(count, all), suspects| (count + 1, all | suspects))
     }
 
-    /// The peers that do not keep up, as a bit mask: they have not [recently](Self::recently) shown that they hear this
-    /// server, or have not acknowledged a frame that arrived before that and is delivered here.
-    pub(super) fn lagging_at(&self, now: LocalTime) -> ServerSet {
-        let Some(acks) = &self.state.acks else { return ServerSet::EMPTY };
-        let recently = self.recently();
-        let lags = |peer: &ServerId| {
-            let allowed = self.round_trip(*peer).unwrap_or_default().max(self.grace(peer.index()));
-            let is_old = |at: LocalTime| now.since(at.plus(allowed)) > recently;
-            let lacks = |(stream, acked): (&Stream, &FrameNo)| {
-                acked.next() < stream.head_frame()
-                    && stream.store.held(acked.next()).is_none_or(|held| is_old(held.accepted))
-            };
-            let has_entered = acks.entered() & (1 << peer.index()) != 0;
-            is_old(self.last_heard_by(*peer))
-                || (has_entered && self.streams.open().iter().zip(acks.of(*peer)).any(lacks))
+    /// Whether a majority, including this server, was recently reachable in both directions.
+    #[inline]
+    pub(crate) fn has_quorum(&self, now: LocalTime, quorum: Quorum, peers: &[Peer; SERVERS_MAX]) -> bool {
+        let Some(timeout) = self.quorum_timeout else { return true };
+        let is_in_touch = |server: &ServerId| {
+            let peer = &peers[server.index()];
+            now.since(peer.heard.unwrap_or_default().min(peer.hears.unwrap_or_default()).max(self.since)) < timeout
         };
-        self.others().filter(lags).collect()
-    }
-
-    /// The timeout: D plus the clock error. D is doubled if this server's clock is not trusted.
-    fn patience(&self, bound: Span) -> Span {
-        let bound = if self.clock_is_trusted() { bound.get() } else { 2 * bound.get() };
-        Span::new(bound + self.settings.eps.get())
-    }
-
-    /// Whether a majority, including this server, was recently reachable in both directions. (Servers with only one-way
-    /// links decide nothing, and their clients must be told so.)
-    #[must_use]
-    pub fn has_quorum(&self, now: Now) -> bool {
-        let Some(long) = self.state.failure_detector.quorum_lapse else { return true };
-        let heard = |server: &ServerId| {
-            self.state.peers[server.index()].heard.unwrap_or_default().max(self.state.failure_detector.since)
-        };
-        let of_late = |server: &ServerId| now.local.since(heard(server).min(self.heard_by(*server))) < long;
-        self.others().filter(of_late).count() >= self.settings.servers / 2
+        quorum.peers().into_iter().filter(is_in_touch).count() + 1 >= quorum.majority()
     }
 
     /// Adapts [`has_quorum`](Self::has_quorum) to a new D. The part of D that is distance does not vary, so it is not
     /// multiplied.
-    pub(super) fn set_quorum_lapse(&mut self, round_trip: Span) {
-        let distance = 3 * round_trip.max(self.majority_round_trip()).get();
-        let varies = |bound: Span| bound.get().saturating_sub(distance).max(self.settings.beat.get());
-        self.state.failure_detector.quorum_lapse =
-            self.bound().map(|bound| Span::new(varies(bound) * QUORUM_BOUNDS + distance));
+    pub(crate) fn set_quorum_timeout(&mut self, d: Option<Span>, round_trip: Span, heartbeat: Span) {
+        let distance = 3 * round_trip.get();
+        let varying = |d: Span| d.get().saturating_sub(distance).max(heartbeat.get());
+        self.quorum_timeout = d.map(|d| Span::new(varying(d) * QUORUM_TIMEOUTS + distance));
     }
 
-    /// When a peer last showed that it hears this server; not before the configuration was entered.
-    #[must_use]
-    pub fn heard_by(&self, server: ServerId) -> LocalTime {
-        self.state.peers[server.index()].hears.unwrap_or_default().max(self.state.failure_detector.since)
+    /// Restarts the timeouts. A server without an open stream stays suspected until it is heard.
+    pub(crate) fn on_install(&mut self, now: LocalTime, installed: &Configuration) {
+        self.suspects -= installed.writers();
+        self.silent -= installed.writers();
+        (self.waits, self.stalls) = Default::default();
+        self.restart(now);
     }
 
-    /// When a peer last showed that it hears this server, without allowance for stalls of this process. If it never
-    /// did, when the configuration was entered.
-    #[must_use]
-    pub fn last_heard_by(&self, server: ServerId) -> LocalTime {
-        self.state.peers[server.index()].hears.unwrap_or(self.state.failure_detector.since)
+    /// A server without an open stream was heard.
+    pub(crate) fn on_heard(&mut self, server: ServerId) {
+        self.suspects.remove(server);
+        self.silent.remove(server);
     }
 
-    /// Checks all deadlines, and returns the next one.
-    pub(super) fn poll_failure_detector(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let Some(bound) = self.bound().filter(|_| self.is_member()) else { return LocalTime::NEVER };
-        let slept = self.state.failure_detector.expected.is_some_and(|at| now.local.since(at).get() * 2 > bound.get());
-        if slept {
-            self.state.failure_detector.restart(now.local);
-            self.state.failure_detector.stalls.rotate_left(1);
-            self.state.failure_detector.stalls[STALLS_EXCUSED - 1] = now.local;
+    /// Restarts the timeouts, because this server could not watch its peers until now.
+    pub(crate) fn restart(&mut self, now: LocalTime) {
+        (self.since, self.check_at) = (now, now);
+    }
+
+    /// A deadline may have come closer, so the next poll must check.
+    pub(crate) fn reset_timer(&mut self) {
+        self.check_at = LocalTime::default();
+    }
+
+    /// Records when the replica asked to be polled.
+    pub(crate) fn expect_poll(&mut self, at: LocalTime) {
+        self.expected = Some(at);
+    }
+
+    /// Notices a stall of this process. If a [`check`](Self::check) is due, returns the time as of which peers are judged.
+    #[inline]
+    pub(crate) fn poll(&mut self, now: Now, d: Span) -> Option<LocalTime> {
+        if self.expected.is_some_and(|at| now.local.since(at).get() * 2 > d.get()) {
+            self.restart(now.local);
+            self.stalls.rotate_left(1);
+            self.stalls[STALLS_EXCUSED - 1] = now.local;
         }
-        if self.state.failure_detector.suspects | self.state.failure_detector.lagging == 0
-            && now.local < self.state.failure_detector.check_at
-        {
-            return self.watch_again_at();
+        if (self.suspects | self.lagging).is_empty() && now.local < self.check_at {
+            return None;
         }
-        // This time never moves backwards.
-        self.state.failure_detector.heard = self.state.failure_detector.heard.max(now.heard);
-        let heard = self.state.failure_detector.heard;
-        self.state.failure_detector.lagging = self.lagging_at(heard).bits();
-        let Some(configuration) = &self.state.configuration else { return LocalTime::NEVER };
-        let vacant = configuration.vacant_places();
-        let kept = self.state.failure_detector.suspects & !configuration.open_places();
-        let (mut suspects, mut next) = (kept | vacant, LocalTime::NEVER);
-        let mut silent = suspects;
-        for row in self.streams.open_rows().filter(|row| Some(*row) != self.streams.own_row()) {
-            let place = self.streams[row].id.server.index();
-            let Some(bound) = self.unheard_since(place, bound) else {
-                suspects |= 1 << place;
-                silent |= 1 << place;
+        self.read_until = self.read_until.max(now.heard);
+        Some(self.read_until)
+    }
+
+    /// When to poll again. While no entry waits, only silence can time out, so an idle server is not woken for entries
+    /// that may never arrive.
+    pub(crate) fn poll_at(&self, entries_wait: bool) -> LocalTime {
+        if entries_wait { self.check_at } else { self.deadline }
+    }
+
+    /// Checks all deadlines, and records who [lags](Self::lagging_at). Returns the new suspects.
+    pub(crate) fn check(&mut self, now: Now, view: &View<'_>, lagging: ServerSet) -> ServerSet {
+        let View { timeouts, streams, .. } = *view;
+        let (writers, vacant) = (view.configuration.writers(), view.configuration.vacant());
+        let mut silent = (self.suspects - writers) | vacant;
+        let (mut late, mut next) = (ServerSet::EMPTY, LocalTime::NEVER);
+        for row in streams.open_rows().filter(|row| Some(*row) != streams.own_row()) {
+            let server = streams[row].id.server;
+            let Some(timeouts) = self.timeouts_for(server, view) else {
+                silent.insert(server);
                 continue;
             };
-            let (silence, promise) = (self.silence_of(place, bound), self.promise_due(now, row, bound));
+            let silence = self.silent_since(view.heard(server)).plus(timeouts.silence());
+            let promise = self.promise_due(now, &streams[row], timeouts, view);
             let due = silence.min(promise);
-            if due <= heard {
-                suspects |= 1 << place;
-                silent |= u8::from(silence <= heard) << place;
-                let allowed = self.patience(if silence <= promise { self.silence_bound(bound) } else { bound });
-                let waited = Span::new(now.local.since(due).get() + allowed.get());
-                self.state.failure_detector.waits[place].get_or_insert(Waited {
-                    waited,
-                    bound: allowed,
-                    silent: silence <= promise,
-                });
+            if due > self.read_until {
+                next = next.min(due);
+                continue;
+            }
+            if silence <= self.read_until { &mut silent } else { &mut late }.insert(server);
+            let bound = if silence <= promise { timeouts.silence() } else { timeouts.promise() };
+            let waited = Span::new(now.local.since(due).get() + bound.get());
+            self.waits[server.index()].get_or_insert(Waited { waited, bound, silent: silence <= promise });
+        }
+        // A server without a stream blocks no entry, but promoting a successor depends on whether it is alive.
+        for server in view.quorum.peers() - writers - vacant {
+            let due = self.silent_since(view.heard(server)).plus(timeouts.silence()).plus(view.grace(server));
+            if due <= self.read_until {
+                silent.insert(server);
             } else {
                 next = next.min(due);
             }
         }
-        // A server without a stream blocks no entry, but admitting a successor depends on whether it is alive.
-        let without =
-            self.others().filter(|server| !configuration.open_places() & !vacant & (1 << server.index()) != 0);
-        for server in without {
-            let due = self.silence_of(server.index(), bound).plus(self.grace(server.index()));
-            if due <= heard {
-                suspects |= 1 << server.index();
-                silent |= 1 << server.index();
-            } else {
-                next = next.min(due);
-            }
+        let new = (silent | late) - self.suspects - vacant;
+        for server in new {
+            self.raised[server.index()] = (now.local, timeouts.d);
         }
-        for server in (0..SERVERS_MAX).filter_map(ServerId::from_index) {
-            if suspects & !self.state.failure_detector.suspects & !vacant & (1 << server.index()) != 0 {
-                self.counters.suspicions += 1;
-                self.state.failure_detector.raised[server.index()] = (now.local, bound);
-                out.event(Event::Suspected { server, waited: self.state.failure_detector.waited_for(server) });
-            }
-        }
-        (self.state.failure_detector.suspects, self.state.failure_detector.silent) = (suspects, silent);
+        (self.suspects, self.silent, self.lagging) = (silent | late, silent, lagging);
         // An entry accepted later cannot time out before D from now.
-        self.state.failure_detector.silent_at = next;
-        self.state.failure_detector.check_at = next.min(now.local.plus(self.patience(bound)));
-        self.watch_again_at()
+        (self.deadline, self.check_at) = (next, next.min(now.local.plus(timeouts.promise())));
+        new
     }
 
-    /// When to check the deadlines again. While no entry waits, only silence can time out, so an idle server is not
-    /// woken for entries that may never arrive.
-    fn watch_again_at(&self) -> LocalTime {
-        let waits = self.streams.has_undelivered() && !self.delayed_acks.is_on();
-        if waits { self.state.failure_detector.check_at } else { self.state.failure_detector.silent_at }
-    }
-
-    /// The D that applies to a place; `None` if it is suspected and has not been heard since. Only a message ends a
-    /// suspicion, not a grown D or a stall of this process. Otherwise a change that is already running would find no
-    /// stream to close, and all servers would wait for D again.
-    fn unheard_since(&self, place: usize, bound: Span) -> Option<Span> {
-        if self.state.failure_detector.suspects & (1 << place) == 0 {
-            return Some(bound);
-        }
-        let (raised, under) = self.state.failure_detector.raised[place];
-        let heard = self.state.peers.get(place).and_then(|peer| peer.heard).unwrap_or_default();
-        (heard > raised).then(|| bound.min(under))
-    }
-
-    /// How long an idle server may be silent.
-    fn silence_bound(&self, bound: Span) -> Span {
-        Span::new(self.settings.beat.get() * IDLE_BEATS * BEATS).max(bound)
-    }
-
-    /// When the silence of a place has lasted too long.
-    fn silence_of(&self, place: usize, bound: Span) -> LocalTime {
-        let heard = self.state.peers.get(place).and_then(|peer| peer.heard).unwrap_or_default();
-        let from = if heard < self.state.failure_detector.stalls[0] {
-            self.state.failure_detector.stalls[0]
-        } else {
-            heard.max(self.state.failure_detector.since)
-        };
-        from.plus(self.patience(self.silence_bound(bound)))
-    }
-
-    /// When the first entry that waits for the promise of `row` has waited too long. Any entry, not only the smallest: a
-    /// second crash must not hide behind the first.
-    fn promise_due(&self, now: Now, row: usize, bound: Span) -> LocalTime {
-        // A server that is far behind cannot take promises, which is nobody else's fault.
-        if self.delayed_acks.is_on() || self.is_catching_up() {
-            return LocalTime::NEVER;
-        }
-        let promise = self.streams[row].promise();
-        let mut due = LocalTime::NEVER;
-        for stream in self.streams.live() {
-            let Some((accepted, ts)) = stream.undelivered_above(promise) else { continue };
-            // Convert the entry's time stamp to local time. If the clock is not trusted, use the entry's arrival time
-            // instead.
-            let most =
-                if self.clock_is_trusted() { self.settings.max_ahead.get() + self.settings.eps.get() } else { 0 };
-            let ahead = accepted.plus(Span::new(most));
-            let shown = now.local.plus(ts.since(now.clock)).get().saturating_sub(now.clock.since(ts).get());
-            let begins = accepted.max(LocalTime::new(shown).min(ahead)).max(self.state.failure_detector.since);
-            due = due.min(begins.max(self.delayed_acks.waits_from()).plus(self.patience(bound)));
-        }
-        due
-    }
-
-    /// How many members are known to suspect the place `bit`, and the union of their suspects.
-    pub(super) fn suspected_by(&self, server: ServerId) -> (usize, ServerSet) {
-        let (mut count, mut whom, bit) = (0, 0, 1 << server.index());
-        for (place, peer) in self.state.peers.iter().enumerate().take(self.settings.servers) {
-            let bits = if place == self.settings.me.index() {
-                self.state.failure_detector.suspects
-            } else {
-                peer.news.suspects
+    /// The peers that do not keep up: they have not [recently](Timeouts::recent) shown that they hear this server, or
+    /// have not acknowledged a frame that arrived before that and is delivered here.
+    pub(crate) fn lagging_at(
+        &self,
+        now: LocalTime,
+        view: &View<'_>,
+        round_trip: impl Fn(ServerId) -> Span,
+    ) -> ServerSet {
+        let recent = view.timeouts.recent();
+        view.quorum.peers().filter(|peer| {
+            let allowed = round_trip(peer).max(view.grace(peer));
+            let is_old = |at: LocalTime| now.since(at.plus(allowed)) > recent;
+            let lacks = |(stream, acked): (&Stream, &FrameNo)| {
+                acked.next() < stream.head_frame()
+                    && stream.store.held(acked.next()).is_none_or(|held| is_old(held.accepted))
             };
-            if bits & bit != 0 {
-                count += 1;
-                whom |= bits;
-            }
+            is_old(self.last_heard_by(&view.peers[peer.index()]))
+                || (view.acks.installed().contains(peer)
+                    && view.streams.open().iter().zip(view.acks.of(peer)).any(lacks))
+        })
+    }
+
+    /// The timeouts that apply to a server; `None` if it is suspected and has not been heard since. Only a message ends a
+    /// suspicion, not a grown D or a stall of this process. Otherwise an epoch change that is already running would find
+    /// no stream to close, and all servers would wait for D again.
+    fn timeouts_for<'a>(&self, server: ServerId, view: &View<'a>) -> Option<Timeouts<'a>> {
+        if !self.suspects.contains(server) {
+            return Some(view.timeouts);
         }
-        (count, ServerSet::from_bits(whom))
+        let (raised, d) = self.raised[server.index()];
+        (view.heard(server) > raised).then(|| Timeouts { d: d.min(view.timeouts.d), ..view.timeouts })
+    }
+
+    /// From when the silence of a peer counts that was last `heard` then.
+    fn silent_since(&self, heard: LocalTime) -> LocalTime {
+        if heard < self.stalls[0] { self.stalls[0] } else { heard.max(self.since) }
+    }
+
+    /// When the first entry that waits for the promise of `awaited` times out. Any entry, not only the smallest: a second
+    /// crash must not hide behind the first.
+    fn promise_due(&self, now: Now, awaited: &Stream, timeouts: Timeouts<'_>, view: &View<'_>) -> LocalTime {
+        let Some(since) = view.awaits_promises_since else { return LocalTime::NEVER };
+        let Settings { max_ahead, eps, .. } = timeouts.settings;
+        // The wait begins at the entry's time stamp, in local time. If the clock is not trusted, at its arrival.
+        let ahead_max = Span::new(if timeouts.clock_is_trusted { max_ahead.get() + eps.get() } else { 0 });
+        let waiting = view.streams.live().iter().filter_map(|stream| stream.undelivered_above(awaited.promise()));
+        let begins = waiting.map(|(accepted, ts)| {
+            let stamped = now.local.plus(ts.since(now.clock)).get().saturating_sub(now.clock.since(ts).get());
+            accepted.max(LocalTime::new(stamped).min(accepted.plus(ahead_max)))
+        });
+        begins.min().map_or(LocalTime::NEVER, |begin| begin.max(self.since).max(since).plus(timeouts.promise()))
     }
 }

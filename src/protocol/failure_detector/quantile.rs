@@ -8,7 +8,7 @@
 //! that chance tends to lengthen it.
 //! **Invariants**: quantiles never decrease along the grid. Only integers are used, so results are the same on every
 //! platform and at every optimisation level.
-//! **Limits**: at least [`SAMPLES_MIN`] samples are needed. **Not here**: where samples come from (`super`).
+//! **Limits**: at least [`SAMPLES_MIN`] samples are needed. **Not here**: where samples come from (`sampling`).
 
 use super::histogram::Delays;
 use crate::types::Span;

@@ -1,15 +1,16 @@
-//! D: how long after its time stamp the broadcast of an entry may take, when its sender dies in the middle of it.
+//! The failure timeout D: how long after its time stamp the broadcast of an entry may take, when its sender dies in the middle of it.
 //!
-//! **Why.** The insurance acts when an entry is still waiting at ts + D + eps. If D is too short, healthy servers are
+//! **Why.** The failure detector acts when an entry is still waiting at ts + D + eps. If D is too short, healthy servers are
 //! suspected (or, in deadline mode, answers are wrong). If it is too long, every crash stalls the order for that long.
 //! So D is measured continuously instead of configured, for a deliberately pessimistic scenario. The sender dies while
-//! sending its first copy, which reaches one server r after X1. Server r waits eta + omega + J for the second copy,
-//! then sends both copies itself. Its *second* copy arrives here after X2:
+//! sending a frame, which reaches one server r after X1. Server r waits eta + omega + J for the retransmission, then
+//! relays the frame and retransmits it. Only that *retransmission* arrives here, after X2:
 //!
 //! ```text
 //! D = Q(X1 (+) X2) + 2 eta + omega + J      Q: the point missed once in 10,000;   J = (n - 2) slot + jitter_max
 //! ```
 //!
+//! eta is the retransmission timeout, omega the reordering window, and J the longest delay of a relay.
 //! X1 is the delay of the link from the sender to r, as r measured it. X2 is the delay of the link from r to here. The
 //! worst pair of sender and relay counts. A setting ([`Missed`]) says how often D may be exceeded: once in 10,000,
 //! except in comparisons. `(+)` either convolves the two delays ([`Hops::Independent`]) or adds the quantiles that each
@@ -31,7 +32,7 @@ use alloc::vec::Vec;
 use super::histogram::Delays;
 pub use super::quantile::Missed;
 use super::quantile::{Points, SAMPLES_MIN, points, sum_point, sum_point_dependent};
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span};
+use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 
 /// How often sketches are made and published.
 pub const PUBLISH_EVERY: Span = Span::millis(100);
@@ -107,10 +108,10 @@ pub struct BoundTerms {
     pub put_off: Span,
 }
 
-/// Why a sketch was not taken.
+/// Why a sketch was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SketchRefused {
-    /// It describes one of this server's own links, a link from a server to itself, or a place that does not exist.
+    /// It describes one of this server's own links, a link from a server to itself, or a server that does not exist.
     NoSuchLink,
     /// It rests on fewer than [`SAMPLES_MIN`] samples.
     TooFew,
@@ -132,14 +133,14 @@ pub struct Bound {
     servers: usize,
     limits: Limits,
     hops: Hops,
-    /// By place of the sender: delays to here.
+    /// By sender: delays to here.
     links: Vec<Delays>,
-    mine: [Option<Points>; SERVERS_MAX],
+    own: [Option<Points>; SERVERS_MAX],
     /// [`Bound::own_d`], which every header needs.
     own_d: u32,
     refreshed: Option<LocalTime>,
     /// By receiver, by sender.
-    told: [[Option<PeerSketch>; SERVERS_MAX]; SERVERS_MAX],
+    reported: [[Option<PeerSketch>; SERVERS_MAX]; SERVERS_MAX],
     /// By server: d as its headers state it; 0 is unknown.
     stated: [u32; SERVERS_MAX],
     /// The longest round trip that D must cover.
@@ -147,7 +148,7 @@ pub struct Bound {
 }
 
 impl Bound {
-    /// Nothing known yet.
+    /// Starts without samples, and allocates all memory.
     #[must_use]
     pub fn new(me: ServerId, servers: usize, limits: Limits, hops: Hops) -> Self {
         Self {
@@ -156,10 +157,10 @@ impl Bound {
             limits,
             hops,
             links: (0..servers.min(SERVERS_MAX)).map(|_| Delays::new(limits.window)).collect(),
-            mine: [None; SERVERS_MAX],
+            own: [None; SERVERS_MAX],
             own_d: 0,
             refreshed: None,
-            told: [[None; SERVERS_MAX]; SERVERS_MAX],
+            reported: [[None; SERVERS_MAX]; SERVERS_MAX],
             stated: [0; SERVERS_MAX],
             round_trip: Span::default(),
         }
@@ -193,33 +194,33 @@ impl Bound {
     /// Discards all earlier measurements, local and reported, when the clock becomes trusted again.
     pub fn restart(&mut self) {
         self.links.iter_mut().for_each(Delays::restart);
-        self.mine = [None; SERVERS_MAX];
-        self.told = [[None; SERVERS_MAX]; SERVERS_MAX];
+        self.own = [None; SERVERS_MAX];
+        self.reported = [[None; SERVERS_MAX]; SERVERS_MAX];
         self.stated = [0; SERVERS_MAX];
         (self.refreshed, self.own_d) = (None, 0);
     }
 
     /// Discards the measurements of all links to and from a server that has restarted or whose clock was stepped.
     pub fn restart_link(&mut self, server: ServerId) {
-        let place = server.index();
-        if let Some(link) = self.links.get_mut(place) {
+        let index = server.index();
+        if let Some(link) = self.links.get_mut(index) {
             link.restart();
         }
-        if let Some(mine) = self.mine.get_mut(place) {
-            *mine = None;
+        if let Some(own) = self.own.get_mut(index) {
+            *own = None;
         }
-        for (receiver, told) in self.told.iter_mut().enumerate() {
-            if receiver == place {
-                *told = [None; SERVERS_MAX];
-            } else if let Some(told) = told.get_mut(place) {
-                *told = None;
+        for (receiver, reported) in self.reported.iter_mut().enumerate() {
+            if receiver == index {
+                *reported = [None; SERVERS_MAX];
+            } else if let Some(reported) = reported.get_mut(index) {
+                *reported = None;
             }
         }
         self.take_stated(server, 0);
         self.own_d = self.worst_link();
     }
 
-    /// `from` states d in a header, in ns; 0: unknown.
+    /// Records the d that `from` states in a header, in ns; 0: unknown.
     pub fn take_stated(&mut self, from: ServerId, d: u32) {
         if let Some(stated) = self.stated.get_mut(from.index()) {
             *stated = d;
@@ -253,7 +254,7 @@ impl Bound {
         if !points.is_sorted() {
             return Err(SketchRefused::NotRising);
         }
-        self.told[from.index()][link.index()] = Some(PeerSketch { points: *points, at: now });
+        self.reported[from.index()][link.index()] = Some(PeerSketch { points: *points, at: now });
         Ok(())
     }
 
@@ -266,20 +267,20 @@ impl Bound {
     /// Recomputes the sketches of this server's incoming links.
     pub fn refresh(&mut self, now: LocalTime) {
         let largest_counts = self.hops == Hops::AnyDependence;
-        for (link, mine) in self.links.iter().zip(&mut self.mine) {
+        for (link, own) in self.links.iter().zip(&mut self.own) {
             let heard = link.last().is_some_and(|last| now.since(last) < SILENT_AFTER);
-            *mine = if heard { points(link, largest_counts) } else { None };
+            *own = if heard { points(link, largest_counts) } else { None };
         }
         (self.refreshed, self.own_d) = (Some(now), self.worst_link());
     }
 
     /// The sketches to publish, as (link, number of samples, quantiles).
     pub fn sketches(&self) -> impl Iterator<Item = (ServerId, u64, &Points)> {
-        self.mine
+        self.own
             .iter()
             .zip(&self.links)
             .enumerate()
-            .filter_map(|(place, (mine, link))| Some((ServerId::from_index(place)?, link.samples(), mine.as_ref()?)))
+            .filter_map(|(index, (own, link))| Some((ServerId::from_index(index)?, link.samples(), own.as_ref()?)))
     }
 
     /// This server's d for its headers, in ns: the configured quantile (99.99 % by default) of its worst link; 0 if
@@ -290,7 +291,7 @@ impl Bound {
     }
 
     fn worst_link(&self) -> u32 {
-        self.mine.iter().flatten().map(|points| points[self.limits.missed.point()]).max().unwrap_or(0)
+        self.own.iter().flatten().map(|points| points[self.limits.missed.point()]).max().unwrap_or(0)
     }
 
     /// D over the servers whose bits are set in `counted`, with the largest eta that any of them states.
@@ -298,12 +299,11 @@ impl Bound {
     pub fn parts(&self, counted: u8, eta: Span, now: LocalTime) -> BoundTerms {
         let (Limits { floor, omega, .. }, ceil) = (self.limits, self.ceiling());
         let put_off = self.limits.put_off(self.servers);
-        let counts = |place: usize| place != self.me.index() && counted & (1 << place) != 0;
-        let others = || (0..self.servers).filter(|place| counts(*place));
+        let counted = (ServerSet::from_bits(counted) & ServerSet::all(self.servers)).without(self.me);
+        let others = || counted.into_iter().map(ServerId::index);
         let mut hops: Option<Span> = None;
         for relay in others() {
-            let alone = others().count() == 1;
-            for sender in others().filter(|sender| alone || *sender != relay) {
+            for sender in others().filter(|sender| counted.len() == 1 || *sender != relay) {
                 hops = hops.max(self.pair(sender, relay, now));
             }
         }
@@ -315,14 +315,14 @@ impl Bound {
     }
 
     /// The delay of the two hops from `sender` via `relay` to here. With only one other server left there is no relay,
-    /// so that server's own resend takes its place.
+    /// so that server's own retransmission takes its place.
     fn pair(&self, sender: usize, relay: usize, now: LocalTime) -> Option<Span> {
-        let second = self.mine[relay].as_ref();
-        let fresh = |told: &&PeerSketch| now.since(told.at) < SILENT_AFTER;
+        let second = self.own[relay].as_ref();
+        let fresh = |reported: &&PeerSketch| now.since(reported.at) < SILENT_AFTER;
         let first = if sender == relay {
             second
         } else {
-            self.told[relay][sender].as_ref().filter(fresh).map(|told| &told.points)
+            self.reported[relay][sender].as_ref().filter(fresh).map(|reported| &reported.points)
         };
         if let (Some(first), Some(second)) = (first, second) {
             return Some(match self.hops {
@@ -341,8 +341,8 @@ impl Bound {
 mod tests {
     use super::*;
 
-    fn server(place: usize) -> ServerId {
-        ServerId::from_index(place).unwrap()
+    fn server(index: usize) -> ServerId {
+        ServerId::from_index(index).unwrap()
     }
 
     fn at(ms: u64) -> LocalTime {
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn all_unknown_is_the_ceiling_and_tiny_delays_are_the_floor() {
+    fn d_is_the_ceiling_without_samples_and_at_least_the_floor() {
         let mut bound = bound();
         assert_eq!(bound.parts(ALL, ETA, at(1)).d, Limits::DEFAULT.ceil);
         bound.limits.floor = Span::millis(2);
@@ -400,7 +400,7 @@ mod tests {
                 (1..=50_000).for_each(|n| bound.sample(server(from), delay(n), None, at(5)));
             }
             bound.refresh(at(5));
-            let points = bound.mine[1].unwrap();
+            let points = bound.own[1].unwrap();
             bound.take_sketch(server(1), server(2), 50_000, &points, at(5)).unwrap();
             bound.take_sketch(server(2), server(1), 50_000, &points, at(5)).unwrap();
             bound.parts(ALL, ETA, at(6)).hops.unwrap().get() / 1_000
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_longer_than_the_round_trip_is_the_clocks_doing() {
+    fn a_delay_is_capped_at_the_round_trip() {
         let mut bound = bound();
         (0..200).for_each(|_| bound.sample(server(1), Span::millis(90), Some(Span::micros(128)), at(1)));
         bound.refresh(at(1));
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn sketches_that_make_no_sense_are_refused() {
+    fn invalid_sketches_are_refused() {
         let mut bound = bound();
         let mut falling = [5; 32];
         falling[31] = 4;

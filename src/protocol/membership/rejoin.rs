@@ -127,11 +127,11 @@ impl<W: Copy> Replica<W> {
         self.incarnation = Incarnation::new(self.rng.u64(1..));
         if let Some(left) = &self.state.configuration {
             self.instance_loss.forget_members(left.incarnations());
+            self.slow_servers.on_reset(left);
         }
         self.state = State::default();
         self.streams.clear();
         self.ledger.clear();
-        self.slow_servers.enter(None);
         self.counters.given_up += 1;
     }
 

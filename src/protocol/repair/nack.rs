@@ -53,7 +53,7 @@ impl<W: Copy> Replica<W> {
         }
         let delay = self.state.peers.get(server.index()).and_then(|peer| peer.delay);
         let smoothed = delay.map_or(0, |(mean, off)| 2 * (mean.get() + 4 * off.get()));
-        let usual = self.ack_delay_p99(server).map_or(smoothed, Span::get);
+        let usual = self.delays.ack_delay_p99(server).map_or(smoothed, Span::get);
         let trip = self.round_trip(server).unwrap_or_default().get();
         let eta = usual.saturating_add(self.settings.ack_delay.get()).min(self.settings.beat.get() + 2 * trip);
         Span::new(eta.max(trip + trip / 8)).max(ETA_MIN)

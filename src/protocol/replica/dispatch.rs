@@ -47,9 +47,9 @@ impl<W: Copy> Replica<W> {
                 Ok(PeerMessage::Frame(frame)) => {
                     repeated |= self.on_frame(now, from.server, stamps, &frame, out) == Some(Acceptance::Duplicate)
                 }
-                Ok(ping @ (PeerMessage::Ping(_) | PeerMessage::Pong(_))) => {
+                Ok(PeerMessage::Ping(ping)) => {
                     self.fast_turn.invalidate();
-                    self.on_ping_or_pong(now, from, stamps, &ping, out);
+                    self.on_ping(now, from, stamps, &ping, out);
                 }
                 Ok(other) => {
                     self.fast_turn.invalidate();
@@ -100,6 +100,7 @@ impl<W: Copy> Replica<W> {
             PeerMessage::SnapRequest(request) => self.on_snap_request(now, from, &request, out),
             PeerMessage::SnapRange(range) => self.on_snap_range(now, from, &range, out),
             PeerMessage::Snap(snap) => self.on_snap(now, from, &snap, out),
+            PeerMessage::Pong(pong) => self.on_pong(now, from, &pong),
             PeerMessage::Sketch(sketch) => self.on_sketch(now, from, &sketch),
             PeerMessage::Join(join) => {
                 self.note_stateless(now, from, out);

@@ -187,7 +187,7 @@ impl<W: Copy> Replica<W> {
                 fenced,
                 want_open: self.wants_open(),
                 draining: self.leaves(),
-                clock_ok: self.trusts_clock(now),
+                clock_ok: self.delays.trusts_clock(now),
             },
             suspects: self.suspects(),
             load: self.flow.stated(),

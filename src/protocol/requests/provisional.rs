@@ -38,8 +38,8 @@ impl<W: Copy> Replica<W> {
         let is_measured = self.settings.insurance == Insurance::Measured;
         match self.speculation {
             None => InForce::Quorum,
-            Some(_) if !self.trusts_clock(now) => InForce::DeadlineWithoutClock,
-            Some(_) if is_measured && self.is_at_ceiling() => InForce::DeadlineWithoutBound,
+            Some(_) if !self.delays.trusts_clock(now) => InForce::DeadlineWithoutClock,
+            Some(_) if is_measured && self.delays.is_at_ceiling() => InForce::DeadlineWithoutBound,
             Some(_) => InForce::Deadline,
         }
     }

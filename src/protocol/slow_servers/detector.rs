@@ -10,7 +10,8 @@
 //! **Why silence counts only briefly.** One long pause is for the failure detector. It is not persistent slowness.
 //! **Limits**: one round at a time, for at most [`ROUND_MAX`].
 use super::score::Score;
-use crate::types::{LocalTime, SERVERS_MAX, Span};
+use crate::protocol::quorum::Quorum;
+use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 use crate::wire::ping::{Pong, Slow};
 
 /// A round that no majority has answered within this time says nothing.
@@ -45,15 +46,15 @@ impl Default for Policy {
     }
 }
 
-/// What the core knows when a round is judged. Masks have bit k for place k.
+/// What the replica knows when a round is judged.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Circumstances {
-    /// The peers that have shown of late that they hear this server.
-    pub(super) in_touch: u8,
+pub(crate) struct Observed {
+    /// The peers that have recently shown that they hear this server.
+    pub(super) in_touch: ServerSet,
     /// The peers with a long queue of entries.
-    pub(super) queued: u8,
+    pub(super) queued: ServerSet,
     /// The peers that stay far behind, although no entry waits for them.
-    pub(super) far_behind: u8,
+    pub(super) far_behind: ServerSet,
 }
 
 /// The measurements of one peer.
@@ -63,7 +64,7 @@ struct Measured {
     overwhelmed: Score,
     /// How long its reply to the current round took.
     took: Option<Span>,
-    /// Smoothed: how long its replies take, and how much of that the PING lay unread on its host.
+    /// Smoothed: how long its replies take, and how much of that the PING waited unread on its host.
     response: Span,
     unread: Span,
     /// As in its last PONG.
@@ -91,7 +92,7 @@ struct Work {
 #[derive(Debug)]
 pub(super) struct Detector {
     pub(super) policy: Policy,
-    /// Its own generator, so that the core's other random choices do not depend on the rounds.
+    /// Its own generator, so that the replica's other random choices do not depend on the rounds.
     random: fastrand::Rng,
     /// The number of peers that make a majority with this server.
     needed: usize,
@@ -111,11 +112,11 @@ fn smoothed(mean: Span, sample: Span) -> Span {
 }
 
 impl Detector {
-    pub(super) fn new(servers: usize, seed: u64) -> Self {
+    pub(super) fn new(quorum: Quorum, seed: u64) -> Self {
         Self {
             policy: Policy::default(),
             random: fastrand::Rng::with_seed(seed),
-            needed: servers / 2,
+            needed: quorum.majority() - 1,
             peers: Default::default(),
             began: LocalTime::default(),
             is_open: false,
@@ -126,15 +127,14 @@ impl Detector {
         }
     }
 
-    /// Forgets the process at this place.
-    pub(super) fn forget(&mut self, place: usize) {
-        self.peers[place] = Measured::default();
+    pub(super) fn forget(&mut self, server: ServerId) {
+        self.peers[server.index()] = Measured::default();
     }
 
     /// Records that `count` entries took `busy`. The cost that peers are told leaves out answers, or a server with many
     /// clients would look weak.
     #[inline]
-    pub(super) fn note_work(&mut self, busy: Span, count: u32, has_answered: bool) {
+    pub(super) fn on_work(&mut self, busy: Span, count: u32, has_answered: bool) {
         self.work.busy += busy.get();
         self.work.entries += u64::from(count);
         if !has_answered {
@@ -162,7 +162,7 @@ impl Detector {
     }
 
     /// Begins a round, whose PINGs must carry `now`. Returns when to [`judge`](Self::judge) it.
-    pub(super) fn begin(&mut self, now: LocalTime, in_touch: u8) -> LocalTime {
+    pub(super) fn begin(&mut self, now: LocalTime, in_touch: ServerSet) -> LocalTime {
         let mean = self.policy.interval.get() * if self.doubts(in_touch) { 1 } else { CALM_INTERVALS };
         (self.began, self.is_open) = (now, true);
         self.next = now.plus(Span::new(mean / 2 + self.random.u64(0..=mean)));
@@ -170,8 +170,8 @@ impl Detector {
         self.next
     }
 
-    pub(super) fn take_pong(&mut self, now: LocalTime, place: usize, pong: &Pong) {
-        let (peer, took) = (&mut self.peers[place], now.since(LocalTime::new(pong.sent)));
+    pub(super) fn on_pong(&mut self, now: LocalTime, server: ServerId, pong: &Pong) {
+        let (peer, took) = (&mut self.peers[server.index()], now.since(LocalTime::new(pong.sent)));
         if pong.sent == self.began.get() {
             peer.took.get_or_insert(took);
         }
@@ -182,7 +182,7 @@ impl Detector {
 
     /// Judges the open round if its outcome is certain. Replies are complete up to `heard`. Returns when to call again, or
     /// a time up to `heard` if the next round may begin.
-    pub(super) fn judge(&mut self, heard: LocalTime, known: Circumstances) -> LocalTime {
+    pub(super) fn judge(&mut self, heard: LocalTime, observed: Observed) -> LocalTime {
         let Some(margin) = self.policy.margin.filter(|_| self.is_open && heard >= self.next) else { return self.next };
         let mut times = self.peers.map(|peer| peer.took.unwrap_or(ROUND_MAX));
         times.sort_unstable();
@@ -193,8 +193,8 @@ impl Detector {
             // A server near the threshold must not come and go.
             Span::new(reference.get() + if peer.late.is_bad() { excess / 2 } else { excess })
         });
-        let judged = || (0..SERVERS_MAX).filter(|place| known.in_touch & (1 << place) != 0);
-        let awaited = judged().filter(|place| self.peers[*place].took.is_none()).map(|place| allowed[place]).max();
+        let unanswered = observed.in_touch.filter(|server| self.peers[server.index()].took.is_none());
+        let awaited = unanswered.into_iter().map(|server| allowed[server.index()]).max();
         let ends = self.began.plus(awaited.unwrap_or_default().min(ROUND_MAX));
         if heard < ends {
             // A reply may settle it sooner.
@@ -202,44 +202,44 @@ impl Detector {
         }
         self.is_open = false;
         let (rounds, cost) = (self.policy.rounds, self.cost);
-        for place in judged().filter(|_| reference < ROUND_MAX) {
-            let peer = &mut self.peers[place];
-            peer.late.add(heard, peer.took.is_none_or(|took| took > allowed[place]), rounds);
+        for server in observed.in_touch.filter(|_| reference < ROUND_MAX) {
+            let peer = &mut self.peers[server.index()];
+            peer.late.add(heard, peer.took.is_none_or(|took| took > allowed[server.index()]), rounds);
             let is_weak = cost > 0 && u64::from(peer.load.cost_ns) > COST_RATIO * cost;
-            let behind = known.far_behind | if is_weak { known.queued } else { 0 };
-            peer.overwhelmed.add(heard, behind & (1 << place) != 0, rounds);
+            let is_behind = observed.far_behind.contains(server) || (is_weak && observed.queued.contains(server));
+            peer.overwhelmed.add(heard, is_behind, rounds);
         }
         self.next
     }
 
-    /// Whether there is evidence against any of the places in this mask.
-    pub(super) fn doubts(&self, places: u8) -> bool {
+    /// Whether there is evidence against any of these servers.
+    pub(super) fn doubts(&self, servers: ServerSet) -> bool {
         let is_doubted = |peer: &Measured| peer.late.is_raised() || peer.overwhelmed.is_raised();
-        self.peers.iter().enumerate().any(|(place, peer)| places & (1 << place) != 0 && is_doubted(peer))
+        servers.into_iter().any(|server| is_doubted(&self.peers[server.index()]))
     }
 
     /// Why the order should not wait for this peer, if it should not.
-    pub(super) fn verdict(&self, place: usize) -> Option<Slow> {
-        let peer = &self.peers[place];
+    pub(super) fn verdict(&self, server: ServerId) -> Option<Slow> {
+        let peer = &self.peers[server.index()];
         // Only entries that wait for a server can keep the load within what it carries.
         let is_slow = if peer.overwhelmed.is_bad() { !self.policy.keeps_vote } else { peer.late.is_bad() };
-        is_slow.then(|| self.cause(place))
+        is_slow.then(|| self.cause(server))
     }
 
     /// Where this peer's time goes, given that it is slow.
-    pub(super) fn cause(&self, place: usize) -> Slow {
-        let peer = &self.peers[place];
+    pub(super) fn cause(&self, server: ServerId) -> Slow {
+        let peer = &self.peers[server.index()];
         let is_host =
             peer.overwhelmed.is_bad() || peer.load.busy >= SATURATED || 2 * peer.unread.get() > peer.response.get();
         if is_host { Slow::Host } else { Slow::Network }
     }
 
-    pub(super) const fn is_overwhelmed(&self, place: usize) -> bool {
-        self.peers[place].overwhelmed.is_bad()
+    pub(super) const fn is_overwhelmed(&self, server: ServerId) -> bool {
+        self.peers[server.index()].overwhelmed.is_bad()
     }
 
     /// How long this peer's replies take; zero if unknown.
-    pub(super) const fn response(&self, place: usize) -> Span {
-        self.peers[place].response
+    pub(super) const fn response_time(&self, server: ServerId) -> Span {
+        self.peers[server.index()].response
     }
 }

@@ -1,37 +1,40 @@
-//! R-ASIDE: a server that a majority finds slow gives up its stream, and stays a voter.
+//! Detection of slow servers (R-ASIDE), also known as gray failures or stragglers: a server that a majority finds slow
+//! gives up its stream, and stays a voter.
 //!
 //! **Why.** An entry needs the promise of every open stream, but the acknowledgements of only a majority. So the order is
 //! as slow as its slowest writer, and a member without a stream delays nobody.
-//! **How.** Every PING and PONG carries the sender's verdict on the receiver ([`detector`]). A server that a majority
-//! finds slow refuses new requests, finishes those that it has, and says so ([`Features::ASIDE`]). An epoch then closes its
-//! stream, as for a server that stops. It asks for a new one when the majority is gone.
+//! **How.** Every PING and PONG carries the sender's verdict on the receiver. A server that a majority finds slow refuses
+//! new requests, finishes those in flight, and says so ([`Features::ASIDE`]). An epoch change then closes its stream, as
+//! for a server that stops. It asks for a new one when the majority is gone.
 //! **Why the slow server decides.** It must send its clients away and finish their requests in any case. And a verdict
 //! that is lost or stale can then only cost time: closing and opening streams is safe at any moment.
-//! **Invariants**: a server tells a verdict only while a majority of other streams is open, heard and staying. So at
+//! **Invariants**: a server sends a verdict only while a majority of other streams is open, heard and staying. So at
 //! most a minority is set aside, and it returns at once when it is needed.
 //! **Limits**: PINGs are sent only while entries take longer than the margin or queue up, or a server is in doubt.
-//! **Not here**: the change of configuration (`epoch`).
-use self::detector::{Circumstances, Detector, Load};
-use super::configuration::Configuration;
-use super::replica::Replica;
-use super::replica::events::Event;
-use super::replica::io::{Now, Outbox, Sender, Stamps, To};
-use super::replica::mutations::RemovedRule;
-use super::replica::settings::Settings;
-use crate::flow::window::UNIT;
-use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
-use crate::wire::Features;
-use crate::wire::peer::PeerMessage;
-use crate::wire::ping::{Ping, Pong, Slow};
+//!
+//! | file | contents |
+//! |---|---|
+//! | [`detector`] | times rounds of PINGs, and finds the peers that are late or overwhelmed |
+//! | [`score`] | hysteresis, so that verdicts do not flap |
 
 mod detector;
 mod score;
 
 pub(crate) use detector::Policy;
 
-/// By this much longer than other servers, one that is set aside may be silent or behind, and still count as a voter
-/// that keeps up.
-const GRACE: Span = Span::secs(1);
+use self::detector::{Detector, Load, Observed};
+use super::configuration::Configuration;
+use super::failure_detector::FailureDetector;
+use super::quorum::Quorum;
+use super::replica::io::{Now, Sender};
+use super::replica::mutations::RemovedRule;
+use super::replica::peer::Peer;
+use super::replica::settings::Settings;
+use crate::flow::window::UNIT;
+use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use crate::wire::Features;
+use crate::wire::ping::{Ping, Pong, Slow};
+
 /// A server that is set aside does not keep up if its lag stays above this.
 const LAG_ALLOWED: Span = Span::millis(500);
 
@@ -57,19 +60,31 @@ impl GivenUp {
     }
 }
 
+/// What [`SlowServers`] reads of the replica.
+pub(crate) struct View<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) peers: &'a [Peer; SERVERS_MAX],
+    pub(crate) failure_detector: &'a FailureDetector,
+    /// The servers with an open stream.
+    pub(crate) writers: ServerSet,
+    /// The voters that have no stream because they are slow.
+    pub(crate) set_aside: ServerSet,
+}
+
 /// Who is slow, as this server finds and as its peers say.
 #[derive(Debug)]
-pub(super) struct SlowServers {
+pub(crate) struct SlowServers {
+    quorum: Quorum,
     detector: Detector,
-    /// By place: the process that is measured, and its verdict on this server.
-    of: [Incarnation; SERVERS_MAX],
+    /// Whether this server judged its peers and heeded their verdicts at the last tally.
+    is_enabled: bool,
+    /// By peer: its verdict on this server.
     verdicts: [Option<Slow>; SERVERS_MAX],
-    /// Bit k: the newest header of place k said that it is set aside.
-    aside: u8,
-    /// Bit k: the log has said that place k is set aside.
-    reported: u8,
     /// Why a majority finds this server slow, if one does.
-    own: Option<Slow>,
+    majority_verdict: Option<Slow>,
+    peers_aside: ServerSet,
+    /// The servers that the log has reported as set aside.
+    logged: ServerSet,
     /// Since the last round began: the longest that an entry took, and whether a peer has asked for a round.
     longest: Span,
     is_asked: bool,
@@ -81,14 +96,16 @@ pub(super) struct SlowServers {
 }
 
 impl SlowServers {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let quorum = Quorum::new(settings.me, settings.servers);
         Self {
-            detector: Detector::new(settings.servers, settings.seed.rotate_left(32)),
-            of: Default::default(),
+            quorum,
+            detector: Detector::new(quorum, settings.seed.rotate_left(32)),
+            is_enabled: false,
             verdicts: Default::default(),
-            aside: 0,
-            reported: 0,
-            own: None,
+            majority_verdict: None,
+            peers_aside: ServerSet::EMPTY,
+            logged: ServerSet::EMPTY,
             longest: Span::default(),
             is_asked: false,
             answered: 0,
@@ -97,231 +114,171 @@ impl SlowServers {
         }
     }
 
-    /// Forgets what is known of the processes that this configuration replaces. Without one, forgets all.
-    pub(super) fn enter(&mut self, entered: Option<&Configuration>) {
-        let named = entered.map_or(&[][..], Configuration::incarnations);
-        for (place, of) in self.of.iter_mut().enumerate() {
-            let standing = named.get(place).copied().unwrap_or_default();
-            if core::mem::replace(of, standing) != standing {
-                self.detector.forget(place);
-                self.verdicts[place] = None;
-                self.aside &= !(1 << place);
-            }
+    pub(crate) fn set_policy(&mut self, policy: Policy) {
+        self.detector.policy = policy;
+    }
+
+    /// Whether the order waits for a server that cannot keep up.
+    pub(crate) fn keeps_vote(&self) -> bool {
+        self.detector.policy.keeps_vote
+    }
+
+    /// Whether a majority finds this server slow.
+    #[inline]
+    pub(crate) fn steps_aside(&self) -> bool {
+        self.majority_verdict.is_some()
+    }
+
+    /// The peers whose newest header said that they are set aside, or ready for that.
+    #[inline]
+    pub(crate) fn peers_aside(&self) -> ServerSet {
+        self.peers_aside
+    }
+
+    /// How long this peer's replies to a PING take; zero if unknown.
+    pub(crate) fn response_time(&self, server: ServerId) -> Span {
+        self.detector.response_time(server)
+    }
+
+    /// The response time of a peer, and that of the quickest other peer.
+    pub(crate) fn compare_response(&self, server: ServerId) -> Option<[Span; 2]> {
+        let quickest = self.quorum.peers().without(server).into_iter().map(|other| self.response_time(other)).min()?;
+        (server != self.quorum.me()).then(|| [self.response_time(server), quickest])
+    }
+
+    /// Why a server is set aside, if it is, as far as is known here.
+    pub(crate) fn why_set_aside(&self, server: ServerId, view: &View<'_>) -> Option<Slow> {
+        let cause = if server == self.quorum.me() { self.majority_verdict } else { Some(self.detector.cause(server)) };
+        cause.filter(|_| (view.set_aside - view.failure_detector.silent()).contains(server))
+    }
+
+    /// What is given up because this peer cannot keep up, if it cannot.
+    pub(crate) fn given_up_for(&self, server: ServerId, view: &View<'_>) -> Option<GivenUp> {
+        let is_overwhelmed = self.detector.is_overwhelmed(server);
+        if view.failure_detector.silent().contains(server) {
+            None
+        } else if view.writers.contains(server) {
+            is_overwhelmed.then_some(GivenUp::Speed)
+        } else {
+            let lags = (view.set_aside & view.failure_detector.lagging()).contains(server);
+            (is_overwhelmed || lags).then_some(GivenUp::SpareVote)
         }
-        self.own = self.own.filter(|_| entered.is_some());
+    }
+
+    /// The verdict that this server sends to a peer. There is none while the slow servers are needed. A mere suspicion
+    /// does not make them needed, because one server's suspicions are often wrong.
+    pub(crate) fn verdict_on(&self, server: ServerId, leaving: ServerSet, view: &View<'_>) -> Option<Slow> {
+        let slow = self.quorum.peers().filter(|peer| self.detector.verdict(peer).is_some());
+        let quick = view.writers - slow - view.failure_detector.silent() - leaving;
+        let can_spare = self.quorum.is_majority(quick) || view.settings.plant.is(RemovedRule::AsideThoughNeeded);
+        self.detector.verdict(server).filter(|_| can_spare)
+    }
+
+    /// Forgets what is known of these servers, because other processes have replaced them.
+    pub(crate) fn forget(&mut self, servers: ServerSet) {
+        for server in servers {
+            self.detector.forget(server);
+            self.verdicts[server.index()] = None;
+        }
+        self.peers_aside -= servers;
+    }
+
+    /// This process resets, and so forgets the members of the configuration that it has `left`.
+    pub(crate) fn on_reset(&mut self, left: &Configuration) {
+        self.forget(self.quorum.all() - left.vacant());
+        self.majority_verdict = None;
     }
 
     /// Records how long a delivered entry took.
     #[inline]
-    pub(super) fn note_delivered(&mut self, took: Span) {
+    pub(crate) fn on_delivered(&mut self, took: Span) {
         self.longest = self.longest.max(took);
     }
 
-    /// Takes from the datagram with a peer's newest header whether it is set aside.
+    /// Records that a turn spent `busy` on `count` entries, and that `answered` requests are answered so far.
     #[inline]
-    pub(super) fn on_header(&mut self, from: Sender) {
-        let place = from.server.index();
-        self.aside = self.aside & !(1 << place) | u8::from(from.speaks.has(Features::ASIDE)) << place;
-    }
-}
-
-impl<W: Copy> Replica<W> {
-    pub(crate) fn set_slow_policy(&mut self, policy: Policy) {
-        self.slow_servers.detector.policy = policy;
+    pub(crate) fn on_work(&mut self, busy: Span, count: u32, answered: u64) {
+        let before = core::mem::replace(&mut self.answered, answered);
+        self.detector.on_work(busy, count, before != answered);
     }
 
-    /// Records that delivering `count` entries in one turn kept the processor busy for `busy`.
+    /// The datagram with a peer's newest header says whether that peer is set aside.
     #[inline]
-    pub(crate) fn note_work(&mut self, busy: Span, count: u32) {
-        self.flow.took(busy, count);
-        let before = core::mem::replace(&mut self.slow_servers.answered, self.counters.answered);
-        self.slow_servers.detector.note_work(busy, count, before != self.counters.answered);
+    pub(crate) fn on_header(&mut self, from: Sender) {
+        let others = self.peers_aside.without(from.server);
+        self.peers_aside = if from.speaks.has(Features::ASIDE) { others.with(from.server) } else { others };
     }
 
-    /// Whether a majority finds this server slow, so that it takes no new requests.
-    #[inline]
-    pub(crate) fn steps_aside(&self) -> bool {
-        self.slow_servers.own.is_some()
+    /// Returns the reply to a PING that has waited `unread` on this host, with the `verdict` on its sender.
+    pub(crate) fn on_ping(&mut self, from: ServerId, ping: &Ping, unread: Span, verdict: Option<Slow>) -> Pong {
+        self.is_asked |= ping.doubts != 0;
+        self.verdicts[from.index()] = ping.verdict;
+        let unread_us = u32::try_from(unread.get() / 1_000).unwrap_or(u32::MAX);
+        let Load { cost_ns, busy } = self.detector.load();
+        Pong { sent: ping.sent, verdict, unread_us, cost_ns, busy }
     }
 
-    /// Whether this server's stream may be closed, or stay closed, because it is slow.
-    #[inline]
-    pub(super) fn is_aside(&self) -> bool {
-        self.steps_aside() && !self.draining && self.is_finished()
+    pub(crate) fn on_pong(&mut self, now: LocalTime, from: ServerId, pong: &Pong) {
+        self.verdicts[from.index()] = pong.verdict;
+        self.detector.on_pong(now, from, pong);
     }
 
-    /// Bit k: place k says that it is set aside, or ready for that.
-    #[inline]
-    pub(super) fn aside(&self) -> ServerSet {
-        ServerSet::from_bits(self.slow_servers.aside | u8::from(self.is_aside()) << self.settings.me.index())
+    /// Steps aside if a majority finds this server slow, and steps back if not. `is_possible`: this server is a member of
+    /// a cluster that closes streams, and in which all support R-ASIDE.
+    pub(crate) fn tally(&mut self, is_possible: bool) {
+        self.is_enabled = is_possible && self.detector.policy.margin.is_some();
+        let verdict = self.verdicts.iter().flatten().nth(self.quorum.majority() - 1).copied();
+        self.majority_verdict = verdict.filter(|_| self.is_enabled);
     }
 
-    /// Bit k: place k is a voter without a stream, because it is slow.
-    pub(super) fn set_aside(&self) -> u8 {
-        self.aside().bits() & !self.open_places()
+    /// Those of `set_aside` that were not at the last call. That need not be when an epoch begins: a slow server may have
+    /// lost its stream to a suspicion before.
+    pub(crate) fn newly_set_aside(&mut self, set_aside: ServerSet) -> ServerSet {
+        set_aside - core::mem::replace(&mut self.logged, set_aside)
     }
 
-    /// How much longer than others this place may be silent or behind.
-    pub(super) fn grace(&self, place: usize) -> Span {
-        if self.slow_servers.aside != 0 && self.set_aside() & (1 << place) != 0 { GRACE } else { Span::default() }
-    }
-
-    /// Whether clients may be held back so that this peer can catch up.
-    pub(super) fn slows_down_for(&self, server: ServerId) -> bool {
-        self.slow_servers.detector.policy.keeps_vote || self.set_aside() & (1 << server.index()) == 0
-    }
-
-    /// Why this server is set aside, if it is, as far as is known here.
-    pub(crate) fn why_set_aside(&self, server: ServerId) -> Option<Slow> {
-        let SlowServers { detector, own, .. } = &*self.slow_servers;
-        let cause = if server == self.settings.me { *own } else { Some(detector.cause(server.index())) };
-        cause.filter(|_| self.set_aside() & !self.state.failure_detector.silent().bits() & (1 << server.index()) != 0)
-    }
-
-    /// What is given up because this peer cannot keep up, if it cannot.
-    pub(crate) fn given_up_for(&self, server: ServerId) -> Option<GivenUp> {
-        let (detector, place) = (&self.slow_servers.detector, server.index());
-        let has = |places: u8| places & (1 << place) != 0;
-        let is_overwhelmed = detector.is_overwhelmed(place);
-        if has(self.state.failure_detector.silent().bits()) {
-            None
-        } else if has(self.open_places()) {
-            is_overwhelmed.then_some(GivenUp::Speed)
-        } else {
-            (is_overwhelmed || has(self.set_aside() & self.state.failure_detector.lagging().bits()))
-                .then_some(GivenUp::SpareVote)
-        }
-    }
-
-    /// How long this peer's replies to a PING take; zero if unknown.
-    pub(crate) fn response_of(&self, server: ServerId) -> Span {
-        self.slow_servers.detector.response(server.index())
-    }
-
-    /// Reports the servers that are newly set aside. That is not always when an epoch begins: a slow server may have lost
-    /// its stream to a suspicion before.
-    fn report_set_aside(&mut self, out: &mut impl Outbox<W>) {
-        let set_aside = self.set_aside();
-        let new = set_aside & !core::mem::replace(&mut self.slow_servers.reported, set_aside);
-        for server in (0..SERVERS_MAX).filter(|place| new & (1 << place) != 0).filter_map(ServerId::from_index) {
-            let Some(cause) = self.why_set_aside(server) else { continue };
-            let others = self.others().filter(|other| *other != server).map(|other| self.response_of(other));
-            let quickest = others.min().filter(|_| server != self.settings.me);
-            let responses = quickest.map(|quickest| [self.response_of(server), quickest]);
-            self.counters.set_asides += 1;
-            out.event(Event::SetAside { server, epoch: self.epoch(), cause, responses });
-        }
-    }
-
-    /// The verdict that this server tells a peer. There is none while the slow servers are needed. A mere suspicion does
-    /// not make them needed, because one server's suspicions are often wrong.
-    fn verdict_on(&self, server: ServerId) -> Option<Slow> {
-        let detector = &self.slow_servers.detector;
-        let slow = self.others().filter(|peer| detector.verdict(peer.index()).is_some());
-        let slow = slow.fold(0, |bits, peer| bits | (1 << peer.index()));
-        let quick = self.open_places() & !slow & !self.state.failure_detector.silent().bits() & !self.leavers();
-        let can_spare = self.is_majority(quick) || self.settings.plant.is(RemovedRule::AsideThoughNeeded);
-        detector.verdict(server.index()).filter(|_| can_spare)
-    }
-
-    /// Handles PING and PONG.
-    pub(crate) fn on_ping_or_pong(
-        &mut self,
-        now: Now,
-        from: Sender,
-        stamps: Stamps,
-        message: &PeerMessage<'_>,
-        out: &mut impl Outbox<W>,
-    ) {
-        if !self.is_named(from) {
-            return;
-        }
-        let place = from.server.index();
-        match *message {
-            PeerMessage::Ping(Ping { sent, verdict, doubts }) => {
-                self.slow_servers.is_asked |= doubts != 0;
-                self.slow_servers.verdicts[place] = verdict;
-                let unread_us = u32::try_from(now.clock.since(stamps.received).get() / 1_000).unwrap_or(u32::MAX);
-                let Load { cost_ns, busy } = self.slow_servers.detector.load();
-                let pong = Pong { sent, verdict: self.verdict_on(from.server), unread_us, cost_ns, busy };
-                self.send_message(from.server, &PeerMessage::Pong(pong), out);
-            }
-            PeerMessage::Pong(pong) => {
-                self.slow_servers.verdicts[place] = pong.verdict;
-                self.slow_servers.detector.take_pong(now.local, place, &pong);
-            }
-            _ => {}
-        }
-        self.heed_verdicts(now);
-    }
-
-    fn send_message(&mut self, to: ServerId, message: &PeerMessage<'_>, out: &mut impl Outbox<W>) {
-        self.send(To::One(to), out, |body, _| {
-            let fits = message.put(body);
-            assert!(fits.is_ok(), "a PING or PONG must fit a datagram");
-        });
-    }
-
-    /// A part of every round. Returns when to call again.
-    #[inline]
-    pub(super) fn poll_slow_servers(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if now.local >= self.slow_servers.due {
-            self.judge_and_ping(now, out);
-        }
-        if self.slow_servers.is_idle { LocalTime::NEVER } else { self.slow_servers.due }
-    }
-
-    #[inline(never)]
-    fn judge_and_ping(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        self.heed_verdicts(now);
-        self.report_set_aside(out);
-        let known = self.circumstances(now);
-        let takes_part = self.minds_slowness(now);
-        let slowness = &mut *self.slow_servers;
-        slowness.detector.update_load(now.local);
-        slowness.due = slowness.detector.judge(now.heard, known);
-        let doubts = slowness.detector.doubts(known.in_touch);
-        let is_held_up = Some(slowness.longest) > slowness.detector.policy.margin || known.queued & known.in_touch != 0;
-        slowness.is_idle = !(takes_part && (doubts || is_held_up || slowness.is_asked || slowness.own.is_some()));
-        if slowness.is_idle {
-            slowness.due = now.local.plus(slowness.detector.policy.interval);
-        } else if slowness.due <= now.heard {
-            slowness.due = slowness.detector.begin(now.local, known.in_touch);
-            (slowness.longest, slowness.is_asked) = Default::default();
-            for server in self.others() {
-                let ping = Ping { sent: now.local.get(), verdict: self.verdict_on(server), doubts: doubts.into() };
-                self.send_message(server, &PeerMessage::Ping(ping), out);
-            }
-        }
-    }
-
-    /// Whether this server judges its peers, and heeds their verdicts.
-    fn minds_slowness(&self, now: Now) -> bool {
-        let is_wanted = self.slow_servers.detector.policy.margin.is_some() && self.bound().is_some();
-        is_wanted && self.is_member() && self.all_support(Features::SLOW, now)
-    }
-
-    /// Steps aside if a majority finds this server slow, and steps back if not.
-    fn heed_verdicts(&mut self, now: Now) {
-        let mut told = self.slow_servers.verdicts.iter().flatten();
-        let verdict = told.nth(self.majority() - 1).copied();
-        self.slow_servers.own = verdict.filter(|_| self.minds_slowness(now));
-    }
-
-    fn circumstances(&self, now: Now) -> Circumstances {
-        let long = self.flow.view().target.get() / 2;
-        let those = |are: &dyn Fn(ServerId) -> bool| {
-            self.others().filter(|peer| are(*peer)).fold(0, |bits, peer| bits | (1 << peer.index()))
-        };
-        let lag = |peer: ServerId| u64::from(self.state.peers[peer.index()].news.lag) * UNIT;
-        let policy = &self.slow_servers.detector.policy;
+    /// What the peers' headers show of them. `target` is the queueing delay that flow control aims for.
+    pub(crate) fn observe(&self, now: Now, target: Span, view: &View<'_>) -> Observed {
+        let lag = |peer: ServerId| u64::from(view.peers[peer.index()].news.lag) * UNIT;
+        let silence = |peer: ServerId| now.heard.since(view.failure_detector.last_heard_by(&view.peers[peer.index()]));
+        let Policy { interval, rounds, .. } = self.detector.policy;
         // Less than half of the rounds of a verdict, but more than an idle peer is silent.
-        let of_late = Span::new(policy.interval.get() * u64::from(policy.rounds) * 2 / 5)
-            .max(Span::new(4 * self.settings.beat.get()));
-        Circumstances {
-            in_touch: those(&|peer| now.heard.since(self.last_heard_by(peer)) < of_late),
-            queued: those(&|peer| lag(peer) >= long),
-            far_behind: those(&|peer| lag(peer) > LAG_ALLOWED.get()) & self.set_aside(),
+        let recent = Span::new((interval.get() * u64::from(rounds) * 2 / 5).max(4 * view.settings.beat.get()));
+        let peers = self.quorum.peers();
+        Observed {
+            in_touch: peers.filter(|peer| silence(peer) < recent),
+            queued: peers.filter(|peer| lag(peer) >= target.get() / 2),
+            far_behind: (peers & view.set_aside).filter(|peer| lag(peer) > LAG_ALLOWED.get()),
         }
+    }
+
+    #[inline]
+    pub(crate) fn is_due(&self, now: LocalTime) -> bool {
+        now >= self.due
+    }
+
+    #[inline]
+    pub(crate) fn poll_at(&self) -> LocalTime {
+        if self.is_idle { LocalTime::NEVER } else { self.due }
+    }
+
+    /// Judges the open round, after a [`tally`](Self::tally). If a new one begins, returns its PING, which every peer must
+    /// get with the [verdict on it](Self::verdict_on).
+    pub(crate) fn poll(&mut self, now: Now, observed: Observed) -> Option<Ping> {
+        self.detector.update_load(now.local);
+        self.due = self.detector.judge(now.heard, observed);
+        let doubts = self.detector.doubts(observed.in_touch);
+        let is_held_up =
+            Some(self.longest) > self.detector.policy.margin || !(observed.queued & observed.in_touch).is_empty();
+        self.is_idle = !(self.is_enabled && (doubts || is_held_up || self.is_asked || self.steps_aside()));
+        if self.is_idle {
+            self.due = now.local.plus(self.detector.policy.interval);
+        }
+        if self.is_idle || self.due > now.heard {
+            return None;
+        }
+        self.due = self.detector.begin(now.local, observed.in_touch);
+        (self.longest, self.is_asked) = Default::default();
+        Some(Ping { sent: now.local.get(), verdict: None, doubts: doubts.into() })
     }
 }

@@ -89,8 +89,9 @@ impl<W: Copy> Replica<W> {
     /// Bit k: a member at place k was heard recently. The failure detector cannot tell: it does not know the processes of
     /// later epochs.
     fn members_heard(&self, now: Now) -> u8 {
-        let is_heard =
-            |peer: &Peer| peer.heard.max(peer.heard_later).is_some_and(|at| now.heard.since(at) <= self.recently());
+        let is_heard = |peer: &Peer| {
+            peer.heard.max(peer.heard_later).is_some_and(|at| now.heard.since(at) <= self.timeouts().recent())
+        };
         self.state.peers.iter().enumerate().fold(0, |bits, (place, peer)| bits | u8::from(is_heard(peer)) << place)
     }
 

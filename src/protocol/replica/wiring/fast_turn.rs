@@ -11,7 +11,7 @@ impl<W: Copy> Replica<W> {
         if self.delayed_acks.is_on() && self.may_delay_acks() {
             // Until the retransmission timeout is measured, it changes with every datagram. After that, whatever lowers
             // it or D forces a full turn.
-            let is_measured = |peer| self.settings.delays.eta.or(self.ack_delay_p99(peer)).is_some();
+            let is_measured = |peer| self.settings.delays.eta.or(self.delays.ack_delay_p99(peer)).is_some();
             let timeout = |peer| if is_measured(peer) { self.eta_of(peer) } else { Span::default() };
             let timeout = self.quorum.peers().into_iter().map(timeout).min().unwrap_or_default();
             let timeout = timeout.min(self.late_after(timeout));

@@ -1,0 +1,86 @@
+//! Connects the failure detector to the replica: builds its view, and counts and logs new suspicions.
+use crate::protocol::failure_detector::{Timeouts, View};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::Event;
+use crate::protocol::replica::io::{Now, Outbox};
+use crate::types::{LocalTime, ServerId, ServerSet};
+
+impl<W: Copy> Replica<W> {
+    /// Whom this server suspects; bit k is the server with index k.
+    #[must_use]
+    pub fn suspects(&self) -> u8 {
+        self.state.failure_detector.suspects().bits()
+    }
+
+    /// Whether a majority, including this server, was recently reachable in both directions. (Servers with only one-way
+    /// links decide nothing, and their clients must be told so.)
+    #[must_use]
+    pub fn has_quorum(&self, now: Now) -> bool {
+        self.state.failure_detector.has_quorum(now.local, self.quorum, &self.state.peers)
+    }
+
+    /// When a peer last showed that it hears this server; not before the configuration was installed.
+    #[must_use]
+    pub fn heard_by(&self, server: ServerId) -> LocalTime {
+        self.last_heard_by(server).max(self.state.failure_detector.since())
+    }
+
+    /// When a peer last showed that it hears this server, without allowance for stalls of this process. If it never
+    /// did, when the configuration was installed.
+    #[must_use]
+    pub fn last_heard_by(&self, server: ServerId) -> LocalTime {
+        self.state.failure_detector.last_heard_by(&self.state.peers[server.index()])
+    }
+
+    /// How many members are known to suspect `server`, and the union of their suspects.
+    pub(crate) fn suspected_by(&self, server: ServerId) -> (usize, ServerSet) {
+        self.state.failure_detector.suspected_by(server, self.quorum, &self.state.peers)
+    }
+
+    /// The peers that do not keep up.
+    pub(crate) fn lagging_at(&self, now: LocalTime) -> ServerSet {
+        let Some(view) = self.failure_detector_view() else { return ServerSet::EMPTY };
+        self.state.failure_detector.lagging_at(now, &view, |peer| self.round_trip(peer).unwrap_or_default())
+    }
+
+    pub(crate) fn timeouts(&self) -> Timeouts<'_> {
+        let d = self.bound().unwrap_or_default();
+        Timeouts { d, clock_is_trusted: self.delays.clock_is_synchronized(), settings: &self.settings }
+    }
+
+    pub(super) fn update_quorum_timeout(&mut self) {
+        let (d, round_trip) = (self.bound(), self.delays.round_trip().max(self.majority_round_trip()));
+        self.state.failure_detector.set_quorum_timeout(d, round_trip, self.settings.beat);
+    }
+
+    /// Suspects the peers whose deadlines have passed. Returns when to call again.
+    pub(crate) fn poll_failure_detector(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let Some(d) = self.bound().filter(|_| self.is_member()) else { return LocalTime::NEVER };
+        if let Some(read_until) = self.state.failure_detector.poll(now, d) {
+            let Some(view) = self.failure_detector_view() else { return LocalTime::NEVER };
+            // A copy, because the view borrows the whole replica.
+            let mut detector = self.state.failure_detector;
+            for server in detector.check(now, &view, self.lagging_at(read_until)) {
+                self.counters.suspicions += 1;
+                out.event(Event::Suspected { server, waited: detector.waited_for(server) });
+            }
+            self.state.failure_detector = detector;
+        }
+        self.state.failure_detector.poll_at(self.streams.has_undelivered() && !self.delayed_acks.is_on())
+    }
+
+    fn failure_detector_view(&self) -> Option<View<'_>> {
+        // A server that is far behind cannot take promises, which is nobody else's fault.
+        let awaits_promises = !self.delayed_acks.is_on() && !self.is_catching_up();
+        Some(View {
+            quorum: self.quorum,
+            timeouts: self.timeouts(),
+            configuration: self.state.configuration.as_ref()?,
+            streams: &self.streams,
+            acks: self.state.acks.as_ref()?,
+            peers: &self.state.peers,
+            set_aside: self.set_aside(),
+            awaits_promises_since: awaits_promises.then(|| self.delayed_acks.waits_from()),
+        })
+    }
+}

@@ -1,0 +1,190 @@
+//! Connects delay sampling to the replica: feeds it, passes a new D on, sends sketches and counts late entries.
+use crate::protocol::configuration::Configuration;
+use crate::protocol::failure_detector::deadline_misses::{FrameArrival, Timing};
+use crate::protocol::failure_detector::timeout::BoundTerms;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps, To};
+use crate::protocol::replica::settings::Insurance;
+use crate::types::{FrameNo, LocalTime, ServerId, Span, Timestamp};
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::header::Header;
+use crate::wire::peer::Sketch;
+
+impl<W: Copy> Replica<W> {
+    /// The failure timeout D: all but one in ten thousand promises arrive within it. `None` if servers are never
+    /// suspected.
+    #[must_use]
+    pub fn bound(&self) -> Option<Span> {
+        let d = match self.settings.insurance {
+            Insurance::Off => None,
+            Insurance::Fixed(d) => Some(d),
+            Insurance::Measured => Some(self.delays.terms().d),
+        };
+        d.filter(|_| self.quorum.servers() > 1)
+    }
+
+    /// The latest computed D and its terms, whether or not it is used as the timeout.
+    #[must_use]
+    pub fn bound_parts(&self) -> BoundTerms {
+        *self.delays.terms()
+    }
+
+    /// The delay of this server's worst link, in ns, as its headers state it; 0: unknown.
+    #[must_use]
+    pub fn own_delay(&self) -> u32 {
+        self.delays.own_delay()
+    }
+
+    /// The clock error bound: counted once, on top of D.
+    #[must_use]
+    pub fn eps(&self) -> Span {
+        self.settings.eps
+    }
+
+    /// Sets what is done about silent servers.
+    pub fn set_insurance(&mut self, insurance: Insurance) {
+        self.settings.insurance = insurance;
+        self.update_quorum_timeout();
+    }
+
+    /// Sets whether cluster time is trusted here, and its maximum difference from a peer's. While it is untrusted,
+    /// timeouts use the local clock alone and are doubled.
+    pub fn set_clock(&mut self, trusted: bool, eps: Span) {
+        self.delays.set_clock_synchronized(trusted);
+        self.settings.eps = eps;
+    }
+
+    fn check_clock(&mut self, now: Now) {
+        if self.delays.check_clock(now) {
+            self.counters.clock_steps += 1;
+            self.update_timeout(now);
+        }
+    }
+
+    /// Samples the delay of the datagram with a member's newest header.
+    pub(crate) fn sample_delay(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) {
+        self.check_clock(now);
+        if self.delays.on_header(now, from, stamps, header) {
+            self.fast_turn.invalidate();
+        }
+    }
+
+    /// Samples how long a peer took to acknowledge this server's frames. Skips a peer that was suspected or has no stream:
+    /// it was absent, not slow, and a flapping server would otherwise lengthen the timeouts of all (S35).
+    pub(crate) fn sample_acks(&mut self, now: Now, from: ServerId, held: &[FrameNo]) {
+        let (Some(own), Some(acks)) = (self.streams.own_row(), &self.state.acks) else { return };
+        if self.state.configuration.as_ref().is_some_and(|installed| installed.writers().contains(from)) {
+            let length = |acks: &[FrameNo]| acks.get(own).copied().unwrap_or_default();
+            // Frames stamped before the configuration was installed could not be acknowledged in it until then.
+            let since = self.state.failure_detector.since().max(self.state.peers[from.index()].back);
+            self.delays.on_ack(now.local, from, &self.streams[own], (length(acks.of(from)), length(held)), since);
+        }
+    }
+
+    pub(crate) fn on_sketch(&mut self, now: Now, from: Sender, sketch: &Sketch) {
+        if self.is_named(from) && self.delays.on_sketch(now.local, from.server, sketch).is_err() {
+            self.counters.messages_refused += 1;
+        }
+    }
+
+    /// Recomputes D, and the timers that depend on it.
+    pub(crate) fn update_timeout(&mut self, now: Now) {
+        let writers = self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default();
+        let (eta, round_trip) = (self.eta(), self.ordering_round_trip(now.local));
+        if self.delays.update(now.local, &self.settings, writers, eta, round_trip) {
+            self.state.failure_detector.reset_timer();
+            self.fast_turn.invalidate();
+        }
+        self.update_quorum_timeout();
+        self.flow.set_round_trip(now.local, self.delays.round_trip());
+    }
+
+    /// When due, recomputes D and tells the peers how long their datagrams take. Returns when to call again.
+    pub(crate) fn poll_delays(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        if self.quorum.servers() == 1 {
+            return LocalTime::NEVER;
+        }
+        self.check_clock(now);
+        if self.delays.take_hint() {
+            self.update_timeout(now);
+        }
+        if now.local >= self.delays.refresh_at() {
+            self.delays.refresh(now.local);
+            self.update_timeout(now);
+            if self.is_member() {
+                self.send_sketches(now, out);
+            }
+        }
+        self.delays.refresh_at()
+    }
+
+    /// Broadcasts the sketches of this server's links, as many per datagram as fit.
+    fn send_sketches(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        let mut header = self.header(now);
+        let fit = self.settings.body_max.saturating_sub(header.len() + HEAD_LEN) / (Sketch::LEN + HEAD_LEN);
+        let count = self.delays.sketches().count();
+        for first in (0..count).step_by(fit.max(1)) {
+            // Each datagram needs its own `sent`, because receivers ignore one that is not newer than the last.
+            header = if first == 0 { header } else { self.header(now) };
+            self.send(To::Others, out, |body, replica| {
+                let mut sketches = replica.delays.sketches().skip(first).take(fit);
+                let fits = header.put(body).and_then(|()| sketches.try_for_each(|sketch| sketch.put(body)));
+                assert!(fits.is_ok(), "a header and {fit} sketches must fit a datagram");
+            });
+        }
+        if count > 0 {
+            self.note_broadcast(now, &header);
+        }
+    }
+
+    /// The D by which delivered entries are judged, whether or not servers are suspected.
+    fn deadline(&self) -> Span {
+        self.bound().unwrap_or(self.delays.terms().d)
+    }
+
+    /// Runs once a turn, before delivery. Deadline misses are counted at any member that trusts its clock and knows D.
+    pub(crate) fn update_deadline(&mut self, now: Now) {
+        self.delays.end_turn();
+        let is_known = self.delays.terms().hops.is_some() || matches!(self.settings.insurance, Insurance::Fixed(_));
+        let is_usable = is_known && self.quorum.servers() > 1 && self.is_member() && self.delays.trusts_clock(now);
+        let d = is_usable.then(|| self.deadline());
+        self.delays.deadline_misses().update(now.local, d, self.settings.eps);
+    }
+
+    /// Works out what the entries of one frame share, if they are delivered now.
+    pub(crate) fn timing(&self, now: Now, arrival: FrameArrival, is_own: bool) -> Timing {
+        Timing {
+            arrival,
+            deadline: Span::new(self.deadline().get().saturating_add(self.settings.eps.get())),
+            held: now.local.since(arrival.at),
+            clock: if self.delays.trusts_clock(now) { now.clock } else { Timestamp::default() },
+            was_delayed: !is_own && self.delayed_acks.covers(arrival.at),
+        }
+    }
+
+    /// Counts delivered entries of one frame: whether they took longer than D (by time stamp or by the local clock), and
+    /// whether they are deadline misses. They were stamped in one turn, so the oldest time stamp `ts` stands for all.
+    #[inline]
+    pub(crate) fn count_completions(&mut self, now: Now, ts: Timestamp, count: u32, timing: &Timing) {
+        let age = timing.clock.since(ts);
+        let mut took = timing.held.max(age);
+        if timing.was_delayed {
+            // R-QUIET: it has waited on purpose, which says nothing about load or D.
+            took = took.min(self.delayed_acks.waited(now.local));
+        } else {
+            self.flow.delivered(now.local, took, count);
+            self.slow_servers.on_delivered(took);
+        }
+        let (count, misses) = (u64::from(count), self.delays.deadline_misses());
+        self.counters.completions += count;
+        self.counters.over_d += count * u64::from(took > timing.deadline);
+        self.counters.judged += count * u64::from(misses.is_in_force());
+        if misses.is_late(age) {
+            let stamped = LocalTime::new(now.local.get().saturating_sub(age.get()));
+            if let Some(miss) = misses.delivered(stamped, timing.arrival) {
+                self.counters.case2[miss.cause as usize] += count;
+                self.counters.case2_late_ns = self.counters.case2_late_ns.max(miss.late.get());
+            }
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Connects the detection of slow servers (R-ASIDE) to the replica: builds its view, and sends PING and PONG.
+use crate::protocol::configuration::Configuration;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::Event;
+use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps, To};
+use crate::protocol::slow_servers::{GivenUp, Policy, View};
+use crate::types::{LocalTime, ServerId, ServerSet, Span};
+use crate::wire::Features;
+use crate::wire::peer::PeerMessage;
+use crate::wire::ping::{Ping, Pong, Slow};
+
+impl<W: Copy> Replica<W> {
+    pub(crate) fn set_slow_policy(&mut self, policy: Policy) {
+        self.slow_servers.set_policy(policy);
+    }
+
+    /// Records that delivering `count` entries in one turn kept the processor busy for `busy`.
+    #[inline]
+    pub(crate) fn note_work(&mut self, busy: Span, count: u32) {
+        self.flow.took(busy, count);
+        self.slow_servers.on_work(busy, count, self.counters.answered);
+    }
+
+    /// Whether a majority finds this server slow, so that it takes no new requests.
+    #[inline]
+    pub(crate) fn steps_aside(&self) -> bool {
+        self.slow_servers.steps_aside()
+    }
+
+    /// Whether this server's stream may be closed, or stay closed, because it is slow.
+    #[inline]
+    pub(crate) fn is_aside(&self) -> bool {
+        self.steps_aside() && !self.draining && self.is_finished()
+    }
+
+    /// The servers that say that they are set aside, or ready for that.
+    #[inline]
+    pub(crate) fn aside(&self) -> ServerSet {
+        let peers = self.slow_servers.peers_aside();
+        if self.is_aside() { peers.with(self.quorum.me()) } else { peers }
+    }
+
+    /// The voters that have no stream because they are slow.
+    pub(super) fn set_aside(&self) -> ServerSet {
+        self.aside() - self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default()
+    }
+
+    /// Whether clients may get backpressure so that this peer can catch up.
+    pub(crate) fn slows_down_for(&self, server: ServerId) -> bool {
+        self.slow_servers.keeps_vote() || !self.set_aside().contains(server)
+    }
+
+    pub(crate) fn why_set_aside(&self, server: ServerId) -> Option<Slow> {
+        self.slow_servers.why_set_aside(server, &self.slow_servers_view())
+    }
+
+    pub(crate) fn given_up_for(&self, server: ServerId) -> Option<GivenUp> {
+        self.slow_servers.given_up_for(server, &self.slow_servers_view())
+    }
+
+    pub(crate) fn response_of(&self, server: ServerId) -> Span {
+        self.slow_servers.response_time(server)
+    }
+
+    pub(crate) fn on_ping(&mut self, now: Now, from: Sender, stamps: Stamps, ping: &Ping, out: &mut impl Outbox<W>) {
+        if self.is_named(from) {
+            let (unread, verdict) = (now.clock.since(stamps.received), self.verdict_on(from.server));
+            let pong = self.slow_servers.on_ping(from.server, ping, unread, verdict);
+            self.send_ping_or_pong(from.server, &PeerMessage::Pong(pong), out);
+            self.tally_verdicts(now);
+        }
+    }
+
+    pub(crate) fn on_pong(&mut self, now: Now, from: Sender, pong: &Pong) {
+        if self.is_named(from) {
+            self.slow_servers.on_pong(now.local, from.server, pong);
+            self.tally_verdicts(now);
+        }
+    }
+
+    /// Runs every turn. Returns when to call again.
+    #[inline]
+    pub(crate) fn poll_slow_servers(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        if self.slow_servers.is_due(now.local) {
+            self.judge_and_ping(now, out);
+        }
+        self.slow_servers.poll_at()
+    }
+
+    #[inline(never)]
+    fn judge_and_ping(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        self.tally_verdicts(now);
+        for server in self.slow_servers.newly_set_aside(self.set_aside()) {
+            let Some(cause) = self.why_set_aside(server) else { continue };
+            let responses = self.slow_servers.compare_response(server);
+            self.counters.set_asides += 1;
+            out.event(Event::SetAside { server, epoch: self.epoch(), cause, responses });
+        }
+        let observed = self.slow_servers.observe(now, self.flow.view().target, &self.slow_servers_view());
+        let Some(ping) = self.slow_servers.poll(now, observed) else { return };
+        for peer in self.quorum.peers() {
+            self.send_ping_or_pong(peer, &PeerMessage::Ping(Ping { verdict: self.verdict_on(peer), ..ping }), out);
+        }
+    }
+
+    fn tally_verdicts(&mut self, now: Now) {
+        let is_possible = self.bound().is_some() && self.is_member() && self.all_support(Features::SLOW, now);
+        self.slow_servers.tally(is_possible);
+    }
+
+    fn verdict_on(&self, peer: ServerId) -> Option<Slow> {
+        self.slow_servers.verdict_on(peer, ServerSet::from_bits(self.leavers()), &self.slow_servers_view())
+    }
+
+    fn send_ping_or_pong(&mut self, to: ServerId, message: &PeerMessage<'_>, out: &mut impl Outbox<W>) {
+        self.send(To::One(to), out, |body, _| {
+            let fits = message.put(body);
+            assert!(fits.is_ok(), "a PING or PONG must fit a datagram");
+        });
+    }
+
+    fn slow_servers_view(&self) -> View<'_> {
+        View {
+            settings: &self.settings,
+            peers: &self.state.peers,
+            failure_detector: &self.state.failure_detector,
+            writers: self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default(),
+            set_aside: self.set_aside(),
+        }
+    }
+}
