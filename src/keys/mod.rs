@@ -240,7 +240,7 @@ pub fn create_cluster(path: &Path, key: &ClusterKey) -> Result<(), KeyError> {
     create_private(path, &format!("{}\n", hex(key.expose())))
 }
 
-/// Who a client is: the name of a principal (a Tx host), and its key.
+/// A client's identity: the name of a principal, and its key. `ordain keygen --client NAME` writes it to a file.
 #[derive(Clone, Debug)]
 pub struct Identity {
     name: String,
@@ -252,7 +252,7 @@ pub struct Identity {
 pub const LOCAL: &str = "local";
 
 impl Identity {
-    /// The principal called `name` in the cluster of `key`. If it was ever revoked, use [`keyring::Keyring::identity`].
+    /// The principal called `name` in the cluster of `key`. The result is not valid if the principal was revoked.
     ///
     /// # Errors
     /// If `name` is not a valid principal name.
@@ -264,7 +264,7 @@ impl Identity {
     /// Reads a principal's key file, after checking its permissions.
     ///
     /// # Errors
-    /// If it is missing, exposed, or not such a file.
+    /// If the file is missing, accessible to other users, or of another kind.
     pub fn read(path: &Path) -> Result<Self, KeyError> {
         let text = read_private(path, KeyError::MissingPrincipal)?;
         if line(path, &text, "participant").is_ok() {
@@ -331,7 +331,7 @@ impl Forwarding {
     /// Reads a forwarding key file, after checking its permissions.
     ///
     /// # Errors
-    /// If it is missing, exposed, or not such a file.
+    /// If the file is missing, accessible to other users, or of another kind.
     pub fn read(path: &Path) -> Result<Self, KeyError> {
         let text = read_private(path, KeyError::MissingPrincipal)?;
         let name = line(path, &text, "name")?;

@@ -75,7 +75,7 @@ pub enum LocalError {
 
 debug_as_text!(LocalError);
 
-/// A cluster whose servers run until this value is dropped.
+/// A real cluster inside this process, on the loopback, for tests. Its servers run until this value is dropped.
 pub struct LocalCluster {
     servers: Vec<Assembly>,
     config: Config,
@@ -90,7 +90,7 @@ impl LocalCluster {
     /// Starts 1, 3, 5 or 7 servers and waits until they order.
     ///
     /// # Errors
-    /// [`LocalError`].
+    /// If the number is invalid, a server cannot start, or the cluster does not form in time.
     pub fn start(servers: usize) -> Result<Self, LocalError> {
         let dir = Dir::make()?;
         let key = dir.0.join("cluster.key");
@@ -129,7 +129,7 @@ impl LocalCluster {
         self.config.servers().iter().map(|server| at(server.client_port)).collect()
     }
 
-    /// A principal of this cluster, with its key.
+    /// The identity of the client called `name`, with a key that this cluster accepts.
     ///
     /// # Errors
     /// If `name` is not a valid principal name.
