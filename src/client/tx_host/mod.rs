@@ -235,7 +235,7 @@ impl TurnResults {
 /// A blocking or polled client, which has transactions ordered, one or thousands at a time.
 ///
 /// The client handles sessions, batching, flow control, retries and failover, and ends every request exactly once. It
-/// has one UDP socket, and needs no runtime. For async code, there is [`AsyncClient`](crate::AsyncClient).
+/// has one UDP socket, and needs no runtime. For async code, there is [`AsyncClient`].
 ///
 /// You must give every transaction a unique id, [forward](Place::forward) its place to its participants, and retry with
 /// the same id after [`OrderError::Deadline`]. The retry returns the same place, or [`OrderError::WindowExceeded`] once
