@@ -30,9 +30,9 @@ pub(crate) mod digest;
 pub mod keyring;
 pub mod regular;
 
-#[cfg(not(test))]
+#[cfg(all(feature = "aes-tag", not(test)))]
 mod compat;
-#[cfg(not(test))]
+#[cfg(all(feature = "aes-tag", not(test)))]
 #[doc(hidden)]
 pub use compat::*;
 
