@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::stats::cells::Kind;
 use ordain::stats::directory::FrontError;
-use ordain::stats::errors::{ErrorLog, Errors, LastWords};
+use ordain::stats::errors::{ErrorLog, Errors, PanicMessage};
 use ordain::stats::file::{Builder, FileError, Owner, Stats};
-use ordain::stats::metrics::{Block, House, Ingress, Io, Order, WorkerFigures};
+use ordain::stats::metrics::{Block, Supervisor, Ingress, Io, Order, Worker};
 use ordain::stats::process::{Life, Process};
 use ordain::stats::read::{ReadError, Snapshot};
 use ordain::stats::{HEADER_LEN, LABELS_MAX, LAYOUT_VERSION, PAGE};
@@ -23,9 +23,9 @@ struct Made {
     stats: Stats,
     order: Owner<Order>,
     ingresses: Vec<Owner<Ingress>>,
-    core: Owner<WorkerFigures>,
+    core: Owner<Worker>,
     errors: ErrorLog,
-    last_words: Owner<LastWords>,
+    last_words: Owner<PanicMessage>,
     bytes: usize,
     path: PathBuf,
 }
@@ -34,7 +34,7 @@ fn make(dir: &Path) -> Made {
     let mut builder = Builder::default();
     let (order, errors, last_words) = (builder.block("1"), builder.block::<Errors>(""), builder.block(""));
     let ingresses = [builder.block("1"), builder.block("2")];
-    let (core, _io, _house) = (builder.block("order"), builder.block::<Io>("order"), builder.block::<House>(""));
+    let (core, _io, _house) = (builder.block("order"), builder.block::<Io>("order"), builder.block::<Supervisor>(""));
     let bytes = builder.bytes();
     let mut stats = builder.create(dir, NAME, 1_234).unwrap();
     Made {
@@ -121,9 +121,9 @@ fn every_declared_metric_stands_in_the_file_with_its_help() {
     };
     check(Order::NAME, Order::METRICS);
     check(Ingress::NAME, Ingress::METRICS);
-    check(WorkerFigures::NAME, WorkerFigures::METRICS);
+    check(Worker::NAME, Worker::METRICS);
     check(Io::NAME, Io::METRICS);
-    check(House::NAME, House::METRICS);
+    check(Supervisor::NAME, Supervisor::METRICS);
     // Drawn in the documentation of `stats`.
     let bytes = fs::read(&made.path).unwrap();
     let word = |at: usize| u64::from_le_bytes(*bytes[at..].first_chunk().unwrap());

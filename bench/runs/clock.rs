@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ordain::engine::clock;
-use ordain::stats::clock_probe::Shown;
+use ordain::stats::clock_probe::ClockState;
 use ordain::stats::read::Live;
 use ordain::types::{LocalTime, Span};
 use serde_json::{Map, Value, json};
@@ -87,8 +87,8 @@ impl Watch {
         Ok(Self { before: vec![None; lives.len()], lives, seen: Seen::default() })
     }
 
-    fn shown(&self) -> Vec<Option<Shown>> {
-        self.lives.iter().map(Shown::read).collect()
+    fn shown(&self) -> Vec<Option<ClockState>> {
+        self.lives.iter().map(ClockState::read).collect()
     }
 
     /// Takes one sample, skipping the stopped server `gone`. Returns the other servers' reference servers.

@@ -33,7 +33,7 @@ use ordain::protocol::replica::mutations::Mutation;
 use ordain::protocol::replica::{Event as CoreEvent, Insurance, Redundancy, Settings};
 use ordain::server::ingress::{self, About, Ingress};
 use ordain::server::messages::{Done, SavedInstance};
-use ordain::server::order::peer_resolver::whereabouts;
+use ordain::server::order::peer_resolver::track_peers;
 use ordain::server::order::queries::{self, ReaderLink};
 use ordain::server::order::{self, IngressLink, Order};
 use ordain::server::time;
@@ -193,8 +193,8 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
     let (order_sleeper, ingress_sleeper) = (Sleeper::new()?, Sleeper::new()?);
     let (asked_in, asked) = link(4_096, order_sleeper.waker());
     let (told_in, told) = link(4_096, ingress_sleeper.waker());
-    let (inquiries_in, inquiries) = link(queries::INQUIRIES, order_sleeper.waker());
-    let (sheets_in, sheets) = link(queries::SHEETS, ingress_sleeper.waker());
+    let (inquiries_in, inquiries) = link(queries::QUERY_SLOTS, order_sleeper.waker());
+    let (sheets_in, sheets) = link(queries::PAGE_SLOTS, ingress_sleeper.waker());
     let (events_in, events) = ring(64);
     let settings = protocol_settings(me, servers, insured)?;
     let is_peer = |place: usize| place < servers && place != me.index();
@@ -205,7 +205,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
         kept: kept.clone(),
         socket: PEERS,
         peers,
-        whereabouts: whereabouts(Resolver::new([]), peers).0,
+        whereabouts: track_peers(Resolver::new([]), peers).0,
         keys: PeerKeys::new(&keyring),
         payload_max: PAYLOAD_DEFAULT,
         gates: vec![IngressLink { asked, told: told_in, desk: ReaderLink { inquiries, sheets: sheets_in } }],
@@ -225,7 +225,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
         asked: asked_in,
         told,
         inquiries: inquiries_in,
-        queries_per_key: queries::INQUIRIES,
+        queries_per_key: queries::QUERY_SLOTS,
         sheets,
         counts: Owner::in_memory(),
         about: About { server: me, servers: 1, started_ns: 0, digest: None },

@@ -12,7 +12,7 @@ use crate::engine::resolver::listed;
 use crate::server::config::Config;
 use crate::server::config::error::Faults;
 use crate::server::config::schema::{Auth, find};
-use crate::server::config::server_list::{NAMES_PATIENCE, mixed_families, names};
+use crate::server::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
 use crate::server::config::value::{Kind, literal, quoted};
 use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, WINDOW};
 
@@ -166,7 +166,7 @@ fn check(file: &File) -> Result<ExitCode, Error> {
 /// Looks the hosts up, as a server here would. A name without an address is no fault: it may have one elsewhere, or later.
 fn check_hosts(config: &Config) -> Result<(), Error> {
     let (path, mut names) = (config.path().display(), names(config.servers(), |server| server.peer_port));
-    for (server, found) in config.servers().iter().zip(names.all(NAMES_PATIENCE)) {
+    for (server, found) in config.servers().iter().zip(names.all(LOOKUP_TIMEOUT)) {
         let (id, host, known) = (server.id, &server.host, names.known(server.id.index()));
         match found {
             Err(cause) if host.contains('%') => {

@@ -12,7 +12,7 @@ use super::target::number;
 use super::{Error, keygen, out};
 use crate::engine::resolver::Resolver;
 use crate::keys::{self, regular};
-use crate::server::config::server_list::{NAMES_PATIENCE, mixed_families};
+use crate::server::config::server_list::{LOOKUP_TIMEOUT, mixed_families};
 use crate::server::config::value::{Kind, Wrong};
 use crate::server::config::{Config, template};
 use crate::server::startup::permissions;
@@ -121,7 +121,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 fn is_ipv6(hosts: &[String]) -> Result<bool, Error> {
     let hosts: Vec<&str> = hosts.iter().map(|host| host.trim_matches(['[', ']'])).take(SERVERS_MAX).collect();
     let mut names = Resolver::new(hosts.iter().map(|host| ((*host).to_owned(), 0)));
-    let _each_may_fail = names.all(NAMES_PATIENCE);
+    let _each_may_fail = names.all(LOOKUP_TIMEOUT);
     if let Some(text) = mixed_families(&names) {
         return Err(Error::usage(format!("--hosts: {text}")));
     }

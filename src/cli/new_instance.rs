@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use super::target::{Ids, OneServer, ids, instance};
 use super::{Error, Status, out};
 use crate::server::config::Config;
-use crate::server::startup::instance_file::{Memory, MemoryError, Remembered};
+use crate::server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
 use crate::types::{Instance, ServerId};
 
 const EXAMPLES: &str = "Examples:
@@ -56,11 +56,11 @@ enum Refused {
     TooMany { got: u32, servers: usize, most: usize },
 }
 
-impl From<MemoryError> for Error {
-    fn from(error: MemoryError) -> Self {
+impl From<InstanceFileError> for Error {
+    fn from(error: InstanceFileError) -> Self {
         let status = match &error {
             denied if denied.is_denied() => Status::Permission,
-            MemoryError::Running { .. } => Status::No,
+            InstanceFileError::Running { .. } => Status::No,
             _ => Status::Usage,
         };
         Self::new(status, error)
@@ -110,8 +110,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let id = args.server.id(&config)?;
     let places = Ids::all(&args.vacant);
     let vacant = vacant(&places, &config, id).map_err(Error::usage)?;
-    let memory = Memory::open(&config.state_dir(id), id, &config.keyring()?).map_err(|error| match error {
-        MemoryError::Running { .. } => Error::no(format!(
+    let memory = InstanceFile::open(&config.state_dir(id), id, &config.keyring()?).map_err(|error| match error {
+        InstanceFileError::Running { .. } => Error::no(format!(
             "{error}, after you have exported what it still holds: `ordain query stream --server {id} --json`"
         )),
         other => other.into(),
@@ -119,7 +119,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let held = match memory.read() {
         Ok(remembered) => remembered.instance,
         // The file is damaged, so trust the instance id that the operator gave.
-        Err(MemoryError::Damaged { .. }) if args.yes.is_some() => args.yes.unwrap_or_default(),
+        Err(InstanceFileError::Damaged { .. }) if args.yes.is_some() => args.yes.unwrap_or_default(),
         Err(error) => return Err(error.into()),
     };
     if held != Instance::NONE {

@@ -16,7 +16,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 /// A backend's counters of work and errors since its start.
-pub use crate::stats::metrics::IoFigures as Counters;
+pub use crate::stats::metrics::IoCounters as Counters;
 use crate::types::{LocalTime, Timestamp};
 
 /// Identifies a worker's socket by its index in the list that the backend was created with.

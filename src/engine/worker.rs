@@ -23,7 +23,7 @@ use super::clock;
 use super::stop::Stop;
 use crate::stats;
 use crate::stats::file::{Owner, View};
-use crate::stats::metrics::CoreFigures;
+use crate::stats::metrics::WorkerCounters;
 use crate::types::{LocalTime, Reading, Span};
 
 /// Maximum number of rounds of role turns before queued datagrams are sent.
@@ -168,7 +168,7 @@ impl WorkerConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WorkerReport {
     /// The counters of its loop.
-    pub core: CoreFigures,
+    pub core: WorkerCounters,
     /// The counters of its backend.
     pub io: Counters,
 }
@@ -190,7 +190,7 @@ impl WorkerReport {
 #[derive(Debug)]
 pub struct WorkerStats {
     /// The metrics of its loop.
-    pub core: Owner<stats::metrics::WorkerFigures>,
+    pub core: Owner<stats::metrics::Worker>,
     /// The metrics of its backend.
     pub io: Owner<stats::metrics::Io>,
 }
@@ -209,13 +209,13 @@ impl WorkerStats {
 /// Views of a running worker's blocks, for other threads. Each value is exact, but they are not read at one instant.
 #[derive(Clone, Debug)]
 struct WorkerViews {
-    core: View<stats::metrics::WorkerFigures>,
+    core: View<stats::metrics::Worker>,
     io: View<stats::metrics::Io>,
 }
 
 impl WorkerViews {
     fn read(&self) -> WorkerReport {
-        WorkerReport { core: self.core.look(CoreFigures::of), io: self.io.look(Counters::of) }
+        WorkerReport { core: self.core.look(WorkerCounters::of), io: self.io.look(Counters::of) }
     }
 }
 
@@ -226,7 +226,7 @@ pub struct Worker<B> {
     roles: Vec<RoleSlot>,
     /// Which role has which socket; `usize::MAX`: none.
     owners: Vec<usize>,
-    metrics: CoreFigures,
+    metrics: WorkerCounters,
     stats: WorkerStats,
     last_busy: LocalTime,
     /// The count of refused sends at the end of the last turn under pressure.
@@ -257,7 +257,7 @@ impl<B: Backend> Worker<B> {
             backend,
             roles: Vec::new(),
             owners: Vec::new(),
-            metrics: CoreFigures::default(),
+            metrics: WorkerCounters::default(),
             stats: WorkerStats::in_memory(),
             last_busy: LocalTime::new(0),
             refused: 0,

@@ -1,27 +1,84 @@
 //! Paths that released programs use. Unit tests are built without them, so our own code cannot.
+#![allow(missing_docs, reason = "hidden aliases")]
 
 pub use crate::keys;
 pub use crate::server::config::error as fault;
 pub use crate::server::config::flow_weights as weights;
 pub use crate::server::config::read_acl as allowed;
 pub use crate::server::config::schema as settings;
-pub use crate::server::config::server_list as servers;
-pub use crate::server::config::shared as offers;
 pub use crate::server::config::template;
-pub use crate::server::config::thread_map as map;
 pub use crate::server::config::units as quantity;
 pub use crate::server::config::value;
-pub use crate::server::messages as slots;
-pub use crate::server::order::peer_resolver as whereabouts;
-pub use crate::server::order::queries as readers;
 pub use crate::server::startup as assembly;
-pub use crate::server::startup::instance_file as memory;
-pub use crate::server::startup::memory_check as room;
 pub use crate::server::startup::socket_buffers as shortage;
-pub use crate::server::supervisor as run;
-pub use crate::server::supervisor::latency_logs as stages;
-pub use crate::server::supervisor::metrics_view as counts;
 pub use crate::server::supervisor::prometheus as scrape;
-pub use crate::server::supervisor::stats_file as figures;
-pub use crate::server::time as timekeeper;
 pub use crate::server::time::rx_timestamps as stamps;
+
+pub mod counts {
+    pub use crate::server::supervisor::metrics_view::RoleMetrics as Counts;
+    pub use crate::server::supervisor::metrics_view::*;
+}
+
+pub mod figures {
+    pub use crate::server::supervisor::stats_file::StatsFile as House;
+    pub use crate::server::supervisor::stats_file::*;
+}
+
+pub mod map {
+    pub use crate::server::config::thread_map::WorkerPlan as CorePlan;
+    pub use crate::server::config::thread_map::*;
+}
+
+pub mod memory {
+    pub use crate::server::startup::instance_file::*;
+    pub use crate::server::startup::instance_file::{InstanceFile as Memory, InstanceFileError as MemoryError};
+}
+
+pub mod offers {
+    pub use crate::server::config::shared::publish as tell;
+    pub use crate::server::config::shared::*;
+}
+
+pub mod readers {
+    pub use crate::server::order::queries::*;
+    pub use crate::server::order::queries::{
+        PAGE_SLOTS as SHEETS, QUERY_SLOTS as INQUIRIES, SUBSCRIBERS_MAX as FOLLOWERS_MAX,
+    };
+}
+
+pub mod room {
+    pub use crate::server::startup::memory_check::NotEnoughMemory as NoRoom;
+    pub use crate::server::startup::memory_check::*;
+}
+
+pub mod run {
+    pub use crate::server::supervisor::*;
+    pub use crate::server::supervisor::{POLL_EVERY as LOOK_EVERY, supervise as follow};
+}
+
+pub mod servers {
+    pub use crate::server::config::server_list::LOOKUP_TIMEOUT as NAMES_PATIENCE;
+    pub use crate::server::config::server_list::*;
+}
+
+pub mod slots {
+    pub use crate::server::messages::*;
+    pub use crate::server::messages::{PAGE_MAX as SHEET_MAX, QuerySlot as Inquiry};
+}
+
+pub mod stages {
+    pub use crate::server::supervisor::latency_logs::LatencyLogs as Stages;
+    pub use crate::server::supervisor::latency_logs::*;
+}
+
+pub mod timekeeper {
+    pub use crate::server::time::ClockView as Dial;
+    pub use crate::server::time::*;
+}
+
+pub mod whereabouts {
+    pub use crate::server::order::peer_resolver::*;
+    pub use crate::server::order::peer_resolver::{
+        PeerAddresses as Whereabouts, UPDATES_MAX as NEWS, track_peers as whereabouts,
+    };
+}

@@ -10,8 +10,8 @@
 //! # }
 //! ```
 //!
-//! **Why.** The servers are those of `ordain serve`: the same roles, wire and keys, on ports the system chose; only their
-//! tables are small. So an example that runs here runs against a real cluster.
+//! **Why.** The servers are those of `ordain serve`: the same roles, wire and keys, on ports the system chose; only
+//! their tables are small. So an example that runs here runs against a real cluster.
 //! **Invariants.** When it is dropped, its threads have ended and its directory is gone.
 //! **Limits**: [`LocalCluster::RETAINED`] records; nothing is logged, and the stats files are not updated.
 //! **Not here**: servers that crash and restart, which needs separate processes (`ordain demo`).
@@ -31,10 +31,10 @@ use super::startup::{self, Assembly, StartError};
 use crate::engine::clock;
 use crate::engine::net::SocketError;
 use crate::keys::{self, Identity, KeyError};
-use crate::types::{ServerId, Span};
+use crate::types::Span;
 
 /// How long the servers may take to find each other.
-const PATIENCE: Span = Span::secs(20);
+const TIMEOUT: Span = Span::secs(20);
 /// Maximum number of attempts to choose ports, since another process may take them first.
 const ATTEMPTS: u32 = 5;
 
@@ -104,7 +104,7 @@ impl LocalCluster {
             }
         };
         let cluster = Self { servers, config, dir };
-        let deadline = clock::monotonic().plus(PATIENCE);
+        let deadline = clock::monotonic().plus(TIMEOUT);
         while !cluster.is_ready()? {
             if clock::monotonic() > deadline {
                 return Err(LocalError::NotReady);
@@ -164,17 +164,17 @@ impl Drop for LocalCluster {
 
 fn end(servers: Vec<Assembly>) {
     servers.iter().for_each(|server| server.stop.force());
-    for core in servers.into_iter().flat_map(|server| server.cores) {
+    for worker in servers.into_iter().flat_map(|server| server.cores) {
         // A worker that panicked has already reported it.
-        let _ended = core.join();
+        let _ended = worker.join();
     }
 }
 
 /// Starts all servers, or none if one fails.
 fn start(config: &Config) -> Result<Vec<Assembly>, StartError> {
     let mut servers = Vec::new();
-    for id in config.servers().iter().map(|server| server.id).collect::<Vec<ServerId>>() {
-        match startup::start(config, id) {
+    for server in config.servers() {
+        match startup::start(config, server.id) {
             Ok(server) => servers.push(server),
             Err(error) => {
                 end(servers);
@@ -188,10 +188,10 @@ fn start(config: &Config) -> Result<Vec<Assembly>, StartError> {
 /// A configuration on ports that are free now.
 fn configure(dir: &Path, servers: usize) -> Result<Config, LocalError> {
     let system = |what| move |cause| LocalError::System { what, cause };
-    let ask = || UdpSocket::bind("127.0.0.1:0").and_then(|socket| Ok((socket.local_addr()?.port(), socket)));
+    let bind = || UdpSocket::bind("127.0.0.1:0").and_then(|socket| Ok((socket.local_addr()?.port(), socket)));
     // Keep all sockets open until the last port is found, so that no port is chosen twice.
     let ports: Vec<(u16, UdpSocket)> =
-        (0..2 * servers).map(|_| ask()).collect::<io::Result<_>>().map_err(system("a port on 127.0.0.1"))?;
+        (0..2 * servers).map(|_| bind()).collect::<io::Result<_>>().map_err(system("a port on 127.0.0.1"))?;
     let (pairs, _) = ports.as_chunks::<2>();
     let entry = |[(peer_port, _), (client_port, _)]: &[(u16, UdpSocket); 2]| Entry {
         host: "127.0.0.1".to_owned(),

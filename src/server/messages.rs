@@ -4,8 +4,9 @@
 //! the slot is. Answers cross the ring in wire format, so only one role encodes.
 //! **Limits**: a request's participants and an answer's longest single part fit, by const assertion. Pages of records
 //! have their own ring, with few and large slots, so that readers do not crowd out answers.
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::SocketAddr;
 
+use super::order::peer_resolver::NOWHERE;
 use crate::engine::backend::ShortSocketId;
 use crate::engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
 use crate::keys::keyring::KeySlot;
@@ -21,18 +22,16 @@ pub const MESSAGE_MAX: usize = 448;
 
 const _: () = assert!(HEAD_LEN + ANSWER_HEAD_LEN + PART_LEN_MAX <= MESSAGE_MAX);
 
-const NOWHERE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
-
 /// How much may be sent to a client's address, from least to most ([`crate::wire::address_validation`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trust {
     /// Limited in proportion to the traffic received from that address.
     Unproved,
-    /// Like `Unproved`, plus the reserve that all unproved addresses share.
+    /// Like `Unproved`, plus the reserve that all unvalidated addresses share.
     Reserve,
     /// Unlimited: the request has just been ordered, so it was not an old datagram replayed.
     Ordered,
-    /// Unlimited: the client has proved its address.
+    /// Unlimited: the address is validated.
     Proved,
 }
 
@@ -49,13 +48,13 @@ pub struct Reply {
     pub generation: u8,
     /// The session.
     pub session: SessionId,
-    /// The longest datagram that reaches the client, as stated or inferred; 0 means no limit.
+    /// The client's maximum datagram size, as stated or inferred; 0 means no limit.
     pub room: u16,
     /// How much may be sent there.
     pub trust: Trust,
     /// What the client can read.
     pub extras: Extras,
-    /// The socket, and with it the address of this host, at which the client asked.
+    /// The socket that received the request, and so the source address of the answer.
     pub socket: ShortSocketId,
 }
 
@@ -162,7 +161,7 @@ pub struct Outgoing {
     pub reply: Reply,
     /// The instance to name in the envelope.
     pub instance: Instance,
-    /// How many requests the client may have in flight at this server; 0 means not stated.
+    /// The client's credit: how many requests it may have in flight at this server; 0 means not stated.
     pub grant: u16,
     /// When `order` queued the message: the time of the turn that delivered the entry.
     pub at: LocalTime,
@@ -187,18 +186,18 @@ impl Outgoing {
     }
 }
 
-/// What a reader of the order wants.
+/// A query or a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
     /// Records, once.
     Query(Query),
-    /// The order as it grows.
+    /// A subscription: the order as it grows.
     Follow(Follow),
 }
 
 /// A request to read the order, passed from ingress to `order`.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Inquiry {
+pub struct QuerySlot {
     /// Where the answer goes.
     pub reply: Reply,
     /// The instance that the reader expects.
@@ -208,7 +207,7 @@ pub struct Inquiry {
 }
 
 /// Bytes of one page of records, with its head, for the longest datagram.
-pub const SHEET_MAX: usize = body_max(PAYLOAD_MAX);
+pub const PAGE_MAX: usize = body_max(PAYLOAD_MAX);
 
 /// One page of records, or a refusal, passed from `order` to ingress for a reader.
 #[derive(Clone, Debug)]
@@ -220,12 +219,12 @@ pub struct PageSlot {
     /// How many of `bytes` are in use.
     pub len: usize,
     /// The message, with its head.
-    pub bytes: [u8; SHEET_MAX],
+    pub bytes: [u8; PAGE_MAX],
 }
 
 impl Default for PageSlot {
     fn default() -> Self {
-        Self { reply: Reply::default(), instance: Instance::NONE, len: 0, bytes: [0; SHEET_MAX] }
+        Self { reply: Reply::default(), instance: Instance::NONE, len: 0, bytes: [0; PAGE_MAX] }
     }
 }
 

@@ -210,9 +210,7 @@ impl Histogram {
     pub fn counts(&self) -> impl ExactSizeIterator<Item = u64> + '_ {
         self.buckets[..=bucket(self.max.get())].iter().map(Counter::get)
     }
-}
 
-impl Histogram {
     /// The number of values recorded in a bucket so far.
     ///
     /// # Panics

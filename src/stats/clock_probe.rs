@@ -8,7 +8,7 @@ use super::read::Live;
 
 /// The clock state that a server published.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Shown {
+pub struct ClockState {
     /// When it was published, by the host's oscillator.
     pub host: u64,
     /// Cluster time at `host`.
@@ -27,7 +27,7 @@ pub struct Shown {
     pub reference: u64,
 }
 
-impl Shown {
+impl ClockState {
     /// Reads the current state; `None` if nothing is published.
     #[must_use]
     pub fn read(live: &Live) -> Option<Self> {
@@ -35,7 +35,7 @@ impl Shown {
             let before = live.value("version");
             // Acquire: what is read below is not older than the version; its partner is the writer's fence.
             fence(Ordering::Acquire);
-            let shown = Self {
+            let state = Self {
                 host: live.value("host_ns"),
                 cluster: live.value("cluster_ns"),
                 rate_ppb: live.value("rate_ppb").cast_signed(),
@@ -48,7 +48,7 @@ impl Shown {
             // Acquire: nothing above is read after this; its partner is the writer's fence.
             fence(Ordering::Acquire);
             if before.is_multiple_of(2) && live.value("version") == before && before > 0 {
-                return Some(shown);
+                return Some(state);
             }
         }
         None

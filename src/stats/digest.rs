@@ -1,24 +1,28 @@
 //! The digest: the metrics that a server reports to a remote operator, packed into one datagram
 //! ([`crate::wire::status`]).
 //!
-//! **Why by reference.** [`FIGURES`] names metrics of the stats file. A received digest is read like a stats file, so
+//! **Why by reference.** [`ROWS`] names metrics of the stats file. A received digest is read like a stats file, so
 //! one program shows both, and adding a metric takes one line here.
 //!
 //! # Layout
-//! Rows follow each other in the order of [`FIGURES`]: a byte with the number of elements, then each element as a
+//! Rows follow each other in the order of [`ROWS`]: a byte with the number of elements, then each element as a
 //! varint. A varint has 7 bits per byte, lowest first, with the top bit set in every byte but the last. Rows at the end
 //! may be missing.
 //!
-//! **Invariants**: rows are only ever added at the end, so that servers and readers of different versions understand each
-//! other: a reader skips elements and rows that it does not know. Packing allocates nothing.
+//! **Invariants**: rows are only ever added at the end, so that servers and readers of different versions understand
+//! each other: a reader skips elements and rows that it does not know. Packing allocates nothing.
 //! **Not here**: histograms: [`super::recent`] has their percentiles.
 use super::directory::Directory;
 use super::file::{Glimpse, View};
-use super::metrics::{Block, House, Ingress, Metric, Order};
+use super::metrics::{Block, Ingress, Metric, Order, Supervisor};
 use super::read::{Read, ReadBlock};
 
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use super::compat::old_digest::*;
+
 /// The reported metrics as (block, metric), each with all its elements. Several ingresses are summed.
-pub const FIGURES: &[(&str, &str)] = &[
+pub const ROWS: &[(&str, &str)] = &[
     ("order", "state"),
     ("order", "ordered"),
     ("order", "instance"),
@@ -130,7 +134,7 @@ pub const FIGURES: &[(&str, &str)] = &[
     ("house", "key_second_digest"),
 ];
 
-/// Packs the figures of a running server.
+/// Packs the metrics of a running server.
 #[derive(Clone, Debug)]
 pub struct Digest {
     /// The words to read, indexed by row, element and block.
@@ -140,13 +144,13 @@ pub struct Digest {
 impl Digest {
     /// Creates a digest of these blocks.
     #[must_use]
-    pub fn new(order: &View<Order>, house: &View<House>, ingresses: &[View<Ingress>]) -> Self {
+    pub fn new(order: &View<Order>, supervisor: &View<Supervisor>, ingresses: &[View<Ingress>]) -> Self {
         let row = |(block, name): &(&str, &str)| match *block {
             Order::NAME => elements(std::slice::from_ref(order), name),
-            House::NAME => elements(std::slice::from_ref(house), name),
+            Supervisor::NAME => elements(std::slice::from_ref(supervisor), name),
             _ => elements(ingresses, name),
         };
-        Self { rows: FIGURES.iter().map(row).collect() }
+        Self { rows: ROWS.iter().map(row).collect() }
     }
 
     /// Packs as many rows as fit; returns how many bytes they take.
@@ -154,13 +158,13 @@ impl Digest {
         let mut len = 0;
         for row in &self.rows {
             let mut left = &mut to[len..];
-            let room = left.len();
+            let capacity = left.len();
             let values = row.iter().map(|of| of.iter().map(Glimpse::get).fold(0, u64::saturating_add));
             let count = u64::try_from(row.len()).unwrap_or(0);
             if [count].into_iter().chain(values).try_for_each(|value| put(&mut left, value)).is_none() {
                 break;
             }
-            len += room - left.len();
+            len += capacity - left.len();
         }
         len
     }
@@ -174,7 +178,7 @@ fn elements<B: Block>(views: &[View<B>], name: &str) -> Vec<Vec<Glimpse>> {
     (0..count).filter_map(|at| metric.map(|metric| of(metric, at))).collect()
 }
 
-/// Appends a number; none if there is no room.
+/// Appends a number; `None` if it does not fit.
 fn put(to: &mut &mut [u8], mut number: u64) -> Option<()> {
     loop {
         let (first, rest) = std::mem::take(to).split_first_mut()?;
@@ -204,15 +208,15 @@ fn take(from: &mut &[u8]) -> Option<u64> {
 
 /// Unpacks a digest into blocks like those read from a stats file. Missing or damaged rows at the end are left out.
 #[must_use]
-pub fn unpack(mut figures: &[u8]) -> Vec<ReadBlock> {
+pub fn unpack(mut metrics: &[u8]) -> Vec<ReadBlock> {
     let mut known = Directory::default();
     known.add::<Order>();
-    known.add::<House>();
+    known.add::<Supervisor>();
     known.add::<Ingress>();
     let mut blocks: Vec<ReadBlock> = Vec::new();
-    for (block, name) in FIGURES {
-        let Some(count) = take(&mut figures) else { break };
-        let Some(words) = (0..count).map(|_| take(&mut figures)).collect::<Option<Vec<u64>>>() else { break };
+    for (block, name) in ROWS {
+        let Some(count) = take(&mut metrics) else { break };
+        let Some(words) = (0..count).map(|_| take(&mut metrics)).collect::<Option<Vec<u64>>>() else { break };
         let metrics = known.metrics.get(*block).map_or(&[][..], Vec::as_slice);
         let Some(entry) = metrics.iter().find(|metric| metric.name == *name) else { continue };
         let read = Read::new(entry.clone(), words);
@@ -229,28 +233,29 @@ mod tests {
     use super::*;
     use crate::stats::file::Owner;
 
-    fn sample() -> (Owner<Order>, Owner<House>, [Owner<Ingress>; 2]) {
-        let (order, house) = (Owner::<Order>::in_memory(), Owner::<House>::in_memory());
+    fn sample() -> (Owner<Order>, Owner<Supervisor>, [Owner<Ingress>; 2]) {
+        let (order, supervisor) = (Owner::<Order>::in_memory(), Owner::<Supervisor>::in_memory());
         let ingresses = [Owner::<Ingress>::in_memory(), Owner::<Ingress>::in_memory()];
         order.ordered.set(u64::MAX);
         order.heard_ns[2].set(300);
-        house.recent_order_ns[1].set(127);
+        supervisor.recent_order_ns[1].set(127);
         order.stream_frames[6].set(128);
         ingresses.iter().for_each(|ingress| ingress.turned_away[0].set(4));
-        (order, house, ingresses)
+        (order, supervisor, ingresses)
     }
 
     #[test]
-    fn every_figure_is_one_that_servers_keep_and_comes_back() {
-        let (order, house, ingresses) = sample();
-        let digest = Digest::new(&order.view(), &house.view(), &ingresses.each_ref().map(|ingress| ingress.view()));
+    fn every_row_is_a_metric_and_round_trips() {
+        let (order, supervisor, ingresses) = sample();
+        let digest =
+            Digest::new(&order.view(), &supervisor.view(), &ingresses.each_ref().map(|ingress| ingress.view()));
         let mut buffer = [0xee; 1_400];
         let len = digest.pack(&mut buffer);
         let blocks = unpack(&buffer[..len]);
         let metric = |block: &str, name: &str| {
             blocks.iter().find(|found| found.name == block).unwrap().metric(name).unwrap_or_else(|| panic!("{name}"))
         };
-        for (block, name) in FIGURES {
+        for (block, name) in ROWS {
             assert!(metric(block, name).value(0).is_some(), "{block}.{name}");
         }
         assert_eq!(metric("order", "ordered").value(0), Some(u64::MAX));
@@ -262,15 +267,16 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_or_is_cut_off_is_left_out_whole() {
-        let (order, house, ingresses) = sample();
-        let digest = Digest::new(&order.view(), &house.view(), &ingresses.each_ref().map(|ingress| ingress.view()));
+        let (order, supervisor, ingresses) = sample();
+        let digest =
+            Digest::new(&order.view(), &supervisor.view(), &ingresses.each_ref().map(|ingress| ingress.view()));
         let mut whole = [0; 1_400];
         let len = digest.pack(&mut whole);
-        for room in 0..len {
-            let mut buffer = vec![0; room];
+        for capacity in 0..len {
+            let mut buffer = vec![0; capacity];
             let packed = digest.pack(&mut buffer);
-            assert!(packed <= room && buffer[..packed] == whole[..packed]);
-            assert!(unpack(&whole[..room]).len() <= 3);
+            assert!(packed <= capacity && buffer[..packed] == whole[..packed]);
+            assert!(unpack(&whole[..capacity]).len() <= 3);
         }
         assert_eq!(unpack(&[1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]), [], "more than 64 bits");
     }

@@ -14,7 +14,11 @@ use core::sync::atomic::{AtomicU64, Ordering, fence};
 use super::file::Owner;
 use super::metrics::{BLOCK_ALIGN, Block, Metric};
 
-/// The name of a second table, which holds the latest changes of configuration. The key is the epoch, the text is the
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use super::compat::old_errors::*;
+
+/// The name of a second table, which holds the latest epoch changes. The key is the epoch, the text is the
 /// reason and how long the order stalled (in ns), and the time is when the configuration was entered.
 pub const CHANGES: &str = "changes";
 /// Distinct errors kept.
@@ -142,11 +146,11 @@ pub struct Errors {
 /// The reason for a panic that ended the process, written by the panicking thread.
 #[derive(Debug)]
 #[repr(C, align(128))]
-pub struct LastWords {
+pub struct PanicMessage {
     pub(super) slot: Slot,
 }
 
-const _: () = assert!(align_of::<Errors>() == BLOCK_ALIGN && align_of::<LastWords>() == BLOCK_ALIGN);
+const _: () = assert!(align_of::<Errors>() == BLOCK_ALIGN && align_of::<PanicMessage>() == BLOCK_ALIGN);
 
 // SAFETY: words that are atomic, and nothing else; there are no metrics among them.
 #[expect(unsafe_code, reason = "what may be laid over shared memory is a promise")]
@@ -157,7 +161,7 @@ unsafe impl Block for Errors {
 
 // SAFETY: as above.
 #[expect(unsafe_code, reason = "what may be laid over shared memory is a promise")]
-unsafe impl Block for LastWords {
+unsafe impl Block for PanicMessage {
     const NAME: &'static str = "last_words";
     const METRICS: &'static [Metric] = &[];
 }
@@ -202,14 +206,14 @@ impl ErrorLog {
         self.table.slots[at].write(&self.kept[at]);
     }
 
-    /// The number of errors evicted to make room.
+    /// The number of errors evicted for newer ones.
     #[must_use]
     pub const fn forgotten(&self) -> u64 {
         self.forgotten
     }
 }
 
-impl Owner<LastWords> {
+impl Owner<PanicMessage> {
     /// Writes why the process ends, at `now_ns` (wall clock).
     pub fn say(&self, text: &str, now_ns: u64) {
         let noted =
@@ -225,8 +229,8 @@ mod tests {
 
     fn log() -> ErrorLog {
         let mut builder = Builder::default();
-        let place = builder.block::<Errors>("");
-        ErrorLog::new(builder.in_memory().unwrap().direct(place))
+        let slot = builder.block::<Errors>("");
+        ErrorLog::new(builder.in_memory().unwrap().direct(slot))
     }
 
     fn read(log: &ErrorLog) -> Vec<Noted> {
@@ -234,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn same_key_is_one_error_with_its_newest_words() {
+    fn same_key_is_one_error_with_its_newest_text() {
         let mut log = log();
         log.note("lost", "3 datagrams", 100);
         log.note("anew.2", "server 2 was started anew", 150);
@@ -260,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn long_words_are_cut_between_characters() {
+    fn long_text_is_truncated_between_characters() {
         let mut log = log();
         log.note("k", &"é".repeat(TEXT_MAX), 1);
         let text = &read(&log)[0].text;
@@ -302,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_whose_writer_died_is_told() {
+    fn a_slot_whose_writer_died_is_reported() {
         let mut log = log();
         log.note("k", "words", 1);
         // Relaxed: one thread.

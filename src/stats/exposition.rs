@@ -1,13 +1,13 @@
-//! A server's figures as Prometheus reads them: its text format, version 0.0.4.
+//! A server's metrics as Prometheus reads them: its text format, version 0.0.4.
 //!
-//! **Why from the stats file's own directory.** Every metric that a server counts is there by name, kind, unit and help, so a
-//! new one needs no line here.
-//! **Names** follow Prometheus' conventions: `ordain_`, the metric, its base unit (seconds, bytes, ratio), and `_total` for what
-//! only grows. Every series has the label `server`; elements have `peer`, `reason`, `cause` or `ingress`.
+//! **Why from the stats file's own directory.** Every metric that a server counts is there by name, kind, unit and
+//! help, so a new one needs no line here.
+//! **Names** follow Prometheus' conventions: `ordain_`, the metric, its base unit (seconds, bytes, ratio), and `_total`
+//! for what only grows. Every series has the label `server`; elements have `peer`, `reason`, `cause` or `ingress`.
 //! **Invariants**: unknown values are omitted. Bucket bounds are bounds of the server's own buckets, so every count is
 //! exact.
 //! **Left out**: rates and percentiles of the last second, which Prometheus computes itself; names and times that are
-//! not measurements. **Not here**: HTTP (`server::scrape`).
+//! not measurements. **Not here**: HTTP (`server::supervisor::prometheus`).
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
@@ -18,6 +18,7 @@ use super::directory::MetricEntry;
 use super::metrics::State;
 use super::read::{Read, ReadBlock, Snapshot};
 use super::warnings::SecondProcess;
+use crate::types::majority_of;
 
 /// The HTTP content type.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -87,10 +88,10 @@ struct Page {
 /// The page for one scrape of a stats file, as of when that was written.
 #[must_use]
 pub fn page(read: &Snapshot) -> String {
-    page_at(read, read.block("house").and_then(|house| house.value("written_local_ns")).unwrap_or(0))
+    page_at(read, read.block("house").and_then(|supervisor| supervisor.value("written_local_ns")).unwrap_or(0))
 }
 
-/// The page for figures that were read at `now_ns` of the server's monotonic clock.
+/// The page for metrics that were read at `now_ns` of the server's monotonic clock.
 pub(crate) fn page_at(read: &Snapshot, now_ns: u64) -> String {
     let server = read.labels.get("id").map_or_else(String::new, Value::to_string);
     let mut page = Page { server, families: Vec::new() };
@@ -205,7 +206,8 @@ fn element_label(entry: &MetricEntry) -> &'static str {
     }
 }
 
-/// Bounds in two steps for each doubling, from a microsecond to 17 s: each the greatest value of one of the server's buckets.
+/// Bounds in two steps for each doubling, from a microsecond to 17 s: each the greatest value of one of the server's
+/// buckets.
 fn bounds() -> impl Iterator<Item = u64> {
     (10..34).flat_map(|power| [(1_u64 << power) - 1, (3_u64 << (power - 1)) - 1])
 }
@@ -286,7 +288,7 @@ fn derived(read: &Snapshot, page: &mut Page) {
     }
     for share in read.block("order").into_iter().flat_map(ReadBlock::shares) {
         let label = format!(",principal=\"{}\"", share.principal);
-        let help = "Requests under way of the principals that ask most.";
+        let help = "Requests in flight of the busiest principals.";
         page.gauge("ordain_principal_under_way", help, &label, real(share.under_way));
         let help = "The busiest principals' shares of the flow control window, in requests.";
         page.gauge("ordain_principal_window", help, &label, real(share.part));
@@ -295,8 +297,10 @@ fn derived(read: &Snapshot, page: &mut Page) {
 
 /// Adds the series for a disk that takes no writes, and for a second process.
 fn troubles(read: &Snapshot, now_ns: u64, page: &mut Page) {
-    if let Some(stored) = read.block("house").and_then(|house| house.value("stored_local_ns")).filter(|ns| *ns > 0) {
-        let help = "How long ago the disk last took this server's figures.";
+    if let Some(stored) =
+        read.block("house").and_then(|supervisor| supervisor.value("stored_local_ns")).filter(|ns| *ns > 0)
+    {
+        let help = "How long ago the disk last took this server's metrics.";
         page.gauge("ordain_stats_file_age_seconds", help, "", real(now_ns.saturating_sub(stored)) / 1e9);
     }
     if let Some(second) = read.block("order").and_then(|order| SecondProcess::read(order, now_ns)) {
@@ -344,7 +348,7 @@ fn in_touch(read: &Snapshot, now_ns: u64, page: &mut Page) {
         real(together),
     );
     let is_member = [State::Member, State::Fenced].iter().any(|known| state == Some(known.number()));
-    let orders = is_member && together > servers / 2;
+    let orders = is_member && touched.len() + 1 >= majority_of(usize::try_from(servers).unwrap_or(usize::MAX));
     page.gauge(
         "ordain_orders",
         "1 while this server is a member and in touch with a majority, so that it takes requests.",
@@ -357,7 +361,7 @@ fn in_touch(read: &Snapshot, now_ns: u64, page: &mut Page) {
 mod tests {
     use super::*;
     use crate::stats::file::Builder;
-    use crate::stats::metrics::{House, Ingress, Io, Order};
+    use crate::stats::metrics::{Ingress, Io, Order, Supervisor};
 
     fn sample() -> String {
         page_of(State::Member)
@@ -366,17 +370,17 @@ mod tests {
     fn page_of(state: State) -> String {
         let dir = tempfile::tempdir().unwrap();
         let mut builder = Builder::default();
-        let (order, house) = (builder.block::<Order>(""), builder.block::<House>(""));
+        let (order, supervisor) = (builder.block::<Order>(""), builder.block::<Supervisor>(""));
         let (ingress, io) = (builder.block::<Ingress>("1"), builder.block::<Io>("order"));
         let mut stats = builder.create(dir.path(), "s", 5_000_000_000).unwrap();
-        let (order, house) = (stats.owner(order), stats.owner(house));
+        let (order, supervisor) = (stats.owner(order), stats.owner(supervisor));
         let (ingress, io) = (stats.owner(ingress), stats.owner(io));
         order.state.set(state.number());
         order.ordered.set(7);
         order.instance.set(0xab);
         order.heard_ns[1].set(1_000_000_000);
         order.hears_ns[1].set(1_500_000_000);
-        house.written_local_ns.set(1_600_000_000);
+        supervisor.written_local_ns.set(1_600_000_000);
         order.clock_offset_ns.set((-2_000_000_000_i64).cast_unsigned());
         order.clock_error_ns.set(u64::MAX);
         (0..3).for_each(|_| order.order_ns.record(1_000_000));
@@ -387,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_have_their_units_labels_and_kinds() {
+    fn metrics_have_their_units_labels_and_kinds() {
         let text = sample();
         for line in [
             "# TYPE ordain_ordered_total counter",

@@ -15,6 +15,10 @@ use crate::types::SERVERS_MAX;
 use crate::wire::DropReason;
 use crate::wire::snapshot::LIMITS;
 
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use super::compat::old_metrics::*;
+
 /// One metric of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metric {
@@ -51,7 +55,7 @@ pub const BLOCK_ALIGN: usize = 128;
 /// Maximum number of ingress roles for which `order` keeps metrics.
 pub const INGRESS_ELEMENTS: usize = 8;
 
-/// Names of server places, as people count them.
+/// Server ids, as element names.
 const SERVERS: [&str; SERVERS_MAX] = ["1", "2", "3", "4", "5", "6", "7"];
 /// The quantiles that are reported for the latencies of the last second.
 pub const QUANTILES: [&str; 4] = ["p50", "p99", "p999", "max"];
@@ -59,7 +63,8 @@ pub const QUANTILES: [&str; 4] = ["p50", "p99", "p999", "max"];
 pub const SHARES: usize = 8;
 /// Words of 8 bytes that a principal's name takes.
 pub const NAME_WORDS: usize = 4;
-const ASKERS: [&str; SHARES] = ["1", "2", "3", "4", "5", "6", "7", "8"];
+const EIGHT: [&str; 8] = ["1", "2", "3", "4", "5", "6", "7", "8"];
+const BUSIEST: [&str; SHARES] = EIGHT;
 const NAMES: [&str; SHARES * NAME_WORDS] = [
     "1a", "1b", "1c", "1d", "2a", "2b", "2c", "2d", "3a", "3b", "3c", "3d", "4a", "4b", "4c", "4d", "5a", "5b", "5c",
     "5d", "6a", "6b", "6c", "6d", "7a", "7b", "7c", "7d", "8a", "8b", "8c", "8d",
@@ -67,10 +72,10 @@ const NAMES: [&str; SHARES * NAME_WORDS] = [
 /// How many users of old keys a server lists.
 pub const OLD_KEY_USERS: usize = 8;
 /// The terms of a digest of revocations.
-const TERMS: [&str; 8] = ["1", "2", "3", "4", "5", "6", "7", "8"];
-const USERS: [&str; OLD_KEY_USERS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
+const TERMS: [&str; 8] = EIGHT;
+const USERS: [&str; OLD_KEY_USERS] = EIGHT;
 const ADDRESS: [&str; 3] = ["high", "low", "port"];
-const INGRESSES: [&str; INGRESS_ELEMENTS] = ["1", "2", "3", "4", "5", "6", "7", "8"];
+const INGRESSES: [&str; INGRESS_ELEMENTS] = EIGHT;
 
 /// Settings that a rolling restart can change. The ledger's limits come first, in the ledger's order.
 pub const CHANGEABLE: [&str; LIMITS + 2] = [
@@ -106,11 +111,11 @@ pub enum State {
     Member = 1,
     /// It finishes what it holds and admits nothing.
     Draining = 2,
-    /// The server was restarted and is catching up with a running instance in which it has no place yet.
+    /// The server was restarted and is catching up with a running instance of which it is not a member yet.
     Learner = 3,
     /// The state of its instance is lost, or another instance is running. An operator must decide.
     Lost = 4,
-    /// A member in the middle of a change of configuration: it acknowledges nothing until the next one is entered.
+    /// A member during an epoch change: it acknowledges nothing until the next configuration is installed.
     Fenced = 5,
 }
 
@@ -150,7 +155,7 @@ impl State {
 pub enum Ended {
     /// All it held was finished.
     Drained = 1,
-    /// It left requests unanswered.
+    /// It was forced to stop, and left requests unanswered.
     Cut = 2,
     /// A worker thread ended unexpectedly.
     Died = 3,
@@ -261,7 +266,7 @@ macro_rules! blocks {
 
 blocks! {
     /// A worker: a thread that polls roles.
-    WorkerFigures("core") {
+    Worker("core") {
         /// Turns of the loop.
         turns: Counter, "";
         /// Turns that found work.
@@ -274,7 +279,7 @@ blocks! {
         pressed_ns: Counter, "ns";
         /// Datagrams passed to roles, plus the work that roles reported.
         work: Counter, "";
-        /// Rounds of role turns.
+        /// Turns in which the roles were polled.
         rounds: Counter, "";
         /// Times the worker went to sleep, or tried to.
         sleeps: Counter, "";
@@ -282,7 +287,7 @@ blocks! {
         overdue: Counter, "";
         /// The longest busy turn, sleep not counted.
         longest_turn_ns: Gauge, "ns";
-    } as CoreFigures and {
+    } as WorkerCounters and {
         /// Length of busy turns.
         turn_ns: Histogram, "ns";
     }
@@ -317,7 +322,7 @@ blocks! {
         send_failed_no_memory: Counter, "";
         /// Sends that failed because a local filter forbade them (EPERM, EACCES).
         send_failed_forbidden: Counter, "";
-        /// Datagrams that the kernel found too long for their path (EMSGSIZE). That is how narrow paths are found.
+        /// Datagrams that the kernel found too long for their path (EMSGSIZE). That is how a low path MTU is found.
         send_failed_too_long: Counter, "";
         /// Sends that found no route, host or network (EHOSTUNREACH, ENETUNREACH, ENETDOWN, EADDRNOTAVAIL).
         send_failed_unreachable: Counter, "";
@@ -332,9 +337,9 @@ blocks! {
         /// Datagrams dropped because the sender's address was invalid.
         malformed: Counter, "";
         /// Datagrams that the kernel dropped at a full socket queue, as reported by later datagrams (SO_RXQ_OVFL);
-        /// `house` asks the sockets directly.
+        /// The supervisor asks the sockets directly.
         kernel_drops: Counter, "";
-        /// Datagrams received without a kernel time stamp.
+        /// Datagrams received without a kernel timestamp.
         stamps_missing: Counter, "";
         /// System calls into the ring.
         enters: Counter, "";
@@ -342,10 +347,10 @@ blocks! {
         waits: Counter, "";
         /// Times the worker's waker ended or prevented a sleep.
         rung: Counter, "";
-    } as IoFigures
+    } as IoCounters
 }
 
-// The core's counters, declared in `protocol/replica/counters.rs`, follow the rows of this block.
+// The replica's counters, declared in `protocol/replica/counters.rs`, follow the rows of this block.
 with_counters! {
     blocks
     /// The role `order`: the protocol and the peer socket.
@@ -354,7 +359,7 @@ with_counters! {
         state: Gauge, "";
         /// The last order number that this server assigned.
         ordered: Gauge, "";
-        /// The instance; 0 before genesis.
+        /// The instance; 0 before bootstrap.
         instance: Gauge, "";
         /// The epoch of the current configuration.
         epoch: Gauge, "";
@@ -362,28 +367,29 @@ with_counters! {
         turns: Counter, "";
         /// 1 once this process is a member.
         member: Gauge, "";
-        /// 1 while this server is too far behind and copies the order from another. It keeps its vote meanwhile.
+        /// 1 while this server is too far behind and receives a state transfer. It keeps its vote meanwhile.
         catching_up: Gauge, "";
-        /// A running instance in which this process has no place; 0: none is known.
+        /// A running instance of which this process is not a member; 0: none is known.
         not_named: Gauge, "";
-        /// The instance this server belongs to and leaves only when told to; 0: none yet.
+        /// The instance this server belongs to and leaves only on an operator's command; 0: none yet.
         remembered: Gauge, "";
-        /// Bit k is set while genesis waits for place k.
+        /// The servers that bootstrap waits for, as a bit mask: bit 0 is server 1.
         awaited: Gauge, "";
         /// 1 if any one server may be stopped: all are members, hear this one, and have acknowledged what it delivered.
         safe_to_stop: Gauge, "";
         /// 1 while this stopping server stays only because the order would be lost without it; 2: the order ended with
         /// it.
         needed: Gauge, "";
-        /// Requests of this server's clients that are being ordered.
+        /// Requests in flight: those of this server's clients that are being ordered.
         under_way: Gauge, "";
-        /// The highest number of requests of this server's clients being ordered at once.
+        /// The highest number of requests in flight at this server.
         under_way_high: Gauge, "";
         /// Frames held without a gap, by server: the length of its stream.
         stream_frames: Gauge of SERVERS, "";
-        /// Each stream's promise, by server: no entry at or below this time stamp will follow.
+        /// Each stream's promise, by server: no entry at or below this timestamp will follow.
         stream_promise_ns: Gauge of SERVERS, "ns";
-        /// Up to when this server knows the whole order, by cluster time: the least promise of all open streams; 0: none is open.
+        /// Up to when this server knows the whole order, by cluster time: the least promise of all open streams; 0:
+        /// none is open.
         known_until_ns: Gauge, "ns";
         /// When a peer was last heard, by server (monotonic clock); 0: never.
         heard_ns: Gauge of SERVERS, "ns";
@@ -399,29 +405,32 @@ with_counters! {
         out_high: Gauge, "";
         /// Datagrams to peers dropped because too many waited, or no buffer was free.
         peer_out_full: Counter, "";
-        /// Authentic datagrams of peers that were dropped as not fresh: copies, recordings, and the first few of a new process.
+        /// Authentic datagrams of peers that were dropped as possible replays: duplicates, recordings, and the first
+        /// few of a new process.
         peer_stale: Counter, "";
-        /// Datagrams to peers that were sealed with the AES tag.
+        /// Datagrams to peers that were sealed with the AES MAC.
         peer_aes_tags: Counter, "";
-        /// Questions and answers about freshness that were dropped because too many waited, or no buffer was free.
+        /// Anti-replay challenges and responses that were dropped because too many waited, or no buffer was free.
         checks_dropped: Counter, "";
-        /// Copies of requests under way that were ignored, because they came from another address that is not proved.
+        /// Copies of requests in flight that were ignored, because they came from another address that is not
+        /// validated.
         copies_from_elsewhere: Counter, "";
-        /// Readers that follow the order.
+        /// Subscribers: readers that receive the order as it grows.
         followers: Gauge, "";
         /// Queries answered.
         queries: Counter, "";
-        /// Queries and readers refused: too many follow already, the principal may not read that, or this server can not tell.
+        /// Queries and subscriptions refused: too many subscribers, no permission, or this server cannot answer.
         query_refused: Counter, "";
-        /// Pages of records sent to followers.
+        /// Pages of records sent to subscribers.
         pages_followed: Counter, "";
-        /// Followers dropped because they were silent for seconds.
+        /// Subscribers dropped because they were silent for seconds.
         follower_silent: Counter, "";
-        /// Answers dropped because the ring to ingress was full; the client asks again.
+        /// Answers dropped because the ring to ingress was full; the client retries.
         answer_dropped: Counter, "";
         /// Events dropped because the log did not read them in time.
         event_dropped: Counter, "";
-        /// The largest datagram that reaches each server; for this server, the configured maximum (`wire.payload`).
+        /// The largest UDP payload that the path to each server carries; for this server, the configured maximum
+        /// (`wire.payload`).
         path_bytes: Gauge of SERVERS, "bytes";
         /// Why each server is set aside as slow: 1: its network; 2: its host; 0: it is not.
         set_aside: Gauge of SERVERS, "";
@@ -429,19 +438,20 @@ with_counters! {
         given_up_for: Gauge of SERVERS, "";
         /// How long each peer takes to respond, smoothed; 0: unknown. It is measured while entries take long.
         response_ns: Gauge of SERVERS, "ns";
-        /// D: the longest wait for a silent server.
+        /// The failure timeout (D): the longest wait for a silent server.
         d_ns: Gauge, "ns";
-        /// The part of D for two network hops; 0: no delay is known, so D is at its maximum.
+        /// The part of the failure timeout for two network hops; 0: no delay is known, so the timeout is at its
+        /// maximum.
         d_hops_ns: Gauge, "ns";
-        /// The wait for an acknowledgement (eta), which counts twice in D.
+        /// The retransmission timeout (eta), which counts twice in the failure timeout.
         eta_ns: Gauge, "ns";
-        /// The part of D for a frame that may still be on its way (omega).
+        /// The reordering window (omega), which is part of the failure timeout.
         omega_ns: Gauge, "ns";
-        /// The part of D by which a relay may be delayed.
+        /// The part of the failure timeout by which a relay may be delayed.
         relay_ns: Gauge, "ns";
         /// The 99.99th percentile of delay on the worst link to this server, as stated in headers; 0: unknown.
         own_d_ns: Gauge, "ns";
-        /// By how much cluster time here and at any server heard may differ, added to D once.
+        /// The clock error bound between this server and any that it hears, added once to the failure timeout.
         eps_ns: Gauge, "ns";
         /// The reference server for cluster time, possibly this one; 0: cluster time runs freely or is unknown.
         clock_reference: Gauge, "";
@@ -459,11 +469,11 @@ with_counters! {
         clock_known: Gauge, "";
         /// 1 while this server refuses all requests, because it has not saved its instance or knows no time yet.
         unready: Gauge, "";
-        /// Flags for the clock's datagrams that the kernel time-stamps: 1 received ones, 2 sent ones.
+        /// Flags for the clock's datagrams that the kernel timestamps: 1 received ones, 2 sent ones.
         clock_stamps: Gauge, "";
-        /// The status code of the network device's time stamps; 6: they are used for received datagrams.
+        /// The status code of the network device's timestamps; 6: they are used for received datagrams.
         clock_device: Gauge, "";
-        /// Device time stamps that contradicted the kernel's.
+        /// Device timestamps that contradicted the kernel's.
         clock_device_refused: Counter, "";
         /// Maximum difference between cluster time here and at a peer, by server; 0: one of the two is not trusted.
         clock_pair_ns: Gauge of SERVERS, "ns";
@@ -483,9 +493,10 @@ with_counters! {
         clock_handovers: Counter, "";
         /// Times this host's wall clock was set, or changed its rate so much that it counts as set.
         clock_wall_set: Counter, "";
-        /// The insurance against a silent server that is now in force: [`InForce`](crate::protocol::replica::InForce).
+        /// The failure handling that is now in force: [`InForce`](crate::protocol::replica::InForce).
         insurance: Gauge, "";
-        /// The age of the oldest record, which is how long a retry is told its place; 0: no record was dropped yet.
+        /// The age of the oldest record, which is how long a retry gets its original place; 0: no record was dropped
+        /// yet.
         retention_ns: Gauge, "ns";
         /// The age of the oldest transaction id that is remembered; 0: no id was forgotten yet.
         id_retention_ns: Gauge, "ns";
@@ -521,7 +532,7 @@ with_counters! {
         second_address: Gauge of ADDRESS, "";
         /// Settings in force here, with times in ns; the ledger's limits are the same at every server.
         settings_in_force: Gauge of CHANGEABLE, "";
-        /// Settings that this server is configured with and offers, with times in ns.
+        /// Settings that this server is configured with, with times in ns.
         settings_offered: Gauge of CHANGEABLE, "";
         /// Flow control: how many small requests of this server's clients may be in flight; all ones: it is off.
         flow_window: Gauge, "";
@@ -536,9 +547,9 @@ with_counters! {
         /// Flow control: principals that sent requests recently.
         flow_principals: Gauge, "";
         /// Requests in flight of the busiest principals.
-        share_under_way: Gauge of ASKERS, "";
+        share_under_way: Gauge of BUSIEST, "";
         /// The busiest principals' shares of the flow control window.
-        share_part: Gauge of ASKERS, "";
+        share_part: Gauge of BUSIEST, "";
         /// The busiest principals' names, 8 bytes per word, padded with zeros.
         share_name: Gauge of NAMES, "";
         /// Datagrams dropped at the peer socket, by reason.
@@ -559,7 +570,7 @@ with_counters! {
 
 blocks! {
     /// Cluster time, published at every change, for tests that know the true time; empty unless `clock.test.enabled`.
-    Dial("dial") {
+    ClockProbe("dial") {
         /// Odd while the rest is being written.
         version: Gauge, "";
         /// The host's oscillator at the last change (`CLOCK_MONOTONIC_RAW`).
@@ -602,41 +613,43 @@ blocks! {
         old_key_used_ns: Gauge of USERS, "ns";
         /// Datagrams dropped at the client socket, by reason.
         client_dropped: Counter of DROPS, "";
-        /// Requests refused here, before the core saw them, by reason: `overloaded` if the ring to `order` was full.
+        /// Requests refused here, before the replica saw them, by reason: `overloaded` if the ring to `order` was full.
         turned_away: Counter of REFUSALS, "";
-        /// Times that a client was asked to prove its address.
+        /// Address validation challenges sent to clients.
         challenges: Counter, "";
-        /// Proofs whose cookie was too old, or made for another address.
+        /// Address validations that failed, because the cookie was too old or made for another address.
         proofs_refused: Counter, "";
-        /// Datagrams that waited for a proof, and were dropped to make room for others.
+        /// Datagrams that waited for address validation, and were evicted by newer ones.
         held_dropped: Counter, "";
         /// Datagrams of clients that came a second time, and were dropped.
         client_duplicates: Counter, "";
-        /// Addresses of clients that were forgotten early to make room for others.
+        /// Addresses of clients that were evicted by others before they expired.
         addresses_evicted: Counter, "";
-        /// Datagrams that offer no proof of their address: of older clients, of operators' commands, and ends of sessions.
+        /// Datagrams that do not support address validation: of older clients, of operators' commands, and ends of
+        /// sessions.
         unproved_datagrams: Counter, "";
-        /// Datagrams to clients that got the AES tag.
+        /// Datagrams to clients that got the AES MAC.
         client_aes_tags: Counter, "";
-        /// Datagrams not sent because an unproved address had reached its send limit.
+        /// Datagrams not sent because an unvalidated address had reached its anti-amplification limit.
         unproved_withheld: Counter, "";
-        /// Stage: from an entry's delivery until its answer is packed into a datagram, which leaves at the end of the turn.
+        /// Stage: from an entry's delivery until its answer is packed into a datagram, which leaves at the end of the
+        /// turn.
         answer_wait_ns: Histogram, "ns";
     }
 
     /// The thread that serves `/metrics`.
     Scrapes("scrapes") {
-        /// Connections to the metrics port that were closed to make room for a new one.
+        /// Connections to the metrics port that were closed to admit a new one.
         scrape_connections_evicted: Counter, "";
     }
 
-    /// The `house` thread, which writes the log and has this file refreshed.
-    House("house") {
+    /// The supervisor, which writes the log and has this file refreshed.
+    Supervisor("house") {
         /// When the file was last refreshed (wall clock), which is also the server's last sign of life.
         written_ns: Gauge, "ns";
         /// When the file was last refreshed by the monotonic clock, as the reference for ages of monotonic times.
         written_local_ns: Gauge, "ns";
-        /// When the disk last took the figures (monotonic clock); written by the thread that waits for it.
+        /// When the disk last took the metrics (monotonic clock); written by the thread that waits for it.
         stored_local_ns: Gauge, "ns";
         /// Errors and events that are missing in the files, because too many waited for the disk.
         disk_writes_dropped: Counter, "";
@@ -660,7 +673,7 @@ blocks! {
         busy_ms_per_s: Gauge, "ms_per_s";
         /// Datagrams that the kernel dropped at this server's sockets, read from the sockets (SO_MEMINFO).
         kernel_drops: Counter, "";
-        /// Distinct errors that the table had no room for.
+        /// Distinct errors that were evicted from the full table.
         errors_forgotten: Counter, "";
         /// The public id of the cluster key that this server seals with.
         key_current: Gauge, "";
@@ -678,7 +691,7 @@ blocks! {
         key_second_digest: Gauge of TERMS, "";
         /// How long these keys have been in force here: since the start, or the last reload that changed them.
         key_age_ms: Gauge, "ms";
-        /// 1 if a reload has refused the key file, and it has not been put right since.
+        /// 1 if a reload has refused the key file, and it has not been fixed since.
         key_file_refused: Gauge, "";
         /// The ids of the principals that any ingress heard last with an old key; 0: none.
         old_key_user: Gauge of USERS, "";
@@ -701,11 +714,11 @@ blocks! {
     }
 }
 
-/// Makes the function that copies each of the core's counters to its metric.
+/// Makes the function that copies each of the replica's counters to its metric.
 macro_rules! publish_counters {
     (and { $($(#[$help:meta])+ $name:ident: $cell:ident $(of $elements:ident)?, $unit:literal;)* }) => {
         impl Order {
-            /// Puts what the core has counted where readers see it.
+            /// Puts what the replica has counted where readers see it.
             pub fn publish_counters(&self, from: &Counters) {
                 $(publish_counters!(@copy self.$name, from.$name $(, $elements)?);)*
             }
@@ -735,11 +748,11 @@ mod tests {
 
     #[test]
     fn tables_list_every_word_of_their_blocks() {
-        check::<WorkerFigures>();
+        check::<Worker>();
         check::<Io>();
         check::<Order>();
         check::<Ingress>();
-        check::<House>();
+        check::<Supervisor>();
         check::<Scrapes>();
     }
 

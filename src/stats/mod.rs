@@ -1,14 +1,12 @@
 //! A server's metrics, in a file that any process can read at any time, even after the server has died.
 //!
-//! **Map.**
-//! - [`metrics`] declares every metric once; [`cells`] has their types; [`errors`] is the table of distinct errors;
-//! - [`mod@file`] creates the file and hands its blocks to their owners; [`read`] reads one; [`directory`] encodes its
-//!   front;
-//! - [`digest`] packs metrics for remote queries; [`exposition`] formats them for Prometheus;
-//! - [`recent`] computes percentiles of the last second; [`poisson_bounds`] bounds the rate of a rare event; [`clock_probe`] reads
-//!   cluster time, for tests;
-//! - [`warnings`] says which figures call for an operator;
-//! - [`process`] identifies the file's writer; `guard` survives a truncation of the file.
+//! - [`metrics`] declares every metric once; [`cells`] has counters, gauges and histograms; [`errors`] is the table of
+//!   distinct errors.
+//! - [`mod@file`] creates the file and hands its blocks to their owners; [`directory`] encodes its front; [`read`]
+//!   reads it; [`process`] identifies its writer; `sigbus` survives its truncation.
+//! - [`digest`] packs metrics for remote queries; [`exposition`] formats them for Prometheus.
+//! - [`recent`] computes percentiles of the last second; [`poisson_bounds`] bounds the rate of a rare event;
+//!   [`warnings`] has the thresholds that call for an operator; [`clock_probe`] reads cluster time, for tests.
 //!
 //! **Why a mapped file.** Counting costs one store to memory, with no lock or system call. The kernel keeps the pages
 //! when the process is killed, so a dead server's last metrics can be read. The design follows Aeron's
@@ -34,7 +32,7 @@
 //! 128      .  directory: JSON, {"blocks":[{"name","instance","at"}], "metrics":{block name:
 //!             [{"name","kind","unit","help","at","elements"}]}}; a block's `at` counts from the file's beginning,
 //!             a metric's from its block's
-//! .        .  labels: a JSON object of words that do not change; then zeros to a multiple of 4096
+//! .        .  labels: a JSON object of constant values; then zeros to a multiple of 4096
 //! .        .  blocks, each at a multiple of 128, one writer each
 //! ```
 //! A counter or gauge is one word. A metric with `elements` stores them consecutively. A histogram is 1,026 words: the
@@ -47,8 +45,8 @@
 //! 16       8  when first, in nanoseconds since 1970
 //! 24       8  when last
 //! 32       4  bytes of the key
-//! 36       4  bytes of the words
-//! 40     472  key, then words: UTF-8
+//! 36       4  bytes of the text
+//! 40     472  key, then text: UTF-8
 //! ```
 //!
 //! **Invariants.** The header, directory and labels are written before the file gets its name, and never change. Every

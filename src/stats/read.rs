@@ -4,7 +4,7 @@
 //! but never mixed, which `read(2)` does not guarantee. Each error is guarded by a version (`errors`). Two cells may be
 //! from different moments.
 //! **Truncation.** The length is checked before and after reading. If the file is truncated in between, the missing
-//! page reads as zeros (`guard`) and the second check detects it. **Replacement.** A restarting server renames its new
+//! page reads as zeros (`sigbus`) and the second check detects it. **Replacement.** A restarting server renames its new
 //! file over the old one. If the path names a different file after reading, it is read again.
 //! **Limits**: [`super::FILE_MAX`] bytes. **Not here**: what the names mean (`metrics`), printing (`cli`).
 use std::fs::{self, File, OpenOptions};
@@ -15,7 +15,7 @@ use std::{fmt, io};
 
 use super::cells::{Distribution, Kind};
 use super::directory::{BlockEntry, Directory, Front, FrontError, MetricEntry};
-use super::errors::{CHANGES, Errors, LastWords, Noted, SLOT_WORDS, SLOTS};
+use super::errors::{CHANGES, Errors, Noted, PanicMessage, SLOT_WORDS, SLOTS};
 use super::file::{Mirror, Region, Word};
 use super::metrics::{Block, NAME_WORDS, SHARES};
 use super::process::Process;
@@ -37,7 +37,7 @@ pub enum ReadError {
         cause: io::Error,
     },
     /// It is not a stats file, or not intact.
-    #[error("{path}: {what}: {mend}", path = path.display(), mend = mend(what))]
+    #[error("{path}: {what}: {fix}", path = path.display(), fix = fix(what))]
     Front {
         /// The file.
         path: PathBuf,
@@ -53,7 +53,7 @@ pub enum ReadError {
     },
 }
 
-fn mend(what: &FrontError) -> &'static str {
+fn fix(what: &FrontError) -> &'static str {
     match what {
         FrontError::Foreign => {
             "give the file that `ordain serve` keeps in its `state_dir`, such as d/state-1/server-1.stats"
@@ -122,7 +122,7 @@ pub struct ReadBlock {
 pub struct Share {
     /// Its name.
     pub principal: String,
-    /// Its requests under way.
+    /// Its requests in flight.
     pub under_way: u64,
     /// Its part of the window.
     pub part: u64,
@@ -140,7 +140,7 @@ impl Share {
 
 impl fmt::Display for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({} under way, its share is {})", self.principal, self.under_way, self.part)
+        write!(f, "{} ({} in flight, its share is {})", self.principal, self.under_way, self.part)
     }
 }
 
@@ -186,7 +186,7 @@ pub struct Snapshot {
     pub blocks: Vec<ReadBlock>,
     /// Distinct errors.
     pub errors: Vec<Noted>,
-    /// The last changes of configuration, in the order they were entered ([`super::errors::CHANGES`]).
+    /// The last epoch changes, in the order they were entered ([`super::errors::CHANGES`]).
     pub changes: Vec<Noted>,
     /// The number of errors whose text is lost because the server died while writing them.
     pub errors_torn: usize,
@@ -235,7 +235,7 @@ impl Snapshot {
         };
         let ((errors, torn), (mut changes, changes_torn)) = (table(""), table(CHANGES));
         changes.sort_by_key(|change| change.as_ref().ok().and_then(|held| held.as_ref()).map(|held| held.first_ns));
-        let last = at(LastWords::NAME).and_then(|at| region.block::<LastWords>(at));
+        let last = at(PanicMessage::NAME).and_then(|at| region.block::<PanicMessage>(at));
         let last = last.and_then(|last| last.slot.read().ok().flatten());
         let snapshot = Self {
             process: front.header.process,

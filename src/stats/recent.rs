@@ -3,7 +3,7 @@
 //! **Why.** A histogram since the start hides what is slow now. A one-time or remote reader has no earlier sample to
 //! compare with, so the server keeps one.
 //! **Limits**: the resolution is 1/32 ([`super::cells::bucket`]). **Not here**: when a second is over
-//! (`server::figures`).
+//! (`server::supervisor::stats_file`).
 use super::cells::{Gauge, Histogram, bucket_end};
 use super::metrics::QUANTILES;
 
@@ -61,7 +61,7 @@ mod tests {
     use crate::stats::metrics::Order;
 
     #[test]
-    fn only_what_came_since_the_last_look_counts() {
+    fn only_what_came_since_the_last_call_counts() {
         let order = Owner::<Order>::in_memory();
         let mut recent = Recent::default();
         let mut look = || recent.look([&order.order_ns].into_iter());

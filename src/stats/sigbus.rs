@@ -89,7 +89,7 @@ fn install() {
     INSTALLED.get_or_init(|| {
         // SAFETY: all zeros are a valid `sigaction`: the default action, an empty mask.
         let mut before: libc::sigaction = unsafe { core::mem::zeroed() };
-        // SAFETY: `before` is a valid place for the answer, and nothing is changed.
+        // SAFETY: `before` is a valid buffer for the answer, and nothing is changed.
         if unsafe { libc::sigaction(libc::SIGBUS, ptr::null(), &raw mut before) } != 0 {
             return;
         }

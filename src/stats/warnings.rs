@@ -1,4 +1,4 @@
-//! What the figures warn of, in the same terms for the log, `ordain status` and Prometheus: a limit that is nearly
+//! What the metrics warn of, in the same terms for the log, `ordain status` and Prometheus: a limit that is nearly
 //! reached, a disk that takes no writes, and a second process with a server's id.
 //!
 //! **Not here**: the alerts, which repeat these thresholds (`docs/monitoring/alerts.yml`).
@@ -12,7 +12,7 @@ use crate::types::{LocalTime, ServerId, Span};
 pub(crate) const RETENTION_LEAST: Span = Span::secs(10);
 /// A shorter retention is near that limit.
 pub(crate) const RETENTION_NEAR: Span = Span::secs(20);
-/// A disk that has taken no figures for this long stands still.
+/// A disk that has taken no metrics for this long has stalled.
 pub(crate) const DISK_STALL: Span = Span::secs(2);
 /// A second process that was not heard for this long has ended.
 const SECOND_GONE: Span = Span::secs(2);
@@ -41,7 +41,7 @@ pub(crate) const LIMITS: [Limit; 4] = [
 ];
 
 impl Limit {
-    /// How much is used, and the limit; `None` if the server does not tell.
+    /// How much is used, and the limit; `None` if the server does not report them.
     pub(crate) fn read(&self, gauge: impl Fn(&str) -> Option<u64>) -> Option<(u64, u64)> {
         let [used, limit] = ["used", "limit"].map(|end| gauge(&format!("{}_{end}", self.name)));
         used.zip(limit.filter(|limit| *limit > 0))
@@ -96,10 +96,10 @@ mod tests {
     #[test]
     fn a_second_process_is_read_with_its_address_until_it_falls_silent() {
         let mut builder = Builder::default();
-        let (place, directory) = (builder.block::<Order>(""), builder.in_owners());
+        let (slot, directory) = (builder.block::<Order>(""), builder.in_owners());
         let mut stats = builder.in_memory().unwrap();
-        let (order, figures) = (stats.owner(place), InMemory::new(stats.mirror(), directory, 0));
-        let read = |now_ns| SecondProcess::read(figures.read().block("order").unwrap(), now_ns);
+        let (order, metrics) = (stats.owner(slot), InMemory::new(stats.mirror(), directory, 0));
+        let read = |now_ns| SecondProcess::read(metrics.read().block("order").unwrap(), now_ns);
         assert_eq!(read(5), None);
         for address in ["10.1.2.3:7100", "[2001:db8::9]:65535"].map(|text| text.parse().unwrap()) {
             SecondProcess::publish(ServerId::from_index(2).unwrap(), address, LocalTime::new(9), &order);

@@ -118,7 +118,7 @@ fn check_tells_every_fault_with_file_line_range_and_mend() {
         dir.path(),
         &["config", "show", "d/ordain.toml"],
         2,
-        &["(and 1 more: `ordain config check FILE` tells all)"],
+        &["(and 1 more: `ordain config check FILE` lists all)"],
     );
 }
 

@@ -14,7 +14,6 @@ use crate::cli::{Error, out};
 use crate::client::trace::Line;
 use crate::engine::clock;
 use crate::server::config::Config;
-use crate::stats::file_name;
 use crate::stats::metrics::State;
 use crate::stats::read::Snapshot;
 use crate::types::{LocalTime, ServerId, Span};
@@ -146,7 +145,7 @@ fn survivors(config: &Config) -> impl Iterator<Item = ServerId> {
 }
 
 fn snapshot(config: &Config, id: ServerId) -> Option<Snapshot> {
-    Snapshot::read(&config.state_dir(id).join(file_name(id.id()))).ok()
+    Snapshot::read(&config.stats_path(id)).ok()
 }
 
 fn order(config: &Config, id: ServerId, name: &str) -> Option<u64> {

@@ -11,7 +11,6 @@ use crate::server::config::Config;
 use crate::server::config::server_list::{Server, addresses};
 use crate::server::key_rotation::socket::hand_over;
 use crate::server::startup::listen_addresses::is_here;
-use crate::stats::file_name;
 use crate::stats::read::Snapshot;
 
 /// The name of each server that runs on this host, and its process id if that is known.
@@ -19,8 +18,7 @@ pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<(S
     let running = config.servers().iter().zip(servers).filter(|(_, report)| report.running == Some(true));
     let named = |(server, report): (&Server, &Report)| {
         // A server whose disk takes no writes was asked. Its stats file may still name its process.
-        let dir = config.state_dir(server.id);
-        let file = || Snapshot::read(&dir.join(file_name(server.id.id()))).ok();
+        let file = || Snapshot::read(&config.stats_path(server.id)).ok();
         let is_same = |file: &Snapshot| Some(file.started_ns / 1_000_000) == report.started_unix_ms;
         let pid = report.pid.or_else(|| Some(file().filter(is_same)?.process.pid));
         let is_local =

@@ -32,7 +32,6 @@ use crate::client::seed;
 use crate::engine::clock;
 use crate::engine::net::Coalesce;
 use crate::server::config::Config;
-use crate::stats::file_name;
 use crate::stats::read::Snapshot;
 use crate::types::{PARTICIPANTS_MAX, Refusal, ServerId, Span, Timestamp};
 use crate::wire::auth::MONITOR;
@@ -336,7 +335,7 @@ fn plan(args: &Args) -> Result<(Plan, Option<Config>), Error> {
 /// The configuration changes known to this host's servers, with wall-clock times, for annotating the latency plot.
 fn changes(config: &Config) -> Vec<(Timestamp, String)> {
     let ids = config.servers().iter().map(|server| server.id);
-    let read = ids.filter_map(|id| Snapshot::read(&config.state_dir(id).join(file_name(id.id()))).ok());
+    let read = ids.filter_map(|id| Snapshot::read(&config.stats_path(id)).ok());
     let mut found: Vec<(Timestamp, String)> = Vec::new();
     for change in read.flat_map(|snapshot| snapshot.changes) {
         let text = format!("epoch {}: {}", change.key, change.text.split(' ').next().unwrap_or_default());

@@ -23,7 +23,7 @@ use crate::engine::{clock, huge_pages};
 use crate::server::config::error::{ConfigFault, Faults};
 use crate::server::config::schema::Profile;
 use crate::server::startup::{StartError, permissions, retry, start_unless};
-use crate::server::supervisor::{End, follow, sighup};
+use crate::server::supervisor::{End, supervise, sighup};
 use crate::stats::file::FileError;
 
 const EXAMPLES: &str = "Examples:
@@ -48,7 +48,7 @@ pub struct Args {
 impl From<StartError> for Error {
     fn from(error: StartError) -> Self {
         match error {
-            passing if retry::may_pass(&passing) => Self::unreachable(passing),
+            passing if retry::is_transient(&passing) => Self::unreachable(passing),
             StartError::Key(key) => key.into(),
             StartError::Stats(FileError::Make { path, cause }) if cause.kind() == io::ErrorKind::PermissionDenied => {
                 let cause = permissions::explain_state(cause, &path, permissions::parent(&path));
@@ -186,7 +186,7 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
     };
     server.reload.listen(Arc::new(move |rings| super::status::keys::of_peers(&config, id, rings)));
     huge_pages::lock();
-    let end = follow(server, signals);
+    let end = supervise(server, signals);
     log.finish();
     match end {
         End::Drained => Ok(ExitCode::SUCCESS),

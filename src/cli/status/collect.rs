@@ -18,7 +18,6 @@ use crate::cli::{Error, Status};
 use crate::client::cluster::Cluster;
 use crate::engine::clock;
 use crate::server::config::Config;
-use crate::stats::file_name;
 use crate::stats::read::{ReadError, Snapshot};
 use crate::types::Span;
 
@@ -173,7 +172,7 @@ impl Source {
 /// Where the stats files of a configuration's servers would lie on this host.
 fn files(config: &Config) -> impl Iterator<Item = PathBuf> + '_ {
     let ids = config.servers().iter().map(|server| server.id);
-    ids.map(|id| config.state_dir(id).join(file_name(id.id())))
+    ids.map(|id| config.stats_path(id))
 }
 
 /// Reads stats files at the same time. A disk that hangs costs `patience`, and the thread that waits for it.

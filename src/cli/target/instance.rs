@@ -5,7 +5,6 @@ use crate::client::cluster::Cluster;
 use crate::client::instance_quorum::InstanceVotes;
 use crate::client::query::{QueryError, Reader};
 use crate::server::config::Config;
-use crate::stats::file_name;
 use crate::stats::read::Snapshot;
 use crate::types::{Instance, SERVERS_MAX, ServerId, Span};
 
@@ -53,7 +52,7 @@ pub(crate) fn warn(strangers: impl Iterator<Item = (ServerId, Instance)>) {
 
 /// The instance that the servers of this host last belonged to, if they agree.
 pub(crate) fn remembered(config: &Config) -> Option<Instance> {
-    let files = config.servers().iter().map(|server| config.state_dir(server.id).join(file_name(server.id.id())));
+    let files = config.servers().iter().map(|server| config.stats_path(server.id));
     let named = files.filter_map(|file| Snapshot::read(&file).ok()?.block("order")?.value("instance"));
     agreed(named.map(Instance::new))
 }

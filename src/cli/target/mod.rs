@@ -17,7 +17,7 @@ use crate::client::cluster::Cluster;
 use crate::client::trace::parse_hex;
 use crate::engine::resolver::Resolver;
 use crate::keys::{Identity, LOCAL};
-use crate::server::config::server_list::{NAMES_PATIENCE, addresses};
+use crate::server::config::server_list::{LOOKUP_TIMEOUT, addresses};
 use crate::server::config::units::{self, Flaw, Measure};
 use crate::server::config::value::{Kind, Value, Wrong};
 use crate::server::config::{Config, template};
@@ -100,7 +100,7 @@ impl Target {
             })?,
             None => {
                 let hosts = words(&self.servers).map(host_and_port).collect::<Result<Vec<_>, _>>()?;
-                reachable(Resolver::new(hosts.clone()).all(NAMES_PATIENCE), |at| hosts[at].0.clone())?
+                reachable(Resolver::new(hosts.clone()).all(LOOKUP_TIMEOUT), |at| hosts[at].0.clone())?
             }
         };
         if !matches!(servers.len(), 1 | 3 | 5 | SERVERS_MAX) {

@@ -94,7 +94,7 @@ pub enum ConfigFault {
         why: Wrong,
         /// The allowed values.
         allowed: String,
-        /// What to write.
+        /// The fix.
         mend: String,
     },
     /// An override that cannot be read.
@@ -155,7 +155,7 @@ pub enum ConfigFault {
         port: u16,
     },
     /// A fault-injection setting that is not explicitly enabled.
-    #[error("{place}: {key} = {value} is a fault for tests; take it out, or say {aloud} = true if it is wanted")]
+    #[error("{place}: {key} = {value} injects a fault for tests; remove it, or set {aloud} = true")]
     NotAloud {
         /// Where it is, or the file.
         place: ValueSource,
@@ -272,7 +272,7 @@ impl fmt::Display for Faults {
         let (first, more) = (self.0.first(), self.0.len().saturating_sub(1));
         first.map_or(Ok(()), |first| first.fmt(f))?;
         if more > 0 {
-            write!(f, " (and {more} more: `ordain config check FILE` tells all)")?;
+            write!(f, " (and {more} more: `ordain config check FILE` lists all)")?;
         }
         Ok(())
     }

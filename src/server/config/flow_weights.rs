@@ -2,7 +2,7 @@
 //!
 //! `billing=4, reports=2`: under overload `billing` gets four times what a principal gets that is not named, `reports`
 //! twice as much. `none`: all get the same.
-//! **Limits**: [`NAMES_MAX`] names; weights from 1 to [`WEIGHT_MAX`]. **Not here**: what a share is (`flow`).
+//! **Limits**: [`NAMES_MAX`] names; weights from 1 to [`WEIGHT_MAX`]. **Not here**: how shares are enforced (`flow`).
 use std::fmt::Write as _;
 
 use super::value::{Field, Value};

@@ -1,7 +1,13 @@
 //! Reads, validates, overrides and shows a cluster's configuration file, `ordain.toml`.
 //!
+//! - [`schema`] declares every setting once; [`template`] and `reference` generate `ordain.toml` and
+//!   `docs/settings.md` from it.
+//! - [`value`] and [`units`] parse values; [`error`] has the errors, each with its fix.
+//! - [`server_list`], [`thread_map`], [`read_acl`] and [`flow_weights`] parse the structured settings.
+//! - [`shared`] has the settings that servers compare.
+//!
 //! Every host has the same file. It lists the servers as `[[server]]` entries with `id`, `host`, `peer_port` and
-//! `client_port`, so it names every port. Everything else has defaults (`settings`).
+//! `client_port`, so it names every port. Everything else has defaults.
 //!
 //! **Why entries, not a list of hosts and a base port.** Firewall rules can be written straight from the file, and a
 //! cluster with one unusual port needs no second syntax.
@@ -10,11 +16,13 @@
 //! **Invariants.** A [`Config`] has passed every check: 1, 3, 5 or 7 servers with ids 1..n, no address twice, every
 //! value in its range. What it shows ([`Config::rows`]) is what is in force.
 //! **Limits.** [`FILE_BYTES_MAX`].
-//! **Not here**: key files (`keys`), names resolved to addresses (`servers`).
+//! **Not here**: key files (`keys`), names resolved to addresses (`server_list`).
 
 pub mod error;
 pub mod flow_weights;
 pub mod read_acl;
+#[cfg(test)]
+mod reference;
 pub mod schema;
 pub mod server_list;
 pub mod shared;
@@ -22,6 +30,7 @@ pub mod template;
 pub mod thread_map;
 pub mod units;
 pub mod value;
+
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
@@ -31,9 +40,11 @@ use self::error::{ConfigFault, Faults, ValueSource};
 use self::schema::{Auth, SETTINGS, Scope, Settings, find, nearest};
 use self::server_list::{Server, ServerRows};
 use self::value::{Kind, Value, literal};
+use super::startup::permissions::explain_public;
 use crate::keys::keyring::Keyring;
 use crate::keys::{KeyError, regular};
 use crate::protocol::ledger::Limits;
+use crate::stats::file_name;
 use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 use crate::wire::auth::ClusterKey;
 
@@ -104,10 +115,7 @@ impl Config {
             std::io::ErrorKind::InvalidInput | std::io::ErrorKind::IsADirectory => {
                 ConfigFault::NotRegular { path: path.to_owned(), source }
             }
-            _ => ConfigFault::Read {
-                path: path.to_owned(),
-                source: super::startup::permissions::explain_public(source, path),
-            },
+            _ => ConfigFault::Read { path: path.to_owned(), source: explain_public(source, path) },
         };
         let file = regular::open(path).map_err(fail)?;
         let mut text = String::new();
@@ -140,13 +148,13 @@ impl Config {
         &self.settings
     }
 
-    /// The servers, by place.
+    /// The servers, by index.
     #[must_use]
     pub fn servers(&self) -> &[Server] {
         &self.servers
     }
 
-    /// The server at a place.
+    /// The server with this id.
     ///
     /// # Panics
     /// If `id` belongs to another configuration.
@@ -214,6 +222,11 @@ impl Config {
         self.resolve(Path::new(&dir))
     }
 
+    /// Where a server's stats file is.
+    pub(crate) fn stats_path(&self, id: ServerId) -> PathBuf {
+        self.state_dir(id).join(file_name(id.id()))
+    }
+
     /// Every setting in force, in the order of the table.
     pub fn rows(&self) -> impl Iterator<Item = Row> {
         SETTINGS.iter().zip(&self.values).map(|(setting, (value, origin))| Row {
@@ -227,12 +240,11 @@ impl Config {
     /// The settings that servers compare or announce to each other.
     #[must_use]
     pub fn shared(&self) -> SharedSettings {
-        let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let mut pairs = vec![
-            ("servers", wide(self.servers.len())),
-            ("window", wide(WINDOW)),
-            ("participants_max", wide(PARTICIPANTS_MAX)),
-            ("history_max", wide(HISTORY_MAX)),
+            ("servers", self.servers.len() as u64),
+            ("window", WINDOW as u64),
+            ("participants_max", PARTICIPANTS_MAX as u64),
+            ("history_max", HISTORY_MAX as u64),
         ];
         let rows = SETTINGS.iter().zip(&self.values).filter(|(setting, _)| setting.scope != Scope::Local);
         pairs.extend(rows.map(|(setting, (value, _))| (setting.key, as_number(value))));
@@ -301,8 +313,7 @@ impl SharedSettings {
         let pairs = self.pairs.iter().zip(theirs);
         let differs =
             pairs.map(|((name, ours), theirs)| (*name, *ours, *theirs)).find(|(_, ours, theirs)| ours != theirs);
-        let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        let (ours, theirs) = (wide(self.pairs.len()), wide(theirs.len()));
+        let (ours, theirs) = (self.pairs.len() as u64, theirs.len() as u64);
         differs.or_else(|| (ours != theirs).then_some(("count", ours, theirs)))
     }
 }
@@ -325,8 +336,8 @@ impl Reader<'_> {
         let servers = servers.check(path, &mut faults);
         let settings = Settings::from_values(values.iter().map(|(value, _)| value));
         if faults.is_empty() {
-            check_together(path, &values, &mut faults);
-            check_aloud(path, &values, &mut faults);
+            check_constraints(path, &values, &mut faults);
+            check_fault_injection(path, &values, &mut faults);
         }
         faults.none_or(Config { path: path.to_owned(), settings, servers, values })
     }
@@ -336,7 +347,7 @@ impl Reader<'_> {
         let table = DeTable::parse(self.text).map_err(|error| {
             let at = error.span().map(|span| span.start);
             ConfigFault::Syntax {
-                place: at.map_or_else(|| ValueSource::File(self.path.to_owned()), |at| self.place(at)),
+                place: at.map_or_else(|| ValueSource::File(self.path.to_owned()), |at| self.source_at(at)),
                 message: at
                     .and_then(|at| odd_character(self.text, at))
                     .unwrap_or_else(|| error.message().replace('\n', " ")),
@@ -360,7 +371,7 @@ impl Reader<'_> {
         let sections = || SETTINGS.iter().map(|setting| setting.section).filter(|section| !section.is_empty());
         if !sections().any(|section| section == name) {
             let nearest = nearest(name, sections().chain(["server"])).map(str::to_owned);
-            self.faults.push(ConfigFault::UnknownKey { place: self.place(at), key: name.to_owned(), nearest });
+            self.faults.push(ConfigFault::UnknownKey { place: self.source_at(at), key: name.to_owned(), nearest });
             return;
         }
         let mut entries: Vec<_> = section.iter().collect();
@@ -375,43 +386,31 @@ impl Reader<'_> {
     }
 
     fn value(&mut self, key: &str, at: usize, value: &DeValue<'_>) {
-        let place = self.place(at);
-        match scalar(value) {
-            Some(text) => self.written.push(Written { key: key.to_owned(), text, place }),
-            None if find(key).is_none() => self.faults.push(unknown(key, place)),
-            None => {
-                let expected = find(key).map(|(_, setting)| setting.kind.allowed()).unwrap_or_default();
+        let place = self.source_at(at);
+        match (scalar(value), find(key)) {
+            (Some(text), _) => self.written.push(Written { key: key.to_owned(), text, place }),
+            (None, None) => self.faults.push(unknown(key, place)),
+            (None, Some((_, setting))) => {
+                let expected = setting.kind.allowed();
                 self.faults.push(ConfigFault::Shape { place, key: key.to_owned(), found: value.type_str(), expected });
             }
         }
     }
 
     fn server_list(&mut self, at: usize, value: &DeValue<'_>) {
-        let expected = "each server as an entry of its own, headed [[server]]".to_owned();
-        let DeValue::Array(list) = value else {
-            let fault = ConfigFault::Shape {
-                place: self.place(at),
-                key: "server".to_owned(),
-                found: value.type_str(),
-                expected,
-            };
-            self.faults.push(fault);
-            return;
+        let misshapen = |place, value: &DeValue<'_>| {
+            let expected = "each server as an entry of its own, headed [[server]]".to_owned();
+            ConfigFault::Shape { place, key: "server".to_owned(), found: value.type_str(), expected }
         };
+        let DeValue::Array(list) = value else { return self.faults.push(misshapen(self.source_at(at), value)) };
         for entry in list.iter() {
-            let place = self.place(entry.span().start);
+            let place = self.source_at(entry.span().start);
             let DeValue::Table(table) = entry.get_ref() else {
-                let found = entry.get_ref().type_str();
-                self.faults.push(ConfigFault::Shape {
-                    place,
-                    key: "server".to_owned(),
-                    found,
-                    expected: expected.clone(),
-                });
+                self.faults.push(misshapen(place, entry.get_ref()));
                 continue;
             };
             let keys = table.iter().map(|(key, value)| {
-                let place = self.place(key.span().start);
+                let place = self.source_at(key.span().start);
                 (key.get_ref().to_string(), scalar(value.get_ref()).ok_or(value.get_ref().type_str()), place)
             });
             self.servers.add(place, keys.collect(), &mut self.faults);
@@ -466,7 +465,7 @@ impl Reader<'_> {
         in_force.collect()
     }
 
-    fn place(&self, offset: usize) -> ValueSource {
+    fn source_at(&self, offset: usize) -> ValueSource {
         let before = self.text.as_bytes().iter().take(offset);
         ValueSource::Line(self.path.to_owned(), 1 + before.filter(|byte| **byte == b'\n').count())
     }
@@ -494,13 +493,13 @@ const ORDERED: &[(&str, &str)] = &[
 ];
 
 /// Checks the constraints between settings.
-fn check_together(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) {
+fn check_constraints(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) {
     for (key, bound) in ORDERED {
         let (Some((low, lower)), Some((high, upper))) = (find(key), find(bound)) else { continue };
         let ((value, origin), (most, _)) = (&values[low], &values[high]);
         let (Value::Number(number), Value::Number(limit)) = (value, most) else { continue };
         if number > limit {
-            let place = place_of(path, origin);
+            let place = source_of(path, origin);
             let (value, most) = (lower.kind.show(value), upper.kind.show(most));
             faults.push(ConfigFault::Above { place, key: lower.key, value, bound: upper.key, most });
         }
@@ -508,22 +507,21 @@ fn check_together(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) 
 }
 
 /// Rejects fault-injection settings unless their section is explicitly enabled.
-fn check_aloud(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) {
-    const ALOUD: [(&str, &str); 2] = [("clock.test", "clock.test.enabled"), ("engine.test", "engine.test.enabled")];
-    for (section, aloud) in ALOUD {
-        if find(aloud).is_some_and(|(at, _)| values[at].0 == Value::Number(1)) {
+fn check_fault_injection(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) {
+    for (section, switch) in [("clock.test", "clock.test.enabled"), ("engine.test", "engine.test.enabled")] {
+        if find(switch).is_some_and(|(at, _)| values[at].0 == Value::Number(1)) {
             continue;
         }
         for (setting, (value, origin)) in SETTINGS.iter().zip(values).filter(|(row, _)| row.section == section) {
             if setting.kind.show(value) != setting.default {
-                let (place, value) = (place_of(path, origin), setting.kind.show(value));
-                faults.push(ConfigFault::NotAloud { place, key: setting.key, value, aloud });
+                let (place, value) = (source_of(path, origin), setting.kind.show(value));
+                faults.push(ConfigFault::NotAloud { place, key: setting.key, value, aloud: switch });
             }
         }
     }
 }
 
-fn place_of(path: &Path, origin: &Origin) -> ValueSource {
+fn source_of(path: &Path, origin: &Origin) -> ValueSource {
     match origin {
         Origin::File(line) => ValueSource::Line(path.to_owned(), *line),
         Origin::Set => ValueSource::Set,
@@ -578,17 +576,17 @@ mod tests {
     }
 
     #[test]
-    fn faults_of_clocks_are_refused_unless_asked_for_aloud() {
+    fn fault_injection_is_refused_unless_enabled() {
         let text = format!("{ONE}[clock]\ndrift_ppm = 250\n[clock.test]\noffset = \"-10s\"\ndrift_ppm = -200\n");
-        let told = faults(&text, &[]).join("\n");
+        let report = faults(&text, &[]).join("\n");
         for part in ["clock.test.offset = -10s", "d/ordain.toml:10: clock.test.drift_ppm = -200", "enabled = true"] {
-            assert!(told.contains(part), "{told}");
+            assert!(report.contains(part), "{report}");
         }
         let config = parse(&text, &["clock.test.enabled=true"]).unwrap();
         let (clock, test) = (&config.settings().clock, &config.settings().clock_test);
         assert_eq!((clock.drift_ppm, test.offset, test.drift_ppm), (250, -10_000_000_000, -200));
-        let told = faults(ONE, &["engine.test.slow=20us"]).join("\n");
-        assert!(told.contains("engine.test.slow = 20us") && told.contains("enabled = true"), "{told}");
+        let report = faults(ONE, &["engine.test.slow=20us"]).join("\n");
+        assert!(report.contains("engine.test.slow = 20us") && report.contains("enabled = true"), "{report}");
         assert!(parse(ONE, &["engine.test.slow=20us", "engine.test.enabled=true"]).is_ok());
         assert!(faults(&format!("{ONE}[clock.tset]\noffset = \"1s\"\n"), &[])[0].contains("clock.tset"));
     }
@@ -612,10 +610,10 @@ mod tests {
     }
 
     #[test]
-    fn all_faults_are_told_with_their_lines() {
+    fn all_errors_are_reported_with_their_lines() {
         let text = format!("kye = 1\n{ONE}[wire]\npayload = 9999\n[brodcast]\nomega = \"1us\"\n[engine]\nfifo = [1]\n");
         let faults = faults(&text, &["wire", "ledger.sessions=0"]);
-        let told = faults.join("\n");
+        let report = faults.join("\n");
         for part in [
             "unknown key `brodcast`; the nearest known key is `broadcast`",
             "d/ordain.toml:12: engine.fifo is of type array; write true or false",
@@ -624,9 +622,9 @@ mod tests {
             "--set wire: not of the form section.key=value",
             "--set: ledger.sessions = 0: allowed is 1 to 1048576 sessions; the default is 16384",
         ] {
-            assert!(told.contains(part), "{part}\nnot in\n{told}");
+            assert!(report.contains(part), "{part}\nnot in\n{report}");
         }
-        assert_eq!(faults.len(), 6, "{told}");
+        assert_eq!(faults.len(), 6, "{report}");
     }
 
     #[test]
@@ -636,18 +634,18 @@ mod tests {
         };
         let list = |list: &[(u8, u16)]| list.iter().map(|(id, port)| entry(*id, *port)).collect::<String>();
         assert_eq!(parse(&list(&[(3, 10), (1, 20), (2, 30)]), &[]).unwrap().servers()[2].peer_port, 10);
-        let told = |text: String| faults(&text, &[]).join("\n");
-        assert!(told(String::new()).contains("0 servers: allowed is 1, 3, 5 or 7"));
-        assert!(told(list(&[(1, 10), (2, 20)])).contains("2 servers"));
-        assert!(told(list(&[(1, 10), (2, 20), (2, 30)])).contains("server id 2 is there twice"));
-        assert!(told(list(&[(1, 10), (2, 20), (4, 30)])).contains("server id 4 is more than there are servers"));
-        assert!(told(list(&[(1, 10), (2, 11), (3, 30)])).contains("h:11 is used twice"));
-        assert!(told(list(&[(8, 10)])).contains("server.id = 8"));
+        let report = |text: String| faults(&text, &[]).join("\n");
+        assert!(report(String::new()).contains("0 servers: allowed is 1, 3, 5 or 7"));
+        assert!(report(list(&[(1, 10), (2, 20)])).contains("2 servers"));
+        assert!(report(list(&[(1, 10), (2, 20), (2, 30)])).contains("server id 2 is there twice"));
+        assert!(report(list(&[(1, 10), (2, 20), (4, 30)])).contains("server id 4 is more than there are servers"));
+        assert!(report(list(&[(1, 10), (2, 11), (3, 30)])).contains("h:11 is used twice"));
+        assert!(report(list(&[(8, 10)])).contains("server.id = 8"));
         let without = entry(1, 10).replace("host = \"h\"\n", "");
-        assert!(told(without).contains("d/ordain.toml:1: this [[server]] has no `host`"));
-        assert!(told("[server]\nid = 1\n".to_owned()).contains("write each server as an entry of its own"));
+        assert!(report(without).contains("d/ordain.toml:1: this [[server]] has no `host`"));
+        assert!(report("[server]\nid = 1\n".to_owned()).contains("write each server as an entry of its own"));
         let odd = entry(1, 10).replace("peer_port", "peerport");
-        assert!(told(odd).contains("unknown key `server.peerport`; the nearest known key is `server.peer_port`"));
+        assert!(report(odd).contains("unknown key `server.peerport`; the nearest known key is `server.peer_port`"));
     }
 
     #[test]
@@ -659,12 +657,12 @@ mod tests {
 
     #[test]
     fn limits_bound_each_other() {
-        let told = faults(&format!("{ONE}[ledger]\nsessions = 100\n"), &[]);
-        assert_eq!(told.len(), 1);
-        assert!(told[0].contains("ledger.sessions_per_key = 4096 is more than ledger.sessions = 100"), "{told:?}");
-        let told = faults(&format!("{ONE}[bound]\nfloor = \"200ms\"\n"), &[]);
+        let report = faults(&format!("{ONE}[ledger]\nsessions = 100\n"), &[]);
+        assert_eq!(report.len(), 1);
+        assert!(report[0].contains("ledger.sessions_per_key = 4096 is more than ledger.sessions = 100"), "{report:?}");
+        let report = faults(&format!("{ONE}[bound]\nfloor = \"200ms\"\n"), &[]);
         assert_eq!(
-            told,
+            report,
             [
                 "d/ordain.toml:7: bound.floor = 200ms is more than bound.ceil = 100ms; lower the first or raise the second"
             ]
@@ -689,13 +687,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_toml_is_told_with_its_line() {
-        let told = faults("auth = \"keyed\"\nkey = = 1\n", &[]);
-        assert!(told[0].starts_with("d/ordain.toml:2: not TOML: ") && !told[0].contains('\n'), "{told:?}");
-        let told = faults("auth\u{a0}= \"keyed\"\n", &[]);
-        assert!(told[0].contains("character 5 of the line is U+00A0: write a plain space"), "{told:?}");
-        let told = faults("key = \"a\"\nauth = \u{201c}keyed\u{201d}\n", &[]);
-        assert!(told[0].contains("toml:2:") && told[0].contains("U+201C: write a straight quote"), "{told:?}");
+    fn syntax_errors_are_reported_with_their_lines() {
+        let report = faults("auth = \"keyed\"\nkey = = 1\n", &[]);
+        assert!(report[0].starts_with("d/ordain.toml:2: not TOML: ") && !report[0].contains('\n'), "{report:?}");
+        let report = faults("auth\u{a0}= \"keyed\"\n", &[]);
+        assert!(report[0].contains("character 5 of the line is U+00A0: write a plain space"), "{report:?}");
+        let report = faults("key = \"a\"\nauth = \u{201c}keyed\u{201d}\n", &[]);
+        assert!(report[0].contains("toml:2:") && report[0].contains("U+201C: write a straight quote"), "{report:?}");
     }
 
     #[test]
@@ -734,10 +732,10 @@ mod tests {
         assert_eq!(ours.difference(&values(&theirs)), Some(("wire.payload", 1472, 1400)));
         assert_eq!(ours.difference(&values(&ours)), None);
         let read: Vec<_> = ours.pairs().iter().map(|(key, value)| (*key, as_written(key, *value))).collect();
-        for told in
+        for report in
             [("auth", "keyed"), ("wire.payload", "1472"), ("broadcast.eta", "none"), ("ledger.session_ttl", "60s")]
         {
-            assert!(read.iter().any(|(key, value)| (*key, value.as_str()) == told), "{told:?} in {read:?}");
+            assert!(read.iter().any(|(key, value)| (*key, value.as_str()) == report), "{report:?} in {read:?}");
         }
         let count = u64::try_from(ours.pairs().len()).unwrap();
         assert_eq!(ours.difference(&values(&ours)[..3]), Some(("count", count, 3)));

@@ -1,12 +1,12 @@
 //! The setting `read.allowed`: which principal may read what.
 //!
-//! `all`: every principal reads everything. `audit=all, shard-12=12, billing=7+100..199`: `audit` reads everything, the other
-//! two read the records of the participants named, and no other principal reads anything. `local` always reads everything,
-//! because its key follows from the cluster key.
+//! `all`: every principal reads everything. `audit=all, shard-12=12, billing=7+100..199`: `audit` reads everything, the
+//! other two read the records of the participants named, and no other principal reads anything. `local` always reads
+//! everything, because its key follows from the cluster key.
 //!
-//! **Why the operator names the participants.** Any principal can order a transaction for any participant, so having used a
-//! participant shows no right to it.
-//! **Limits**: [`RANGES_MAX`] ids and ranges together. **Not here**: the refusal (`readers`).
+//! **Why the operator names the participants.** Any principal can order a transaction for any participant, so having
+//! used a participant shows no right to it.
+//! **Limits**: [`RANGES_MAX`] ids and ranges together. **Not here**: the refusal (`order::queries`).
 use std::ops::RangeInclusive;
 
 use super::value::{Field, Value};
@@ -48,8 +48,8 @@ impl Allowed {
         Some(Self(Some(ranges)))
     }
 
-    /// Whether a principal may read this. A transaction that it may not read is refused and not called unknown: its Tx host
-    /// would conclude that it was never ordered.
+    /// Whether a principal may read this. A transaction that it may not read is refused and not called unknown: its Tx
+    /// host would conclude that it was never ordered.
     pub(crate) fn permits(&self, principal: Principal, reading: Reading, ledger: &Ledger) -> bool {
         let Some(all) = &self.0 else { return true };
         let from_own = &all[all.partition_point(|(of, _)| of.get() < principal.get())..];

@@ -1,8 +1,8 @@
 //! Declares every setting once: name, type, default, range, help, and what happens if servers' values differ.
 //!
-//! The table at the end drives the typed [`Settings`], the parser for the file and `--set`, `config show`, the
-//! commented file that `ordain init` writes, the suggestions for unknown keys, and what servers compare in their
-//! handshake. The table holds no setting that has no effect.
+//! The table at the end drives `docs/settings.md`, the typed [`Settings`], the parser for the file and `--set`,
+//! `config show`, the commented file that `ordain init` writes, the suggestions for unknown keys, and what servers
+//! compare in their handshake. The table holds no setting that has no effect.
 //!
 //! **Why a macro.** Two declarations of one setting would sooner or later diverge.
 //! **Invariants** (tested): every default is in its own range, and fits its field.
@@ -14,7 +14,7 @@ use super::flow_weights::Weights;
 use super::read_acl::Allowed;
 use super::thread_map::Map;
 use super::value::{Field, Kind, Value};
-use crate::server::order::queries::{FOLLOWERS_MAX, INQUIRIES};
+use crate::server::order::queries::{QUERY_SLOTS, SUBSCRIBERS_MAX};
 use crate::types::Span;
 use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 
@@ -23,7 +23,7 @@ use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 pub enum Scope {
     /// The same in the whole cluster, or servers refuse each other.
     Shared,
-    /// The order depends on it, so the whole cluster has one value in force: the one that all servers offer.
+    /// The order depends on it, so a new value takes effect only once all servers are configured with it.
     Agreed,
     /// Each server uses its own value and announces it, because servers of the oldest supported version compare it.
     Told,
@@ -120,7 +120,7 @@ choice! {
 }
 
 choice! {
-    /// Which peers a late frame is resent to.
+    /// Which peers an unacknowledged frame is retransmitted to.
     Redundancy {
         /// The peers that have not acknowledged it in time.
         Missing = "missing",
@@ -132,7 +132,7 @@ choice! {
 }
 
 choice! {
-    /// The quantile of recent delays that D covers.
+    /// The quantile of recent delays that the failure timeout covers.
     Quantile {
         /// One in a hundred takes longer.
         P99 = "99%",
@@ -170,7 +170,7 @@ choice! {
 }
 
 choice! {
-    /// From where Prometheus may read figures.
+    /// From where Prometheus may read the metrics.
     Listen {
         /// From this host alone.
         Loopback = "loopback",
@@ -180,11 +180,11 @@ choice! {
 }
 
 choice! {
-    /// Whether to use the network device's receive time stamps.
+    /// Whether to use the network device's receive timestamps.
     Hardware {
         /// Use them if they are enabled on the device and agree with the kernel's.
         Auto = "auto",
-        /// Use only the kernel's time stamps.
+        /// Use only the kernel's timestamps.
         Off = "off",
     }
 }
@@ -271,63 +271,63 @@ settings! {
         /// `keyed`: every datagram is authenticated. `none`: anybody who reaches a port can order and forge; only for
         /// isolated networks.
         auth: Auth = "keyed", Shared, Kind::Choice(Auth::WORDS);
-        /// The cluster key: 32 bytes, mode 600, the same on every host (`ordain keygen`).
+        /// The file of the cluster key: 32 bytes, mode 600, the same on every host (`ordain keygen`).
         key: PathBuf = "cluster.key", Local, Kind::Path;
         /// Directory for a server's state that survives a restart; `{id}` stands for its id.
         state_dir: PathBuf = "state-{id}", Local, Kind::Path;
-        /// The absolute path of the device that shows when this virtual machine was restored from a snapshot. A host need not
-        /// have it; `/dev/null` switches it off.
+        /// The absolute path of the device that shows when this virtual machine was restored from a snapshot. A host
+        /// need not have it; `/dev/null` disables the check.
         vm_clock: PathBuf = "/dev/vmclock0", Local, Kind::Path;
     }
     /// Datagrams between servers and clients.
     wire("wire."): Wire {
-        /// Largest datagram without IP and UDP headers; what the path carries unfragmented (MTU less 28, IPv6 less 48).
+        /// Maximum UDP payload: the path MTU minus 28 bytes, or minus 48 for IPv6.
         payload: usize = "1472", Told, Kind::Bytes { min: PAYLOAD_MIN as u64, max: PAYLOAD_MAX as u64 };
     }
-    /// How frames and headers are sent.
+    /// Heartbeats, acknowledgements and retransmission between servers.
     broadcast("broadcast."): Broadcast {
-        /// How long a missing frame may still be on its way before it is asked for.
+        /// The reordering window: how long a server waits for a missing frame before it requests it.
         omega: Span = "100us", Local, Kind::Duration { min: 1_000, max: SECOND };
-        /// The interval between relays by servers of neighbouring rank.
+        /// Peers relay a frame one after the other, by rank. This is the interval between them.
         slot: Span = "50us", Local, Kind::Duration { min: 0, max: SECOND };
         /// The maximum random delay added to a relay.
         jitter_max: Span = "50us", Local, Kind::Duration { min: 0, max: SECOND };
-        /// Which peers get a late frame again: `missing`: those that have not acknowledged it; `always`: all; `off`:
-        /// none, and nothing is relayed either. The last two are for comparison; on a lossless loopback, `off` measures
-        /// the same as `missing`.
+        /// Which peers an unacknowledged frame is retransmitted to. `missing`: those that have not acknowledged it.
+        /// `always`: all. `off`: none, and nothing is relayed either. The last two are for comparison; on a lossless
+        /// loopback, `off` measures the same as `missing`.
         redundancy: Redundancy = "missing", Local, Kind::Choice(Redundancy::WORDS);
-        /// How long to wait for a peer's acknowledgement before resending a frame; `none`: as long as that peer's
-        /// recent acknowledgements took, plus `ack_delay`. On a lossless network, `8ms` saves 8 % of the median latency
-        /// and 5 % of CPU time, but adds up to 16 ms to the pause after a crash.
+        /// The retransmission timeout. `none`: as long as the peer's recent acknowledgements took, plus `ack_delay`. On
+        /// a lossless network, `8ms` saves 8 % of the median latency and 5 % of CPU time, but adds up to 16 ms to the
+        /// pause after a crash.
         eta: Option<Span> = "none", Told, Kind::DurationOrNone { min: 100_000, max: SECOND };
-        /// How often an idle server sends its header.
+        /// The heartbeat interval of an idle server.
         beat: Span = "10ms", Local, Kind::Duration { min: 100_000, max: SECOND };
-        /// How long an acknowledgement may wait, under load, for a frame to ride on.
+        /// How long an acknowledgement may be delayed under load, so that it can be piggybacked on a frame.
         ack_delay: Span = "20us", Local, Kind::Duration { min: 0, max: 10_000_000 };
-        /// Maximum clock lead: the wait for D starts at an entry's time stamp, but at most this long after it arrived.
+        /// Maximum clock lead: the failure timeout runs from an entry's timestamp, but starts at most this long after
+        /// the entry arrived.
         max_ahead: Span = "2ms", Local, Kind::Duration { min: 1_000, max: SECOND };
     }
-    /// What happens when a server falls silent.
+    /// Failure handling: what happens when a server falls silent.
     insurance("insurance."): Insurance {
-        /// `quorum`: a majority agrees to go on without it. `deadline`: the same, but meanwhile clients get provisional
-        /// answers at the time stamp + D, which are soon confirmed or corrected. `off`: all wait until it is heard
-        /// again; for comparison.
+        /// `quorum`: a majority agrees to go on without the silent server. `deadline`: the same, but after the failure
+        /// timeout clients get provisional answers, which are soon confirmed or corrected. `off`: all wait until the
+        /// server is heard again; for comparison.
         mode: Mode = "quorum", Local, Kind::Choice(Mode::WORDS);
-        /// A fixed time to wait for a silent server, for comparison; `none`: derived from recent delays.
+        /// A fixed failure timeout (D), for comparison. `none`: derived from recent delays.
         fixed_d: Option<Span> = "none", Local, Kind::DurationOrNone { min: 250_000, max: 10 * SECOND };
         /// In `deadline` mode: maximum number of a server's provisional answers not yet confirmed or corrected.
         provisional_max: usize = "1024", Local, Kind::Count { min: 1, max: PROVISIONAL_MAX, unit: "answers" };
         /// How long a client using this file (`load`, `order`) waits for confirmation before it asks another server.
         confirm_wait: Span = "1s", Local, Kind::Duration { min: 1_000_000, max: 60 * SECOND };
     }
-    /// How long the servers wait for a silent one.
+    /// The failure timeout (D): how long the servers wait for a silent one.
     bound("bound."): Bound {
-        /// Minimum wait for a silent server, however short recent delays were.
+        /// The minimum failure timeout, however short recent delays were.
         floor: Span = "250us", Local, Kind::Duration { min: 10_000, max: 10 * SECOND };
-        /// Maximum wait before the others go on without a silent server, or four round trips if that is more; also used
-        /// until delays are measured.
+        /// The maximum failure timeout, or four round trips if that is more. It also applies until delays are measured.
         ceil: Span = "100ms", Local, Kind::Duration { min: 250_000, max: 10 * SECOND };
-        /// The share of recent delays that the wait covers. If lower, healthy servers are suspected more often.
+        /// The quantile of recent delays that the timeout covers. If lower, healthy servers are suspected more often.
         quantile: Quantile = "99.99%", Local, Kind::Choice(Quantile::WORDS);
         /// A delay counts as recent for at least this long, and at most twice as long.
         window: Span = "30s", Local, Kind::Duration { min: SECOND, max: 600 * SECOND };
@@ -341,25 +341,25 @@ settings! {
         /// `speed`: it falls behind, and after a crash of another the order waits until it has caught up.
         keep: Keep = "vote", Local, Kind::Choice(Keep::WORDS);
     }
-    /// How changes of configuration follow one another.
+    /// Epoch changes.
     epoch("epoch."): Changes {
-        /// Minimum time from the last change until a restarted server is admitted: each change briefly delays the
-        /// order.
+        /// Minimum time from the last epoch change until a restarted server becomes a member. Each change briefly
+        /// delays the order.
         min_gap: Span = "50ms", Local, Kind::Duration { min: 0, max: 10 * SECOND };
     }
-    /// Cluster time: how the servers read each other's clocks.
+    /// Cluster time: how the servers synchronise their clocks.
     clock("clock."): Clock {
         /// Maximum rate error of any server's oscillator, in millionths. All clock error bounds depend on it. Server
         /// crystals stay within 50.
         drift_ppm: usize = "50", Told, Kind::Count { min: 1, max: 1_000, unit: "ppm" };
-        /// How often each server reads each other's clock; more often where `drift_ppm` lets a reading age by more than 12.5 us
-        /// in between.
+        /// How often each server samples the others' clocks. It does so more often if, at `drift_ppm`, two clocks could
+        /// drift apart by more than 12.5 us in between.
         interval: Span = "100ms", Local, Kind::Duration { min: 5_000_000, max: SECOND };
-        /// Past this bound on its error, or two round trips if that is more, a clock is not trusted: time stamps follow
-        /// the others', D is doubled.
+        /// A clock whose error bound exceeds this, or two round trips if that is more, is not trusted. Its timestamps
+        /// then follow the other servers', and the failure timeout is doubled.
         trust_limit: Span = "1ms", Local, Kind::Duration { min: 1_000, max: 100_000_000 };
-        /// Receive time stamps from the network device: `auto` uses them if they are enabled (`hwstamp_ctl -i DEVICE -r
-        /// 1`) and agree with the kernel's; or `off`.
+        /// Hardware receive timestamps. `auto` uses them if they are enabled on the device
+        /// (`hwstamp_ctl -i DEVICE -r 1`) and agree with the kernel's. `off` uses only the kernel's.
         hardware: Hardware = "auto", Local, Kind::Choice(Hardware::WORDS);
     }
     /// Injected faults of this host's clocks, for tests. Refused unless `enabled` is true.
@@ -379,30 +379,31 @@ settings! {
         /// How long after the server's start the wall clock is corrected.
         wall_set_at: Option<Span> = "none", Local, Kind::DurationOrNone { min: 0, max: 86_400 * SECOND };
     }
-    /// What is kept, all of it allocated at start. Sizes other than `frames` are in force once all servers have them.
+    /// Retention and table sizes. All of this memory is allocated at start.
     ledger("ledger."): Ledger {
-        /// Defaults for sizes, here and below: `standard`, or `laptop` for small and shared machines (about 100 MB a server, besides its program).
+        /// Selects the defaults for sizes, in this section and others: `standard`, or `laptop` for small and shared
+        /// machines (about 100 MB a server, besides the program).
         profile: Profile = "standard", Local, Kind::Choice(Profile::WORDS);
-        /// Records kept, for retries, histories and queries.
+        /// How many records are retained for retries, histories and queries.
         retain_entries: usize = "1000000" / "200000", Agreed, Kind::Count { min: 1_000, max: 1 << 28, unit: "entries" };
-        /// Participants of all kept records together; at this limit, records are discarded early.
+        /// How many participants all retained records may have together. At this limit, records are discarded early.
         retain_parts: usize = "3000000" / "500000", Agreed, Kind::Count { min: 1_000, max: 1 << 30, unit: "participants" };
-        /// Frames kept for servers that lag.
+        /// Memory for the frames that are kept for lagging servers.
         frames: usize = "64MiB" / "3584KiB", Local, Kind::Bytes { min: MIB, max: 4_096 * MIB };
-        /// Sessions of all clients together.
+        /// Maximum number of sessions of all clients together.
         sessions: usize = "16384" / "4096", Agreed, Kind::Count { min: 1, max: 1 << 20, unit: "sessions" };
-        /// Sessions of one principal: only a part of the total, so that none can lock the others out.
+        /// Maximum number of sessions of one principal. Keep it below `sessions`, so that none can lock the others out.
         sessions_per_key: usize = "4096" / "1024", Agreed, Kind::Count { min: 1, max: 1 << 20, unit: "sessions" };
         /// How old a session may be when first used, and how long an unused one is safe from eviction.
         session_ttl: Span = "60s", Agreed, Kind::Duration { min: SECOND, max: 86_400 * SECOND };
-        /// Distinct participant ids.
+        /// Maximum number of distinct participant ids.
         participants: usize = "262144" / "65536", Agreed, Kind::Count { min: 1, max: 1 << 28, unit: "ids" };
-        /// How many percent of the participant ids that others have not taken one principal may introduce. `100`: no quota.
+        /// A principal's quota of participant ids, in percent of those that others have not taken. `100`: no quota.
         participants_share: usize = "80", Local, Kind::Count { min: 1, max: 100, unit: "percent" };
         /// When ids run short, forget participants that were idle for this long. Their sequences begin at 1 again.
         participant_ttl: Option<Span> = "none", Local, Kind::DurationOrNone { min: SECOND, max: 365 * 86_400 * SECOND };
     }
-    /// Interval logs: where requests spend their time on a server, second by second, in `state_dir` (`ordain hist show`).
+    /// Latency logs in `state_dir`: where requests spend their time, second by second (`ordain hist show`).
     hist("hist."): Hist {
         /// Maximum disk space; the oldest logs are deleted first. A busy server writes about 30 MiB a day. `0`: no
         /// logs.
@@ -410,21 +411,22 @@ settings! {
     }
     /// How a server uses its processors and sockets.
     engine("engine."): Engine {
-        /// How an idle core waits: `spin`, `hybrid` (spin, then sleep), `park` (sleep), or `auto` (`hybrid` on an
-        /// isolated processor or with processors to spare, else `park`).
+        /// How an idle worker thread waits: `spin`, `hybrid` (spin, then sleep), `park` (sleep), or `auto` (`hybrid` on
+        /// an isolated processor or with processors to spare, else `park`).
         waiting: Waiting = "auto", Local, Kind::Choice(Waiting::WORDS);
-        /// `|` separates cores, `+` joins the roles of one core, `@` names its processor: `order+ingress`, `order@2 |
-        /// ingress@3 | ingress@4`. Several `ingress` share the client port, and each serves some of the clients.
-        /// `house`, the log, may be given a processor: `order@2 | ingress@3 | house@0`. `auto`: chosen from the number
-        /// of processors and of servers that share them; nothing is pinned.
+        /// Assigns roles to threads. `|` separates threads, `+` joins the roles of one thread, and `@` pins it to a
+        /// processor: `order+ingress`, or `order@2 | ingress@3 | ingress@4`. Several `ingress` share the client port,
+        /// and each serves some of the clients. `house` is the supervisor thread, which writes the log; it can be
+        /// pinned too: `order@2 | ingress@3 | house@0`. `auto`: chosen from the number of processors and of servers
+        /// that share them; nothing is pinned.
         map: Option<Map> = "auto", Local, Kind::Map;
-        /// Whether several datagrams to one destination pass the network stack as one: `both` ways, `send` only, or `off`.
+        /// UDP segmentation offload: `both` (GSO and GRO), `send` (GSO only), or `off`.
         offload: Offload = "both", Local, Kind::Choice(Offload::WORDS);
-        /// Buffers into which each socket receives.
+        /// The number of receive buffers of each socket.
         receive_buffers: usize = "1024" / "128", Local, Kind::Power { min: 64, max: 32_768, unit: "datagrams" };
-        /// Buffers from which each core sends.
+        /// The number of send buffers of each worker thread.
         send_buffers: usize = "1024" / "256", Local, Kind::Power { min: 64, max: 32_768, unit: "datagrams" };
-        /// Buffer of each socket in the kernel (its limit is net.core.rmem_max and wmem_max).
+        /// The kernel's buffer size for each socket. It is capped by net.core.rmem_max and net.core.wmem_max.
         socket_buffer: usize = "4MiB", Local, Kind::Bytes { min: 65_536, max: 1_024 * MIB };
         /// Real-time scheduling (SCHED_FIFO); needs CAP_SYS_NICE.
         fifo: bool = "false", Local, Kind::Flag;
@@ -438,20 +440,23 @@ settings! {
         /// Extra processor time spent on each ordered entry.
         slow: Span = "0ns", Local, Kind::Duration { min: 0, max: 10_000_000 };
     }
-    /// Figures for Prometheus, at `http://ADDRESS:PORT/metrics`.
+    /// Metrics for Prometheus, at `http://ADDRESS:PORT/metrics`.
     metrics("metrics."): Metrics {
-        /// The TCP port; 0: none. Several servers on one host use consecutive ports.
+        /// The TCP port; `0` disables it. Several servers on one host use consecutive ports.
         port: usize = "0", Local, Kind::Count { min: 0, max: 65_000, unit: "(port)" };
-        /// Who may read them: `loopback`, this host alone; `host`: whoever reaches the server's `host`. They are not encrypted.
+        /// Who may read the metrics, which are not encrypted. `loopback`: only this host. `host`: whoever reaches the
+        /// server's `host`.
         listen: Listen = "loopback", Local, Kind::Choice(Listen::WORDS);
     }
-    /// What happens when clients ask for more than the servers can order.
+    /// Flow control: what happens when clients send more requests than the servers can order.
     flow("flow."): Flow {
-        /// Whether the excess is refused before it queues, and clients are told how much they may ask. `false` is for comparison.
+        /// Refuses the excess before it queues, and gives clients credits. `false` is for comparison.
         enabled: bool = "true", Local, Kind::Flag;
-        /// How much older than at light load an entry may be when it is delivered; `none`: half of D, from 500us to 10ms.
+        /// The target lag: how much later than at light load an entry may be delivered. `none`: half the failure
+        /// timeout, but between 500us and 10ms.
         target: Option<Span> = "none", Local, Kind::DurationOrNone { min: 100_000, max: SECOND };
-        /// Principals whose share of a full server is larger than the others', like `billing=4, reports=2`; `none`: all alike.
+        /// The principals' relative shares under overload, like `billing=4, reports=2`. A principal that is not named
+        /// has weight 1.
         weights: Weights = "none", Local, Kind::Weights;
     }
     /// Who may read the order, and how much of a server one principal's readers may take.
@@ -459,22 +464,22 @@ settings! {
         /// `all`: every principal reads everything. Or the participants whose records each may read, like
         /// `audit=all, shard-12=12, billing=7+100..199`; a principal that is not named then reads nothing.
         allowed: Allowed = "all", Local, Kind::Allowed;
-        /// Followers of one principal, of the 64 that a server has places for.
-        followers_per_key: usize = "32", Local, Kind::Count { min: 1, max: FOLLOWERS_MAX as u64, unit: "followers" };
-        /// Queries of one principal, of the 256 that may wait in each client thread.
-        queries_per_key: usize = "64", Local, Kind::Count { min: 1, max: INQUIRIES as u64, unit: "queries" };
+        /// Maximum number of subscribers of one principal, out of the 64 that a server accepts.
+        followers_per_key: usize = "32", Local, Kind::Count { min: 1, max: SUBSCRIBERS_MAX as u64, unit: "subscribers" };
+        /// Maximum number of queued queries of one principal, out of the 256 that each ingress can queue.
+        queries_per_key: usize = "64", Local, Kind::Count { min: 1, max: QUERY_SLOTS as u64, unit: "queries" };
     }
     /// `ordain load` with this file. Servers ignore it.
     load("load."): Load {
-        /// Whether a load names the participant ids that are reserved for tests, from 4200000001 on. With `false` it uses up
-        /// sequence numbers of participants 1 to 1000, and a real participant with such an id then waits for them.
+        /// Whether the load uses the participant ids that are reserved for tests, from 4200000001 on. With `false` it
+        /// uses up sequence numbers of participants 1 to 1000, and a real participant with such an id waits for them.
         test_ids: bool = "false", Local, Kind::Flag;
     }
     /// Limits beyond which requests are refused.
     limits("limits."): Limits {
-        /// Maximum number of requests being ordered; more are refused as `overloaded`.
+        /// Maximum number of requests in flight at one server; more are refused as `overloaded`.
         requests_in_flight: usize = "65536" / "8192", Local, Kind::Count { min: 64, max: 1 << 22, unit: "requests" };
-        /// Slots of each ring between roles.
+        /// The number of slots in each ring between roles.
         ring_depth: usize = "4096" / "1024", Local, Kind::Power { min: 64, max: 1 << 20, unit: "slots" };
     }
 }

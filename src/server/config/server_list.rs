@@ -1,6 +1,6 @@
 //! The servers of a cluster: their addresses, and which of them runs on this host.
 //!
-//! **Invariants** of a checked list: 1, 3, 5 or 7 servers, ids 1..n in the order of their places, no address twice,
+//! **Invariants** of a checked list: 1, 3, 5 or 7 servers, ids 1..n in ascending order, no address twice,
 //! addresses of one family.
 //! **Not here**: sockets (`engine`).
 
@@ -18,7 +18,7 @@ use crate::types::{SERVERS_MAX, ServerId, Span};
 /// Where one server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Its place; people see 1..n.
+    /// Its id.
     pub id: ServerId,
     /// Its host: an address, or a name of one.
     pub host: String,
@@ -47,12 +47,12 @@ impl Server {
 }
 
 /// How long a name service may take to answer before its names count as having no address yet.
-pub const NAMES_PATIENCE: Span = Span::secs(3);
+pub const LOOKUP_TIMEOUT: Span = Span::secs(3);
 
-/// Resolves all servers' addresses at one of their ports, by place. One failed lookup does not affect the others.
+/// Resolves all servers' addresses at one of their ports, by index. One failed lookup does not affect the others.
 #[must_use]
 pub fn addresses(servers: &[Server], port: impl Fn(&Server) -> u16) -> Vec<io::Result<SocketAddr>> {
-    names(servers, port).all(NAMES_PATIENCE)
+    names(servers, port).all(LOOKUP_TIMEOUT)
 }
 
 /// The servers' hosts, each with one of its ports.
@@ -86,7 +86,7 @@ pub(crate) fn whoami(path: &Path, servers: &[Server], id: Option<u8>) -> Result<
         return Ok(found.map(|server| server.id).ok_or_else(missing)?);
     }
     let (mut here, mut unresolved, mut names) = (Vec::new(), None, names(servers, |_| 0));
-    for (server, address) in servers.iter().zip(names.all(NAMES_PATIENCE)) {
+    for (server, address) in servers.iter().zip(names.all(LOOKUP_TIMEOUT)) {
         match address {
             Ok(_) if names.known(server.id.index()).iter().copied().any(is_here) => here.push(server.id),
             Ok(_) => {}
@@ -173,7 +173,7 @@ impl ServerRows {
         }
     }
 
-    /// Returns the validated list, by place. Errors go to `faults`, and the list is then meaningless.
+    /// Returns the validated list, by index. Errors go to `faults`, and the list is then meaningless.
     pub(crate) fn check(self, path: &Path, faults: &mut Faults) -> Vec<Server> {
         let count = self.0.len();
         if !matches!(count, 1 | 3 | 5 | 7) {

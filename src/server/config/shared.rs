@@ -1,6 +1,7 @@
 //! The settings that a server announces to its peers: which may differ, and what `ordain status` shows of them.
 //!
-//! **Not here**: which settings these are (`settings`), how a new value comes into force (`protocol::offers`).
+//! **Not here**: which settings these are (`schema`), how a new value takes effect
+//! (`protocol::membership::settings_exchange`).
 use super::SharedSettings;
 use super::schema::{Scope, find};
 use crate::protocol::replica::Differs;
@@ -23,13 +24,13 @@ pub fn differences(shared: &SharedSettings) -> [Differs; SETTINGS_MAX] {
     differ
 }
 
-/// Publishes this server's offered settings as metrics. `order` publishes the ledger limits in force; all other
+/// Publishes this server's configured settings as metrics. `order` publishes the ledger limits in force; all other
 /// settings are in force here at once.
-pub fn tell(shared: &SharedSettings, counts: &Order) {
+pub fn publish(shared: &SharedSettings, metrics: &Order) {
     for (at, key) in CHANGEABLE.iter().enumerate() {
         let offered = shared.pairs().iter().find(|(name, _)| name == key).map_or(0, |(_, value)| *value);
-        counts.settings_offered[at].set(offered);
-        counts.settings_in_force[at].set(if at < LIMITS { 0 } else { offered });
+        metrics.settings_offered[at].set(offered);
+        metrics.settings_in_force[at].set(if at < LIMITS { 0 } else { offered });
     }
 }
 
@@ -39,19 +40,19 @@ mod tests {
     use crate::server::config::Config;
     use crate::stats::file::Owner;
 
-    /// The ledger, the table of settings and the figures list the limits in one order.
+    /// The ledger, the table of settings and the metrics list the limits in one order.
     #[test]
-    fn limits_of_the_ledger_are_found_by_their_places() {
+    fn ledger_limits_are_found_by_index() {
         const ONE: &str = "[[server]]\nid = 1\nhost = \"127.0.0.1\"\npeer_port = 7100\nclient_port = 7101\n";
         let config = Config::parse(std::path::Path::new("ordain.toml"), ONE, &[]).unwrap();
         let (shared, limits) = (config.shared(), config.ledger_limits().words());
-        let counts = Owner::<Order>::in_memory();
-        tell(&shared, &counts);
+        let metrics = Owner::<Order>::in_memory();
+        publish(&shared, &metrics);
         let differ = differences(&shared);
         let mut seen = 0;
         for ((name, value), differs) in shared.pairs().iter().zip(differ) {
             if let Differs::Limit(at) = differs {
-                assert_eq!((CHANGEABLE[at], limits[at], counts.settings_offered[at].get()), (*name, *value, *value));
+                assert_eq!((CHANGEABLE[at], limits[at], metrics.settings_offered[at].get()), (*name, *value, *value));
                 seen += 1;
             }
         }

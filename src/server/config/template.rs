@@ -45,8 +45,8 @@ pub fn entries(hosts: &[String], base_port: u16) -> Option<Vec<Entry>> {
 pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
     let is_laptop = set.contains(&("ledger.profile", "laptop"));
     let mut out = String::from(
-        "# Ordain: the configuration of one cluster. Copy this file and the key, the same, to every host of it.\n\
-         # Lines that begin with `#` show defaults; take the `#` away to change one. Durations: 50us, 10ms, 60s; sizes: 1472,\n\
+        "# Ordain: the configuration of one cluster. Copy this file and the key, unchanged, to every host.\n\
+         # Lines that begin with `#` show defaults; remove the `#` to change one. Durations: 50us, 10ms, 60s; sizes: 1472,\n\
          # 16MiB. `ordain config check FILE` explains what is wrong; `ordain config show FILE` prints what is in force.\n",
     );
     for (name, help) in SECTIONS {
@@ -93,8 +93,10 @@ fn write_setting(out: &mut String, setting: &Setting, value: Option<&str>, is_la
 
 fn servers(out: &mut String, entries: &[Entry]) {
     out.push_str("\n# The servers: ids 1 to n, n = 1, 3, 5 or 7; f = (n-1)/2 of them may be down at a time.\n");
-    out.push_str("# Both ports are UDP: peer_port must be open to the other servers, client_port to clients. Let them in from any port\n");
-    out.push_str("# of theirs: servers ask for the time from one that the system chooses.\n");
+    out.push_str(
+        "# Both ports are UDP: peer_port must be open to the other servers, client_port to clients. Allow any source\n",
+    );
+    out.push_str("# port: servers send their clock requests from an ephemeral one.\n");
     for (index, Entry { host, peer_port, client_port }) in entries.iter().enumerate() {
         let (id, host) = (index + 1, quoted(host));
         line(

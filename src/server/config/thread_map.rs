@@ -1,14 +1,14 @@
 //! The setting `engine.map`: which roles share a worker thread, and on which processor it runs.
 //!
-//! `|` separates workers, `+` separates the roles of one worker, and `@N` names its processor: `order@2 | ingress@3 |
-//! ingress@4`, or all on one worker: `order+ingress`. `house` (the log) is the main thread, so it stands alone: `order
-//! | ingress | house@0`. `clock` runs with `order`: the kernel time-stamps its datagrams, so a separate worker would
-//! gain nothing.
+//! `|` separates workers, `+` separates the roles of one worker, and `@N` pins it to a processor:
+//! `order@2 | ingress@3 | ingress@4`, or all on one worker: `order+ingress`. `house` is the supervisor. It runs on the
+//! main thread, so it stands alone: `order | ingress | house@0`. `clock` runs with `order`: the kernel timestamps its
+//! datagrams, so a separate worker would gain nothing.
 //!
 //! **Why one line.** It shows the whole machine at once, as printed at start. Separate keys for each role could
 //! contradict each other.
 //! **Invariants** of a map: exactly one `order`; 1 to [`INGRESS_MAX`] `ingress`; `house` at most once, alone.
-//! **Limits**: [`INGRESS_MAX`], [`CPU_MAX`]. **Not here**: starting them (`assembly`).
+//! **Limits**: [`INGRESS_MAX`], [`CPU_MAX`]. **Not here**: starting them (`startup`).
 use std::fmt;
 
 use super::value::{Field, Value};
@@ -18,14 +18,14 @@ pub const INGRESS_MAX: usize = 8;
 /// Highest number of a processor.
 pub const CPU_MAX: usize = 1_023;
 
-/// A role that has a place in the map.
+/// A role that the map assigns to a thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// The protocol and the peer socket.
     Order,
     /// A client socket.
     Ingress,
-    /// The log, readiness and signals.
+    /// The supervisor: the log, readiness and signals.
     House,
 }
 
@@ -45,8 +45,8 @@ impl Part {
 
 /// One worker thread: its roles and its processor.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CorePlan {
-    /// The roles, in the order of their turns. `order` is first, so that its replies are sent in the same round.
+pub struct WorkerPlan {
+    /// The roles, in the order of their turns. `order` is first, so that its replies are sent in the same turn.
     pub roles: Vec<Part>,
     /// The processor; `None`: any.
     pub cpu: Option<usize>,
@@ -54,51 +54,51 @@ pub struct CorePlan {
 
 /// A checked map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Map(Vec<CorePlan>);
+pub struct Map(Vec<WorkerPlan>);
 
 impl Map {
     /// The default map when `servers` servers share `cpus` processors. It has two workers if each gets a processor and
     /// one is left for the system, and a second ingress if there are eight processors per server.
     #[must_use]
     pub fn auto(cpus: usize, servers: usize) -> Self {
-        let place = |roles: &[Part]| CorePlan { roles: roles.to_vec(), cpu: None };
-        let apart = [place(&[Part::Order]), place(&[Part::Ingress]), place(&[Part::Ingress])];
+        let worker = |roles: &[Part]| WorkerPlan { roles: roles.to_vec(), cpu: None };
+        let apart = [worker(&[Part::Order]), worker(&[Part::Ingress]), worker(&[Part::Ingress])];
         match cpus / servers.max(1) {
             8.. => Self(apart.to_vec()),
             2.. if cpus > 2 * servers => Self(apart[..2].to_vec()),
-            _ => Self(vec![place(&[Part::Order, Part::Ingress])]),
+            _ => Self(vec![worker(&[Part::Order, Part::Ingress])]),
         }
     }
 
     /// Parses a map; `None` if it is invalid.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let places: Vec<CorePlan> = text.split('|').map(place).collect::<Option<_>>()?;
-        let count = |part| places.iter().flat_map(|place| &place.roles).filter(|role| **role == part).count();
-        let alone = places.iter().all(|place| place.roles.len() == 1 || !place.roles.contains(&Part::House));
+        let workers: Vec<WorkerPlan> = text.split('|').map(worker).collect::<Option<_>>()?;
+        let count = |part| workers.iter().flat_map(|worker| &worker.roles).filter(|role| **role == part).count();
+        let alone = workers.iter().all(|worker| worker.roles.len() == 1 || !worker.roles.contains(&Part::House));
         let counts = (count(Part::Order), count(Part::Ingress), count(Part::House));
-        (alone && matches!(counts, (1, 1..=INGRESS_MAX, 0 | 1))).then_some(Self(places))
+        (alone && matches!(counts, (1, 1..=INGRESS_MAX, 0 | 1))).then_some(Self(workers))
     }
 
-    /// The workers that poll roles: all threads except `house`.
-    pub fn cores(&self) -> impl Iterator<Item = &CorePlan> {
-        self.0.iter().filter(|place| place.roles != [Part::House])
+    /// The worker threads: all threads except the supervisor.
+    pub fn cores(&self) -> impl Iterator<Item = &WorkerPlan> {
+        self.0.iter().filter(|worker| worker.roles != [Part::House])
     }
 
     /// How many ingress roles there are.
     #[must_use]
     pub fn ingresses(&self) -> usize {
-        self.0.iter().flat_map(|place| &place.roles).filter(|role| **role == Part::Ingress).count()
+        self.0.iter().flat_map(|worker| &worker.roles).filter(|role| **role == Part::Ingress).count()
     }
 
-    /// The processor of `house`.
+    /// The processor of the supervisor.
     #[must_use]
     pub fn house_cpu(&self) -> Option<usize> {
-        self.0.iter().find(|place| place.roles == [Part::House])?.cpu
+        self.0.iter().find(|worker| worker.roles == [Part::House])?.cpu
     }
 }
 
-fn place(text: &str) -> Option<CorePlan> {
+fn worker(text: &str) -> Option<WorkerPlan> {
     let (roles, cpu) = match text.split_once('@') {
         None => (text, None),
         Some((roles, cpu)) => {
@@ -110,15 +110,15 @@ fn place(text: &str) -> Option<CorePlan> {
     let role = |name: &str| Part::ALL.into_iter().find(|part| part.name() == name.trim());
     let mut roles: Vec<Part> = roles.split('+').map(role).collect::<Option<_>>()?;
     roles.sort_by_key(|role| *role != Part::Order);
-    Some(CorePlan { roles, cpu })
+    Some(WorkerPlan { roles, cpu })
 }
 
 impl fmt::Display for Map {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, place) in self.0.iter().enumerate() {
-            let names: Vec<_> = place.roles.iter().map(|role| role.name()).collect();
+        for (at, worker) in self.0.iter().enumerate() {
+            let names: Vec<_> = worker.roles.iter().map(|role| role.name()).collect();
             write!(f, "{}{}", if at == 0 { "" } else { " | " }, names.join("+"))?;
-            place.cpu.map_or(Ok(()), |cpu| write!(f, "@{cpu}"))?;
+            worker.cpu.map_or(Ok(()), |cpu| write!(f, "@{cpu}"))?;
         }
         Ok(())
     }

@@ -190,8 +190,8 @@ mod tests {
             ("18446744073709551616", Measure::Count, "too large"),
             ("99999999999999999999999999999999999999999999s", Measure::Time, "too large"),
         ] {
-            let told = read(text, measure).unwrap_err().to_string();
-            assert!(told.contains(part), "{text}: {told}");
+            let report = read(text, measure).unwrap_err().to_string();
+            assert!(report.contains(part), "{text}: {report}");
         }
     }
 }

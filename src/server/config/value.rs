@@ -7,7 +7,7 @@
 //! reader and one writer serve all four; what is shown can be pasted into the file.
 //! **Invariants.** [`Kind::show`] of a value reads back as that value. No float is involved, so nothing is rounded.
 //! **Limits.** Numbers are `u64`.
-//! **Not here**: which settings there are (`settings`).
+//! **Not here**: which settings there are (`schema`).
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -100,11 +100,11 @@ pub enum Kind {
     Choice(&'static [&'static str]),
     /// The path of a file or directory; a relative one starts at the configuration file.
     Path,
-    /// `auto`, or which roles run together on which core (`map`).
+    /// `auto`, or which roles run together on which thread (`thread_map`).
     Map,
-    /// `none`, or weights of principals (`weights`).
+    /// `none`, or weights of principals (`flow_weights`).
     Weights,
-    /// `all`, or what each principal may read (`allowed`).
+    /// `all`, or what each principal may read (`read_acl`).
     Allowed,
     /// A host: an address or a name that resolves to one.
     Host,
@@ -195,8 +195,8 @@ impl Kind {
             Self::Choice(words) => words.join(" or "),
             Self::Path => "a path".to_owned(),
             Self::Map => {
-                "auto, or cores like `order@2 | ingress@3`: one order, 1 to 8 ingress, `+` between roles of one \
-                          core, house alone if named"
+                "auto, or threads like `order@2 | ingress@3`: one order, 1 to 8 ingress, `+` between roles of one \
+                 thread, house alone if named"
                     .to_owned()
             }
             Self::Weights => {
@@ -223,7 +223,7 @@ impl Kind {
             Self::Flag => "true or false",
             Self::Choice(_) => "word",
             Self::Path => "path",
-            Self::Map => "roles by core",
+            Self::Map => "roles by thread",
             Self::Weights => "weights",
             Self::Allowed => "participants by principal",
             Self::Host => "host",
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_range_is_told_from_what_cannot_be_read() {
+    fn range_errors_differ_from_syntax_errors() {
         assert_eq!(TIME.read("2h"), Err(Wrong::NotAllowed));
         assert_eq!(TIME.read("10").unwrap_err().to_string(), "the unit is missing: write 10s or 10ms; ");
         let count = Kind::Count { min: 1, max: 9, unit: "things" };
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_what_others_can_dial() {
+    fn hosts_must_be_reachable_addresses_or_names() {
         for host in ["127.0.0.1", "::1", "fe80::1%eth0", "[fe80::1%2]", "db-1.example.org", "tx_host"] {
             assert!(Kind::Host.parse(host).is_some(), "{host}");
         }

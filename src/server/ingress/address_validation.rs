@@ -1,12 +1,12 @@
-//! Tracks which clients have proved their addresses. Every other address has an *account* of its traffic, which limits
-//! the replies to it.
+//! Address validation: tracks which clients have echoed a cookie. Every other address has an *account* of its traffic,
+//! which enforces an anti-amplification limit on the replies to it.
 //!
 //! [`crate::wire::address_validation`] has the rules as a client sees them.
 //!
-//! **Why two tables.** Anybody can replay a recorded datagram from many addresses. That fills only the table of accounts, and
-//! so pushes out no proof. A cookie needs no table: it is a keyed hash of principal, address and time.
-//! **Limits**: [`ROWS`] in each table. A client whose proof is pushed out proves again, which costs it one round trip.
-//! **Not here**: the datagrams that wait for a proof (`held`).
+//! **Why two tables.** Anybody can replay a recorded datagram from many addresses. That fills only the table of
+//! accounts, and so evicts no proof. A cookie needs no table: it is a keyed hash of principal, address and time.
+//! **Limits**: [`ROWS`] in each table. A client whose proof is evicted proves again, which costs it one round trip.
+//! **Not here**: the datagrams that wait for a proof (`unvalidated`).
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
@@ -23,9 +23,9 @@ const PROOF_TTL: Span = Span::secs(600);
 const RENEW_AFTER: Span = Span::secs(300);
 /// An account is reset after this long without a received datagram.
 const ACCOUNT_TTL: Span = Span::secs(60);
-/// Maximum ratio of the bytes sent to an unproved address to the bytes received from it.
+/// Maximum ratio of the bytes sent to an unvalidated address to the bytes received from it.
 const FACTOR: u64 = 3;
-/// Datagrams a second that all unproved addresses together may get beyond their accounts.
+/// Datagrams a second that all unvalidated addresses together may get beyond their accounts.
 const RESERVE: u32 = 256;
 
 /// A principal at an address.
@@ -134,7 +134,7 @@ impl Addresses {
         self.secret.hash_one((purpose, caller))
     }
 
-    /// Rows that were pushed out before they expired.
+    /// Rows that were evicted before they expired.
     pub(super) const fn evicted(&self) -> u64 {
         self.proofs.evicted + self.accounts.evicted
     }

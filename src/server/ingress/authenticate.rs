@@ -1,8 +1,9 @@
-//! What happens to a client's datagram before its messages are read: its tag is checked, then its address, and
+//! What happens to a client's datagram before its messages are read: its MAC is checked, then its address, and
 //! then whether it is a duplicate.
 //!
-//! **Invariant**: a datagram of a client that answers CHALLENGE does nothing until its address is proved.
-//! **Limits**: one CHALLENGE for each datagram at most. **Not here**: what is known of addresses (`addresses`).
+//! **Invariant**: a datagram of a client that answers CHALLENGE does nothing until its address is validated.
+//! **Limits**: one CHALLENGE for each datagram at most. **Not here**: what is known of addresses
+//! (`address_validation`).
 use std::net::SocketAddr;
 
 use super::Ingress;
@@ -19,24 +20,24 @@ impl Ingress {
     pub(super) fn receive(&mut self, datagram: &[u8], address: SocketAddr, came_at: SocketId) {
         let (opened, key) = match self.keys.open(datagram) {
             Ok(opened) => opened,
-            Err(reason) => return self.counts.client_dropped[reason.index()].add(1),
+            Err(reason) => return self.metrics.client_dropped[reason.index()].add(1),
         };
         let (Opened::Body(envelope, _) | Opened::OtherVersion(envelope, _)) = opened;
         let ClientEnvelope { principal, session, .. } = envelope;
         let (caller, generation) = (Caller { address, principal }, self.keys.generation());
-        let room = self.narrow_paths.room(address.ip(), room_of(datagram), self.now).unwrap_or(0);
+        let room = self.path_mtus.limit(address.ip(), room_of(datagram), self.now).unwrap_or(0);
         let socket = came_at.into();
         let reply = Reply { address, principal, key, generation, session, room, socket, ..Reply::default() };
         let Opened::Body(_, body) = opened else {
-            self.counts.client_dropped[DropReason::Version.index()].add(1);
+            self.metrics.client_dropped[DropReason::Version.index()].add(1);
             self.addresses.came(caller, datagram.len(), self.now);
             return self.refuse(reply, RequestNo::default(), Refusal::Version, VERSION);
         };
         if let Some(proof) = AddressProof::of(body) {
-            return self.take_proof(caller, proof, came_at);
+            return self.on_proof(caller, proof, came_at);
         }
         if !proves(datagram) {
-            self.counts.unproved_datagrams.add(1);
+            self.metrics.unproved_datagrams.add(1);
             self.addresses.came(caller, datagram.len(), self.now);
             return self.body(&envelope, body, reply, self.now);
         }
@@ -45,9 +46,9 @@ impl Ingress {
             self.challenge(caller, reply);
         }
         if age == ProofAge::Missing {
-            self.counts.held_dropped.add(self.held.hold(caller, datagram, self.now));
-        } else if serial::identity(datagram).is_some_and(|tag| !self.duplicates.is_new(tag, self.now)) {
-            self.counts.client_duplicates.add(1);
+            self.metrics.held_dropped.add(self.unvalidated.hold(caller, datagram, self.now));
+        } else if serial::identity(datagram).is_some_and(|mac| !self.duplicates.is_new(mac, self.now)) {
+            self.metrics.client_duplicates.add(1);
         } else {
             self.body_in_turn(&envelope, body, Reply { trust: Trust::Proved, extras: Extras::of(datagram), ..reply });
         }
@@ -59,20 +60,20 @@ impl Ingress {
             return;
         }
         if self.challenges.len() == self.challenges.capacity() {
-            return self.counts.client_out_full.add(1);
+            return self.metrics.client_out_full.add(1);
         }
-        self.counts.challenges.add(1);
+        self.metrics.challenges.add(1);
         self.challenges.push((reply, challenge));
     }
 
     /// A bad cookie gets no new CHALLENGE: behind a NAT that changes the port each time, the exchange would never end.
-    fn take_proof(&mut self, caller: Caller, proof: AddressProof, socket: SocketId) {
+    fn on_proof(&mut self, caller: Caller, proof: AddressProof, socket: SocketId) {
         if !self.addresses.prove(caller, proof.cookie, self.now) {
-            return self.counts.proofs_refused.add(1);
+            return self.metrics.proofs_refused.add(1);
         }
-        // The caller is proved now, so none of its datagrams is held again meanwhile.
-        let mut held = std::mem::take(&mut self.held);
-        held.release(caller, self.now, |datagram| self.receive(datagram, caller.address, socket));
-        self.held = held;
+        // The caller is validated now, so none of its datagrams is held again meanwhile.
+        let mut unvalidated = std::mem::take(&mut self.unvalidated);
+        unvalidated.release(caller, self.now, |datagram| self.receive(datagram, caller.address, socket));
+        self.unvalidated = unvalidated;
     }
 }

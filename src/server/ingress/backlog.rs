@@ -1,7 +1,8 @@
-//! Authenticated datagrams that wait for room in the ring to `order`.
+//! Authenticated datagrams that wait for space in the ring to `order`.
 //!
-//! **Why.** A client may send its whole grant at once, and that can be more than the ring holds. A request takes a tenth
-//! of the memory in its datagram that it takes in a slot. The wait counts towards the lag that flow control measures.
+//! **Why.** A client may send its whole credit at once, and that can be more than the ring holds. A request takes a
+//! tenth of the memory in its datagram that it takes in a slot. The wait counts towards the lag that flow control
+//! measures.
 //! **Limits**: [`Backlog::BYTES`]. Requests beyond that are refused as `overloaded`.
 use std::collections::VecDeque;
 
@@ -42,7 +43,7 @@ impl Backlog {
         self.waiting.is_empty()
     }
 
-    /// Returns false if there is no room.
+    /// Returns false if the queue is full.
     fn push(&mut self, envelope: ClientEnvelope, body: &[u8], reply: Reply, came: LocalTime) -> bool {
         if self.waiting.len() * self.stride == self.bodies.len() || body.len() > self.stride {
             return false;
@@ -55,22 +56,23 @@ impl Backlog {
 }
 
 impl Ingress {
-    /// Reads the body of a client whose address is proved, now or when there is room. A principal that asks little does
-    /// not wait behind the others.
+    /// Reads a body from a validated address, now or when the ring has space. A light sender does not wait behind the
+    /// others.
     pub(super) fn body_in_turn(&mut self, envelope: &ClientEnvelope, body: &[u8], reply: Reply) {
-        let waits = !(self.backlog.is_empty() && self.has_room_for(body.len())) && self.crowd.is_heavy(reply.principal);
+        let waits = !(self.backlog.is_empty() && self.has_space_for(body.len()))
+            && self.heavy_hitters.is_heavy(reply.principal);
         if !(waits && self.backlog.push(*envelope, body, reply, self.now)) {
             self.body(envelope, body, reply, self.now);
         }
     }
 
-    /// Reads the waiting datagrams for which there is room, and returns their number.
+    /// Reads the waiting datagrams for which the ring has space, and returns their number.
     pub(super) fn read_backlog(&mut self) -> usize {
         if self.backlog.is_empty() {
             return 0;
         }
         let (mut backlog, mut count) = (std::mem::take(&mut self.backlog), 0);
-        while let Some(first) = backlog.waiting.pop_front_if(|first| self.has_room_for(first.len)) {
+        while let Some(first) = backlog.waiting.pop_front_if(|first| self.has_space_for(first.len)) {
             self.body(&first.envelope, &backlog.bodies[first.start..][..first.len], first.reply, first.came);
             count += 1;
         }
@@ -79,8 +81,8 @@ impl Ingress {
     }
 
     /// Whether the ring takes all requests that a body of this length can hold, or is empty.
-    fn has_room_for(&mut self, body_len: usize) -> bool {
-        let (capacity, requests) = (self.asked.ring().capacity(), requests_max(body_len));
-        self.asked.has_room((capacity / LEFT + requests).min(capacity))
+    fn has_space_for(&mut self, body_len: usize) -> bool {
+        let (capacity, requests) = (self.requests.ring().capacity(), requests_max(body_len));
+        self.requests.has_room((capacity / LEFT + requests).min(capacity))
     }
 }

@@ -1,9 +1,9 @@
 //! Recognises the datagrams of clients that the network has duplicated.
 //!
-//! **Why.** A client that sent a request once and is refused concludes that the request has no place. So the server must
-//! not refuse one copy and admit the other. Retries are no duplicates: their serial numbers differ
+//! **Why.** A client that sent a request once and is refused concludes that the request has no place. So the server
+//! must not refuse one copy and admit the other. Retries are not duplicates: their serial numbers differ
 //! ([`crate::wire::serial`]).
-//! **How.** A ring of the last tags. Each draws the next ticket, and a bucket chains its tickets from the newest to the
+//! **How.** A ring of the last MACs. Each draws the next ticket, and a bucket chains its tickets from the newest to the
 //! oldest, so nothing is ever deleted.
 //! **Limits**: the last [`DATAGRAMS`] datagrams, for [`REMEMBERED`]. A later copy counts as a retry.
 use std::hash::{BuildHasher as _, RandomState};
@@ -11,24 +11,24 @@ use std::hash::{BuildHasher as _, RandomState};
 use crate::types::{LocalTime, Span};
 
 const DATAGRAMS: usize = 1 << 13;
-/// Serial numbers repeat, so a tag must not be remembered for ever.
+/// Serial numbers repeat, so a MAC must not be remembered for ever.
 const REMEMBERED: Span = Span::secs(10);
 
 #[derive(Clone, Copy, Default)]
 struct Seen {
-    tag: u64,
+    mac: u64,
     until: LocalTime,
     /// The ticket that entered this bucket before.
     before: usize,
 }
 
-/// The tags of the last datagrams.
+/// The MACs of the last datagrams.
 pub(super) struct Duplicates {
     ring: Box<[Seen]>,
     /// The newest ticket of each bucket.
     buckets: Box<[usize]>,
     next: usize,
-    /// An odd secret, because a client can choose its tags.
+    /// An odd secret, because a client can choose its MACs.
     factor: u64,
 }
 
@@ -40,20 +40,20 @@ impl Duplicates {
         Self { ring, buckets, next: DATAGRAMS + 1, factor: RandomState::new().hash_one(0) | 1 }
     }
 
-    /// Whether no datagram with this tag is remembered. From now on one is.
+    /// Whether no datagram with this MAC is remembered. From now on one is.
     #[inline]
-    pub(super) fn is_new(&mut self, tag: u64, now: LocalTime) -> bool {
-        let bucket = usize::try_from(tag.wrapping_mul(self.factor) >> (u64::BITS - DATAGRAMS.ilog2())).unwrap_or(0);
+    pub(super) fn is_new(&mut self, mac: u64, now: LocalTime) -> bool {
+        let bucket = usize::try_from(mac.wrapping_mul(self.factor) >> (u64::BITS - DATAGRAMS.ilog2())).unwrap_or(0);
         let mut ticket = self.buckets[bucket];
         while self.next - ticket <= DATAGRAMS {
             let seen = &self.ring[ticket % DATAGRAMS];
-            if seen.tag == tag && now < seen.until {
+            if seen.mac == mac && now < seen.until {
                 return false;
             }
             ticket = seen.before;
         }
         let before = std::mem::replace(&mut self.buckets[bucket], self.next);
-        self.ring[self.next % DATAGRAMS] = Seen { tag, until: now.plus(REMEMBERED), before };
+        self.ring[self.next % DATAGRAMS] = Seen { mac, until: now.plus(REMEMBERED), before };
         self.next += 1;
         true
     }
@@ -66,10 +66,10 @@ mod tests {
     #[test]
     fn exactly_the_last_datagrams_are_remembered_and_not_for_ever() {
         let (mut duplicates, now, mut random) = (Duplicates::new(), LocalTime::new(1), fastrand::Rng::with_seed(1));
-        let tags: Vec<u64> = (0..3 * DATAGRAMS).map(|_| random.u64(..)).collect();
-        assert!(tags.iter().all(|tag| duplicates.is_new(*tag, now)));
-        let (forgotten, last) = tags.split_at(2 * DATAGRAMS);
-        assert!(!last.iter().any(|tag| duplicates.is_new(*tag, now)));
+        let macs: Vec<u64> = (0..3 * DATAGRAMS).map(|_| random.u64(..)).collect();
+        assert!(macs.iter().all(|mac| duplicates.is_new(*mac, now)));
+        let (forgotten, last) = macs.split_at(2 * DATAGRAMS);
+        assert!(!last.iter().any(|mac| duplicates.is_new(*mac, now)));
         assert!(duplicates.is_new(forgotten[forgotten.len() - 1], now));
         assert!(duplicates.is_new(last[DATAGRAMS - 1], now.plus(REMEMBERED)));
     }

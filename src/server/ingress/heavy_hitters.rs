@@ -2,8 +2,8 @@
 //!
 //! **Why here.** Admission (`flow`) enforces shares, but it comes after that ring. A burst can fill the ring before
 //! anything is admitted, and a full ring would refuse the next client, however few requests it sends.
-//! **The rule.** A principal that sent more than a sixteenth of the last 32 to 64 KiB may not use the last eighth of the
-//! ring. Bytes count, not requests, or a flood of wide requests would make a modest neighbour look heavy.
+//! **The rule.** A principal that sent more than a sixteenth of the last 32 to 64 KiB may not use the last eighth of
+//! the ring. Bytes count, not requests, or a flood of wide requests would make a modest neighbour look heavy.
 //! **Not here**: refusing (`ingress`).
 use crate::types::Principal;
 
@@ -18,31 +18,31 @@ pub(crate) const LEFT: usize = 8;
 
 /// The bytes that came recently, by principal.
 #[derive(Debug)]
-pub(crate) struct Crowd {
-    counts: [usize; COUNTS],
+pub(crate) struct HeavyHitters {
+    metrics: [usize; COUNTS],
     all: usize,
 }
 
-impl Crowd {
+impl HeavyHitters {
     pub(crate) const fn new() -> Self {
-        Self { counts: [0; COUNTS], all: 0 }
+        Self { metrics: [0; COUNTS], all: 0 }
     }
 
     /// Counts a datagram's body of `len` bytes. Returns whether its principal is a heavy sender.
     #[inline]
     pub(crate) fn note(&mut self, principal: Principal, len: usize) -> bool {
         if self.all >= REMEMBERED {
-            self.counts.iter_mut().for_each(|count| *count /= 2);
-            self.all = self.counts.iter().sum();
+            self.metrics.iter_mut().for_each(|count| *count /= 2);
+            self.all = self.metrics.iter().sum();
         }
-        self.counts[counter_of(principal)] += len;
+        self.metrics[counter_of(principal)] += len;
         self.all += len;
         self.is_heavy(principal)
     }
 
     /// Whether a principal is a heavy sender.
     pub(crate) fn is_heavy(&self, principal: Principal) -> bool {
-        self.counts[counter_of(principal)] > self.all / MANY
+        self.metrics[counter_of(principal)] > self.all / MANY
     }
 }
 
@@ -59,29 +59,29 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_for_much_is_told_from_who_asks_for_little() {
-        let mut crowd = Crowd::new();
-        for round in 0..10_000_u32 {
-            let is_greedy = crowd.note(principal(1), 50);
-            assert!(is_greedy, "round {round}");
-            if round % 50 == 49 {
-                assert!(!crowd.note(principal(2), 50), "round {round}");
+    fn heavy_sender_is_distinguished_from_light_one() {
+        let mut heavy_hitters = HeavyHitters::new();
+        for turn in 0..10_000_u32 {
+            let is_greedy = heavy_hitters.note(principal(1), 50);
+            assert!(is_greedy, "turn {turn}");
+            if turn % 50 == 49 {
+                assert!(!heavy_hitters.note(principal(2), 50), "turn {turn}");
             }
         }
     }
 
     #[test]
     fn who_sends_small_requests_beside_wide_ones_is_not_heavy() {
-        let mut crowd = Crowd::new();
-        for round in 0..10_000 {
-            assert!(crowd.note(principal(1), 4 * 300) && !crowd.note(principal(2), 50), "round {round}");
+        let mut heavy_hitters = HeavyHitters::new();
+        for turn in 0..10_000 {
+            assert!(heavy_hitters.note(principal(1), 4 * 300) && !heavy_hitters.note(principal(2), 50), "turn {turn}");
         }
     }
 
     #[test]
-    fn nobody_stands_out_of_a_hundred_that_ask_alike() {
-        let mut crowd = Crowd::new();
-        let greedy = (0..10_000_u32).filter(|at| crowd.note(principal(u8::try_from(at % 100).unwrap()), 50));
+    fn none_of_a_hundred_equal_senders_is_heavy() {
+        let mut heavy_hitters = HeavyHitters::new();
+        let greedy = (0..10_000_u32).filter(|at| heavy_hitters.note(principal(u8::try_from(at % 100).unwrap()), 50));
         assert!(greedy.filter(|at| *at > 200).count() == 0);
     }
 }

@@ -1,12 +1,17 @@
 //! The `ingress` role owns a client socket. It authenticates, parses and forwards requests, and packs the replies.
 //!
+//! - `authenticate` checks each datagram: its MAC, its address (`address_validation`; meanwhile it waits in
+//!   `unvalidated`), and whether it is a copy (`duplicates`).
+//! - `heavy_hitters`, `backlog` and `query_quota` share the rings to `order` fairly among principals.
+//! - `reply_packer` packs and seals replies, within the size that `path_mtu` knows for the client.
+//!
 //! **Why.** Clients have their own socket, so a flood of requests cannot displace a peer's frames. Unauthenticated data
 //! reaches no parser. Answers to one client share datagrams, since a datagram costs the same whatever its size.
-//! **Invariants**: nothing unauthenticated is answered; every answer is sealed for the principal that asked, and
-//! checked against the send limit of its address (`addresses`).
+//! **Invariants**: nothing unauthenticated is answered; every answer is sealed for the principal that sent the request,
+//! and checked against the send limit of its address (`address_validation`).
 //! **Limits**: [`LOOKS_MAX`] status queries per turn. [`OPEN_MAX`] datagrams under construction; beyond that, the
 //! oldest is sent early. A request that fits neither the ring to `order` nor the `backlog` is refused as `overloaded`.
-//! There is room to refuse every request that a worker reads between two turns.
+//! The queue of refusals has a slot for every request that a worker can read between two turns.
 //! **Not here**: processing and admitting requests (`order`).
 //!
 //! **Budget**: 400 instructions an entry to read its request and pack its answer (`bench/budget.rs`).
@@ -16,13 +21,13 @@ use std::net::SocketAddr;
 use self::address_validation::{Addresses, Caller};
 use self::backlog::Backlog;
 use self::duplicates::Duplicates;
-use self::heavy_hitters::{Crowd, LEFT};
-use self::path_mtu::NarrowPaths;
-use self::query_quota::Inquiries;
+use self::heavy_hitters::{HeavyHitters, LEFT};
+use self::path_mtu::PathMtus;
+use self::query_quota::QueryRing;
 use self::reply_packer::{Packet, Packets};
-use self::unvalidated::Held;
+use self::unvalidated::Unvalidated;
 use super::key_rotation::{NewKeys, usage};
-use super::messages::{Done, Inquiry, MESSAGE_MAX, Outgoing, PageSlot, Reading, Reply, RequestSlot, Trust, Want};
+use super::messages::{Done, MESSAGE_MAX, Outgoing, PageSlot, QuerySlot, Reading, Reply, RequestSlot, Trust, Want};
 use crate::engine::backend::{Io, Received, SocketId};
 use crate::engine::link::Outlet;
 use crate::engine::ring::{Consumer, ring};
@@ -53,21 +58,21 @@ mod query_quota;
 mod reply_packer;
 mod unvalidated;
 
-/// Memory for the proofs of clients' addresses, for narrow paths, and for recognising duplicates.
+/// Memory for address validation, path MTUs and duplicate detection.
 pub const PROOF_BYTES: usize = Addresses::BYTES
-    + NarrowPaths::BYTES
+    + PathMtus::BYTES
     + Duplicates::BYTES
-    + Held::BYTES
+    + Unvalidated::BYTES
     + DATAGRAMS * size_of::<(Reply, Challenge)>();
-/// Memory for datagrams that wait for room in the ring.
+/// Memory for datagrams that wait for space in the ring.
 pub const BACKLOG_BYTES: usize = Backlog::BYTES;
-/// How soon the role looks again for room in the ring, if no answer wakes it.
+/// How soon the role checks again for space in the ring, if no answer wakes it.
 const BACKLOG_POLL: Span = Span::micros(200);
 /// Maximum number of clients with a datagram under construction in one turn.
 pub const OPEN_MAX: usize = 32;
 /// Maximum datagram size for the reply to a retry that states no size limit. Every IPv6 path carries this size.
-const CAREFUL: u16 = 1_232;
-/// How long a client must claim a narrow path before it is reported. A stall can look like one for some seconds.
+const SAFE_PAYLOAD: u16 = 1_232;
+/// How long a client must claim a low path MTU before that is logged. A stall can look like one for some seconds.
 const NARROW_FOR: Span = Span::secs(6);
 /// How long a stop word (the token that stops this server) is valid.
 const STOP_WORD_TTL: Span = Span::secs(10);
@@ -115,11 +120,11 @@ pub struct IngressSetup {
     pub asked: Outlet<RequestSlot>,
     /// Replies to clients, from `order`.
     pub told: Consumer<Outgoing>,
-    /// Requests to read the order.
-    pub inquiries: Outlet<Inquiry>,
+    /// Queries and subscriptions, to `order`.
+    pub inquiries: Outlet<QuerySlot>,
     /// How many of them one principal may have waiting.
     pub queries_per_key: usize,
-    /// Pages for readers of the order.
+    /// Pages of records, from `order`.
     pub sheets: Consumer<PageSlot>,
     /// The role's metrics.
     pub counts: Owner<metrics::Ingress>,
@@ -146,9 +151,9 @@ pub struct About {
 
 impl About {
     /// Encodes the reply to one status query into `to`. The reply is no longer than the query.
-    fn answer<'b>(&self, look: &Look, now: LocalTime, to: &'b mut [u8], figures: &mut [u8]) -> &'b [u8] {
-        let room = look.room.saturating_sub(STATE_HEAD_LEN).min(figures.len());
-        let len = self.digest.as_ref().map_or(0, |digest| digest.pack(&mut figures[..room]));
+    fn answer<'b>(&self, look: &Look, now: LocalTime, to: &'b mut [u8], packed: &mut [u8]) -> &'b [u8] {
+        let capacity = look.room.saturating_sub(STATE_HEAD_LEN).min(packed.len());
+        let len = self.digest.as_ref().map_or(0, |digest| digest.pack(&mut packed[..capacity]));
         let state = StateView {
             nonce: look.nonce,
             server: self.server.id(),
@@ -156,7 +161,7 @@ impl About {
             version: PROGRAM,
             started_ns: self.started_ns,
             now_ns: now.get(),
-            figures: &figures[..len],
+            figures: &packed[..len],
         };
         let mut body = BodyWriter::new(to);
         let fits = state.put(&mut body);
@@ -168,22 +173,22 @@ impl About {
 
 /// The role.
 pub struct Ingress {
-    /// Bit k is set if a datagram has come in at the socket at place k.
+    /// Bit k is set if socket k has received a datagram.
     sockets: u64,
     keys: ClientKeys,
     new_keys: NewKeys<Box<ClientKeys>>,
-    asked: Outlet<RequestSlot>,
-    crowd: Crowd,
-    told: Consumer<Outgoing>,
-    inquiries: Inquiries,
+    requests: Outlet<RequestSlot>,
+    heavy_hitters: HeavyHitters,
+    replies: Consumer<Outgoing>,
+    queries: QueryRing,
     addresses: Addresses,
-    narrow_paths: NarrowPaths,
-    held: Held,
+    path_mtus: PathMtus,
+    unvalidated: Unvalidated,
     duplicates: Duplicates,
     backlog: Backlog,
     challenges: Vec<(Reply, Challenge)>,
-    sheets: Consumer<PageSlot>,
-    counts: Owner<metrics::Ingress>,
+    pages: Consumer<PageSlot>,
+    metrics: Owner<metrics::Ingress>,
     done: Done,
     stop: Stop,
     /// When the worker received the datagrams that it is passing to this role.
@@ -193,55 +198,49 @@ pub struct Ingress {
     packets: Packets,
     refusals: Vec<(Reply, Refused)>,
     /// The sender of a STOP, which is due either a stop word or confirmation that the server is stopping.
-    stop_asked: Option<Reply>,
+    stop_sender: Option<Reply>,
     secret: u64,
     about: About,
     /// A client that reports that longer datagrams do not reach it, and when it first reported that.
     narrow: Option<(SocketAddr, LocalTime)>,
     looks: Vec<(Reply, Look)>,
     /// Buffers for one status reply and for its metrics.
-    told_of: [Box<[u8]>; 2],
+    status_buffers: [Box<[u8]>; 2],
 }
 
 impl Ingress {
     /// Creates the role and allocates all its memory.
     #[must_use]
-    pub fn new(parts: IngressSetup) -> Self {
-        let IngressSetup { keys, payload_max, asked, told, inquiries, sheets, counts, about, done, stop, .. } = parts;
-        let packets = Packets::new(payload_max);
-        let refusals = Vec::with_capacity(refusals_max(payload_max));
-        let now = LocalTime::default();
-        let secret = RandomState::new().hash_one(0);
-        let (looks, told_of) =
-            (Vec::with_capacity(LOOKS_MAX), [0; 2].map(|_: u8| vec![0; PAYLOAD_MAX].into_boxed_slice()));
+    pub fn new(setup: IngressSetup) -> Self {
+        let payload_max = setup.payload_max;
         Self {
             sockets: 0,
-            keys,
+            keys: setup.keys,
             new_keys: ring(1).1,
-            asked,
-            told,
-            inquiries: Inquiries::new(inquiries, parts.queries_per_key),
+            requests: setup.asked,
+            replies: setup.told,
+            queries: QueryRing::new(setup.inquiries, setup.queries_per_key),
             addresses: Addresses::new(),
-            narrow_paths: NarrowPaths::new(),
-            held: Held::new(),
+            path_mtus: PathMtus::new(),
+            unvalidated: Unvalidated::new(),
             duplicates: Duplicates::new(),
             backlog: Backlog::new(body_max(payload_max)),
             challenges: Vec::with_capacity(DATAGRAMS),
-            sheets,
-            counts,
-            done,
-            stop,
-            now,
+            pages: setup.sheets,
+            metrics: setup.counts,
+            done: setup.done,
+            stop: setup.stop,
+            now: LocalTime::default(),
             has_received: false,
-            packets,
-            refusals,
-            stop_asked: None,
-            crowd: Crowd::new(),
-            secret,
-            about,
+            packets: Packets::new(payload_max),
+            refusals: Vec::with_capacity(refusals_max(payload_max)),
+            stop_sender: None,
+            heavy_hitters: HeavyHitters::new(),
+            secret: RandomState::new().hash_one(0),
+            about: setup.about,
             narrow: None,
-            looks,
-            told_of,
+            looks: Vec::with_capacity(LOOKS_MAX),
+            status_buffers: [(); 2].map(|()| vec![0; PAYLOAD_MAX].into_boxed_slice()),
         }
     }
 
@@ -251,9 +250,9 @@ impl Ingress {
     }
 
     fn refuse(&mut self, reply: Reply, request: RequestNo, reason: Refusal, detail: u8) {
-        self.counts.turned_away[usize::from(reason.code()) - 1].add(1);
+        self.metrics.turned_away[usize::from(reason.code()) - 1].add(1);
         if self.refusals.len() == self.refusals.capacity() {
-            self.counts.client_out_full.add(1);
+            self.metrics.client_out_full.add(1);
             return;
         }
         let overloaded = reason == Refusal::Overloaded;
@@ -263,35 +262,35 @@ impl Ingress {
 
     fn body(&mut self, envelope: &ClientEnvelope, body: &[u8], from: Reply, came: LocalTime) {
         if from.key == KeySlot::Old {
-            usage::note_old(envelope.principal, self.now, &self.counts);
+            usage::note_old(envelope.principal, self.now, &self.metrics);
         }
-        let room = Some(from.room).filter(|room| *room > 0);
+        let limit = Some(from.room).filter(|limit| *limit > 0);
         let Ok(mut messages) = parse_to_server(body, envelope.session) else {
-            self.counts.client_dropped[DropReason::Malformed.index()].add(1);
+            self.metrics.client_dropped[DropReason::Malformed.index()].add(1);
             self.refuse(from, RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
             return;
         };
         if is_monitor(from.principal) {
             return messages.for_each(|(session, message)| self.monitor(Reply { session, ..from }, &message));
         }
-        let is_heavy = self.crowd.note(from.principal, body.len());
+        let is_heavy = self.heavy_hitters.note(from.principal, body.len());
         while let Some((session, message)) = messages.next() {
             let reply = Reply { session, ..from };
             match message {
-                ToServer::Open(open) => self.open(reply, open.nonce, open.name),
+                ToServer::Open(open) => self.on_open(reply, open.nonce, open.name),
                 ToServer::Request(request) => {
-                    if !request.retry && (room.is_some() || self.narrow.is_some()) {
-                        self.note_room(from.address, room);
+                    if !request.retry && (limit.is_some() || self.narrow.is_some()) {
+                        self.note_size_limit(from.address, limit);
                     }
-                    if is_heavy && !self.asked.has_room(self.asked.ring().capacity() / LEFT) {
+                    if is_heavy && !self.requests.has_room(self.requests.ring().capacity() / LEFT) {
                         self.refuse(reply, request.request, Refusal::Overloaded, 0);
                         continue;
                     }
-                    let pushed = self.asked.push_with(|slot| {
+                    let pushed = self.requests.push_with(|slot| {
                         slot.reply = reply;
-                        if request.retry && room.is_none_or(|room| room > CAREFUL) {
+                        if request.retry && limit.is_none_or(|limit| limit > SAFE_PAYLOAD) {
                             // The first answer may have been lost because its datagram was too long.
-                            slot.reply.room = CAREFUL;
+                            slot.reply.room = SAFE_PAYLOAD;
                         }
                         if request.retry {
                             // The server that ordered it may be dead, and its answer may need many datagrams.
@@ -316,21 +315,22 @@ impl Ingress {
                 }
                 // Nothing to free: a session takes no memory until one of its requests is ordered.
                 ToServer::Close => {}
-                ToServer::Stop(asked) => self.asked_to_stop(reply, asked.word),
-                ToServer::Look(look) => self.look(reply, look),
-                ToServer::End => self.end(reply),
-                ToServer::Query(query) => self.inquire(reply, envelope.instance, Reading::Query(query)),
-                ToServer::Follow(follow) => self.inquire(reply, envelope.instance, Reading::Follow(follow)),
+                ToServer::Stop(stop) => self.on_stop(reply, stop.word),
+                ToServer::Look(look) => self.on_look(reply, look),
+                ToServer::End => self.on_end(reply),
+                ToServer::Query(query) => self.on_query(reply, envelope.instance, Reading::Query(query)),
+                ToServer::Follow(follow) => self.on_query(reply, envelope.instance, Reading::Follow(follow)),
             }
         }
     }
 
-    /// A monitor may ask for the status, and for a session, which takes no memory and lets its requests be refused by name.
+    /// A monitor may ask for the status, and for a session, which takes no memory and lets its requests be refused by
+    /// name.
     #[cold]
     fn monitor(&mut self, reply: Reply, message: &ToServer<'_>) {
         let request = match message {
-            ToServer::Look(look) => return self.look(reply, *look),
-            ToServer::Open(open) => return self.open(reply, open.nonce, open.name),
+            ToServer::Look(look) => return self.on_look(reply, *look),
+            ToServer::Open(open) => return self.on_open(reply, open.nonce, open.name),
             ToServer::Close | ToServer::End => return,
             ToServer::Request(request) => request.request,
             _ => RequestNo::default(),
@@ -339,10 +339,10 @@ impl Ingress {
     }
 
     /// Records the size limit that a client states in a first attempt. In a retry, the limit may be only a precaution.
-    fn note_room(&mut self, address: SocketAddr, room: Option<u16>) {
-        match (room, self.narrow) {
-            (Some(room), Some((of, since))) if of == address && self.now.since(since) >= NARROW_FOR => {
-                self.counts.narrow_client_bytes.set(room.into());
+    fn note_size_limit(&mut self, address: SocketAddr, limit: Option<u16>) {
+        match (limit, self.narrow) {
+            (Some(limit), Some((of, since))) if of == address && self.now.since(since) >= NARROW_FOR => {
+                self.metrics.narrow_client_bytes.set(limit.into());
             }
             (Some(_), None) => self.narrow = Some((address, self.now)),
             (None, Some((of, _))) if of == address => self.narrow = None,
@@ -351,24 +351,23 @@ impl Ingress {
     }
 
     /// LOOK: only a holder of the cluster key or a monitor may query the server's state.
-    fn look(&mut self, reply: Reply, look: Look) {
+    fn on_look(&mut self, reply: Reply, look: Look) {
         if principal_id(LOCAL) != Ok(reply.principal) && !is_monitor(reply.principal) {
-            self.counts.client_dropped[DropReason::Principal.index()].add(1);
+            self.metrics.client_dropped[DropReason::Principal.index()].add(1);
         } else if self.looks.len() == LOOKS_MAX || look.room < STATE_HEAD_LEN {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
         } else {
-            let room = look.room.min(self.packets.body_max - HEAD_LEN);
-            self.looks.push((reply, Look { room, ..look }));
+            self.looks.push((reply, Look { room: look.room.min(self.packets.body_max - HEAD_LEN), ..look }));
         }
     }
 
     /// OPEN: the digest of the name must equal the envelope's principal.
-    fn open(&mut self, reply: Reply, nonce: u64, name: &str) {
+    fn on_open(&mut self, reply: Reply, nonce: u64, name: &str) {
         if principal_id(name) != Ok(reply.principal) {
-            self.counts.client_dropped[DropReason::Principal.index()].add(1);
+            self.metrics.client_dropped[DropReason::Principal.index()].add(1);
             return;
         }
-        let pushed = self.asked.push_with(|slot| {
+        let pushed = self.requests.push_with(|slot| {
             slot.reply = reply;
             slot.want = Want::Open;
             slot.number = nonce;
@@ -381,15 +380,15 @@ impl Ingress {
     }
 
     /// STOP: needs the cluster key and a stop word that this process issued recently. One is answered per turn.
-    fn asked_to_stop(&mut self, reply: Reply, word: u64) {
+    fn on_stop(&mut self, reply: Reply, word: u64) {
         if principal_id(LOCAL) != Ok(reply.principal) {
-            self.counts.client_dropped[DropReason::Principal.index()].add(1);
+            self.metrics.client_dropped[DropReason::Principal.index()].add(1);
             return;
         }
         if word != 0 && self.stop_word().wrapping_sub(word) < STOP_WORD_TTL.get() {
             self.stop.request_with_all();
         }
-        self.stop_asked = Some(reply);
+        self.stop_sender = Some(reply);
     }
 
     /// The current stop word: the time plus a secret of this process.
@@ -398,16 +397,16 @@ impl Ingress {
     }
 
     /// END: best effort. If the ring is full, the session expires by itself.
-    fn end(&mut self, reply: Reply) {
-        let pushed = self.asked.push_with(|slot| {
+    fn on_end(&mut self, reply: Reply) {
+        let pushed = self.requests.push_with(|slot| {
             (slot.reply, slot.want, slot.at) = (reply, Want::End, self.now);
             slot.set_participants(&[]);
         });
-        self.counts.client_out_full.add(u64::from(pushed.is_err()));
+        self.metrics.client_out_full.add(u64::from(pushed.is_err()));
     }
 
-    fn inquire(&mut self, reply: Reply, instance: Instance, reading: Reading) {
-        if !self.inquiries.push(Inquiry { reply, instance, reading: Some(reading) }) {
+    fn on_query(&mut self, reply: Reply, instance: Instance, reading: Reading) {
+        if !self.queries.push(QuerySlot { reply, instance, reading: Some(reading) }) {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
         }
     }
@@ -415,8 +414,8 @@ impl Ingress {
     /// Sends each CHALLENGE in its own datagram. The send limit does not apply, because a CHALLENGE is hardly longer
     /// than the shortest datagram.
     fn send_challenges(&mut self, io: &mut dyn Io) -> usize {
-        let Self { packets, challenges, keys, counts, .. } = self;
-        let mut send = |packet: &mut Packet| packet.send(io, keys, counts);
+        let Self { packets, challenges, keys, metrics, .. } = self;
+        let mut send = |packet: &mut Packet| packet.send(io, keys, metrics);
         let count = challenges.len();
         for (reply, challenge) in challenges.drain(..) {
             let mut bytes = [0; HEAD_LEN + Challenge::LEN];
@@ -428,27 +427,29 @@ impl Ingress {
         count
     }
 
-    fn tell_all(&mut self, io: &mut dyn Io) -> usize {
-        let stop_asked = self.stop_asked.take().map(|reply| {
+    fn send_replies(&mut self, io: &mut dyn Io) -> usize {
+        let stop_sender = self.stop_sender.take().map(|reply| {
             let word = if self.stop.is_with_all() { 0 } else { self.stop_word().max(1) };
             (reply, StopWord { word })
         });
-        let Self { packets, told, sheets, refusals, keys, counts, now, about, looks, told_of, addresses, .. } = self;
-        counts.addresses_evicted.set(addresses.evicted());
+        let Self {
+            packets, replies, pages, refusals, keys, metrics, now, about, looks, status_buffers, addresses, ..
+        } = self;
+        metrics.addresses_evicted.set(addresses.evicted());
         let mut send = |packet: &mut Packet| {
             let caller = Caller { address: packet.address, principal: packet.envelope.principal };
             if packet.len > 0 && !addresses.may_send(caller, packet.trust, OVERHEAD + packet.len, *now) {
-                counts.unproved_withheld.add(1);
+                metrics.unproved_withheld.add(1);
                 packet.len = 0;
             }
-            packet.send(io, keys, counts);
+            packet.send(io, keys, metrics);
         };
         let mut count = refusals.len() + looks.len();
-        let [message, figures] = told_of;
+        let [message, packed] = status_buffers;
         for (reply, look) in looks.drain(..) {
-            packets.add(&reply, Instance::NONE, 0, about.answer(&look, *now, message, figures), &mut send);
+            packets.add(&reply, Instance::NONE, 0, about.answer(&look, *now, message, packed), &mut send);
         }
-        if let Some((reply, word)) = stop_asked {
+        if let Some((reply, word)) = stop_sender {
             let mut bytes = [0; MESSAGE_MAX];
             let mut body = BodyWriter::new(&mut bytes);
             let fits = word.put(&mut body);
@@ -462,17 +463,17 @@ impl Ingress {
             debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
             packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
         }
-        let waiting = told.len() as u64;
-        counts.told_depth.set(waiting);
-        counts.told_high.raise(waiting);
-        count += told.pop_batch(TAKE_MAX, |slot| {
-            counts.answer_wait_ns.record(now.since(slot.at).get());
+        let waiting = replies.len() as u64;
+        metrics.told_depth.set(waiting);
+        metrics.told_high.raise(waiting);
+        count += replies.pop_batch(TAKE_MAX, |slot| {
+            metrics.answer_wait_ns.record(now.since(slot.at).get());
             packets.add(&slot.reply, slot.instance, slot.grant, slot.message(), &mut send);
         });
-        count += sheets.pop_batch(TAKE_MAX, |slot| {
+        count += pages.pop_batch(TAKE_MAX, |slot| {
             packets.add(&slot.reply, slot.instance, 0, slot.message(), &mut send);
         });
-        counts.told.add(count as u64);
+        metrics.told.add(count as u64);
         packets.send_all(&mut send);
         count
     }
@@ -490,28 +491,28 @@ impl Role for Ingress {
     }
 
     fn may_have_work(&self) -> bool {
-        !(self.told.is_empty() && self.sheets.is_empty() && self.backlog.is_empty() && self.new_keys.is_empty())
+        !(self.replies.is_empty() && self.pages.is_empty() && self.backlog.is_empty() && self.new_keys.is_empty())
             || self.stop.is_requested()
     }
 
     fn turn(&mut self, now: Now, _: bool, io: &mut dyn Io) -> Turn {
         // Most turns of a worker that also runs `order` are for a peer's datagram.
         if !std::mem::take(&mut self.has_received) && !self.may_have_work() {
-            self.counts.told_depth.set(0);
+            self.metrics.told_depth.set(0);
             return Turn::IDLE;
         }
         self.now = now.local;
         self.new_keys.pop_batch(1, |new| self.keys.replace(new));
         while let Some((client, bytes)) = io.narrow_path(self.sockets) {
-            self.narrow_paths.note(client.ip(), bytes, now.local);
+            self.path_mtus.note(client.ip(), bytes, now.local);
         }
         let read = self.read_backlog();
-        self.asked.flush();
-        self.inquiries.flush();
-        let told = self.send_challenges(io) + self.tell_all(io);
-        if self.stop.is_requested() && self.done.is_set() && self.told.is_empty() && self.sheets.is_empty() {
+        self.requests.flush();
+        self.queries.flush();
+        let sent = self.send_challenges(io) + self.send_replies(io);
+        if self.stop.is_requested() && self.done.is_set() && self.replies.is_empty() && self.pages.is_empty() {
             return Turn::FINISHED;
         }
-        Turn::new(told + read, if self.backlog.is_empty() { LocalTime::NEVER } else { now.local.plus(BACKLOG_POLL) })
+        Turn::new(sent + read, if self.backlog.is_empty() { LocalTime::NEVER } else { now.local.plus(BACKLOG_POLL) })
     }
 }

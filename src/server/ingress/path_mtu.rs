@@ -1,7 +1,7 @@
-//! The hosts of clients to which the kernel has refused a datagram as too long, and the size that reaches each.
+//! Remembers the path MTU of each client host to which the kernel has refused a datagram as too long.
 //!
-//! **Why.** A client says what reaches it only if it is new enough and has noticed. Others get short datagrams this way.
-//! **Limits**: [`ROWS`] hosts, for [`TTL`] each. A host that is pushed out gets one more datagram in fragments.
+//! **Why.** Only a recent client that has noticed the problem states its own limit. The others depend on this table.
+//! **Limits**: [`ROWS`] hosts, for [`TTL`] each. A host that is evicted gets one more datagram in fragments.
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
 
@@ -17,14 +17,14 @@ struct Row {
     bytes: u16,
 }
 
-pub(super) struct NarrowPaths {
+pub(super) struct PathMtus {
     secret: RandomState,
     rows: Box<[Row]>,
-    /// When the last row expires. Where no path is narrow, nothing is looked up.
+    /// When the last row expires. After that, nothing is looked up.
     until: LocalTime,
 }
 
-impl NarrowPaths {
+impl PathMtus {
     pub(super) const BYTES: usize = ROWS * size_of::<Row>();
 
     pub(super) fn new() -> Self {
@@ -45,7 +45,7 @@ impl NarrowPaths {
 
     /// The longest datagram for a client that has `stated` this limit itself.
     #[inline]
-    pub(super) fn room(&self, host: IpAddr, stated: Option<u16>, now: LocalTime) -> Option<u16> {
+    pub(super) fn limit(&self, host: IpAddr, stated: Option<u16>, now: LocalTime) -> Option<u16> {
         if now >= self.until {
             return stated;
         }

@@ -1,6 +1,7 @@
 //! Packs the messages to each client into datagrams, and seals them.
 //!
-//! **Limits**: [`OPEN_MAX`] datagrams under construction. **Not here**: how much an address may get (`addresses`).
+//! **Limits**: [`OPEN_MAX`] datagrams under construction. **Not here**: how much an address may get
+//! (`address_validation`).
 use std::net::SocketAddr;
 
 use super::OPEN_MAX;
@@ -30,7 +31,7 @@ pub(super) struct Packet {
     extras: Extras,
     offer: Extras,
     session: SessionId,
-    /// The latest grant among the messages in this datagram.
+    /// The latest credit among the messages in this datagram.
     grant: u16,
     /// The longest body that reaches the client, and whether that is less than the configured size.
     body_max: usize,
@@ -56,14 +57,14 @@ impl Packet {
     }
 
     /// Lowers the size limit to what the client's path carries. Every message fits the smallest possible limit.
-    fn narrow(&mut self, room: u16) {
-        let body = body_max(usize::from(room).max(PAYLOAD_MIN));
-        if room > 0 && body < self.body_max {
+    fn narrow(&mut self, limit: u16) {
+        let body = body_max(usize::from(limit).max(PAYLOAD_MIN));
+        if limit > 0 && body < self.body_max {
             (self.body_max, self.is_narrow) = (body, true);
         }
     }
 
-    /// Gives a datagram that another one follows the full length, so that both leave in one batch.
+    /// Pads a datagram to full length when another follows, so that both leave in one GSO batch.
     fn fill_up(&mut self) {
         if self.extras.reads_pad() && !self.is_narrow {
             let mut body = BodyWriter::after(&mut self.bytes[ENVELOPE_LEN..], self.len);
@@ -75,8 +76,8 @@ impl Packet {
     /// Appends a message, preceded by a session switch if needed. Returns false if it does not fit.
     #[inline(always)]
     fn append(&mut self, session: SessionId, message: &[u8], body_max: usize) -> bool {
-        let Some(room) = self.bytes.get_mut(ENVELOPE_LEN + self.len..ENVELOPE_LEN + body_max) else { return false };
-        let mut body = BodyWriter::new(room);
+        let Some(free) = self.bytes.get_mut(ENVELOPE_LEN + self.len..ENVELOPE_LEN + body_max) else { return false };
+        let mut body = BodyWriter::new(free);
         let mut in_force = self.session;
         let Some(([kind, aux, _, _], payload)) = message.split_first_chunk::<HEAD_LEN>() else { return true };
         let put = put_session(&mut body, &mut in_force, session).and_then(|()| body.put_payload(*kind, *aux, payload));
@@ -88,19 +89,19 @@ impl Packet {
         true
     }
 
-    pub(super) fn send(&mut self, io: &mut dyn Io, keys: &mut ClientKeys, counts: &metrics::Ingress) {
+    pub(super) fn send(&mut self, io: &mut dyn Io, keys: &mut ClientKeys, metrics: &metrics::Ingress) {
         if self.len == 0 {
             return;
         }
         let Some(slot) = keys.slot_now(self.envelope.principal, self.key, self.generation) else {
             self.len = 0;
-            return counts.invalid_key_withheld.add(1);
+            return metrics.invalid_key_withheld.add(1);
         };
         let key = keys.key(self.envelope.principal, slot);
         let notice = Notice { grant: self.grant, ends_sessions: true };
         let wants_aes = self.extras.wants_aes(self.len) && self.offer.wants_aes(self.len);
         let aes = if wants_aes { keys.aes_key(self.envelope.principal, slot) } else { None };
-        counts.client_aes_tags.add(u64::from(aes.is_some()));
+        metrics.client_aes_tags.add(u64::from(aes.is_some()));
         let seal = Seal { key: &key, aes: aes.map(|aes| aes as &dyn AesMac), offer: self.offer };
         let len = seal.for_client(&mut self.bytes, &self.envelope, notice, self.len);
         let mut fill = |buffer: &mut [u8]| {
@@ -113,7 +114,7 @@ impl Packet {
             io.send(self.socket, self.address, &mut fill)
         };
         if sent.is_err() {
-            counts.client_out_full.add(1);
+            metrics.client_out_full.add(1);
         }
         self.len = 0;
     }

@@ -1,4 +1,4 @@
-//! Datagrams that wait until their sender has proved its address.
+//! Datagrams that wait until their sender has validated its address.
 //!
 //! **Why hold them.** The client need not send them again, so a proof costs it one round trip and no retry.
 //! **Limits**: [`DATAGRAMS_MAX`] and [`BYTES_MAX`]. Beyond them the oldest datagram is lost, and its client retries.
@@ -20,14 +20,14 @@ struct Entry {
 
 /// The datagrams, oldest first.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct Unvalidated {
     entries: VecDeque<Entry>,
     bytes: VecDeque<u8>,
-    /// Room for one datagram in one piece.
+    /// A buffer for one contiguous datagram.
     whole: Vec<u8>,
 }
 
-impl Held {
+impl Unvalidated {
     pub(super) const BYTES: usize = DATAGRAMS_MAX * size_of::<Entry>() + BYTES_MAX + PAYLOAD_MAX;
 
     pub(super) fn new() -> Self {
@@ -38,7 +38,7 @@ impl Held {
         }
     }
 
-    /// Keeps a datagram. Returns how many that still waited had to make room for it.
+    /// Keeps a datagram. Returns how many waiting ones were evicted for it.
     pub(super) fn hold(&mut self, caller: Caller, datagram: &[u8], now: LocalTime) -> u64 {
         let mut lost = 0;
         while let Some(oldest) = self.entries.front() {
@@ -74,31 +74,31 @@ mod tests {
     use super::*;
     use crate::server::ingress::address_validation::tests::{NOW, caller};
 
-    fn released(held: &mut Held, port: u16, now: LocalTime) -> Vec<Vec<u8>> {
+    fn released(unvalidated: &mut Unvalidated, port: u16, now: LocalTime) -> Vec<Vec<u8>> {
         let mut all = Vec::new();
-        held.release(caller(1, port), now, |datagram| all.push(datagram.to_vec()));
+        unvalidated.release(caller(1, port), now, |datagram| all.push(datagram.to_vec()));
         all
     }
 
     #[test]
     fn caller_gets_its_own_datagrams_once_and_not_late() {
-        let mut held = Held::new();
+        let mut unvalidated = Unvalidated::new();
         for (port, text) in [(1, "one"), (2, "other"), (1, "two")] {
-            assert_eq!(held.hold(caller(1, port), text.as_bytes(), NOW), 0);
+            assert_eq!(unvalidated.hold(caller(1, port), text.as_bytes(), NOW), 0);
         }
-        assert_eq!(released(&mut held, 1, NOW), [b"one", b"two"]);
-        assert!(released(&mut held, 1, NOW).is_empty());
-        assert!(released(&mut held, 2, NOW.plus(COOKIE_PERIOD)).is_empty());
+        assert_eq!(released(&mut unvalidated, 1, NOW), [b"one", b"two"]);
+        assert!(released(&mut unvalidated, 1, NOW).is_empty());
+        assert!(released(&mut unvalidated, 2, NOW.plus(COOKIE_PERIOD)).is_empty());
     }
 
     #[test]
-    fn oldest_make_room_and_are_counted() {
+    fn oldest_are_evicted_and_counted() {
         for (len, fit) in [(60, DATAGRAMS_MAX), (1_472, BYTES_MAX / 1_472)] {
-            let mut held = Held::new();
+            let mut unvalidated = Unvalidated::new();
             let all: Vec<_> = (0..2_000_u16).map(|number| number.to_le_bytes().repeat(len / 2)).collect();
-            let lost: u64 = all.iter().map(|datagram| held.hold(caller(1, 1), datagram, NOW)).sum();
+            let lost: u64 = all.iter().map(|datagram| unvalidated.hold(caller(1, 1), datagram, NOW)).sum();
             assert_eq!(lost, (all.len() - fit) as u64);
-            assert_eq!(released(&mut held, 1, NOW), all[all.len() - fit..]);
+            assert_eq!(released(&mut unvalidated, 1, NOW), all[all.len() - fit..]);
         }
     }
 }

@@ -40,14 +40,14 @@ pub(super) fn check(before: &Keyring, after: &Keyring, ask: &AskPeers) -> Result
     }
     // The new keys first: a peer that has switched would count a question with the old one as a use of it.
     let peers = ask([after, before]);
-    let mut told = peers.iter().filter_map(|(id, keys)| Some((*id, (*keys)?)));
-    let cut = told.clone().find(|(_, peer)| now.is_in_touch(peer) && !then.is_in_touch(peer));
+    let mut known = peers.iter().filter_map(|(id, keys)| Some((*id, (*keys)?)));
+    let cut = known.clone().find(|(_, peer)| now.is_in_touch(peer) && !then.is_in_touch(peer));
     let is_related = now.keys().any(|key| then.accepts(key.id));
     if let Some((id, _)) = cut {
         return Err(if is_related { Unfit::CutsOff(id) } else { Unfit::Foreign });
     }
     let fits =
-        now.is_in_touch(&then) || told.any(|(_, peer)| then.is_in_touch(&peer)) || (peers.is_empty() && is_related);
+        now.is_in_touch(&then) || known.any(|(_, peer)| then.is_in_touch(&peer)) || (peers.is_empty() && is_related);
     if fits { Ok(()) } else { Err(Unfit::Foreign) }
 }
 
@@ -65,8 +65,8 @@ mod tests {
     }
 
     fn reload(from: usize, to: usize, peers: &'static [Option<usize>]) -> Result<(), Unfit> {
-        let told = |step: &Option<usize>| step.map(|step| RingDigest::of(&steps()[step]));
-        check(&steps()[from], &steps()[to], &move |_| (2..).zip(peers.iter().map(told)).collect())
+        let known = |step: &Option<usize>| step.map(|step| RingDigest::of(&steps()[step]));
+        check(&steps()[from], &steps()[to], &move |_| (2..).zip(peers.iter().map(known)).collect())
     }
 
     #[test]

@@ -1,11 +1,14 @@
 //! Puts new keys and revocations in force while a server runs: on SIGHUP, or when `ordain key reload` hands them over.
 //!
-//! **How.** A thread of its own reads and checks the keys, because a disk or a peer may keep it waiting. `house` then
-//! derives what each role needs, and passes that through a ring. A role swaps it in, and neither allocates nor frees.
+//! - [`check`] decides whether the new keys are safe to use; [`socket`] receives them from `ordain key reload`.
+//! - [`usage`] publishes which keys are in force, and who still uses an old one.
+//!
+//! **How.** A thread of its own reads and checks the keys, because a disk or a peer may keep it waiting. The supervisor
+//! then derives what each role needs, and passes that through a ring. A role swaps it in, and neither allocates nor
+//! frees.
 //! **Invariants**: a reload that fails changes nothing, and is logged once. The instance file names a key before the
 //! server uses it, so a restart works after every step.
-//! **Limits**: one reading at a time, for at most [`PATIENCE`]; [`STUCK_MAX`] threads that never came back.
-//! **Not here**: which keys are refused ([`check`]), the socket ([`socket`]).
+//! **Limits**: one read at a time, for at most [`TIMEOUT`]; [`STUCK_MAX`] threads that never came back.
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -18,10 +21,10 @@ use self::check::AskPeers;
 use self::socket::Listener;
 use super::config::Config;
 use super::config::schema::Auth;
-use super::startup::instance_file::{Memory, Remembered};
-use super::supervisor::metrics_view::Counts;
+use super::startup::instance_file::{InstanceFile, Remembered};
+use super::supervisor::metrics_view::RoleMetrics;
 use super::supervisor::sighup::{self, Hangups};
-use super::supervisor::stats_file::House;
+use super::supervisor::stats_file::StatsFile;
 use crate::engine::clock;
 use crate::engine::link::{Outlet, link};
 use crate::engine::ring::Consumer;
@@ -37,10 +40,10 @@ pub(crate) mod socket;
 pub(crate) mod usage;
 
 /// How long reading and checking may take.
-const PATIENCE: Span = Span::secs(8);
+const TIMEOUT: Span = Span::secs(8);
 /// The most threads that may hang in a read. Further reloads are refused until one returns.
 const STUCK_MAX: usize = 4;
-/// How often a refused file is read again, to notice that it was put right.
+/// How often a refused file is read again, to notice that it was fixed.
 const READ_AGAIN: Span = Span::millis(500);
 
 /// A role's end of the ring that brings it new keys. It leaves in the slot what it no longer needs.
@@ -66,7 +69,7 @@ enum Stage {
     Passing,
 }
 
-/// The part of a reload that runs in `house`.
+/// The part of a reload that runs in the supervisor.
 pub(crate) struct Reload {
     /// `None` in a cluster without keys.
     path: Option<PathBuf>,
@@ -83,7 +86,7 @@ pub(crate) struct Reload {
     /// The command that waits for the result.
     asker: Option<UnixStream>,
     stuck: Vec<Receiver<Found>>,
-    /// Why the file was refused, and what it held, until it is put right.
+    /// Why the file was refused, and what it held, until it is fixed.
     refused: Option<(String, Option<Box<Keyring>>)>,
     read_again: LocalTime,
     is_hidden: bool,
@@ -137,11 +140,11 @@ impl Reload {
     }
 
     /// Takes a reload one stage further, and publishes the keys and their use.
-    pub(super) fn look(
+    pub(super) fn poll(
         &mut self,
-        counts: &Counts,
-        memory: (&mut Memory, Remembered),
-        figures: &mut House,
+        metrics: &RoleMetrics,
+        instance_file: (&mut InstanceFile, Remembered),
+        stats: &mut StatsFile,
         now: LocalTime,
     ) {
         self.since = self.since.min(now);
@@ -153,16 +156,16 @@ impl Reload {
                     if let Stage::Reading(thread, _) = std::mem::replace(&mut self.stage, Stage::Idle) {
                         self.stuck.extend(found.is_err().then_some(thread));
                     }
-                    let late = || Found::Bad("reading it does not end; look at its disk".to_owned(), None);
-                    self.take(found.unwrap_or_else(|_| late()), memory, figures);
+                    let late = || Found::Bad("reading it does not end; check its disk".to_owned(), None);
+                    self.take(found.unwrap_or_else(|_| late()), instance_file, stats);
                 }
             },
-            Stage::Passing => self.end(figures, now),
+            Stage::Passing => self.end(stats, now),
         }
-        let house = figures.block();
-        usage::merge(&counts.ingresses, self.old_since, now, house);
-        house.key_age_ms.set(now.since(self.since).get() / 1_000_000);
-        house.key_file_refused.set(self.refused.is_some().into());
+        let supervisor = stats.block();
+        usage::merge(&metrics.ingresses, self.old_since, now, supervisor);
+        supervisor.key_age_ms.set(now.since(self.since).get() / 1_000_000);
+        supervisor.key_file_refused.set(self.refused.is_some().into());
     }
 
     fn begin(&mut self, now: LocalTime) {
@@ -180,7 +183,7 @@ impl Reload {
         self.read_again = now.plus(READ_AGAIN);
         let (ring, ask, asker) =
             (self.ring.clone(), Arc::clone(&self.ask), self.asker.as_ref().map(UnixStream::try_clone));
-        let ((found, thread), house) = (channel(), std::thread::current());
+        let ((found, thread), supervisor) = (channel(), std::thread::current());
         let read = move || {
             let keys = match asker {
                 Some(asker) => asker.and_then(|asker| socket::handed(&asker, &path)).map_err(|cause| bad(&cause)),
@@ -196,28 +199,28 @@ impl Reload {
                 },
                 Err(found) => found,
             });
-            house.unpark();
+            supervisor.unpark();
         };
-        // Without a thread the channel closes, and that counts as a reading that does not end.
+        // Without a thread the channel closes, and that counts as a read that hangs.
         if self.stuck.len() < STUCK_MAX {
             drop(std::thread::Builder::new().name("reload".to_owned()).spawn(read));
         }
-        self.stage = Stage::Reading(thread, now.plus(PATIENCE));
+        self.stage = Stage::Reading(thread, now.plus(TIMEOUT));
     }
 
-    fn take(&mut self, found: Found, (memory, saved): (&mut Memory, Remembered), figures: &mut House) {
+    fn take(&mut self, found: Found, (instance_file, saved): (&mut InstanceFile, Remembered), stats: &mut StatsFile) {
         match found {
             Found::Good(ring) if *ring == self.ring => {
                 self.refused = None;
                 self.answer(Ok("keys are unchanged"));
             }
-            Found::Good(ring) => match memory.follow_keys(&ring, &saved) {
+            Found::Good(ring) => match instance_file.follow_keys(&ring, &saved) {
                 Ok(()) => self.pass(*ring),
                 Err(cause) => {
-                    self.refuse(&format!("the instance file must name the new key first: {cause}"), Some(ring), figures)
+                    self.refuse(&format!("the instance file must name the new key first: {cause}"), Some(ring), stats)
                 }
             },
-            Found::Bad(why, ring) => self.refuse(&why, ring, figures),
+            Found::Bad(why, ring) => self.refuse(&why, ring, stats),
             Found::Hidden => {
                 if !std::mem::replace(&mut self.is_hidden, true) && self.refused.is_none() {
                     info!(
@@ -249,26 +252,26 @@ impl Reload {
         (self.ring, self.refused, self.stage) = (ring, None, Stage::Passing);
     }
 
-    fn end(&mut self, figures: &House, now: LocalTime) {
+    fn end(&mut self, stats: &StatsFile, now: LocalTime) {
         if self.to_order.iter().any(|to| !to.ring().is_empty())
             || self.to_ingresses.iter().any(|to| !to.ring().is_empty())
         {
             return;
         }
         (self.stage, self.since) = (Stage::Idle, now);
-        figures.block().key_age_ms.set(0);
-        usage::show_keys(&self.ring, figures.block());
+        stats.block().key_age_ms.set(0);
+        usage::show_keys(&self.ring, stats.block());
         let text = format!("keys reloaded: {}", RingDigest::of(&self.ring));
         self.answer(Ok(&text));
     }
 
-    fn refuse(&mut self, why: &str, ring: Option<Box<Keyring>>, figures: &mut House) {
+    fn refuse(&mut self, why: &str, ring: Option<Box<Keyring>>, stats: &mut StatsFile) {
         let path = self.path.as_deref().unwrap_or(Path::new("")).display();
         let why = why.strip_prefix(&format!("{path}: ")).unwrap_or(why);
         let text = format!("keys were not reloaded, and those in force stay: {path}: {why}");
         if self.refused.as_ref().is_none_or(|(said, _)| *said != text) {
             error!("{text}");
-            figures.note("key_reload", &text);
+            stats.note("key_reload", &text);
         }
         self.answer(Err(&text));
         self.refused = Some((text, ring));
@@ -317,27 +320,27 @@ mod tests {
         create_cluster(&path, &key).unwrap();
         let ring = Keyring::new(generate().unwrap()).add_key(key).unwrap().switch().unwrap();
         let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 1).unwrap();
-        let counts = views(&blocks.order, &blocks.ingresses);
-        let mut memory = Memory::open(dir.path(), ServerId::default(), &ring).unwrap();
+        let metrics = views(&blocks.order, &blocks.ingresses);
+        let mut instance_file = InstanceFile::open(dir.path(), ServerId::default(), &ring).unwrap();
         let mut reload = Reload::of_file(Some(path), &ring);
-        let gate = Arc::new(RwLock::new(()));
-        let (waits, shut) = (Arc::clone(&gate), gate.write().unwrap());
+        let lock = Arc::new(RwLock::new(()));
+        let (waits, shut) = (Arc::clone(&lock), lock.write().unwrap());
         reload.ask = Arc::new(move |_| waits.read().map(|_| Vec::new()).unwrap());
         let mut now = LocalTime::default();
-        let mut look = |reload: &mut Reload| {
-            now = now.plus(PATIENCE);
-            reload.look(&counts, (&mut memory, Remembered::default()), &mut blocks.house, now);
+        let mut poll = |reload: &mut Reload| {
+            now = now.plus(TIMEOUT);
+            reload.poll(&metrics, (&mut instance_file, Remembered::default()), &mut blocks.file, now);
         };
         for _ in 0..2 * STUCK_MAX {
             sighup::raise();
-            look(&mut reload);
-            look(&mut reload);
+            poll(&mut reload);
+            poll(&mut reload);
             assert!(reload.refused.as_ref().unwrap().0.contains("does not end") && reload.stuck.len() <= STUCK_MAX + 1);
         }
         drop(shut);
         while !reload.stuck.is_empty() {
             std::thread::yield_now();
-            look(&mut reload);
+            poll(&mut reload);
         }
         assert_eq!(reload.ring, ring);
     }

@@ -2,8 +2,8 @@
 //!
 //! **Why not a signal.** Under systemd only root may read the key file, and a signal brings no answer.
 //! **Why an abstract socket.** It has no file that a cleaner could remove. Its name holds the server's process id.
-//! **Format.** The command sends the key file's text and a last line, `#check` or `#force`. The server answers `+` (done),
-//! `-` (refused) or `!` (not permitted), and a line of text.
+//! **Format.** The command sends the key file's text and a last line, `#check` or `#force`. The server answers `+`
+//! (done), `-` (refused) or `!` (not permitted), and a line of text.
 //! **Invariants**: a server listens only to root and to its own user. The command sends keys only to the process that
 //! it was asked to.
 use std::io::{self, Read as _, Write as _};
@@ -19,8 +19,8 @@ use crate::keys::FILE_BYTES_MAX;
 use crate::keys::keyring::Keyring;
 
 /// How long either side waits for the other.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// The most connections of other users that are turned away in one look.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The most connections of other users that are refused in one poll.
 const STRANGERS_MAX: usize = 64;
 const CHECK: &str = "#check";
 const FORCE: &str = "#force";
@@ -61,7 +61,7 @@ impl Listener {
 
 /// Reads the keys that a command sends, and whether it forces them. `path` names them in errors.
 pub(super) fn handed(stream: &UnixStream, path: &Path) -> io::Result<(Keyring, bool)> {
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let text = io::read_to_string(stream.take(2 * FILE_BYTES_MAX))?;
     if !text.ends_with(CHECK) && !text.ends_with(FORCE) {
         return Err(io::Error::other("`ordain key reload` ended half-way; run it again"));
@@ -81,8 +81,8 @@ pub(crate) fn hand_over(pid: u32, ring: &Keyring, force: bool) -> io::Result<Res
     if u32::try_from(peer(&stream)?.pid()) != Ok(pid) {
         return Err(io::Error::other("another process has taken its socket; send the server SIGHUP, or restart it"));
     }
-    stream.set_write_timeout(Some(PATIENCE))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let request = ring.expose() + if force { FORCE } else { CHECK };
     let sent = stream.write_all(request.as_bytes()).and_then(|()| stream.shutdown(Shutdown::Write));
     // A server that answers without reading the request resets the connection, after its answer.

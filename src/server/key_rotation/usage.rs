@@ -1,7 +1,7 @@
 //! What a server publishes about keys: which cluster keys it holds, and which principals still use the old one.
 //!
-//! Each ingress records the principals in its own figures, and `house` merges them. They are ids, not names: a client says
-//! its name only when it opens a session, and sessions outlive a key change.
+//! Each ingress records the principals in its own metrics, and the supervisor merges them. They are ids, not names: a
+//! client says its name only when it opens a session, and sessions outlive a key change.
 //! **Limits**: the [`OLD_KEY_USERS`] principals that were heard last. The others appear once those have new keys.
 //! **Not here**: the names (`ordain status`).
 use std::cmp::Reverse;
@@ -10,38 +10,39 @@ use std::collections::BTreeSet;
 use crate::keys::digest::RingDigest;
 use crate::keys::keyring::{KeySlot, Keyring};
 use crate::stats::file::View;
-use crate::stats::metrics::{House, Ingress, OLD_KEY_USERS};
+use crate::stats::metrics::{Ingress, OLD_KEY_USERS, Supervisor};
 use crate::types::{LocalTime, Principal};
 
 /// Publishes the digest of the keys.
-pub(crate) fn show_keys(ring: &Keyring, house: &House) {
+pub(crate) fn show_keys(ring: &Keyring, supervisor: &Supervisor) {
     let id = |slot| ring.id(slot).map_or(0, |id| id.0);
-    house.key_current.set(id(KeySlot::Current));
-    house.key_next.set(id(KeySlot::Next));
-    house.key_old.set(id(KeySlot::Old));
+    supervisor.key_current.set(id(KeySlot::Current));
+    supervisor.key_next.set(id(KeySlot::Next));
+    supervisor.key_old.set(id(KeySlot::Old));
     let RingDigest { current, second } = RingDigest::of(ring);
     let (revocations, terms) = second.map(|(_, key)| (key.revocations, key.terms)).unwrap_or_default();
-    house.key_revocations.set(current.revocations);
-    house.key_second_revocations.set(revocations);
-    for (gauges, terms) in [(&house.key_digest, current.terms), (&house.key_second_digest, terms)] {
+    supervisor.key_revocations.set(current.revocations);
+    supervisor.key_second_revocations.set(revocations);
+    for (gauges, terms) in [(&supervisor.key_digest, current.terms), (&supervisor.key_second_digest, terms)] {
         gauges.iter().zip(terms).for_each(|(gauge, term)| gauge.set(term.into()));
     }
 }
 
 /// Records a datagram that `principal` sealed with its old key.
-pub(crate) fn note_old(principal: Principal, now: LocalTime, counts: &Ingress) {
-    let own = counts.old_key_user.iter().position(|user| user.get() == principal.get());
-    let at = own.or_else(|| (0..OLD_KEY_USERS).min_by_key(|at| counts.old_key_used_ns[*at].get())).unwrap_or(0);
-    counts.old_key_user[at].set(principal.get());
-    counts.old_key_used_ns[at].set(now.get());
-    counts.old_key_datagrams.add(1);
+pub(crate) fn note_old(principal: Principal, now: LocalTime, metrics: &Ingress) {
+    let own = metrics.old_key_user.iter().position(|user| user.get() == principal.get());
+    let at = own.or_else(|| (0..OLD_KEY_USERS).min_by_key(|at| metrics.old_key_used_ns[*at].get())).unwrap_or(0);
+    metrics.old_key_user[at].set(principal.get());
+    metrics.old_key_used_ns[at].set(now.get());
+    metrics.old_key_datagrams.add(1);
 }
 
-/// Publishes the principals that any ingress has heard last with an old key. A use before `since` was of an earlier one.
-pub(crate) fn merge(ingresses: &[View<Ingress>], since: LocalTime, now: LocalTime, house: &House) {
+/// Publishes the principals that any ingress has heard last with an old key. A use before `since` was of an earlier
+/// one.
+pub(crate) fn merge(ingresses: &[View<Ingress>], since: LocalTime, now: LocalTime, supervisor: &Supervisor) {
     let mut users = Vec::new();
     for ingress in ingresses {
-        let row = |at: usize| ingress.look(|counts| (counts.old_key_user[at].get(), counts.old_key_used_ns[at].get()));
+        let row = |at: usize| (ingress.old_key_user[at].get(), ingress.old_key_used_ns[at].get());
         users.extend((0..OLD_KEY_USERS).map(row).filter(|(_, used)| *used > since.get()));
     }
     users.sort_unstable_by_key(|(_, used)| Reverse(*used));
@@ -49,8 +50,8 @@ pub(crate) fn merge(ingresses: &[View<Ingress>], since: LocalTime, now: LocalTim
     users.retain(|(user, _)| seen.insert(*user));
     users.resize(OLD_KEY_USERS, (0, now.get()));
     for (at, (user, used)) in users.into_iter().enumerate() {
-        house.old_key_user[at].set(user);
-        house.old_key_idle_ms[at].set(now.get().saturating_sub(used) / 1_000_000);
+        supervisor.old_key_user[at].set(user);
+        supervisor.old_key_idle_ms[at].set(now.get().saturating_sub(used) / 1_000_000);
     }
 }
 
@@ -61,15 +62,16 @@ mod tests {
 
     #[test]
     fn the_principals_heard_last_are_published_once_each() {
-        let (house, ingresses) = (Owner::<House>::in_memory(), [(); 2].map(|()| Owner::<Ingress>::in_memory()));
+        let (supervisor, ingresses) =
+            (Owner::<Supervisor>::in_memory(), [(); 2].map(|()| Owner::<Ingress>::in_memory()));
         let ms = |ms: u64| LocalTime::new(ms * 1_000_000);
         (1..=20).for_each(|user| note_old(Principal::new(user), ms(user), &ingresses[0]));
         (21..=40).for_each(|at| note_old(Principal::new(20), ms(at), &ingresses[0]));
         note_old(Principal::new(18), ms(45), &ingresses[1]);
-        merge(&ingresses.each_ref().map(|ingress| ingress.view()), ms(0), ms(50), &house);
-        assert_eq!(house.old_key_user.each_ref().map(|user| user.get()), [18, 20, 19, 17, 16, 15, 14, 13]);
-        assert_eq!(house.old_key_idle_ms.each_ref().map(|idle| idle.get()), [5, 10, 31, 33, 34, 35, 36, 37]);
-        merge(&ingresses.each_ref().map(|ingress| ingress.view()), ms(42), ms(50), &house);
-        assert_eq!(house.old_key_user.each_ref().map(|user| user.get()), [18, 0, 0, 0, 0, 0, 0, 0]);
+        merge(&ingresses.each_ref().map(|ingress| ingress.view()), ms(0), ms(50), &supervisor);
+        assert_eq!(supervisor.old_key_user.each_ref().map(|user| user.get()), [18, 20, 19, 17, 16, 15, 14, 13]);
+        assert_eq!(supervisor.old_key_idle_ms.each_ref().map(|idle| idle.get()), [5, 10, 31, 33, 34, 35, 36, 37]);
+        merge(&ingresses.each_ref().map(|ingress| ingress.view()), ms(42), ms(50), &supervisor);
+        assert_eq!(supervisor.old_key_user.each_ref().map(|user| user.get()), [18, 0, 0, 0, 0, 0, 0, 0]);
     }
 }

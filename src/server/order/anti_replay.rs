@@ -1,7 +1,7 @@
-//! The check of freshness at a running server: sends its questions and answers, and acts on its verdicts.
+//! Anti-replay in a running server: sends the challenges and responses (CHECK), and acts on the verdicts.
 //!
-//! **Why a separate queue.** Anybody who replays datagrams can trigger questions. These must not displace frames, and
-//! questions to unknown addresses must not displace those to known servers.
+//! **Why a separate queue.** Anybody who replays datagrams can trigger challenges. These must not displace frames, and
+//! challenges to unknown addresses must not displace those to known servers.
 //! **Limits**: [`REPLIES_MAX`] replies per turn, at most half of them to unknown addresses; more are dropped and
 //! counted.
 //! **Not here**: the check itself ([`crate::protocol::transport::anti_replay`]).
@@ -15,12 +15,12 @@ use crate::engine::backend::{Io, SocketId};
 use crate::engine::clock;
 use crate::engine::vm_generation::Generation;
 use crate::protocol::transport::anti_replay::{Arrival, Marker, REPLY_MAX, Reply, Verdict};
-use crate::server::time::Dial;
+use crate::server::time::ClockView;
 use crate::types::{LocalTime, ServerId};
 use crate::wire::auth::PeerKey;
 use crate::wire::{ENVELOPE_LEN, OVERHEAD};
 
-/// Most questions and answers that wait for the end of a turn.
+/// Maximum number of challenges and responses queued in one turn.
 const REPLIES_MAX: usize = 64;
 
 /// Sealed replies that wait, each with its socket, address and length.
@@ -38,14 +38,14 @@ impl Replies {
         most: usize,
         to: (SocketId, SocketAddr),
         reply: &Reply,
-        (dial, marker, key): (&Dial, &mut Marker, &PeerKey),
+        (clock_view, marker, key): (&ClockView, &mut Marker, &PeerKey),
     ) -> bool {
         if self.0.len() >= most {
             return false;
         }
         let (mut datagram, body) = ([0; OVERHEAD + REPLY_MAX], reply.body());
         datagram[ENVELOPE_LEN..][..body.len()].copy_from_slice(body);
-        let len = dial.seal(marker, &mut datagram, reply.sender, Some(reply.to), body.len(), key);
+        let len = clock_view.seal(marker, &mut datagram, reply.sender, Some(reply.to), body.len(), key);
         self.0.push((to, datagram, len));
         true
     }
@@ -66,15 +66,15 @@ impl Order {
         Self { generation, ..self }
     }
 
-    /// Whether a datagram may reach the core or the clock (R-FRESH).
+    /// Whether a datagram may reach the replica or the clock (R-FRESH).
     #[inline]
     pub(super) fn is_fresh(&mut self, now: LocalTime, got: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
-        let (verdict, reply) = self.out.freshness.judge(now, self.core.sender(), got);
+        let (verdict, reply) = self.out.freshness.judge(now, self.replica.sender(), got);
         reply.inspect(|reply| self.reply(socket, got.source, reply));
         match verdict {
             Verdict::Fresh | Verdict::Checked => {}
-            Verdict::Stale => self.out.counts.peer_stale.add(1),
-            Verdict::Met => self.core.greet_again(),
+            Verdict::Stale => self.out.metrics.peer_stale.add(1),
+            Verdict::Met => self.replica.greet_again(),
             Verdict::Restored => self.restored(Some(got.from.server), got.postmark.mark.sent.get()),
         }
         verdict == Verdict::Fresh
@@ -86,7 +86,7 @@ impl Order {
         if self.out.peers[got.from.server.index()] == Some(got.source) {
             return true;
         }
-        let (receives, question) = self.out.freshness.receives_at(now, self.core.sender(), got);
+        let (receives, question) = self.out.freshness.receives_at(now, self.replica.sender(), got);
         question.inspect(|question| self.reply(socket, got.source, question));
         receives
     }
@@ -94,21 +94,22 @@ impl Order {
     fn reply(&mut self, socket: SocketId, to: SocketAddr, reply: &Reply) {
         let out = &mut self.out;
         let most = if out.peers[reply.to.index()] == Some(to) { REPLIES_MAX } else { REPLIES_MAX / 2 };
-        let has_room = self.replies.push(most, (socket, to), reply, (&out.dial, out.freshness.marker(), &out.key));
-        out.counts.checks_dropped.add(u64::from(!has_room));
+        let has_room =
+            self.replies.push(most, (socket, to), reply, (&out.clock_view, out.freshness.marker(), &out.key));
+        out.metrics.checks_dropped.add(u64::from(!has_room));
     }
 
-    /// Begins a turn: looks whether the machine was restored, and sends the questions and answers.
-    pub(super) fn keep_fresh(&mut self, now: LocalTime, io: &mut dyn Io) {
+    /// Begins a turn: checks whether the virtual machine was restored, and sends the challenges and responses.
+    pub(super) fn poll_anti_replay(&mut self, now: LocalTime, io: &mut dyn Io) {
         if let Some(generation) = self.generation.as_mut().and_then(Generation::changed) {
             self.restored(None, generation);
         }
-        let Self { out, replies, core, .. } = self;
-        out.freshness.renew(now, core.sender(), |marker, reply| {
+        let Self { out, replies, replica, .. } = self;
+        out.freshness.renew(now, replica.sender(), |marker, reply| {
             if let Some(to) = out.peers[reply.to.index()].filter(|to| *to != NOWHERE) {
                 let to = (out.sources.of(reply.to.index()), to);
-                let has_room = replies.push(REPLIES_MAX, to, reply, (&out.dial, marker, &out.key));
-                out.counts.checks_dropped.add(u64::from(!has_room));
+                let has_room = replies.push(REPLIES_MAX, to, reply, (&out.clock_view, marker, &out.key));
+                out.metrics.checks_dropped.add(u64::from(!has_room));
             }
         });
         for ((socket, to), datagram, len) in &replies.0 {
@@ -116,7 +117,7 @@ impl Order {
                 buffer[..*len].copy_from_slice(&datagram[..*len]);
                 *len
             });
-            out.counts.checks_dropped.add(u64::from(sent.is_err()));
+            out.metrics.checks_dropped.add(u64::from(sent.is_err()));
         }
         replies.0.clear();
     }
@@ -126,7 +127,7 @@ impl Order {
     fn restored(&mut self, witness: Option<ServerId>, news: impl Hash) {
         let seed = RandomState::new().hash_one((getrandom::u64().ok(), news, clock::monotonic().get()));
         self.out.waiting.clear();
-        self.out.astray = None;
-        self.core.restored(witness, seed, &mut self.out);
+        self.out.to_unknown = None;
+        self.replica.restored(witness, seed, &mut self.out);
     }
 }

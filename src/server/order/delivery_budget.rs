@@ -3,23 +3,22 @@
 //! **Why.** Peers wait for this server's promises and acknowledgements, so it must receive and send every few hundred
 //! microseconds, however much there is to deliver. An answer that does not fit into the ring would be lost and
 //! requested again, so an entry waits until the longest possible answer fits.
-//! **Limits**: a round lasts at most the given time, which is [`SLICE`] in a server. If the ring stays full for
-//! [`PATIENCE`], its reader is assumed to be stuck: entries are delivered anyway, and answers that do not fit are
+//! **Limits**: a turn lasts at most the given time, which is [`SLICE`] in a server. If the ring stays full for
+//! [`TIMEOUT`], its reader is assumed to be stuck: entries are delivered anyway, and answers that do not fit are
 //! dropped and counted.
 use crate::engine::clock;
 use crate::engine::link::Outlet;
+use crate::server::messages::{MESSAGE_MAX, Outgoing};
 use crate::types::{HISTORY_MAX, LocalTime, PARTICIPANTS_MAX, Span};
 use crate::wire::answer::{ANSWER_HEAD_LEN, part_len};
 use crate::wire::bytes::HEAD_LEN;
 
-use crate::server::messages::{MESSAGE_MAX, Outgoing};
-
-/// How long a round may deliver, in a server.
+/// How long a turn may deliver, in a server.
 pub(crate) const SLICE: Span = Span::micros(250);
 /// Number of entries between two readings of the clock.
-const LOOK: u32 = 8;
+const CHECK_EVERY: u32 = 8;
 /// How long to wait for space in a full ring.
-const PATIENCE: Span = Span::millis(100);
+const TIMEOUT: Span = Span::millis(100);
 /// Slots that the longest answer takes.
 pub(crate) const LONGEST_ANSWER: usize = slots(PARTICIPANTS_MAX, HISTORY_MAX);
 
@@ -27,18 +26,18 @@ pub(crate) const LONGEST_ANSWER: usize = slots(PARTICIPANTS_MAX, HISTORY_MAX);
 #[must_use]
 #[inline]
 pub(crate) const fn slots(parts: usize, depth: usize) -> usize {
-    let room = MESSAGE_MAX - HEAD_LEN - ANSWER_HEAD_LEN;
-    if parts * part_len(depth) <= room {
+    let capacity = MESSAGE_MAX - HEAD_LEN - ANSWER_HEAD_LEN;
+    if parts * part_len(depth) <= capacity {
         return 1;
     }
-    let each = room / part_len(depth);
+    let each = capacity / part_len(depth);
     parts.div_ceil(if each == 0 { 1 } else { each })
 }
 
-/// The deliveries of one round.
+/// The deliveries of one turn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Slice {
-    /// How long a round may deliver.
+    /// How long a turn may deliver.
     most: Span,
     /// Entries delivered in it.
     delivered: u32,
@@ -54,24 +53,24 @@ impl Slice {
         Self { most, delivered: 0, allowed: 0, began: LocalTime::new(0), full_since: None }
     }
 
-    /// Whether another entry may be delivered in this round: there is time for it, and room for its answer in every
+    /// Whether another entry may be delivered in this turn: there is time for it, and space for its answer in every
     /// ring.
     #[inline]
     pub(crate) fn goes_on(&mut self, delivered: u32, now: LocalTime, rings: &mut [Outlet<Outgoing>]) -> bool {
         if delivered == 0 || delivered >= self.allowed {
-            return self.look(delivered, now, rings);
+            return self.check(delivered, now, rings);
         }
         self.delivered = delivered + 1;
         true
     }
 
     #[inline(never)]
-    fn look(&mut self, delivered: u32, now: LocalTime, rings: &mut [Outlet<Outgoing>]) -> bool {
+    fn check(&mut self, delivered: u32, now: LocalTime, rings: &mut [Outlet<Outgoing>]) -> bool {
         if delivered == 0 {
             self.begin(now);
         }
         let has_room = |entries: &u32| rings.iter_mut().all(|ring| ring.has_room(*entries as usize * LONGEST_ANSWER));
-        let more = match [LOOK - delivered % LOOK, 1].into_iter().find(has_room) {
+        let more = match [CHECK_EVERY - delivered % CHECK_EVERY, 1].into_iter().find(has_room) {
             Some(entries) if self.has_time(delivered) => entries,
             Some(_) => 0,
             None => u32::from(self.is_stuck(now)),
@@ -80,7 +79,7 @@ impl Slice {
         more > 0
     }
 
-    /// Starts a round, before its first entry is delivered.
+    /// Starts a turn, before its first entry is delivered.
     fn begin(&mut self, now: LocalTime) {
         (self.delivered, self.began) = (0, clock::monotonic());
         if self.full_since.is_some_and(|since| now < since) {
@@ -92,17 +91,17 @@ impl Slice {
     #[inline]
     fn has_time(&mut self, delivered: u32) -> bool {
         self.full_since = None;
-        !delivered.is_multiple_of(LOOK) || delivered == 0 || clock::monotonic().since(self.began) < self.most
+        !delivered.is_multiple_of(CHECK_EVERY) || delivered == 0 || clock::monotonic().since(self.began) < self.most
     }
 
     /// Call this when the ring is full. Returns whether it has been full for so long that its reader must be stuck.
     fn is_stuck(&mut self, now: LocalTime) -> bool {
-        now.since(*self.full_since.get_or_insert(now)) >= PATIENCE
+        now.since(*self.full_since.get_or_insert(now)) >= TIMEOUT
     }
 
-    /// Ends the round. Returns its duration and the number of entries delivered; `None` if there were none.
+    /// Ends the turn. Returns its duration and the number of entries delivered; `None` if there were none.
     pub(crate) fn end(&mut self) -> Option<(Span, u32)> {
-        let delivered = core::mem::take(&mut self.delivered);
+        let delivered = std::mem::take(&mut self.delivered);
         (delivered > 0).then(|| (clock::monotonic().since(self.began), delivered))
     }
 }
@@ -118,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_delivered_exactly_while_the_longest_answer_has_room() {
+    fn entries_are_delivered_exactly_while_the_longest_answer_fits() {
         for used in (0..1_024).step_by(31) {
             let (ring, _reader) = crate::engine::link::local_link(1_024);
             let (mut rings, mut slice, mut delivered) = ([ring], Slice::new(Span::secs(3_600)), 0);
@@ -137,6 +136,6 @@ mod tests {
         slice.begin(at(0));
         assert!(!slice.is_stuck(at(0)) && !slice.is_stuck(at(99)) && slice.is_stuck(at(100)));
         assert!(slice.has_time(0));
-        assert!(!slice.is_stuck(at(101)), "there was room in between");
+        assert!(!slice.is_stuck(at(101)), "there was space in between");
     }
 }

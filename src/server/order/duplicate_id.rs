@@ -2,7 +2,7 @@
 //!
 //! **Why it waits.** A restarted server is also a process that the configuration does not name. It is a second one only
 //! if the member is still heard well after it appeared.
-//! **Not here**: keeping it out, which the core does ([`crate::protocol::membership::rejoin`]).
+//! **Not here**: keeping it out, which the replica does ([`crate::protocol::membership::rejoin`]).
 use std::net::SocketAddr;
 
 use super::Order;
@@ -15,7 +15,7 @@ const TOGETHER: Span = Span::millis(500);
 /// A claim ends with a silence this long.
 const SILENCE: Span = Span::secs(2);
 
-/// Datagrams for one place from other processes than its member.
+/// Datagrams with a member's id from other processes than that member.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Claim {
     member: Incarnation,
@@ -39,14 +39,14 @@ impl Order {
     #[inline(never)]
     pub(super) fn note_claim(&mut self, from: Sender, source: SocketAddr, now: LocalTime) {
         // A member of another cluster sends here because this server has taken over one of its addresses.
-        if ![Instance::NONE, self.core.instance()].contains(&from.instance) {
+        if ![Instance::NONE, self.replica.instance()].contains(&from.instance) {
             return;
         }
-        let member = self.core.configuration().and_then(|held| held.incarnation(from.server));
+        let member = self.replica.configuration().and_then(|held| held.incarnation(from.server));
         let Some(member) = member.filter(|member| *member != from.incarnation) else { return };
-        let (at, counts) = (from.server.index(), &self.out.counts);
-        if self.claims[at].note(member, LocalTime::new(counts.heard_ns[at].get()), now) {
-            SecondProcess::publish(from.server, source, now, counts);
+        let (at, metrics) = (from.server.index(), &self.out.metrics);
+        if self.claims[at].note(member, LocalTime::new(metrics.heard_ns[at].get()), now) {
+            SecondProcess::publish(from.server, source, now, metrics);
         }
     }
 }

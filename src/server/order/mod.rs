@@ -1,4 +1,10 @@
-//! The role `order`: the protocol core and the peer socket, run to completion.
+//! The role `order`: runs the replica on the peer socket, to completion.
+//!
+//! - `outbox` takes the replica's output; `delivery_budget` limits how long one turn delivers.
+//! - `anti_replay` checks peers' datagrams; `duplicate_id` notices a second process with a member's id.
+//! - [`peer_resolver`] tracks the peers' addresses; `source_addresses` chooses our own.
+//! - [`queries`] serves readers of the order; `subscriptions` tracks those that follow it.
+//! - `publish_metrics` and `wait_timing` produce the role's metrics.
 //!
 //! **Why.** One thread reads a peer's datagram and sends the resulting frames and headers, without a hand-over, because
 //! the one round trip that ordering costs is spent here.
@@ -9,14 +15,16 @@
 use std::net::SocketAddr;
 
 use self::delivery_budget::{LONGEST_ANSWER, Slice};
-use self::peer_resolver::{At, Whereabouts};
+use self::peer_resolver::{At, PeerAddresses};
 use self::queries::{ReadRules, ReaderLink, Readers, Source};
+pub(super) use self::source_addresses::PeerSocket;
+use self::source_addresses::Sources;
 use self::wait_timing::Waits;
 use super::key_rotation::NewKeys;
 use super::messages::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Trust, Want};
 use super::supervisor::DRAIN_MAX;
 use super::time::rx_timestamps::ReceiveStamps;
-use super::time::{self, Dial, Timekeeper, UNTRUSTED};
+use super::time::{self, ClockView, Timekeeper, UNTRUSTED};
 use crate::engine::backend::{Io, Received, SocketId};
 use crate::engine::link::Outlet;
 use crate::engine::ring::{Consumer, Producer, ring};
@@ -27,20 +35,22 @@ use crate::keys::accepted::PeerKeys;
 use crate::keys::aes_mac::{self, MacChoice};
 use crate::protocol::epoch_change::Stays;
 use crate::protocol::ledger::Participants;
+use crate::protocol::log::stream::Stream;
 use crate::protocol::replica::{Event, Now, Replica, Request, Sender, Settings, Stamps, To};
 use crate::protocol::replication::blocked::Blocked;
 use crate::protocol::requests::in_flight::RequestKey;
+use crate::protocol::slow_servers::Policy;
 use crate::protocol::transport::anti_replay::{Arrival, Freshness};
 use crate::stats::file::Owner;
 use crate::stats::metrics;
-use crate::types::{Instance, LocalTime, RequestNo, SERVERS_MAX, Span, Timestamp, WINDOW};
+use crate::types::{Instance, LocalTime, RequestNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, WINDOW};
 use crate::wire::anti_replay::Postmark;
 use crate::wire::auth::PeerKey;
 use crate::wire::client::OpenedSession;
 use crate::wire::{DropReason, Features, PAYLOAD_MAX, since};
 
 mod anti_replay;
-pub(crate) mod delivery_budget;
+pub(super) mod delivery_budget;
 mod duplicate_id;
 mod outbox;
 pub mod peer_resolver;
@@ -48,10 +58,7 @@ mod publish_metrics;
 pub mod queries;
 mod source_addresses;
 mod subscriptions;
-pub(crate) mod wait_timing;
-
-use self::source_addresses::Sources;
-pub(super) use source_addresses::PeerSocket;
+mod wait_timing;
 
 /// Maximum number of datagrams queued for the next turn. One PULL is answered with up to 64.
 pub const OUT_MAX: usize = 256;
@@ -97,19 +104,19 @@ pub const fn out_bytes(payload: usize) -> usize {
 /// Everything needed to create the role.
 #[derive(Debug)]
 pub struct OrderSetup {
-    /// The core's settings.
+    /// The replica's settings.
     pub settings: Settings,
     /// The peer socket.
     pub socket: SocketId,
-    /// The initial peer address of each place. This server's own entry is unused.
+    /// Each server's initial address, by index. This server's own entry is unused.
     pub peers: [Option<SocketAddr>; SERVERS_MAX],
     /// Tracks later changes of those addresses.
-    pub whereabouts: Whereabouts,
+    pub whereabouts: PeerAddresses,
     /// The keys among servers.
     pub keys: PeerKeys,
     /// Longest datagram.
     pub payload_max: usize,
-    /// One per ingress.
+    /// The link with each ingress.
     pub gates: Vec<IngressLink>,
     /// What readers may do.
     pub read: ReadRules,
@@ -127,17 +134,17 @@ pub struct OrderSetup {
     pub stop: Stop,
     /// Extra busy-wait time per ordered entry; for tests.
     pub slow: Span,
-    /// How long a round may deliver. Runs that count instructions use a longer time, because they are slower.
+    /// How long a turn may deliver. Runs that count instructions use a longer time, because they are slower.
     pub slice: Span,
 }
 
 /// The role.
 pub struct Order {
-    core: Replica<Waiter>,
+    replica: Replica<Waiter>,
     out: Out,
-    gates: Vec<Consumer<RequestSlot>>,
+    requests: Vec<Consumer<RequestSlot>>,
     readers: Readers,
-    kept: SavedInstance,
+    saved_instance: SavedInstance,
     done: Done,
     stop: Stop,
     keys: PeerKeys,
@@ -146,30 +153,29 @@ pub struct Order {
     /// When the most recently read datagram arrived at this host.
     received: LocalTime,
     clock: Timekeeper,
-    whereabouts: Whereabouts,
+    addresses: PeerAddresses,
     /// After a stop request: since when the order does not need this server, and whether that is because all stop.
     free_since: Option<(LocalTime, bool)>,
-    shown: publish_metrics::Shown,
+    published: publish_metrics::Published,
     claims: [duplicate_id::Claim; SERVERS_MAX],
     replies: anti_replay::Replies,
     generation: Option<Generation>,
 }
 
-/// Where the core's output goes: datagrams wait here until the turn sends them.
+/// Where the replica's output goes: datagrams wait here until the turn sends them.
 struct Out {
     /// Each queued datagram's destination, and its start and end in `bytes`, where they are stored back to back.
     waiting: Vec<(To, usize, usize)>,
     bytes: Box<[u8]>,
     key: PeerKey,
-    tags: MacChoice,
+    macs: MacChoice,
     peers: [Option<SocketAddr>; SERVERS_MAX],
     sources: Sources,
-    told: Vec<Outlet<Outgoing>>,
+    replies: Vec<Outlet<Outgoing>>,
     events: Producer<Option<Event>>,
-    counts: Owner<metrics::Order>,
-    place: usize,
-    /// Bit k is set if place k is another server's.
-    others: u8,
+    metrics: Owner<metrics::Order>,
+    me: ServerId,
+    others: ServerSet,
     /// The instance that answers carry.
     instance: Instance,
     /// The lost instance, if any. Refusals name it.
@@ -180,16 +186,16 @@ struct Out {
     /// The turn's time.
     now: LocalTime,
     /// Cluster time.
-    dial: Dial,
+    clock_view: ClockView,
     /// Whether a datagram came from a second process of a running server.
     second: bool,
-    /// Bit k is set if the path to place k carries only smaller datagrams than configured.
-    narrow: u8,
+    /// The peers whose path MTU is lower than configured.
+    narrow: ServerSet,
     /// The index, socket and destination of a queued datagram that goes to an address of no known server.
-    astray: Option<(usize, SocketId, SocketAddr)>,
+    to_unknown: Option<(usize, SocketId, SocketAddr)>,
     /// Extra busy-wait time per ordered entry.
     slow: Span,
-    /// The turn's cluster time. It is set while the core delivers, when answers are for entries just ordered.
+    /// The turn's cluster time. It is set while the replica delivers, when answers are for entries just ordered.
     delivering: Option<Timestamp>,
     slice: Slice,
     waits: Waits,
@@ -198,8 +204,8 @@ struct Out {
 
 impl Order {
     /// Sets what is done about slow servers.
-    pub(super) fn with_slow_policy(mut self, policy: crate::protocol::slow_servers::Policy) -> Self {
-        self.core.set_slow_policy(policy);
+    pub(super) fn with_slow_policy(mut self, policy: Policy) -> Self {
+        self.replica.set_slow_policy(policy);
         self
     }
 
@@ -216,47 +222,48 @@ impl Order {
 
     /// Creates the role and allocates all its memory.
     #[must_use]
-    pub fn new(parts: OrderSetup) -> Self {
-        let OrderSetup { settings, socket, peers, keys, payload_max, gates, read, events, counts, clock, .. } = parts;
-        let OrderSetup { kept, done, stop, slow, slice, whereabouts, .. } = parts;
+    pub fn new(setup: OrderSetup) -> Self {
+        let OrderSetup { settings, socket, peers, keys, payload_max, read, events, clock, .. } = setup;
+        let OrderSetup { done, stop, slow, slice, .. } = setup;
         let clock = Timekeeper::new(clock, peers, keys.current());
-        let (asked, told, desks) = gates.into_iter().map(|gate| (gate.asked, gate.told, gate.desk)).collect();
+        let (requests, replies, reader_links) =
+            setup.gates.into_iter().map(|to| (to.asked, to.told, to.desk)).collect();
         let (me, servers) = (settings.me, settings.servers);
-        let mut core = Replica::new(settings);
-        core.set_clock(false, Span::default());
+        let mut replica = Replica::new(settings);
+        replica.set_clock(false, Span::default());
         let out = Out {
             waiting: Vec::with_capacity(OUT_MAX),
             bytes: vec![0; out_bytes(payload_max)].into_boxed_slice(),
             key: keys.current(),
-            tags: MacChoice::new(aes_mac::is_accelerated().then(|| keys.current_aes()), me, servers),
+            macs: MacChoice::new(aes_mac::is_accelerated().then(|| keys.current_aes()), me, servers),
             peers,
             sources: Sources::new(socket),
-            told,
+            replies,
             events,
-            counts,
-            place: me.index(),
-            others: core.everybody_else(),
+            metrics: setup.counts,
+            me,
+            others: ServerSet::all(servers).without(me),
             instance: Instance::NONE,
             lost: Instance::NONE,
             heard: 0,
             now: LocalTime::default(),
-            dial: clock.dial(),
+            clock_view: clock.dial(),
             second: false,
-            narrow: 0,
-            astray: None,
+            narrow: ServerSet::EMPTY,
+            to_unknown: None,
             slow,
             delivering: None,
             slice: Slice::new(slice),
             waits: Waits::default(),
             freshness: Freshness::new(),
         };
-        let readers = Readers::new(desks, payload_max, read);
+        let readers = Readers::new(reader_links, payload_max, read);
         Self {
-            core,
+            replica,
             out,
-            gates: asked,
+            requests,
             readers,
-            kept,
+            saved_instance: setup.kept,
             done,
             stop,
             keys,
@@ -264,9 +271,9 @@ impl Order {
             payload_max,
             received: LocalTime::default(),
             clock,
-            whereabouts,
+            addresses: setup.whereabouts,
             free_since: None,
-            shown: publish_metrics::Shown::default(),
+            published: publish_metrics::Published::default(),
             claims: Default::default(),
             replies: anti_replay::Replies::new(),
             generation: None,
@@ -277,14 +284,14 @@ impl Order {
         self.new_keys.pop_batch(1, |new| {
             let Some(keys) = new.take() else { return };
             self.out.key = keys.current();
-            self.out.tags.replace_key(keys.current_aes());
+            self.out.macs.replace_key(keys.current_aes());
             self.clock.replace_key(keys.current());
             self.keys = keys;
         });
     }
 
     /// Switches to a peer's new address, if one has moved.
-    fn place(&mut self, moved: Option<At>, now: LocalTime) {
+    fn set_address(&mut self, moved: Option<At>, now: LocalTime) {
         let Some((at, address)) = moved else { return };
         self.out.peers[at] = Some(address);
         self.out.sources.aim(at, address.ip(), now);
@@ -292,27 +299,28 @@ impl Order {
     }
 
     fn take_requests(&mut self, now: Now) -> usize {
-        let kept = self.may_number();
-        let Self { core, out, gates, payload_max, .. } = self;
-        out.instance = core.instance();
-        out.lost = if core.is_lost() { core.instance() } else { Instance::NONE };
+        let may_number = self.may_number();
+        let Self { replica, out, requests, payload_max, .. } = self;
+        out.instance = replica.instance();
+        out.lost = if replica.is_lost() { replica.instance() } else { Instance::NONE };
         let mut taken = 0;
-        for (ingress, gate) in gates.iter_mut().enumerate() {
-            let depth = wide(gate.len());
-            if let (Some(last), Some(most)) = (out.counts.asked_depth.get(ingress), out.counts.asked_high.get(ingress))
+        for (ingress, ring) in requests.iter_mut().enumerate() {
+            let depth = wide(ring.len());
+            if let (Some(last), Some(most)) =
+                (out.metrics.asked_depth.get(ingress), out.metrics.asked_high.get(ingress))
             {
                 last.set(depth);
                 most.raise(depth);
             }
             let ingress = u8::try_from(ingress).unwrap_or(u8::MAX);
-            let mut left = gate.len().min(TAKE_MAX);
+            let mut left = ring.len().min(TAKE_MAX);
             // Take small batches, as long as the reply ring could hold an immediate answer to every request.
             while left > 0
-                && let Some(told) = out.told.get_mut(usize::from(ingress))
+                && let Some(replies) = out.replies.get_mut(usize::from(ingress))
             {
-                let most = [TOGETHER, 1].into_iter().find(|most| told.has_room(most * LONGEST_ANSWER));
-                let got = gate.pop_batch(most.unwrap_or(0).min(left), |asked| {
-                    take(core, now, asked, Waiter { ingress, reply: asked.reply }, kept, *payload_max, out);
+                let most = [TOGETHER, 1].into_iter().find(|most| replies.has_room(most * LONGEST_ANSWER));
+                let got = ring.pop_batch(most.unwrap_or(0).min(left), |slot| {
+                    take(replica, now, slot, Waiter { ingress, reply: slot.reply }, may_number, *payload_max, out);
                 });
                 if got == 0 {
                     break;
@@ -320,17 +328,17 @@ impl Order {
                 (left, taken) = (left - got, taken + got);
             }
         }
-        out.counts.under_way_high.raise(wide(core.under_way()));
+        out.metrics.under_way_high.raise(wide(replica.under_way()));
         taken
     }
 
-    /// At very light load, sends the round's frames and headers at once, so that peers wake while this server finishes
+    /// At very light load, sends the turn's frames and headers at once, so that peers wake while this server finishes
     /// its turn. Returns their number.
     fn hurry(&mut self, io: &mut dyn Io) -> usize {
-        if self.out.waiting.is_empty() || !self.core.is_nearly_idle() {
+        if self.out.waiting.is_empty() || !self.replica.is_nearly_idle() {
             return 0;
         }
-        self.out.narrow = self.core.narrow_paths();
+        self.out.narrow = ServerSet::from_bits(self.replica.narrow_paths());
         let sent = self.out.send(io);
         io.hurry();
         sent
@@ -339,29 +347,30 @@ impl Order {
     /// Handles a peer's clock datagram. Ignores one from another instance, or sent by another cluster by mistake.
     #[inline(never)]
     fn clock_datagram(&mut self, from: Sender, body: &[u8], came: ReceiveStamps) {
-        let mine = self.core.sender();
+        let mine = self.replica.sender();
         let known = mine.instance != Instance::NONE && from.instance == mine.instance;
         if !known || !self.clock.has_peer(from.server) {
             return;
         }
         if self.clock.datagram(from, mine, self.out.freshness.marker(), body, came) {
-            self.out.dial = self.clock.dial();
+            self.out.clock_view = self.clock.dial();
         } else {
-            self.out.counts.clock_refused.add(1);
+            self.out.metrics.clock_refused.add(1);
         }
     }
 
     /// Runs the timekeeper's turn, after all other work; its datagrams leave at once. Returns when its next turn is
     /// due.
-    fn keep_time(&mut self, now: EngineNow) -> LocalTime {
+    fn poll_clock(&mut self, now: EngineNow) -> LocalTime {
         if let Some(again) = self.clock.rests_until(now) {
             return again;
         }
-        let again = self.clock.turn(now, self.core.sender(), self.out.freshness.marker(), self.core.is_member());
-        self.out.dial = self.clock.dial();
+        let again = self.clock.turn(now, self.replica.sender(), self.out.freshness.marker(), self.replica.is_member());
+        self.out.clock_view = self.clock.dial();
         // Only servers with open streams stamp entries.
-        let writers = self.core.configuration().map_or(u8::MAX, |held| held.open_places());
-        self.core.set_clock(self.out.dial.is_trusted(), self.clock.pairwise_among(now, writers));
+        let writers = self.replica.configuration().map_or(u8::MAX, |held| held.open_places());
+        self.replica
+            .set_clock(self.out.clock_view.is_trusted(), self.clock.pairwise_among(now, ServerSet::from_bits(writers)));
         again
     }
 
@@ -378,41 +387,35 @@ impl Order {
     /// Whether the role may end: a stop was requested, and the order does not need this server (R-LEAVE). It then waits
     /// up to [`DRAIN_MAX`] for its clients' answers, and up to [`LINGER_MAX`] until no peer's entry waits here.
     fn is_done(&mut self, now: Now) -> bool {
-        if !self.core.is_draining() {
+        if !self.replica.is_draining() {
             return false;
         }
-        if self.core.configuration().is_none() || self.core.is_lost() {
+        if self.replica.configuration().is_none() || self.replica.is_lost() {
             // Either there is nothing to finish, or it can never be finished.
-            self.out.counts.needed.set(0);
+            self.out.metrics.needed.set(0);
             return true;
         }
-        let is_needed = self.core.stays(now) != Stays::No;
-        self.out.counts.needed.set(u64::from(is_needed));
+        let is_needed = self.replica.stays(now) != Stays::No;
+        self.out.metrics.needed.set(u64::from(is_needed));
         if is_needed {
             self.free_since = None;
             return false;
         }
         // When all turn out to stop, linger anew: the others must hear from this server after that.
-        let ends_order = self.core.ends_order();
+        let ends_order = self.replica.ends_order();
         self.free_since.take_if(|(_, ended)| *ended != ends_order);
         let free_since = self.free_since.get_or_insert((now.local, ends_order)).0;
-        let since = now.local.since(free_since.plus(self.core.max_round_trip(now.local)));
-        let complete = self.core.streams().iter().all(crate::protocol::log::stream::Stream::is_complete);
-        let is_quiet = complete && self.core.blocked() == Blocked::Nothing;
-        since
-            >= if !self.core.is_drained() {
-                DRAIN_MAX
-            } else if is_quiet {
-                LINGER
-            } else {
-                LINGER_MAX
-            }
+        let since = now.local.since(free_since.plus(self.replica.max_round_trip(now.local)));
+        let complete = self.replica.streams().iter().all(Stream::is_complete);
+        let is_quiet = complete && self.replica.blocked() == Blocked::Nothing;
+        let linger = if is_quiet { LINGER } else { LINGER_MAX };
+        since >= if self.replica.is_drained() { linger } else { DRAIN_MAX }
     }
 
-    /// Nothing may be numbered until the instance is saved on disk. Cluster time or a guess at it must also be known, or
-    /// new sessions would get a creation time that is too old.
+    /// Nothing may be numbered until the instance is saved on disk. Cluster time or a guess at it must also be known,
+    /// or new sessions would get a creation time that is too old.
     fn may_number(&self) -> bool {
-        self.kept.get() == self.core.instance() && self.clock.is_known()
+        self.saved_instance.get() == self.replica.instance() && self.clock.is_known()
     }
 }
 
@@ -420,86 +423,86 @@ fn wide(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
-/// Handles one client request. `kept` means that the instance is saved on disk, so numbers may be assigned.
+/// Handles one client request. `may_number` means that the instance is saved on disk, so numbers may be assigned.
 fn take(
-    core: &mut Replica<Waiter>,
+    replica: &mut Replica<Waiter>,
     now: Now,
-    asked: &RequestSlot,
+    slot: &RequestSlot,
     waiter: Waiter,
-    kept: bool,
+    may_number: bool,
     payload_max: usize,
     out: &mut Out,
 ) {
-    let wait = now.local.since(asked.at);
-    out.counts.ring_wait_ns.record(wait.get());
-    match asked.want {
-        Want::End if kept => core.end_session(now, asked.reply.principal, asked.reply.session),
+    let wait = now.local.since(slot.at);
+    out.metrics.ring_wait_ns.record(wait.get());
+    match slot.want {
+        Want::End if may_number => replica.end_session(now, slot.reply.principal, slot.reply.session),
         Want::End => {}
-        _ if !kept => turn_away(core, asked, waiter, out),
-        Want::Open => open(core, now, asked, waiter, payload_max, out),
+        _ if !may_number => refuse(replica, slot, waiter, out),
+        Want::Open => open(replica, now, slot, waiter, payload_max, out),
         Want::Place => {
-            core.flow().waited(wait);
-            place(core, now, asked, waiter, out);
+            replica.flow().waited(wait);
+            submit(replica, now, slot, waiter, out);
         }
     }
 }
 
-fn place(core: &mut Replica<Waiter>, now: Now, asked: &RequestSlot, waiter: Waiter, out: &mut Out) {
-    let Reply { address, principal, session, trust, .. } = asked.reply;
-    let key = RequestKey { principal, session, request: asked.request() };
-    if trust != Trust::Proved && core.waiter(&key).is_some_and(|first| first.reply.address != address) {
+fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, waiter: Waiter, out: &mut Out) {
+    let Reply { address, principal, session, trust, .. } = slot.reply;
+    let key = RequestKey { principal, session, request: slot.request() };
+    if trust != Trust::Proved && replica.waiter(&key).is_some_and(|first| first.reply.address != address) {
         // This copy may be a replay. A client that has really moved gets the answer when it retries.
-        return out.counts.copies_from_elsewhere.add(1);
+        return out.metrics.copies_from_elsewhere.add(1);
     }
     let request = Request {
         principal,
         session,
-        request: asked.request(),
-        tx: asked.tx,
-        participants: Participants::new(asked.participants()),
-        depth: asked.depth,
-        instance: asked.instance,
-        is_retry: asked.is_retry,
+        request: slot.request(),
+        tx: slot.tx,
+        participants: Participants::new(slot.participants()),
+        depth: slot.depth,
+        instance: slot.instance,
+        is_retry: slot.is_retry,
     };
-    core.request_since(now, &request, asked.since, waiter, out);
+    replica.request_since(now, &request, slot.since, waiter, out);
 }
 
 /// Refuses a request because this server is not a member yet, or no longer.
-fn turn_away(core: &mut Replica<Waiter>, asked: &RequestSlot, waiter: Waiter, out: &mut Out) {
-    let Reply { principal, session, .. } = asked.reply;
-    let request = if asked.want == Want::Open { RequestNo::default() } else { asked.request() };
-    core.turn_away(RequestKey { principal, session, request }, waiter, out);
+fn refuse(replica: &mut Replica<Waiter>, slot: &RequestSlot, waiter: Waiter, out: &mut Out) {
+    let Reply { principal, session, .. } = slot.reply;
+    let request = if slot.want == Want::Open { RequestNo::default() } else { slot.request() };
+    replica.turn_away(RequestKey { principal, session, request }, waiter, out);
 }
 
 fn open(
-    core: &mut Replica<Waiter>,
+    replica: &mut Replica<Waiter>,
     now: Now,
-    asked: &RequestSlot,
+    slot: &RequestSlot,
     mut waiter: Waiter,
     payload_max: usize,
     out: &mut Out,
 ) {
-    let Some(session) = core.open_session(now).filter(|_| !core.is_lost()) else {
-        return turn_away(core, asked, waiter, out);
+    let Some(session) = replica.open_session(now).filter(|_| !replica.is_lost()) else {
+        return refuse(replica, slot, waiter, out);
     };
-    let sender = core.sender();
-    let servers = core.configuration().map_or(0, |held| u8::try_from(held.servers()).unwrap_or(0));
+    let sender = replica.sender();
+    let servers = replica.configuration().map_or(0, |held| u8::try_from(held.servers()).unwrap_or(0));
     let message = OpenedSession {
-        nonce: asked.number,
+        nonce: slot.number,
         session,
         window: u16::try_from(WINDOW).unwrap_or(u16::MAX),
         payload_max: u16::try_from(payload_max).unwrap_or(u16::MAX),
-        // Grants travel in the envelope. Version 1 clients do not know grants, and are refused beyond theirs.
+        // Credits travel in the envelope. Version 1 clients do not read them there, and their excess is refused.
         credit: u32::MAX,
         server: sender.server.id(),
         servers,
     };
-    core.flow().name(now.local, asked.reply.principal, asked.participants());
-    let grant = core.flow().grant_of(asked.reply.principal);
-    if asked.reply.extras.reads_since() {
-        waiter.reply.session = since::as_session(core.last_given());
+    replica.flow().name(now.local, slot.reply.principal, slot.participants());
+    let grant = replica.flow().grant_of(slot.reply.principal);
+    if slot.reply.extras.reads_since() {
+        waiter.reply.session = since::as_session(replica.last_given());
     }
-    out.tell(waiter, sender.instance, grant, |body| {
+    out.reply(waiter, sender.instance, grant, |body| {
         let fits = message.put(body);
         debug_assert!(fits.is_ok(), "an OPENED fits every slot");
     });
@@ -514,16 +517,16 @@ impl Role for Order {
         let (envelope, body) = match self.keys.open(got.data) {
             Ok(opened) => opened,
             Err(reason) => {
-                self.out.counts.peer_dropped[reason.index()].add(1);
+                self.out.metrics.peer_dropped[reason.index()].add(1);
                 let peer = self.out.peers.iter().position(|peer| *peer == Some(got.from));
                 if let Some(at) = peer.filter(|_| reason == DropReason::Tag) {
-                    self.out.counts.peer_unverified[at].add(1);
+                    self.out.metrics.peer_unverified[at].add(1);
                 }
                 return;
             }
         };
-        if envelope.from.index() == self.out.place {
-            self.out.counts.peer_dropped[DropReason::Own.index()].add(1);
+        if envelope.from == self.out.me {
+            self.out.metrics.peer_dropped[DropReason::Own.index()].add(1);
             return;
         }
         let speaks = Features::of(got.data);
@@ -541,106 +544,105 @@ impl Role for Order {
             return;
         }
         self.received = arrival.came;
-        self.out.tags.note(now.local, from.server, speaks);
+        self.out.macs.note(now.local, from.server, speaks);
         let at = envelope.from.index();
-        self.out.sources.asked(at, got.socket, got.from, speaks, now.local);
-        let dial = self.clock.dial();
-        let received = dial.ago(now.oscillator, age);
+        self.out.sources.on_datagram(envelope.from, got.socket, got.from, speaks, now.local);
+        let clock_view = self.clock.dial();
+        let received = clock_view.ago(now.oscillator, age);
         let stamps = Stamps { sent: envelope.sent, received };
-        let now = Now { clock: dial.at(now.oscillator), local: now.local, heard: now.local };
+        let now = Now { clock: clock_view.at(now.oscillator), local: now.local, heard: now.local };
         self.out.heard = envelope.from.byte().into();
         let waiting = self.out.waiting.len();
-        let lives = self.core.datagram(now, from, stamps, body, &mut self.out);
+        let lives = self.replica.datagram(now, from, stamps, body, &mut self.out);
         // Before the first configuration, `lives` is true for every datagram and proves nothing.
-        let is_news = lives && self.core.configuration().is_some();
+        let is_news = lives && self.replica.configuration().is_some();
         if self.is_at_source(now.local, &arrival, got.socket) {
-            let moved =
-                self.whereabouts.came(got.from, (envelope.from, envelope.inc, envelope.sent), is_news, now.local);
-            self.place(moved, now.local);
+            let moved = self.addresses.came(got.from, (envelope.from, envelope.inc, envelope.sent), is_news, now.local);
+            self.set_address(moved, now.local);
         }
         if lives {
             self.clock.heard(engine, envelope.from, envelope.inc, envelope.sent, envelope.eps_ns);
-            let counts = &self.out.counts;
-            counts.heard_ns[at].set(now.local.get());
-            counts.hears_ns[at].set(self.core.last_heard_by(envelope.from).get());
-            if dial.is_trusted() && envelope.eps_ns != UNTRUSTED {
-                counts.delay_ns[at].record(received.since(envelope.sent).get());
+            let metrics = &self.out.metrics;
+            metrics.heard_ns[at].set(now.local.get());
+            metrics.hears_ns[at].set(self.replica.last_heard_by(envelope.from).get());
+            if clock_view.is_trusted() && envelope.eps_ns != UNTRUSTED {
+                metrics.delay_ns[at].record(received.since(envelope.sent).get());
             }
         } else {
             self.note_claim(from, got.from, now.local);
         }
         if self.out.peers[at].is_none() && self.out.waiting.len() > waiting {
-            // Tell a server that is not in this configuration so, at its source address. At most once per turn, as for
-            // a second process.
-            self.out.astray.get_or_insert((waiting, got.socket, got.from));
+            // A server that is not in this configuration gets the reply at its source address. At most once per turn,
+            // as for a second process.
+            self.out.to_unknown.get_or_insert((waiting, got.socket, got.from));
         }
-        if core::mem::take(&mut self.out.second) {
-            self.out.tell_second(self.core.sender(), envelope.from, got.socket, got.from);
+        if std::mem::take(&mut self.out.second) {
+            self.out.send_exclusion(self.replica.sender(), envelope.from, got.socket, got.from);
         }
     }
 
     fn may_have_work(&self) -> bool {
-        self.gates.iter().any(|gate| !gate.is_empty()) || !self.readers.is_idle() || self.stop.is_requested()
+        self.requests.iter().any(|ring| !ring.is_empty()) || !self.readers.is_idle() || self.stop.is_requested()
     }
 
     fn turn(&mut self, now: EngineNow, more_input: bool, io: &mut dyn Io) -> Turn {
         let began = now;
         self.take_keys();
         self.clock.look(began);
-        let moved = self.whereabouts.looked_up(now.local);
-        self.place(moved, now.local);
+        let moved = self.addresses.looked_up(now.local);
+        self.set_address(moved, now.local);
         self.out.sources.apply(io, &mut self.clock);
         let now =
             Now { clock: self.clock.dial().at(now.oscillator), local: now.local, heard: self.heard(now, more_input) };
         if self.stop.is_requested() {
-            if self.stop.is_with_all() { self.core.drain_with_all() } else { self.core.drain() }
+            if self.stop.is_with_all() { self.replica.drain_with_all() } else { self.replica.drain() }
         }
         self.out.now = now.local;
-        self.keep_fresh(now.local, io);
+        self.poll_anti_replay(now.local, io);
         let taken = self.take_requests(now);
-        let more = more_input || self.gates.iter().any(|gate| !gate.is_empty());
-        if self.core.under_way() > 0 {
-            self.out.waits.look(now.clock, &self.core);
+        let more = more_input || self.requests.iter().any(|ring| !ring.is_empty());
+        if self.replica.under_way() > 0 {
+            self.out.waits.look(now.clock, &self.replica);
         }
         let has_readers = !self.readers.is_idle();
         if has_readers {
-            self.core.note_reader(now.local);
+            self.replica.note_reader(now.local);
         }
         self.out.delivering = Some(now.clock);
-        let wake = self.core.begin_turn(now, more, &mut self.out);
+        let wake = self.replica.begin_turn(now, more, &mut self.out);
         let hurried = if more { 0 } else { self.hurry(io) };
-        let wake = self.core.end_turn(now, wake, &mut self.out);
-        self.out.narrow = self.core.narrow_paths();
+        let wake = self.replica.end_turn(now, wake, &mut self.out);
+        self.out.narrow = ServerSet::from_bits(self.replica.narrow_paths());
         self.out.delivering = None;
         let delivered = self.out.slice.end();
         if let Some((busy, count)) = delivered {
-            self.core.note_work(busy, count);
+            self.replica.note_work(busy, count);
         }
         let sent = hurried + self.out.send(io);
         // After the protocol, so that no reader delays a frame that is ready.
-        let core = &self.core;
-        let source = Source { ledger: core.ledger(), instance: core.instance(), is_member: core.is_member() };
-        let (read, wake_readers) = match has_readers.then(|| core.catches_up_until(now.local)) {
+        let replica = &self.replica;
+        let source = Source { ledger: replica.ledger(), instance: replica.instance(), is_member: replica.is_member() };
+        let (read, wake_readers) = match has_readers.then(|| replica.catches_up_until(now.local)) {
             Some(None) => self.readers.turn(source, now.local),
             Some(Some(until)) => (0, until),
-            // Notify the core of a reader before serving it, even if the reader arrived during this turn.
+            // Notify the replica of a reader before serving it, even if the reader arrived during this turn.
             None => (0, if self.readers.is_idle() { LocalTime::NEVER } else { now.local }),
         };
-        let wake = wake.min(self.keep_time(began));
+        let wake = wake.min(self.poll_clock(began));
         let wake = wake.min(self.publish_when_due(began, now));
         if self.is_done(now) {
             // The stop may have been requested since.
             self.publish_when_due(began, now);
-            if self.core.ends_order() {
-                self.out.counts.needed.set(ENDS_ORDER);
+            if self.replica.ends_order() {
+                self.out.metrics.needed.set(ENDS_ORDER);
             }
             // Set this before the wake-up so that ingress sees it: there may be no later datagram to wake ingress.
             self.done.set();
-            self.out.told.iter().for_each(Outlet::wake);
+            self.out.replies.iter().for_each(Outlet::wake);
             return Turn::FINISHED;
         }
-        self.out.told.iter_mut().for_each(Outlet::flush);
-        self.out.counts.turns.add(1);
+        self.out.replies.iter_mut().for_each(Outlet::flush);
+        self.out.metrics.turns.add(1);
         let wake = wake.min(wake_readers).min(now.local.plus(TURN_EVERY));
         let delivered = delivered.map_or(0, |(_, count)| usize::try_from(count).unwrap_or(0));
         Turn::new(taken + sent + read + delivered, if more { LocalTime::default() } else { wake })

@@ -1,4 +1,4 @@
-//! Takes the core's output: seals and queues datagrams for peers, and encodes replies into the rings to ingress.
+//! Takes the replica's output: seals and queues datagrams for peers, and encodes replies into the rings to ingress.
 //!
 //! **Limits**: [`OUT_MAX`] queued datagrams. **Not here**: when they are sent (`super`).
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use crate::protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing,
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::server::messages::Trust;
 use crate::server::startup::memory_check;
-use crate::types::{Instance, Refusal, ServerId, Span, StreamId, Timestamp};
+use crate::types::{Instance, Refusal, ServerId, ServerSet, Span, StreamId, Timestamp};
 use crate::wire::answer::{AnswerHead, AnswerKind, put_parts};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::{Confirmed, Refused as RefusedMessage};
@@ -25,23 +25,23 @@ impl Outbox<Waiter> for Out {
         let start = self.waiting.last().map_or(0, |(.., end)| *end);
         let slot = self.bytes.get_mut(start..start + OVERHEAD + body.len());
         let Some(slot) = slot.filter(|_| self.waiting.len() < OUT_MAX) else {
-            self.counts.peer_out_full.add(1);
+            self.metrics.peer_out_full.add(1);
             return;
         };
         slot[ENVELOPE_LEN..ENVELOPE_LEN + body.len()].copy_from_slice(body);
-        let sender = Sender { speaks: sender.speaks.with(self.tags.offer()), ..sender };
-        let len = if let Some(key) = self.tags.key(to.one(), body.len()) {
-            self.counts.peer_aes_tags.add(1);
-            self.dial.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), key)
+        let sender = Sender { speaks: sender.speaks.with(self.macs.offer()), ..sender };
+        let len = if let Some(key) = self.macs.key(to.one(), body.len()) {
+            self.metrics.peer_aes_tags.add(1);
+            self.clock_view.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), key)
         } else {
-            self.dial.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), &self.key)
+            self.clock_view.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), &self.key)
         };
         self.waiting.push((to, start, start + len));
     }
 
     #[inline(always)]
     fn goes_on(&mut self, delivered: u32) -> bool {
-        self.slice.goes_on(delivered, self.now, &mut self.told)
+        self.slice.goes_on(delivered, self.now, &mut self.replies)
     }
 
     fn answer(&mut self, mut waiter: Waiter, answer: &Answer<'_>) {
@@ -49,14 +49,14 @@ impl Outbox<Waiter> for Out {
             waiter.reply.trust = waiter.reply.trust.max(Trust::Ordered);
         }
         let Some(record) = answer.record() else {
-            // The core answers only from retained records. If the record was evicted meanwhile, the client retries.
-            self.counts.answer_dropped.add(1);
+            // The replica answers only from retained records. If the record was evicted meanwhile, the client retries.
+            self.metrics.answer_dropped.add(1);
             return;
         };
         if let Some(clock) = self.delivering.filter(|_| answer.standing != Standing::Corrected) {
-            self.counts.order_ns.record(clock.since(record.ts()).get());
+            self.metrics.order_ns.record(clock.since(record.ts()).get());
             if answer.standing == Standing::Certain {
-                self.waits.answered(record.ts(), clock, &self.counts);
+                self.waits.answered(record.ts(), clock, &self.metrics);
             }
         }
         let head = AnswerHead {
@@ -69,16 +69,16 @@ impl Outbox<Waiter> for Out {
         let kind = if answer.standing == Standing::Corrected { AnswerKind::Corrected } else { AnswerKind::Answer };
         // Queue the whole answer or nothing: a client that gets only a part requests all of it again.
         let needs = slots(usize::from(record.total()), usize::from(answer.depth));
-        if !self.told.get_mut(usize::from(waiter.ingress)).is_some_and(|told| told.has_room(needs)) {
-            self.counts.answer_dropped.add(1);
+        if !self.replies.get_mut(usize::from(waiter.ingress)).is_some_and(|replies| replies.has_room(needs)) {
+            self.metrics.answer_dropped.add(1);
             return;
         }
         let mut first = 0;
         while first < record.total() {
             let mut next = record.total();
-            self.tell(waiter, answer.instance, answer.grant, |body| {
+            self.reply(waiter, answer.instance, answer.grant, |body| {
                 let left = first..record.total();
-                let parts = left.clone().map(|place| record.part_at(place));
+                let parts = left.clone().map(|index| record.part_at(index));
                 let parts = parts.map(|part| (part.id, part.seq, answer.history(part)));
                 next = put_parts(body, kind, &head, left, parts).unwrap_or(next);
             });
@@ -88,7 +88,7 @@ impl Outbox<Waiter> for Out {
 
     fn confirm(&mut self, waiter: Waiter, key: &RequestKey) {
         let message = Confirmed { request: key.request };
-        self.tell(waiter, self.instance, 0, |body| {
+        self.reply(waiter, self.instance, 0, |body| {
             let fits = message.put(body);
             debug_assert!(fits.is_ok(), "a CONFIRMED fits every slot");
         });
@@ -105,7 +105,7 @@ impl Outbox<Waiter> for Out {
         };
         // A server that opens no session still counts towards the majority that names the instance.
         let named = if refused.key.request.get() == 0 { self.instance } else { lost };
-        self.tell(waiter, named, refused.grant, |body| {
+        self.reply(waiter, named, refused.grant, |body| {
             let fits = message.put(body);
             debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
         });
@@ -134,7 +134,7 @@ impl Outbox<Waiter> for Out {
     fn event(&mut self, event: Event) {
         self.second |= matches!(event, Event::PeerNotNamed { is_second: true, .. });
         if self.events.push(Some(event)).is_err() {
-            self.counts.event_dropped.add(1);
+            self.metrics.event_dropped.add(1);
         }
     }
 }
@@ -142,15 +142,15 @@ impl Outbox<Waiter> for Out {
 impl Out {
     /// Encodes one message into the ring to the waiter's ingress. If the ring is full, the message is dropped and
     /// counted, and the client retries.
-    pub(super) fn tell(
+    pub(super) fn reply(
         &mut self,
         waiter: Waiter,
         instance: Instance,
         grant: u16,
         write: impl FnOnce(&mut BodyWriter<'_>),
     ) {
-        let Some(told) = self.told.get_mut(usize::from(waiter.ingress)) else { return };
-        let pushed = told.push_with(|slot| {
+        let Some(replies) = self.replies.get_mut(usize::from(waiter.ingress)) else { return };
+        let pushed = replies.push_with(|slot| {
             slot.reply = waiter.reply;
             slot.instance = instance;
             slot.grant = grant;
@@ -160,7 +160,7 @@ impl Out {
             slot.len = body.len();
         });
         if pushed.is_err() {
-            self.counts.answer_dropped.add(1);
+            self.metrics.answer_dropped.add(1);
         }
     }
 
@@ -168,11 +168,11 @@ impl Out {
     /// second would hear nothing and suspect the network. At most once per turn, because a recorded datagram can be
     /// replayed from any address.
     #[inline(never)]
-    pub(super) fn tell_second(&mut self, me: Sender, server: ServerId, socket: SocketId, from: SocketAddr) {
-        if self.astray.is_some() || self.peers.get(server.index()).copied().flatten() == Some(from) {
+    pub(super) fn send_exclusion(&mut self, me: Sender, server: ServerId, socket: SocketId, from: SocketAddr) {
+        if self.to_unknown.is_some() || self.peers.get(server.index()).copied().flatten() == Some(from) {
             return;
         }
-        self.astray = Some((self.waiting.len(), socket, from));
+        self.to_unknown = Some((self.waiting.len(), socket, from));
         let mut bytes = [0; HEAD_LEN + SettingsMismatch::LEN];
         let mut body = BodyWriter::new(&mut bytes);
         let fits = SettingsMismatch { mine: 0, yours: 0, index: SettingsMismatch::SECOND }.put(&mut body);
@@ -183,37 +183,36 @@ impl Out {
     /// Sends the queued datagrams, each to one peer or to all.
     pub(super) fn send(&mut self, io: &mut dyn Io) -> usize {
         let count = self.waiting.len();
-        self.counts.out_high.raise(wide(count));
+        self.metrics.out_high.raise(wide(count));
         for (at, (to, start, end)) in self.waiting.iter().enumerate() {
             let datagram = &self.bytes[*start..*end];
-            let astray = self.astray.filter(|(which, ..)| *which == at).map(|(_, socket, to)| (socket, to));
-            let wanted: u8 = match to {
-                To::Others => self.others,
-                To::One(server) => 1 << server.index(),
-            };
-            let mut left = wanted.rotate_right(self.heard);
+            let to_unknown = self.to_unknown.filter(|(which, ..)| *which == at).map(|(_, socket, to)| (socket, to));
+            let wanted = to.one().map_or(self.others, ServerSet::of);
+            // Rotate the set, so that the peer heard last comes first.
+            let mut left = wanted.bits().rotate_right(self.heard);
             while left != 0 {
-                let place = ((left.trailing_zeros() + self.heard) % u8::BITS) as usize;
+                let index = ((left.trailing_zeros() + self.heard) % u8::BITS) as usize;
                 left &= left - 1;
-                let address = astray.or_else(|| (*self.peers.get(place)?).map(|peer| (self.sources.of(place), peer)));
+                let Some(server) = ServerId::from_index(index) else { continue };
+                let address = to_unknown.or_else(|| self.peers[index].map(|peer| (self.sources.of(index), peer)));
                 let Some((socket, address)) = address.filter(|(_, address)| *address != NOWHERE) else { continue };
                 let mut fill = |buffer: &mut [u8]| {
                     buffer[..datagram.len()].copy_from_slice(datagram);
                     datagram.len()
                 };
-                let is_alone = self.narrow & (1 << place) != 0 || PathMessage::is_probe(&datagram[ENVELOPE_LEN..]);
+                let is_alone = self.narrow.contains(server) || PathMessage::is_probe(&datagram[ENVELOPE_LEN..]);
                 let sent = if is_alone {
                     io.send_alone(socket, address, &mut fill)
                 } else {
                     io.send(socket, address, &mut fill)
                 };
                 if sent.is_err() {
-                    self.counts.peer_out_full.add(1);
+                    self.metrics.peer_out_full.add(1);
                 }
             }
         }
         self.waiting.clear();
-        self.astray = None;
+        self.to_unknown = None;
         self.heard = 0;
         count
     }

@@ -2,11 +2,11 @@
 //!
 //! **Why.** A server is identified by authentication, not by its address. A host may come back with another address,
 //! and its peers must learn that without a restart that loses the order.
-//! **How.** [`Whereabouts`] runs in `order` and applies the rule of [`Addresses`]. [`PeerResolver`] runs in the log
-//! thread, and looks up the names of silent servers every [`LOOK_UP_EVERY`].
+//! **How.** [`PeerAddresses`] runs in `order` and applies the rule of [`Addresses`]. [`PeerResolver`] runs in the
+//! supervisor thread, and looks up the names of silent servers every [`LOOK_UP_EVERY`].
 //! **Invariants**: `order` never waits for a lookup. A name that does not resolve affects only that server.
-//! **Limits**: at most [`NEWS`] changes are queued in each direction. Beyond that, a lookup's result is sent again
-//! later, and a move is not logged.
+//! **Limits**: at most [`UPDATES_MAX`] changes are queued in each direction. Beyond that, a lookup's result is sent
+//! again later, and a move is not logged.
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -15,29 +15,29 @@ use tracing::{info, warn};
 use crate::engine::resolver::{Resolver, listed};
 use crate::engine::ring::{Consumer, Producer, ring};
 use crate::protocol::transport::peer_addresses::{Addresses, SILENT};
-use crate::server::supervisor::metrics_view::Counts;
-use crate::server::supervisor::stats_file::House;
-use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
+use crate::server::supervisor::metrics_view::RoleMetrics;
+use crate::server::supervisor::stats_file::StatsFile;
+use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 
 /// How often the name of a silent server is looked up.
 pub const LOOK_UP_EVERY: Span = Span::secs(2);
 /// Maximum number of address changes queued for `order`, and for the log.
-pub const NEWS: usize = 32;
+pub const UPDATES_MAX: usize = 32;
 /// Placeholder for a server whose address is not known yet. Nothing is sent to it.
 pub const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
-/// A server's place, and its address.
+/// A server's index, and its address.
 pub type At = (usize, SocketAddr);
 
 /// The part of address tracking that runs in `order`.
 #[derive(Debug)]
-pub struct Whereabouts {
+pub struct PeerAddresses {
     known: Addresses<SocketAddr>,
     found: Consumer<Option<At>>,
     moved: Producer<Option<At>>,
 }
 
-impl Whereabouts {
+impl PeerAddresses {
     /// Handles an authentic datagram from a server. Returns the server's new address if it has moved. `lives` means
     /// that the datagram is newer than all that this member sent before.
     pub fn came(
@@ -67,7 +67,7 @@ impl Whereabouts {
     }
 }
 
-/// The part of address tracking that runs in the log thread.
+/// The part of address tracking that runs in the supervisor.
 #[derive(Debug)]
 pub struct PeerResolver {
     names: Resolver,
@@ -75,20 +75,20 @@ pub struct PeerResolver {
     found: Producer<Option<At>>,
     moved: Consumer<Option<At>>,
     look_up_at: LocalTime,
-    /// Bit k is set if it was already logged that the name of place k does not resolve.
-    nameless: u8,
+    /// The servers whose unresolvable names were already logged.
+    nameless: ServerSet,
     /// The new address of a server, until it has been compared with those of its name.
     moved_to: [Option<SocketAddr>; SERVERS_MAX],
 }
 
-/// Creates both parts. `names` lists all servers by place. `peers` has the peers' addresses, or [`NOWHERE`] if unknown.
+/// Creates both parts. `names` lists all servers by index. `peers` has the peers' addresses, or [`NOWHERE`] if unknown.
 #[must_use]
-pub fn whereabouts(names: Resolver, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, PeerResolver) {
-    let ((found_in, found), (moved_in, moved)) = (ring(NEWS), ring(NEWS));
+pub fn track_peers(names: Resolver, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (PeerAddresses, PeerResolver) {
+    let ((found_in, found), (moved_in, moved)) = (ring(UPDATES_MAX), ring(UPDATES_MAX));
     let known = Addresses::new(peers);
     let (look_up_at, nameless, moved_to) = Default::default();
-    let lookout = PeerResolver { names, peers, found: found_in, moved, look_up_at, nameless, moved_to };
-    (Whereabouts { known, found, moved: moved_in }, lookout)
+    let resolver = PeerResolver { names, peers, found: found_in, moved, look_up_at, nameless, moved_to };
+    (PeerAddresses { known, found, moved: moved_in }, resolver)
 }
 
 impl PeerResolver {
@@ -99,9 +99,9 @@ impl PeerResolver {
     }
 
     /// Logs servers that have moved, and starts lookups for silent servers.
-    pub fn look(&mut self, counts: &Counts, figures: &mut House, now: LocalTime) {
+    pub fn look(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
         let Self { names, peers, found, moved, .. } = self;
-        moved.pop_batch(NEWS, |slot| {
+        moved.pop_batch(UPDATES_MAX, |slot| {
             let Some((at, address)) = slot.take() else { return };
             if peers[at].replace(address) != Some(address) {
                 info!("server {} is at {address} now", at + 1);
@@ -110,12 +110,12 @@ impl PeerResolver {
             }
         });
         while let Some((at, address)) = names.next(Duration::ZERO) {
-            let bit = 1_u8 << at;
+            let server = ServerId::from_index(at).unwrap_or_default();
             match address {
                 Ok(address) => {
-                    self.nameless &= !bit;
+                    self.nameless.remove(server);
                     if let Some(heard) = self.moved_to[at].take() {
-                        tell_if_unnamed(names, at, heard);
+                        log_if_unnamed(names, at, heard);
                         continue;
                     }
                     if !peers[at].replace(address).is_some_and(|before| names.known(at).contains(&before)) {
@@ -131,11 +131,11 @@ impl PeerResolver {
                         at + 1,
                         names.host(at)
                     );
-                    figures.note(&format!("peer_name.{}", at + 1), &text);
-                    if self.nameless & bit == 0 {
+                    stats.note(&format!("peer_name.{}", at + 1), &text);
+                    if !self.nameless.contains(server) {
                         warn!("{text}");
                     }
-                    self.nameless |= bit;
+                    self.nameless.insert(server);
                 }
             }
         }
@@ -143,7 +143,7 @@ impl PeerResolver {
             return;
         }
         self.look_up_at = now.plus(LOOK_UP_EVERY);
-        let heard = counts.order.look(|order| order.heard_ns.each_ref().map(|heard| heard.get()));
+        let heard = metrics.order.heard_ns.each_ref().map(|heard| heard.get());
         for (at, _) in peers.iter().enumerate().filter(|(_, peer)| peer.is_some()) {
             if now.since(LocalTime::new(heard[at])) >= SILENT {
                 names.look_up(at);
@@ -152,8 +152,8 @@ impl PeerResolver {
     }
 }
 
-/// Says so if a server sends from an address that its name does not have here. Only servers can follow it there.
-fn tell_if_unnamed(names: &Resolver, at: usize, heard: SocketAddr) {
+/// Logs it if a server sends from an address that its name does not have here. Only servers can follow it there.
+fn log_if_unnamed(names: &Resolver, at: usize, heard: SocketAddr) {
     if !names.known(at).contains(&heard) {
         info!(
             "server {}: its host {} leads to {} here, but it sends from {}; if clients do not reach it, give the name the \
@@ -182,25 +182,25 @@ mod tests {
         LocalTime::new((10_000 + ms) * 1_000_000)
     }
 
-    fn two() -> (Whereabouts, PeerResolver) {
+    fn two() -> (PeerAddresses, PeerResolver) {
         let mut peers = [None; SERVERS_MAX];
         peers[1] = Some(address(1));
-        whereabouts(Resolver::new([]), peers)
+        track_peers(Resolver::new([]), peers)
     }
 
     #[test]
     fn server_that_lives_is_moved_by_its_own_news_and_by_no_replay() {
-        let (mut order, _lookout) = two();
+        let (mut order, _resolver) = two();
         assert_eq!(order.came(address(1), of(7, 100), true, at(0)), None);
         assert_eq!(order.came(address(2), of(7, 90), false, at(1)), None, "an old datagram of it");
-        assert_eq!(order.came(address(2), of(6, 900), false, at(1)), None, "one of an earlier life");
+        assert_eq!(order.came(address(2), of(6, 900), false, at(1)), None, "one of an earlier incarnation");
         assert_eq!(order.came(address(2), of(7, 101), true, at(2)), Some((1, address(2))));
         assert_eq!(order.came(address(2), of(7, 102), true, at(3)), None);
     }
 
     #[test]
-    fn silent_server_is_answered_where_its_next_life_speaks() {
-        let (mut order, _lookout) = two();
+    fn silent_server_is_answered_where_its_next_incarnation_sends_from() {
+        let (mut order, _resolver) = two();
         order.came(address(1), of(7, 100), true, at(0));
         assert_eq!(order.came(address(2), of(8, 5), false, at(999)), None);
         assert_eq!(order.came(address(2), of(8, 6), false, at(1_000)), Some((1, address(2))));
@@ -211,23 +211,23 @@ mod tests {
 
     #[test]
     fn name_counts_only_while_its_server_is_silent_and_takes_turns_with_where_it_was_heard() {
-        let (mut order, mut lookout) = two();
+        let (mut order, mut resolver) = two();
         order.came(address(1), of(7, 100), true, at(0));
-        lookout.found.push(Some((1, address(5)))).unwrap();
+        resolver.found.push(Some((1, address(5)))).unwrap();
         assert_eq!(order.looked_up(at(500)), None);
         for expected in [address(5), address(1), address(5)] {
-            lookout.found.push(Some((1, address(5)))).unwrap();
+            resolver.found.push(Some((1, address(5)))).unwrap();
             assert_eq!(order.looked_up(at(5_000)), Some((1, expected)));
         }
         // The next incarnation sends a datagram before it knows the time.
         assert_eq!(order.came(address(6), of(8, 0), false, at(5_001)), Some((1, address(6))));
-        lookout.found.push(Some((1, address(5)))).unwrap();
+        resolver.found.push(Some((1, address(5)))).unwrap();
         assert_eq!(order.looked_up(at(5_002)), None);
     }
 
     #[test]
-    fn places_without_a_server_stay_empty() {
-        let (mut order, _lookout) = two();
+    fn indexes_without_a_server_stay_empty() {
+        let (mut order, _resolver) = two();
         let stranger = (ServerId::from_index(4).unwrap(), Incarnation::new(1), Timestamp::new(1));
         assert_eq!(order.came(address(9), stranger, false, at(5_000)), None);
     }

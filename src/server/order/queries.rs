@@ -1,44 +1,44 @@
-//! Serves clients that read the order: queries, and followers that read it as it grows. Part of the `order` role.
+//! Serves clients that read the order: queries, and subscribers that read it as it grows. Part of the `order` role.
 //!
 //! **Why here.** The ledger has one owner and so needs no lock. Readers are served after the protocol's work in a turn,
 //! a few pages at a time, so any number of them delays ordering by only microseconds.
 //! **Freshness**: a page reflects everything that this server has delivered when the page is built. Another server may
 //! be ahead, but never contradicts it.
 //! **Invariants**: every reader is sent its pages in order and once, unless it asks again; no reader is sent more than
-//! it gave credit for; a follower that is silent for [`SILENCE_MAX`] is dropped and counted.
-//! **Limits**: [`FOLLOWERS_MAX`] followers, more are refused; [`INQUIRIES`] queued requests, more are refused by
-//! ingress; [`PAGES_A_TURN`] pages per turn for queries and as many for followers; [`SHEETS`] pages queued for ingress.
-//! A lagging follower's backlog stays in the ledger itself, as long as it is retained.
+//! it gave credit for; a subscriber that is silent for [`SILENCE_MAX`] is dropped and counted.
+//! **Limits**: [`SUBSCRIBERS_MAX`] subscribers, more are refused; [`QUERY_SLOTS`] queued requests, more are refused by
+//! ingress; [`PAGES_A_TURN`] pages per turn for queries and as many for subscribers; [`PAGE_SLOTS`] pages queued for
+//! ingress. A lagging subscriber's backlog stays in the ledger itself, as long as it is retained.
 //! **Not here**: how a page is made (`protocol::ledger`), its bytes (`wire::records`).
-use super::subscriptions::{Follower, UNPROVED_MAX, enrol};
+use super::subscriptions::{Subscriber, UNPROVED_MAX, subscribe};
 use crate::engine::link::Outlet;
 use crate::engine::ring::Consumer;
 use crate::protocol::ledger::{Filled, Ledger};
 use crate::server::config::read_acl::Allowed;
 use crate::server::config::schema::Read;
-use crate::server::messages::{Inquiry, PageSlot, Reading, Reply, Trust};
+use crate::server::messages::{PageSlot, QuerySlot, Reading, Reply, Trust};
 use crate::types::{Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Refusal, RequestNo, Span};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::Refused;
 use crate::wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter};
 use crate::wire::{BodyWriter, PAYLOAD_MIN, body_max};
 
-/// Maximum number of followers at a time.
-pub const FOLLOWERS_MAX: usize = 64;
+/// Maximum number of subscribers at a time.
+pub const SUBSCRIBERS_MAX: usize = 64;
 /// Maximum number of queued queries from each ingress.
-pub const INQUIRIES: usize = 256;
+pub const QUERY_SLOTS: usize = 256;
 /// Maximum number of pages queued for each ingress.
-pub const SHEETS: usize = 64;
-/// Maximum number of pages built per turn for queries, and again for followers.
+pub const PAGE_SLOTS: usize = 64;
+/// Maximum number of pages built per turn for queries, and again for subscribers.
 pub const PAGES_A_TURN: usize = 4;
-/// A follower that is silent for this long is dropped.
+/// A subscriber that is silent for this long is dropped.
 pub const SILENCE_MAX: Span = Span::secs(5);
 /// A partial page waits this long after the previous page. Otherwise a busy server would send a datagram per entry.
 pub(super) const GATHER: Span = Span::millis(1);
 /// Maximum number of pages that one record is split into. The worst case is 64 parts in the shortest datagrams.
 const CUTS_MAX: usize = 2;
 /// How soon to check again for space in the ring to ingress.
-const LOOK_AGAIN: Span = Span::micros(50);
+const RETRY_AFTER: Span = Span::micros(50);
 /// The answer to a principal that may not read what it asks for.
 const FORBIDDEN: Refused = Refused {
     request: RequestNo::new(0),
@@ -51,7 +51,7 @@ const FORBIDDEN: Refused = Refused {
 const _: () = {
     let heads = HEAD_LEN + RECORDS_HEAD_LEN + RECORD_HEAD_LEN;
     let parts = (body_max(PAYLOAD_MIN) - heads) / RECORD_PART_LEN;
-    assert!(PARTICIPANTS_MAX <= CUTS_MAX * parts && CUTS_MAX <= SHEETS);
+    assert!(PARTICIPANTS_MAX <= CUTS_MAX * parts && CUTS_MAX <= PAGE_SLOTS);
 };
 
 /// This server's copy of the order, from which readers are served.
@@ -65,7 +65,7 @@ pub(crate) struct Source<'a> {
 
 /// Counters of the work done for readers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
+pub(crate) struct ReadCounters {
     pub(crate) queries: u64,
     pub(crate) refused: u64,
     pub(crate) pages_followed: u64,
@@ -76,7 +76,7 @@ pub(crate) struct Tally {
 #[derive(Debug)]
 pub struct ReaderLink {
     /// The readers' requests.
-    pub inquiries: Consumer<Inquiry>,
+    pub inquiries: Consumer<QuerySlot>,
     /// The pages sent to them.
     pub sheets: Outlet<PageSlot>,
 }
@@ -93,7 +93,7 @@ impl ReaderLink {
 pub struct ReadRules {
     /// What it may read.
     pub allowed: Allowed,
-    /// How many of the followers may be its own.
+    /// How many of the subscribers may be its own.
     pub followers_per_key: usize,
 }
 
@@ -105,22 +105,22 @@ impl From<&Read> for ReadRules {
 
 impl Default for ReadRules {
     fn default() -> Self {
-        Self { allowed: Allowed::default(), followers_per_key: FOLLOWERS_MAX }
+        Self { allowed: Allowed::default(), followers_per_key: SUBSCRIBERS_MAX }
     }
 }
 
 /// All readers.
 #[derive(Debug)]
 pub(crate) struct Readers {
-    desks: Vec<ReaderLink>,
+    links: Vec<ReaderLink>,
     rules: ReadRules,
-    followers: Vec<Follower>,
-    /// The desk and the follower that are served first in the next turn.
-    desk: usize,
+    subscribers: Vec<Subscriber>,
+    /// The link and the subscriber that are served first in the next turn.
+    link: usize,
     first: usize,
-    tally: Tally,
+    counters: ReadCounters,
     /// Longest message.
-    sheet_max: usize,
+    page_max: usize,
     /// Approximate number of records that fill a page.
     full: u64,
 }
@@ -133,30 +133,30 @@ struct Addressee {
 }
 
 impl Readers {
-    pub(crate) fn new(desks: Vec<ReaderLink>, payload_max: usize, rules: ReadRules) -> Self {
-        let sheet_max = body_max(payload_max);
-        let room = sheet_max - HEAD_LEN - RECORDS_HEAD_LEN;
-        let full = (room / (RECORD_HEAD_LEN + RECORD_PART_LEN)) as u64;
-        let followers = Vec::with_capacity(FOLLOWERS_MAX + UNPROVED_MAX);
-        Self { desks, rules, followers, desk: 0, first: 0, tally: Tally::default(), sheet_max, full }
+    pub(crate) fn new(links: Vec<ReaderLink>, payload_max: usize, rules: ReadRules) -> Self {
+        let page_max = body_max(payload_max);
+        let capacity = page_max - HEAD_LEN - RECORDS_HEAD_LEN;
+        let full = (capacity / (RECORD_HEAD_LEN + RECORD_PART_LEN)) as u64;
+        let subscribers = Vec::with_capacity(SUBSCRIBERS_MAX + UNPROVED_MAX);
+        Self { links, rules, subscribers, link: 0, first: 0, counters: ReadCounters::default(), page_max, full }
     }
 
-    /// The number of followers.
-    pub(crate) fn followers(&self) -> usize {
-        self.followers.iter().filter(|follower| follower.has_place()).count()
+    /// The number of subscribers.
+    pub(crate) fn subscribers(&self) -> usize {
+        self.subscribers.iter().filter(|subscriber| subscriber.has_slot()).count()
     }
 
-    /// Whether nobody follows or asks.
+    /// Whether there is no subscriber and no query.
     pub(crate) fn is_idle(&self) -> bool {
-        self.followers.is_empty() && self.desks.iter().all(|desk| desk.inquiries.is_empty())
+        self.subscribers.is_empty() && self.links.iter().all(|link| link.inquiries.is_empty())
     }
 
     /// The counters so far.
-    pub(crate) const fn tally(&self) -> Tally {
-        self.tally
+    pub(crate) const fn counters(&self) -> ReadCounters {
+        self.counters
     }
 
-    /// Serves a few readers. Returns the number of inquiries and pages handled, and when more work is due.
+    /// Serves a few readers. Returns the number of queries and pages handled, and when more work is due.
     pub(crate) fn turn(&mut self, source: Source<'_>, now: LocalTime) -> (usize, LocalTime) {
         if self.is_idle() {
             return (0, LocalTime::NEVER);
@@ -164,41 +164,43 @@ impl Readers {
         let taken = self.take(source, now);
         self.forget_silent(now);
         let (sent, mut wake) = self.send(source, now);
-        for desk in &mut self.desks {
-            desk.sheets.flush();
-            if !desk.inquiries.is_empty() {
-                let again = if desk.has_room() { LocalTime::default() } else { now.plus(LOOK_AGAIN) };
+        for link in &mut self.links {
+            link.sheets.flush();
+            if !link.inquiries.is_empty() {
+                let again = if link.has_room() { LocalTime::default() } else { now.plus(RETRY_AFTER) };
                 wake = wake.min(again);
             }
         }
         (taken + sent, wake)
     }
 
-    /// Handles a few inquiries, taking one from each ingress in turn.
+    /// Handles a few queries, taking one from each ingress in turn.
     fn take(&mut self, source: Source<'_>, now: LocalTime) -> usize {
         let (mut taken, mut idle) = (0, 0);
-        while taken < PAGES_A_TURN && idle < self.desks.len() {
-            let Self { desks, rules, followers, desk: at, tally, sheet_max, .. } = self;
-            let Some(desk) = desks.get_mut(*at) else {
+        while taken < PAGES_A_TURN && idle < self.links.len() {
+            let Self { links, rules, subscribers, link: at, counters, page_max, .. } = self;
+            let Some(link) = links.get_mut(*at) else {
                 *at = 0;
                 continue;
             };
-            let has_room = desk.has_room();
-            let ReaderLink { inquiries, sheets } = desk;
-            let got = inquiries.pop_batch(usize::from(has_room), |inquiry| {
-                let to = Addressee { reply: inquiry.reply, instance: source.instance };
-                let refused = unwilling(source, inquiry.instance).or_else(|| match inquiry.reading? {
+            let has_room = link.has_room();
+            let ReaderLink { inquiries: queries, sheets: pages } = link;
+            let got = queries.pop_batch(usize::from(has_room), |slot| {
+                let to = Addressee { reply: slot.reply, instance: source.instance };
+                let refused = refusal(source, slot.instance).or_else(|| match slot.reading? {
                     reading if !rules.allowed.permits(to.reply.principal, reading, source.ledger) => Some(FORBIDDEN),
                     Reading::Query(query) => {
-                        answer(source.ledger, &query, to, sheets, *sheet_max);
-                        tally.queries += 1;
+                        answer(source.ledger, &query, to, pages, *page_max);
+                        counters.queries += 1;
                         None
                     }
-                    Reading::Follow(follow) => enrol(followers, rules.followers_per_key, *at, to.reply, &follow, now),
+                    Reading::Follow(follow) => {
+                        subscribe(subscribers, rules.followers_per_key, *at, to.reply, &follow, now)
+                    }
                 });
                 if let Some(refused) = refused {
-                    tally.refused += 1;
-                    refuse(sheets, to, &refused);
+                    counters.refused += 1;
+                    refuse(pages, to, &refused);
                 }
             });
             taken += got;
@@ -209,43 +211,43 @@ impl Readers {
     }
 
     fn forget_silent(&mut self, now: LocalTime) {
-        let Self { followers, tally, .. } = self;
-        followers.retain(|follower| {
-            let gone = now.since(follower.heard) >= SILENCE_MAX;
-            tally.silent += u64::from(gone && follower.has_place());
+        let Self { subscribers, counters, .. } = self;
+        subscribers.retain(|subscriber| {
+            let gone = now.since(subscriber.heard) >= SILENCE_MAX;
+            counters.silent += u64::from(gone && subscriber.has_slot());
             !gone
         });
     }
 
-    /// Sends a page to each follower that is due, up to the limit per turn. The rest go first in the next turn.
+    /// Sends a page to each subscriber that is due, up to the limit per turn. The rest go first in the next turn.
     fn send(&mut self, source: Source<'_>, now: LocalTime) -> (usize, LocalTime) {
-        let Self { desks, followers, first, tally, sheet_max, full, .. } = self;
+        let Self { links, subscribers, first, counters, page_max, full, .. } = self;
         let Source { ledger, instance, .. } = source;
         let end = ledger.last_order().get() + 1;
         let (mut sent, mut wake) = (0, LocalTime::NEVER);
-        // A server that is no longer a member sends no pages, and refuses followers that keep asking.
-        let count = if source.is_member { followers.len() } else { 0 };
+        // A server that is no longer a member sends no pages, and refuses subscribers that keep asking.
+        let count = if source.is_member { subscribers.len() } else { 0 };
         let begin = if *first < count { *first } else { 0 };
         for step in 0..count {
             let at = if begin + step < count { begin + step } else { begin + step - count };
-            let follower = &mut followers[at];
-            let desk = &mut desks[follower.desk];
-            if follower.due(end, *full) <= now {
+            let subscriber = &mut subscribers[at];
+            let link = &mut links[subscriber.link];
+            if subscriber.due(end, *full) <= now {
                 if sent == PAGES_A_TURN {
                     *first = at;
                     return (sent, LocalTime::default());
                 }
-                if !desk.has_room() {
-                    wake = wake.min(now.plus(LOOK_AGAIN));
+                if !link.has_room() {
+                    wake = wake.min(now.plus(RETRY_AFTER));
                     continue;
                 }
-                let to = Addressee { reply: follower.reply, instance };
-                send_page(ledger, follower, end, to, &mut desk.sheets, *sheet_max);
-                follower.sent = now;
+                let to = Addressee { reply: subscriber.reply, instance };
+                send_page(ledger, subscriber, end, to, &mut link.sheets, *page_max);
+                subscriber.sent = now;
                 sent += 1;
-                tally.pages_followed += 1;
+                counters.pages_followed += 1;
             }
-            wake = wake.min(follower.due(end, *full)).min(follower.heard.plus(SILENCE_MAX));
+            wake = wake.min(subscriber.due(end, *full)).min(subscriber.heard.plus(SILENCE_MAX));
         }
         *first = 0;
         (sent, wake)
@@ -253,7 +255,7 @@ impl Readers {
 }
 
 /// The refusal to send, if this server must not serve the reader.
-fn unwilling(source: Source<'_>, instance: Instance) -> Option<Refused> {
+fn refusal(source: Source<'_>, instance: Instance) -> Option<Refused> {
     let refused = |reason, is_final, retry_after: Span| {
         let retry_after_us = u32::try_from(retry_after.get() / 1_000).unwrap_or(u32::MAX);
         Some(Refused { request: RequestNo::default(), retry_after_us, reason, is_final, detail: 0 })
@@ -265,22 +267,22 @@ fn unwilling(source: Source<'_>, instance: Instance) -> Option<Refused> {
     if other { refused(Refusal::WrongInstance, true, Span::default()) } else { None }
 }
 
-fn refuse(sheets: &mut Outlet<PageSlot>, to: Addressee, refused: &Refused) {
-    let pushed = sheets.push_with(|sheet| {
-        (sheet.reply, sheet.instance) = (to.reply, to.instance);
-        let mut body = BodyWriter::new(&mut sheet.bytes);
+fn refuse(pages: &mut Outlet<PageSlot>, to: Addressee, refused: &Refused) {
+    let pushed = pages.push_with(|slot| {
+        (slot.reply, slot.instance) = (to.reply, to.instance);
+        let mut body = BodyWriter::new(&mut slot.bytes);
         let fits = refused.put(&mut body);
         debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
-        sheet.len = body.len();
+        slot.len = body.len();
     });
-    debug_assert!(pushed.is_ok(), "room was looked for");
+    debug_assert!(pushed.is_ok(), "the caller checked for space");
 }
 
 /// Sends the page for a query, or several pages if its only record does not fit into one.
-fn answer(ledger: &Ledger, query: &Query, mut to: Addressee, sheets: &mut Outlet<PageSlot>, sheet_max: usize) {
+fn answer(ledger: &Ledger, query: &Query, mut to: Addressee, pages: &mut Outlet<PageSlot>, page_max: usize) {
     let (mut lookup, mut part) = (query.lookup, 0);
     for _ in 0..CUTS_MAX {
-        let Some(filled) = page(ledger, query.id, lookup, part, query.limit, to, sheets, sheet_max) else { return };
+        let Some(filled) = page(ledger, query.id, lookup, part, query.limit, to, pages, page_max) else { return };
         (lookup, part) = (lookup.at(filled.page.next), filled.part);
         if part == 0 {
             return;
@@ -290,34 +292,35 @@ fn answer(ledger: &Ledger, query: &Query, mut to: Addressee, sheets: &mut Outlet
     }
 }
 
-/// Sends a follower's next page. Without credit or new records, the page is empty and only gives the position.
+/// Sends a subscriber's next page. Without credit or new records, the page is empty and only gives the position.
 fn send_page(
     ledger: &Ledger,
-    follower: &mut Follower,
+    subscriber: &mut Subscriber,
     end: u64,
     to: Addressee,
-    sheets: &mut Outlet<PageSlot>,
-    sheet_max: usize,
+    pages: &mut Outlet<PageSlot>,
+    page_max: usize,
 ) {
-    follower.asked = false;
-    let credit = follower.until.saturating_sub(follower.next);
+    subscriber.awaits_reply = false;
+    let credit = subscriber.until.saturating_sub(subscriber.next);
     if credit == 0 {
-        let pushed = sheets.push_with(|sheet| {
-            (sheet.reply, sheet.instance) = (to.reply, to.instance);
-            let at = Page { more: follower.next < end, gone_below: false, from: follower.next, next: follower.next };
-            sheet.len = RecordsWriter::message(&mut sheet.bytes[..sheet_max], follower.id).finish(&at);
+        let pushed = pages.push_with(|slot| {
+            (slot.reply, slot.instance) = (to.reply, to.instance);
+            let at =
+                Page { more: subscriber.next < end, gone_below: false, from: subscriber.next, next: subscriber.next };
+            slot.len = RecordsWriter::message(&mut slot.bytes[..page_max], subscriber.id).finish(&at);
         });
-        debug_assert!(pushed.is_ok(), "room was looked for");
+        debug_assert!(pushed.is_ok(), "the caller checked for space");
         return;
     }
     let limit = u16::try_from(credit).unwrap_or(u16::MAX);
-    let lookup = Lookup::Order(OrderNo::new(follower.next));
-    let Some(filled) = page(ledger, follower.id, lookup, follower.part, limit, to, sheets, sheet_max) else { return };
-    if filled.page.next > follower.next {
-        follower.page_end = Some(filled.page.next);
+    let lookup = Lookup::Order(OrderNo::new(subscriber.next));
+    let Some(filled) = page(ledger, subscriber.id, lookup, subscriber.part, limit, to, pages, page_max) else { return };
+    if filled.page.next > subscriber.next {
+        subscriber.page_end = Some(filled.page.next);
     }
-    // A follower that is past the end gets no records and keeps its position.
-    (follower.next, follower.part) = (follower.next.max(filled.page.next), filled.part);
+    // A subscriber that is past the end gets no records and keeps its position.
+    (subscriber.next, subscriber.part) = (subscriber.next.max(filled.page.next), filled.part);
 }
 
 #[expect(clippy::too_many_arguments, reason = "what to read, for whom, and where to put it")]
@@ -328,21 +331,21 @@ fn page(
     part: u8,
     limit: u16,
     to: Addressee,
-    sheets: &mut Outlet<PageSlot>,
-    sheet_max: usize,
+    pages: &mut Outlet<PageSlot>,
+    page_max: usize,
 ) -> Option<Filled> {
     let mut filled = None;
-    let sheet_max = match usize::from(to.reply.room) {
-        0 => sheet_max,
-        room => sheet_max.min(body_max(room.max(PAYLOAD_MIN))),
+    let page_max = match usize::from(to.reply.room) {
+        0 => page_max,
+        capacity => page_max.min(body_max(capacity.max(PAYLOAD_MIN))),
     };
-    let pushed = sheets.push_with(|sheet| {
-        (sheet.reply, sheet.instance) = (to.reply, to.instance);
-        let made = ledger.page(lookup, part, limit, RecordsWriter::message(&mut sheet.bytes[..sheet_max], id));
-        sheet.len = made.len;
+    let pushed = pages.push_with(|slot| {
+        (slot.reply, slot.instance) = (to.reply, to.instance);
+        let made = ledger.page(lookup, part, limit, RecordsWriter::message(&mut slot.bytes[..page_max], id));
+        slot.len = made.len;
         filled = Some(made);
     });
-    debug_assert!(pushed.is_ok(), "room was looked for");
+    debug_assert!(pushed.is_ok(), "the caller checked for space");
     filled
 }
 
@@ -365,16 +368,16 @@ mod tests {
         Refused { port: u16, reason: Refusal, is_final: bool },
     }
 
-    struct Lab {
+    struct Fixture {
         ledger: Ledger,
         readers: Readers,
-        ask: Outlet<Inquiry>,
-        sheets: Consumer<PageSlot>,
+        ask: Outlet<QuerySlot>,
+        pages: Consumer<PageSlot>,
         now: LocalTime,
         is_member: bool,
     }
 
-    /// From this port on, readers have not proved their addresses.
+    /// From this port on, readers have not validated their addresses.
     const UNPROVED: u16 = 10_000;
 
     fn reply(port: u16) -> Reply {
@@ -382,14 +385,14 @@ mod tests {
         Reply { address: ([127, 0, 0, 1], port).into(), trust, ..Reply::default() }
     }
 
-    impl Lab {
+    impl Fixture {
         fn new(retain_entries: usize) -> Self {
-            let (ask, inquiries) = local_link(INQUIRIES);
-            let (sheets_in, sheets) = local_link(SHEETS);
+            let (ask, queries) = local_link(QUERY_SLOTS);
+            let (outlet, pages) = local_link(PAGE_SLOTS);
             let readers =
-                Readers::new(vec![ReaderLink { inquiries, sheets: sheets_in }], PAYLOAD, ReadRules::default());
+                Readers::new(vec![ReaderLink { inquiries: queries, sheets: outlet }], PAYLOAD, ReadRules::default());
             let ledger = Ledger::new(Limits { retain_entries, ..Limits::laptop() });
-            Self { ledger, readers, ask, sheets, now: LocalTime::new(1 << 40), is_member: true }
+            Self { ledger, readers, ask, pages, now: LocalTime::new(1 << 40), is_member: true }
         }
 
         fn deliver(&mut self, count: u64) {
@@ -408,7 +411,7 @@ mod tests {
         }
 
         fn asks(&mut self, port: u16, instance: Instance, reading: Reading) {
-            self.ask.push(Inquiry { reply: reply(port), instance, reading: Some(reading) }).unwrap();
+            self.ask.push(QuerySlot { reply: reply(port), instance, reading: Some(reading) }).unwrap();
         }
 
         fn query(&mut self, port: u16, lookup: Lookup) {
@@ -429,10 +432,10 @@ mod tests {
 
         fn got(&mut self) -> Vec<Got> {
             let mut got = Vec::new();
-            self.sheets.pop_batch(SHEETS, |sheet| {
-                assert_eq!(sheet.instance, HERE);
-                let port = sheet.reply.address.port();
-                for (_, message) in parse_to_client(sheet.message(), SessionId::default()).unwrap() {
+            self.pages.pop_batch(PAGE_SLOTS, |slot| {
+                assert_eq!(slot.instance, HERE);
+                let port = slot.reply.address.port();
+                for (_, message) in parse_to_client(slot.message(), SessionId::default()).unwrap() {
                     got.push(match message {
                         ToClient::Records(view) => {
                             let orders = view.records().map(|record| record.order.get()).collect();
@@ -475,23 +478,24 @@ mod tests {
 
     /// No query is lost, even while ingress reads nothing and the ring to it is full.
     #[test]
-    fn queries_are_answered_a_few_a_turn_and_wait_while_there_is_no_room() {
-        let mut lab = Lab::new(1_000);
-        lab.deliver(100);
-        (0..200).for_each(|port| lab.query(port, Lookup::Order(OrderNo::new(u64::from(port)))));
-        let (got, wake) = lab.turn();
+    fn queries_are_answered_a_few_a_turn_and_wait_while_the_ring_is_full() {
+        let mut fixture = Fixture::new(1_000);
+        fixture.deliver(100);
+        (0..200).for_each(|port| fixture.query(port, Lookup::Order(OrderNo::new(u64::from(port)))));
+        let (got, wake) = fixture.turn();
         assert_eq!((got.len(), wake), (PAGES_A_TURN, LocalTime::default()));
         // Ingress sleeps.
         for _ in 0..100 {
-            lab.readers.turn(Source { ledger: &lab.ledger, instance: HERE, is_member: true }, lab.now);
+            fixture.readers.turn(Source { ledger: &fixture.ledger, instance: HERE, is_member: true }, fixture.now);
         }
-        let (_, wake) = lab.readers.turn(Source { ledger: &lab.ledger, instance: HERE, is_member: true }, lab.now);
-        assert_eq!(wake, lab.now.plus(LOOK_AGAIN));
+        let (_, wake) =
+            fixture.readers.turn(Source { ledger: &fixture.ledger, instance: HERE, is_member: true }, fixture.now);
+        assert_eq!(wake, fixture.now.plus(RETRY_AFTER));
         let mut all = got;
-        all.extend(lab.got());
+        all.extend(fixture.got());
         assert!(all.len() < 200);
         while all.len() < 200 {
-            let (got, _) = lab.turn();
+            let (got, _) = fixture.turn();
             assert!((1..=PAGES_A_TURN).contains(&got.len()));
             all.extend(got);
         }
@@ -500,139 +504,139 @@ mod tests {
             let first = u64::from(port).max(1);
             assert_eq!((*to, orders.clone()), (port, (first..=(first + 9).min(100)).collect::<Vec<_>>()));
         }
-        assert_eq!(lab.readers.tally().queries, 200);
+        assert_eq!(fixture.readers.counters().queries, 200);
     }
 
     #[test]
-    fn follower_gets_every_record_once_in_order_and_not_beyond_its_credit() {
-        let mut lab = Lab::new(10_000);
-        lab.deliver(50);
-        lab.follow(1, 9, 11, 1_000);
-        assert_eq!(lab.read(1), (11..=50).collect::<Vec<_>>());
+    fn subscriber_gets_every_record_once_in_order_and_not_beyond_its_credit() {
+        let mut fixture = Fixture::new(10_000);
+        fixture.deliver(50);
+        fixture.follow(1, 9, 11, 1_000);
+        assert_eq!(fixture.read(1), (11..=50).collect::<Vec<_>>());
         let mut sent = Vec::new();
         for _ in 0..40 {
-            lab.deliver(60);
-            sent.extend(lab.read(1));
+            fixture.deliver(60);
+            sent.extend(fixture.read(1));
         }
         assert_eq!(sent, (51..=1_010).collect::<Vec<_>>(), "credit was for 1,000 from 11 on");
         // A request without new credit gets the position and no record.
-        lab.follow(1, 9, 1_001, 10);
-        let (orders, page) = only(&lab.turn().0);
+        fixture.follow(1, 9, 1_001, 10);
+        let (orders, page) = only(&fixture.turn().0);
         assert_eq!((orders.len(), page), (0, Page { more: true, gone_below: false, from: 1_011, next: 1_011 }));
-        lab.follow(1, 9, 1_011, 5_000);
-        assert_eq!(lab.read(1), (1_011..=2_450).collect::<Vec<_>>());
-        // After a loss, the follower restarts with a new id.
-        lab.follow(1, 10, 2_400, 20);
-        assert_eq!(lab.read(1), (2_400..2_420).collect::<Vec<_>>());
-        lab.follow(1, 10, 0, 0);
-        lab.deliver(5);
-        assert_eq!((lab.read(1), lab.readers.followers()), (vec![], 0));
+        fixture.follow(1, 9, 1_011, 5_000);
+        assert_eq!(fixture.read(1), (1_011..=2_450).collect::<Vec<_>>());
+        // After a loss, the subscriber restarts with a new id.
+        fixture.follow(1, 10, 2_400, 20);
+        assert_eq!(fixture.read(1), (2_400..2_420).collect::<Vec<_>>());
+        fixture.follow(1, 10, 0, 0);
+        fixture.deliver(5);
+        assert_eq!((fixture.read(1), fixture.readers.subscribers()), (vec![], 0));
     }
 
     /// At light load a record is sent at once; under load pages fill.
     #[test]
     fn pages_gather_for_a_millisecond_at_most() {
-        let mut lab = Lab::new(10_000);
-        lab.follow(1, 9, 1, 10_000);
-        assert_eq!(only(&lab.turn().0).1, Page { more: false, gone_below: false, from: 1, next: 1 });
-        lab.now = lab.now.plus(GATHER);
-        lab.deliver(1);
-        assert_eq!(only(&lab.turn().0).0, [1]);
-        lab.deliver(1);
-        let (got, wake) = lab.turn();
-        assert_eq!((got.len(), wake), (0, lab.now.plus(GATHER)));
-        lab.deliver(lab.readers.full);
-        assert_eq!(only(&lab.turn().0).0.len() as u64, lab.readers.full);
-        lab.now = lab.now.plus(GATHER);
-        assert_eq!(only(&lab.turn().0).0, [2 + lab.readers.full]);
+        let mut fixture = Fixture::new(10_000);
+        fixture.follow(1, 9, 1, 10_000);
+        assert_eq!(only(&fixture.turn().0).1, Page { more: false, gone_below: false, from: 1, next: 1 });
+        fixture.now = fixture.now.plus(GATHER);
+        fixture.deliver(1);
+        assert_eq!(only(&fixture.turn().0).0, [1]);
+        fixture.deliver(1);
+        let (got, wake) = fixture.turn();
+        assert_eq!((got.len(), wake), (0, fixture.now.plus(GATHER)));
+        fixture.deliver(fixture.readers.full);
+        assert_eq!(only(&fixture.turn().0).0.len() as u64, fixture.readers.full);
+        fixture.now = fixture.now.plus(GATHER);
+        assert_eq!(only(&fixture.turn().0).0, [2 + fixture.readers.full]);
     }
 
     #[test]
-    fn follower_behind_retention_is_told_from_where_it_can_go_on() {
-        let mut lab = Lab::new(100);
-        lab.deliver(20);
-        lab.follow(1, 9, 1, 10);
-        assert_eq!(lab.read(1), (1..=10).collect::<Vec<_>>());
-        lab.deliver(500);
-        lab.follow(1, 9, 11, 1_000);
-        let (orders, page) = only(&lab.turn().0);
+    fn subscriber_behind_retention_learns_where_to_continue() {
+        let mut fixture = Fixture::new(100);
+        fixture.deliver(20);
+        fixture.follow(1, 9, 1, 10);
+        assert_eq!(fixture.read(1), (1..=10).collect::<Vec<_>>());
+        fixture.deliver(500);
+        fixture.follow(1, 9, 11, 1_000);
+        let (orders, page) = only(&fixture.turn().0);
         assert_eq!((page.gone_below, page.from, orders[0]), (true, 421, 421));
-        assert_eq!(lab.read(1).last(), Some(&520));
+        assert_eq!(fixture.read(1).last(), Some(&520));
     }
 
     #[test]
-    fn unproved_follower_gets_a_page_for_each_follow_until_it_asks_on_from_the_end_of_one() {
-        let mut lab = Lab::new(1_000);
+    fn unvalidated_subscriber_gets_one_page_per_follow_until_it_continues_from_a_page_end() {
+        let mut fixture = Fixture::new(1_000);
         // An empty page ends where it begins, so the same FOLLOW again shows nothing.
         for _ in 0..2 {
-            lab.follow(UNPROVED, 9, 1, 1_000);
-            assert!(only(&lab.turn().0).0.is_empty());
+            fixture.follow(UNPROVED, 9, 1, 1_000);
+            assert!(only(&fixture.turn().0).0.is_empty());
         }
-        lab.deliver(500);
-        assert!(lab.read(UNPROVED).is_empty());
-        let full = lab.readers.full;
+        fixture.deliver(500);
+        assert!(fixture.read(UNPROVED).is_empty());
+        let full = fixture.readers.full;
         for (id, from) in [(9, 1), (9, 1), (9, 100), (10, 100 + full)] {
-            lab.follow(UNPROVED, id, from, 1_000);
-            assert_eq!((lab.read(UNPROVED).len() as u64, lab.readers.followers()), (full, 0));
+            fixture.follow(UNPROVED, id, from, 1_000);
+            assert_eq!((fixture.read(UNPROVED).len() as u64, fixture.readers.subscribers()), (full, 0));
         }
-        lab.follow(UNPROVED, 10, 100 + 2 * full, 1_000);
-        assert_eq!((lab.read(UNPROVED), lab.readers.followers()), ((100 + 2 * full..=500).collect(), 1));
+        fixture.follow(UNPROVED, 10, 100 + 2 * full, 1_000);
+        assert_eq!((fixture.read(UNPROVED), fixture.readers.subscribers()), ((100 + 2 * full..=500).collect(), 1));
     }
 
     #[test]
-    fn replayed_follow_takes_no_place() {
-        let mut lab = Lab::new(100);
-        lab.follow(1, 9, 1, 10);
+    fn replayed_follow_takes_no_slot() {
+        let mut fixture = Fixture::new(100);
+        fixture.follow(1, 9, 1, 10);
         for port in UNPROVED..UNPROVED + 500 {
-            lab.follow(port, 9, 1, 10);
-            lab.read(port);
+            fixture.follow(port, 9, 1, 10);
+            fixture.read(port);
         }
-        lab.deliver(2);
-        assert_eq!(lab.read(1), [1, 2]);
-        lab.follow(2, 9, 1, 10);
-        assert_eq!((lab.read(2), lab.readers.followers.len()), (vec![1, 2], 2 + UNPROVED_MAX));
+        fixture.deliver(2);
+        assert_eq!(fixture.read(1), [1, 2]);
+        fixture.follow(2, 9, 1, 10);
+        assert_eq!((fixture.read(2), fixture.readers.subscribers.len()), (vec![1, 2], 2 + UNPROVED_MAX));
     }
 
     #[test]
-    fn silent_follower_is_dropped_and_counted() {
-        let mut lab = Lab::new(100);
-        lab.follow(1, 9, 1, 10);
-        lab.follow(2, 9, 1, 10);
-        lab.turn();
-        lab.now = lab.now.plus(Span::secs(3));
-        lab.follow(2, 9, 1, 10);
-        lab.turn();
-        let (_, wake) = lab.turn();
-        assert_eq!((lab.readers.followers(), wake), (2, lab.now.plus(Span::secs(2))));
-        lab.now = wake;
-        lab.deliver(1);
-        let (got, _) = lab.turn();
+    fn silent_subscriber_is_dropped_and_counted() {
+        let mut fixture = Fixture::new(100);
+        fixture.follow(1, 9, 1, 10);
+        fixture.follow(2, 9, 1, 10);
+        fixture.turn();
+        fixture.now = fixture.now.plus(Span::secs(3));
+        fixture.follow(2, 9, 1, 10);
+        fixture.turn();
+        let (_, wake) = fixture.turn();
+        assert_eq!((fixture.readers.subscribers(), wake), (2, fixture.now.plus(Span::secs(2))));
+        fixture.now = wake;
+        fixture.deliver(1);
+        let (got, _) = fixture.turn();
         assert!(matches!(got[..], [Got::Page { port: 2, .. }]), "{got:?}");
-        assert_eq!((lab.readers.followers(), lab.readers.tally().silent), (1, 1));
+        assert_eq!((fixture.readers.subscribers(), fixture.readers.counters().silent), (1, 1));
     }
 
     #[test]
-    fn followers_over_the_limit_are_refused_and_served_once_one_has_gone() {
-        let mut lab = Lab::new(100);
-        lab.deliver(3);
-        let most = u16::try_from(FOLLOWERS_MAX).unwrap();
+    fn subscribers_over_the_limit_are_refused_and_served_once_one_has_gone() {
+        let mut fixture = Fixture::new(100);
+        fixture.deliver(3);
+        let most = u16::try_from(SUBSCRIBERS_MAX).unwrap();
         for port in 1..=most {
-            lab.follow(port, 9, 1, 10);
-            assert_eq!(lab.read(port), [1, 2, 3]);
+            fixture.follow(port, 9, 1, 10);
+            assert_eq!(fixture.read(port), [1, 2, 3]);
         }
-        lab.follow(900, 9, 1, 10);
+        fixture.follow(900, 9, 1, 10);
         let overloaded = Got::Refused { port: 900, reason: Refusal::Overloaded, is_final: false };
-        assert_eq!(lab.turn().0, [overloaded]);
-        lab.follow(5, 9, 1, 0);
-        lab.follow(900, 9, 1, 10);
-        assert_eq!(lab.read(900), [1, 2, 3]);
-        assert_eq!((lab.readers.followers(), lab.readers.tally().refused), (FOLLOWERS_MAX, 1));
-        // All followers are served, a few per turn.
-        lab.now = lab.now.plus(GATHER);
-        lab.deliver(1);
+        assert_eq!(fixture.turn().0, [overloaded]);
+        fixture.follow(5, 9, 1, 0);
+        fixture.follow(900, 9, 1, 10);
+        assert_eq!(fixture.read(900), [1, 2, 3]);
+        assert_eq!((fixture.readers.subscribers(), fixture.readers.counters().refused), (SUBSCRIBERS_MAX, 1));
+        // All subscribers are served, a few per turn.
+        fixture.now = fixture.now.plus(GATHER);
+        fixture.deliver(1);
         let mut served = std::collections::BTreeSet::new();
-        while served.len() < FOLLOWERS_MAX {
-            let (got, _) = lab.turn();
+        while served.len() < SUBSCRIBERS_MAX {
+            let (got, _) = fixture.turn();
             assert_eq!(got.len(), PAGES_A_TURN);
             for sent in got {
                 let Got::Page { port, orders, .. } = sent else { panic!("{sent:?}") };
@@ -643,34 +647,34 @@ mod tests {
 
     /// A non-member may have lost its state, so it must not claim that a transaction is unknown.
     #[test]
-    fn nothing_is_told_by_a_server_that_is_no_member_or_of_another_instance() {
-        let mut lab = Lab::new(100);
-        lab.is_member = false;
-        lab.query(1, Lookup::Tx(TxId::default()));
+    fn non_member_or_other_instance_refuses_readers() {
+        let mut fixture = Fixture::new(100);
+        fixture.is_member = false;
+        fixture.query(1, Lookup::Tx(TxId::default()));
         let not_member = Got::Refused { port: 1, reason: Refusal::NotMember, is_final: false };
-        assert_eq!(lab.turn().0, [not_member]);
-        lab.is_member = true;
+        assert_eq!(fixture.turn().0, [not_member]);
+        fixture.is_member = true;
         let query = Query { id: 3, limit: 1, lookup: Lookup::Order(OrderNo::new(1)) };
-        lab.asks(1, Instance::new(8), Reading::Query(query));
-        assert_eq!(lab.turn().0, [Got::Refused { port: 1, reason: Refusal::WrongInstance, is_final: true }]);
-        lab.asks(1, HERE, Reading::Query(query));
-        assert_eq!(only(&lab.turn().0), (vec![], Page { more: false, gone_below: false, from: 1, next: 1 }));
-        assert_eq!((lab.readers.tally().refused, lab.readers.tally().queries), (2, 1));
+        fixture.asks(1, Instance::new(8), Reading::Query(query));
+        assert_eq!(fixture.turn().0, [Got::Refused { port: 1, reason: Refusal::WrongInstance, is_final: true }]);
+        fixture.asks(1, HERE, Reading::Query(query));
+        assert_eq!(only(&fixture.turn().0), (vec![], Page { more: false, gone_below: false, from: 1, next: 1 }));
+        assert_eq!((fixture.readers.counters().refused, fixture.readers.counters().queries), (2, 1));
     }
 
-    /// With the shortest datagrams, a record of 64 parts is split in two, for queries and for followers.
+    /// With the shortest datagrams, a record of 64 parts is split in two, for queries and for subscribers.
     #[test]
     fn wide_record_in_short_datagrams_comes_in_two() {
-        let mut lab = Lab::new(100);
-        lab.readers = {
-            let (ask, inquiries) = local_link(INQUIRIES);
-            let (sheets_in, sheets) = local_link(SHEETS);
-            (lab.ask, lab.sheets) = (ask, sheets);
-            Readers::new(vec![ReaderLink { inquiries, sheets: sheets_in }], PAYLOAD_MIN, ReadRules::default())
+        let mut fixture = Fixture::new(100);
+        fixture.readers = {
+            let (ask, queries) = local_link(QUERY_SLOTS);
+            let (outlet, pages) = local_link(PAGE_SLOTS);
+            (fixture.ask, fixture.pages) = (ask, pages);
+            Readers::new(vec![ReaderLink { inquiries: queries, sheets: outlet }], PAYLOAD_MIN, ReadRules::default())
         };
         let ids: Vec<[u8; 4]> = (0..64_u32).map(u32::to_le_bytes).collect();
         let tx = TxId::new([5; 16]);
-        lab.ledger.deliver(&Entry {
+        fixture.ledger.deliver(&Entry {
             ts: Timestamp::new(1),
             principal: Principal::new(1),
             session: SessionId { created: Timestamp::new(1), nonce: 1 },
@@ -678,14 +682,14 @@ mod tests {
             tx,
             participants: Participants::held(&ids),
         });
-        lab.query(1, Lookup::Tx(tx));
-        let (got, _) = lab.turn();
+        fixture.query(1, Lookup::Tx(tx));
+        let (got, _) = fixture.turn();
         assert!(
             matches!(&got[..], [Got::Page { page: Page { more: true, .. }, .. }, Got::Page { page, .. }]
             if *page == Page::default()),
             "{got:?}"
         );
-        lab.follow(2, 9, 1, 10);
-        assert_eq!(lab.read(2), [1, 1]);
+        fixture.follow(2, 9, 1, 10);
+        assert_eq!(fixture.read(2), [1, 1]);
     }
 }

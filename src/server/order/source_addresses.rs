@@ -1,16 +1,16 @@
-//! Chooses the address of this host from which each peer is sent to, and whether peers may get fragments.
+//! Chooses the source address for each peer, and whether the kernel may fragment datagrams to peers.
 //!
-//! **The rule.** A peer is sent to from the address at which it asks, because a firewall may pass no other. Before it
-//! has asked, the source is the address that is most like the peer's, as in RFC 6724.
+//! **The rule.** The source is the address that the peer sends to, because a firewall may pass no other. Until the peer
+//! has sent something, it is the address with the longest prefix in common with the peer's, as in RFC 6724.
 //! **Why a source stays** while the peer still uses it: a peer also follows the source of our datagrams, so two servers
 //! that each followed the other at once could swap addresses for ever.
-//! **Not here**: where the peers are (`whereabouts`).
+//! **Not here**: where the peers are (`peer_resolver`).
 use std::net::{IpAddr, SocketAddr};
 
 use crate::engine::backend::{Io, SocketId};
 use crate::protocol::transport::peer_addresses::SILENT;
 use crate::server::time::Timekeeper;
-use crate::types::{LocalTime, SERVERS_MAX};
+use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet};
 use crate::wire::Features;
 
 /// One of the role's sockets.
@@ -28,12 +28,12 @@ struct Source {
     socket: SocketId,
     is_ipv4: bool,
     /// When the peer last sent to it.
-    asked: Option<LocalTime>,
+    last_used: Option<LocalTime>,
 }
 
 impl Source {
     fn is_in_use(&self, now: LocalTime) -> bool {
-        self.asked.is_some_and(|asked| now.since(asked) < SILENT)
+        self.last_used.is_some_and(|last_used| now.since(last_used) < SILENT)
     }
 }
 
@@ -43,8 +43,8 @@ pub(super) struct Sources {
     of: [Source; SERVERS_MAX],
     /// Whether there is more than one address to send from.
     has_choice: bool,
-    /// Bit k: place k runs a build that takes no pieces, so only fragments get a long datagram through to it.
-    older: u8,
+    /// The peers whose release cannot reassemble fragments, so that long datagrams need IP fragmentation.
+    older: ServerSet,
     /// Something has changed since [`Sources::apply`].
     is_changed: bool,
 }
@@ -52,8 +52,8 @@ pub(super) struct Sources {
 impl Sources {
     /// Sends to everybody through one socket.
     pub(super) const fn new(socket: SocketId) -> Self {
-        let of = [Source { socket, is_ipv4: true, asked: None }; SERVERS_MAX];
-        Self { sockets: Vec::new(), of, has_choice: false, older: 0, is_changed: false }
+        let of = [Source { socket, is_ipv4: true, last_used: None }; SERVERS_MAX];
+        Self { sockets: Vec::new(), of, has_choice: false, older: ServerSet::EMPTY, is_changed: false }
     }
 
     pub(super) fn set_sockets(&mut self, sockets: Vec<PeerSocket>, peers: &[Option<SocketAddr>]) {
@@ -81,15 +81,24 @@ impl Sources {
         // A silent peer may not reach the source either. The time picks among equals, out of step with its addresses.
         let pick = usize::try_from(now.get() >> 10).unwrap_or(0).checked_rem(nearest().count());
         let socket = pick.and_then(|pick| nearest().nth(pick)).map_or(source.socket, |socket| socket.id);
-        *source = Source { socket, is_ipv4: peer.is_ipv4(), asked: None };
+        *source = Source { socket, is_ipv4: peer.is_ipv4(), last_used: None };
         self.is_changed = true;
     }
 
     /// Records that a fresh datagram of a peer came in at `socket`.
     #[inline]
-    pub(super) fn asked(&mut self, at: usize, socket: SocketId, from: SocketAddr, speaks: Features, now: LocalTime) {
-        if speaks.has(Features::PATHS) == (self.older & (1 << at) != 0) {
-            (self.older, self.is_changed) = (self.older ^ (1 << at), true);
+    pub(super) fn on_datagram(
+        &mut self,
+        peer: ServerId,
+        socket: SocketId,
+        from: SocketAddr,
+        speaks: Features,
+        now: LocalTime,
+    ) {
+        let (at, is_older) = (peer.index(), !speaks.has(Features::PATHS));
+        if is_older != self.older.contains(peer) {
+            self.older = if is_older { self.older.with(peer) } else { self.older.without(peer) };
+            self.is_changed = true;
         }
         if !self.has_choice {
             return;
@@ -97,12 +106,12 @@ impl Sources {
         let source = &mut self.of[at];
         if source.socket != socket && source.is_ipv4 == from.is_ipv4() && !source.is_in_use(now) {
             (source.socket, self.is_changed) = (socket, true);
-            // On a socket bound to all addresses, this is the best guess for peers that have not asked yet.
-            let is_guess = |other: &&mut Source| other.asked.is_none() && other.socket.get() == socket.get();
+            // On a socket bound to all addresses, this is the best guess for peers that have not sent yet.
+            let is_guess = |other: &&mut Source| other.last_used.is_none() && other.socket.get() == socket.get();
             self.of.iter_mut().filter(is_guess).for_each(|other| other.socket = socket);
         }
         if self.of[at].socket == socket {
-            self.of[at].asked = Some(now);
+            self.of[at].last_used = Some(now);
         }
     }
 
@@ -110,7 +119,7 @@ impl Sources {
     #[inline]
     pub(super) fn apply(&mut self, io: &mut dyn Io, clock: &mut Timekeeper) {
         if std::mem::take(&mut self.is_changed) {
-            self.sockets.iter().for_each(|socket| io.allow_fragments(socket.id, self.older != 0));
+            self.sockets.iter().for_each(|socket| io.allow_fragments(socket.id, !self.older.is_empty()));
             clock.send_from(self.of.map(|source| io.source(source.socket)));
         }
     }
@@ -131,18 +140,21 @@ mod tests {
     use crate::types::Span;
 
     #[test]
-    fn source_is_the_nearest_address_and_then_the_one_that_the_peer_keeps_asking() {
+    fn source_is_the_nearest_address_and_then_the_one_that_the_peer_keeps_using() {
         let own = ["10.7.0.1", "10.8.0.1", "fd00::1", "10.8.0.3"].map(|text| text.parse::<IpAddr>().unwrap());
         let sockets =
             (0..).zip(own).map(|(at, address)| PeerSocket { id: SocketId::new(at), address, is_here: at < 3 });
         let (mut sources, peer) = (Sources::new(SocketId::new(0)), "10.8.0.2:1".parse().unwrap());
         sources.set_sockets(sockets.collect(), &[None, Some(peer), "[fd00::3]:1".parse().ok()]);
         assert_eq!([1, 2].map(|at| sources.of(at).get()), [1, 2]);
-        let mut asked = |socket, ms: u64| {
+        let mut last_used = |socket, ms: u64| {
             let now = LocalTime::default().plus(Span::millis(5_000 + ms));
-            sources.asked(1, SocketId::new(socket), peer, Features::ALL, now);
+            sources.on_datagram(ServerId::from_index(1).unwrap(), SocketId::new(socket), peer, Features::ALL, now);
             sources.of(1).get()
         };
-        assert_eq!([asked(0, 0), asked(1, 10), asked(0, 900), asked(1, 1_800), asked(1, 1_900)], [0, 0, 0, 0, 1]);
+        assert_eq!(
+            [last_used(0, 0), last_used(1, 10), last_used(0, 900), last_used(1, 1_800), last_used(1, 1_900)],
+            [0, 0, 0, 0, 1]
+        );
     }
 }

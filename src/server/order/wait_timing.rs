@@ -6,7 +6,7 @@
 //! this server, where deliverable entries wait for those before them.
 //! **Limits**: [`MARKS`] advances while one of this server's entries waits. Further advances get the time of the last
 //! mark, so that a long stall is attributed to its real cause.
-//! **Not here**: when an entry may be delivered (`protocol::merge`).
+//! **Not here**: when an entry may be delivered (`protocol::replication::delivery`).
 use crate::protocol::replica::Replica;
 use crate::stats::metrics::Order;
 use crate::types::{Span, Timestamp};
@@ -14,7 +14,7 @@ use crate::types::{Span, Timestamp};
 /// Maximum number of advances that are recorded separately.
 const MARKS: usize = 256;
 
-/// One advance: progress had reached the time stamp `upto` at the time `at`.
+/// One advance: progress had reached the timestamp `upto` at the time `at`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Mark {
     upto: Timestamp,
@@ -36,7 +36,7 @@ impl Default for Front {
 }
 
 impl Front {
-    /// Records progress up to `upto` at `now`. Discards marks below `head`, the time stamp of the oldest waiting entry.
+    /// Records progress up to `upto` at `now`. Discards marks below `head`, the timestamp of the oldest waiting entry.
     fn reach(&mut self, upto: Timestamp, now: Timestamp, head: Timestamp) {
         while self.len > 0 && self.marks[self.first].upto < head {
             self.first = (self.first + 1) % MARKS;
@@ -77,11 +77,11 @@ pub(crate) struct Waits {
 
 impl Waits {
     /// Records the peers' progress at cluster time `now`. Called once per turn, before delivery.
-    pub(crate) fn look<W: Copy>(&mut self, now: Timestamp, core: &Replica<W>) {
-        let me = core.sender().server;
-        let open = || core.streams().iter().enumerate().filter(|(_, stream)| stream.fin().is_none());
+    pub(crate) fn look<W: Copy>(&mut self, now: Timestamp, replica: &Replica<W>) {
+        let me = replica.sender().server;
+        let open = || replica.streams().iter().enumerate().filter(|(_, stream)| stream.fin().is_none());
         let Some((row, own)) = open().find(|(_, stream)| stream.id.server == me) else { return };
-        let (Some(head), Some(acks)) = (own.head(), core.acks()) else { return };
+        let (Some(head), Some(acks)) = (own.head(), replica.acks()) else { return };
         if let Some(frame) = own.store.held(acks.decided(row)) {
             self.held.reach(frame.last_ts, now, head);
         }
@@ -91,12 +91,12 @@ impl Waits {
         }
     }
 
-    /// Records the waits of this server's entry with time stamp `ts`, which is answered at `now`.
+    /// Records the waits of this server's entry with timestamp `ts`, which is answered at `now`.
     #[inline]
-    pub(crate) fn answered(&mut self, ts: Timestamp, now: Timestamp, counts: &Order) {
+    pub(crate) fn answered(&mut self, ts: Timestamp, now: Timestamp, metrics: &Order) {
         let (majority, promise) = self.of(ts, now);
-        counts.majority_wait_ns.record(majority.get());
-        counts.promise_wait_ns.record(promise.get());
+        metrics.majority_wait_ns.record(majority.get());
+        metrics.promise_wait_ns.record(promise.get());
     }
 
     /// How long an entry waited for a majority, and then for promises. Progress without a mark happened in this turn.

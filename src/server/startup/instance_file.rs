@@ -7,7 +7,7 @@
 //! synced, so a complete file always exists. It is readable text; its last line is a digest of the other lines.
 //! **Invariants**: a file that is damaged, unreadable, or from another cluster or server is never treated as missing,
 //! and a starting server does not replace it. **Limits**: [`FILE_BYTES_MAX`].
-//! **Not here**: acting on its contents (`protocol`), noticing that it is gone (`upkeep`).
+//! **Not here**: acting on its contents (`protocol`), noticing that it is gone (`supervisor::restore_files`).
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
@@ -26,15 +26,15 @@ use crate::wire::auth::ClusterKey;
 pub const FILE_BYTES_MAX: u64 = 4096;
 const TITLE: &str = "ordain instance file, version 1";
 /// How long a starting server waits for the lock, which a just-killed incarnation may still hold.
-const LOCK_PATIENCE: Span = Span::secs(2);
+const LOCK_TIMEOUT: Span = Span::secs(2);
 
 /// An error with the instance file or its lock.
 #[derive(Debug, thiserror::Error)]
-pub enum MemoryError {
+pub enum InstanceFileError {
     /// The file is damaged.
-    #[error("{}: damaged ({what}): which instance this server belonged to is not known. Put it back from a copy; or, if \
-             all servers lost their memory, say which one it was: `ordain new-instance --config FILE --id N --yes ID` \
-             with the id that the other servers name", .path.display())]
+    #[error("{}: damaged ({what}): this server's instance is unknown. Restore the file from a copy; or, if all servers \
+             lost their state, run `ordain new-instance --config FILE --id N --yes ID` with the id that the other servers \
+             name", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -84,7 +84,7 @@ pub enum MemoryError {
     },
 }
 
-impl MemoryError {
+impl InstanceFileError {
     /// Whether the cause is a missing permission.
     #[must_use]
     pub fn is_denied(&self) -> bool {
@@ -98,7 +98,7 @@ const fn auth(has_key: bool) -> &'static str {
 
 fn remedy(source: &io::Error) -> &'static str {
     if is_full(source) {
-        "; make room on its disk"
+        "; free some disk space"
     } else if source.raw_os_error() == Some(libc::ELOOP) {
         "; remove the link"
     } else if source.kind() == io::ErrorKind::PermissionDenied && source.get_ref().is_some() {
@@ -114,23 +114,23 @@ fn remedy(source: &io::Error) -> &'static str {
 pub struct Remembered {
     /// The instance. If there is none, a new one may form.
     pub instance: Instance,
-    /// Bit k is set if place k is left out when a new instance forms.
+    /// The servers that are left out when a new instance forms, as a bit mask by index.
     pub vacant: u8,
 }
 
 /// The error of a system call on `path`, which is the state directory `dir` or a file in it.
-fn failed(dir: &Path, path: &Path, source: io::Error) -> MemoryError {
-    MemoryError::System { path: path.to_owned(), source: permissions::explain_state(source, path, dir) }
+fn failed(dir: &Path, path: &Path, source: io::Error) -> InstanceFileError {
+    InstanceFileError::System { path: path.to_owned(), source: permissions::explain_state(source, path, dir) }
 }
 
 /// Creates the state directory if it is missing.
-pub(crate) fn make_dir(dir: &Path) -> Result<(), MemoryError> {
+pub(crate) fn make_dir(dir: &Path) -> Result<(), InstanceFileError> {
     permissions::make_dir(dir).map_err(|source| failed(dir, dir, source))
 }
 
-/// One server's file, and its lock.
+/// A server's instance file, and its lock.
 #[derive(Debug)]
-pub struct Memory {
+pub struct InstanceFile {
     dir: PathBuf,
     id: ServerId,
     cluster: KeyId,
@@ -140,19 +140,19 @@ pub struct Memory {
     lock: File,
 }
 
-impl Memory {
+impl InstanceFile {
     /// Takes the lock of server `id` in `dir`, which is made if it is not there.
     ///
     /// # Errors
     /// If the server is already running, or the directory cannot be used.
-    pub fn open(dir: &Path, id: ServerId, keyring: &Keyring) -> Result<Self, MemoryError> {
-        let lock = take_lock(dir, id, LOCK_PATIENCE)?;
+    pub fn open(dir: &Path, id: ServerId, keyring: &Keyring) -> Result<Self, InstanceFileError> {
+        let lock = take_lock(dir, id, LOCK_TIMEOUT)?;
         let second = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
         Ok(Self { dir: dir.to_owned(), id, cluster: KeyId::of(keyring.current()), second, lock })
     }
 
     /// Takes a new lock if the file of the old one is gone, also with its directory; returns whether it did.
-    pub(crate) fn restore_lock(&mut self) -> Result<bool, MemoryError> {
+    pub(crate) fn restore_lock(&mut self) -> Result<bool, InstanceFileError> {
         let is_gone = !is_at(&self.lock, &self.dir.join("lock"));
         if is_gone {
             self.lock = take_lock(&self.dir, self.id, Span::default())?;
@@ -166,7 +166,7 @@ impl Memory {
     }
 
     /// Names the cluster by these keys from now on, also in the file, which holds `saved`. An error changes nothing.
-    pub(crate) fn follow_keys(&mut self, keyring: &Keyring, saved: &Remembered) -> Result<(), MemoryError> {
+    pub(crate) fn follow_keys(&mut self, keyring: &Keyring, saved: &Remembered) -> Result<(), InstanceFileError> {
         let before = std::mem::replace(&mut self.cluster, KeyId::of(keyring.current()));
         if before != self.cluster {
             self.write(saved).inspect_err(|_| self.cluster = before)?;
@@ -185,12 +185,12 @@ impl Memory {
     ///
     /// # Errors
     /// If it cannot be read, or is not this server's.
-    pub fn read(&self) -> Result<Remembered, MemoryError> {
+    pub fn read(&self) -> Result<Remembered, InstanceFileError> {
         self.read_with_key().map(|(remembered, _)| remembered)
     }
 
     /// The same, with the key that names the cluster in the file.
-    pub(crate) fn read_with_key(&self) -> Result<(Remembered, KeyId), MemoryError> {
+    pub(crate) fn read_with_key(&self) -> Result<(Remembered, KeyId), InstanceFileError> {
         let path = self.path();
         let mut bytes = Vec::new();
         match regular::open(&path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
@@ -200,14 +200,14 @@ impl Memory {
             }
             Err(source) => return Err(failed(&self.dir, &path, source)),
         }
-        let damaged = |what: &str| MemoryError::Damaged { path: path.clone(), what: what.to_owned() };
+        let damaged = |what: &str| InstanceFileError::Damaged { path: path.clone(), what: what.to_owned() };
         let text = String::from_utf8(bytes).map_err(|_| damaged("no text"))?;
-        let (said, check) =
+        let (contents, check) =
             text.split_once("check ").ok_or_else(|| damaged("no line `check`, which is its last one"))?;
-        if check.trim_end() != digest(said) {
+        if check.trim_end() != digest(contents) {
             return Err(damaged("its checksum does not match its contents"));
         }
-        let mut lines = said.lines();
+        let mut lines = contents.lines();
         if lines.next() != Some(TITLE) {
             return Err(damaged("not of a version that is known here"));
         }
@@ -219,16 +219,17 @@ impl Memory {
         let (cluster, server) = (KeyId(hex(field("cluster")?)?), field("server")?.parse::<u8>());
         let (instance, vacant) = (hex(field("instance")?)?, field("vacant")?.parse::<u8>());
         let (Ok(server), Ok(vacant)) = (server, vacant) else { return Err(damaged("an invalid number")) };
-        // Without a key all clusters have the same name: then a change of `auth` is likelier than a file of another cluster.
+        // Without a key all clusters have the same name: then a change of `auth` is likelier than a file of another
+        // cluster.
         let open = KeyId::of(&ClusterKey::PUBLIC);
         if cluster != self.cluster && (cluster == open || self.cluster == open) {
-            return Err(MemoryError::OtherAuth { path, had_key: cluster != open });
+            return Err(InstanceFileError::OtherAuth { path, had_key: cluster != open });
         }
         if cluster != self.cluster && Some(cluster) != self.second {
-            return Err(MemoryError::OtherCluster(path));
+            return Err(InstanceFileError::OtherCluster(path));
         }
         if server != self.id.id() {
-            return Err(MemoryError::OtherServer { path, found: server, mine: self.id });
+            return Err(InstanceFileError::OtherServer { path, found: server, mine: self.id });
         }
         Ok((Remembered { instance: Instance::new(instance), vacant }, cluster))
     }
@@ -237,8 +238,8 @@ impl Memory {
     ///
     /// # Errors
     /// If the file cannot be written. The previous file then remains.
-    pub fn write(&self, what: &Remembered) -> Result<(), MemoryError> {
-        let said = format!(
+    pub fn write(&self, what: &Remembered) -> Result<(), InstanceFileError> {
+        let contents = format!(
             "{TITLE}\ncluster {}\nserver {}\ninstance {}\nvacant {}\n",
             self.cluster, self.id, what.instance, what.vacant
         );
@@ -247,27 +248,27 @@ impl Memory {
         let _usually_absent = fs::remove_file(&new);
         let mut file = File::create_new(&new).map_err(|source| failed(&self.dir, &new, source))?;
         permissions::hand_over(&new, 0o644, 0);
-        file.write_all(format!("{said}check {}\n", digest(&said)).as_bytes())
+        file.write_all(format!("{contents}check {}\n", digest(&contents)).as_bytes())
             .and_then(|()| file.sync_all())
             .and_then(|()| fs::rename(&new, &path))
             .and_then(|()| File::open(&self.dir)?.sync_all())
-            .map_err(|source| MemoryError::System { path, source })
+            .map_err(|source| InstanceFileError::System { path, source })
     }
 }
 
 /// Locks the state directory, which is made if it is not there.
-fn take_lock(dir: &Path, id: ServerId, patience: Span) -> Result<File, MemoryError> {
+fn take_lock(dir: &Path, id: ServerId, timeout: Span) -> Result<File, InstanceFileError> {
     let path = dir.join("lock");
     make_dir(dir)?;
     let lock = open_lock(&path).map_err(|source| failed(dir, &path, source))?;
-    let until = clock::monotonic().plus(patience);
+    let until = clock::monotonic().plus(timeout);
     loop {
         match lock.try_lock() {
             Ok(()) => return Ok(lock),
             Err(TryLockError::WouldBlock) if clock::monotonic() < until => {
                 std::thread::park_timeout(Duration::from_millis(5));
             }
-            Err(TryLockError::WouldBlock) => return Err(MemoryError::Running { path, id }),
+            Err(TryLockError::WouldBlock) => return Err(InstanceFileError::Running { path, id }),
             Err(TryLockError::Error(source)) => return Err(failed(dir, &path, source)),
         }
     }
@@ -283,8 +284,8 @@ fn open_lock(path: &Path) -> io::Result<File> {
     Ok(lock)
 }
 
-fn digest(said: &str) -> String {
-    blake3::hash(said.as_bytes()).to_hex().as_str().chars().take(16).collect()
+fn digest(contents: &str) -> String {
+    blake3::hash(contents.as_bytes()).to_hex().as_str().chars().take(16).collect()
 }
 
 #[cfg(test)]
@@ -299,26 +300,28 @@ mod tests {
     fn what_is_written_is_read_and_the_lock_excludes_others() {
         let dir = tempfile::tempdir().unwrap();
         let (dir, key) = (dir.path().join("state-2"), Keyring::new(ClusterKey::from_bytes([7; 32])));
-        let memory = Memory::open(&dir, id(2), &key).unwrap();
-        assert_eq!(memory.read().unwrap(), Remembered::default());
-        let said = Remembered { instance: Instance::new(0xabc), vacant: 4 };
-        memory.write(&said).unwrap();
-        assert_eq!(memory.read().unwrap(), said);
-        assert!(matches!(Memory::open(&dir, id(2), &key), Err(MemoryError::Running { .. })));
-        drop(memory);
-        assert_eq!(Memory::open(&dir, id(2), &key).unwrap().read().unwrap(), said);
-        let other = Memory::open(&dir, id(3), &key).unwrap().read().unwrap_err();
+        let instance_file = InstanceFile::open(&dir, id(2), &key).unwrap();
+        assert_eq!(instance_file.read().unwrap(), Remembered::default());
+        let contents = Remembered { instance: Instance::new(0xabc), vacant: 4 };
+        instance_file.write(&contents).unwrap();
+        assert_eq!(instance_file.read().unwrap(), contents);
+        assert!(matches!(InstanceFile::open(&dir, id(2), &key), Err(InstanceFileError::Running { .. })));
+        drop(instance_file);
+        assert_eq!(InstanceFile::open(&dir, id(2), &key).unwrap().read().unwrap(), contents);
+        let other = InstanceFile::open(&dir, id(3), &key).unwrap().read().unwrap_err();
         assert!(other.to_string().contains("of server 2, and this is server 3"), "{other}");
-        let other =
-            Memory::open(&dir, id(2), &Keyring::new(ClusterKey::from_bytes([8; 32]))).unwrap().read().unwrap_err();
-        assert!(matches!(other, MemoryError::OtherCluster(_)), "{other}");
+        let other = InstanceFile::open(&dir, id(2), &Keyring::new(ClusterKey::from_bytes([8; 32])))
+            .unwrap()
+            .read()
+            .unwrap_err();
+        assert!(matches!(other, InstanceFileError::OtherCluster(_)), "{other}");
     }
 
     #[test]
     fn only_the_owner_can_open_the_lock_and_no_link_is_followed() {
         let dir = tempfile::tempdir().unwrap();
         let [lock, new, other] = ["lock", "instance.new", "other"].map(|name| dir.path().join(name));
-        let open = || Memory::open(dir.path(), id(1), &Keyring::new(ClusterKey::PUBLIC));
+        let open = || InstanceFile::open(dir.path(), id(1), &Keyring::new(ClusterKey::PUBLIC));
         fs::write(&other, "untouched").unwrap();
         File::create(&lock).unwrap().set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
         std::os::unix::fs::symlink(&other, new).unwrap();
@@ -335,8 +338,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let keyed = ClusterKey::from_bytes([7; 32]);
         for (before, now, was) in [(&keyed, &ClusterKey::PUBLIC, "`keyed`"), (&ClusterKey::PUBLIC, &keyed, "`none`")] {
-            Memory::open(dir.path(), id(2), &Keyring::new(*before)).unwrap().write(&Remembered::default()).unwrap();
-            let error = Memory::open(dir.path(), id(2), &Keyring::new(*now)).unwrap().read().unwrap_err().to_string();
+            InstanceFile::open(dir.path(), id(2), &Keyring::new(*before))
+                .unwrap()
+                .write(&Remembered::default())
+                .unwrap();
+            let error =
+                InstanceFile::open(dir.path(), id(2), &Keyring::new(*now)).unwrap().read().unwrap_err().to_string();
             assert!(error.contains(&format!("written when `auth` was {was}")), "{error}");
         }
     }
@@ -345,12 +352,12 @@ mod tests {
     #[test]
     fn a_damaged_file_is_never_taken_for_another_or_for_none() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = Memory::open(dir.path(), id(1), &Keyring::new(ClusterKey::PUBLIC)).unwrap();
-        memory.write(&Remembered { instance: Instance::new(5), vacant: 0 }).unwrap();
-        let whole = fs::read(memory.path()).unwrap();
+        let instance_file = InstanceFile::open(dir.path(), id(1), &Keyring::new(ClusterKey::PUBLIC)).unwrap();
+        instance_file.write(&Remembered { instance: Instance::new(5), vacant: 0 }).unwrap();
+        let whole = fs::read(instance_file.path()).unwrap();
         let refused = |bytes: &[u8]| {
-            fs::write(memory.path(), bytes).unwrap();
-            assert!(matches!(memory.read(), Err(MemoryError::Damaged { .. })), "{bytes:?}");
+            fs::write(instance_file.path(), bytes).unwrap();
+            assert!(matches!(instance_file.read(), Err(InstanceFileError::Damaged { .. })), "{bytes:?}");
         };
         // The final newline carries no information, so it is skipped.
         for cut in 0..whole.len() - 1 {
@@ -363,8 +370,8 @@ mod tests {
         }
         refused(&[&whole[..], b"x"].concat());
         refused(&[b'0'; 10_000]);
-        fs::remove_file(memory.path()).unwrap();
-        fs::create_dir(memory.path()).unwrap();
-        assert!(matches!(memory.read(), Err(MemoryError::System { .. })));
+        fs::remove_file(instance_file.path()).unwrap();
+        fs::create_dir(instance_file.path()).unwrap();
+        assert!(matches!(instance_file.read(), Err(InstanceFileError::System { .. })));
     }
 }

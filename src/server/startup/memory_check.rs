@@ -15,11 +15,11 @@ use crate::engine::clock;
 use crate::types::Span;
 
 /// How long a starting server waits for memory that a just-killed incarnation may still hold.
-const PATIENCE: Span = Span::secs(3);
+const TIMEOUT: Span = Span::secs(3);
 
 /// The amount of free memory, and the limit that determines it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Room {
+struct FreeMemory {
     bytes: u64,
     /// What would be free if all other processes gave their memory back.
     most: u64,
@@ -29,22 +29,22 @@ struct Room {
 /// There is less free memory than the server needs.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this server takes {} MiB of memory, and {} MiB are free ({bound}); {key} alone asks for {} MiB: lower it, or make room",
+    "this server takes {} MiB of memory, and {} MiB are free ({bound}); {key} alone asks for {} MiB: lower it, or free some memory",
     mib(*.needed), mib(*.free), mib(*.share)
 )]
-pub struct NoRoom {
+pub struct NotEnoughMemory {
     needed: u64,
     free: u64,
     bound: String,
     key: &'static str,
     share: u64,
-    may_pass: bool,
+    is_transient: bool,
 }
 
-impl NoRoom {
-    /// Whether there would be room if other processes used less.
-    pub(crate) const fn may_pass(&self) -> bool {
-        self.may_pass
+impl NotEnoughMemory {
+    /// Whether there would be enough if other processes used less.
+    pub(crate) const fn is_transient(&self) -> bool {
+        self.is_transient
     }
 }
 
@@ -56,37 +56,46 @@ const fn mib(bytes: u64) -> u64 {
 ///
 /// # Errors
 /// If too little is free. The error gives the free amount and the setting that needs the most.
-pub fn check(needed: usize, shares: &[(&'static str, usize)]) -> Result<(), NoRoom> {
+pub fn check(needed: usize, shares: &[(&'static str, usize)]) -> Result<(), NotEnoughMemory> {
     let (needed, since) = (needed as u64, clock::monotonic());
     loop {
-        let rooms = rooms(Path::new("/"));
+        let limits_under = limits_under(Path::new("/"));
         // A limit that can never be met is the one to name.
-        let short =
-            rooms.into_iter().filter(|room| room.bytes < needed).min_by_key(|room| (room.most >= needed, room.bytes));
-        let Some(Room { bytes: free, most, bound }) = short else {
+        let short = limits_under
+            .into_iter()
+            .filter(|least| least.bytes < needed)
+            .min_by_key(|least| (least.most >= needed, least.bytes));
+        let Some(FreeMemory { bytes: free, most, bound }) = short else {
             return Ok(());
         };
-        if clock::monotonic().since(since) >= PATIENCE || shares.is_empty() {
+        if clock::monotonic().since(since) >= TIMEOUT || shares.is_empty() {
             let (key, share) = shares.iter().max_by_key(|(_, share)| *share).copied().unwrap_or_default();
-            return Err(NoRoom { needed, free, bound, key, share: share as u64, may_pass: most >= needed });
+            return Err(NotEnoughMemory {
+                needed,
+                free,
+                bound,
+                key,
+                share: share as u64,
+                is_transient: most >= needed,
+            });
         }
         std::thread::park_timeout(Duration::from_millis(50));
     }
 }
 
 /// The free memory under each limit. Files are looked up below `root`.
-fn rooms(root: &Path) -> Vec<Room> {
+fn limits_under(root: &Path) -> Vec<FreeMemory> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let meminfo = read("proc/meminfo");
     let (host, most) = (kib(&meminfo, "MemAvailable:"), kib(&meminfo, "MemTotal:").unwrap_or(u64::MAX));
-    let host = host.map(|bytes| Room { bytes, most, bound: "MemAvailable of this host".to_owned() });
+    let host = host.map(|bytes| FreeMemory { bytes, most, bound: "MemAvailable of this host".to_owned() });
     let (limits, status) = (read("proc/self/limits"), read("proc/self/status"));
     let process = [("Max address space", "VmSize:", "ulimit -v"), ("Max data size", "VmData:", "ulimit -d")];
     let process = process.into_iter().filter_map(|(limit, used, name)| {
         let most: u64 =
             limits.lines().find_map(|line| line.strip_prefix(limit))?.split_whitespace().next()?.parse().ok()?;
         let bytes = most.saturating_sub(kib(&status, used)?);
-        Some(Room { bytes, most: bytes, bound: name.to_owned() })
+        Some(FreeMemory { bytes, most: bytes, bound: name.to_owned() })
     });
     let groups = read("proc/self/cgroup");
     let groups = groups.lines().flat_map(|line| groups_of(&root.join("sys/fs/cgroup"), line));
@@ -100,7 +109,7 @@ fn kib(text: &str, name: &str) -> Option<u64> {
 }
 
 /// The memory left in the cgroup that a line of `/proc/self/cgroup` names, and in each of its ancestors.
-fn groups_of(mount: &Path, line: &str) -> Vec<Room> {
+fn groups_of(mount: &Path, line: &str) -> Vec<FreeMemory> {
     let mut fields = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else { return Vec::new() };
     // The second version of cgroups has one tree and no list of controllers.
@@ -116,7 +125,7 @@ fn groups_of(mount: &Path, line: &str) -> Vec<Room> {
 }
 
 /// The memory left in one cgroup. File pages count as free, because they can be reclaimed.
-fn left(group: &Path, [most, used, prefix]: [&str; 3]) -> Option<Room> {
+fn left(group: &Path, [most, used, prefix]: [&str; 3]) -> Option<FreeMemory> {
     let read = |name: &str| fs::read_to_string(group.join(name)).ok();
     let number = |name: &str| read(name)?.trim().parse::<u64>().ok();
     let path: PathBuf = group.join(most);
@@ -126,15 +135,15 @@ fn left(group: &Path, [most, used, prefix]: [&str; 3]) -> Option<Room> {
         value.and_then(|value| value.trim().parse::<u64>().ok()).unwrap_or(0)
     };
     let files = of("active_file ") + of("inactive_file ");
-    Some(Room { bytes: most.saturating_sub(used.saturating_sub(files)), most, bound: path.display().to_string() })
+    Some(FreeMemory { bytes: most.saturating_sub(used.saturating_sub(files)), most, bound: path.display().to_string() })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn room(root: &Path) -> Option<Room> {
-        rooms(root).into_iter().min_by_key(|room| room.bytes)
+    fn least(root: &Path) -> Option<FreeMemory> {
+        limits_under(root).into_iter().min_by_key(|least| least.bytes)
     }
 
     fn host(files: &[(&str, &str)]) -> tempfile::TempDir {
@@ -149,7 +158,7 @@ mod tests {
 
     #[test]
     fn least_of_all_counts_is_what_is_free() {
-        let free = |files: &[(&str, &str)]| room(host(files).path()).map(|room| room.bytes);
+        let free = |files: &[(&str, &str)]| least(host(files).path()).map(|least| least.bytes);
         let meminfo = ("proc/meminfo", "MemTotal:  90 kB\nMemAvailable:    80 kB\n");
         assert_eq!((free(&[]), free(&[meminfo])), (None, Some(80 << 10)));
         let limits = ("proc/self/limits", "Limit  Soft\nMax address space   50000  unlimited  bytes\n");
@@ -169,15 +178,15 @@ mod tests {
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "8000"),
             ("sys/fs/cgroup/memory/memory.usage_in_bytes", "1000"),
         ]);
-        let found = room(dir.path()).unwrap();
+        let found = least(dir.path()).unwrap();
         assert_eq!((found.bytes, found.most), (7_000, 8_000));
         assert!(found.bound.ends_with("memory/memory.limit_in_bytes"), "{found:?}");
     }
 
     #[test]
-    fn want_of_room_names_the_setting_that_asks_for_most() {
-        let told = check(usize::MAX / 2, &[("a.small", 5), ("b.large", 7 << 20)]).unwrap_err().to_string();
-        assert!(told.contains("b.large alone asks for 7 MiB") && told.contains("are free ("), "{told}");
+    fn shortage_names_the_largest_setting() {
+        let report = check(usize::MAX / 2, &[("a.small", 5), ("b.large", 7 << 20)]).unwrap_err().to_string();
+        assert!(report.contains("b.large alone asks for 7 MiB") && report.contains("are free ("), "{report}");
         assert!(check(1, &[]).is_ok());
     }
 }

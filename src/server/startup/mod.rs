@@ -1,29 +1,36 @@
-//! Assembles a running server: puts roles on worker threads, with the sockets, rings and memory they need.
+//! Starts a server: puts its roles on worker threads, with the sockets, rings and memory they need.
+//!
+//! - `sizing` turns the configuration into sizes, addresses and protocol settings.
+//! - `listen_addresses` chooses the addresses to bind; `retry` waits for a port or the network.
+//! - [`instance_file`] is the state that survives a restart; `permissions` keeps root's files usable for the service.
+//! - [`memory_check`] checks for enough free memory; [`socket_buffers`] warns of buffers that are too small.
 //!
 //! **Why here.** Roles know their links and workers know their roles. Only this file knows both, and the configuration.
 //! **Invariants**: all memory is allocated before the first datagram is read; the printed table of roles shows what
 //! actually runs.
 //! **Limits**: those of a [`Map`](super::config::thread_map::Map).
-//! **Not here**: signals, readiness, the log (`run`).
+//! **Not here**: signals, readiness, the log (`supervisor`).
 use std::fmt;
 use std::net::SocketAddr;
 
-use self::instance_file::{Memory, MemoryError, Remembered, make_dir};
-use self::memory_check::NoRoom;
-use self::retry::until_there;
+use self::instance_file::{InstanceFile, InstanceFileError, Remembered, make_dir};
+use self::memory_check::NotEnoughMemory;
+use self::retry::with_retries;
+use self::sizing::{Plan, shares};
 use self::socket_buffers::Shortage;
-use super::config::thread_map::Part;
+use super::config::thread_map::{Part, WorkerPlan};
 use super::config::{Config, shared};
 use super::ingress::{self, About, Ingress};
-use super::key_rotation::Reload;
-use super::messages::{Done, Inquiry, Outgoing, PageSlot, RequestSlot, SavedInstance};
+use super::key_rotation::{Reload, usage};
+use super::messages::{Done, Outgoing, PageSlot, QuerySlot, RequestSlot, SavedInstance};
 use super::order::delivery_budget::SLICE;
 use super::order::peer_resolver::PeerResolver;
 use super::order::queries::{self, ReaderLink};
 use super::order::{self, IngressLink, Order, PeerSocket};
-use super::supervisor::latency_logs::Stages;
-use super::supervisor::metrics_view::Counts;
-use super::supervisor::stats_file::{self, House};
+use super::supervisor::POLL_EVERY;
+use super::supervisor::latency_logs::LatencyLogs;
+use super::supervisor::metrics_view::RoleMetrics;
+use super::supervisor::stats_file::{self, StatsFile};
 use crate::engine::affinity::Placement;
 use crate::engine::backend::SocketId;
 use crate::engine::clock;
@@ -43,6 +50,7 @@ use crate::stats::digest::Digest;
 use crate::stats::file::{FileError, Owner};
 use crate::stats::metrics;
 use crate::types::{Instance, ServerId};
+use crate::wire::peer::SETTINGS_MAX;
 
 pub mod instance_file;
 pub(crate) mod listen_addresses;
@@ -51,8 +59,6 @@ pub(crate) mod permissions;
 pub(crate) mod retry;
 mod sizing;
 pub mod socket_buffers;
-
-use self::sizing::{Plan, shares};
 
 /// Maximum number of events queued for the log.
 const EVENTS: usize = 256;
@@ -92,12 +98,12 @@ pub enum StartError {
         #[source]
         cause: std::io::Error,
     },
-    /// The state left by an earlier incarnation cannot be used, or the server is already running.
+    /// The instance file cannot be used, or the server is already running.
     #[error(transparent)]
-    Memory(#[from] MemoryError),
+    Memory(#[from] InstanceFileError),
     /// There is not enough memory for the tables.
     #[error(transparent)]
-    Room(#[from] NoRoom),
+    Room(#[from] NotEnoughMemory),
     /// It was asked to stop while it waited for a port or a lock.
     #[error("asked to stop before it had started")]
     Stopped,
@@ -105,7 +111,7 @@ pub enum StartError {
     #[error(transparent)]
     Stats(#[from] FileError),
     /// There are more shared settings than a handshake can carry. This is a bug.
-    #[error("{0} shared settings: at most {max} fit the handshake", max = crate::wire::peer::SETTINGS_MAX)]
+    #[error("{0} shared settings: at most {max} fit the handshake", max = SETTINGS_MAX)]
     TooManyShared(usize),
 }
 
@@ -116,29 +122,29 @@ pub struct Assembly {
     /// Its worker threads.
     pub cores: Vec<Running>,
     /// Its metrics.
-    pub counts: Counts,
-    /// What `house` writes into the stats file.
-    pub figures: House,
+    pub counts: RoleMetrics,
+    /// Its stats file.
+    pub figures: StatsFile,
     /// Set once `order` has ended.
     pub done: Done,
     /// Changes of state, for the log.
     pub events: Consumer<Option<Event>>,
     /// Asks the server to stop.
     pub stop: Stop,
-    /// The state on disk that survives a restart.
-    pub memory: Memory,
-    kept: SavedInstance,
+    /// Its instance file: the state that survives a restart.
+    pub memory: InstanceFile,
+    saved_instance: SavedInstance,
     /// What the instance file said at start.
     before: Remembered,
-    /// Whether datagrams carry the kernel's receive time stamps, as probed at start.
+    /// Whether datagrams carry the kernel's receive timestamps, as probed at start.
     pub stamped: bool,
     /// Socket buffers smaller than asked for.
     pub shortage: Option<Shortage>,
     /// How many servers there are.
     pub servers: usize,
-    /// The processor requested for `house`, the thread that monitors the server.
+    /// The processor requested for the supervisor.
     pub house_cpu: Option<usize>,
-    /// Where `house` really runs, once it has been placed.
+    /// The affinity that the supervisor really got.
     pub house: Placement,
     /// The address at which Prometheus reads the metrics; `None` if disabled.
     pub metrics: Option<SocketAddr>,
@@ -162,7 +168,7 @@ struct Table {
 /// One role, with its worker, rings and socket.
 struct Row {
     role: Part,
-    core: usize,
+    thread: usize,
     rings: String,
     socket: String,
 }
@@ -171,7 +177,7 @@ impl Assembly {
     /// The counters of all workers since their start, added up.
     #[must_use]
     pub fn report(&self) -> WorkerReport {
-        self.cores.iter().map(Running::report).fold(WorkerReport::default(), |sum, core| sum.plus(&core))
+        self.cores.iter().map(Running::report).fold(WorkerReport::default(), |sum, thread| sum.plus(&thread))
     }
 
     /// Saves to disk which instance the server belongs to, if that is certain and not yet saved. Until then the server
@@ -179,25 +185,25 @@ impl Assembly {
     ///
     /// # Errors
     /// If it cannot be written.
-    pub fn keep(&self) -> Result<bool, MemoryError> {
-        let instance = Instance::new(self.counts.order.look(|order| order.remembered.get()));
-        if instance != Instance::NONE && instance != self.kept.get() {
+    pub fn keep(&self) -> Result<bool, InstanceFileError> {
+        let instance = Instance::new(self.counts.order.remembered.get());
+        if instance != Instance::NONE && instance != self.saved_instance.get() {
             self.memory.write(&Remembered { instance, vacant: 0 })?;
-            self.kept.set(instance);
+            self.saved_instance.set(instance);
         }
         Ok(instance != Instance::NONE)
     }
 
     /// What the instance file must say.
     pub(super) fn saved(&self) -> Remembered {
-        let instance = self.kept.get();
+        let instance = self.saved_instance.get();
         if instance == Instance::NONE { self.before } else { Remembered { instance, vacant: 0 } }
     }
 
     /// Whether this server has learned cluster time. It admits no request before that.
     #[must_use]
     pub fn knows_time(&self) -> bool {
-        self.counts.order.look(|order| order.clock_known.get()) == 1
+        self.counts.order.clock_known.get() == 1
     }
 
     /// Bytes of all tables, rings and buffers.
@@ -208,7 +214,7 @@ impl Assembly {
 
     /// Log lines about requested processors or priorities that the system did not grant.
     pub fn refusals(&self) -> impl Iterator<Item = String> + '_ {
-        let cores = self.cores.iter().map(|core| (core.name(), core.placed()));
+        let cores = self.cores.iter().map(|thread| (thread.name(), thread.placed()));
         cores
             .chain([("house", &self.house)])
             .filter(|(_, placed)| !placed.is_granted())
@@ -221,25 +227,25 @@ impl fmt::Display for Assembly {
         writeln!(
             f,
             "{:<8} {:<11} {:<4} {:<8} {:<13} {:<36} socket",
-            "role", "core", "cpu", "priority", "waiting", "rings (slots)"
+            "role", "thread", "cpu", "priority", "waiting", "rings (slots)"
         )?;
-        let mut row = |role: &str, core: &str, placed: &Placement, waiting: &str, rings: &str, socket: &str| {
+        let mut row = |role: &str, thread: &str, placed: &Placement, waiting: &str, rings: &str, socket: &str| {
             let (cpu, priority) = (placed.processor(), placed.priority());
-            let row = format!("{role:<8} {core:<11} {cpu:<4} {priority:<8} {waiting:<13} {rings:<36} {socket}");
+            let row = format!("{role:<8} {thread:<11} {cpu:<4} {priority:<8} {waiting:<13} {rings:<36} {socket}");
             writeln!(f, "{}", row.trim_end())
         };
         for of in &self.table.rows {
-            let Some(core) = self.cores.get(of.core) else { continue };
-            let waiting = core.waiting().to_string();
-            row(of.role.name(), core.name(), core.placed(), &waiting, &of.rings, &of.socket)?;
+            let Some(thread) = self.cores.get(of.thread) else { continue };
+            let waiting = thread.waiting().to_string();
+            row(of.role.name(), thread.name(), thread.placed(), &waiting, &of.rings, &of.socket)?;
             if of.role == Part::Order {
-                row("clock", core.name(), core.placed(), &waiting, "", "that of order")?;
+                row("clock", thread.name(), thread.placed(), &waiting, "", "that of order")?;
             }
         }
         let events = format!("from order {EVENTS}");
-        let waiting = format!("park {} ms", super::supervisor::LOOK_EVERY.as_millis());
+        let waiting = format!("park {} ms", POLL_EVERY.as_millis());
         row(Part::House.name(), "main", &self.house, &waiting, &events, "")?;
-        self.cores.iter().try_for_each(|core| writeln!(f, "{core}"))?;
+        self.cores.iter().try_for_each(|thread| writeln!(f, "{thread}"))?;
         let bytes = self.table.bytes;
         writeln!(f, "tables, rings and buffers: {bytes} bytes ({} MiB)", bytes.div_ceil(1 << 20))?;
         write!(f, "{}", self.table.pages)
@@ -259,13 +265,8 @@ fn sleepers(plan: &Plan<'_>, stop: &Stop) -> Result<Vec<Sleeper>, StartError> {
     Ok(sleepers)
 }
 
-/// The index of `part` among a worker's roles.
-fn at(place: &super::config::thread_map::CorePlan, part: Part) -> Option<usize> {
-    place.roles.iter().position(|role| *role == part)
-}
-
 /// A role with its sockets, one for each address, before it is assigned to a worker.
-struct Cast {
+struct RoleWithSockets {
     role: Box<dyn Role>,
     sockets: Vec<Socket>,
 }
@@ -273,7 +274,7 @@ struct Cast {
 /// Binds the sockets of `order`, and those of each ingress, at every address of the server. It needs only the first.
 fn sockets(plan: &mut Plan<'_>, peers: &[Option<SocketAddr>]) -> Result<(Vec<Socket>, Vec<Vec<Socket>>), StartError> {
     let mut roles: Vec<Vec<Socket>> = (0..=plan.map.ingresses()).map(|_| Vec::new()).collect();
-    for own in until_there(plan.is_stopped, || listen_addresses::addresses(plan.config.server(plan.id), peers))? {
+    for own in with_retries(plan.is_stopped, || listen_addresses::addresses(plan.config.server(plan.id), peers))? {
         let parts = (0..roles.len()).map(|at| if at == 0 { Part::Order } else { Part::Ingress });
         match parts.map(|part| plan.socket(own, part)).collect::<Result<Vec<_>, _>>() {
             Ok(sockets) => {
@@ -294,9 +295,9 @@ fn first_socket(plan: &Plan<'_>, role: usize) -> u16 {
     u16::try_from(role * plan.own.len()).unwrap_or(0)
 }
 
-/// The sockets of `order`, whose place among its worker's roles is `role`.
-fn peer_sockets(plan: &Plan<'_>, role: usize) -> Vec<PeerSocket> {
-    let all = (first_socket(plan, role)..).map(SocketId::new).zip(&plan.own);
+/// The sockets of `order`, which is its worker's first role.
+fn peer_sockets(plan: &Plan<'_>) -> Vec<PeerSocket> {
+    let all = (0..).map(SocketId::new).zip(&plan.own);
     all.map(|(id, own)| PeerSocket { id, address: own.address.ip(), is_here: own.is_here }).collect()
 }
 
@@ -306,18 +307,18 @@ fn rows(plan: &Plan<'_>, peer: &[Socket], clients: &[Vec<Socket>], stamped: bool
     let about = |sockets: &[Socket]| {
         let (socket, all) = (&sockets[0], sockets.iter().map(|socket| socket.local().to_string()));
         let (receive, send) = (socket.receive_buffer().got >> 10, socket.send_buffer().got >> 10);
-        let dated = if stamped && socket.stamps() { "dated by the kernel" } else { "dated when read" };
+        let dated = if stamped && socket.stamps() { "kernel timestamps" } else { "no kernel timestamps" };
         format!("udp {}, buffers {receive} + {send} KiB, {dated}", all.collect::<Vec<_>>().join(" and "))
     };
     let mut clients = clients.iter().map(Vec::as_slice);
     let mut rows = Vec::new();
-    for (core, place) in plan.map.cores().enumerate() {
-        for role in &place.roles {
+    for (thread, worker) in plan.map.cores().enumerate() {
+        for role in &worker.roles {
             let (rings, socket) = match role {
-                Part::Order => (format!("to each ingress {depth}, to house {EVENTS}"), about(peer)),
+                Part::Order => (format!("to each ingress {depth}, to the log {EVENTS}"), about(peer)),
                 _ => (format!("to order {depth}"), clients.next().map(about).unwrap_or_default()),
             };
-            rows.push(Row { role: *role, core, rings, socket });
+            rows.push(Row { role: *role, thread, rings, socket });
         }
     }
     rows
@@ -327,102 +328,77 @@ fn rows(plan: &Plan<'_>, peer: &[Socket], clients: &[Vec<Socket>], stamped: bool
 fn run(
     plan: &Plan<'_>,
     sleepers: Vec<Sleeper>,
-    mut order: Option<Cast>,
-    ingresses: Vec<Cast>,
+    mut order: Option<RoleWithSockets>,
+    ingresses: Vec<RoleWithSockets>,
     stats: Vec<WorkerStats>,
     stop: &Stop,
 ) -> Result<(Vec<Running>, Advised), StartError> {
     let mut ingresses = ingresses.into_iter();
-    let mut cores = Vec::new();
-    for (((place, sleeper), name), counting) in plan.map.cores().zip(sleepers).zip(plan.core_names()).zip(stats) {
-        let mut cast = Vec::new();
-        for part in &place.roles {
-            cast.extend(if *part == Part::Order { order.take() } else { ingresses.next() });
+    let mut workers = Vec::new();
+    for (((worker, sleeper), name), counting) in plan.map.cores().zip(sleepers).zip(plan.worker_names()).zip(stats) {
+        let mut roles = Vec::new();
+        for part in &worker.roles {
+            roles.extend(if *part == Part::Order { order.take() } else { ingresses.next() });
         }
-        let (roles, sockets): (Vec<_>, Vec<_>) = cast.into_iter().map(|Cast { role, sockets }| (role, sockets)).unzip();
+        let (roles, sockets): (Vec<_>, Vec<_>) =
+            roles.into_iter().map(|RoleWithSockets { role, sockets }| (role, sockets)).unzip();
         let uring = Uring::new(plan.uring(), sockets.into_iter().flatten().collect(), sleeper)?;
-        let mut core = Worker::new(plan.core(&name, place.cpu), uring).counting(counting);
+        let mut thread = Worker::new(plan.thread(&name, worker.cpu), uring).counting(counting);
         for (at, role) in roles.into_iter().enumerate() {
             let sockets: Vec<_> = (first_socket(plan, at)..first_socket(plan, at + 1)).map(SocketId::new).collect();
-            core = core.with(role, &sockets);
+            thread = thread.with(role, &sockets);
         }
-        cores.push(core);
+        workers.push(thread);
     }
     let pages = huge_pages::advise();
-    Ok((cores.into_iter().map(|core| core.spawn(stop)).collect::<Result<_, _>>()?, pages))
+    Ok((workers.into_iter().map(|thread| thread.spawn(stop)).collect::<Result<_, _>>()?, pages))
 }
 
 /// An ingress' ends of its rings with `order`.
-struct Near {
-    asked: Outlet<RequestSlot>,
-    told: Consumer<Outgoing>,
-    inquiries: Outlet<Inquiry>,
-    sheets: Consumer<PageSlot>,
+struct IngressEnds {
+    requests: Outlet<RequestSlot>,
+    replies: Consumer<Outgoing>,
+    queries: Outlet<QuerySlot>,
+    pages: Consumer<PageSlot>,
 }
 
-impl Near {
-    fn ingress(
-        self,
-        plan: &Plan<'_>,
-        socket: SocketId,
-        keys: ClientKeys,
-        counts: Owner<metrics::Ingress>,
-        about: About,
-        (done, stop): (Done, Stop),
-    ) -> Ingress {
-        let Self { asked, told, inquiries, sheets } = self;
-        let payload_max = plan.payload();
-        Ingress::new(ingress::IngressSetup {
-            socket,
-            keys,
-            payload_max,
-            asked,
-            told,
-            inquiries,
-            queries_per_key: plan.config.settings().read.queries_per_key,
-            sheets,
-            counts,
-            about,
-            done,
-            stop,
-        })
+/// Creates the rings between `order` and an ingress that runs on `worker`, given the sleepers of their two threads.
+fn rings(plan: &Plan<'_>, worker: &WorkerPlan, order: &Sleeper, own: &Sleeper) -> (IngressLink, IngressEnds) {
+    // A shared worker needs no wake-up: requests are pushed before the turn begins, and `order` goes first.
+    fn to<T: Default + Send>(reader: Option<&Sleeper>, slots: usize) -> (Outlet<T>, Consumer<T>) {
+        reader.map_or_else(|| local_link(slots), |reader| link(slots, reader.waker()))
     }
-}
-
-/// Creates the rings between `order` and an ingress at `place`. The sleepers are those of their two workers.
-fn rings(
-    plan: &Plan<'_>,
-    place: &super::config::thread_map::CorePlan,
-    order: &Sleeper,
-    own: &Sleeper,
-) -> (IngressLink, Near) {
-    // A shared worker needs no wake-up: requests are pushed before the round begins, and `order` has the first turn.
-    let here = place.roles.contains(&Part::Order);
-    let (asked_in, asked) = if here { local_link(plan.depth()) } else { link(plan.depth(), order.waker()) };
-    let (told_in, told) = if here { local_link(plan.depth()) } else { link(plan.depth(), own.waker()) };
-    let (inquiries_in, inquiries) =
-        if here { local_link(queries::INQUIRIES) } else { link(queries::INQUIRIES, order.waker()) };
-    let (sheets_in, sheets) = if here { local_link(queries::SHEETS) } else { link(queries::SHEETS, own.waker()) };
-    let gate = IngressLink { asked, told: told_in, desk: ReaderLink { inquiries, sheets: sheets_in } };
-    (gate, Near { asked: asked_in, told, inquiries: inquiries_in, sheets })
+    let (order, own) = (!worker.roles.contains(&Part::Order)).then_some((order, own)).unzip();
+    let ((requests, asked), (told, replies)) = (to(order, plan.depth()), to(own, plan.depth()));
+    let ((queries, inquiries), (sheets, pages)) = (to(order, queries::QUERY_SLOTS), to(own, queries::PAGE_SLOTS));
+    (
+        IngressLink { asked, told, desk: ReaderLink { inquiries, sheets } },
+        IngressEnds { requests, replies, queries, pages },
+    )
 }
 
 /// Creates every ingress of the map with `make`, each with its sockets, its metrics and its link to `order`.
 fn ingresses(
     plan: &Plan<'_>,
     sleepers: &[Sleeper],
-    order_core: usize,
+    order_worker: usize,
     parts: impl Iterator<Item = (Vec<Socket>, Owner<metrics::Ingress>)>,
-    mut make: impl FnMut(Near, SocketId, Owner<metrics::Ingress>, &Sleeper) -> Ingress,
-) -> (Vec<IngressLink>, Vec<Cast>) {
-    let places = plan.map.cores().zip(sleepers).flat_map(|(place, sleeper)| {
-        (0..place.roles.len()).filter(|at| place.roles[*at] == Part::Ingress).map(move |at| (place, sleeper, at))
+    mut make: impl FnMut(IngressEnds, SocketId, Owner<metrics::Ingress>, &Sleeper) -> Ingress,
+) -> (Vec<IngressLink>, Vec<RoleWithSockets>) {
+    let workers = plan.map.cores().zip(sleepers).flat_map(|(worker, sleeper)| {
+        (0..worker.roles.len()).filter(|at| worker.roles[*at] == Part::Ingress).map(move |at| (worker, sleeper, at))
     });
-    let cast = places.zip(parts).map(|((place, sleeper, at), (sockets, counts))| {
-        let (gate, near) = rings(plan, place, &sleepers[order_core], sleeper);
-        (gate, Cast { role: Box::new(make(near, SocketId::new(first_socket(plan, at)), counts, sleeper)), sockets })
+    let roles = workers.zip(parts).map(|((worker, sleeper, at), (sockets, metrics))| {
+        let (link, ends) = rings(plan, worker, &sleepers[order_worker], sleeper);
+        (
+            link,
+            RoleWithSockets {
+                role: Box::new(make(ends, SocketId::new(first_socket(plan, at)), metrics, sleeper)),
+                sockets,
+            },
+        )
     });
-    cast.unzip()
+    roles.unzip()
 }
 
 /// Returns the buffer space that the kernel did not grant the sockets, and a reader of their drop counters.
@@ -437,30 +413,30 @@ fn watched(clients: &[Vec<Socket>], peer: &[Socket]) -> Result<(Option<Shortage>
 fn blocks(plan: &Plan<'_>, keyring: &Keyring) -> Result<stats_file::Blocks, StartError> {
     let dir = plan.config.state_dir(plan.id);
     make_dir(&dir)?;
-    let blocks = plan.figures().make(&dir, plan.id.id())?;
-    shared::tell(&plan.config.shared(), &blocks.order);
-    super::key_rotation::usage::show_keys(keyring, blocks.house.block());
+    let blocks = plan.stats_file().make(&dir, plan.id.id())?;
+    shared::publish(&plan.config.shared(), &blocks.order);
+    usage::show_keys(keyring, blocks.file.block());
     Ok(blocks)
 }
 
 /// The information about this server that operators can query.
-fn about(plan: &Plan<'_>, counts: &Counts, house: &House) -> About {
-    let digest = Some(Digest::new(&counts.order, &house.view(), &counts.ingresses));
+fn about(plan: &Plan<'_>, metrics: &RoleMetrics, file: &StatsFile) -> About {
+    let digest = Some(Digest::new(&metrics.order, &file.view(), &metrics.ingresses));
     let (servers, started_ns) = (plan.config.servers().len(), clock::realtime().get());
     About { server: plan.id, servers, started_ns, digest }
 }
 
-/// Reads the state left by an earlier incarnation of this server.
-fn recall(
+/// Locks the state directory, and reads the instance file.
+fn open_instance_file(
     config: &Config,
     id: ServerId,
     keyring: &Keyring,
-) -> Result<(Memory, Remembered, SavedInstance), MemoryError> {
-    let memory = Memory::open(&config.state_dir(id), id, keyring)?;
-    let (before, named_by) = memory.read_with_key()?;
+) -> Result<(InstanceFile, Remembered, SavedInstance), InstanceFileError> {
+    let file = InstanceFile::open(&config.state_dir(id), id, keyring)?;
+    let (before, named_by) = file.read_with_key()?;
     // A file that names the second key counts as unwritten, so the server rewrites it before that key is removed.
     let written = if named_by == KeyId::of(keyring.current()) { before.instance } else { Instance::NONE };
-    Ok((memory, before, SavedInstance::of(written)))
+    Ok((file, before, SavedInstance::of(written)))
 }
 
 /// Starts server `id` of the cluster: binds its sockets, allocates its memory and starts its workers.
@@ -479,61 +455,74 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let mut plan = Plan::new(config, id, is_stopped);
     let (keyring, peers) = (config.keyring()?, plan.peers());
     let (for_peers, clients) = sockets(&mut plan, &peers)?;
-    let (whereabouts, lookout) = plan.whereabouts(peers);
+    let (whereabouts, resolver) = plan.peer_tracking(peers);
     let (shortage, drops) = watched(&clients, &for_peers)?;
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
     let mut blocks = blocks(&plan, &keyring)?;
-    let (memory, before, kept) = recall(config, id, &keyring)?;
+    let (instance_file, before, kept) = open_instance_file(config, id, &keyring)?;
     let protocol = plan.settings(seed()?, seed()?, &before)?;
     memory_check::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
     let stamped = probe::stamps_come() != Some(false);
     let (rows, bytes) = (rows(&plan, &for_peers, &clients, stamped), plan.bytes(&protocol));
-    let counts = stats_file::views(&blocks.order, &blocks.ingresses);
+    let metrics = stats_file::views(&blocks.order, &blocks.ingresses);
 
-    let (about, sleepers) = (about(&plan, &counts, &blocks.house), sleepers(&plan, &stop)?);
-    let order_core = plan.map.cores().position(|place| at(place, Part::Order).is_some()).unwrap_or(0);
+    let (about, sleepers) = (about(&plan, &metrics, &blocks.file), sleepers(&plan, &stop)?);
+    let order_worker = plan.map.cores().position(|worker| worker.roles.contains(&Part::Order)).unwrap_or(0);
     let mut reload = Reload::new(config, &keyring);
-    let ingress = |near: Near, socket, counts, sleeper: &Sleeper| {
-        let (keys, ends) = (ClientKeys::new(&keyring), (done.clone(), stop.clone()));
-        near.ingress(&plan, socket, keys, counts, about.clone(), ends).reloading(reload.link_ingress(sleeper))
+    let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
+        let setup = ingress::IngressSetup {
+            socket,
+            keys: ClientKeys::new(&keyring),
+            payload_max: plan.payload(),
+            asked: ends.requests,
+            told: ends.replies,
+            inquiries: ends.queries,
+            queries_per_key: config.settings().read.queries_per_key,
+            sheets: ends.pages,
+            counts: metrics,
+            about: about.clone(),
+            done: done.clone(),
+            stop: stop.clone(),
+        };
+        Ingress::new(setup).reloading(reload.link_ingress(sleeper))
     };
-    let (gates, ingresses) =
-        ingresses(&plan, &sleepers, order_core, clients.into_iter().zip(blocks.ingresses), ingress);
-    let order_at = plan.map.cores().nth(order_core).and_then(|place| at(place, Part::Order)).unwrap_or(0);
+    let (links, ingresses) =
+        ingresses(&plan, &sleepers, order_worker, clients.into_iter().zip(blocks.ingresses), ingress);
     let order = Order::new(order::OrderSetup {
         settings: protocol,
-        socket: SocketId::new(first_socket(&plan, order_at)),
+        socket: SocketId::new(0),
         peers,
         whereabouts,
         keys: PeerKeys::new(&keyring),
         payload_max: plan.payload(),
-        gates,
+        gates: links,
         read: (&config.settings().read).into(),
         events: events_in,
         counts: blocks.order,
-        clock: plan.clock(blocks.dial)?,
+        clock: plan.clock(blocks.probe)?,
         kept: kept.clone(),
         done: done.clone(),
         stop: stop.clone(),
         slow: plan.config.settings().engine_test.slow,
         slice: SLICE,
     });
-    let order = order.reloading(reload.link_order(&sleepers[order_core]));
-    let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan, order_at));
+    let order = order.reloading(reload.link_order(&sleepers[order_worker]));
+    let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan));
     let role = Box::new(order.watching(&config.settings().cluster.vm_clock));
-    let (cores, pages) = run(&plan, sleepers, Some(Cast { role, sockets: for_peers }), ingresses, blocks.cores, &stop)?;
-    blocks.house.publish(&plan.labels(&cores))?;
-    blocks.house.watch(drops, Stages::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
+    let (cores, pages) =
+        run(&plan, sleepers, Some(RoleWithSockets { role, sockets: for_peers }), ingresses, blocks.cores, &stop)?;
+    blocks.file.publish(&plan.labels(&cores))?;
+    blocks.file.watch(drops, LatencyLogs::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
     Ok(Assembly {
         id,
         cores,
-        counts,
-        figures: blocks.house,
+        counts: metrics,
+        figures: blocks.file,
         done,
         events,
         stop,
-        memory,
-        kept,
+        memory: instance_file,
+        saved_instance: kept,
         before,
         stamped,
         shortage,
@@ -543,7 +532,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         metrics: plan.metrics().first().copied(),
         all_metrics: plan.metrics(),
         shared: config.shared().names(),
-        lookout,
+        lookout: resolver,
         reload,
         table: Table { rows, bytes, pages },
     })

@@ -1,16 +1,16 @@
-//! Tells the failures of a server's start that may pass from those that last, and retries while an earlier incarnation
-//! still holds a port or the network is not up yet.
+//! Classifies a failed start as transient or permanent, and retries while an earlier incarnation still holds a port or
+//! the network is not up yet.
 //!
 //! **Why.** The kernel tears down an `io_uring` some time after its process was killed. And a booting host may start
 //! its services before it has its addresses or can resolve other hosts.
-//! **Limits**: [`PORT_PATIENCE`] for a port. The server waits for the network only under a service manager, which has
-//! its own start timeout; at a terminal it fails at once. **Not here**: what is started (`assembly`).
+//! **Limits**: [`PORT_TIMEOUT`] for a port. The server waits for the network only under a service manager, which has
+//! its own start timeout; at a terminal it fails at once. **Not here**: what is started (`startup`).
 use std::error::Error;
 use std::io;
 use std::time::Duration;
 
 use super::StartError;
-use super::instance_file::MemoryError;
+use super::instance_file::InstanceFileError;
 use crate::engine::clock;
 use crate::engine::net::SocketError;
 use crate::engine::uring::UringError;
@@ -19,17 +19,17 @@ use crate::types::{LocalTime, Span};
 
 /// How long a starting server waits for a port that is in use. The kernel took up to 1.9 s to tear down an ended
 /// server's `io_uring`, on a host whose load was five times its number of processors.
-const PORT_PATIENCE: Span = Span::secs(10);
+const PORT_TIMEOUT: Span = Span::secs(10);
 /// After this time the server logs what it is waiting for.
-const SAID: Span = Span::secs(1);
-/// Under a service manager, a start that fails for a passing reason takes at least this long. The unit gives a server up
-/// after 15 starts in a minute, and a shortage must not use these up.
+const LOG_AFTER: Span = Span::secs(1);
+/// Under a service manager, a start that fails for a transient reason takes at least this long. The unit gives a server
+/// up after 15 starts in a minute, and a shortage must not use these up.
 const FAILED_START_MIN: Span = Span::secs(5);
 
 /// A condition to wait for: its timeout, retry interval and description.
-struct Awaited {
-    most: Span,
-    again: Duration,
+struct Retry {
+    timeout: Span,
+    interval: Duration,
     what: String,
 }
 
@@ -38,20 +38,20 @@ fn is_managed() -> bool {
 }
 
 /// Whether the same start may succeed later, without a change to the server's configuration or permissions.
-pub(crate) fn may_pass(error: &StartError) -> bool {
+pub(crate) fn is_transient(error: &StartError) -> bool {
     match error {
-        StartError::Room(room) => room.may_pass(),
+        StartError::Room(error) => error.is_transient(),
         // Locked memory is counted by user, and the rings of a process that has just ended still count.
         StartError::Ring(UringError::Memory { .. } | UringError::TooManyFiles)
         | StartError::Socket(SocketError::TooManyFiles { .. }) => true,
         StartError::Ring(UringError::Other { cause, .. })
         | StartError::Socket(SocketError::Other { cause, .. })
         | StartError::Core(WorkerError::Thread { cause, .. } | WorkerError::Backend { cause, .. })
-        | StartError::Memory(MemoryError::System { source: cause, .. })
+        | StartError::Memory(InstanceFileError::System { source: cause, .. })
         | StartError::System { cause, .. } => is_shortage(cause),
         StartError::Key(key) => key.io().is_some_and(is_shortage),
         StartError::Stats(file) => file.source().and_then(|cause| cause.downcast_ref()).is_some_and(is_shortage),
-        other => awaited(other).is_some(),
+        other => retry_of(other).is_some(),
     }
 }
 
@@ -60,9 +60,9 @@ pub(crate) fn is_shortage(cause: &io::Error) -> bool {
     use libc::{
         EADDRINUSE, EAGAIN, EBUSY, EDQUOT, EINTR, EIO, EMFILE, ENFILE, ENOBUFS, ENOLCK, ENOMEM, ENOSPC, ESTALE,
     };
-    let passing =
+    let transient =
         [EADDRINUSE, EAGAIN, EBUSY, EDQUOT, EINTR, EIO, EMFILE, ENFILE, ENOBUFS, ENOLCK, ENOMEM, ENOSPC, ESTALE];
-    cause.raw_os_error().is_some_and(|code| passing.contains(&code))
+    cause.raw_os_error().is_some_and(|code| transient.contains(&code))
 }
 
 /// Waits until a failed start that began at `since` has taken [`FAILED_START_MIN`], if a service manager will retry it.
@@ -72,12 +72,12 @@ pub(crate) fn before_restart(since: LocalTime, is_stopped: &dyn Fn() -> bool) {
     }
 }
 
-fn awaited(error: &StartError) -> Option<Awaited> {
-    let network = |what| Awaited { most: Span::secs(86_400), again: Duration::from_millis(200), what };
+fn retry_of(error: &StartError) -> Option<Retry> {
+    let network = |what| Retry { timeout: Span::secs(86_400), interval: Duration::from_millis(200), what };
     match error {
-        StartError::Socket(SocketError::InUse { address }) => Some(Awaited {
-            most: PORT_PATIENCE,
-            again: Duration::from_millis(5),
+        StartError::Socket(SocketError::InUse { address }) => Some(Retry {
+            timeout: PORT_TIMEOUT,
+            interval: Duration::from_millis(5),
             what: format!("udp {address} is in use, perhaps by a server that has just ended"),
         }),
         StartError::Socket(SocketError::NotHere { .. }) | StartError::Address { .. } if is_managed() => {
@@ -88,26 +88,26 @@ fn awaited(error: &StartError) -> Option<Awaited> {
 }
 
 /// Retries `attempt` until it succeeds, fails permanently, or `is_stopped` returns true.
-pub(crate) fn until_there<T>(
+pub(crate) fn with_retries<T>(
     is_stopped: &dyn Fn() -> bool,
     attempt: impl Fn() -> Result<T, StartError>,
 ) -> Result<T, StartError> {
-    let (since, mut said) = (clock::monotonic(), false);
+    let (since, mut is_logged) = (clock::monotonic(), false);
     loop {
         let error = match attempt() {
             Err(error) => error,
             there => return there,
         };
         let waited = clock::monotonic().since(since);
-        let Some(awaited) = awaited(&error).filter(|awaited| waited < awaited.most) else { return Err(error) };
+        let Some(retry_of) = retry_of(&error).filter(|retry_of| waited < retry_of.timeout) else { return Err(error) };
         if is_stopped() {
             return Err(StartError::Stopped);
         }
-        if waited >= SAID && !said {
-            said = true;
-            tracing::info!("{}: waiting for it", awaited.what);
+        if waited >= LOG_AFTER && !is_logged {
+            is_logged = true;
+            tracing::info!("{}: waiting for it", retry_of.what);
         }
-        std::thread::park_timeout(awaited.again);
+        std::thread::park_timeout(retry_of.interval);
     }
 }
 
@@ -124,13 +124,19 @@ mod tests {
                 StartError::System { what: "", cause: cause() },
                 WorkerError::Thread { core: String::new(), cause: cause() }.into(),
                 FileError::Memory { bytes: 1, cause: cause() }.into(),
-                MemoryError::System { path: "lock".into(), source: cause() }.into(),
+                InstanceFileError::System { path: "lock".into(), source: cause() }.into(),
             ]
         };
-        assert!([libc::ENOMEM, libc::EAGAIN, libc::ENOSPC].into_iter().flat_map(with).all(|error| may_pass(&error)));
-        assert!(![libc::EACCES, libc::EROFS, libc::ENOTDIR].into_iter().flat_map(with).any(|error| may_pass(&error)));
-        assert!(may_pass(&UringError::Memory { what: "", bytes: 2, limit: 1 }.into()));
-        assert!(!may_pass(&UringError::Forbidden.into()) && !may_pass(&UringError::Sockets { sockets: 99 }.into()));
+        assert!(
+            [libc::ENOMEM, libc::EAGAIN, libc::ENOSPC].into_iter().flat_map(with).all(|error| is_transient(&error))
+        );
+        assert!(
+            ![libc::EACCES, libc::EROFS, libc::ENOTDIR].into_iter().flat_map(with).any(|error| is_transient(&error))
+        );
+        assert!(is_transient(&UringError::Memory { what: "", bytes: 2, limit: 1 }.into()));
+        assert!(
+            !is_transient(&UringError::Forbidden.into()) && !is_transient(&UringError::Sockets { sockets: 99 }.into())
+        );
     }
 
     #[test]

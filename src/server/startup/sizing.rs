@@ -1,8 +1,10 @@
 //! Turns the configuration into the sizes, addresses and settings of one server.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
 use super::instance_file::Remembered;
 use super::listen_addresses::{self, OwnAddress, with_port};
-use super::retry::until_there;
+use super::retry::with_retries;
 use super::{EVENTS, StartError};
 use crate::clock::fault_injection::Hook;
 use crate::engine::affinity::{cpus, is_set_apart};
@@ -19,11 +21,11 @@ use crate::protocol::failure_detector::timeout::{self, Missed};
 use crate::protocol::replica::mutations::Mutation;
 use crate::protocol::replica::{Event, Insurance, Redundancy, Replica, Settings};
 use crate::protocol::slow_servers::Policy;
-use crate::server::config::server_list::{NAMES_PATIENCE, mixed_families, names};
-use crate::server::config::thread_map::{Map, Part};
+use crate::server::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
+use crate::server::config::thread_map::{Map, Part, WorkerPlan};
 use crate::server::config::{Config, schema, shared};
-use crate::server::messages::{Inquiry, Outgoing, PageSlot, Reply, RequestSlot};
-use crate::server::order::peer_resolver::{NOWHERE, PeerResolver, Whereabouts, whereabouts};
+use crate::server::messages::{Outgoing, PageSlot, QuerySlot, Reply, RequestSlot};
+use crate::server::order::peer_resolver::{NOWHERE, PeerAddresses, PeerResolver, track_peers};
 use crate::server::order::{self, Waiter, queries};
 use crate::server::supervisor::stats_file::{self, Planned};
 use crate::server::time::rx_timestamps::{Device, Stamps};
@@ -35,7 +37,6 @@ use crate::wire::client::Refused;
 use crate::wire::frame::IdShare;
 use crate::wire::peer::Terms;
 use crate::wire::{Features, Few, PAYLOAD_MAX, body_max};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// This value divided by `drift_ppm` is the time in which two oscillators drift apart by at most 12.5 us.
 const AGING: u64 = 12_500 * 1_000_000 / 2;
@@ -88,7 +89,7 @@ impl<'a> Plan<'a> {
 
     /// How the worker on `cpu` waits.
     fn waiting(&self, cpu: Option<usize>) -> Waiting {
-        let is_alone = self.local_servers() * self.map.cores().filter(|core| core.cpu == cpu).count() == 1;
+        let is_alone = self.local_servers() * self.map.cores().filter(|thread| thread.cpu == cpu).count() == 1;
         match self.engine().waiting {
             schema::Waiting::Spin => Waiting::Spin,
             schema::Waiting::Hybrid => Waiting::Hybrid { spin: HYBRID },
@@ -118,10 +119,10 @@ impl<'a> Plan<'a> {
             schema::Offload::Off => Coalesce::Off,
         };
         let options = SocketOptions { receive_bytes: bytes, send_bytes: bytes, shared_port, coalesce };
-        until_there(self.is_stopped, || Ok(Socket::bind_with(address, options, fragments, own.is_here)?))
+        with_retries(self.is_stopped, || Ok(Socket::bind_with(address, options, fragments, own.is_here)?))
     }
 
-    pub(super) fn core(&self, name: &str, cpu: Option<usize>) -> WorkerConfig {
+    pub(super) fn thread(&self, name: &str, cpu: Option<usize>) -> WorkerConfig {
         let priority = u8::try_from(self.engine().fifo_priority).unwrap_or(1);
         let fifo = self.engine().fifo.then_some(priority);
         WorkerConfig { cpu, fifo, waiting: self.waiting(cpu), ..WorkerConfig::new(format!("{name}-{}", self.id)) }
@@ -132,7 +133,7 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn settings(&self, seed: u64, table_seed: u64, before: &Remembered) -> Result<Settings, StartError> {
-        let held = self.config.settings();
+        let configured = self.config.settings();
         let compared = self.config.shared();
         let shared: Vec<u64> = compared.pairs().iter().map(|(_, value)| *value).collect();
         let settings = Few::from_slice(&shared).ok_or(StartError::TooManyShared(shared.len()))?;
@@ -143,63 +144,62 @@ impl<'a> Plan<'a> {
             seed,
             table_seed,
             body_max: body_max(self.payload()),
-            beat: held.broadcast.beat,
-            ack_delay: held.broadcast.ack_delay,
-            redundancy: match held.broadcast.redundancy {
+            beat: configured.broadcast.beat,
+            ack_delay: configured.broadcast.ack_delay,
+            redundancy: match configured.broadcast.redundancy {
                 schema::Redundancy::Missing => Redundancy::Missing,
                 schema::Redundancy::Always => Redundancy::Always,
                 schema::Redundancy::Off => Redundancy::Off,
             },
-            insurance: match (held.insurance.mode, held.insurance.fixed_d) {
+            insurance: match (configured.insurance.mode, configured.insurance.fixed_d) {
                 (schema::Mode::Off, _) => Insurance::Off,
                 (_, Some(fixed)) => Insurance::Fixed(fixed),
                 (_, None) => Insurance::Measured,
             },
-            provisional_max: match held.insurance.mode {
-                schema::Mode::Deadline => held.insurance.provisional_max,
+            provisional_max: match configured.insurance.mode {
+                schema::Mode::Deadline => configured.insurance.provisional_max,
                 schema::Mode::Quorum | schema::Mode::Off => 0,
             },
             delays: timeout::Limits {
                 // Clamp the floor to the ceiling.
-                floor: held.bound.floor.min(held.bound.ceil),
-                ceil: held.bound.ceil,
-                omega: held.broadcast.omega,
-                slot: held.broadcast.slot,
-                jitter_max: held.broadcast.jitter_max,
-                missed: match held.bound.quantile {
+                floor: configured.bound.floor.min(configured.bound.ceil),
+                ceil: configured.bound.ceil,
+                omega: configured.broadcast.omega,
+                slot: configured.broadcast.slot,
+                jitter_max: configured.broadcast.jitter_max,
+                missed: match configured.bound.quantile {
                     schema::Quantile::P99 => Missed::Hundredth,
                     schema::Quantile::P999 => Missed::Thousandth,
                     schema::Quantile::P9999 => Missed::TenThousandth,
                 },
-                window: held.bound.window,
-                eta: held.broadcast.eta,
+                window: configured.bound.window,
+                eta: configured.broadcast.eta,
             },
             // The clock sets this once it has a measurement.
             eps: Span::default(),
-            max_ahead: held.broadcast.max_ahead,
-            min_gap: held.epoch.min_gap,
-            inflight: held.limits.requests_in_flight,
-            frames: held.ledger.frames,
+            max_ahead: configured.broadcast.max_ahead,
+            min_gap: configured.epoch.min_gap,
+            inflight: configured.limits.requests_in_flight,
+            frames: configured.ledger.frames,
             limits: self.config.ledger_limits(),
-            flow: self.flow()?,
+            flow: flow::Settings {
+                is_on: configured.flow.enabled,
+                target: configured.flow.target,
+                weights: configured.flow.weights.0.clone(),
+            },
             speaks: Features::ALL,
             terms: Terms { servers: u8::try_from(servers).unwrap_or(0), vacant: before.vacant, settings },
-            id_share: IdShare::percent(self.config.settings().ledger.participants_share).unwrap_or(IdShare::ALL),
-            participant_ttl: self.config.settings().ledger.participant_ttl,
+            id_share: IdShare::percent(configured.ledger.participants_share).unwrap_or(IdShare::ALL),
+            participant_ttl: configured.ledger.participant_ttl,
             differ: shared::differences(&compared),
             remembered: before.instance,
             plant: Mutation::NONE,
         })
     }
 
-    pub(super) fn flow(&self) -> Result<flow::Settings, StartError> {
-        let held = &self.config.settings().flow;
-        Ok(flow::Settings { is_on: held.enabled, target: held.target, weights: held.weights.0.clone() })
-    }
-
     /// The setup of the timekeeper. Clock faults for tests are timed from the server's start.
-    pub(super) fn clock(&self, dial: Owner<metrics::Dial>) -> Result<time::TimekeeperSetup, StartError> {
-        let (held, faults) = (&self.config.settings().clock, &self.config.settings().clock_test);
+    pub(super) fn clock(&self, probe: Owner<metrics::ClockProbe>) -> Result<time::TimekeeperSetup, StartError> {
+        let (configured, faults) = (&self.config.settings().clock, &self.config.settings().clock_test);
         let (now, servers) = (clock::oscillator(), self.config.servers().len());
         let hook = Hook {
             offset_ns: faults.offset,
@@ -208,14 +208,14 @@ impl<'a> Plan<'a> {
             jump_at: faults.jump_at.map(|after| now.plus(after)),
             jump_ns: faults.jump,
         };
-        let drift_ppm = u32::try_from(held.drift_ppm).unwrap_or(u32::MAX);
+        let drift_ppm = u32::try_from(configured.drift_ppm).unwrap_or(u32::MAX);
         let settings = crate::clock::Settings {
             me: self.id,
             servers,
             drift_ppm,
-            interval: held.interval.min(Span::new(AGING / u64::from(drift_ppm))),
+            interval: configured.interval.min(Span::new(AGING / u64::from(drift_ppm))),
             silence: SILENCE.max(Span::new(7 * self.config.settings().broadcast.beat.get())),
-            limit: held.trust_limit,
+            limit: configured.trust_limit,
             plant: crate::clock::mutations::Mutation::NONE,
         };
         let address = self.own[0].address;
@@ -228,22 +228,22 @@ impl<'a> Plan<'a> {
         };
         let socket = (servers > 1).then(|| TxTimestampSocket::bind(host)).transpose();
         let socket = socket.map_err(|cause| StartError::System { what: "a socket for the clock", cause })?;
-        let device = match (held.hardware, clock_of(address.ip())) {
+        let device = match (configured.hardware, clock_of(address.ip())) {
             (schema::Hardware::Off, _) => Err(Device::Off),
             (schema::Hardware::Auto, None) => Err(Device::None),
             (schema::Hardware::Auto, Some(number)) => DeviceClock::open(number).map_err(|_| Device::Closed),
         };
         let wall = (faults.wall_offset, faults.wall_set_at.map(|after| now.plus(after)));
-        let shown = faults.enabled.then_some(dial);
+        let shown = faults.enabled.then_some(probe);
         Ok(time::TimekeeperSetup { settings, hook, stamps: Stamps::new(wall, device), socket, shown })
     }
 
-    /// The peers' addresses, by place. A name that does not resolve yet gets [`NOWHERE`] and is looked up again.
+    /// The peers' addresses, by index. A name that does not resolve yet gets [`NOWHERE`] and is looked up again.
     pub(super) fn peers(&self) -> [Option<SocketAddr>; SERVERS_MAX] {
         let mut peers = [None; SERVERS_MAX];
         let servers = self.config.servers();
         let mut names = names(servers, |server| server.peer_port);
-        let found = names.all(NAMES_PATIENCE);
+        let found = names.all(LOOKUP_TIMEOUT);
         mixed_families(&names).inspect(|text| tracing::warn!("{text}"));
         for (server, address) in servers.iter().zip(found) {
             if server.id != self.id
@@ -256,28 +256,30 @@ impl<'a> Plan<'a> {
     }
 
     /// Sets up tracking of later changes to the peers' addresses.
-    pub(super) fn whereabouts(&self, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (Whereabouts, PeerResolver) {
+    pub(super) fn peer_tracking(&self, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (PeerAddresses, PeerResolver) {
         let known = peers.into_iter().flatten().find(|peer| *peer != NOWHERE);
-        whereabouts(names(self.config.servers(), |server| server.peer_port).like(known), peers)
+        track_peers(names(self.config.servers(), |server| server.peer_port).like(known), peers)
     }
 
     /// The addresses at which metrics are served. Servers on the same host use consecutive ports.
     pub(super) fn metrics(&self) -> Vec<SocketAddr> {
-        let (held, server) = (&self.config.settings().metrics, self.config.server(self.id));
+        let (configured, server) = (&self.config.settings().metrics, self.config.server(self.id));
         let before =
             self.config.servers().iter().take(self.id.index()).filter(|other| other.host == server.host).count();
-        let Some(port) = u16::try_from(held.port + before).ok().filter(|_| held.port > 0) else { return Vec::new() };
-        match held.listen {
+        let Some(port) = u16::try_from(configured.port + before).ok().filter(|_| configured.port > 0) else {
+            return Vec::new();
+        };
+        match configured.listen {
             schema::Listen::Loopback => vec![SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)],
             schema::Listen::Host => listen_addresses::for_tcp(&self.own, port),
         }
     }
 
     /// Names each worker after the roles it runs.
-    pub(super) fn core_names(&self) -> Vec<String> {
+    pub(super) fn worker_names(&self) -> Vec<String> {
         let mut ingresses = 0;
-        let name = |place: &crate::server::config::thread_map::CorePlan| {
-            if place.roles.contains(&Part::Order) {
+        let name = |worker: &WorkerPlan| {
+            if worker.roles.contains(&Part::Order) {
                 return "order".to_owned();
             }
             ingresses += 1;
@@ -286,12 +288,12 @@ impl<'a> Plan<'a> {
         self.map.cores().map(name).collect()
     }
 
-    pub(super) fn figures(&self) -> Planned {
-        Planned::new(&self.core_names(), self.map.ingresses())
+    pub(super) fn stats_file(&self) -> Planned {
+        Planned::new(&self.worker_names(), self.map.ingresses())
     }
 
     /// Constant labels that describe this server in its stats file.
-    pub(super) fn labels(&self, cores: &[Running]) -> serde_json::Value {
+    pub(super) fn labels(&self, workers: &[Running]) -> serde_json::Value {
         let limits = &self.config.settings().limits;
         serde_json::json!({
             "id": self.id.id(),
@@ -300,28 +302,28 @@ impl<'a> Plan<'a> {
             "wire": crate::wire::VERSION,
             "config": self.config.path().display().to_string(),
             "host": self.config.server(self.id).host,
-            "cores": stats_file::core_labels(cores),
+            "cores": stats_file::worker_labels(workers),
             "ring_depth": limits.ring_depth,
             "requests_in_flight": limits.requests_in_flight,
             "out_max": order::OUT_MAX,
-            "followers_max": queries::FOLLOWERS_MAX,
+            "followers_max": queries::SUBSCRIBERS_MAX,
         })
     }
 
     pub(super) fn bytes(&self, protocol: &Settings) -> usize {
         let each = self.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>())
-            + queries::INQUIRIES * size_of::<Inquiry>()
-            + queries::SHEETS * size_of::<PageSlot>()
+            + queries::QUERY_SLOTS * size_of::<QuerySlot>()
+            + queries::PAGE_SLOTS * size_of::<PageSlot>()
             + ingress::PROOF_BYTES
             + ingress::BACKLOG_BYTES
             + ingress::OPEN_MAX * self.payload()
             + ingress::refusals_max(self.payload()) * size_of::<(Reply, Refused)>()
             + ClientKeys::BYTES;
-        let sockets = |place: &crate::server::config::thread_map::CorePlan| place.roles.len() * self.own.len();
-        let cores: usize = self.map.cores().map(|place| self.uring().bytes(sockets(place))).sum();
+        let sockets = |worker: &WorkerPlan| worker.roles.len() * self.own.len();
+        let workers: usize = self.map.cores().map(|worker| self.uring().bytes(sockets(worker))).sum();
         let order = Replica::<Waiter>::memory(protocol) + order::out_bytes(self.payload());
-        let figures = self.figures().memory();
-        order + self.map.ingresses() * each + cores + EVENTS * size_of::<Option<Event>>() + figures
+        let stats = self.stats_file().memory();
+        order + self.map.ingresses() * each + workers + EVENTS * size_of::<Option<Event>>() + stats
     }
 }
 

@@ -6,7 +6,7 @@ use crate::engine::net::{Granted, Socket};
 /// One warning, with its remedy, for all of a server's sockets whose buffers are smaller than requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
-    asked: usize,
+    wanted: usize,
     receive: usize,
     send: usize,
 }
@@ -18,18 +18,18 @@ impl Shortage {
             sockets.iter().map(|socket| granted(socket)).min_by_key(|granted| granted.got)
         };
         let (receive, send) = (least(Socket::receive_buffer)?, least(Socket::send_buffer)?);
-        let asked = receive.asked.or(send.asked)?;
-        (receive.is_short() || send.is_short()).then_some(Self { asked, receive: receive.got, send: send.got })
+        let wanted = receive.asked.or(send.asked)?;
+        (receive.is_short() || send.is_short()).then_some(Self { wanted, receive: receive.got, send: send.got })
     }
 }
 
 impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { asked, receive, send } = self;
+        let Self { wanted, receive, send } = self;
         write!(
             f,
-            "socket buffers: wanted {asked} bytes each, got {receive} to receive and {send} to send; bursts may be lost: \
-             sysctl -w net.core.rmem_max={asked} net.core.wmem_max={asked}, or give the process CAP_NET_ADMIN, or ask for \
+            "socket buffers: wanted {wanted} bytes each, got {receive} to receive and {send} to send; bursts may be lost: \
+             sysctl -w net.core.rmem_max={wanted} net.core.wmem_max={wanted}, or give the process CAP_NET_ADMIN, or ask for \
              less (engine.socket_buffer)"
         )
     }

@@ -1,25 +1,33 @@
-//! Logs conditions that keep a server from working: once with the remedy when they begin, and once when they end.
+//! Logs conditions that keep a server from working, each with its fix. [`Alarms`] logs once when a condition begins
+//! and once when it ends. [`Report`] logs one-time warnings, and every ten seconds what was dropped.
 //!
 //! **Why alarms use the metrics.** The metrics are published anyway, so the roles do no extra work and no request
 //! writes a log line. Otherwise a lasting condition would fill the log with the same line. A brief condition alerts
 //! nobody.
 //! **Invariants**: one line when a condition begins and one when it ends, however long it lasts; no line if it ends
 //! within the grace period given to [`Lasting`].
-//! **Not here**: single events, such as a server that falls silent or an instance that is lost (`run`).
+//! **Not here**: single events, such as a server that falls silent or an instance that is lost (`event_log`).
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use tracing::{error, info, warn};
 
-use super::metrics_view::Counts;
-use super::stats_file::House;
+use super::metrics_view::RoleMetrics;
+use super::stats_file::StatsFile;
+use super::{REPORT_EVERY, ids};
 use crate::clock::Reason;
+use crate::engine::clock;
+use crate::engine::worker::WorkerReport;
+use crate::server::startup::Assembly;
 use crate::stats::metrics::{Block as _, NAME_WORDS, Order, State};
 use crate::stats::read::Share;
 use crate::stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST};
-use crate::types::{LocalTime, Refusal, SERVERS_MAX, ServerId, Span};
+use crate::types::{Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
 
 /// A peer is out of touch if this server has not heard it, or it has not heard this server, for this long.
 const SILENCE: Span = Span::secs(1);
 /// How long cluster time may be untrusted before that is logged. A clock that starts or steps recovers sooner.
-const CLOCK_PATIENCE: Span = Span::secs(5);
+const CLOCK_GRACE: Span = Span::secs(5);
 /// This many refusals in a second are a burst, if they are also at least one in [`BURST_SHARE`] requests.
 const BURST: u64 = 100;
 const BURST_SHARE: u64 = 100;
@@ -30,12 +38,13 @@ const BURST_OVER: Span = Span::secs(10);
 const STANDSTILL: Span = Span::millis(500);
 /// How long after a stall refusals of late requests are ignored.
 const STALE: Span = Span::secs(3);
-/// How long a limit must be near, or the figures overdue, before that is logged. After a pause they are overdue briefly.
-const WARNING_PATIENCE: Span = Span::secs(1);
+/// How long a limit must be near, or the metrics overdue, before that is logged. After a pause they are overdue
+/// briefly.
+const WARNING_GRACE: Span = Span::secs(1);
 /// A short retention is over when it is longer by a tenth, so that a rate near the limit does not fill the log.
 const RETENTION_OVER: Span = Span::secs(11);
 /// How long retries may go unchecked before that is logged. Servers that start together hear each other sooner.
-const UNCHECKED_PATIENCE: Span = Span::secs(5);
+const UNCHECKED_GRACE: Span = Span::secs(5);
 /// Maximum number of principals named in a log line.
 const NAMED_MAX: usize = 3;
 
@@ -43,12 +52,12 @@ const NAMED_MAX: usize = 3;
 #[derive(Debug, Default)]
 struct Lasting {
     since: Option<LocalTime>,
-    told: bool,
+    is_logged: bool,
 }
 
 /// What to log now.
 #[derive(Debug, PartialEq, Eq)]
-enum Say {
+enum Change {
     Nothing,
     /// The condition has lasted long enough to be reported.
     Begun,
@@ -58,23 +67,23 @@ enum Say {
 
 impl Lasting {
     /// `is_there` is `None` if the condition cannot be evaluated now. That resets it without reporting an end.
-    fn look(&mut self, is_there: Option<bool>, now: LocalTime, patience: Span) -> Say {
+    fn update(&mut self, is_there: Option<bool>, now: LocalTime, grace: Span) -> Change {
         if is_there != Some(true) {
-            let (since, told) = (self.since.take(), std::mem::take(&mut self.told));
-            let ended = since.filter(|_| told && is_there.is_some());
-            return ended.map_or(Say::Nothing, |since| Say::Over(now.since(since)));
+            let (since, is_logged) = (self.since.take(), std::mem::take(&mut self.is_logged));
+            let ended = since.filter(|_| is_logged && is_there.is_some());
+            return ended.map_or(Change::Nothing, |since| Change::Over(now.since(since)));
         }
         let since = *self.since.get_or_insert(now);
-        if self.told || now.since(since) < patience {
-            return Say::Nothing;
+        if self.is_logged || now.since(since) < grace {
+            return Change::Nothing;
         }
-        self.told = true;
-        Say::Begun
+        self.is_logged = true;
+        Change::Begun
     }
 }
 
 /// The alarm conditions of one server.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Alarms {
     id: ServerId,
     servers: usize,
@@ -92,99 +101,77 @@ pub(crate) struct Alarms {
     /// When a burst was last seen, and the number of refusals since it began.
     burst: (LocalTime, u64),
     /// When the last check ran, and when this process last resumed after a stall.
-    looked: LocalTime,
+    polled: LocalTime,
     resumed: LocalTime,
 }
 
 impl Alarms {
     pub(crate) fn new(id: ServerId, servers: usize) -> Self {
-        let (quorum, clock, retention, unchecked, refusals) = Default::default();
-        let (counting, counted, burst, looked, resumed) = Default::default();
-        let (disk, limits) = Default::default();
-        Self {
-            id,
-            servers,
-            quorum,
-            counting,
-            clock,
-            retention,
-            unchecked,
-            refusals,
-            disk,
-            limits,
-            counted,
-            burst,
-            looked,
-            resumed,
-        }
+        Self { id, servers, ..Self::default() }
     }
 
     /// Checks the metrics, and logs alarms that began or ended.
-    pub(crate) fn look(&mut self, counts: &Counts, figures: &mut House, now: LocalTime) {
-        if now.since(std::mem::replace(&mut self.looked, now)) >= STANDSTILL {
+    pub(crate) fn poll(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
+        if now.since(std::mem::replace(&mut self.polled, now)) >= STANDSTILL {
             self.resumed = now;
         }
-        let is_alone = self.look_at_quorum(counts, figures, now);
-        self.look_at_clock(counts, figures, now, is_alone);
-        self.look_at_retention(counts, figures, now, is_alone == Some(false));
+        let is_alone = self.check_quorum(metrics, stats, now);
+        self.check_clock(metrics, stats, now, is_alone);
+        self.check_retention(metrics, stats, now, is_alone == Some(false));
         if now.since(self.counted.0) >= Span::secs(1) {
-            self.look_at_limits(counts, figures, now);
-            self.look_at_refusals(counts, figures, now);
+            self.check_limits(metrics, stats, now);
+            self.check_refusals(metrics, stats, now);
         }
-        self.look_at_disk(figures, now);
+        self.check_disk(stats, now);
     }
 
-    fn look_at_disk(&mut self, figures: &mut House, now: LocalTime) {
-        let stored = LocalTime::new(figures.view().get().stored_local_ns.get());
-        match self.disk.look(Some(now.since(stored) >= DISK_STALL), now, WARNING_PATIENCE) {
-            Say::Nothing => {}
-            Say::Begun => {
+    fn check_disk(&mut self, stats: &mut StatsFile, now: LocalTime) {
+        let stored = LocalTime::new(stats.block().stored_local_ns.get());
+        match self.disk.update(Some(now.since(stored) >= DISK_STALL), now, WARNING_GRACE) {
+            Change::Nothing => {}
+            Change::Begun => {
                 let text = "the disk of state_dir takes no writes, so the stats file is out of date. The order does not need \
                             it: keep this server running, and look at the disk";
-                figures.note("disk_stall", text);
-                warn!("{text}");
+                stats.warn("disk_stall", text);
             }
-            Say::Over(after) => {
+            Change::Over(after) => {
                 info!("the disk takes writes again after {} s", seconds(Span::new(after.get() + DISK_STALL.get())))
             }
         }
     }
 
-    fn look_at_limits(&mut self, counts: &Counts, figures: &mut House, now: LocalTime) {
+    fn check_limits(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
         let gauge = |name: &str| {
             let metric = Order::METRICS.iter().find(|metric| metric.name == name)?;
-            counts.order.glimpse(metric, 0).map(|word| word.get())
+            metrics.order.glimpse(metric, 0).map(|word| word.get())
         };
         for (limit, near) in LIMITS.iter().zip(&mut self.limits) {
             let warning = limit.read(gauge).and_then(|usage| limit.warning(usage));
-            match (near.look(Some(warning.is_some()), now, WARNING_PATIENCE), warning) {
-                (Say::Begun, Some(text)) => {
-                    figures.note(limit.name, &text);
+            match (near.update(Some(warning.is_some()), now, WARNING_GRACE), warning) {
+                (Change::Begun, Some(text)) => {
+                    stats.note(limit.name, &text);
                     warn!("{text} on all servers, before requests are refused");
                 }
-                (Say::Over(_), _) => info!("{} are well below their limit again", limit.what),
+                (Change::Over(_), _) => info!("{} are well below their limit again", limit.what),
                 _ => {}
             }
         }
     }
 
     /// Returns whether too few peers are in touch to order; `None` if this server could not order even with them.
-    fn look_at_quorum(&mut self, counts: &Counts, figures: &mut House, now: LocalTime) -> Option<bool> {
-        let state = counts.order.look(|order| order.state.get());
+    fn check_quorum(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) -> Option<bool> {
+        let state = metrics.order.state.get();
         let counts_on_others = state == State::Member.number() || state == State::Fenced.number();
         // When a server has just begun to take part, its peers have not yet confirmed that they hear it.
         self.counting = counts_on_others.then(|| self.counting.unwrap_or(now));
-        let silent = self.counting.map(|since| counts.order.look(|order| self.silent(order, since, now)));
-        // Of n servers, (n-1)/2 may be silent.
-        let is_alone = silent.as_ref().map(|silent| silent.len() > (self.servers - 1) / 2);
-        match self.quorum.look(is_alone, now, Span::default()) {
-            Say::Nothing => {}
-            Say::Begun => {
-                let text = alone_words(self.id, self.servers, &silent.unwrap_or_default());
-                figures.note("no_quorum", &text);
-                error!("{text}");
+        let silent = self.counting.map(|since| self.silent(&metrics.order, since, now));
+        let is_alone = silent.as_ref().map(|silent| self.servers - silent.len() < majority_of(self.servers));
+        match self.quorum.update(is_alone, now, Span::default()) {
+            Change::Nothing => {}
+            Change::Begun => {
+                stats.error("no_quorum", &alone_message(self.id, self.servers, &silent.unwrap_or_default()))
             }
-            Say::Over(after) => info!(
+            Change::Over(after) => info!(
                 "server {} is in touch with a majority again after {} s: it takes requests",
                 self.id,
                 seconds(after)
@@ -194,72 +181,59 @@ impl Alarms {
     }
 
     /// The ids of the servers without two-way contact. Silence counts from `since` at the earliest.
-    fn silent(&self, order: &Order, since: LocalTime, now: LocalTime) -> Vec<usize> {
+    fn silent(&self, order: &Order, since: LocalTime, now: LocalTime) -> Vec<u8> {
         let is_late = |at: u64| now.since(LocalTime::new(at).max(since)) >= SILENCE;
-        let others = (0..self.servers.min(SERVERS_MAX)).filter(|place| *place != self.id.index());
-        others
-            .filter(|place| is_late(order.heard_ns[*place].get()) || is_late(order.hears_ns[*place].get()))
-            .map(|place| place + 1)
-            .collect()
+        let is_silent =
+            |peer: ServerId| is_late(order.heard_ns[peer.index()].get()) || is_late(order.hears_ns[peer.index()].get());
+        ServerSet::all(self.servers).without(self.id).filter(is_silent).into_iter().map(ServerId::id).collect()
     }
 
-    fn look_at_clock(&mut self, counts: &Counts, figures: &mut House, now: LocalTime, is_alone: Option<bool>) {
-        let (why, is_known) = counts.order.look(|order| (order.clock_distrust.get(), order.clock_known.get() == 1));
+    fn check_clock(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime, is_alone: Option<bool>) {
+        let (why, is_known) = (metrics.order.clock_distrust.get(), metrics.order.clock_known.get() == 1);
         // An isolated server cannot read other clocks, and has its own alarm. A server that does not order needs no
         // clock.
         let is_distrusted = (is_known && is_alone == Some(false)).then_some(why != 0);
-        match self.clock.look(is_distrusted, now, CLOCK_PATIENCE) {
-            Say::Nothing => {}
-            Say::Begun => {
-                let text = clock_words(Reason::from_number(why));
-                figures.note("clock_not_trusted", &text);
-                warn!("{text}");
-            }
-            Say::Over(after) => info!("cluster time is trusted again after {} s", seconds(after)),
+        match self.clock.update(is_distrusted, now, CLOCK_GRACE) {
+            Change::Nothing => {}
+            Change::Begun => stats.warn("clock_not_trusted", &clock_message(Reason::from_number(why))),
+            Change::Over(after) => info!("cluster time is trusted again after {} s", seconds(after)),
         }
     }
 
-    fn look_at_retention(&mut self, counts: &Counts, figures: &mut House, now: LocalTime, orders: bool) {
-        let [records, ids, checked] = counts
-            .order
-            .look(|of| [&of.retention_ns, &of.id_retention_ns, &of.retries_checked].map(|gauge| gauge.get()));
-        let least = if self.retention.told { RETENTION_OVER } else { RETENTION_LEAST };
-        match self.retention.look(orders.then_some((1..least.get()).contains(&records)), now, Span::default()) {
-            Say::Nothing => {}
-            Say::Begun => {
-                let text = retention_words(Span::new(records), records != ids);
-                figures.note("short_retention", &text);
-                warn!("{text}");
-            }
-            Say::Over(after) => info!("retention covers two default timeouts again after {} s", seconds(after)),
+    fn check_retention(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime, orders: bool) {
+        let of = &metrics.order;
+        let [records, ids, checked] =
+            [&of.retention_ns, &of.id_retention_ns, &of.retries_checked].map(|gauge| gauge.get());
+        let least = if self.retention.is_logged { RETENTION_OVER } else { RETENTION_LEAST };
+        match self.retention.update(orders.then_some((1..least.get()).contains(&records)), now, Span::default()) {
+            Change::Nothing => {}
+            Change::Begun => stats.warn("short_retention", &retention_message(Span::new(records), records != ids)),
+            Change::Over(after) => info!("retention covers two default timeouts again after {} s", seconds(after)),
         }
-        match self.unchecked.look(orders.then_some(checked == 0), now, UNCHECKED_PATIENCE) {
-            Say::Nothing => {}
-            Say::Begun => {
+        match self.unchecked.update(orders.then_some(checked == 0), now, UNCHECKED_GRACE) {
+            Change::Nothing => {}
+            Change::Begun => {
                 let text = "retries are not checked: one that comes after its record is gone gets a second place. A server \
                             has an older version, or has not been heard yet: upgrade it, or start it";
-                figures.note("retries_unchecked", text);
-                warn!("{text}");
+                stats.warn("retries_unchecked", text);
             }
-            Say::Over(after) => {
+            Change::Over(after) => {
                 info!("retries are checked after {} s: all servers are of a version that does", seconds(after))
             }
         }
     }
 
-    fn look_at_refusals(&mut self, counts: &Counts, figures: &mut House, now: LocalTime) {
+    fn check_refusals(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
         let (at, then, stamped_then) = self.counted;
-        let (by_core, stamped) =
-            counts.order.look(|order| (order.refused.each_ref().map(|of| of.get()), order.stamped.get()));
-        let mut refused = by_core;
+        let (mut refused, stamped) = (metrics.order.refused.each_ref().map(|of| of.get()), metrics.order.stamped.get());
         for (at, sum) in refused.iter_mut().enumerate() {
-            *sum = sum.saturating_add(counts.of_ingresses(|ingress| ingress.turned_away[at].get()));
+            *sum = sum.saturating_add(metrics.of_ingresses(|ingress| ingress.turned_away[at].get()));
         }
         self.counted = (now, refused, stamped);
         if at == LocalTime::default() {
             return;
         }
-        let is_lost = counts.order.look(|order| order.state.get() == State::Lost.number());
+        let is_lost = metrics.order.state.get() == State::Lost.number();
         let is_stale = now.since(self.resumed) < STALE;
         let more: Vec<(Refusal, u64)> = Refusal::ALL
             .into_iter()
@@ -277,25 +251,188 @@ impl Alarms {
             })
             .collect();
         let all: u64 = more.iter().map(|(_, more)| more).sum();
-        let asked = all.saturating_add(stamped.saturating_sub(stamped_then));
-        if all >= BURST && all >= asked / BURST_SHARE {
+        let requests = all.saturating_add(stamped.saturating_sub(stamped_then));
+        if all >= BURST && all >= requests / BURST_SHARE {
             self.burst.0 = now;
         }
         let goes_on = self.burst.0 != LocalTime::default() && now.since(self.burst.0) < BURST_OVER;
         self.burst.1 = if goes_on { self.burst.1.saturating_add(all) } else { self.burst.1 };
-        match self.refusals.look(Some(goes_on), now, Span::default()) {
-            Say::Nothing => {}
-            Say::Begun => {
-                let text = refused_words(all, &more, &shares(counts));
-                figures.note("refusals", &text);
-                warn!("{text}");
-            }
-            Say::Over(after) => {
+        match self.refusals.update(Some(goes_on), now, Span::default()) {
+            Change::Nothing => {}
+            Change::Begun => stats.warn("refusals", &refused_message(all, &more, &shares(metrics))),
+            Change::Over(after) => {
                 let (all, long) = (std::mem::take(&mut self.burst.1), after.get().saturating_sub(BURST_OVER.get()));
                 info!("the burst of refusals is over: {all} requests were refused in {} s", seconds(Span::new(long)));
             }
         }
     }
+}
+
+/// The state of the one-time warnings and of the periodic report.
+#[derive(Default)]
+pub(super) struct Report {
+    at: LocalTime,
+    /// The counts of dropped datagrams at the last report.
+    dropped: BTreeMap<String, u64>,
+    /// The one-time warnings that were logged.
+    warned: Vec<&'static str>,
+    /// For each peer's address, the count of datagrams that failed verification, at the last report.
+    unverified: [u64; SERVERS_MAX],
+    /// The peers whose verification failures were logged, and that have not been heard since.
+    logged_unverified: ServerSet,
+}
+
+impl Report {
+    pub(super) fn new(server: &mut Assembly) -> Self {
+        let mut report = Self { at: clock::monotonic(), ..Self::default() };
+        if !server.stamped {
+            report.warn_once(&mut server.figures, "stamps_missing", NO_TIMESTAMPS);
+        }
+        report
+    }
+
+    fn warn_once(&mut self, stats: &mut StatsFile, key: &'static str, text: &str) {
+        if !self.warned.contains(&key) {
+            self.warned.push(key);
+            stats.warn(key, text);
+        }
+    }
+
+    pub(super) fn poll(&mut self, server: &mut Assembly, engine: &WorkerReport, is_ready: bool, now: LocalTime) {
+        let (metrics, stats) = (&server.counts, &mut server.figures);
+        if engine.io.stamps_missing > 0 {
+            self.warn_once(stats, "stamps_missing", NO_TIMESTAMPS);
+        }
+        if engine.io.batches_refused > 0 {
+            self.warn_once(stats, "batches_refused", NO_GSO);
+        }
+        let limit = metrics.of_ingresses(|ingress| ingress.narrow_client_bytes.get());
+        if limit > 0 {
+            let text = format!(
+                "a client gets no datagrams longer than {limit} bytes, or sends none that arrive: it is served with shorter \
+                 ones. Raise the MTU of its path, or lower `wire.payload`"
+            );
+            self.warn_once(stats, "client_path", &text);
+        }
+        if now.since(self.at) < REPORT_EVERY {
+            return;
+        }
+        self.log_unverified(&metrics.order, server.lookout.peers(), stats);
+        self.at = now;
+        let (remembered, awaited) = (metrics.order.remembered.get(), metrics.order.awaited.get());
+        if metrics.order.state.get() == State::NoQuorum.number() && !is_ready {
+            if remembered != 0 {
+                info!("{}", remembering_message(Instance::new(remembered)));
+            } else if awaited != 0 {
+                info!("{}", awaiting_message(&ids(awaited)));
+            }
+        }
+        let dropped = drops(metrics, engine);
+        if let Some((more, which)) = grown(&self.dropped, &dropped) {
+            warn!("dropped {more} datagrams since the last report: {which}. {}", drop_fixes(&which));
+            let all: u64 = dropped.values().sum();
+            stats.note("datagrams_dropped", &format!("dropped {all} datagrams so far, {more} in 10 s"));
+            self.dropped = dropped;
+        }
+    }
+
+    /// Logs a peer whose datagrams fail verification, once until it is heard again. Only datagrams from its exact
+    /// address count, and only while no valid ones come from there, so a third party cannot get a healthy peer blamed.
+    fn log_unverified(&mut self, order: &Order, peers: &[Option<SocketAddr>], stats: &mut StatsFile) {
+        let failed = order.peer_unverified.each_ref().map(|count| count.get());
+        let all = ServerSet::all(SERVERS_MAX);
+        let heard = all.filter(|peer| order.heard_ns[peer.index()].get() > self.at.get());
+        let failing = all.filter(|peer| failed[peer.index()] > self.unverified[peer.index()]);
+        let wrong = match (heard.is_empty(), failing.len()) {
+            (false, _) => "probably there",
+            (true, 2..) => "probably here",
+            (true, _) => "on one of the two hosts",
+        };
+        self.logged_unverified = self.logged_unverified - heard;
+        for peer in failing - heard {
+            let Some(address) = peers[peer.index()] else { continue };
+            let text = unverified_message(peer, address, wrong);
+            stats.note(&format!("peer_unverified.{peer}"), &text);
+            if !self.logged_unverified.contains(peer) {
+                error!("{text}");
+            }
+            self.logged_unverified.insert(peer);
+        }
+        self.unverified = failed;
+    }
+}
+
+const NO_TIMESTAMPS: &str = "datagrams come without the kernel's receive stamps: each is stamped when it is read, so \
+                             measured delays include this server's own";
+const NO_GSO: &str = "the kernel or the network device refused to segment a batch of datagrams (UDP GSO): they are sent one by \
+                      one, which costs more processor time; GSO is retried now and then";
+
+/// The periodic log message of a server that waits for its peers to form the first instance.
+fn awaiting_message(ids: &[String]) -> String {
+    let (plural, them) = if ids.len() > 1 { ("s", "them") } else { ("", "it") };
+    format!(
+        "waiting for server{plural} {}: a cluster begins once all its servers run, so start {them}, too. If that is done, check \
+         that UDP gets through between the servers, and that all have the same configuration",
+        ids.join(", ")
+    )
+}
+
+/// The periodic log message of a server that hears no member of the instance it belongs to.
+fn remembering_message(instance: Instance) -> String {
+    format!(
+        "waiting for a member of instance {instance}, which this server belongs to: start the other servers. If all had been \
+         stopped, that instance has ended: once a majority runs, this log says how to begin a new one"
+    )
+}
+
+/// The log message for a server whose datagrams fail verification. `wrong` says where the wrong key is.
+fn unverified_message(id: ServerId, address: SocketAddr, wrong: &str) -> String {
+    format!(
+        "server {id} ({address}) is not listened to: its datagrams do not verify, so the cluster key there is not the same as \
+         here, or `auth` is. The wrong one is {wrong}: put the same key file on both hosts, and reload the server \
+         whose key was changed"
+    )
+}
+
+/// Datagrams dropped, by reason: those of the roles, and those of the engine and the kernel.
+fn drops(metrics: &RoleMetrics, engine: &WorkerReport) -> BTreeMap<String, u64> {
+    let io = &engine.io;
+    let below = [("kernel_drops", io.kernel_drops), ("truncated", io.truncated), ("malformed", io.malformed)];
+    let mut found = metrics.drops();
+    found.extend(below.into_iter().filter(|(_, value)| *value > 0).map(|(name, value)| (name.to_owned(), value)));
+    found
+}
+
+/// The increase from `then` to `now`, in total and by reason; `None` if nothing increased.
+fn grown(then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Option<(u64, String)> {
+    let more = |(name, value): (&String, &u64)| {
+        let more = value.saturating_sub(then.get(name).copied().unwrap_or(0));
+        (more > 0).then(|| (more, format!("{name}={more}")))
+    };
+    let (metrics, words): (Vec<u64>, Vec<String>) = now.iter().filter_map(more).unzip();
+    (!words.is_empty()).then(|| (metrics.iter().sum(), words.join(" ")))
+}
+
+/// What to do about datagrams dropped for these reasons.
+fn drop_fixes(reasons: &str) -> String {
+    let is_of = |reason: &str, part: &str| reason.split('=').next().is_some_and(|name| name.ends_with(part));
+    let fix = |reason| match reason {
+        _ if is_of(reason, "kernel_drops") => {
+            "kernel_drops: the receive buffers were full; enlarge them with `ordain tune apply shared --stage buffers` and \
+             engine.socket_buffer, or give this server more processor time"
+        }
+        _ if is_of(reason, "_tag") => {
+            "dropped_tag: the MAC is wrong, so the sender has another key; give it the right one"
+        }
+        _ if is_of(reason, "peer_dropped_kind") => {
+            "peer_dropped_kind: a client sends to the port for servers; have it send to this server's client_port"
+        }
+        _ => "others: the sender has another release or instance, or is no part of Ordain; find it, and fix or stop it",
+    };
+    let mut fixes: Vec<&str> = reasons.split(' ').map(fix).collect();
+    fixes.sort_unstable();
+    fixes.dedup();
+    fixes.join(". ")
 }
 
 /// A length of time in seconds, with one decimal.
@@ -305,7 +442,7 @@ fn seconds(span: Span) -> String {
 }
 
 /// The log message of a server that hears too few peers.
-fn alone_words(id: ServerId, servers: usize, silent: &[usize]) -> String {
+fn alone_message(id: ServerId, servers: usize, silent: &[u8]) -> String {
     let names: Vec<String> = silent.iter().map(ToString::to_string).collect();
     let (plural, verb) = if silent.len() > 1 { ("s", "are") } else { ("", "is") };
     format!(
@@ -314,13 +451,13 @@ fn alone_words(id: ServerId, servers: usize, silent: &[usize]) -> String {
          have died, start them again; if too many died and the order is lost, their logs say how to begin a new one. \
          Keep this server running until then",
         names.join(", "),
-        servers / 2 + 1
+        majority_of(servers)
     )
 }
 
 /// The log message for an untrusted clock.
-fn clock_words(why: Option<Reason>) -> String {
-    let mend = match why {
+fn clock_message(why: Option<Reason>) -> String {
+    let fix = match why {
         Some(Reason::Jumped | Reason::Backwards) => {
             "move this server to another host if that happens again, or set clock.drift_ppm higher on all"
         }
@@ -331,13 +468,13 @@ fn clock_words(why: Option<Reason>) -> String {
     };
     format!(
         "cluster time is not trusted here: {}. The order is right all the same, but a silent server is waited for twice as \
-         long: {mend}",
+         long: {fix}",
         why.map_or("the reason is not known", Reason::words)
     )
 }
 
 /// The log message for a short retention. `is_wide`: records go before their ids.
-fn retention_words(covers: Span, is_wide: bool) -> String {
+fn retention_message(covers: Span, is_wide: bool) -> String {
     format!(
         "retention covers only {} s, less than two default timeouts of a client ({} s): a later retry is refused as \
          window_exceeded, and one without a retry token may get a second place. Raise {} on all servers",
@@ -348,35 +485,34 @@ fn retention_words(covers: Span, is_wide: bool) -> String {
 }
 
 /// The principals that send the most requests, according to flow control.
-fn shares(counts: &Counts) -> Vec<Share> {
-    counts.order.look(|order| {
-        let names = order.share_name.as_chunks::<NAME_WORDS>().0;
-        let of = names.iter().zip(&order.share_under_way).zip(&order.share_part);
-        of.filter_map(|((name, under_way), part)| {
-            Share::of(name.each_ref().map(|word| word.get()), under_way.get(), part.get())
-        })
-        .collect()
+fn shares(metrics: &RoleMetrics) -> Vec<Share> {
+    let order = &metrics.order;
+    let names = order.share_name.as_chunks::<NAME_WORDS>().0;
+    let of = names.iter().zip(&order.share_under_way).zip(&order.share_part);
+    of.filter_map(|((name, in_flight), part)| {
+        Share::of(name.each_ref().map(|word| word.get()), in_flight.get(), part.get())
     })
+    .collect()
 }
 
 /// The log message for a burst of refusals. `shares` lists the principals that send the most requests.
-fn refused_words(all: u64, more: &[(Refusal, u64)], shares: &[Share]) -> String {
+fn refused_message(all: u64, more: &[(Refusal, u64)], shares: &[Share]) -> String {
     let words: Vec<String> = more.iter().map(|(why, count)| format!("{} {count}", why.name())).collect();
     let most = more.iter().max_by_key(|(_, count)| *count).map(|(why, _)| *why);
-    let mut text = format!("refused {all} requests within a second ({}): {}", words.join(", "), most.map_or("", mend));
+    let mut text = format!("refused {all} requests within a second ({}): {}", words.join(", "), most.map_or("", fix));
     if most == Some(Refusal::Overloaded) && !shares.is_empty() {
         let names: Vec<String> = shares.iter().take(NAMED_MAX).map(ToString::to_string).collect();
-        text.push_str(". Most is asked by ");
+        text.push_str(". The busiest principals are ");
         text.push_str(&names.join(", "));
     }
     text
 }
 
 /// The remedy for one kind of refusal.
-const fn mend(why: Refusal) -> &'static str {
+const fn fix(why: Refusal) -> &'static str {
     match why {
         Refusal::Overloaded => {
-            "clients ask for more than this server can order; spread them over all servers, or slow them down"
+            "clients send more requests than this server can order; spread them over all servers, or slow them down"
         }
         Refusal::NotMember => {
             "this server is not a member yet, far behind or set aside; clients turn to the others meanwhile"
@@ -390,10 +526,10 @@ const fn mend(why: Refusal) -> &'static str {
              ledger.participants_share if one principal needs nearly all of them"
         }
         Refusal::WrongInstance => "clients still expect an earlier order; they must accept the new instance",
-        Refusal::Version => "clients speak another version; use the client of this release",
+        Refusal::Version => "clients use another version; use the client of this release",
         Refusal::WindowExceeded => {
             "requests came so late that their sessions had gone on without them, or that retention had; look for a slow \
-             network or for clients with too many requests under way, or raise ledger.retain_entries"
+             network or for clients with too many requests in flight, or raise ledger.retain_entries"
         }
         _ => "a client breaks the rules of its session; its own log names the request",
     }
@@ -405,15 +541,15 @@ mod tests {
     use crate::stats::file::Owner;
 
     #[test]
-    fn a_trouble_is_told_once_when_it_lasts_and_once_when_it_is_over() {
-        let (mut trouble, patience) = (Lasting::default(), Span::secs(5));
-        let mut look = |is_there, s: u64| trouble.look(Some(is_there), LocalTime::new(s * 1_000_000_000), patience);
-        assert_eq!(look(true, 1), Say::Nothing);
-        assert_eq!(look(false, 2), Say::Nothing, "it passed before it was told");
-        assert_eq!([look(true, 10), look(true, 14)], [Say::Nothing, Say::Nothing]);
-        assert_eq!([look(true, 15), look(true, 16)], [Say::Begun, Say::Nothing]);
-        assert_eq!(look(false, 20), Say::Over(Span::secs(10)));
-        assert_eq!(look(false, 21), Say::Nothing);
+    fn lasting_condition_is_logged_once_at_start_and_end() {
+        let (mut trouble, grace) = (Lasting::default(), Span::secs(5));
+        let mut update = |is_there, s: u64| trouble.update(Some(is_there), LocalTime::new(s * 1_000_000_000), grace);
+        assert_eq!(update(true, 1), Change::Nothing);
+        assert_eq!(update(false, 2), Change::Nothing, "it passed before it was logged");
+        assert_eq!([update(true, 10), update(true, 14)], [Change::Nothing, Change::Nothing]);
+        assert_eq!([update(true, 15), update(true, 16)], [Change::Begun, Change::Nothing]);
+        assert_eq!(update(false, 20), Change::Over(Span::secs(10)));
+        assert_eq!(update(false, 21), Change::Nothing);
     }
 
     /// The peers' first messages take a moment to arrive; only silence after that counts.
@@ -422,23 +558,46 @@ mod tests {
         let (order, alarms) = (Owner::<Order>::in_memory(), Alarms::new(ServerId::from_index(0).unwrap(), 3));
         let at = |ms| LocalTime::new(1 << 40).plus(Span::millis(ms));
         order.heard_ns[1].set(at(900).get());
-        assert_eq!(alarms.silent(&order, at(0), at(999)), Vec::<usize>::new());
+        assert_eq!(alarms.silent(&order, at(0), at(999)), Vec::<u8>::new());
         order.hears_ns[1].set(at(950).get());
         assert_eq!(alarms.silent(&order, at(0), at(1_000)), [3]);
         assert_eq!(alarms.silent(&order, at(0), at(1_900)), [2, 3]);
     }
 
     #[test]
-    fn every_line_names_who_and_the_mend() {
+    fn every_line_names_who_and_the_fix() {
         let id = ServerId::from_index(0).unwrap();
-        let text = alone_words(id, 3, &[2, 3]);
+        let text = alone_message(id, 3, &[2, 3]);
         assert!(text.contains("servers 2, 3 are not in touch") && text.contains("2 of 3 servers are needed"), "{text}");
         let shares = [Share { principal: "billing-7".to_owned(), under_way: 90, part: 12 }];
-        let text = refused_words(700, &[(Refusal::Overloaded, 600), (Refusal::Malformed, 100)], &shares);
+        let text = refused_message(700, &[(Refusal::Overloaded, 600), (Refusal::Malformed, 100)], &shares);
         assert!(text.contains("overloaded 600, malformed 100") && text.contains("spread them"), "{text}");
-        assert!(text.ends_with("Most is asked by billing-7 (90 under way, its share is 12)"), "{text}");
-        let text = refused_words(700, &[(Refusal::SessionsFull, 700)], &[]);
+        assert!(text.ends_with("The busiest principals are billing-7 (90 in flight, its share is 12)"), "{text}");
+        let text = refused_message(700, &[(Refusal::SessionsFull, 700)], &[]);
         assert!(text.contains("ledger.sessions_per_key for one principal, ledger.sessions for all"), "{text}");
         assert_eq!(seconds(Span::millis(12_345)), "12.3");
+    }
+
+    /// A report of drops names only the reasons that grew since the previous report, with the increase.
+    #[test]
+    fn a_report_names_only_the_reasons_that_grew() {
+        let of = |pairs: &[(&str, u64)]| -> BTreeMap<String, u64> {
+            pairs.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect()
+        };
+        let then = of(&[("client_dropped_tag", 5), ("peer_dropped_magic", 7)]);
+        assert_eq!(grown(&then, &then), None);
+        let now = of(&[("client_dropped_tag", 5), ("kernel_drops", 40), ("peer_dropped_magic", 9)]);
+        assert_eq!(grown(&then, &now), Some((42, "kernel_drops=40 peer_dropped_magic=2".to_owned())));
+        assert_eq!(grown(&BTreeMap::new(), &then), Some((12, "client_dropped_tag=5 peer_dropped_magic=7".to_owned())));
+    }
+
+    #[test]
+    fn every_reason_has_its_fix_once() {
+        let text = drop_fixes("client_dropped_tag=5 kernel_drops=40 peer_dropped_tag=2");
+        assert!(text.contains("tune apply") && text.matches("right one").count() == 1, "{text}");
+        assert!(!text.contains("another release"), "{text}");
+        assert!(drop_fixes("peer_dropped_magic=9").starts_with("others: "));
+        let text = drop_fixes("peer_dropped_kind=9");
+        assert!(text.contains("client_port") && !text.contains("another release"), "{text}");
     }
 }

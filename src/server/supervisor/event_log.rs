@@ -1,12 +1,12 @@
-//! Turns the core's events into lines of the log, and into the errors that `ordain status` lists.
+//! Turns the replica's events into lines of the log, and into the errors that `ordain status` lists.
 //!
 //! **Limits**: at most [`ALIKE_MAX`] events of one kind are logged in ten seconds; the rest is counted.
-//! **Not here**: the events themselves ([`Event`]), and the periodic reports (`run`).
+//! **Not here**: the events themselves ([`Event`]), and the periodic reports (`supervisor`).
 use std::collections::BTreeMap;
 
 use tracing::{error, info, warn};
 
-use super::stats_file::House;
+use super::stats_file::StatsFile;
 use super::{REPORT_EVERY, ids};
 use crate::protocol::replica::{Apart, Event, SnapshotReason, Step, Waited};
 use crate::server::config::as_written;
@@ -24,7 +24,7 @@ const LOST_FOR: Span = Span::secs(3);
 
 /// The log level of an event.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Loud {
+enum Level {
     Info,
     /// Like [`Self::Info`], but also kept in the table of distinct errors: normal, but worth a look if frequent.
     Kept,
@@ -34,7 +34,7 @@ enum Loud {
 
 /// An event as the log reports it.
 struct LogLine {
-    loud: Loud,
+    level: Level,
     /// The name of its kind. Repeats are limited for each name.
     kind: &'static str,
     /// The kind and what the event is about, such as `closed.3`. `ordain status` lists one error for each key.
@@ -43,8 +43,8 @@ struct LogLine {
 }
 
 impl LogLine {
-    fn new(loud: Loud, kind: &'static str, text: String) -> Self {
-        Self { loud, kind, key: kind.to_owned(), text }
+    fn new(level: Level, kind: &'static str, text: String) -> Self {
+        Self { level, kind, key: kind.to_owned(), text }
     }
 
     fn about(self, subject: impl std::fmt::Display) -> Self {
@@ -53,34 +53,38 @@ impl LogLine {
 
     /// Describes `event`. `shared` has the names of the settings that servers compare.
     fn of(event: Event, shared: &[&'static str]) -> Self {
-        use Loud::{Error, Info, Kept, Warn};
+        use Level::{Error, Info, Kept, Warn};
         match event {
             Event::Entered { epoch, instance, step } => {
-                Self::new(Info, "entered", entered_words(epoch, instance, step))
+                Self::new(Info, "entered", entered_message(epoch, instance, step))
             }
-            Event::NotNamed { instance, standing } => Self::new(Kept, "started_anew", anew_words(instance, standing)),
-            Event::GaveUp { why } => {
-                Self::new(Warn, "gave_up", format!("this process begins anew, with a snapshot: {}", reason_words(why)))
-            }
-            Event::CatchesUp { why, source } => Self::new(Warn, "catches_up", catches_up_words(why, source)),
-            Event::CopyFailed { why } => {
-                Self::new(Warn, "copy_failed", format!("this server tries its copy again: {}", reason_words(why)))
-            }
+            Event::NotNamed { instance, standing } => Self::new(Kept, "started_anew", anew_message(instance, standing)),
+            Event::GaveUp { why } => Self::new(
+                Warn,
+                "gave_up",
+                format!("this process resets and rejoins by state transfer: {}", reason_message(why)),
+            ),
+            Event::CatchesUp { why, source } => Self::new(Warn, "catches_up", catches_up_message(why, source)),
+            Event::CopyFailed { why } => Self::new(
+                Warn,
+                "copy_failed",
+                format!("this server retries the state transfer: {}", reason_message(why)),
+            ),
             Event::CaughtUp { epoch, order } => {
                 Self::new(Info, "caught_up", format!("this server has caught up to number {order}, in epoch {epoch}"))
             }
             Event::PeerNotNamed { server, incarnation, is_second } => {
-                let (loud, kind) = if is_second { (Error, "peer_second") } else { (Kept, "peer_started_anew") };
-                Self::new(loud, kind, not_named_words(server, incarnation, is_second)).about(server)
+                let (level, kind) = if is_second { (Error, "peer_second") } else { (Kept, "peer_started_anew") };
+                Self::new(level, kind, not_named_message(server, incarnation, is_second)).about(server)
             }
             Event::SettingsDiffer { server, index: SettingsMismatch::SECOND, .. } => {
-                Self::new(Error, "kept_out", kept_out_words(server))
+                Self::new(Error, "kept_out", kept_out_message(server))
             }
             Event::SettingsDiffer { server, index, mine, theirs, why } => {
-                let text = differ_words(server, index, [mine, theirs], why, shared);
+                let text = differ_message(server, index, [mine, theirs], why, shared);
                 Self::new(Error, "settings_differ", text).about(server).about(index)
             }
-            Event::InForce { limit, value } => Self::new(Info, "in_force", in_force_words(limit, value)),
+            Event::InForce { limit, value } => Self::new(Info, "in_force", in_force_message(limit, value)),
             Event::Suspected { server, waited } => {
                 let text = match waited {
                     Some(_) => format!("server {server} keeps the order waiting{}", of_wait(waited)),
@@ -94,83 +98,83 @@ impl LogLine {
                 Self::new(Warn, "closed", text).about(server)
             }
             Event::SetAside { server, epoch, cause, responses } => {
-                Self::new(Warn, "set_aside", set_aside_words(server, epoch, cause, responses)).about(server)
+                Self::new(Warn, "set_aside", set_aside_message(server, epoch, cause, responses)).about(server)
             }
-            Event::Left { server, epoch } => Self::new(Info, "left", left_words(server, epoch)).about(server),
+            Event::Left { server, epoch } => Self::new(Info, "left", left_message(server, epoch)).about(server),
             Event::Opened { server, epoch } => {
                 Self::new(Info, "opened", format!("server {server} is back: epoch {epoch} counts on it")).about(server)
             }
-            Event::Lost { instance } => Self::new(Error, "lost", lost_words(instance)),
+            Event::Lost { instance } => Self::new(Error, "lost", lost_message(instance)),
             Event::OtherInstance { remembered, living } => {
-                Self::new(Error, "other_instance", other_instance_words(remembered, living))
+                Self::new(Error, "other_instance", other_instance_message(remembered, living))
             }
             Event::PeerRemembers { server, instance } => {
-                Self::new(Warn, "peer_remembers", remembers_words(server, instance)).about(server)
+                Self::new(Warn, "peer_remembers", remembers_message(server, instance)).about(server)
             }
             Event::PathCarries { server, bytes, configured } => {
-                let (loud, text) = path_words(server, bytes, configured);
-                Self::new(loud, "path", text).about(server)
+                let (level, text) = path_message(server, bytes, configured);
+                Self::new(level, "path", text).about(server)
             }
-            Event::IdsForgotten { count } => Self::new(Warn, "ids_forgotten", forgotten_words(count)),
-            Event::PeerTooOld { server } => Self::new(Error, "too_old", too_old_words(server)).about(server),
-            Event::PeerDefect { server } => Self::new(Error, "peer_defect", defect_words(server)).about(server),
+            Event::IdsForgotten { count } => Self::new(Warn, "ids_forgotten", forgotten_message(count)),
+            Event::PeerTooOld { server } => Self::new(Error, "too_old", too_old_message(server)).about(server),
+            Event::PeerDefect { server } => Self::new(Error, "peer_defect", defect_message(server)).about(server),
         }
     }
 }
 
 /// Logs a server's events, and limits repeated ones of one kind.
 #[derive(Default)]
-pub(crate) struct EventLog {
+pub(super) struct EventLog {
     since: LocalTime,
     count: BTreeMap<&'static str, u32>,
     /// The instance that was already logged as lost. Later reports of the same loss are not logged.
     lost: Instance,
     /// When the server was last seen in the lost state.
     lost_at: LocalTime,
-    /// By place: the last restart that was logged. A restarted server asks again and again until it has its place.
+    /// By index: the last restart that was logged. A restarted server repeats its request until it is a member.
     restarted: [Incarnation; SERVERS_MAX],
 }
 
 impl EventLog {
     /// Logs the events that wait.
-    pub(crate) fn look(&mut self, server: &mut Assembly, now: LocalTime) {
-        let Assembly { events, shared, figures, counts, .. } = server;
-        if counts.order.look(|order| order.state.get() == State::Lost.number()) {
+    pub(crate) fn poll(&mut self, server: &mut Assembly, now: LocalTime) {
+        let Assembly { events, shared, figures: stats, counts: metrics, .. } = server;
+        if metrics.order.state.get() == State::Lost.number() {
             self.lost_at = now;
         }
         events.pop_batch(64, |event| {
             let is_moot = |event: &Event| now.since(self.lost_at) < LOST_FOR && is_about_catching_up(event);
             if let Some(event) = event.take().filter(|event| !is_moot(event)) {
-                self.tell(event, shared, figures, now);
+                self.log(event, shared, stats, now);
             }
         });
     }
 
     /// Logs an event, subject to the rate limit. If it is an error, also records it in the table of distinct errors.
-    fn tell(&mut self, event: Event, shared: &[&'static str], figures: &mut House, now: LocalTime) {
+    fn log(&mut self, event: Event, shared: &[&'static str], stats: &mut StatsFile, now: LocalTime) {
         if self.is_repeat(&event) {
             return;
         }
         if let Event::Entered { epoch, step: Some(step), .. } = event {
-            figures.changed(epoch, step);
+            stats.changed(epoch, step);
         }
-        let LogLine { loud, kind, key, text } = LogLine::of(event, shared);
-        if loud != Loud::Info {
-            figures.note(&key, &text);
+        let LogLine { level, kind, key, text } = LogLine::of(event, shared);
+        if level != Level::Info {
+            stats.note(&key, &text);
         }
         let is_known =
             matches!(event, Event::Lost { instance } if std::mem::replace(&mut self.lost, instance) == instance);
         if is_known || !self.admits(kind, now) {
             return;
         }
-        match loud {
-            Loud::Info | Loud::Kept => info!("{text}"),
-            Loud::Warn => warn!("{text}"),
-            Loud::Error => error!("{text}"),
+        match level {
+            Level::Info | Level::Kept => info!("{text}"),
+            Level::Warn => warn!("{text}"),
+            Level::Error => error!("{text}"),
         }
     }
 
-    /// Whether the event tells of a restart that was told before.
+    /// Whether the event reports a restart that was already logged.
     fn is_repeat(&mut self, event: &Event) -> bool {
         matches!(*event, Event::PeerNotNamed { server, incarnation, is_second: false }
             if std::mem::replace(&mut self.restarted[server.index()], incarnation) == incarnation)
@@ -206,7 +210,7 @@ fn of_wait(waited: Option<Waited>) -> String {
 }
 
 /// The log message for entering a configuration. For all but the first, it includes the reason.
-fn entered_words(epoch: Epoch, instance: Instance, step: Option<Step>) -> String {
+fn entered_message(epoch: Epoch, instance: Instance, step: Option<Step>) -> String {
     let why = step.map_or_else(String::new, |Step { reason, blocked }| {
         format!(" ({}; an entry had waited for {} us)", reason.name(), blocked.get() / 1_000)
     });
@@ -214,12 +218,12 @@ fn entered_words(epoch: Epoch, instance: Instance, step: Option<Step>) -> String
 }
 
 /// The log message for a server that stopped on request.
-fn left_words(server: ServerId, epoch: Epoch) -> String {
+fn left_message(server: ServerId, epoch: Epoch) -> String {
     format!("server {server} has left in good order: epoch {epoch} goes on without it")
 }
 
 /// The log message for a slow server that goes without a stream.
-fn set_aside_words(server: ServerId, epoch: Epoch, cause: Slow, responses: Option<[Span; 2]>) -> String {
+fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Option<[Span; 2]>) -> String {
     let times = responses.map_or_else(String::new, |times| {
         let [its, quickest] = times.map(|time| time.get() / 1_000);
         format!(" (it responds in {its} us, the quickest peer in {quickest} us)")
@@ -232,9 +236,9 @@ fn set_aside_words(server: ServerId, epoch: Epoch, cause: Slow, responses: Optio
 }
 
 /// The log message for a lost instance.
-fn lost_words(instance: Instance) -> String {
+fn lost_message(instance: Instance) -> String {
     format!(
-        "instance {instance} is lost: more servers have lost their memory than it can do without, so nothing is ordered any \
+        "instance {instance} is lost: more servers have lost their state than it can do without, so nothing is ordered any \
          more. A server that was not restarted still holds records: first export them with `ordain query stream --json`. \
          Numbers start again from 1 only when you say so: stop all servers, run \
          `ordain new-instance --config FILE --id N --yes {instance}` for each, and start them"
@@ -242,7 +246,7 @@ fn lost_words(instance: Instance) -> String {
 }
 
 /// The log message for a server whose peers run a different instance.
-fn other_instance_words(remembered: Instance, living: Instance) -> String {
+fn other_instance_message(remembered: Instance, living: Instance) -> String {
     format!(
         "this server belongs to instance {remembered}, and the other servers to {living}: it joins neither. If they are \
          another cluster that has this key, correct the addresses instead. To give the old one up here: stop this server, run `ordain new-instance --config FILE --id N --yes {remembered}`, start it"
@@ -250,7 +254,7 @@ fn other_instance_words(remembered: Instance, living: Instance) -> String {
 }
 
 /// The log message for a peer's process that the configuration does not name.
-fn not_named_words(server: ServerId, incarnation: Incarnation, is_second: bool) -> String {
+fn not_named_message(server: ServerId, incarnation: Incarnation, is_second: bool) -> String {
     if is_second {
         format!(
             "a second process ({incarnation}) says that it is server {server}, which is alive: it is kept out. Look for another \
@@ -258,26 +262,32 @@ fn not_named_words(server: ServerId, incarnation: Incarnation, is_second: bool) 
         )
     } else {
         format!(
-            "server {server} was started anew (as {incarnation}): it takes the order from the other servers, and counts again \
+            "server {server} was restarted (as {incarnation}): it copies the order from the other servers, and votes again \
              after that"
         )
     }
 }
 
 /// The log message for a shared setting that differs, with this server's value and the peer's.
-fn differ_words(server: ServerId, index: u8, [mine, theirs]: [u64; 2], why: Apart, shared: &[&'static str]) -> String {
+fn differ_message(
+    server: ServerId,
+    index: u8,
+    [mine, theirs]: [u64; 2],
+    why: Apart,
+    shared: &[&'static str],
+) -> String {
     let (name, [mine, theirs]) = match index {
         SettingsMismatch::SERVERS => ("the number of servers", [mine, theirs].map(|count| count.to_string())),
         SettingsMismatch::VACANT => {
             let list = |bits| if bits == 0 { "empty".to_owned() } else { ids(bits).join(", ") };
-            ("the list of vacant places", [mine, theirs].map(list))
+            ("the list of vacant servers", [mine, theirs].map(list))
         }
         _ => {
             let name = shared.get(usize::from(index)).copied().unwrap_or("an unknown setting");
             (name, [mine, theirs].map(|value| as_written(name, value)))
         }
     };
-    let mend = match why {
+    let fix = match why {
         Apart::Always => "use one file",
         Apart::Forming => {
             "a cluster begins with one file; once it runs, that setting can be changed on one server after the other"
@@ -287,20 +297,20 @@ fn differ_words(server: ServerId, index: u8, [mine, theirs]: [u64; 2], why: Apar
              after the other"
         }
     };
-    format!("server {server} is configured differently: {name} is {mine} here and {theirs} there; {mend}")
+    format!("server {server} is configured differently: {name} is {mine} here and {theirs} there; {fix}")
 }
 
 /// The log message for a changed ledger limit.
-fn in_force_words(limit: usize, value: u64) -> String {
+fn in_force_message(limit: usize, value: u64) -> String {
     let key = CHANGEABLE.get(limit).copied().unwrap_or("a limit");
     format!("{key} = {} is in force from now on, at all servers", as_written(key, value))
 }
 
-fn forgotten_words(count: u64) -> String {
+fn forgotten_message(count: u64) -> String {
     format!("{count} idle participants were forgotten (ledger.participant_ttl): their sequences begin at 1 again")
 }
 
-fn too_old_words(server: ServerId) -> String {
+fn too_old_message(server: ServerId) -> String {
     format!(
         "server {server} is kept out: its version has no quota of participant ids; upgrade it, or first run all servers \
          with ledger.participants_share = 100"
@@ -308,24 +318,26 @@ fn too_old_words(server: ServerId) -> String {
 }
 
 /// The log message of a process that finds that it is a duplicate of a running server.
-fn kept_out_words(by: ServerId) -> String {
+fn kept_out_message(by: ServerId) -> String {
     format!(
         "server {by} keeps this process out: another one is the server with this id, and lives. Give this host an id of its own, \
          or a key and a configuration of its own if it is of another cluster"
     )
 }
 
-fn catches_up_words(why: SnapshotReason, source: ServerId) -> String {
+fn catches_up_message(why: SnapshotReason, source: ServerId) -> String {
     format!(
         "this server is far behind: {}. It copies the order from server {source}, and keeps what it has until the copy is whole",
-        reason_words(why)
+        reason_message(why)
     )
 }
 
 /// Why a process needs a snapshot.
-fn reason_words(why: SnapshotReason) -> String {
+fn reason_message(why: SnapshotReason) -> String {
     match why {
-        SnapshotReason::Replaced => "the others have gone on without it, and closed its place".to_owned(),
+        SnapshotReason::Replaced => {
+            "the others have gone on without it, and removed it from the configuration".to_owned()
+        }
         SnapshotReason::Gone { stream, frame } => {
             format!("nobody has frame {frame} of stream {stream} any more, which it lacks")
         }
@@ -333,7 +345,7 @@ fn reason_words(why: SnapshotReason) -> String {
             format!("the others are at epoch {epoch}, and keep no way there from its own")
         }
         SnapshotReason::NoRoom { epoch } => {
-            format!("the frames it needs for epoch {epoch} find no room")
+            format!("the frames it needs for epoch {epoch} do not fit into its buffer")
         }
         SnapshotReason::Overtaken => "the snapshot it took was overtaken by new entries".to_owned(),
         SnapshotReason::Unanswered => "the server that gave it a snapshot fell silent".to_owned(),
@@ -346,7 +358,7 @@ fn reason_words(why: SnapshotReason) -> String {
         ),
         SnapshotReason::Unused => "too few servers are left of an instance in which nothing was ordered".to_owned(),
         SnapshotReason::NoMemory { bytes } => format!(
-            "the other servers keep more than it has memory for, by {} MiB: make room on this host, or lower \
+            "the other servers keep more than it has memory for, by {} MiB: free some memory on this host, or lower \
              ledger.retain_entries on all servers",
             bytes.div_ceil(1 << 20)
         ),
@@ -354,44 +366,41 @@ fn reason_words(why: SnapshotReason) -> String {
 }
 
 /// The log message for a path whose maximum datagram size has changed.
-fn path_words(server: ServerId, bytes: usize, configured: usize) -> (Loud, String) {
+fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, String) {
     if bytes >= configured {
         let text = format!(
             "the path to server {server} carries datagrams of {configured} bytes again, as `wire.payload` has them"
         );
-        return (Loud::Info, text);
+        return (Level::Info, text);
     }
-    let mend = if bytes < PAYLOAD_MIN {
+    let fix = if bytes < PAYLOAD_MIN {
         format!("raise the MTU of that path, for it carries less than any `wire.payload` ({PAYLOAD_MIN} at least)")
     } else {
         format!("raise the MTU of that path, or write payload = {bytes} below [wire] in the servers' ordain.toml")
     };
     let text = format!(
         "the path to server {server} carries datagrams of {bytes} bytes at most, and `wire.payload` is {configured}: larger ones \
-         vanish there. The order goes on with smaller ones, which cost more processor time. To mend it, {mend}"
+         vanish there. The order goes on with smaller ones, which cost more processor time. To fix it, {fix}"
     );
-    (Loud::Warn, text)
+    (Level::Warn, text)
 }
 
-fn remembers_words(server: ServerId, instance: Instance) -> String {
+fn remembers_message(server: ServerId, instance: Instance) -> String {
     format!(
         "server {server} belongs to instance {instance} and helps to form no other: if that is lost, stop server {server}, run \
          `ordain new-instance --config FILE --id {server} --yes {instance}`, and start it"
     )
 }
 
-fn anew_words(instance: Instance, standing: Incarnation) -> String {
+fn anew_message(instance: Instance, standing: Incarnation) -> String {
     format!(
-        "this process remembers nothing of instance {instance}, in which another life of this server ({standing}) had its \
-         place: it takes the order from the other servers, and answers requests after that"
+        "this process remembers nothing of instance {instance}, of which an earlier incarnation ({standing}) was a member: \
+         it copies the order from the other servers, and answers requests after that"
     )
 }
 
-fn defect_words(server: ServerId) -> String {
-    format!(
-        "server {server} said what no server following the protocol says: that is left out of account; look at \
-         its log"
-    )
+fn defect_message(server: ServerId) -> String {
+    format!("server {server} sent a message that violates the protocol; it was ignored. Check that server's log")
 }
 
 #[cfg(test)]
@@ -399,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_restart_is_told_once_and_a_second_process_for_as_long_as_it_runs() {
+    fn each_restart_is_logged_once_and_a_second_process_for_as_long_as_it_runs() {
         let mut log = EventLog::default();
         let asks = [(1, false), (1, false), (2, false), (2, true), (2, true)].map(|(number, is_second)| {
             let (server, incarnation) = (ServerId::default(), Incarnation::new(number));

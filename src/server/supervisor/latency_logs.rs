@@ -9,7 +9,7 @@
 //! | `answer` | it is ordered | its answer is packed for the client |
 //!
 //! **Why from the metrics.** The roles record their stages in cumulative histograms (`stats::metrics`), and each row is
-//! one second's increase. So a row costs the roles nothing: `recorder` writes it, and may block on the disk.
+//! one second's increase. So a row costs the roles nothing: the stats writer writes it, and may block on the disk.
 //! **Rotation.** A log that reaches half of `hist.disk` is renamed to `server-N.1.hlog`, replacing the previous one. A
 //! restarted server appends to the existing log and notes its start there. A log that somebody else renames, removes or
 //! truncates, as logrotate does, begins again under its name within a second.
@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use hdrhistogram::Histogram;
 use tracing::{info, warn};
 
-use super::metrics_view::Counts;
+use super::metrics_view::RoleMetrics;
 use crate::engine::clock;
 use crate::hist::write::Writer;
 use crate::server::startup::permissions;
@@ -53,7 +53,7 @@ struct Open {
 
 /// Writes the logs of a server.
 #[derive(Debug)]
-pub struct Stages {
+pub struct LatencyLogs {
     path: PathBuf,
     /// The size in bytes at which a log is rotated.
     full: u64,
@@ -65,7 +65,7 @@ pub struct Stages {
     is_failing: bool,
 }
 
-impl Stages {
+impl LatencyLogs {
     /// A writer for server `id` in `dir` that uses at most `disk` bytes; `None` if `disk` is zero.
     #[must_use]
     pub fn new(dir: &Path, id: u8, disk: usize) -> Option<Self> {
@@ -84,12 +84,12 @@ impl Stages {
     }
 
     /// Writes the rows for the second that ended at `now`.
-    pub fn row(&mut self, counts: &Counts, now: LocalTime) {
+    pub fn row(&mut self, metrics: &RoleMetrics, now: LocalTime) {
         let from = std::mem::replace(&mut self.since, now);
         self.write(now, |stages, open| {
             for stage in &mut stages.stages {
                 stages.row.reset();
-                let counted = counted(counts, stage.tag);
+                let counted = counted(metrics, stage.tag);
                 let grown = counted.iter().zip(&stage.counted).map(|(now, then)| now.saturating_sub(*then)).enumerate();
                 for (bucket, more) in grown.filter(|(_, more)| *more > 0) {
                     // A histogram with two significant digits has the resolution and the range for all these buckets.
@@ -125,7 +125,7 @@ impl Stages {
             Err(cause) => {
                 self.again_at = now.plus(AGAIN);
                 if !std::mem::replace(&mut self.is_failing, true) {
-                    let fix = if is_full(&cause) { "; make room, or set hist.disk" } else { "" };
+                    let fix = if is_full(&cause) { "; free disk space, or set hist.disk" } else { "" };
                     warn!(
                         "{}: {cause}{fix}. Latencies by stage are not logged until it can be written",
                         self.path.display()
@@ -180,16 +180,15 @@ fn whole_lines(file: &File) -> io::Result<u64> {
 }
 
 /// The cumulative bucket counts of a stage.
-fn counted(counts: &Counts, tag: &str) -> Vec<u64> {
+fn counted(metrics: &RoleMetrics, tag: &str) -> Vec<u64> {
     let of = |histogram: &cells::Histogram| (0..BUCKETS).map(|bucket| histogram.count(bucket)).collect::<Vec<_>>();
     match tag {
-        "ring" => counts.order.look(|order| of(&order.ring_wait_ns)),
-        "order" => counts.order.look(|order| of(&order.order_ns)),
-        "majority" => counts.order.look(|order| of(&order.majority_wait_ns)),
-        "promise" => counts.order.look(|order| of(&order.promise_wait_ns)),
-        _ => counts.ingresses.iter().fold(vec![0; BUCKETS], |mut sum, ingress| {
-            let more = ingress.look(|ingress| of(&ingress.answer_wait_ns));
-            sum.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
+        "ring" => of(&metrics.order.ring_wait_ns),
+        "order" => of(&metrics.order.order_ns),
+        "majority" => of(&metrics.order.majority_wait_ns),
+        "promise" => of(&metrics.order.promise_wait_ns),
+        _ => metrics.ingresses.iter().fold(vec![0; BUCKETS], |mut sum, ingress| {
+            sum.iter_mut().zip(of(&ingress.answer_wait_ns)).for_each(|(sum, more)| *sum += more);
             sum
         }),
     }
@@ -208,50 +207,50 @@ mod tests {
     fn a_row_has_what_its_second_added_and_a_restart_goes_on_with_the_log() {
         let dir = tempfile::tempdir().unwrap();
         let (order, ingress) = (Owner::in_memory(), Owner::in_memory());
-        let counts = stats_file::views(&order, std::slice::from_ref(&ingress));
+        let metrics = stats_file::views(&order, std::slice::from_ref(&ingress));
         for life in 1..=2 {
-            let mut stages = Stages::new(dir.path(), 3, 1 << 20).unwrap();
+            let mut stages = LatencyLogs::new(dir.path(), 3, 1 << 20).unwrap();
             let mut now = stages.since;
             stages.event(now, &format!("life {life}"));
             for _ in 0..3 {
                 now = now.plus(SECOND);
                 order.ring_wait_ns.record_n(50_000, 10);
                 ingress.answer_wait_ns.record_n(20_000, 5);
-                stages.row(&counts, now);
+                stages.row(&metrics, now);
             }
             // Killed while it wrote.
             let path = dir.path().join("server-3.hlog");
             fs::write(&path, fs::read_to_string(&path).unwrap() + "Tag=ring,3.000,1.0").unwrap();
         }
         let log = Log::read(&dir.path().join("server-3.hlog")).unwrap();
-        let counts = |tag: &str| {
+        let series = |tag: &str| {
             let series = log.series.iter().find(|series| series.tag.as_deref() == Some(tag)).unwrap();
             (series.points.iter().map(|point| point.count).collect::<Vec<_>>(), series.points[1].p50())
         };
         // A new incarnation assumes that its metrics start at zero. In this test they do not, hence the 40.
-        assert_eq!(counts("ring").0, [10, 10, 10, 40, 10, 10]);
-        assert!(counts("ring").1.abs_diff(50_000) <= 50_000 / 16 && counts("answer").1.abs_diff(20_000) <= 20_000 / 16);
+        assert_eq!(series("ring").0, [10, 10, 10, 40, 10, 10]);
+        assert!(series("ring").1.abs_diff(50_000) <= 50_000 / 16 && series("answer").1.abs_diff(20_000) <= 20_000 / 16);
         assert_eq!((log.series.len(), log.is_cut), (2, true));
         assert_eq!(log.events.iter().map(|(_, text)| &text[..]).collect::<Vec<_>>(), ["life 1", "life 2"]);
     }
 
     #[test]
-    fn logs_take_no_more_room_than_they_may() {
+    fn logs_stay_within_their_disk_limit() {
         let dir = tempfile::tempdir().unwrap();
         let (order, ingress) = (Owner::in_memory(), Owner::in_memory());
-        let counts = stats_file::views(&order, std::slice::from_ref(&ingress));
-        let mut stages = Stages::new(dir.path(), 1, 16_384).unwrap();
+        let metrics = stats_file::views(&order, std::slice::from_ref(&ingress));
+        let mut stages = LatencyLogs::new(dir.path(), 1, 16_384).unwrap();
         let mut now = stages.since;
         for second in 0..500 {
             now = now.plus(SECOND);
             order.order_ns.record_n(1_000 * (second + 1), 10);
-            stages.row(&counts, now);
+            stages.row(&metrics, now);
         }
         let files: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
         assert_eq!(files.len(), 2);
         assert!(files.iter().map(|path| fs::metadata(path).unwrap().len()).sum::<u64>() <= 17_000);
         let rows = |path: &PathBuf| Log::read(path).unwrap().series[0].points.len();
         assert!(files.iter().map(rows).sum::<usize>() > 30);
-        assert!(Stages::new(dir.path(), 1, 0).is_none());
+        assert!(LatencyLogs::new(dir.path(), 1, 0).is_none());
     }
 }

@@ -1,41 +1,41 @@
 //! Reads a server's metrics inside its own process, for the log and for the summary at exit.
 //!
 //! **Why so little here.** The metrics live in the stats file's memory (`stats`), each in the block of the role that
-//! counts it, and `stats::metrics` defines them. This module only lets the `house` thread read them.
+//! counts it, and `stats::metrics` defines them. This module only lets the supervisor read them.
 //! **Not here**: counting (the roles), other processes (`stats::read`).
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::stats::cells::Kind;
+use crate::stats::cells::{Counter, Kind};
 use crate::stats::file::View;
 use crate::stats::metrics::{Block, Ingress, Order};
 
 /// The metrics of all roles of a server.
 #[derive(Clone, Debug)]
-pub struct Counts {
+pub struct RoleMetrics {
     /// The metrics of `order`.
     pub order: View<Order>,
     /// The metrics of each ingress.
     pub ingresses: Vec<View<Ingress>>,
 }
 
-impl Counts {
+impl RoleMetrics {
     /// One value of every ingress, added up.
     #[must_use]
     pub fn of_ingresses(&self, value: impl Fn(&Ingress) -> u64) -> u64 {
-        self.ingresses.iter().map(|ingress| ingress.look(&value)).fold(0, u64::saturating_add)
+        self.ingresses.iter().map(|ingress| value(ingress)).fold(0, u64::saturating_add)
     }
 
     /// The last order number that this server assigned.
     #[must_use]
     pub fn ordered(&self) -> u64 {
-        self.order.look(|order| order.ordered.get())
+        self.order.ordered.get()
     }
 
-    /// Requests refused by the core or by an ingress.
+    /// Requests refused by the replica or by an ingress.
     #[must_use]
     pub fn refused(&self) -> u64 {
-        let sum = |cells: &[crate::stats::cells::Counter]| cells.iter().map(|cell| cell.get()).sum::<u64>();
+        let sum = |cells: &[Counter]| cells.iter().map(|cell| cell.get()).sum::<u64>();
         self.order.look(|order| sum(&order.refused)) + self.of_ingresses(|ingress| sum(&ingress.turned_away))
     }
 
@@ -65,7 +65,7 @@ fn counters<B: Block>(view: &View<B>) -> impl Iterator<Item = (String, u64)> + '
     })
 }
 
-impl fmt::Display for Counts {
+impl fmt::Display for RoleMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (name, value)) in self.nonzero().into_iter().enumerate() {
             let space = if at == 0 { "" } else { " " };

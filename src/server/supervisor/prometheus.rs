@@ -1,4 +1,4 @@
-//! `/metrics` for Prometheus: a thread that reads the server's figures in memory when it is asked.
+//! `/metrics` for Prometheus: a thread that reads the server's metrics in memory for each scrape.
 //!
 //! **Why a thread.** It shares only the processor and the address space with the roles, so a slow or hostile client
 //! delays only itself. The thread's priority is not lowered (`nice`): while it maps memory, other threads block on page
@@ -36,19 +36,19 @@ use crate::stats::metrics::Scrapes;
 use crate::stats::read::{InMemory, ReadError, Snapshot};
 use crate::types::LocalTime;
 
-/// Maximum number of concurrent connections; a further one takes the place of an idle one.
+/// Maximum number of concurrent connections; a further one evicts an idle one.
 pub const CONNECTIONS_MAX: usize = 64;
 /// How long a connection may last. Prometheus makes a new one then.
 pub const CONNECTION_MAX: Duration = Duration::from_secs(600);
 /// Timeout for reading a request's headers.
-const HEAD_PATIENCE: Duration = Duration::from_secs(10);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a request's headers.
 pub const HEAD_MAX: usize = 16 << 10;
 
 /// Makes the page for one scrape.
 type Page = Arc<dyn Fn() -> Result<String, ReadError> + Send + Sync>;
 
-/// Serves the figures in `file` at `address`, from a thread of its own, until the process ends.
+/// Serves the metrics in `file` at `address`, from a thread of its own, until the process ends.
 ///
 /// # Errors
 /// If the port cannot be bound or the thread cannot be started.
@@ -61,26 +61,27 @@ pub fn start(address: SocketAddr, file: PathBuf) -> io::Result<SocketAddr> {
 /// Binds a port for metrics.
 pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address)?;
-    // Once std's short backlog is full, a scrape loses a second to a retransmission. Listening again only sets the backlog.
+    // Once std's short backlog is full, a scrape loses a second to a retransmission. Listening again only sets the
+    // backlog.
     let _it_listens_all_the_same = socket::listen(&listener, Backlog::MAXCONN);
     Ok(listener)
 }
 
-/// Like [`start`], for the figures of this process, at each of the server's addresses.
-pub(crate) fn start_own(listeners: Vec<TcpListener>, figures: InMemory, counts: Owner<Scrapes>) -> io::Result<()> {
+/// Like [`start`], for the metrics of this process, at each of the server's addresses.
+pub(crate) fn start_own(listeners: Vec<TcpListener>, stats: InMemory, metrics: Owner<Scrapes>) -> io::Result<()> {
     let page = move || {
-        // Before the figures, so that a pause of this thread does not make the peers look silent.
+        // Before the metrics, so that a pause of this thread does not make the peers look silent.
         let now = clock::monotonic();
-        Ok(exposition::page_at(&figures.read(), now.get()))
+        Ok(exposition::page_at(&stats.read(), now.get()))
     };
-    spawn(listeners, Arc::new(page), counts)
+    spawn(listeners, Arc::new(page), metrics)
 }
 
-fn spawn(listeners: Vec<TcpListener>, page: Page, counts: Owner<Scrapes>) -> io::Result<()> {
+fn spawn(listeners: Vec<TcpListener>, page: Page, metrics: Owner<Scrapes>) -> io::Result<()> {
     listeners.iter().try_for_each(|listener| listener.set_nonblocking(true))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
     thread::Builder::new().name("metrics".to_owned()).spawn(move || {
-        if let Err(cause) = runtime.block_on(serve(listeners, page, counts)) {
+        if let Err(cause) = runtime.block_on(serve(listeners, page, metrics)) {
             tracing::warn!("metrics are no longer served: {cause}; restart this server to serve them again");
         }
     })?;
@@ -92,50 +93,50 @@ struct Connection {
     task: JoinHandle<()>,
     opened: LocalTime,
     /// When its last request came; 0: none has.
-    asked_ns: Arc<AtomicU64>,
+    last_request_ns: Arc<AtomicU64>,
 }
 
 impl Connection {
     fn open(stream: TcpStream, page: Page) -> Self {
-        let asked_ns = Arc::new(AtomicU64::new(0));
-        let asked = Arc::clone(&asked_ns);
+        let last_request_ns = Arc::new(AtomicU64::new(0));
+        let last_request = Arc::clone(&last_request_ns);
         let task = tokio::spawn(async move {
             let answering = service_fn(move |request| {
-                // Relaxed: all tasks run on one thread; its partner is the load in `asked`.
-                asked.store(clock::monotonic().get(), Ordering::Relaxed);
+                // Relaxed: all tasks run on one thread; its partner is the load in `last_request`.
+                last_request.store(clock::monotonic().get(), Ordering::Relaxed);
                 let answer = answer(&request, &page);
                 async { Ok::<_, Infallible>(answer) }
             });
             let mut http = http1::Builder::new();
-            http.timer(TokioTimer::new()).header_read_timeout(HEAD_PATIENCE).max_buf_size(HEAD_MAX);
+            http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_MAX);
             // A failed connection affects only its own client.
             let _ended =
                 tokio::time::timeout(CONNECTION_MAX, http.serve_connection(TokioIo::new(stream), answering)).await;
         });
-        Self { task, opened: clock::monotonic(), asked_ns }
+        Self { task, opened: clock::monotonic(), last_request_ns }
     }
 
-    fn asked(&self) -> Option<LocalTime> {
+    fn last_request(&self) -> Option<LocalTime> {
         // Relaxed: see the store in `open`.
-        Some(self.asked_ns.load(Ordering::Relaxed)).filter(|ns| *ns > 0).map(LocalTime::new)
+        Some(self.last_request_ns.load(Ordering::Relaxed)).filter(|ns| *ns > 0).map(LocalTime::new)
     }
 }
 
 /// Closes the connection that was idle longest in the larger group: those that have made a request, or those that have
 /// not. So neither group can displace the other, and a new connection has time for its request.
 fn evict(open: &mut Vec<Connection>) {
-    let have_asked = 2 * open.iter().filter_map(Connection::asked).count() > open.len();
-    let group = open.iter().enumerate().filter(|(_, connection)| connection.asked().is_some() == have_asked);
-    if let Some((at, _)) = group.min_by_key(|(_, connection)| connection.asked().unwrap_or(connection.opened)) {
+    let have_requested = 2 * open.iter().filter_map(Connection::last_request).count() > open.len();
+    let group = open.iter().enumerate().filter(|(_, connection)| connection.last_request().is_some() == have_requested);
+    if let Some((at, _)) = group.min_by_key(|(_, connection)| connection.last_request().unwrap_or(connection.opened)) {
         open.swap_remove(at).task.abort();
     }
 }
 
-async fn serve(listeners: Vec<TcpListener>, page: Page, counts: Owner<Scrapes>) -> io::Result<()> {
+async fn serve(listeners: Vec<TcpListener>, page: Page, metrics: Owner<Scrapes>) -> io::Result<()> {
     let mut listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std).collect::<io::Result<Vec<_>>>()?;
     let mut open: Vec<Connection> = Vec::with_capacity(CONNECTIONS_MAX);
     loop {
-        // They take turns at being asked first.
+        // They take turns at being polled first.
         listeners.rotate_left(1);
         let accept = std::future::poll_fn(|context| {
             listeners.iter().map(|listener| listener.poll_accept(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
@@ -148,7 +149,7 @@ async fn serve(listeners: Vec<TcpListener>, page: Page, counts: Owner<Scrapes>) 
         open.retain(|connection| !connection.task.is_finished());
         if open.len() == CONNECTIONS_MAX {
             evict(&mut open);
-            counts.scrape_connections_evicted.add(1);
+            metrics.scrape_connections_evicted.add(1);
         }
         open.push(Connection::open(stream, Arc::clone(&page)));
         // Requests that have arrived are read before the next connection can displace theirs.
@@ -169,7 +170,7 @@ fn answer(request: &Request<Incoming>, page: &Page) -> Response<Full<Bytes>> {
         return response;
     }
     if request.uri().path() != "/metrics" {
-        return text(StatusCode::NOT_FOUND, "The figures of this server are at /metrics\n".to_owned());
+        return text(StatusCode::NOT_FOUND, "The metrics of this server are at /metrics\n".to_owned());
     }
     match page() {
         Ok(page) => text(StatusCode::OK, page),

@@ -1,10 +1,11 @@
 //! Writes a running server's files again when somebody has removed or damaged them.
 //!
-//! **Why.** The instance file and the lock are written once, so a cleaner of old files takes them for unused. Without the
-//! instance file, a restart of all servers would give number 1 a second time.
-//! **Invariants**: this runs on `house`, and no role waits for it: the server takes requests even while its disk is frozen
-//! or the files cannot be written. Each repair, and each run of failures, is logged once.
-//! **Limits**: a file is missing for up to [`EVERY`]. **Not here**: the interval log, which is rotated on purpose (`stages`).
+//! **Why.** The instance file and the lock are written once, so a cleaner of old files takes them for unused. Without
+//! the instance file, a restart of all servers would give number 1 a second time.
+//! **Invariants**: this runs on the supervisor, and no role waits for it: the server takes requests even while its disk
+//! is frozen or the files cannot be written. Each repair, and each run of failures, is logged once.
+//! **Limits**: a file is missing for up to [`EVERY`]. **Not here**: the interval log, which is rotated on purpose
+//! (`latency_logs`).
 use tracing::{error, warn};
 
 use crate::server::startup::Assembly;
@@ -15,14 +16,14 @@ const EVERY: Span = Span::millis(500);
 
 /// The state of the periodic check.
 #[derive(Debug, Default)]
-pub(crate) struct Upkeep {
+pub(crate) struct FileRestorer {
     next: LocalTime,
     is_failing: bool,
 }
 
-impl Upkeep {
+impl FileRestorer {
     /// Checks the files if that is due.
-    pub(crate) fn look(&mut self, server: &mut Assembly, now: LocalTime) {
+    pub(crate) fn poll(&mut self, server: &mut Assembly, now: LocalTime) {
         if now >= self.next {
             self.next = now.plus(EVERY);
             self.check(server);

@@ -1,25 +1,26 @@
-//! A server's stats file. It is created at start, its blocks go to their owners, and `house` keeps it up to date.
+//! A server's stats file. It is created at start, its blocks go to their owners, and the supervisor keeps it current.
 //!
-//! **Why `house` computes rates.** A reader wants per-second rates from a single read of the file, even if the server
-//! has died, and the roles have no time to compute them.
-//! **Why `recorder` copies.** It may block on a disk; the roles and `house` must not (`stats::file`).
+//! **Why the supervisor computes rates.** A reader wants per-second rates from a single read of the file, even if the
+//! server has died, and the roles have no time to compute them.
+//! **Why the stats writer copies.** It may block on a disk; the roles and the supervisor must not (`stats::file`).
 //! **Invariants**: the file gets its name once everything runs; the rates cover every second of a running server.
-//! **Limits**: the file is refreshed only when `house` polls ([`super::LOOK_EVERY`]). **Not here**: its layout
+//! **Limits**: the file is refreshed only when the supervisor polls ([`super::POLL_EVERY`]). **Not here**: its layout
 //! (`stats`).
 use std::fs;
 use std::path::Path;
 use std::sync::Mutex;
 
 use serde_json::{Value, json};
+use tracing::{error, warn};
 
-use super::latency_logs::Stages;
-use super::metrics_view::Counts;
-use super::stats_writer::{Files, Recorder};
+use super::latency_logs::LatencyLogs;
+use super::metrics_view::RoleMetrics;
+use super::stats_writer::{Files, StatsWriter};
 use crate::engine::clock;
 use crate::engine::net::Drops;
 use crate::engine::worker::{Running, WorkerReport, WorkerStats};
 use crate::protocol::replica::Step;
-use crate::stats::errors::{CHANGES, ErrorLog, Errors, LastWords};
+use crate::stats::errors::{CHANGES, ErrorLog, Errors, PanicMessage};
 use crate::stats::file::{BlockSlot, Builder, FileError, Mirror, Owner, Stats, View};
 use crate::stats::file_name;
 use crate::stats::metrics::{self, Ended, State};
@@ -35,14 +36,14 @@ const RATES_EVERY: Span = Span::secs(1);
 pub(crate) struct Planned {
     builder: Builder,
     order: BlockSlot<metrics::Order>,
-    dial: BlockSlot<metrics::Dial>,
+    probe: BlockSlot<metrics::ClockProbe>,
     ingresses: Vec<BlockSlot<metrics::Ingress>>,
-    cores: Vec<(BlockSlot<metrics::WorkerFigures>, BlockSlot<metrics::Io>)>,
-    house: BlockSlot<metrics::House>,
+    workers: Vec<(BlockSlot<metrics::Worker>, BlockSlot<metrics::Io>)>,
+    supervisor: BlockSlot<metrics::Supervisor>,
     scrapes: BlockSlot<metrics::Scrapes>,
     errors: BlockSlot<Errors>,
     changes: BlockSlot<Errors>,
-    last_words: BlockSlot<LastWords>,
+    panic: BlockSlot<PanicMessage>,
 }
 
 /// The blocks of a server's file, each for its owner.
@@ -50,22 +51,22 @@ pub(crate) struct Planned {
 pub(crate) struct Blocks {
     pub(crate) order: Owner<metrics::Order>,
     /// Written directly to the file, and only in tests.
-    pub(crate) dial: Owner<metrics::Dial>,
+    pub(crate) probe: Owner<metrics::ClockProbe>,
     pub(crate) ingresses: Vec<Owner<metrics::Ingress>>,
     pub(crate) cores: Vec<WorkerStats>,
-    pub(crate) house: House,
+    pub(crate) file: StatsFile,
 }
 
 impl Planned {
     /// Plans the blocks for workers with these names and for this number of ingresses.
-    pub(crate) fn new(cores: &[String], ingresses: usize) -> Self {
+    pub(crate) fn new(names: &[String], ingresses: usize) -> Self {
         let mut builder = Builder::default();
-        let (order, dial) = (builder.block(""), builder.block(""));
+        let (order, probe) = (builder.block(""), builder.block(""));
         let ingresses = (1..=ingresses).map(|number| builder.block(&number.to_string())).collect();
-        let cores = cores.iter().map(|name| (builder.block(name), builder.block(name))).collect();
-        let (house, errors, last_words) = (builder.block(""), builder.block(""), builder.block(""));
+        let workers = names.iter().map(|name| (builder.block(name), builder.block(name))).collect();
+        let (supervisor, errors, panic) = (builder.block(""), builder.block(""), builder.block(""));
         let (changes, scrapes) = (builder.block(CHANGES), builder.block(""));
-        Self { builder, order, dial, ingresses, cores, house, scrapes, errors, changes, last_words }
+        Self { builder, order, probe, ingresses, workers, supervisor, scrapes, errors, changes, panic }
     }
 
     /// Memory it takes, in bytes.
@@ -88,26 +89,26 @@ impl Planned {
             Err(error) if error.is_full() => self.builder.in_memory()?,
             made => made?,
         };
-        let (order, dial, block) = (stats.owner(self.order), stats.direct(self.dial), stats.owner(self.house));
-        let ingresses = self.ingresses.into_iter().map(|place| stats.owner(place)).collect();
-        let cores = self.cores.into_iter();
+        let (order, probe, block) = (stats.owner(self.order), stats.direct(self.probe), stats.owner(self.supervisor));
+        let ingresses = self.ingresses.into_iter().map(|slot| stats.owner(slot)).collect();
+        let cores = self.workers.into_iter();
         let cores = cores.map(|(core, io)| WorkerStats { core: stats.owner(core), io: stats.owner(io) }).collect();
         let scrapes = Some(stats.owner(self.scrapes));
-        let last_words = LastBreath { slot: Mutex::new(stats.direct(self.last_words)), mirror: stats.mirror().clone() };
-        let recorder = Recorder::new(Files {
+        let panic = PanicRecorder { slot: Mutex::new(stats.direct(self.panic)), mirror: stats.mirror().clone() };
+        let writer = StatsWriter::new(Files {
             mirror: stats.mirror().clone(),
             file: stats.file(),
-            house: block.view(),
+            supervisor: block.view(),
             errors: ErrorLog::new(stats.direct(self.errors)),
             changes: ErrorLog::new(stats.direct(self.changes)),
-            stages: None,
+            latency_logs: None,
         });
-        let house = House {
+        let file = StatsFile {
             block,
-            recorder,
+            writer,
             in_memory: InMemory::new(stats.mirror(), directory, started_ns),
             scrapes,
-            last_words: Some(last_words),
+            panic: Some(panic),
             drops: None,
             stats,
             since: clock::monotonic(),
@@ -115,22 +116,22 @@ impl Planned {
             recent: Default::default(),
             delays: Default::default(),
         };
-        Ok(Blocks { order, dial, ingresses, cores, house })
+        Ok(Blocks { order, probe, ingresses, cores, file })
     }
 }
 
 /// Lets a panicking thread make a last update to the file.
 #[derive(Debug)]
-pub(crate) struct LastBreath {
-    slot: Mutex<Owner<LastWords>>,
+pub(crate) struct PanicRecorder {
+    slot: Mutex<Owner<PanicMessage>>,
     mirror: Mirror,
 }
 
-impl LastBreath {
+impl PanicRecorder {
     /// Copies the current metrics to the file, and records why the process ends.
     pub(crate) fn say(&self, text: &str) {
-        // If two threads panic at once, the first one's reason is kept. A concurrent copy by `recorder` is harmless,
-        // because it copies the same values.
+        // If two threads panic at once, the first one's reason is kept. A concurrent copy by the stats writer is
+        // harmless, because it copies the same values.
         if let Ok(slot) = self.slot.try_lock() {
             self.mirror.copy();
             slot.say(text, clock::realtime().get());
@@ -150,14 +151,14 @@ struct Sums {
     engine: WorkerReport,
 }
 
-/// What `house` writes, and the file itself.
+/// The stats file, and the metrics that the supervisor writes into it.
 #[derive(Debug)]
-pub struct House {
-    block: Owner<metrics::House>,
-    recorder: Recorder,
+pub struct StatsFile {
+    block: Owner<metrics::Supervisor>,
+    writer: StatsWriter,
     in_memory: InMemory,
     scrapes: Option<Owner<metrics::Scrapes>>,
-    last_words: Option<LastBreath>,
+    panic: Option<PanicRecorder>,
     /// The sockets' own counts of what the kernel dropped there.
     drops: Option<Drops>,
     stats: Stats,
@@ -169,50 +170,51 @@ pub struct House {
     delays: [Recent; SERVERS_MAX],
 }
 
-impl House {
+impl StatsFile {
     /// Gives the file its final name, replacing the previous incarnation's file.
     pub(crate) fn publish(&mut self, labels: &Value) -> Result<(), FileError> {
-        self.fresh();
+        self.refresh();
         self.in_memory.label(labels);
         self.stats.publish(labels)
     }
 
-    /// From now on, no call waits for the disk to take figures.
+    /// From now on, no call waits for the disk to take a write.
     pub(crate) fn detach(&mut self) {
-        self.recorder.detach();
+        self.writer.detach();
     }
 
-    /// Takes what `/metrics` needs: a reader of the figures, and its own counters. Only the first call returns them.
+    /// Takes what `/metrics` needs: a reader of the metrics, and its own counters. Only the first call returns them.
     pub(crate) fn take_scrapes(&mut self) -> Option<(InMemory, Owner<metrics::Scrapes>)> {
-        self.scrapes.take().map(|counts| (self.in_memory.clone(), counts))
+        self.scrapes.take().map(|metrics| (self.in_memory.clone(), metrics))
     }
 
     /// Starts polling these sockets for kernel drops, and writing interval logs if they are enabled.
-    pub(crate) fn watch(&mut self, drops: Drops, stages: Option<Stages>) {
+    pub(crate) fn watch(&mut self, drops: Drops, latency_logs: Option<LatencyLogs>) {
         self.drops = Some(drops);
-        self.recorder.write(|files| files.stages = stages);
-        self.happened("server started".to_owned());
+        self.writer.write(|files| files.latency_logs = latency_logs);
+        self.log_event("server started".to_owned());
     }
 
-    /// The metrics of `house`, for those about keys.
-    pub(crate) fn block(&self) -> &metrics::House {
+    /// The metrics of the supervisor, for those about keys.
+    pub(crate) fn block(&self) -> &metrics::Supervisor {
         &self.block
     }
 
-    fn happened(&mut self, text: String) {
+    fn log_event(&mut self, text: String) {
         let now = clock::monotonic();
-        self.recorder.write(move |files| files.stages.iter_mut().for_each(|stages| stages.event(now, &text)));
+        self.writer
+            .write(move |files| files.latency_logs.iter_mut().for_each(|latency_logs| latency_logs.event(now, &text)));
     }
 
     /// Reads the sockets' drop counters, which may be ahead of the counts that came with received datagrams.
-    pub(crate) fn ask_sockets(&mut self, engine: &mut WorkerReport) {
+    pub(crate) fn read_socket_drops(&mut self, engine: &mut WorkerReport) {
         let dropped = self.drops.as_mut().map_or(0, Drops::total);
         self.block.kernel_drops.set(dropped);
         engine.io.kernel_drops = engine.io.kernel_drops.max(dropped);
     }
 
-    /// A read-only view of the metrics of `house`, for other threads.
-    pub(crate) fn view(&self) -> View<metrics::House> {
+    /// A read-only view of the metrics of the supervisor, for other threads.
+    pub(crate) fn view(&self) -> View<metrics::Supervisor> {
         self.block.view()
     }
 
@@ -222,7 +224,7 @@ impl House {
         self.stats.path()
     }
 
-    /// Whether figures are in memory only: somebody truncated the file, or its disk is full.
+    /// Whether metrics are in memory only: somebody truncated the file, or its disk is full.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.stats.is_lost()
@@ -234,26 +236,26 @@ impl House {
     }
 
     /// Takes the handle that records why the process ends. Only the first call returns it.
-    pub(crate) fn take_last_words(&mut self) -> Option<LastBreath> {
-        self.last_words.take()
+    pub(crate) fn take_panic_recorder(&mut self) -> Option<PanicRecorder> {
+        self.panic.take()
     }
 
     /// Marks the server as alive, and computes rates once a second.
-    pub(crate) fn look(&mut self, counts: &Counts, engine: &WorkerReport, now: LocalTime) {
+    pub(crate) fn poll(&mut self, metrics: &RoleMetrics, engine: &WorkerReport, now: LocalTime) {
         if now.since(self.since) >= RATES_EVERY {
-            self.recorder.write_unless_busy(row(counts, now));
-            self.look_at_rates(counts, engine, now);
-            self.look_at_times(counts);
+            self.writer.write_unless_busy(row(metrics, now));
+            self.update_rates(metrics, engine, now);
+            self.update_percentiles(metrics);
         }
-        self.fresh();
+        self.refresh();
     }
 
-    fn look_at_rates(&mut self, counts: &Counts, engine: &WorkerReport, now: LocalTime) {
+    fn update_rates(&mut self, metrics: &RoleMetrics, engine: &WorkerReport, now: LocalTime) {
         let over = now.since(self.since);
-        let (stamped, answered) = counts.order.look(|order| (order.stamped.get(), order.answered.get()));
-        let (state, known_until) = counts.order.look(|order| (order.state.get(), order.known_until_ns.get()));
-        let ordered = State::takes_part(state).then(|| (counts.ordered(), Timestamp::new(known_until)));
-        let sums = Sums { ordered, stamped, answered, refused: counts.refused(), engine: *engine };
+        let (stamped, answered) = (metrics.order.stamped.get(), metrics.order.answered.get());
+        let (state, known_until) = (metrics.order.state.get(), metrics.order.known_until_ns.get());
+        let ordered = State::takes_part(state).then(|| (metrics.ordered(), Timestamp::new(known_until)));
+        let sums = Sums { ordered, stamped, answered, refused: metrics.refused(), engine: *engine };
         let per_s = |now: u64, then: u64| per_second(now.saturating_sub(then), over);
         let then = &self.then;
         let (io, io_then) = (&sums.engine.io, &then.engine.io);
@@ -274,61 +276,72 @@ impl House {
     }
 
     /// Computes the percentiles of the past second.
-    fn look_at_times(&mut self, counts: &Counts) {
+    fn update_percentiles(&mut self, metrics: &RoleMetrics) {
         let Self { block, recent: [ring, order, majority, promise, answer], delays, .. } = self;
-        counts.order.look(|of| {
-            put(&ring.look([&of.ring_wait_ns].into_iter()), &block.recent_ring_wait_ns);
-            put(&order.look([&of.order_ns].into_iter()), &block.recent_order_ns);
-            put(&majority.look([&of.majority_wait_ns].into_iter()), &block.recent_majority_wait_ns);
-            put(&promise.look([&of.promise_wait_ns].into_iter()), &block.recent_promise_wait_ns);
-            for (at, (delay, of)) in delays.iter_mut().zip(&of.delay_ns).enumerate() {
-                let [half, .., most] = delay.look([of].into_iter());
-                block.recent_delay_ns[at].set(half);
-                block.recent_delay_max_ns[at].set(most);
-            }
-        });
-        let waits = counts.ingresses.iter().map(|ingress| ingress.get());
-        put(&answer.look(waits.map(|of| &of.answer_wait_ns)), &block.recent_answer_wait_ns);
+        let of = &metrics.order;
+        put(&ring.look([&of.ring_wait_ns].into_iter()), &block.recent_ring_wait_ns);
+        put(&order.look([&of.order_ns].into_iter()), &block.recent_order_ns);
+        put(&majority.look([&of.majority_wait_ns].into_iter()), &block.recent_majority_wait_ns);
+        put(&promise.look([&of.promise_wait_ns].into_iter()), &block.recent_promise_wait_ns);
+        for (at, (delay, of)) in delays.iter_mut().zip(&of.delay_ns).enumerate() {
+            let [half, .., most] = delay.look([of].into_iter());
+            block.recent_delay_ns[at].set(half);
+            block.recent_delay_max_ns[at].set(most);
+        }
+        let waits = metrics.ingresses.iter().map(|ingress| &ingress.answer_wait_ns);
+        put(&answer.look(waits), &block.recent_answer_wait_ns);
     }
 
-    fn fresh(&mut self) {
+    fn refresh(&mut self) {
         self.block.written_local_ns.set(clock::monotonic().get());
         self.block.written_ns.set(clock::realtime().get());
-        self.block.disk_writes_dropped.set(self.recorder.dropped());
-        self.recorder.write_unless_busy(Files::copy);
+        self.block.disk_writes_dropped.set(self.writer.dropped());
+        self.writer.write_unless_busy(Files::copy);
     }
 
     /// Records an error. `key` identifies its kind, without the details that vary.
     pub(crate) fn note(&mut self, key: &str, text: &str) {
         let (key, text, now) = (key.to_owned(), text.to_owned(), clock::realtime().get());
-        self.recorder.write(move |files| {
+        self.writer.write(move |files| {
             files.errors.note(&key, &text, now);
-            files.house.get().errors_forgotten.set(files.errors.forgotten());
+            files.supervisor.errors_forgotten.set(files.errors.forgotten());
         });
     }
 
-    /// Notes a change of configuration.
+    /// Records a problem, and logs it as a warning.
+    pub(crate) fn warn(&mut self, key: &str, text: &str) {
+        self.note(key, text);
+        warn!("{text}");
+    }
+
+    /// Records a problem, and logs it as an error.
+    pub(crate) fn error(&mut self, key: &str, text: &str) {
+        self.note(key, text);
+        error!("{text}");
+    }
+
+    /// Notes an epoch change.
     pub(crate) fn changed(&mut self, epoch: Epoch, step: Step) {
         let words = format!("{} {}", step.reason.name(), step.blocked.get());
         let now = clock::realtime().get();
-        self.recorder.write(move |files| files.changes.note(&epoch.get().to_string(), &words, now));
-        self.happened(format!("epoch {epoch}: {}", step.reason.name()));
+        self.writer.write(move |files| files.changes.note(&epoch.get().to_string(), &words, now));
+        self.log_event(format!("epoch {epoch}: {}", step.reason.name()));
     }
 
     /// Records how the server ended, and logs the latencies of its unfinished second.
-    pub(crate) fn ended(&mut self, how: Ended, counts: &Counts) {
+    pub(crate) fn ended(&mut self, how: Ended, metrics: &RoleMetrics) {
         // A log states lengths in milliseconds, and a row must have one.
-        self.recorder.write(row(counts, clock::monotonic().plus(Span::millis(1))));
+        self.writer.write(row(metrics, clock::monotonic().plus(Span::millis(1))));
         self.block.ended.set(how.number());
-        self.fresh();
-        self.recorder.finish();
+        self.refresh();
+        self.writer.finish();
     }
 }
 
 /// The job that logs the latencies since the last row, in a row that ends at `end`.
-fn row(counts: &Counts, end: LocalTime) -> impl FnOnce(&mut Files) + Send + use<> {
-    let counts = counts.clone();
-    move |files| files.stages.iter_mut().for_each(|stages| stages.row(&counts, end))
+fn row(metrics: &RoleMetrics, end: LocalTime) -> impl FnOnce(&mut Files) + Send + use<> {
+    let metrics = metrics.clone();
+    move |files| files.latency_logs.iter_mut().for_each(|latency_logs| latency_logs.row(&metrics, end))
 }
 
 /// A count over a time as a rate, rounded.
@@ -338,21 +351,21 @@ fn per_second(count: u64, over: Span) -> u64 {
 }
 
 /// Read-only views of the roles' metrics, for other threads.
-pub(crate) fn views(order: &Owner<metrics::Order>, ingresses: &[Owner<metrics::Ingress>]) -> Counts {
+pub(crate) fn views(order: &Owner<metrics::Order>, ingresses: &[Owner<metrics::Ingress>]) -> RoleMetrics {
     let ingresses: Vec<View<metrics::Ingress>> = ingresses.iter().map(Owner::view).collect();
-    Counts { order: order.view(), ingresses }
+    RoleMetrics { order: order.view(), ingresses }
 }
 
 /// Describes a server's workers, for the labels of its stats file.
-pub(crate) fn core_labels(cores: &[Running]) -> Vec<Value> {
-    cores
+pub(crate) fn worker_labels(workers: &[Running]) -> Vec<Value> {
+    workers
         .iter()
-        .map(|core| {
+        .map(|worker| {
             json!({
-                "name": core.name(),
-                "engine": core.engine(),
-                "waiting": core.waiting().to_string(),
-                "placed": core.placed().to_string(),
+                "name": worker.name(),
+                "engine": worker.engine(),
+                "waiting": worker.waiting().to_string(),
+                "placed": worker.placed().to_string(),
             })
         })
         .collect()
@@ -365,16 +378,16 @@ mod tests {
 
     /// Rates cover whole seconds. A panic leaves the latest metrics and its reason in the file.
     #[test]
-    fn house_keeps_rates_and_a_panic_its_reason() {
+    fn file_has_rates_and_the_panic_message() {
         let dir = tempfile::tempdir().unwrap();
         let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 2).unwrap();
-        let counts = views(&blocks.order, &blocks.ingresses);
-        blocks.house.publish(&json!({})).unwrap();
-        let path = blocks.house.path().unwrap().to_owned();
+        let metrics = views(&blocks.order, &blocks.ingresses);
+        blocks.file.publish(&json!({})).unwrap();
+        let path = blocks.file.path().unwrap().to_owned();
         assert!(path.ends_with("server-2.stats"));
         let rate = || Snapshot::read(&path).unwrap().block("house").unwrap().value("ordered_per_s").unwrap();
-        let begun = blocks.house.since;
-        let mut look = |ms| blocks.house.look(&counts, &WorkerReport::default(), begun.plus(Span::millis(ms)));
+        let begun = blocks.file.since;
+        let mut look = |ms| blocks.file.poll(&metrics, &WorkerReport::default(), begun.plus(Span::millis(ms)));
         // Entries taken over from the peers while catching up do not count towards the rate.
         blocks.order.state.set(State::Learner.number());
         blocks.order.ordered.set(1_000_000);
@@ -394,13 +407,13 @@ mod tests {
         look(5_000);
         assert_eq!(rate(), 500);
         blocks.order.ordered.set(501);
-        let last = blocks.house.take_last_words().unwrap();
-        assert!(blocks.house.take_last_words().is_none());
+        let last = blocks.file.take_panic_recorder().unwrap();
+        assert!(blocks.file.take_panic_recorder().is_none());
         last.say("order number 7 after 9");
         let read = Snapshot::read(&path).unwrap();
         assert_eq!(read.block("order").unwrap().value("ordered"), Some(501));
         assert_eq!(read.last_words.unwrap().text, "order number 7 after 9");
-        blocks.house.ended(Ended::Died, &counts);
+        blocks.file.ended(Ended::Died, &metrics);
         assert_eq!(Snapshot::read(&path).unwrap().block("house").unwrap().value("ended"), Some(Ended::Died.number()));
     }
 
@@ -408,11 +421,11 @@ mod tests {
     fn the_file_gets_every_bucket_up_to_the_greatest_value() {
         let dir = tempfile::tempdir().unwrap();
         let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 2).unwrap();
-        blocks.house.publish(&json!({})).unwrap();
+        blocks.file.publish(&json!({})).unwrap();
         for (count, value) in (1..).zip([0, 1, 50_000, 7, u64::MAX]) {
             blocks.order.order_ns.record(value);
-            blocks.house.fresh();
-            let read = Snapshot::read(blocks.house.path().unwrap()).unwrap();
+            blocks.file.refresh();
+            let read = Snapshot::read(blocks.file.path().unwrap()).unwrap();
             assert_eq!(read.distribution("order", "order_ns").unwrap().count(), count);
         }
     }
@@ -421,11 +434,11 @@ mod tests {
     fn a_server_that_ends_logs_its_last_requests() {
         let dir = tempfile::tempdir().unwrap();
         let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 2).unwrap();
-        let stages = Stages::new(dir.path(), 2, 1 << 20);
-        blocks.house.recorder.write(|files| files.stages = stages);
-        blocks.house.detach();
+        let latency_logs = LatencyLogs::new(dir.path(), 2, 1 << 20);
+        blocks.file.writer.write(|files| files.latency_logs = latency_logs);
+        blocks.file.detach();
         blocks.order.order_ns.record_n(50_000, 7);
-        blocks.house.ended(Ended::Drained, &views(&blocks.order, &blocks.ingresses));
+        blocks.file.ended(Ended::Drained, &views(&blocks.order, &blocks.ingresses));
         let log = crate::hist::series::Log::read(&dir.path().join("server-2.hlog")).unwrap();
         assert_eq!(log.series[0].points[0].count, 7);
     }

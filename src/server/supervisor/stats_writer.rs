@@ -1,9 +1,9 @@
-//! The thread `stats`, which writes the stats file and the interval logs for `house`.
+//! The thread `stats`, which writes the stats file and the interval logs for the supervisor.
 //!
-//! **Why a thread.** A disk may take no writes for minutes, as during a snapshot. `house` must meanwhile go on with the
-//! log, the signals and the figures that other hosts ask for.
-//! **Invariants**: jobs are done in order. Until [`Recorder::detach`], the caller does them itself.
-//! **Limits**: [`JOBS_MAX`] jobs wait; more are dropped and counted. **Not here**: what is written (`figures`).
+//! **Why a thread.** A disk may take no writes for minutes, as during a snapshot. The supervisor must meanwhile go on
+//! with the log, the signals and the metrics that other hosts ask for.
+//! **Invariants**: jobs are done in order. Until [`StatsWriter::detach`], the caller does them itself.
+//! **Limits**: [`JOBS_MAX`] jobs wait; more are dropped and counted. **Not here**: what is written (`stats_file`).
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,17 +13,17 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use super::latency_logs::Stages;
+use super::latency_logs::LatencyLogs;
 use crate::engine::clock;
 use crate::stats::errors::ErrorLog;
 use crate::stats::file::{Mirror, View};
-use crate::stats::metrics::House;
+use crate::stats::metrics::Supervisor;
 
 const JOBS_MAX: usize = 256;
 /// Periodic jobs are skipped while this many wait, because the next one makes up for them.
 const BUSY: usize = 16;
 /// How long a server that ends waits for the disk.
-const END_PATIENCE: Duration = Duration::from_secs(5);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Everything whose use may wait for the disk.
 #[derive(Debug)]
@@ -31,33 +31,33 @@ pub(crate) struct Files {
     pub(crate) mirror: Mirror,
     /// The stats file, if there is one.
     pub(crate) file: Option<File>,
-    pub(crate) house: View<House>,
+    pub(crate) supervisor: View<Supervisor>,
     pub(crate) errors: ErrorLog,
     pub(crate) changes: ErrorLog,
     /// Interval logs, if they are wanted.
-    pub(crate) stages: Option<Stages>,
+    pub(crate) latency_logs: Option<LatencyLogs>,
 }
 
 impl Files {
-    /// Copies the figures into the stats file.
+    /// Copies the metrics into the stats file.
     pub(crate) fn copy(&mut self) {
         self.mirror.copy();
-        self.house.get().stored_local_ns.set(clock::monotonic().get());
+        self.supervisor.stored_local_ns.set(clock::monotonic().get());
     }
 }
 
 type Job = Box<dyn FnOnce(&mut Files) + Send>;
 
-/// Has the files written.
+/// The queue of jobs for that thread.
 #[derive(Debug)]
-pub(crate) struct Recorder {
+pub(crate) struct StatsWriter {
     files: Arc<Mutex<Files>>,
     thread: Option<SyncSender<Job>>,
     waiting: Arc<AtomicUsize>,
     dropped: u64,
 }
 
-impl Recorder {
+impl StatsWriter {
     pub(crate) fn new(files: Files) -> Self {
         Self { files: Arc::new(Mutex::new(files)), thread: None, waiting: Arc::default(), dropped: 0 }
     }
@@ -92,16 +92,16 @@ impl Recorder {
         }
     }
 
-    /// The number of jobs that found no room.
+    /// The number of jobs that were dropped.
     pub(crate) const fn dropped(&self) -> u64 {
         self.dropped
     }
 
-    /// Waits until all jobs are done, or [`END_PATIENCE`] has passed.
+    /// Waits until all jobs are done, or [`FINISH_TIMEOUT`] has passed.
     pub(crate) fn finish(&mut self) {
-        let (done, told) = mpsc::channel::<()>();
+        let (done, finished) = mpsc::channel::<()>();
         self.write(move |_| drop(done));
-        let _the_disk_may_stand_still = told.recv_timeout(END_PATIENCE);
+        let _the_disk_may_stand_still = finished.recv_timeout(FINISH_TIMEOUT);
     }
 }
 

@@ -5,8 +5,9 @@
 //! thread touches no file.
 //! **Invariants**: the watchdog is fed, and the start timeout extended, only if the `order` role has completed a turn
 //! since the last time. A timer alone never feeds it. A server without load or majority still takes turns.
-//! **Limits**: `order` takes a turn at least every [`crate::server::order::TURN_EVERY`], so `WatchdogSec=` must be at least a second.
-//! **Not here**: what the log says (`run`).
+//! **Limits**: `order` takes a turn at least every [`crate::server::order::TURN_EVERY`], so `WatchdogSec=` must be at
+//! least a second.
+//! **Not here**: what the log says (`supervisor`).
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -14,14 +15,14 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 use tracing::warn;
 
-use super::metrics_view::Counts;
+use super::metrics_view::RoleMetrics;
 use crate::stats::metrics::State;
 use crate::types::{Instance, LocalTime, Span};
 
 /// The length of each extension of the start timeout, and the interval between extensions.
-const START_AGAIN: Duration = Duration::from_secs(30);
-const START_ASKS: Duration = Duration::from_secs(5);
-/// States shorter than this are not reported, because changes of configuration take only milliseconds.
+const EXTEND_BY: Duration = Duration::from_secs(30);
+const EXTEND_EVERY: Duration = Duration::from_secs(5);
+/// States shorter than this are not reported, because epoch changes take only milliseconds.
 const SETTLED: Span = Span::millis(200);
 
 /// The connection with the service manager; it does nothing where there is none.
@@ -29,23 +30,23 @@ const SETTLED: Span = Span::millis(200);
 pub(crate) struct Manager {
     ready: Arc<AtomicBool>,
     /// The status last reported, the current status, and when the current status began.
-    told: String,
+    reported: String,
     next: String,
     since: LocalTime,
 }
 
 impl Manager {
     /// Starts sending keep-alives to the service manager, if there is one.
-    pub(crate) fn new(counts: &Counts) -> Self {
+    pub(crate) fn new(metrics: &RoleMetrics) -> Self {
         let ready = Arc::new(AtomicBool::new(false));
         if std::env::var_os("NOTIFY_SOCKET").is_some() {
-            let (counts, ready) = (counts.clone(), Arc::clone(&ready));
+            let (metrics, ready) = (metrics.clone(), Arc::clone(&ready));
             let thread = std::thread::Builder::new().name("manager".to_owned());
-            if let Err(cause) = thread.spawn(move || keep_alive(&counts, &ready)) {
+            if let Err(cause) = thread.spawn(move || keep_alive(&metrics, &ready)) {
                 warn!(%cause, "no thread to feed the service manager's watchdog: it will end this server");
             }
         }
-        Self { ready, told: String::new(), next: String::new(), since: LocalTime::default() }
+        Self { ready, reported: String::new(), next: String::new(), since: LocalTime::default() }
     }
 
     /// Reports that the server is a member and takes requests.
@@ -61,14 +62,14 @@ impl Manager {
     }
 
     /// Reports the server's state once it has settled.
-    pub(crate) fn look(&mut self, counts: &Counts, now: LocalTime) {
-        let words = status(counts);
+    pub(crate) fn poll(&mut self, metrics: &RoleMetrics, now: LocalTime) {
+        let words = status(metrics);
         if words != self.next {
             (self.next, self.since) = (words, now);
         }
-        if self.next != self.told && (self.told.is_empty() || now.since(self.since) >= SETTLED) {
+        if self.next != self.reported && (self.reported.is_empty() || now.since(self.since) >= SETTLED) {
             notify(&[NotifyState::Status(&self.next)]);
-            self.told.clone_from(&self.next);
+            self.reported.clone_from(&self.next);
         }
     }
 }
@@ -80,13 +81,13 @@ fn notify(states: &[NotifyState<'_>]) {
 }
 
 /// Feeds the watchdog, and asks for more time to start until the server is ready; ends with the process.
-fn keep_alive(counts: &Counts, ready: &AtomicBool) {
+fn keep_alive(metrics: &RoleMetrics, ready: &AtomicBool) {
     let watchdog = sd_notify::watchdog_enabled();
     // Four times per watchdog period, so that one late turn does not get the server killed.
-    let every = watchdog.map_or(START_ASKS, |period| (period / 4).min(START_ASKS));
-    let (mut seen, mut asked) = (0, START_ASKS);
+    let every = watchdog.map_or(EXTEND_EVERY, |period| (period / 4).min(EXTEND_EVERY));
+    let (mut seen, mut since_extension) = (0, EXTEND_EVERY);
     loop {
-        let turns = counts.order.look(|order| order.turns.get());
+        let turns = metrics.order.turns.get();
         // Relaxed: the flag guards no other data; its partner is the store in `ready`.
         let is_ready = ready.load(Ordering::Relaxed);
         if turns != seen {
@@ -94,26 +95,25 @@ fn keep_alive(counts: &Counts, ready: &AtomicBool) {
             if watchdog.is_some() {
                 notify(&[NotifyState::Watchdog]);
             }
-            if !is_ready && asked >= START_ASKS {
-                notify(&[NotifyState::ExtendTimeoutUsec(u32::try_from(START_AGAIN.as_micros()).unwrap_or(u32::MAX))]);
-                asked = Duration::ZERO;
+            if !is_ready && since_extension >= EXTEND_EVERY {
+                notify(&[NotifyState::ExtendTimeoutUsec(u32::try_from(EXTEND_BY.as_micros()).unwrap_or(u32::MAX))]);
+                since_extension = Duration::ZERO;
             }
         }
         if is_ready && watchdog.is_none() {
             return;
         }
         std::thread::park_timeout(every);
-        asked += every;
+        since_extension += every;
     }
 }
 
 /// What the server does, in words for `systemctl status`.
-fn status(counts: &Counts) -> String {
-    let (state, instance, epoch) =
-        counts.order.look(|order| (order.state.get(), order.instance.get(), order.epoch.get()));
-    let (awaited, remembered, safe) =
-        counts.order.look(|order| (order.awaited.get(), order.remembered.get(), order.safe_to_stop.get()));
-    let (instance, remembered) = (Instance::new(instance), Instance::new(remembered));
+fn status(metrics: &RoleMetrics) -> String {
+    let order = &metrics.order;
+    let (state, epoch, awaited, safe) =
+        (order.state.get(), order.epoch.get(), order.awaited.get(), order.safe_to_stop.get());
+    let (instance, remembered) = (Instance::new(order.instance.get()), Instance::new(order.remembered.get()));
     let state = State::ALL.into_iter().find(|known| known.number() == state).unwrap_or_default();
     match state {
         State::Member if safe == 1 => format!("orders: member of instance {instance}, epoch {epoch}"),

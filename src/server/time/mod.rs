@@ -1,4 +1,5 @@
 //! Keeps cluster time in a running server, by feeding the pure clock the most exact readings that the kernel offers.
+//! [`rx_timestamps`] converts the kernel's and the device's timestamps for it.
 //!
 //! **Readings.** The oscillator is `CLOCK_MONOTONIC_RAW`, which nothing steers, plus any faults from `clock.test`. A
 //! received datagram is stamped by the device or the kernel ([`Stamps`]), or else when it is read. A sent datagram is
@@ -9,6 +10,7 @@
 //! **Not here**: which server to follow and which readings to trust (`clock`).
 
 pub mod rx_timestamps;
+
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{Ordering, fence};
 
@@ -24,7 +26,7 @@ use crate::protocol::replica::Sender;
 use crate::protocol::transport::anti_replay::Marker;
 use crate::stats::file::Owner;
 use crate::stats::metrics;
-use crate::types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, Span, Timestamp};
+use crate::types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 use crate::wire::anti_replay::Postmark;
 use crate::wire::auth::PeerKey;
 use crate::wire::clock::{ClockMessage, DelayRequest, FollowUp};
@@ -32,7 +34,7 @@ use crate::wire::envelope::{PeerMac, seal_marked};
 use crate::wire::peer::{PeerMessage, messages};
 use crate::wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope};
 
-/// How long the dial stays valid after an update. An idle server sleeps as long.
+/// How long the [`ClockView`] stays valid after an update. An idle server sleeps as long.
 const SHOWN_FOR: Span = Span::millis(20);
 /// Longest body of the clock's messages.
 const BODY_MAX: usize = 64;
@@ -46,17 +48,17 @@ pub struct TimekeeperSetup {
     pub settings: machine::Settings,
     /// The oscillator's faults.
     pub hook: Hook,
-    /// The source of datagram time stamps.
+    /// The source of datagram timestamps.
     pub stamps: Stamps,
     /// The socket that sends and stamps the clock's datagrams; `None` if there is no peer.
     pub socket: Option<TxTimestampSocket>,
     /// Where to publish cluster time at every change, if enabled.
-    pub shown: Option<Owner<metrics::Dial>>,
+    pub shown: Option<Owner<metrics::ClockProbe>>,
 }
 
 /// A read-only copy of the clock's state, from which cluster time is computed.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Dial {
+pub struct ClockView {
     hook: Hook,
     line: Option<Line>,
     floor: Option<(Timestamp, Reading)>,
@@ -66,8 +68,8 @@ pub struct Dial {
     aging_ppb: i64,
 }
 
-impl Dial {
-    /// Dates, marks and seals a datagram to peers whose body is in place. Returns its length.
+impl ClockView {
+    /// Timestamps, numbers and seals a datagram to peers whose body is in place. Returns its length.
     pub fn seal(
         &self,
         marker: &mut Marker,
@@ -137,7 +139,7 @@ pub struct Timekeeper {
     hook: Hook,
     stamps: Stamps,
     socket: Option<TxTimestampSocket>,
-    shown: Option<Owner<metrics::Dial>>,
+    shown: Option<Owner<metrics::ClockProbe>>,
     peers: [Option<SocketAddr>; SERVERS_MAX],
     /// The address of this host from which each peer is sent to.
     sources: [Option<IpAddr>; SERVERS_MAX],
@@ -146,15 +148,15 @@ pub struct Timekeeper {
     /// The error bound that each peer last stated, and when that peer was heard.
     stated: [(u32, LocalTime); SERVERS_MAX],
     live_for: Span,
-    dial: Dial,
-    /// When the dial expires, and when the clock's next turn is due.
+    view: ClockView,
+    /// When the view expires, and when the clock's next turn is due.
     shown_until: Reading,
     again: LocalTime,
     /// Whether cluster time has ever been known.
     known: bool,
-    /// The numbers of sent datagrams with and without a kernel time stamp.
+    /// The numbers of sent datagrams with and without a kernel timestamp.
     dated: (u64, u64),
-    /// Whether received datagrams have carried kernel time stamps.
+    /// Whether received datagrams have carried kernel timestamps.
     received_dated: bool,
 }
 
@@ -166,8 +168,8 @@ impl Timekeeper {
 
     /// A clock that knows nothing yet.
     #[must_use]
-    pub fn new(parts: TimekeeperSetup, peers: [Option<SocketAddr>; SERVERS_MAX], key: PeerKey) -> Self {
-        let TimekeeperSetup { settings, hook, stamps, socket, shown } = parts;
+    pub fn new(setup: TimekeeperSetup, peers: [Option<SocketAddr>; SERVERS_MAX], key: PeerKey) -> Self {
+        let TimekeeperSetup { settings, hook, stamps, socket, shown } = setup;
         Self {
             clock: Clock::new(settings),
             hook,
@@ -180,7 +182,7 @@ impl Timekeeper {
             me: settings.me,
             stated: [(UNTRUSTED, LocalTime::default()); SERVERS_MAX],
             live_for: Span::new(4 * settings.silence.get()),
-            dial: Dial { hook, eps_ns: UNTRUSTED, ..Dial::default() },
+            view: ClockView { hook, eps_ns: UNTRUSTED, ..ClockView::default() },
             shown_until: Reading::default(),
             again: LocalTime::default(),
             known: false,
@@ -189,10 +191,10 @@ impl Timekeeper {
         }
     }
 
-    /// A copy of the dial, for reading cluster time.
+    /// A copy of the clock's state, for reading cluster time.
     #[must_use]
-    pub fn dial(&self) -> Dial {
-        self.dial
+    pub fn dial(&self) -> ClockView {
+        self.view
     }
 
     /// Whether cluster time, or a guess at it, was known here at any time.
@@ -238,8 +240,8 @@ impl Timekeeper {
         if !trusted {
             self.clock.heard_guess(here, sent);
         }
-        if !self.dial.shows() {
-            self.show(now.oscillator);
+        if !self.view.shows() {
+            self.update_view(now.oscillator);
             self.again = LocalTime::default();
         }
     }
@@ -269,7 +271,7 @@ impl Timekeeper {
             ClockMessage::Sync(sync) => self.clock.take(here, from.server, from.incarnation, &sync, came),
             ClockMessage::FollowUp(got) => self.clock.follow_up(here, from.server, from.incarnation, &got),
         }
-        self.show(now);
+        self.update_view(now);
         self.again = LocalTime::default();
         true
     }
@@ -291,16 +293,16 @@ impl Timekeeper {
         let fits = message.put(&mut body);
         debug_assert!(fits.is_ok(), "a message of the clock is short");
         let len = body.len();
-        let len = self.dial.seal(marker, &mut datagram, mine, Some(to), len, &self.key);
+        let len = self.view.seal(marker, &mut datagram, mine, Some(to), len, &self.key);
         let socket = self.socket.as_mut()?;
         let source = self.sources[to.index()];
         // The host may have lost the source address.
-        let place = socket.send_from(source, address, &datagram[..len]);
-        let place = place.or_else(|| source.and_then(|_| socket.send(address, &datagram[..len])))?;
+        let id = socket.send_from(source, address, &datagram[..len]);
+        let id = id.or_else(|| source.and_then(|_| socket.send(address, &datagram[..len])))?;
         // Skip the unused stamps of earlier follow-ups, which are queued before this one.
         let mut left = None;
         while let Some((of, stamp)) = socket.left() {
-            left = if of == place { Some(stamp) } else { left };
+            left = if of == id { Some(stamp) } else { left };
         }
         let left = left.and_then(|stamp| self.stamps.left(stamp));
         self.dated.0 += u64::from(left.is_some());
@@ -322,42 +324,40 @@ impl Timekeeper {
         self.clock.set_member(mine.incarnation, is_member);
         let here = self.hook.reading(now.oscillator);
         if self.clock.turn(ClockNow { here, wall: self.stamps.wall_at(now.oscillator) }) {
-            for place in 0..SERVERS_MAX {
-                let Some(server) = ServerId::from_index(place).filter(|_| self.peers[place].is_some()) else {
-                    continue;
-                };
+            for server in ServerSet::all(SERVERS_MAX).filter(|server| self.has_peer(server)) {
                 let request = self.clock.ask(self.hook.reading(clock::oscillator()), server);
                 if let Some(left) = self.send(mine, marker, server, ClockMessage::Request(request)) {
                     self.clock.left(server, request, left);
                 }
             }
         }
-        self.show(now.oscillator);
+        self.update_view(now.oscillator);
         let left = self.clock.due().since(here);
         // The local clock may be off by a thousandth. If the timer still fires early, another turn follows.
         self.again = now.local.plus(Span::new(left.get().saturating_add(left.get() / 1_000)));
         self.again
     }
 
-    /// Updates the dial from the clock.
-    fn show(&mut self, now: Reading) {
+    /// Updates the view from the clock.
+    fn update_view(&mut self, now: Reading) {
         let here = self.hook.reading(now);
         let trusted = self.clock.is_trusted();
         // The bound keeps growing at its current rate, and at least as fast as oscillators drift apart.
         let (eps, later) = (self.clock.eps(here).filter(|_| trusted), self.clock.eps(here.plus(SHOWN_FOR)));
         let grows = later.unwrap_or_default().get().saturating_sub(eps.unwrap_or_default().get());
         let grows = i64::try_from(grows.saturating_mul(1_000_000_000 / SHOWN_FOR.get())).unwrap_or(i64::MAX);
-        (self.dial.shown, self.dial.aging_ppb) = (now, grows.max(self.clock.aging_ppb()));
+        (self.view.shown, self.view.aging_ppb) = (now, grows.max(self.clock.aging_ppb()));
         self.shown_until = now.plus(SHOWN_FOR);
         self.known |= trusted || self.clock.rough().is_some();
-        self.dial.line = self.clock.line().filter(|_| trusted);
-        self.dial.floor = self.clock.rough();
-        self.dial.eps_ns = eps.map_or(UNTRUSTED, |eps| u32::try_from(eps.get()).unwrap_or(UNTRUSTED - 1));
-        self.show_all(now, here);
+        self.view.line = self.clock.line().filter(|_| trusted);
+        self.view.floor = self.clock.rough();
+        self.view.eps_ns = eps.map_or(UNTRUSTED, |eps| u32::try_from(eps.get()).unwrap_or(UNTRUSTED - 1));
+        self.publish_probe(now, here);
     }
 
-    /// Publishes the whole dial for tests. A read is consistent if the version is even and the same before and after.
-    fn show_all(&self, now: Reading, here: Reading) {
+    /// Publishes the clock's state for tests. A read is consistent if the version is even and the same before and
+    /// after.
+    fn publish_probe(&self, now: Reading, here: Reading) {
         let Some(to) = &self.shown else { return };
         let standing = self.clock.standing(here);
         let version = to.version.get();
@@ -388,61 +388,60 @@ impl Timekeeper {
         }
     }
 
-    /// Maximum difference between cluster time here and at `place`; `None` if either is untrusted or the peer is
-    /// silent.
-    fn pair(&self, now: EngineNow, place: usize) -> Option<Span> {
-        let (eps, at) = self.stated.get(place).copied()?;
-        let (mine, age) = (self.dial.eps_at(now.oscillator), now.local.since(at));
-        let counts = mine != UNTRUSTED && eps != UNTRUSTED && age < self.live_for && at != LocalTime::default();
-        counts.then(|| Span::new((u64::from(mine) + u64::from(eps)).saturating_add(aged(age, self.clock.aging_ppb()))))
+    /// Maximum difference between cluster time here and at the server with this index; `None` if either is untrusted or
+    /// the peer is silent.
+    fn pair(&self, now: EngineNow, index: usize) -> Option<Span> {
+        let (eps, at) = self.stated.get(index).copied()?;
+        let (mine, age) = (self.view.eps_at(now.oscillator), now.local.since(at));
+        let metrics = mine != UNTRUSTED && eps != UNTRUSTED && age < self.live_for && at != LocalTime::default();
+        metrics.then(|| Span::new((u64::from(mine) + u64::from(eps)).saturating_add(aged(age, self.clock.aging_ppb()))))
     }
 
     /// Maximum difference between cluster time here and at any peer heard: the sum of both bounds. Zero while this
     /// clock is not trusted, because nothing relies on cluster time then.
     #[must_use]
     pub fn pairwise(&self, now: EngineNow) -> Span {
-        self.pairwise_among(now, u8::MAX)
+        self.pairwise_among(now, ServerSet::all(SERVERS_MAX))
     }
 
-    /// The same for these places only (a bit mask).
-    pub(crate) fn pairwise_among(&self, now: EngineNow, places: u8) -> Span {
-        let mine = Some(self.dial.eps_at(now.oscillator)).filter(|eps| *eps != UNTRUSTED);
-        let pairs =
-            (0..SERVERS_MAX).filter(|place| places & (1 << place) != 0).filter_map(|place| self.pair(now, place));
+    /// The same for these servers only.
+    pub(crate) fn pairwise_among(&self, now: EngineNow, servers: ServerSet) -> Span {
+        let mine = Some(self.view.eps_at(now.oscillator)).filter(|eps| *eps != UNTRUSTED);
+        let pairs = servers.into_iter().filter_map(|server| self.pair(now, server.index()));
         pairs.max().unwrap_or(Span::new(mine.map_or(0, u64::from)))
     }
 
     /// Publishes the clock's state as metrics.
-    pub fn publish(&self, now: EngineNow, counts: &metrics::Order) {
+    pub fn publish(&self, now: EngineNow, metrics: &metrics::Order) {
         let here = self.hook.reading(now.oscillator);
         let standing = self.clock.standing(here);
-        counts.clock_reference.set(self.reference(standing.role));
-        counts.clock_distrust.set(standing.distrust.map_or(0, |why| why as u64));
-        counts.clock_error_ns.set(standing.eps.map_or(u64::MAX, Span::get));
-        counts.clock_drift_ppb.set(standing.drift_ppb.cast_unsigned());
+        metrics.clock_reference.set(self.reference(standing.role));
+        metrics.clock_distrust.set(standing.distrust.map_or(0, |why| why as u64));
+        metrics.clock_error_ns.set(standing.eps.map_or(u64::MAX, Span::get));
+        metrics.clock_drift_ppb.set(standing.drift_ppb.cast_unsigned());
         let wall = self.stamps.wall_at(now.oscillator).get();
         let shown = self.clock.cluster(here).map_or(0, Timestamp::get);
-        counts.clock_offset_ns.set(if shown == 0 { 0 } else { wall.wrapping_sub(shown) });
-        counts.clock_cluster_ns.set(shown);
+        metrics.clock_offset_ns.set(if shown == 0 { 0 } else { wall.wrapping_sub(shown) });
+        metrics.clock_cluster_ns.set(shown);
         let (sent, received) = (self.dated.0 > 0, self.received_dated);
-        counts.clock_stamps.set(u64::from(received) | (u64::from(sent) << 1));
+        metrics.clock_stamps.set(u64::from(received) | (u64::from(sent) << 1));
         let (device, refused) = self.stamps.device();
-        counts.clock_device.set(device as u64);
-        counts.clock_device_refused.set(refused);
-        for (place, cell) in counts.clock_pair_ns.iter().enumerate() {
-            cell.set(self.pair(now, place).map_or(0, Span::get));
+        metrics.clock_device.set(device as u64);
+        metrics.clock_device_refused.set(refused);
+        for (index, cell) in metrics.clock_pair_ns.iter().enumerate() {
+            cell.set(self.pair(now, index).map_or(0, Span::get));
         }
-        for (place, cell) in counts.clock_loss_ppm.iter().enumerate() {
-            let loss = ServerId::from_index(place).and_then(|server| self.clock.loss_ppm(server));
+        for (index, cell) in metrics.clock_loss_ppm.iter().enumerate() {
+            let loss = ServerId::from_index(index).and_then(|server| self.clock.loss_ppm(server));
             cell.set(loss.map_or(u64::MAX, u64::from));
         }
         let counted = self.clock.counters();
-        counts.clock_exchanges.set(counted.exchanges);
-        counts.clock_odd.set(counted.odd + counted.jumps);
-        counts.clock_steps_made.set(counted.steps);
-        counts.clock_losses.set(counted.losses);
-        counts.clock_handovers.set(counted.handovers);
-        counts.clock_wall_set.set(self.stamps.wall_set());
+        metrics.clock_exchanges.set(counted.exchanges);
+        metrics.clock_odd.set(counted.odd + counted.jumps);
+        metrics.clock_steps_made.set(counted.steps);
+        metrics.clock_losses.set(counted.losses);
+        metrics.clock_handovers.set(counted.handovers);
+        metrics.clock_wall_set.set(self.stamps.wall_set());
     }
 }
 
@@ -452,12 +451,12 @@ mod tests {
 
     /// A server that slept states its error bound at wake-up, not the one from before it slept.
     #[test]
-    fn a_bound_grows_while_nobody_looks_at_it() {
+    fn a_bound_grows_between_updates() {
         let shown = Reading::new(1 << 60);
-        let dial = Dial { eps_ns: 1_000, shown, aging_ppb: 100_000, ..Dial::default() };
-        assert_eq!(dial.eps_at(shown), 1_000);
-        assert_eq!(dial.eps_at(shown.plus(Span::secs(1))), 101_000);
-        assert_eq!(dial.eps_at(shown.plus(Span::secs(1_000_000))), UNTRUSTED - 1, "trusted, and worth nothing");
-        assert_eq!(Dial { eps_ns: UNTRUSTED, ..dial }.eps_at(shown.plus(Span::secs(1))), UNTRUSTED);
+        let view = ClockView { eps_ns: 1_000, shown, aging_ppb: 100_000, ..ClockView::default() };
+        assert_eq!(view.eps_at(shown), 1_000);
+        assert_eq!(view.eps_at(shown.plus(Span::secs(1))), 101_000);
+        assert_eq!(view.eps_at(shown.plus(Span::secs(1_000_000))), UNTRUSTED - 1, "trusted, and worth nothing");
+        assert_eq!(ClockView { eps_ns: UNTRUSTED, ..view }.eps_at(shown.plus(Span::secs(1))), UNTRUSTED);
     }
 }

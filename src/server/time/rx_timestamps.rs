@@ -1,4 +1,4 @@
-//! Converts the kernel's and the network device's time stamps of datagrams to oscillator time.
+//! Converts the kernel's and the network device's timestamps of datagrams to oscillator time.
 //!
 //! **Why.** If a datagram were timed only when the server reads it, scheduling delays would drown what it says about
 //! the peer's clock. The kernel stamps it on arrival, and a device with its own clock does so before the interrupt.
@@ -8,7 +8,7 @@
 //! device's stamp is trusted only if it is not after the kernel's, at most 0.5 ms before it, and not that of an earlier
 //! datagram. If a stamp is rejected or missing, the next best source is used, and the status says which. That can only
 //! widen the error bound.
-//! **Not here**: using the readings (`timekeeper`), reading the clocks (`engine`).
+//! **Not here**: using the readings (`time`), reading the clocks (`engine`).
 
 use crate::clock::other_clocks::ForeignClock;
 use crate::engine::clock;
@@ -16,13 +16,13 @@ use crate::engine::device::DeviceClock;
 use crate::types::{Look, Reading, Span, Timestamp};
 
 /// The other clocks are sampled at this interval, and whenever one of their stamps must be exact.
-const LOOK_EVERY: Span = Span::millis(5);
+const SAMPLE_EVERY: Span = Span::millis(5);
 /// Maximum delay of an interrupt, and so of the kernel's stamp.
 const LEAD_MAX: Span = Span::micros(500);
 /// Allowance for the resolution of a device's clock and the delay in its circuits.
 const CIRCUITS: Span = Span::new(100);
 
-/// The status of the network device's time stamps.
+/// The status of the network device's timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Device {
@@ -80,8 +80,8 @@ pub struct Stamps {
     /// The injected fault: how far the wall clock is ahead, and until when.
     fault: (i64, Option<Reading>),
     device: Option<DeviceClock>,
-    beside: ForeignClock,
-    part: Device,
+    device_clock: ForeignClock,
+    status: Device,
     /// The newest stamp of the device.
     newest: Timestamp,
     refused: u64,
@@ -91,34 +91,34 @@ impl Stamps {
     /// `fault` is the injected wall clock fault. `device` is the device's clock, or the reason why there is none.
     #[must_use]
     pub fn new(fault: (i64, Option<Reading>), device: Result<DeviceClock, Device>) -> Self {
-        let (device, part) = match device {
+        let (device, status) = match device {
             Ok(device) => (Some(device), Device::Silent),
-            Err(part) => (None, part),
+            Err(status) => (None, status),
         };
-        let (wall, beside) = (ForeignClock::default(), ForeignClock::default());
-        let mut made = Self { wall, fault, device, beside, part, newest: Timestamp::default(), refused: 0 };
-        made.look_at_wall();
+        let (wall, device_clock) = (ForeignClock::default(), ForeignClock::default());
+        let mut made = Self { wall, fault, device, device_clock, status, newest: Timestamp::default(), refused: 0 };
+        made.sample_wall();
         made
     }
 
     /// Samples the other clocks if that is due. Called at the start of a turn.
     pub fn look(&mut self, now: Reading) {
-        if self.wall.looked().is_none_or(|at| now.since(at) >= LOOK_EVERY) {
-            self.look_at_wall();
+        if self.wall.looked().is_none_or(|at| now.since(at) >= SAMPLE_EVERY) {
+            self.sample_wall();
             if self.newest.get() > 0 {
-                self.look_at_device();
+                self.sample_device();
             }
         }
     }
 
-    fn look_at_wall(&mut self) {
+    fn sample_wall(&mut self) {
         let look = clock::wall();
         self.wall.look(&Look { shown: self.faulty(look.shown, look.after), ..look });
     }
 
-    fn look_at_device(&mut self) {
+    fn sample_device(&mut self) {
         if let Some(look) = self.device.as_ref().and_then(DeviceClock::look) {
-            self.beside.look(&look);
+            self.device_clock.look(&look);
         }
     }
 
@@ -143,7 +143,7 @@ impl Stamps {
     /// The status of the device's stamps, and how many of them were rejected.
     #[must_use]
     pub fn device(&self) -> (Device, u64) {
-        (self.part, self.refused)
+        (self.status, self.refused)
     }
 
     /// Roughly how long ago a datagram arrived. For measuring delays; no clock bound depends on it.
@@ -156,7 +156,7 @@ impl Stamps {
 
     /// Returns the current time and the arrival time of a datagram just read. The arrival time is never too early.
     pub fn came(&mut self, came: ReceiveStamps) -> (Reading, Reading) {
-        self.look_at_wall();
+        self.sample_wall();
         let now = clock::oscillator();
         let kernel = came.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
         let kernel = kernel.filter(|(early, _)| *early <= now);
@@ -169,21 +169,21 @@ impl Stamps {
         let (stamp, kernel) = (stamp?, kernel?);
         self.device.as_ref()?;
         let is_new = stamp > self.newest || self.newest.get() == 0;
-        let is_first = self.beside.looked().is_none();
+        let is_first = self.device_clock.looked().is_none();
         self.newest = stamp;
-        self.look_at_device();
+        self.sample_device();
         if is_first {
             return None;
         }
-        let late = self.beside.date(stamp).filter(|_| is_new).and_then(|device| agreed(kernel, device));
-        self.part = if late.is_some() { Device::Used } else { Device::Refused };
+        let late = self.device_clock.date(stamp).filter(|_| is_new).and_then(|device| agreed(kernel, device));
+        self.status = if late.is_some() { Device::Used } else { Device::Refused };
         self.refused += u64::from(late.is_none());
         late
     }
 
     /// When a datagram just sent left, according to the kernel. The result is never too late.
     pub fn left(&mut self, stamp: Timestamp) -> Option<Reading> {
-        self.look_at_wall();
+        self.sample_wall();
         let now = clock::oscillator();
         self.wall.date(self.faulty(stamp, now)).map(|(early, _)| early).filter(|early| *early <= now)
     }

@@ -9,7 +9,7 @@
 //!
 //! **Why the file is created under another name and renamed.** A reader of the old file keeps it intact, and a new
 //! reader gets the complete new one, so nobody sees a partial file. **Why it is filled with zeros first.** That
-//! allocates all disk space before the first store; a store without disk space would be a bus error (`guard` catches
+//! allocates all disk space before the first store; a store without disk space would be a bus error (`sigbus` catches
 //! the remaining cases).
 //! **Invariants**: only changed words are stored. A [`BlockSlot`] yields at most one [`Owner`], so every cell has one
 //! writer. Readers cannot find the file before [`Stats::publish`]; a failed start leaves no file.
@@ -40,7 +40,7 @@ mod restore;
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// The directory cannot be made.
-    #[error("{path}: cannot make this directory for the stats file: {cause}; set `state_dir` to a place this user may write to", path = path.display())]
+    #[error("{path}: cannot make this directory for the stats file: {cause}; set `state_dir` to a directory this user may write to", path = path.display())]
     Directory {
         /// The directory.
         path: PathBuf,
@@ -49,7 +49,7 @@ pub enum FileError {
         cause: io::Error,
     },
     /// The file cannot be made.
-    #[error("{path}: cannot make the stats file: {cause}; make room or give access, or set `state_dir` to another place", path = path.display())]
+    #[error("{path}: cannot make the stats file: {cause}; free disk space or give access, or set `state_dir` to another directory", path = path.display())]
     Make {
         /// The file.
         path: PathBuf,
@@ -61,7 +61,7 @@ pub enum FileError {
     #[error("/proc: {0}: the stats file needs it to identify its process; mount /proc")]
     Process(#[source] io::Error),
     /// The memory for blocks outside the file cannot be allocated.
-    #[error("memory for {bytes} bytes of figures: {cause}")]
+    #[error("memory for {bytes} bytes of metrics: {cause}")]
     Memory {
         /// How much.
         bytes: usize,
@@ -83,7 +83,7 @@ impl FileError {
         }
     }
 
-    /// Whether the disk has no room for it.
+    /// Whether the disk is too full for it.
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Directory { cause, .. } | Self::Make { cause, .. } if is_full(cause))
@@ -144,8 +144,8 @@ impl Region {
         }
         // SAFETY: inside the mapping.
         let start = unsafe { self.map.as_mut_ptr().add(at) };
-        // SAFETY: in bounds and aligned (mappings begin at pages), and lives as long as `self`. A block is atomics alone,
-        // so that any bits are valid and other writers are no conflict.
+        // SAFETY: in bounds and aligned (mappings begin at pages), and lives as long as `self`. A block is atomics
+        // alone, so that any bits are valid and other writers are no conflict.
         Some(unsafe { &*start.cast::<B>() })
     }
 
@@ -157,8 +157,8 @@ impl Region {
         }
         // SAFETY: inside the mapping.
         let first = unsafe { self.map.as_mut_ptr().add(at) };
-        // SAFETY: in bounds and aligned (mappings begin at pages), and lives as long as `self`. A word is one atomic, so that
-        // any bits are valid and other writers are no conflict.
+        // SAFETY: in bounds and aligned (mappings begin at pages), and lives as long as `self`. A word is one atomic,
+        // so that any bits are valid and other writers are no conflict.
         unsafe { core::slice::from_raw_parts(first.cast::<Word>(), len / size_of::<Word>()) }
     }
 }
@@ -196,7 +196,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Adds a block; `instance` tells several of one kind apart.
+    /// Adds a block; `instance` distinguishes several of one kind.
     pub fn block<B: Block>(&mut self, instance: &str) -> BlockSlot<B> {
         let at = self.len;
         self.blocks.push(BlockEntry { name: B::NAME.to_owned(), instance: instance.to_owned(), at });
@@ -366,35 +366,35 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// The block at `place`, in memory, for a single writer that must not block. [`Mirror::copy`] copies it to the
+    /// The block in `slot`, in memory, for a single writer that must not block. [`Mirror::copy`] copies it to the
     /// file.
     ///
     /// # Panics
-    /// If the place is another builder's.
+    /// If the slot is another builder's.
     #[must_use]
-    #[expect(clippy::needless_pass_by_value, reason = "a place is given up: there is one owner")]
-    pub fn owner<B: Block>(&mut self, place: BlockSlot<B>) -> Owner<B> {
-        let mut done = place.at;
+    #[expect(clippy::needless_pass_by_value, reason = "the slot is consumed: there is one owner")]
+    pub fn owner<B: Block>(&mut self, slot: BlockSlot<B>) -> Owner<B> {
+        let mut done = slot.at;
         for metric in B::METRICS.iter().filter(|metric| metric.kind == Kind::Histogram) {
             for element in 0..metric.elements.len().max(1) {
-                let start = place.at + metric.at + element * size_of::<Histogram>();
+                let start = slot.at + metric.at + element * size_of::<Histogram>();
                 let end = start + size_of::<Histogram>();
                 self.mirror.ranges.extend([(done..start, false), (start..end, true)]);
                 done = end;
             }
         }
-        self.mirror.ranges.push((done..place.at + size_of::<B>(), false));
-        Owner::at(&self.mirror.live, place.at)
+        self.mirror.ranges.push((done..slot.at + size_of::<B>(), false));
+        Owner::at(&self.mirror.live, slot.at)
     }
 
-    /// The block at `place`, directly in the file, for a writer that may block on the disk.
+    /// The block in `slot`, directly in the file, for a writer that may block on the disk.
     ///
     /// # Panics
-    /// If the place is another builder's.
+    /// If the slot is another builder's.
     #[must_use]
-    #[expect(clippy::needless_pass_by_value, reason = "a place is given up: there is one owner")]
-    pub fn direct<B: Block>(&self, place: BlockSlot<B>) -> Owner<B> {
-        Owner::at(&self.mirror.file, self.mirror.front + place.at)
+    #[expect(clippy::needless_pass_by_value, reason = "the slot is consumed: there is one owner")]
+    pub fn direct<B: Block>(&self, slot: BlockSlot<B>) -> Owner<B> {
+        Owner::at(&self.mirror.file, self.mirror.front + slot.at)
     }
 
     /// The mirror that copies the owners' blocks into the file. Use it after all blocks have been handed out.
@@ -431,7 +431,7 @@ impl Stats {
         self.draft.as_deref().filter(|(draft, ..)| draft.published).map(|(draft, ..)| &*draft.path)
     }
 
-    /// Whether there is no file, or it was truncated, or its disk had no room: figures are then in memory only.
+    /// Whether there is no file, or it was truncated, or its disk was full: metrics are then in memory only.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.draft.is_none() || self.mirror.file.is_hit()
@@ -459,13 +459,13 @@ impl<B> Clone for View<B> {
 impl<B: Block> View<B> {
     /// Calls `look` on the block and returns the result.
     pub fn look<T>(&self, look: impl FnOnce(&B) -> T) -> T {
-        look(self.block())
+        look(self)
     }
 
     /// The block itself.
     #[must_use]
     pub fn get(&self) -> &B {
-        self.block()
+        self
     }
 
     /// Every counter and gauge of the block, as (declaration, element name, value).
@@ -490,8 +490,12 @@ impl<B: Block> View<B> {
         let at = start + metric.at + element * size_of::<Word>();
         self.region.block::<Word>(at).is_some().then(|| Glimpse { region: Arc::clone(&self.region), at })
     }
+}
 
-    fn block(&self) -> &B {
+impl<B: Block> Deref for View<B> {
+    type Target = B;
+
+    fn deref(&self) -> &B {
         // SAFETY: it lies in the region held here, and is atomics alone.
         unsafe { self.block.as_ref() }
     }
@@ -516,19 +520,19 @@ impl Glimpse {
 ///
 /// Two threads that write one block do not compile:
 /// ```compile_fail,E0277
-/// use ordain::stats::{file::Builder, metrics::WorkerFigures};
+/// use ordain::stats::{file::Builder, metrics::Worker};
 /// let mut builder = Builder::default();
-/// let place = builder.block::<WorkerFigures>("");
-/// let owner = builder.in_memory().unwrap().direct(place);
+/// let slot = builder.block::<Worker>("");
+/// let owner = builder.in_memory().unwrap().direct(slot);
 /// let shared: &(dyn Sync) = &owner;
 /// ```
-/// nor do two owners of one place:
+/// nor do two owners of one slot:
 /// ```compile_fail,E0382
-/// use ordain::stats::{file::Builder, metrics::WorkerFigures};
+/// use ordain::stats::{file::Builder, metrics::Worker};
 /// let mut builder = Builder::default();
-/// let place = builder.block::<WorkerFigures>("");
+/// let slot = builder.block::<Worker>("");
 /// let stats = builder.in_memory().unwrap();
-/// let (one, two) = (stats.direct(place), stats.direct(place));
+/// let (one, two) = (stats.direct(slot), stats.direct(slot));
 /// ```
 #[derive(Debug)]
 pub struct Owner<B> {
@@ -538,7 +542,7 @@ pub struct Owner<B> {
 
 impl<B: Block> Owner<B> {
     fn at(region: &Arc<Region>, at: usize) -> Self {
-        let block = region.block::<B>(at).expect("a place of this builder lies in its memory");
+        let block = region.block::<B>(at).expect("a slot of this builder lies in its memory");
         Self { view: View { block: NonNull::from(block), region: Arc::clone(region) }, one_thread: PhantomData }
     }
 
@@ -555,8 +559,8 @@ impl<B: Block> Owner<B> {
     #[must_use]
     pub fn in_memory() -> Self {
         let mut builder = Builder::default();
-        let place = builder.block::<B>("");
-        builder.in_memory().expect("a few kilobytes of memory").direct(place)
+        let slot = builder.block::<B>("");
+        builder.in_memory().expect("a few kilobytes of memory").direct(slot)
     }
 }
 
@@ -564,6 +568,6 @@ impl<B: Block> Deref for Owner<B> {
     type Target = B;
 
     fn deref(&self) -> &B {
-        self.view.block()
+        &self.view
     }
 }

@@ -22,8 +22,8 @@ impl Stats {
         let left: Vec<u8> = region.words(0, len).iter().flat_map(|word| word.get().to_ne_bytes()).collect();
         let mut new = Draft::new(draft.path.clone(), &left)?;
         let (access, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_FIXED);
-        // SAFETY: replaces exactly the region's own mapping, in one step, by a file of the same length. Blocks are atomics
-        // alone, so any contents are valid.
+        // SAFETY: replaces exactly the region's own mapping, in one step, by a file of the same length. Blocks are
+        // atomics alone, so any contents are valid.
         let got = unsafe { libc::mmap(region.map.as_mut_ptr().cast(), len, access, kind, new.file.as_raw_fd(), 0) };
         if got == libc::MAP_FAILED {
             return Err(FileError::Make { path: draft.path.clone(), cause: io::Error::last_os_error() });

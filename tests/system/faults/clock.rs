@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ordain::engine::clock;
-use ordain::stats::clock_probe::Shown;
+use ordain::stats::clock_probe::ClockState;
 use ordain::stats::read::Live;
 use serde_json::Value;
 
@@ -37,7 +37,7 @@ fn live(cluster: &Cluster, id: u8) -> Live {
 }
 
 fn trusts(live: &Live) -> bool {
-    Shown::read(live).is_some_and(|shown| shown.error.is_some())
+    ClockState::read(live).is_some_and(|shown| shown.error.is_some())
 }
 
 /// Compares the servers at these places until `over`; how many comparisons there were.
@@ -47,9 +47,9 @@ fn hold(lives: &[Live], places: &[usize], mut over: impl FnMut() -> bool) -> u64
     let begun = clock::monotonic();
     while !over() {
         let waited = Duration::from_nanos(clock::monotonic().since(begun).get());
-        assert!(waited < PATIENCE, "{:?}", lives.iter().map(Shown::read).collect::<Vec<_>>());
+        assert!(waited < PATIENCE, "{:?}", lives.iter().map(ClockState::read).collect::<Vec<_>>());
         let read = clock::oscillator().get();
-        let shown: Vec<Option<Shown>> = lives.iter().map(Shown::read).collect();
+        let shown: Vec<Option<ClockState>> = lives.iter().map(ClockState::read).collect();
         let now = clock::oscillator().get();
         if now - read > 200_000 {
             // This thread stalled, so the servers may have steered their clocks since it read them.

@@ -32,7 +32,7 @@ fn started_anew_on_a_full_disk_a_server_serves() {
         cluster.kill(3);
         spawn_on_full_disk(&mut cluster);
         cluster.wait_log(3, "server 3 ready");
-        assert!(!cluster.log(3).contains("figures are kept in memory only"), "{}", cluster.log(3));
+        assert!(!cluster.log(3).contains("metrics are kept in memory only"), "{}", cluster.log(3));
         let said = client.order(cluster.client_address(3), 2, 2, &[9], 0);
         assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 2), "{said:?}");
     });
@@ -46,8 +46,8 @@ fn a_server_that_cannot_write_down_its_instance_takes_no_request_until_there_is_
         let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
         [1, 2].into_iter().for_each(|id| cluster.spawn(id, &[]));
         spawn_on_full_disk(&mut cluster);
-        cluster.wait_log(3, "figures are kept in memory only");
-        cluster.wait_log(3, "make room on its disk; until then this server takes no requests");
+        cluster.wait_log(3, "metrics are kept in memory only");
+        cluster.wait_log(3, "free some disk space; until then this server takes no requests");
         let mut client = RawClient::new(&cluster, "local");
         client.open(cluster.client_address(1));
         assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Said::Ordered { .. }));

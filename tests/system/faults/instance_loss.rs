@@ -149,7 +149,7 @@ fn vacant_places_are_left_out_and_filled_later() {
     (1..=2).for_each(|id| cluster.spawn(id, &[]));
     for (id, other) in [(1, 2), (2, 1)] {
         let (here, there) = if id == 1 { ("3", "empty") } else { ("empty", "3") };
-        let words = format!("the list of vacant places is {here} here and {there} there");
+        let words = format!("the list of vacant servers is {here} here and {there} there");
         cluster.wait_log(id, &format!("server {other} is configured differently: {words}"));
     }
     cluster.kill(2);

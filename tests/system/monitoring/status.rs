@@ -169,7 +169,7 @@ fn status_shows_running_servers_with_every_field() {
 fn status_states_no_error_of_a_clock_that_is_not_trusted() {
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop", "broadcast.eta=3ms"]);
     cluster.spawn(1, &[]);
-    cluster.wait_log(1, "figures: ");
+    cluster.wait_log(1, "stats file at ");
     let alone = wait_for("its first word of its clock", || {
         let server = of(&cluster, 1);
         (server["clock"]["state"] == "not_trusted").then_some(server)

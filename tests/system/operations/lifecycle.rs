@@ -203,7 +203,7 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
         });
         // It logs this once although both peers inform it, and once more each time it had to start over.
         cluster.wait_log(id, "ready: instance");
-        let said = cluster.log(id).matches("another life of this server").count();
+        let said = cluster.log(id).matches("of which an earlier incarnation").count();
         let begun = 1 + fresh(&cluster, id)["metrics"]["order"]["given_up"].as_u64().unwrap();
         assert!((1..=begun).contains(&u64::try_from(said).unwrap()), "{said} times: {}", cluster.log(id));
         wait_status(&cluster, id, |server| server["state"] == "member" && server["n_ordered"] == asked);

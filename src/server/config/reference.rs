@@ -1,0 +1,108 @@
+//! Generates `docs/settings.md` from the table of settings, and tests that the page is up to date.
+use super::schema::{SECTIONS, SETTINGS, Scope, Setting};
+use super::value::Kind;
+
+const REGENERATE: &str = "ORDAIN_UPDATE_DOCS=1 cargo test --lib settings_page";
+const WIDTH: usize = 120;
+
+const INTRODUCTION: &str = r#"# Settings
+
+All servers of a cluster use the same `ordain.toml`. It lists the servers; everything else has a default.
+
+```toml
+[[server]]             # 1, 3, 5 or 7 of these
+id = 1                 # 1 to the number of servers
+host = "10.0.0.1"      # an address or a name
+peer_port = 7100       # UDP, for the other servers
+client_port = 7101     # UDP, for clients
+
+[broadcast]
+beat = "5ms"           # the setting broadcast.beat
+```
+
+| to | run |
+|---|---|
+| write a file with all defaults | `ordain init DIR` |
+| find the errors in a file | `ordain config check FILE` |
+| see each value and where it comes from | `ordain config show FILE` |
+| override a value for one command | `--set broadcast.beat=5ms` |
+
+A duration needs a unit: `ns`, `us`, `ms`, `s`, `min` or `h`. A size is in bytes, `KiB`, `MiB` or `GiB`. A relative path
+starts at the directory of the file.
+
+A server reads its settings at start; [operating.md](operating.md) shows how to change them with a rolling restart.
+Servers may have different values, except for the settings that are marked:
+
+- **Same on all servers**: servers with different values refuse each other.
+- **Agreed**: a new value takes effect once all servers have it.
+- **Announced**: values may differ once the cluster has formed, unless a server runs the oldest supported release.
+"#;
+
+/// A paragraph, wrapped at spaces outside code spans.
+fn paragraph(text: &str) -> String {
+    let mut is_code = false;
+    let words = text.trim().split(|c| {
+        is_code ^= c == '`';
+        c == ' ' && !is_code
+    });
+    let mut lines: Vec<String> = Vec::new();
+    for word in words {
+        match lines.last_mut().filter(|line| line.len() + 1 + word.len() <= WIDTH) {
+            Some(line) => line.extend([" ", word]),
+            None => lines.push(word.to_owned()),
+        }
+    }
+    format!("\n{}\n", lines.join("\n"))
+}
+
+/// The type and range of a setting. The introduction explains the units once.
+fn values(kind: Kind) -> String {
+    let name = match kind {
+        Kind::Count { .. } | Kind::Power { .. } | Kind::AutoOr { .. } | Kind::Signed { .. } => "Integer",
+        Kind::Duration { .. } | Kind::DurationOrNone { .. } | Kind::Shift { .. } => "Duration",
+        Kind::Bytes { .. } => "Size",
+        Kind::Flag => return "Boolean".to_owned(),
+        Kind::Path => return "Path".to_owned(),
+        Kind::Choice(words) => return format!("One of `{}`", words.join("`, `")),
+        Kind::Map | Kind::Weights | Kind::Allowed | Kind::Host => "String",
+    };
+    let allowed = kind.allowed();
+    let range = allowed.split(" with its unit").next().and_then(|range| range.split(" (").next());
+    format!("{name}: {}", range.unwrap_or_default().replacen("none,", "`none`,", 1))
+}
+
+fn entry(setting: &Setting) -> String {
+    let Setting { key, kind, default, .. } = setting;
+    let laptop = setting.laptop.map_or_else(String::new, |laptop| format!(" (`{laptop}` in the laptop profile)"));
+    let scope = match setting.scope {
+        Scope::Shared => " **Same on all servers.**",
+        Scope::Agreed => " **Agreed.**",
+        Scope::Told => " **Announced.**",
+        Scope::Local => "",
+    };
+    let facts = paragraph(&format!("Default `{default}`{laptop}. {}.{scope}", values(*kind)));
+    format!("\n### `{key}`\n{}{facts}", paragraph(&setting.help.concat()))
+}
+
+fn page() -> String {
+    let (mut contents, mut body) = (String::from("\n| section | about |\n|---|---|\n"), String::new());
+    for (name, help) in SECTIONS {
+        let (title, help) = (if name.is_empty() { "General" } else { name }, help.concat());
+        let topic = help.split(':').next().and_then(|topic| topic.split(". ").next()).unwrap_or_default();
+        let topic = topic.split(", at ").next().unwrap_or_default().trim().trim_end_matches('.');
+        contents += &format!("| [{title}](#{}) | {topic} |\n", title.to_lowercase().replace('.', ""));
+        body += &format!("\n## {title}\n{}", paragraph(&help));
+        body.extend(SETTINGS.iter().filter(|setting| setting.section == *name).map(entry));
+    }
+    format!("{INTRODUCTION}{contents}{body}\n<!-- Generated from src/server/config/schema.rs: {REGENERATE} -->\n")
+}
+
+#[test]
+fn settings_page_matches_the_table() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/settings.md");
+    if std::env::var_os("ORDAIN_UPDATE_DOCS").is_some() {
+        std::fs::write(path, page()).unwrap();
+    }
+    let is_current = std::fs::read_to_string(path).is_ok_and(|text| text == page());
+    assert!(is_current, "docs/settings.md differs from the table of settings; run `{REGENERATE}`");
+}
