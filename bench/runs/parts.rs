@@ -46,7 +46,8 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "header_make_and_take",
         budget_in: Some("src/wire/header.rs"),
-        paths: "protocol/configuration.rs protocol/repair/nack.rs protocol/replication/acks.rs
+        paths: "protocol/configuration.rs protocol/repair/nack.rs protocol/repair/timeout.rs
+                protocol/replica/wiring/repair.rs protocol/replication/acks.rs
                 protocol/replication/append.rs protocol/replication/header_rx.rs protocol/replica/peer.rs
                 protocol/log/truncation.rs wire/header.rs wire/peer.rs",
     },

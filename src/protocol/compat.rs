@@ -11,12 +11,9 @@ pub mod bound {
 }
 
 pub use crate::protocol::configuration as config;
-pub use crate::protocol::log::frame_ring as store;
-pub use crate::protocol::log::stream;
 pub use crate::protocol::membership::bootstrap as genesis;
 pub use crate::protocol::replication::blocked as merge;
 pub use crate::protocol::transport::anti_replay as fresh;
-pub use crate::protocol::transport::path_mtu as path;
 pub use crate::types::*;
 
 pub mod hlc {
@@ -29,6 +26,22 @@ pub mod inflight {
 
 pub mod case2 {
     pub use crate::protocol::failure_detector::deadline_misses::{DeadlineMisses as Case2, *};
+}
+
+pub mod store {
+    pub use crate::protocol::log::frame_ring::{FRAME_BYTES_MIN, FrameMeta as Held, FrameRing as Store};
+}
+
+pub mod stream {
+    pub use crate::protocol::log::reorder_buffer::REORDER_MAX;
+    pub use crate::protocol::log::stream::*;
+}
+
+pub mod path {
+    pub use crate::protocol::transport::path_mtu::{
+        BASE_MTU as LEAST, CHECK_INTERVAL as CHECK, MISSES_MAX as MISSES, PROBES_MAX as SIZES, PathMtu as Path,
+        RAISE_INTERVAL as RAISE, Round, TRIES_MAX as TRIES,
+    };
 }
 
 pub mod machine {

@@ -1,9 +1,9 @@
 //! Stores the frames of one stream in wire format, in a ring buffer allocated at start.
 //!
-//! **Why.** A frame is stored once, delivered in place, and resent on a pull without being encoded again. A stream's
+//! **Why.** A frame is stored once, delivered in place, and retransmitted without being encoded again. A stream's
 //! frames are added and removed in order, so a ring of bytes holds them without fragmentation.
-//! **Invariants**: frames are dense; each lies in one piece; nothing is overwritten before it is dropped.
-//! **Limits**: the bytes and the number of frames are set at construction. The return value reports a full store.
+//! **Invariants**: frames are dense; each is contiguous; nothing is overwritten before it is dropped.
+//! **Limits**: the bytes and the number of frames are set at construction. The return value reports a full ring.
 //! **Not here**: which frames are acceptable, when they may be dropped.
 use crate::protocol::failure_detector::deadline_misses::{Cause, FrameArrival};
 use crate::types::{FrameNo, LocalTime, Timestamp};
@@ -16,7 +16,7 @@ pub const FRAME_BYTES_MIN: usize = 96;
 
 /// The metadata of a stored frame.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Held {
+pub struct FrameMeta {
     start: usize,
     /// Time stamp of its last entry.
     pub last_ts: Timestamp,
@@ -28,10 +28,10 @@ pub struct Held {
 }
 
 /// An index element takes half a cache line, so reading it costs one cache miss.
-const _: () = assert!(size_of::<Held>() == 32);
+const _: () = assert!(size_of::<FrameMeta>() == 32);
 
-impl Held {
-    /// Where its bytes lie in the store.
+impl FrameMeta {
+    /// Where its bytes lie in the ring.
     #[must_use]
     #[inline]
     pub fn range(&self) -> Range<usize> {
@@ -47,32 +47,32 @@ impl Held {
 
 /// The frames `first..=last` of a stream.
 #[derive(Debug)]
-pub struct Store {
+pub struct FrameRing {
     bytes: Box<[u8]>,
-    frames: Box<[Held]>,
+    frames: Box<[FrameMeta]>,
     /// Number of the first frame still held (one past `last` when none is).
     first: FrameNo,
     /// Number of the last frame held.
     last: FrameNo,
 }
 
-impl Store {
-    /// Creates a store for `bytes` of frames. Allocates all its memory here.
+impl FrameRing {
+    /// Creates a ring for `bytes` of frames. Allocates all its memory here.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         let frames = (bytes / FRAME_BYTES_MIN).max(16);
         Self {
             bytes: vec![0; bytes].into_boxed_slice(),
-            frames: vec![Held::default(); frames].into_boxed_slice(),
+            frames: vec![FrameMeta::default(); frames].into_boxed_slice(),
             first: FrameNo::new(1),
             last: FrameNo::new(0),
         }
     }
 
-    /// The memory that a store of size `bytes` takes, including its index.
+    /// The memory that a ring of size `bytes` takes, including its index.
     #[must_use]
     pub fn memory(bytes: usize) -> usize {
-        bytes + (bytes / FRAME_BYTES_MIN).max(16) * size_of::<Held>()
+        bytes + (bytes / FRAME_BYTES_MIN).max(16) * size_of::<FrameMeta>()
     }
 
     /// The length of the stream, including discarded frames.
@@ -100,7 +100,7 @@ impl Store {
         self.first > self.last
     }
 
-    /// The first frame still held; one past [`Store::len`] when none is.
+    /// The first frame still held; one past [`FrameRing::len`] when none is.
     #[must_use]
     pub fn first(&self) -> FrameNo {
         self.first
@@ -111,9 +111,9 @@ impl Store {
         usize::try_from(s.get() % self.frames.len() as u64).unwrap_or(0)
     }
 
-    /// What is known of frame `s`, if it is held.
+    /// The metadata of frame `s`, if it is held.
     #[must_use]
-    pub fn held(&self, s: FrameNo) -> Option<&Held> {
+    pub fn held(&self, s: FrameNo) -> Option<&FrameMeta> {
         if s < self.first || s > self.last { None } else { self.frames.get(self.slot(s)) }
     }
 
@@ -123,28 +123,28 @@ impl Store {
         self.bytes_at(self.held(s)?.range())
     }
 
-    /// The bytes of a frame that is still held, by its [`Held::range`].
+    /// The bytes of a frame that is still held, by its [`FrameMeta::range`].
     #[must_use]
     #[inline]
     pub fn bytes_at(&self, range: Range<usize>) -> Option<&[u8]> {
         self.bytes.get(range)
     }
 
-    /// Takes out the bytes of all frames, so that they can be read while the rest of the core changes. Until
-    /// [`Store::take_back`], no frame can be read here.
+    /// Takes out the bytes of all frames, so that they can be read while the rest of the replica changes. Until
+    /// [`FrameRing::take_back`], no frame can be read here.
     #[inline]
     pub(crate) fn lend(&mut self) -> Box<[u8]> {
         core::mem::take(&mut self.bytes)
     }
 
-    /// Ends [`Store::lend`].
+    /// Ends [`FrameRing::lend`].
     #[inline]
     pub(crate) fn take_back(&mut self, bytes: Box<[u8]>) {
         self.bytes = bytes;
     }
 
     /// Where the next `len` bytes would lie, if there is room: after the newest frame, else from the start again.
-    fn place(&self, len: usize) -> Option<usize> {
+    fn next_offset(&self, len: usize) -> Option<usize> {
         if self.is_empty() {
             return (len <= self.bytes.len()).then_some(0);
         }
@@ -167,21 +167,21 @@ impl Store {
     /// Whether a frame of `len` bytes would find room now.
     #[must_use]
     pub fn has_room(&self, len: usize) -> bool {
-        self.place(len).is_some()
+        self.next_offset(len).is_some()
     }
 
     /// Appends the next frame of the stream. Returns false, and changes nothing, if there is no room.
-    pub fn push(&mut self, frame: &[u8], last_ts: Timestamp, came: FrameArrival) -> bool {
+    pub fn push(&mut self, frame: &[u8], last_ts: Timestamp, arrival: FrameArrival) -> bool {
         // A frame from a datagram always fits a `u16`.
         let Ok(len) = u16::try_from(frame.len()) else { return false };
-        let Some(start) = self.place(frame.len()) else { return false };
+        let Some(start) = self.next_offset(frame.len()) else { return false };
         let Some(room) = self.bytes.get_mut(start..start + frame.len()) else { return false };
         room.copy_from_slice(frame);
         let s = self.last.next();
         let slot = self.slot(s);
         if let Some(held) = self.frames.get_mut(slot) {
-            let FrameArrival { at: accepted, unread_ns, cause } = came;
-            *held = Held { start, last_ts, accepted, unread_ns, len, cause };
+            let FrameArrival { at: accepted, unread_ns, cause } = arrival;
+            *held = FrameMeta { start, last_ts, accepted, unread_ns, len, cause };
         }
         self.last = s;
         true
@@ -209,7 +209,7 @@ impl Store {
 
     /// The first frame held, from `from` on, whose last entry is stamped above `ts`.
     #[must_use]
-    pub fn first_above(&self, from: FrameNo, ts: Timestamp) -> Option<&Held> {
+    pub fn first_above(&self, from: FrameNo, ts: Timestamp) -> Option<&FrameMeta> {
         let (mut low, mut high) = (from.max(self.first), self.last.next());
         while low < high {
             let middle = FrameNo::new(low.get() + (high.get() - low.get()) / 2);
@@ -231,18 +231,18 @@ impl Store {
         used / 3 > self.bytes.len() / 4 || (self.last.get() - self.first.get()) / 3 > self.frames.len() as u64 / 4
     }
 
-    /// The bytes that it has for frames.
+    /// Its capacity in bytes.
     pub(crate) fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Moves the frames into a new store of twice the size.
+    /// Moves the frames into a new ring of twice the size.
     pub(crate) fn enlarge(&mut self) {
         let mut larger = Self::new(2 * self.size());
         larger.skip_to(self.first);
         while let (Some(held), Some(frame)) = (self.held(larger.last.next()), self.bytes(larger.last.next())) {
             let has_room = larger.push(frame, held.last_ts, held.came());
-            assert!(has_room, "the frames fit a larger store");
+            assert!(has_room, "the frames fit a larger ring");
         }
         *self = larger;
     }
@@ -260,41 +260,41 @@ mod tests {
     use std::collections::VecDeque;
 
     #[test]
-    fn a_full_store_refuses_and_changes_nothing() {
-        let mut store = Store::new(100);
-        assert!(store.push(&[1; 60], Timestamp::new(1), FrameArrival::default()));
-        assert!(!store.push(&[2; 60], Timestamp::new(2), FrameArrival::default()));
-        assert_eq!(store.len(), FrameNo::new(1));
-        store.drop_through(FrameNo::new(1));
-        assert!(store.push(&[2; 60], Timestamp::new(2), FrameArrival::default()));
-        assert_eq!(store.bytes(FrameNo::new(2)), Some(&[2; 60][..]));
-        assert_eq!(store.bytes(FrameNo::new(1)), None);
+    fn a_full_ring_refuses_and_changes_nothing() {
+        let mut ring = FrameRing::new(100);
+        assert!(ring.push(&[1; 60], Timestamp::new(1), FrameArrival::default()));
+        assert!(!ring.push(&[2; 60], Timestamp::new(2), FrameArrival::default()));
+        assert_eq!(ring.len(), FrameNo::new(1));
+        ring.drop_through(FrameNo::new(1));
+        assert!(ring.push(&[2; 60], Timestamp::new(2), FrameArrival::default()));
+        assert_eq!(ring.bytes(FrameNo::new(2)), Some(&[2; 60][..]));
+        assert_eq!(ring.bytes(FrameNo::new(1)), None);
     }
 
     proptest! {
         #[test]
         fn holds_what_a_queue_of_vectors_holds(steps in prop::collection::vec((0_u8..4, 1_usize..90), 1..200)) {
-            let mut store = Store::new(400);
+            let mut ring = FrameRing::new(400);
             let mut plain: VecDeque<Vec<u8>> = VecDeque::new();
             let mut first = 1_u64;
             for (n, (kind, len)) in steps.into_iter().enumerate() {
                 if n == 150 {
-                    store.enlarge();
+                    ring.enlarge();
                 }
                 if kind == 0 && !plain.is_empty() {
-                    store.drop_through(FrameNo::new(first));
+                    ring.drop_through(FrameNo::new(first));
                     plain.pop_front();
                     first += 1;
                 } else {
                     let frame = vec![u8::try_from(n % 251).unwrap(); len];
-                    if store.push(&frame, Timestamp::new(n as u64), FrameArrival::default()) {
+                    if ring.push(&frame, Timestamp::new(n as u64), FrameArrival::default()) {
                         plain.push_back(frame);
                     } else {
                         prop_assert!(plain.iter().map(Vec::len).sum::<usize>() + 2 * len + 90 > 400 || plain.len() >= 16);
                     }
                 }
                 for (at, frame) in plain.iter().enumerate() {
-                    prop_assert_eq!(store.bytes(FrameNo::new(first + at as u64)), Some(&frame[..]));
+                    prop_assert_eq!(ring.bytes(FrameNo::new(first + at as u64)), Some(&frame[..]));
                 }
             }
         }

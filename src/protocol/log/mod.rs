@@ -1,4 +1,7 @@
-//! The streams that one server holds, arranged by the rows of its configuration, and the frame that it is writing.
+//! The log: the frames that one server holds, in one stream for each writer, and the frame that it is writing.
+//!
+//! Unlike a Raft log it has no single sequence: delivery merges the streams by time stamp. `Streams` arranges them by
+//! the rows of the installed configuration:
 //!
 //! ```text
 //! 0            open_rows          rows                     live
@@ -7,15 +10,22 @@
 //! ```
 //!
 //! **Why by row.** Acknowledgements and reports name a stream by its row, so a row is also an index here.
-//! **Invariants**: streams change their rows only when the server enters a configuration; `max_ts` covers every frame that
+//! **Invariants**: streams change their rows only when the server installs a configuration; `max_ts` covers every frame that
 //! was written or accepted; delivered entries rise by (time stamp, server).
 //! **Limits**: twice as many streams as servers.
-//! **Not here**: the frames of one stream (`stream`).
+//!
+//! | file | contents |
+//! |---|---|
+//! | [`stream`] | one stream: accepting frames, its promise, its delivery position |
+//! | [`frame_ring`] | the ring buffer of its frames |
+//! | `reorder_buffer` | its frames that arrived out of order |
+//! | `truncation` | when delivered frames are dropped (R-DISCARD) |
 
 pub mod frame_ring;
 pub(crate) mod reorder_buffer;
 pub mod stream;
 mod truncation;
+
 use self::stream::{Acceptance, Stream, is_possible};
 use super::configuration::{Configuration, Row};
 use super::failure_detector::deadline_misses::FrameArrival;
@@ -37,25 +47,26 @@ pub(crate) struct Streams {
     rows: usize,
     live: usize,
     me: ServerId,
-    /// The first epoch entered whose configuration names this incarnation.
+    /// The first installed epoch whose configuration names this incarnation.
     named_by: Option<Epoch>,
     own: Option<usize>,
-    /// The frame of this round.
+    /// The frame of this turn.
     building: FrameBuilder,
     backlog: bool,
     /// No client waits here for own entries up to this time stamp.
     released: Timestamp,
     max_ts: Timestamp,
-    merged: (Timestamp, ServerId),
-    plant: Mutation,
+    /// The time stamp and server of the last delivered entry.
+    last_delivered: (Timestamp, ServerId),
+    mutation: Mutation,
 }
 
 impl Streams {
-    /// Allocates all streams. This server's frames are at most `frame_room` bytes long.
-    pub(super) fn new(settings: &Settings, frame_room: usize) -> Self {
-        let (count, plant) = (Self::streams_max(settings), settings.plant);
+    /// Allocates all streams. This server's frames are at most `frame_max` bytes long.
+    pub(super) fn new(settings: &Settings, frame_max: usize) -> Self {
+        let (count, mutation) = (Self::streams_max(settings), settings.plant);
         let stream = |_| {
-            Stream::new(StreamId::default(), Timestamp::default(), settings.frames / count, settings.body_max, plant)
+            Stream::new(StreamId::default(), Timestamp::default(), settings.frames / count, settings.body_max, mutation)
         };
         Self {
             all: (0..count).map(stream).collect(),
@@ -65,12 +76,12 @@ impl Streams {
             me: settings.me,
             named_by: None,
             own: None,
-            building: FrameBuilder::new(frame_room),
+            building: FrameBuilder::new(frame_max),
             backlog: false,
             released: Timestamp::default(),
             max_ts: Timestamp::default(),
-            merged: Default::default(),
-            plant,
+            last_delivered: Default::default(),
+            mutation,
         }
     }
 
@@ -80,7 +91,7 @@ impl Streams {
         count * Stream::memory(settings.frames / count, settings.body_max)
     }
 
-    /// How many streams are allocated: per place, one open stream and one closed stream that is not fully delivered
+    /// How many streams are allocated: per server, one open stream and one closed stream that is not fully delivered
     /// yet.
     const fn streams_max(settings: &Settings) -> usize {
         if settings.servers <= 1 { 1 } else { 2 * settings.servers }
@@ -91,7 +102,7 @@ impl Streams {
         self.all.iter_mut().for_each(Stream::reset);
         (self.open_rows, self.rows, self.live) = (0, 0, 0);
         (self.named_by, self.own, self.backlog) = (None, None, false);
-        (self.max_ts, self.merged) = Default::default();
+        (self.max_ts, self.last_delivered) = Default::default();
         self.building.start(StreamId::default(), FrameNo::new(1));
     }
 
@@ -155,7 +166,7 @@ impl Streams {
     /// The time stamp and server of the last delivered entry.
     #[inline]
     pub(super) fn last_delivered(&self) -> (Timestamp, ServerId) {
-        self.merged
+        self.last_delivered
     }
 
     #[inline]
@@ -176,7 +187,6 @@ impl Streams {
     pub(super) fn lens(&self) -> Few<FrameNo, SERVERS_MAX> {
         let mut lens = Few::new();
         for stream in self.open() {
-            // At most one open stream a server.
             let fits = lens.push(stream.len());
             assert!(fits.is_ok(), "more open streams than servers");
         }
@@ -202,15 +212,21 @@ impl Streams {
     /// # Panics
     /// If the order does not rise.
     #[inline]
-    pub(super) fn note_delivered(&mut self, place: (Timestamp, ServerId)) {
-        assert!(place > self.merged, "delivered {:?} after {:?}", (place.0, place.1), self.merged);
-        self.merged = place;
+    pub(super) fn note_delivered(&mut self, entry: (Timestamp, ServerId)) {
+        assert!(entry > self.last_delivered, "delivered {:?} after {:?}", entry, self.last_delivered);
+        self.last_delivered = entry;
     }
 
     /// Offers a peer's frame to the stream in `row`.
     #[inline]
-    pub(super) fn accept(&mut self, row: usize, frame: &FrameView<'_>, came: FrameArrival, omega: Span) -> Acceptance {
-        let accepted = self.all[row].accept(frame, came, omega);
+    pub(super) fn accept(
+        &mut self,
+        row: usize,
+        frame: &FrameView<'_>,
+        arrival: FrameArrival,
+        omega: Span,
+    ) -> Acceptance {
+        let accepted = self.all[row].accept(frame, arrival, omega);
         if accepted == Acceptance::Accepted {
             self.max_ts = self.max_ts.max(self.all[row].last_ts());
         }
@@ -257,7 +273,7 @@ impl Streams {
         self.own().map(|own| own.id)
     }
 
-    /// Whether this incarnation, not an earlier one at its place, writes or wrote a stream.
+    /// Whether this incarnation, not an earlier one of this server, writes or wrote a stream.
     pub(super) fn writes(&self, stream: StreamId) -> bool {
         stream.server == self.me && self.named_by.is_some_and(|since| stream.opened >= since)
     }
@@ -294,7 +310,7 @@ impl Streams {
         (self.own.is_some() && !self.building.is_empty()) || self.written().is_some_and(|row| self.has_room(row))
     }
 
-    /// Appends an entry to the frame of this round. If that frame is full, closes it and begins the next. Returns false if
+    /// Appends an entry to the frame of this turn. If that frame is full, closes it and begins the next. Returns false if
     /// there is no room for a new frame. A new frame carries `share`.
     #[inline]
     pub(super) fn write(
@@ -316,7 +332,7 @@ impl Streams {
         true
     }
 
-    /// Closes the frame of this round, if anything was stamped.
+    /// Closes the frame of this turn, if anything was stamped.
     ///
     /// # Panics
     /// If the frame does not continue the own stream: its order is broken, so this server must stop.
@@ -365,55 +381,56 @@ impl Streams {
 impl Streams {
     /// Whether all bases of `value` are held here, and all closed streams up to their cuts: no later value lists those.
     pub(super) fn holds(&self, value: &Configuration) -> bool {
-        let plain = |row: &Row| {
+        let holds_base = |row: &Row| {
             let stream = self.live().iter().find(|stream| stream.id == row.stream);
             stream.map_or(row.base == FrameNo::default(), |stream| stream.store.len() >= row.base)
         };
-        value.rows().iter().all(plain) && self.live().iter().all(|held| held.fin().is_none_or(|fin| held.len() == fin))
+        value.rows().iter().all(holds_base)
+            && self.live().iter().all(|held| held.fin().is_none_or(|fin| held.len() == fin))
     }
 
-    /// Whether there is memory for the streams that `entered` opens.
-    pub(super) fn has_room_for(&self, entered: &Configuration) -> bool {
-        let new = entered.rows().iter().filter(|row| self.place_of(row.stream).is_none()).count();
-        self.all.iter().filter(|stream| is_free(stream, entered)).count() >= new
+    /// Whether there is memory for the streams that `configuration` opens.
+    pub(super) fn has_room_for(&self, configuration: &Configuration) -> bool {
+        let new = configuration.rows().iter().filter(|row| self.slot_of(row.stream).is_none()).count();
+        self.all.iter().filter(|stream| is_free(stream, configuration)).count() >= new
     }
 
-    /// Records that `entered` names this incarnation. After a jump, its open stream may be of an earlier epoch.
-    pub(super) fn note_named(&mut self, entered: &Configuration) {
-        let opened = entered.open_row(self.me).map(|row| entered.rows()[row].stream.opened);
-        self.named_by.get_or_insert(opened.unwrap_or(entered.epoch));
+    /// Records that `configuration` names this incarnation. After a jump, its open stream may be of an earlier epoch.
+    pub(super) fn note_named(&mut self, configuration: &Configuration) {
+        let opened = configuration.open_row(self.me).map(|row| configuration.rows()[row].stream.opened);
+        self.named_by.get_or_insert(opened.unwrap_or(configuration.epoch));
     }
 
-    /// Closes and opens streams as `entered` says. The caller has checked [`Self::has_room_for`].
-    pub(super) fn install(&mut self, entered: &Configuration, is_named: bool) {
-        for row in entered.rows().iter().filter(|row| !row.open) {
-            if let Some(at) = self.place_of(row.stream).filter(|at| self.all[*at].fin().is_none()) {
+    /// Closes and opens streams as `configuration` says. The caller has checked [`Self::has_room_for`].
+    pub(super) fn install(&mut self, configuration: &Configuration, is_named: bool) {
+        for row in configuration.rows().iter().filter(|row| !row.open) {
+            if let Some(at) = self.slot_of(row.stream).filter(|at| self.all[*at].fin().is_none()) {
                 let (cut, is_own) = (self.cut(at, row), self.writes(row.stream));
                 self.all[at].close(cut, is_own);
             }
         }
-        self.arrange(entered);
-        self.own = entered.open_row(self.me).filter(|_| is_named);
+        self.arrange(configuration);
+        self.own = configuration.open_row(self.me).filter(|_| is_named);
     }
 
     /// Where a closed stream ends.
     fn cut(&self, at: usize, row: &Row) -> FrameNo {
-        if self.plant.is(RemovedRule::KeepPastCut) { self.all[at].len() } else { row.base }
+        if self.mutation.is(RemovedRule::KeepPastCut) { self.all[at].len() } else { row.base }
     }
 
-    fn place_of(&self, id: StreamId) -> Option<usize> {
+    fn slot_of(&self, id: StreamId) -> Option<usize> {
         self.all.iter().position(|stream| stream.is_used() && stream.id == id)
     }
 
     /// Sorts the streams into row order, starts the newly opened ones, and puts those left from earlier epochs after
     /// them.
-    fn arrange(&mut self, entered: &Configuration) {
-        for (row, of) in entered.rows().iter().enumerate() {
-            let held = self.place_of(of.stream);
+    fn arrange(&mut self, configuration: &Configuration) {
+        for (row, of) in configuration.rows().iter().enumerate() {
+            let held = self.slot_of(of.stream);
             let at = held.or_else(|| {
                 // Prefer unused memory, then the oldest finished stream, because a peer may still pull from a recent
                 // one.
-                let free = |at: &usize| is_free(&self.all[*at], entered);
+                let free = |at: &usize| is_free(&self.all[*at], configuration);
                 let age = |at: &usize| (self.all[*at].is_used(), self.all[*at].id.opened);
                 (row..self.all.len()).filter(free).min_by_key(age)
             });
@@ -423,13 +440,13 @@ impl Streams {
             }
             self.all.swap(row, at);
         }
-        self.open_rows = entered.open_rows();
-        self.rows = entered.rows().len();
-        self.gather();
+        self.open_rows = configuration.open_rows();
+        self.rows = configuration.rows().len();
+        self.compact();
     }
 
     /// Moves the streams that are in use, and not listed, behind the listed ones.
-    fn gather(&mut self) {
+    fn compact(&mut self) {
         let mut live = self.rows;
         for at in self.rows..self.all.len() {
             if self.all[at].is_used() {
@@ -448,61 +465,63 @@ impl Streams {
         &self,
         mine: Option<Epoch>,
         theirs: &Configuration,
-        told: &[StreamRow],
+        positions: &[StreamRow],
         is_further: bool,
     ) -> bool {
-        let is_listed = |(row, told): (&Row, &StreamRow)| {
+        let is_listed = |(row, position): (&Row, &StreamRow)| {
             let is_known = self.row_of(row.stream).is_some() || Some(row.stream.opened) > mine;
-            row.stream == told.stream && row.open == told.fin.is_none() && (is_known || Some(theirs.epoch) <= mine)
+            row.stream == position.stream
+                && row.open == position.fin.is_none()
+                && (is_known || Some(theirs.epoch) <= mine)
         };
-        let goes_on = |told: &StreamRow| {
-            let Some(held) = self.row_of(told.stream).map(|row| self.all[row].told()) else { return true };
-            !is_further || (held.next, held.offset) <= (told.next, told.offset)
+        let moves_forward = |position: &StreamRow| {
+            let Some(held) = self.row_of(position.stream).map(|row| self.all[row].told()) else { return true };
+            !is_further || (held.next, held.offset) <= (position.next, position.offset)
         };
-        (theirs.rows().len()..=self.all.len()).contains(&told.len())
-            && theirs.rows().iter().zip(told).all(is_listed)
-            && told.iter().skip(theirs.rows().len()).all(|told| told.fin.is_some())
-            && told.iter().all(|told| is_possible(told) && goes_on(told))
+        (theirs.rows().len()..=self.all.len()).contains(&positions.len())
+            && theirs.rows().iter().zip(positions).all(is_listed)
+            && positions.iter().skip(theirs.rows().len()).all(|position| position.fin.is_some())
+            && positions.iter().all(|position| is_possible(position) && moves_forward(position))
     }
 
     /// Takes the cuts and the new streams of a snapshot of epoch `theirs`, and its delivery positions if it
-    /// `is_further`. If that epoch is later, the caller enters it next.
+    /// `is_further`. If that epoch is later, the caller installs it next.
     pub(super) fn merge_snapshot(
         &mut self,
         now: LocalTime,
         mine: Option<Epoch>,
         theirs: Epoch,
         moment: &Moment,
-        told: &[StreamRow],
+        positions: &[StreamRow],
         is_further: bool,
     ) {
         for at in 0..self.live {
             let (is_own, held) = (self.writes(self.all[at].id), &mut self.all[at]);
-            let Some(told) = told.iter().find(|told| told.stream == held.id) else {
+            let Some(position) = positions.iter().find(|position| position.stream == held.id) else {
                 // R-FINISHED: the source has delivered it to its end. So has this server, with the further ledger.
                 if held.id.opened <= theirs {
                     held.reset();
                 }
                 continue;
             };
-            if let Some(fin) = told.fin.filter(|_| held.fin().is_none()) {
+            if let Some(fin) = position.fin.filter(|_| held.fin().is_none()) {
                 held.end_at(fin, is_own);
             }
             if is_further {
-                held.skip_to(told, now);
+                held.skip_to(position, now);
             }
         }
-        for told in told.iter().filter(|told| Some(told.stream.opened) > mine) {
-            let from_its_start = StreamRow { next: FrameNo::new(1), offset: 0, done_ts: told.ts0, ..*told };
-            let told = if self.plant.is(RemovedRule::SnapshotWithoutDone) { &from_its_start } else { told };
-            let begun = self.all.iter_mut().find(|free| !free.is_used()).and_then(|free| free.begin_at(told));
+        for position in positions.iter().filter(|position| Some(position.stream.opened) > mine) {
+            let from_its_start = StreamRow { next: FrameNo::new(1), offset: 0, done_ts: position.ts0, ..*position };
+            let position = if self.mutation.is(RemovedRule::SnapshotWithoutDone) { &from_its_start } else { position };
+            let begun = self.all.iter_mut().find(|free| !free.is_used()).and_then(|free| free.begin_at(position));
             assert!(begun.is_some(), "only the streams of the snapshot are held, and they fit");
         }
-        self.gather();
-        if !self.plant.is(RemovedRule::SnapshotWithoutClock) {
+        self.compact();
+        if !self.mutation.is(RemovedRule::SnapshotWithoutClock) {
             self.max_ts = self.max_ts.max(moment.max_ts);
         }
-        self.merged = self.merged.max(moment.merged);
+        self.last_delivered = self.last_delivered.max(moment.merged);
     }
 }
 
@@ -522,7 +541,7 @@ impl IndexMut<usize> for Streams {
     }
 }
 
-/// Whether a stream's memory can be reused for a stream that `entered` opens.
-fn is_free(stream: &Stream, entered: &Configuration) -> bool {
-    !stream.is_used() || (stream.is_over() && entered.row_of(stream.id).is_none())
+/// Whether a stream's memory can be reused for a stream that `configuration` opens.
+fn is_free(stream: &Stream, configuration: &Configuration) -> bool {
+    !stream.is_used() || (stream.is_over() && configuration.row_of(stream.id).is_none())
 }

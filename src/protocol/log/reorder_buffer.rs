@@ -1,36 +1,37 @@
 //! The reorder buffer for frames that arrived before an earlier one.
 //!
-//! **Limits**: [`REORDER_MAX`] frames, or more beside a large store, since a long path has many in transit.
+//! **Limits**: [`REORDER_MAX`] frames, or more beside a large frame ring, since a long path has many in flight.
 use alloc::boxed::Box;
 use alloc::vec;
 
-use super::stream::REORDER_MAX;
 use crate::types::FrameNo;
 
-/// The buffer takes at most this part of its store's bytes, unless it has the least size.
+/// How many out-of-order frames are buffered while earlier ones are pulled. A stream with a large ring buffers more.
+pub const REORDER_MAX: usize = 256;
+/// The buffer takes at most this part of its ring's bytes, unless it has the minimum size.
 const SHARE: usize = 3;
 const SLOTS_MAX: usize = 8_192;
 
 #[derive(Debug)]
-pub(crate) struct Early {
+pub(crate) struct ReorderBuffer {
     bytes: Box<[u8]>,
     /// A power of two of them.
     lens: Box<[Option<(FrameNo, usize)>]>,
-    pub(crate) frame_max: usize,
+    frame_max: usize,
 }
 
-impl Early {
-    pub(crate) fn new(store_bytes: usize, frame_max: usize) -> Self {
-        let slots = Self::slots(store_bytes, frame_max);
+impl ReorderBuffer {
+    pub(super) fn new(ring_bytes: usize, frame_max: usize) -> Self {
+        let slots = Self::slots(ring_bytes, frame_max);
         Self { bytes: vec![0; frame_max * slots].into_boxed_slice(), lens: vec![None; slots].into(), frame_max }
     }
 
-    fn slots(store_bytes: usize, frame_max: usize) -> usize {
-        1 << (store_bytes / SHARE / frame_max.max(1)).clamp(REORDER_MAX, SLOTS_MAX).ilog2()
+    fn slots(ring_bytes: usize, frame_max: usize) -> usize {
+        1 << (ring_bytes / SHARE / frame_max.max(1)).clamp(REORDER_MAX, SLOTS_MAX).ilog2()
     }
 
-    pub(crate) fn memory(store_bytes: usize, frame_max: usize) -> usize {
-        Self::slots(store_bytes, frame_max) * (frame_max + size_of::<Option<(FrameNo, usize)>>())
+    pub(super) fn memory(ring_bytes: usize, frame_max: usize) -> usize {
+        Self::slots(ring_bytes, frame_max) * (frame_max + size_of::<Option<(FrameNo, usize)>>())
     }
 
     /// How far past the stream's length a frame can wait here.
@@ -38,11 +39,15 @@ impl Early {
         self.lens.len() as u64
     }
 
+    pub(crate) fn frame_max(&self) -> usize {
+        self.frame_max
+    }
+
     fn slot(&self, s: FrameNo) -> usize {
         usize::try_from(s.get() & (self.reach() - 1)).unwrap_or(0)
     }
 
-    pub(crate) fn put(&mut self, s: FrameNo, frame: &[u8]) -> bool {
+    pub(super) fn put(&mut self, s: FrameNo, frame: &[u8]) -> bool {
         let slot = self.slot(s);
         if frame.len() > self.frame_max {
             return false;
@@ -53,7 +58,7 @@ impl Early {
         true
     }
 
-    pub(crate) fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.lens.fill(None);
     }
 

@@ -1,42 +1,33 @@
-//! This server's state of one stream: its stored frames, its promise, its delivery position and its missing frames.
+//! This server's copy of one stream: its stored frames, its promise, its delivery position and its missing frames.
 //!
 //! **Why.** Frames are accepted without gaps, so one number says which frames a server holds. Acknowledgements,
-//! promises and pulls need only that number (R-ACCEPT, R-TAKE).
-//! **Invariants**, asserted where the order hangs on them: time stamps rise along the stream; the promise never falls;
-//! a frame that is not delivered is never dropped (R-DISCARD).
-//! **Limits**: the bytes of the store; [`REORDER_MAX`] or more frames that came too early (`early`).
-//! **Not here**: which streams there are (`config`), when an entry may be delivered (`merge`).
+//! promises and NACKs need only that number (R-ACCEPT, R-TAKE).
+//! **Invariants**, asserted where the order depends on them: time stamps rise along the stream; the promise never falls;
+//! truncation never drops an undelivered frame (R-DISCARD).
+//! **Limits**: the sizes of its frame ring and its reorder buffer.
+//! **Not here**: which streams there are (`configuration`), when an entry may be delivered (`replication::delivery`).
 //!
 //! **Budget**: 450 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
-use super::frame_ring::{Held, Store};
+use super::frame_ring::{FrameMeta, FrameRing};
+use super::reorder_buffer::ReorderBuffer;
 use crate::protocol::failure_detector::deadline_misses::FrameArrival;
+use crate::protocol::repair::selective_repeat::{Received, SelectiveRepeat};
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
 use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
+use crate::wire::peer::PULL_MAX;
 use crate::wire::snapshot::StreamRow;
-
-use super::reorder_buffer::Early;
-pub(crate) use crate::protocol::repair::selective_repeat::Burst;
-
-/// How many out-of-order frames are buffered while earlier ones are pulled. A stream with a large store buffers more.
-pub const REORDER_MAX: usize = 256;
-/// Maximum number of frames in one PULL.
-pub(crate) const PULL_FRAMES: u64 = crate::wire::peer::PULL_MAX;
-const _: () = assert!(PULL_FRAMES <= REORDER_MAX as u64);
-/// The minimum and maximum timeout of a pull.
-const PULL_WAIT_MIN: Span = Span::micros(200);
-const PULL_WAIT_MAX: Span = Span::secs(1);
 
 /// The result of offering a frame to a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acceptance {
     /// Stored, possibly along with early frames that waited for it.
     Accepted,
-    /// Held before.
+    /// Already held.
     Duplicate,
     /// A frame before it is missing: it waits, unacknowledged.
     Early,
-    /// The store or the reorder buffer is full. The frame will be pulled later.
+    /// The ring or the reorder buffer is full. The frame will be pulled later.
     NoRoom,
     /// Its time stamps do not rise above what the stream holds: its author is defective.
     NotRising,
@@ -53,124 +44,75 @@ pub enum Next {
     Nothing,
 }
 
-/// The state of pulling missing frames.
-///
-/// **Why a state.** Under load everything is late. A frame that just became known is probably in transit, and so is the
-/// reply to a pull. Pulling either again adds load, which can overwhelm a cluster. So a pull is repeated only after a
-/// timeout based on measured reply times, like a transport's retransmission timer (RFC 6298).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Pulling {
-    /// Nothing is missing.
-    #[default]
-    Idle,
-    /// Frames are missing but may be in transit. They will be pulled at `due`.
-    Expecting { due: LocalTime },
-    /// Frames up to `to` were requested at `at`, when the stream was known to reach `known`. The retry is at `due`.
-    Asked { to: FrameNo, known: FrameNo, at: LocalTime, due: LocalTime, tries: u32 },
+/// Whether the position that a snapshot gives for a stream is possible.
+pub(super) fn is_possible(position: &StreamRow) -> bool {
+    position.next.get().checked_sub(1).is_some_and(|delivered| position.fin.is_none_or(|fin| delivered <= fin.get()))
 }
 
-/// What is missing of a stream.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Gap {
-    /// The furthest frame that anyone is known to hold.
-    pub(crate) known: FrameNo,
-    pub(crate) pulling: Pulling,
-    pub(crate) sweep: crate::protocol::repair::selective_repeat::Sweep,
-    /// Smoothed time until a pull brings its first frame, and its mean deviation.
-    pub(crate) answer: Option<(u64, u64)>,
-    /// No answer to the last pull can be here before this time.
-    pub(crate) answerable: LocalTime,
-}
-
-impl Gap {
-    fn expect(&mut self, now: LocalTime, omega: Span) {
-        self.pulling = Pulling::Expecting { due: now.plus(omega) };
-    }
-
-    fn sample(&mut self, took: Span) {
-        let took = took.get();
-        self.answer = Some(match self.answer {
-            None => (took, took / 2),
-            Some((mean, off)) => ((mean * 7 + took) / 8, (off * 3 + mean.abs_diff(took)) / 4),
-        });
-    }
-
-    fn wait(&self, at_first: Span, tries: u32) -> Span {
-        let usual = self.answer.map_or(at_first.get() * 2, |(mean, off)| mean + 4 * off);
-        let wait = usual.clamp(PULL_WAIT_MIN.get(), PULL_WAIT_MAX.get()) << tries.min(10);
-        Span::new(wait.min(PULL_WAIT_MAX.get()))
-    }
-}
-
-/// Whether a stream can stand where a snapshot says.
-pub(crate) fn is_possible(told: &StreamRow) -> bool {
-    told.next.get().checked_sub(1).is_some_and(|delivered| told.fin.is_none_or(|fin| delivered <= fin.get()))
-}
-
-/// A stream.
+/// One stream of the log.
 #[derive(Debug)]
 pub struct Stream {
-    /// Which one.
+    /// Its writer and the epoch that opened it.
     pub id: StreamId,
     /// Its frames.
-    pub store: Store,
+    pub store: FrameRing,
     /// Where it ends, once a configuration has closed it.
-    pub(crate) fin: Option<FrameNo>,
+    fin: Option<FrameNo>,
     /// For a closed own stream: the position of the next entry past the cut, which must be stamped again.
     pending: (FrameNo, usize),
     /// Whether this holds a stream, as opposed to being a free slot.
     used: bool,
-    pub(crate) gap: Gap,
+    repair: SelectiveRepeat,
+    /// All its time stamps are above this one.
     ts0: Timestamp,
     /// Time stamp of the last frame that is delivered whole.
     done_ts: Timestamp,
-    /// The next missing frame, and a bit mask of the peers that replied GONE for it.
-    gone: (FrameNo, u8),
     promise: Timestamp,
-    claim: Option<(FrameNo, Timestamp)>,
+    /// A promise that takes effect once the stream is held up to this frame.
+    deferred_promise: Option<(FrameNo, Timestamp)>,
     last_ts: Timestamp,
+    /// The first undelivered entry: its frame, its offset there, and its time stamp if it is held.
     next: FrameNo,
     offset: usize,
     head: Option<Timestamp>,
-    /// Up to here entries have a provisional place, if that is past the head.
-    foreseen: (FrameNo, usize),
-    pub(crate) early: Early,
+    /// Entries up to here were executed speculatively, if that is past the head.
+    speculated: (FrameNo, usize),
+    early: ReorderBuffer,
     /// The largest known frame size. Other servers may be configured for longer frames than this one.
     longest: usize,
-    plant: Mutation,
+    mutation: Mutation,
 }
 
 impl Stream {
     /// An empty stream whose time stamps will be above `ts0`, with `bytes` of room for frames of at most `frame_max`.
     #[must_use]
-    pub fn new(id: StreamId, ts0: Timestamp, bytes: usize, frame_max: usize, plant: Mutation) -> Self {
+    pub fn new(id: StreamId, ts0: Timestamp, bytes: usize, frame_max: usize, mutation: Mutation) -> Self {
         Self {
             id,
-            store: Store::new(bytes),
+            store: FrameRing::new(bytes),
             fin: None,
             pending: (FrameNo::default(), FRAME_HEAD_LEN),
             used: false,
-            gap: Gap::default(),
+            repair: SelectiveRepeat::default(),
             ts0,
             done_ts: ts0,
-            gone: (FrameNo::default(), 0),
             promise: ts0,
-            claim: None,
+            deferred_promise: None,
             last_ts: ts0,
             next: FrameNo::new(1),
             offset: 0,
             head: None,
-            foreseen: (FrameNo::default(), 0),
-            early: Early::new(bytes, frame_max),
+            speculated: (FrameNo::default(), 0),
+            early: ReorderBuffer::new(bytes, frame_max),
             longest: frame_max,
-            plant,
+            mutation,
         }
     }
 
-    /// Memory a stream takes.
+    /// The number of bytes that `new` allocates.
     #[must_use]
     pub fn memory(bytes: usize, frame_max: usize) -> usize {
-        Store::memory(bytes) + Early::memory(bytes, frame_max)
+        FrameRing::memory(bytes) + ReorderBuffer::memory(bytes, frame_max)
     }
 
     /// Reuses the memory of a finished stream for a new one.
@@ -181,16 +123,15 @@ impl Stream {
         assert!(self.is_over(), "stream {} is not over", self.id);
         self.store.clear();
         self.early.clear();
-        self.longest = self.early.frame_max;
+        self.longest = self.early.frame_max();
         self.id = id;
         self.fin = None;
         self.pending = (FrameNo::default(), FRAME_HEAD_LEN);
         self.used = true;
-        self.gap = Gap::default();
+        self.repair = SelectiveRepeat::default();
         (self.ts0, self.done_ts) = (ts0, ts0);
-        self.gone = (FrameNo::default(), 0);
         (self.promise, self.last_ts) = (ts0, ts0);
-        self.claim = None;
+        self.deferred_promise = None;
         self.next = FrameNo::new(1);
         self.offset = 0;
         self.head = None;
@@ -199,29 +140,29 @@ impl Stream {
 
     /// Starts a stream in unused memory, at the position given by a snapshot. Returns `None` if that position is
     /// impossible.
-    pub fn begin_at(&mut self, told: &StreamRow) -> Option<()> {
-        if self.used || !is_possible(told) {
+    pub fn begin_at(&mut self, position: &StreamRow) -> Option<()> {
+        if self.used || !is_possible(position) {
             return None;
         }
-        self.begin(told.stream, told.ts0);
+        self.begin(position.stream, position.ts0);
         // It may be this server's own, opened and closed in epochs that it skips.
-        told.fin.inspect(|fin| self.end_at(*fin, true));
-        self.skip_to(told, LocalTime::default());
+        position.fin.inspect(|fin| self.end_at(*fin, true));
+        self.skip_to(position, LocalTime::default());
         Some(())
     }
 
     /// R-SNAP: moves the delivery position forward to a snapshot's. Frames that are held beyond it stay, because they
     /// may have been acknowledged (S25).
-    pub(crate) fn skip_to(&mut self, told: &StreamRow, now: LocalTime) {
-        if self.store.len().next() < told.next || self.plant.is(RemovedRule::SnapshotDropsFrames) {
-            self.store.skip_to(told.next);
+    pub(crate) fn skip_to(&mut self, position: &StreamRow, now: LocalTime) {
+        if self.store.len().next() < position.next || self.mutation.is(RemovedRule::SnapshotDropsFrames) {
+            self.store.skip_to(position.next);
         }
-        (self.next, self.offset) = (told.next, usize::try_from(told.offset).unwrap_or(usize::MAX));
-        self.done_ts = told.done_ts;
+        (self.next, self.offset) = (position.next, usize::try_from(position.offset).unwrap_or(usize::MAX));
+        self.done_ts = position.done_ts;
         self.find_head();
-        self.grow(self.last_ts.max(told.done_ts));
-        self.gap.pulling = Pulling::Idle;
-        self.settle(now, Span::default());
+        self.grow(self.last_ts.max(position.done_ts));
+        self.repair.restart(self.len(), now);
+        self.on_progress(now, Span::default());
     }
 
     /// The stream's position, for a snapshot.
@@ -245,29 +186,6 @@ impl Stream {
         self.fin.is_some_and(|fin| self.next > fin)
     }
 
-    /// Records that `server` no longer holds frame `s`. If `s` is the next missing frame, returns a bit mask of all
-    /// servers that have said so. A new GONE makes the next pull due at once; only silence waits for the timeout.
-    pub fn gone_at(&mut self, s: FrameNo, server: ServerId, now: LocalTime) -> u8 {
-        let missing = self.missing().map(|(from, _)| from);
-        if missing != Some(s) {
-            return 0;
-        }
-        let (known, place) = (self.gone_from(s), 1 << server.index());
-        self.gone = (s, known | place);
-        if let Pulling::Asked { due, tries, .. } = &mut self.gap.pulling
-            && known & place == 0
-        {
-            (*due, *tries) = (now, tries.saturating_sub(1));
-        }
-        self.gone.1
-    }
-
-    /// The servers that replied GONE for frame `s`, as a bit mask of places, if `s` is the next missing frame.
-    #[must_use]
-    pub fn gone_from(&self, s: FrameNo) -> u8 {
-        if self.gone.0 == s { self.gone.1 } else { 0 }
-    }
-
     /// R-ENTER: ends the stream at `cut`. Another server's frames past the cut are discarded permanently. This server's
     /// own are kept, so that their entries can be stamped again ([`Stream::pending_entry`]).
     ///
@@ -278,11 +196,11 @@ impl Stream {
         self.end_at(cut, is_own);
     }
 
-    /// Like [`Stream::close`], for a cut that a snapshot tells. Frames below it may still be missing.
+    /// Like [`Stream::close`], for a cut taken from a snapshot. Frames below it may still be missing.
     pub(crate) fn end_at(&mut self, cut: FrameNo, is_own: bool) {
         let delivered = FrameNo::new(self.next.get() - 1);
         assert!(delivered <= cut && (delivered < cut || self.offset <= FRAME_HEAD_LEN), "delivered past the cut {cut}");
-        assert!(self.foreseen <= (cut.next(), FRAME_HEAD_LEN), "answered past the cut {cut}");
+        assert!(self.speculated <= (cut.next(), FRAME_HEAD_LEN), "answered past the cut {cut}");
         self.fin = Some(cut);
         if is_own {
             self.pending.0 = cut.next();
@@ -290,8 +208,8 @@ impl Stream {
             self.store.truncate(cut);
         }
         self.early.clear();
-        self.claim = None;
-        self.gap = Gap::default();
+        self.deferred_promise = None;
+        self.repair.on_close();
         self.find_head();
     }
 
@@ -325,7 +243,7 @@ impl Stream {
         if self.pending.0 == FrameNo::default() { None } else { self.entry_at(self.pending) }
     }
 
-    /// Steps past an entry that was stamped anew.
+    /// Steps past an entry that was stamped again.
     pub fn pending_advance(&mut self, to: (FrameNo, usize)) {
         self.pending = to;
     }
@@ -377,20 +295,20 @@ impl Stream {
     /// When the frame of the first undelivered entry was accepted.
     #[must_use]
     pub fn head_accepted(&self) -> Option<LocalTime> {
-        self.head_came().map(|came| came.at)
+        self.head_came().map(|arrival| arrival.at)
     }
 
-    /// How the frame of the first undelivered entry came.
+    /// When and how the frame of the first undelivered entry arrived.
     #[must_use]
     pub fn head_came(&self) -> Option<FrameArrival> {
         self.head?;
-        self.store.held(self.next).map(Held::came)
+        self.store.held(self.next).map(FrameMeta::came)
     }
 
     /// The frame of the first undelivered entry, and where that entry begins in it.
     #[must_use]
     #[inline]
-    pub fn head_place(&self) -> Option<(Held, usize)> {
+    pub fn head_place(&self) -> Option<(FrameMeta, usize)> {
         self.head?;
         Some((*self.store.held(self.next)?, self.offset))
     }
@@ -398,7 +316,7 @@ impl Stream {
     /// The position of the first entry that is neither delivered nor predicted.
     #[must_use]
     pub fn unforeseen(&self) -> (FrameNo, usize) {
-        self.foreseen.max((self.next, self.offset.max(FRAME_HEAD_LEN)))
+        self.speculated.max((self.next, self.offset.max(FRAME_HEAD_LEN)))
     }
 
     /// What the stream holds at the `unforeseen` position.
@@ -423,12 +341,12 @@ impl Stream {
 
     /// Marks the entries before `to` as predicted.
     pub fn foresee(&mut self, to: (FrameNo, usize)) {
-        self.foreseen = to;
+        self.speculated = to;
     }
 
     /// Marks all undelivered entries as not predicted.
     pub fn forget_foreseen(&mut self) {
-        self.foreseen = (FrameNo::default(), 0);
+        self.speculated = (FrameNo::default(), 0);
     }
 
     /// The entry at a position, and the position after it.
@@ -452,7 +370,7 @@ impl Stream {
     }
 
     fn find_head(&mut self) {
-        if self.plant.is(RemovedRule::AcceptGaps) {
+        if self.mutation.is(RemovedRule::AcceptGaps) {
             self.next = self.next.max(self.store.first());
         }
         let ended = self.fin.is_some_and(|fin| self.next > fin);
@@ -469,73 +387,64 @@ impl Stream {
     /// R-ACCEPT: stores the frame if and only if it is the stream's next one and its time stamps are above those held.
     /// The caller must check that the stream accepts frames at all. `Early` and `NoRoom` never affect acknowledgements
     /// (S15).
-    pub fn accept(&mut self, frame: &FrameView<'_>, came: FrameArrival, omega: Span) -> Acceptance {
+    pub fn accept(&mut self, frame: &FrameView<'_>, arrival: FrameArrival, omega: Span) -> Acceptance {
         let s = frame.number();
         if s <= self.len() {
             return Acceptance::Duplicate;
         }
         if s > self.len().next() {
-            if self.plant.is(RemovedRule::AcceptGaps) {
-                return self.accept_with_gap(frame, came);
+            if self.mutation.is(RemovedRule::AcceptGaps) {
+                self.store.skip_to(s);
+                return self.append(frame, arrival);
             }
             let near = s.get() - self.len().get() <= self.early.reach();
             self.longest = self.longest.max(frame.bytes().len());
             return if near && self.early.put(s, frame.bytes()) { Acceptance::Early } else { Acceptance::NoRoom };
         }
-        let accepted = self.append(frame, came);
+        let accepted = self.append(frame, arrival);
         if accepted == Acceptance::Accepted {
-            self.take_early(came);
-            self.settle(came.at, omega);
+            self.drain_reorder_buffer(arrival);
+            self.on_progress(arrival.at, omega);
         }
         accepted
     }
 
-    #[cfg(test)]
-    fn accept_with_gap(&mut self, frame: &FrameView<'_>, came: FrameArrival) -> Acceptance {
-        self.store.skip_to(frame.number());
-        self.append(frame, came)
-    }
-
-    #[cfg(not(test))]
-    fn accept_with_gap(&mut self, _: &FrameView<'_>, _: FrameArrival) -> Acceptance {
-        Acceptance::NoRoom
-    }
-
-    fn append(&mut self, frame: &FrameView<'_>, came: FrameArrival) -> Acceptance {
+    fn append(&mut self, frame: &FrameView<'_>, arrival: FrameArrival) -> Acceptance {
         if frame.first_ts() <= self.last_ts || frame.first_ts() <= self.promise_bound() {
             return Acceptance::NotRising;
         }
         self.longest = self.longest.max(frame.bytes().len());
-        if !self.store.push(frame.bytes(), frame.last_ts(), came) {
+        if !self.store.push(frame.bytes(), frame.last_ts(), arrival) {
             return Acceptance::NoRoom;
         }
         self.grow(frame.last_ts());
         Acceptance::Accepted
     }
 
-    /// I8: no frame after the promised prefix has a time stamp at or below the promise. Planted faults that break this
+    /// I8: no frame after the promised prefix has a time stamp at or below the promise. Mutations that break this
     /// rule bypass the check, so that their effect shows in the order.
     fn promise_bound(&self) -> Timestamp {
-        let planted = [
+        let mutations = [
             RemovedRule::PromiseWithoutPrefix,
             RemovedRule::PromiseOfOtherStream,
             RemovedRule::AcceptGaps,
             RemovedRule::StampBelowPromise,
         ];
-        if planted.into_iter().any(|fault| self.plant.is(fault)) { Timestamp::default() } else { self.promise }
+        if mutations.into_iter().any(|rule| self.mutation.is(rule)) { Timestamp::default() } else { self.promise }
     }
 
-    fn take_early(&mut self, came: FrameArrival) {
+    /// Appends the buffered frames that now follow without a gap.
+    fn drain_reorder_buffer(&mut self, arrival: FrameArrival) {
         loop {
             let s = self.len().next();
             let Some(bytes) = self.early.get(s) else { return };
-            // It was parsed when it came; the copy lies in memory of this stream only.
+            // It was validated on arrival, and nothing else writes to the buffer.
             let Ok(frame) = FrameView::again(bytes) else { return };
             if frame.first_ts() <= self.last_ts || frame.first_ts() <= self.promise_bound() {
                 return;
             }
             let last_ts = frame.last_ts();
-            if !self.store.push(bytes, last_ts, came) {
+            if !self.store.push(bytes, last_ts, arrival) {
                 return;
             }
             self.grow(last_ts);
@@ -553,125 +462,41 @@ impl Stream {
         }
     }
 
-    /// Runs after the stream has grown: applies a promise that waited for its prefix, and stops or restarts pulling.
-    /// Under load, peers' acknowledgements always run slightly ahead of the frames. So newly known frames get a grace
-    /// period of `omega`, or each would be pulled while in transit.
-    fn settle(&mut self, now: LocalTime, omega: Span) {
-        if let Some((last, promise)) = self.claim
+    /// Runs after the stream has grown: applies a promise that waited for its prefix, and updates the PULL timer.
+    fn on_progress(&mut self, now: LocalTime, omega: Span) {
+        if let Some((last, promise)) = self.deferred_promise
             && self.len() >= last
         {
             self.promise = self.promise.max(promise);
-            self.claim = None;
+            self.deferred_promise = None;
         }
-        let (len, known) = (self.len(), self.gap.known);
-        if let Pulling::Asked { at, tries: 1, .. } = self.gap.pulling {
-            self.gap.sample(now.since(at));
-        }
-        match self.gap.pulling {
-            _ if len >= known => self.gap.pulling = Pulling::Idle,
-            Pulling::Idle | Pulling::Expecting { .. } => self.gap.expect(now, omega),
-            // The requested frames have arrived. Pull at once if more were already missing then; otherwise the rest is
-            // in transit.
-            Pulling::Asked { to, known, .. } if len >= to && len < known => self.gap.expect(now, Span::default()),
-            Pulling::Asked { to, .. } if len >= to => self.gap.expect(now, omega),
-            Pulling::Asked { to, known, at, .. } => {
-                // The rest of the answer is coming; only the first frame of an answer tells how long it took.
-                let due = now.plus(self.gap.wait(omega, 0));
-                self.gap.pulling = Pulling::Asked { to, known, at, due, tries: 0 };
-            }
-        }
+        self.repair.on_progress(self.len(), now, omega);
     }
 
-    /// R-TAKE, the own-part of a header or an OWN: a promise counts only once its prefix is held (S16); until then it
+    /// R-TAKE: a promise, from a header or an OWN, counts only once its prefix is held (S16); until then it
     /// is kept, the newest one only, and what is missing will be pulled after `omega`.
     pub fn take_promise(&mut self, last: FrameNo, promise: Timestamp, now: LocalTime, omega: Span) {
-        if self.len() >= last || self.plant.is(RemovedRule::PromiseWithoutPrefix) {
+        if self.len() >= last || self.mutation.is(RemovedRule::PromiseWithoutPrefix) {
             self.promise = self.promise.max(promise);
             return;
         }
         let possible = last.get() <= self.furthest();
-        if possible && self.claim.is_none_or(|held| (last, promise) > held) {
-            self.claim = Some((last, promise));
+        if possible && self.deferred_promise.is_none_or(|held| (last, promise) > held) {
+            self.deferred_promise = Some((last, promise));
         }
         self.note_known(last, now, omega);
     }
 
-    /// Somebody holds frames up to `last`: what is missing here will be pulled after `omega`, since it may be on its way.
+    /// Some server holds the frames up to `last`. Those missing here may be in flight, so they are pulled after `omega`.
     pub fn note_known(&mut self, last: FrameNo, now: LocalTime, omega: Span) {
         let furthest = self.fin.unwrap_or(FrameNo::new(self.furthest()));
-        self.gap.known = self.gap.known.max(last.min(furthest));
-        if self.gap.known > self.len() && self.gap.pulling == Pulling::Idle {
-            self.gap.expect(now, omega);
-        }
+        self.repair.on_known(last.min(furthest), self.len(), now, omega);
     }
 
-    /// The highest plausible frame number: no server can be more than one full store ahead of what every place holds. A
+    /// The highest plausible frame number: no server can be more than one full ring ahead of what all servers hold. A
     /// higher number is a bug or a lie, and must neither be pulled for ever nor mask a true promise.
     fn furthest(&self) -> u64 {
         self.len().get().saturating_add(self.store.frames_max())
-    }
-
-    /// When to pull, if anything is missing.
-    #[must_use]
-    pub fn pull_due(&self) -> Option<LocalTime> {
-        match self.gap.pulling {
-            Pulling::Idle => None,
-            Pulling::Expecting { due } => Some(due),
-            Pulling::Asked { due, .. } => {
-                Some(due.max(self.gap.answerable).min(self.gap.sweep.due.unwrap_or(LocalTime::NEVER)))
-            }
-        }
-    }
-
-    /// Whether every frame that is known to exist is held.
-    #[must_use]
-    pub fn is_complete(&self) -> bool {
-        self.len() >= self.gap.known
-    }
-
-    /// How often the frames now missing have been pulled without anything coming.
-    #[must_use]
-    pub fn pull_tries(&self) -> u32 {
-        match self.gap.pulling {
-            Pulling::Asked { tries, .. } => tries,
-            _ => 0,
-        }
-    }
-
-    /// Records that frames up to `to` were pulled. The retry timeout follows the measured reply time, and is initially
-    /// twice `eta`.
-    pub fn pulled(&mut self, to: FrameNo, now: LocalTime, eta: Span) {
-        let tries = self.pull_tries();
-        let due = now.plus(self.gap.wait(eta, tries));
-        self.gap.pulling = Pulling::Asked { to, known: self.gap.known, at: now, due, tries: tries + 1 };
-    }
-
-    /// The pending pull is not repeated before this time, however soon earlier ones seemed to be answered.
-    pub(crate) fn pull_again_from(&mut self, earliest: LocalTime) {
-        self.gap.answerable = earliest;
-    }
-
-    /// Caps the timeout of the pending pull. A reply that took long once, for example across a pause of this process,
-    /// must not delay the next repair.
-    pub(crate) fn pull_again_by(&mut self, latest: LocalTime) {
-        if let Pulling::Asked { due, .. } = &mut self.gap.pulling {
-            *due = latest.min(*due);
-        }
-    }
-
-    /// Resets the backoff and pulls at once, because a peer that may have the frames is heard again.
-    pub fn pull_anew(&mut self, now: LocalTime) {
-        if self.pull_tries() > 1 {
-            self.gap.expect(now, Span::default());
-        }
-    }
-
-    /// Postpones pulling by `wait`, because there is nothing to pull or no room for it.
-    pub fn put_off(&mut self, now: LocalTime, wait: Span) {
-        self.gap.pulling = Pulling::Idle;
-        if !self.is_complete() {
-            self.gap.expect(now, wait);
-        }
     }
 
     /// Appends a frame of this server's own. False if there is no room.
@@ -692,29 +517,13 @@ impl Stream {
         self.promise = self.promise.max(promise);
     }
 
-    /// The first gap: from the first missing frame until the first buffered early frame, at most 64
-    /// frames.
-    #[must_use]
-    pub fn missing(&self) -> Option<(FrameNo, FrameNo)> {
-        let from = self.len().next();
-        if from > self.gap.known {
-            return None;
-        }
-        let furthest = FrameNo::new(self.gap.known.get().min(self.len().get() + PULL_FRAMES));
-        let mut to = from;
-        while to < furthest && self.early.get(to.next()).is_none() {
-            to = to.next();
-        }
-        Some((from, to))
-    }
-
-    /// R-DISCARD: discards the frames that are delivered here and held `everywhere`. Never discards an undelivered
-    /// frame.
+    /// Log truncation (R-DISCARD): drops the frames that are delivered here and held `everywhere`. Never drops an
+    /// undelivered frame.
     ///
-    /// When the store is nearly full, it also discards frames that all live servers hold (`living`), or a dead server
-    /// would fill the store. It discards only as many as needed, because a returning server catches up from the rest.
+    /// When the ring is nearly full, it also drops frames that all live servers hold (`living`), or a dead server would
+    /// fill the ring. It drops only as many as needed, because a returning server catches up from the rest.
     ///
-    /// When no further frame fits, it discards the oldest frames that `enough` servers hold to continue. A server that
+    /// When no further frame fits, it drops the oldest frames that `enough` servers hold to continue. A server that
     /// lacks them needs a snapshot. Otherwise a live server that makes no progress, because nobody hears it or it is in
     /// another epoch, would stop the order for all.
     pub fn discard(&mut self, everywhere: FrameNo, living: impl FnOnce() -> FrameNo, enough: impl FnOnce() -> FrameNo) {
@@ -726,6 +535,77 @@ impl Stream {
         if !self.store.has_room(self.longest) {
             self.store.drop_through(oldest(4).min(delivered).min(enough()));
         }
+    }
+}
+
+/// The missing frames. The decisions are those of `repair::selective_repeat`.
+impl Stream {
+    pub(crate) fn repair(&self) -> &SelectiveRepeat {
+        &self.repair
+    }
+
+    pub(crate) fn repair_mut(&mut self) -> (&mut SelectiveRepeat, Received<'_>) {
+        let len = self.len();
+        (&mut self.repair, Received { len, fin: self.fin, ring: &self.store, early: &self.early })
+    }
+
+    /// Whether every frame that is known to exist is held.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.len() >= self.repair.known()
+    }
+
+    /// The first gap: from the first missing frame to the first buffered one, at most 64 frames.
+    #[must_use]
+    pub fn missing(&self) -> Option<(FrameNo, FrameNo)> {
+        let furthest = self.repair.known().min(FrameNo::new(self.len().get() + PULL_MAX));
+        let (from, mut to) = (self.len().next(), self.len().next());
+        while to < furthest && self.early.get(to.next()).is_none() {
+            to = to.next();
+        }
+        (!self.is_complete()).then_some((from, to))
+    }
+
+    /// When to pull, if anything is missing.
+    #[must_use]
+    pub fn pull_due(&self) -> Option<LocalTime> {
+        self.repair.due()
+    }
+
+    /// How often the missing frames have been pulled without a reply.
+    #[must_use]
+    pub fn pull_tries(&self) -> u32 {
+        self.repair.tries()
+    }
+
+    /// Records that the frames up to `to` were pulled. The timeout is twice `eta` until a reply has been timed.
+    pub fn pulled(&mut self, to: FrameNo, now: LocalTime, eta: Span) {
+        self.repair.on_pull_sent(to, now, eta);
+    }
+
+    /// Resets the backoff and pulls at once, because a peer that may have the frames is heard again.
+    pub fn pull_anew(&mut self, now: LocalTime) {
+        self.repair.reset_backoff(now);
+    }
+
+    /// Postpones pulling by `wait`, because there is nothing to pull or no room for it.
+    pub fn put_off(&mut self, now: LocalTime, wait: Span) {
+        self.repair.restart(self.len(), now.plus(wait));
+    }
+
+    /// Records that `server` has truncated frame `s`. If `s` is the next missing frame, returns [`Self::gone_from`].
+    pub fn gone_at(&mut self, s: FrameNo, server: ServerId, now: LocalTime) -> u8 {
+        if self.is_complete() || s != self.len().next() {
+            return 0;
+        }
+        self.repair.on_gone(s, server, now);
+        self.gone_from(s)
+    }
+
+    /// The servers that replied GONE for frame `s`, as a bit mask of server indices, if `s` is the next missing frame.
+    #[must_use]
+    pub fn gone_from(&self, s: FrameNo) -> u8 {
+        self.repair.gone_from(s).bits()
     }
 }
 
@@ -754,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn what_became_known_of_late_is_not_pulled_while_it_may_be_on_its_way() {
+    fn frame_is_not_pulled_within_the_reordering_window() {
         let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Mutation::NONE);
         let at = |us| LocalTime::new(0).plus(Span::micros(us));
         let known = |stream: &mut Stream, s, us| stream.note_known(FrameNo::new(s), at(us), OMEGA);
@@ -766,7 +646,7 @@ mod tests {
         // Frames 2 to 4 are missing, and a pull brings the first of them: the others need not wait again.
         known(&mut stream, 4, 100);
         stream.pulled(FrameNo::new(2), at(200), OMEGA);
-        assert_eq!(stream.pull_due(), Some(at(400)), "nothing is known of how long answers take");
+        assert_eq!(stream.pull_due(), Some(at(400)), "no reply has been timed yet");
         accept(&mut stream, 2, at(300));
         assert_eq!(stream.pull_due(), Some(at(300)));
         accept(&mut stream, 3, at(301));
@@ -776,7 +656,7 @@ mod tests {
 
     /// A pull is repeated after the measured reply time, with backoff, and not while the reply is arriving.
     #[test]
-    fn a_pull_is_not_repeated_while_its_answer_comes() {
+    fn pull_is_not_repeated_while_its_reply_arrives() {
         let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Mutation::NONE);
         let at = |us| LocalTime::new(0).plus(Span::micros(us));
         stream.note_known(FrameNo::new(9), at(0), OMEGA);
@@ -798,29 +678,29 @@ mod tests {
         assert!(stream.is_complete() && stream.pull_due().is_none());
     }
 
-    /// GONE counts as a reply: the next holder is asked at once, and the timeout does not grow. Without this, finding
-    /// the only holder among seven servers took seconds.
+    /// GONE counts as a reply: the next holder is asked at once, and the timeout does not grow. Otherwise finding the
+    /// only holder among seven servers would take seconds.
     #[test]
     fn after_a_gone_the_next_holder_is_asked_at_once() {
         let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Mutation::NONE);
         let at = |us| LocalTime::new(0).plus(Span::micros(us));
-        let (one, server) = (FrameNo::new(1), |place| ServerId::from_index(place).unwrap());
+        let (one, server) = (FrameNo::new(1), |index| ServerId::from_index(index).unwrap());
         stream.note_known(one, at(0), OMEGA);
         stream.pulled(one, at(100), OMEGA);
         let silent = stream.pull_due().unwrap();
-        for (place, us, without) in [(1, 110, 0b0010), (2, 120, 0b0110), (3, 130, 0b1110)] {
-            assert_eq!(stream.gone_at(one, server(place), at(us)), without);
+        for (index, us, gone) in [(1, 110, 0b0010), (2, 120, 0b0110), (3, 130, 0b1110)] {
+            assert_eq!(stream.gone_at(one, server(index), at(us)), gone);
             assert_eq!((stream.pull_due(), stream.pull_tries()), (Some(at(us)), 0));
             stream.pulled(one, at(us), OMEGA);
         }
         let due = stream.pull_due();
         assert_eq!(due, Some(silent.plus(Span::micros(30))));
         assert_eq!(stream.gone_at(one, server(2), at(140)), 0b1110);
-        assert_eq!(stream.pull_due(), due, "what was said before is no news");
+        assert_eq!(stream.pull_due(), due, "a repeated GONE changes nothing");
         assert_eq!((stream.gone_from(one), stream.gone_from(one.next())), (0b1110, 0));
     }
 
-    /// A claimed stream length is capped at what a store could hold.
+    /// A claimed stream length is capped at what a ring could hold.
     #[test]
     fn an_impossible_length_is_neither_pulled_for_ever_nor_hides_a_true_promise() {
         let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Mutation::NONE);

@@ -27,7 +27,7 @@ impl<W: Copy> Replica<W> {
         let has_timeout = self.bound().is_some();
         // If every frame is sent twice, keep it until it has been retransmitted to all peers.
         let sent_twice = self.streams.own_row().filter(|_| self.settings.redundancy == Redundancy::Always);
-        let retransmitted = self.state.retransmit.sent_through(me, self.quorum.servers());
+        let retransmitted = self.state.retransmit.sent_through(me);
         let streams = if is_learner { self.streams.live_mut() } else { self.streams.listed_mut() };
         for (row, stream) in streams.iter_mut().enumerate() {
             let needs_room = is_learner || is_behind || (is_changing && !stream.is_complete());

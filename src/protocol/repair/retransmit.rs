@@ -1,257 +1,255 @@
-//! Resends this server's frames, and relays the frames of other servers.
+//! Retransmits this server's frames, and relays the frames of other servers.
 //!
-//! **Why.** A server that lacks a frame may not know that it exists, and its sender may be down. So the sender resends
-//! a frame after eta to each peer that has not acknowledged it. After eta + omega, any other server that holds the
-//! frame relays it. The server next to the sender goes first, and each further one a slot later, with random jitter. So
-//! normally one server relays, and its success makes the other relays unnecessary.
-//! **A probe first.** A peer that is merely behind also acknowledges late. If all n - 1 holders then sent it everything
-//! again, it would fall further behind. So a server first sends only one datagram's worth of each stream. When the peer's
-//! echo shows that it has read this far, the older frames that it still lacks are lost. The sender then resends them
-//! all. Other servers do so only if the peer has not heard the sender since, or the sender is suspected. (TCP detects
-//! losses in the same way: RFC 8985.)
-//! **Recipients**: unsuspected members that have acknowledged something in this epoch. Learners and suspected or silent
-//! servers get no copies. None are sent while this server has promised a ballot, because acknowledgements stop then.
-//! **Invariants**: each server resends or relays a frame at most once to each peer.
-//! **Limits**: [`FRAMES_MAX`] frames of a stream to a peer in a round. Only this limit applies to the second copies of
-//! [`Redundancy::Always`].
-//! **Cost**: the check runs when the earliest timeout expires, not in every round.
-//! **Not here**: pulling missing frames (`repair`); frames sent during a change of epoch (`epoch`).
+//! **Why.** A server that lacks a frame may not know that it exists, and its writer may be down. So the writer
+//! retransmits a frame after eta to each peer that has not acknowledged it. After eta + omega, any other server that holds
+//! the frame relays it. The server next to the writer goes first, and each further one a slot later, with random jitter.
+//! So normally one server relays, and its success makes the other relays unnecessary.
+//! **A loss probe first.** A peer that is merely behind also acknowledges late. If all n - 1 holders then sent it
+//! everything again, it would fall further behind. So a server first sends only one datagram's worth of each stream. When
+//! the peer's echo shows that it has read this far, the older frames that it still lacks are lost. The writer then
+//! retransmits them all. Other servers do so only if the peer has not heard the writer since, or the writer is suspected.
+//! (TCP detects losses in the same way: RFC 8985.)
+//! **Recipients**: unsuspected members that have acknowledged something in this epoch. Nothing is sent while this server
+//! has promised a ballot, because acknowledgements stop then.
+//! **Invariants**: each server retransmits or relays a frame at most once to each peer.
+//! **Limits**: [`FRAMES_MAX`] frames of a stream to a peer in a turn. Only this limit applies to [`Redundancy::Always`].
+//! **Cost**: the frames are scanned when the earliest timeout expires, not in every turn.
+use super::timeout::relay_delay;
+use super::view::View;
 use crate::protocol::configuration::Configuration;
-use crate::protocol::log::frame_ring::Held;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox};
 use crate::protocol::replica::settings::Redundancy;
-use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
+use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp};
 
-/// Maximum number of frames of one stream that are resent to a peer in one round.
+/// Maximum number of frames of one stream that go to a peer in one turn.
 const FRAMES_MAX: u64 = 64;
 /// The retry delay when the outbox was full.
-const ROOM_WAIT: Span = Span::micros(200);
+const OUTBOX_RETRY: Span = Span::micros(200);
 
-/// Copies that were sent to a peer without proof of a loss, and that it is not known to have read.
+/// Frames that were sent to a peer without proof of a loss, and that it is not known to have read.
 #[derive(Clone, Copy, Debug, Default)]
-struct Probe {
+struct LossProbe {
     /// When the first was sent: the `sent` of its header, and the local time.
     began: Option<(Timestamp, LocalTime)>,
     /// Their bytes, by writer.
     bytes: [usize; SERVERS_MAX],
 }
 
-/// What a peer's answer to the last probe has shown.
+/// What a peer's echo of the last loss probe has shown.
 #[derive(Clone, Copy, Debug, Default)]
-struct Probed {
+struct ProbeResult {
     /// When the probe was sent. The peer has read every earlier datagram of this server that reached it.
     until: LocalTime,
-    /// By place: the `sent` of the newest header that it had read.
+    /// By server: the `sent` of the newest header that the peer had read.
     heard: [Timestamp; SERVERS_MAX],
 }
 
-/// The progress of resending and relaying.
+/// A scan of all open streams for all recipients.
 #[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Scan {
+    at: LocalTime,
+    recipients: ServerSet,
+    /// The sum of the streams' lengths.
+    frames: u64,
+    /// The shortest eta. Frames that arrive later are not due before `at + min_eta`.
+    min_eta: Span,
+    /// When the next of the scanned frames is due.
+    due: LocalTime,
+}
+
+/// The frames `first..=last` of one stream, which are due for one peer.
+pub(crate) struct Batch {
+    pub(crate) first: FrameNo,
+    pub(crate) last: FrameNo,
+    peer: ServerId,
+    writer: ServerId,
+    /// The size of the peer's loss probe for this stream, with these frames.
+    probe_bytes: usize,
+    /// Further frames were left for a later turn.
+    has_more: bool,
+}
+
+/// The progress of retransmission and relaying.
+#[derive(Debug, Default)]
 pub(crate) struct Retransmitter {
-    /// The open stream of each place.
-    of: [Option<StreamId>; SERVERS_MAX],
-    /// By writer and peer: the last frame that this server has resent to the peer, or that the peer is known to hold.
-    through: [[FrameNo; SERVERS_MAX]; SERVERS_MAX],
+    /// By writer: its open stream.
+    streams: [Option<StreamId>; SERVERS_MAX],
+    /// By writer and peer: the last frame that this server has sent again, or that the peer is known to hold.
+    sent: [[FrameNo; SERVERS_MAX]; SERVERS_MAX],
     /// By peer.
-    probes: [Probe; SERVERS_MAX],
-    probed: [Probed; SERVERS_MAX],
+    probes: [LossProbe; SERVERS_MAX],
+    results: [ProbeResult; SERVERS_MAX],
     /// By writer: the random delay of the next relay.
     jitter: [Span; SERVERS_MAX],
-    /// Bit k: place k was a recipient at the last check.
-    live: u8,
-    /// From the last check: when the next copy is due, the time of the check, and the number of frames held then.
-    due: LocalTime,
-    looked: LocalTime,
-    held: u64,
-    /// The shortest eta. Frames that arrived after the last check are not due before `looked + least`.
-    least: Span,
+    /// The last scan.
+    scan: Scan,
 }
 
 impl Retransmitter {
-    /// Adapts to a new configuration. Every peer that has entered it holds its bases.
-    pub(crate) fn on_install(&mut self, entered: &Configuration) {
-        let mut of = [None; SERVERS_MAX];
-        for row in entered.rows().iter().filter(|row| row.open) {
-            let place = row.stream.server.index();
-            of[place] = Some(row.stream);
-            if self.of[place] != of[place] {
-                self.through[place] = [FrameNo::default(); SERVERS_MAX];
+    /// Adapts to a new configuration. Every peer that has installed it holds its bases.
+    pub(crate) fn on_install(&mut self, configuration: &Configuration) {
+        let before = core::mem::take(&mut self.streams);
+        for row in configuration.rows().iter().filter(|row| row.open) {
+            let writer = row.stream.server.index();
+            self.streams[writer] = Some(row.stream);
+            if before[writer] != Some(row.stream) {
+                self.sent[writer] = Default::default();
             }
-            self.through[place].iter_mut().for_each(|through| *through = (*through).max(row.base));
+            self.sent[writer].iter_mut().for_each(|sent| *sent = (*sent).max(row.base));
         }
-        self.of = of;
-        (self.live, self.probes) = Default::default();
-        (self.due, self.held) = (LocalTime::default(), 0);
+        (self.probes, self.scan) = Default::default();
     }
 
-    /// Forgets which frames of `writer` (this server) were resent to `peer`, so that resending begins anew with a probe.
-    pub(crate) fn anew(&mut self, writer: ServerId, peer: ServerId) {
-        self.through[writer.index()][peer.index()] = FrameNo::default();
-        self.probes[peer.index()] = Probe::default();
+    /// Forgets which frames of `writer` were sent to `peer`, so that they are sent again, beginning with a loss probe.
+    pub(crate) fn restart(&mut self, writer: ServerId, peer: ServerId) {
+        self.sent[writer.index()][peer.index()] = FrameNo::default();
+        self.probes[peer.index()] = LossProbe::default();
         self.reset_timer();
     }
 
-    /// Ends the probe at `peer` if its newest header shows that it has read this far. `mine` is this server's among its
-    /// `echoes`.
+    /// Ends the loss probe at `peer` if its newest header shows that it has read this far. `mine` is this server's among
+    /// its `echoes`.
     #[inline]
     pub(crate) fn on_echoes(&mut self, peer: ServerId, mine: Timestamp, echoes: &[Timestamp]) {
         let Some((_, until)) = self.probes[peer.index()].began.filter(|(sent, _)| *sent <= mine) else { return };
-        let heard = core::array::from_fn(|place| echoes.get(place).copied().unwrap_or_default());
-        (self.probes[peer.index()], self.probed[peer.index()]) = (Probe::default(), Probed { until, heard });
+        let heard = core::array::from_fn(|index| echoes.get(index).copied().unwrap_or_default());
+        (self.probes[peer.index()], self.results[peer.index()]) = (LossProbe::default(), ProbeResult { until, heard });
         self.reset_timer();
     }
 
-    /// The waits have changed.
+    /// Makes the next poll scan the frames, because their timeouts have changed.
     pub(crate) fn reset_timer(&mut self) {
-        self.due = LocalTime::default();
+        self.scan.due = LocalTime::default();
     }
 
-    /// How far the stream of `writer` has gone to all peers a second time.
-    pub(crate) fn sent_through(&self, writer: ServerId, servers: usize) -> FrameNo {
-        let through = self.through[writer.index()].iter().enumerate().take(servers);
-        let living = through.filter(|(place, _)| self.live & (1 << place) != 0);
-        living.map(|(_, through)| *through).min().unwrap_or(FrameNo::new(u64::MAX))
+    /// How far the stream of `writer` has gone to all recipients a second time.
+    pub(crate) fn sent_through(&self, writer: ServerId) -> FrameNo {
+        let sent = self.scan.recipients.into_iter().map(|peer| self.sent[writer.index()][peer.index()]);
+        sent.min().unwrap_or(FrameNo::new(u64::MAX))
+    }
+
+    /// When to poll again; `None` if a scan is due now.
+    #[inline]
+    pub(crate) fn idle_until(&self, now: LocalTime, view: &View<'_>) -> Option<LocalTime> {
+        let Scan { at, recipients, frames, min_eta, due } = self.scan;
+        let due = if open_frames(view) == frames { due } else { due.min(at.plus(min_eta)) };
+        if now >= due {
+            return None;
+        }
+        let Some(acks) = view.acks.filter(|_| !recipients.is_empty()) else { return Some(LocalTime::NEVER) };
+        let is_pending = |row: usize| {
+            let stream = &view.streams[row];
+            let done = if is_sent_twice(view, row) {
+                self.sent_through(stream.id.server)
+            } else {
+                acks.held_by_all(row, recipients)
+            };
+            done < stream.len() && is_watched(view, row)
+        };
+        Some(if view.streams.open_rows().any(is_pending) { due } else { LocalTime::NEVER })
+    }
+
+    /// The frames of `row` that are due for `peer`. If there is a batch, the caller sends it and calls
+    /// [`Self::on_sent`].
+    pub(crate) fn due_frames(
+        &self,
+        scan: &mut Scan,
+        view: &View<'_>,
+        row: usize,
+        peer: ServerId,
+        eta: Span,
+    ) -> Option<Batch> {
+        scan.min_eta = scan.min_eta.min(eta);
+        let (stream, writer) = (&view.streams[row], view.streams[row].id.server);
+        if writer == peer || !is_watched(view, row) {
+            return None;
+        }
+        let (is_mine, always) = (writer == view.quorum.me(), is_sent_twice(view, row));
+        let sent = self.sent[writer.index()][peer.index()];
+        let first = if always { sent } else { sent.max(view.acked(peer, row)) }.next().max(stream.store.first());
+        let (end, since) = if Some(row) == view.streams.own_row() {
+            (view.broadcast_through, view.installed_at)
+        } else {
+            (stream.len(), view.installed_at.max(view.waits_from))
+        };
+        let delay =
+            if is_mine { Span::default() } else { relay_delay(view.settings, writer, self.jitter[writer.index()]) };
+        let result = &self.results[peer.index()];
+        let (mut s, mut probe_bytes) = (first, self.probes[peer.index()].bytes[writer.index()]);
+        let mut is_probe_full = false;
+        while s <= end && s.get() - first.get() < FRAMES_MAX {
+            let Some(frame) = stream.store.held(s) else { break };
+            let due = frame.accepted.max(since).plus(eta).plus(delay);
+            if due > scan.at {
+                scan.due = scan.due.min(due);
+                break;
+            }
+            // Has the last probe shown that the peer lacks this frame, and must get it from this server?
+            let is_cut_off = result.heard[writer.index()] < frame.last_ts || view.suspects.contains(writer);
+            let is_lost = due <= result.until && (is_mine || is_cut_off);
+            if !always && !is_lost {
+                // If the probe is full, the peer's echo of it causes the next scan.
+                is_probe_full = probe_bytes > 0 && probe_bytes + frame.range().len() > view.settings.body_max;
+                if is_probe_full {
+                    break;
+                }
+                probe_bytes += frame.range().len();
+            }
+            s = s.next();
+        }
+        let has_more = s <= end && !is_probe_full;
+        (s > first).then(|| Batch { first, last: FrameNo::new(s.get() - 1), peer, writer, probe_bytes, has_more })
+    }
+
+    /// The first `count` frames of a batch have been sent, the last of them with a header of time `header_sent`.
+    pub(crate) fn on_sent(&mut self, scan: &mut Scan, batch: &Batch, count: u64, header_sent: Timestamp) {
+        let (writer, peer) = (batch.writer.index(), batch.peer.index());
+        let last = FrameNo::new(batch.first.get() + count - 1);
+        if count > 0 {
+            self.sent[writer][peer] = last;
+        }
+        if count > 0 && batch.probe_bytes > 0 {
+            self.probes[peer].began.get_or_insert((header_sent, scan.at));
+            self.probes[peer].bytes[writer] = batch.probe_bytes;
+        }
+        if last < batch.last || batch.has_more {
+            scan.due = scan.due.min(scan.at.plus(OUTBOX_RETRY));
+        }
+    }
+
+    /// Sets the random delay of the next relay for the writer of a batch that was just relayed.
+    pub(crate) fn set_jitter(&mut self, batch: &Batch, jitter: Span) {
+        self.jitter[batch.writer.index()] = jitter;
+    }
+
+    /// Returns when to poll again.
+    pub(crate) fn end_scan(&mut self, scan: Scan) -> LocalTime {
+        self.scan = scan;
+        scan.due
     }
 }
 
-impl<W: Copy> Replica<W> {
-    /// The peers that get second copies, as a bit mask of places.
-    fn copied_to(&self) -> u8 {
-        let Some(acks) = &self.state.acks else { return 0 };
-        acks.entered() & self.everybody_else() & !self.suspects()
+impl Scan {
+    pub(crate) fn begin(now: LocalTime, view: &View<'_>) -> Self {
+        let installed = view.acks.map_or(ServerSet::EMPTY, |acks| acks.installed());
+        let recipients = (installed & view.quorum.peers()) - view.suspects;
+        Self { at: now, recipients, frames: open_frames(view), min_eta: view.settings.beat, due: LocalTime::NEVER }
     }
 
-    /// R-QUIET: in a quiet cluster, only the author knows who lacks a frame.
-    fn is_copied(&self, row: usize) -> bool {
-        !self.delayed_acks.is_on() || Some(row) == self.streams.own_row()
+    pub(crate) fn recipients(&self) -> ServerSet {
+        self.recipients
     }
+}
 
-    /// Whether somebody has yet to acknowledge something.
-    fn is_owed_acks(&self) -> bool {
-        let (Some(acks), live) = (&self.state.acks, self.state.retransmit.live) else { return false };
-        let always = self.settings.redundancy == Redundancy::Always;
-        let behind = |row: usize| {
-            let stream = &self.streams[row];
-            let twice = Some(row) == self.streams.own_row() && always;
-            let through = if twice {
-                self.state.retransmit.sent_through(stream.id.server, self.settings.servers)
-            } else {
-                acks.among(row, live)
-            };
-            through < stream.len() && self.is_copied(row)
-        };
-        live != 0 && self.streams.open_rows().any(behind)
-    }
+fn open_frames(view: &View<'_>) -> u64 {
+    view.streams.open().iter().map(|stream| stream.len().get()).sum()
+}
 
-    /// Resends the frames that are due. Returns when to call again.
-    pub(crate) fn poll_retransmit(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let off = self.settings.redundancy == Redundancy::Off;
-        if off || self.settings.servers == 1 || !self.is_member() || self.fence() != 0 {
-            return LocalTime::NEVER;
-        }
-        let held = self.streams.open().iter().map(|stream| stream.len().get()).sum();
-        let newer = self.state.retransmit.looked.plus(self.state.retransmit.least);
-        let due = if held == self.state.retransmit.held {
-            self.state.retransmit.due
-        } else {
-            self.state.retransmit.due.min(newer)
-        };
-        if now.local < due {
-            return if self.is_owed_acks() { due } else { LocalTime::NEVER };
-        }
-        let live = self.copied_to();
-        let (mut least, mut next) = (self.settings.beat, LocalTime::NEVER);
-        for peer in self.others().filter(|peer| live & (1 << peer.index()) != 0) {
-            let eta = self.eta_of(peer);
-            least = least.min(eta);
-            for row in self.streams.open_rows() {
-                if self.streams[row].id.server != peer && self.is_copied(row) {
-                    next = next.min(self.copy(now, row, peer, eta, out));
-                }
-            }
-        }
-        let copies = &mut self.state.retransmit;
-        (copies.live, copies.due, copies.looked, copies.held, copies.least) = (live, next, now.local, held, least);
-        next
-    }
+/// Whether this server learns in time who lacks a frame of `row`.
+fn is_watched(view: &View<'_>, row: usize) -> bool {
+    !view.are_acks_delayed || Some(row) == view.streams.own_row()
+}
 
-    /// How long after its acceptance a frame of `writer` is sent to a peer again.
-    fn copy_wait(&self, writer: ServerId, eta: Span) -> Span {
-        let (n, me) = (self.settings.servers, self.settings.me);
-        if writer == me {
-            return eta;
-        }
-        let rank = (me.index() + n - writer.index()) % n - 1;
-        let slots = self.settings.delays.slot.get() * rank as u64;
-        let put_off = self.settings.delays.omega.get() + slots + self.state.retransmit.jitter[writer.index()].get();
-        Span::new(eta.get() + put_off)
-    }
-
-    /// Whether a probe has shown that `peer` lacks this frame, and must get it from this server. `due` is when the frame
-    /// became late.
-    fn is_lost_at(&self, peer: ServerId, writer: ServerId, frame: &Held, due: LocalTime) -> bool {
-        let Probed { until, heard } = &self.state.retransmit.probed[peer.index()];
-        let is_cut_off = heard[writer.index()] < frame.last_ts || self.suspects() & (1 << writer.index()) != 0;
-        due <= *until && (writer == self.settings.me || is_cut_off)
-    }
-
-    /// Sends the frames of `row` that are due to one peer. Returns when the next one is.
-    fn copy(&mut self, now: Now, row: usize, peer: ServerId, eta: Span, out: &mut impl Outbox<W>) -> LocalTime {
-        let stream = &self.streams[row];
-        let writer = stream.id.server;
-        let is_own = Some(row) == self.streams.own_row();
-        let acked = self.state.acks.as_ref().and_then(|acks| acks.of(peer).get(row).copied()).unwrap_or_default();
-        let done = self.state.retransmit.through[writer.index()][peer.index()];
-        let always = is_own && self.settings.redundancy == Redundancy::Always;
-        let known = if always { done } else { done.max(acked) };
-        let first = known.next().max(stream.store.first());
-        let mut last = if is_own { self.state.heartbeat.sent_through() } else { stream.len() };
-        let wait = self.copy_wait(writer, eta);
-        let since = if is_own {
-            self.state.failure_detector.since()
-        } else {
-            self.state.failure_detector.since().max(self.delayed_acks.waits_from())
-        };
-        let (mut through, mut next) = (None, LocalTime::NEVER);
-        let (mut s, mut probe_bytes) = (first, self.state.retransmit.probes[peer.index()].bytes[writer.index()]);
-        while s <= last && s.get() - first.get() < FRAMES_MAX {
-            let Some(held) = stream.store.held(s) else { break };
-            // A frame could not be acknowledged in this epoch before the epoch was entered.
-            let due = held.accepted.max(since).plus(wait);
-            if due > now.local {
-                next = due;
-                break;
-            }
-            if !always && !self.is_lost_at(peer, writer, held, due) {
-                let more = probe_bytes + held.range().len();
-                if probe_bytes > 0 && more > self.settings.body_max {
-                    // The peer's answer to the probe causes the next check.
-                    last = through.unwrap_or_default();
-                    break;
-                }
-                probe_bytes = more;
-            }
-            (through, s) = (Some(s), s.next());
-        }
-        let Some(through) = through else { return next };
-        let sent = self.send_frames(now, peer, row, first, through, out);
-        if is_own {
-            self.counters.frames_again += sent;
-        } else {
-            self.counters.frames_relayed += sent;
-            self.state.retransmit.jitter[writer.index()] =
-                Span::new(self.rng.u64(0..=self.settings.delays.jitter_max.get()));
-        }
-        let copied = FrameNo::new(first.get() + sent - u64::from(sent > 0));
-        if sent > 0 {
-            self.state.retransmit.through[writer.index()][peer.index()] = copied;
-        }
-        if sent > 0 && probe_bytes > 0 {
-            let probe = &mut self.state.retransmit.probes[peer.index()];
-            probe.began.get_or_insert((self.state.heartbeat.last_sent(), now.local));
-            probe.bytes[writer.index()] = probe_bytes;
-        }
-        if sent == 0 || copied < through || s <= last { next.min(now.local.plus(ROOM_WAIT)) } else { next }
-    }
+/// Whether the frames of `row` are sent again even if they were acknowledged.
+fn is_sent_twice(view: &View<'_>, row: usize) -> bool {
+    view.settings.redundancy == Redundancy::Always && Some(row) == view.streams.own_row()
 }

@@ -1,81 +1,234 @@
-//! Pulls all gaps of a stream in one round trip: selective repeat for frames.
+//! Selective repeat for one stream: which missing frames to pull, and when.
 //!
-//! **Why.** One gap, or 64 frames, a round trip would never catch up with a stream that grows faster than that.
-//! **How.** A *sweep* requests the missing frames within a window, in bursts that fit the sender's queue. The window is the
-//! reorder buffer's reach, so a loss wastes nothing. It doubles after each sweep that was answered whole. A server that is
+//! **When.** Under load everything is late. A frame that just became known is probably in flight, and so is the reply
+//! to a PULL. Pulling either adds load, which can overwhelm a cluster. So a gap is first given the reordering window
+//! omega, and a PULL is repeated only after a timeout.
+//! **Which.** One gap, or 64 frames, a round trip would never catch up with a stream that grows faster than that. So a
+//! *sweep* requests all missing frames within a window, in bursts that fit the sender's queue. The window is the reorder
+//! buffer's reach, so a loss wastes nothing. It doubles after each sweep that was answered whole. A server that is
 //! further behind than that reach drops new frames, so it also asks for those that are written while its request travels.
 //! **Limits**: a burst is [`PULLS`] PULLs or about [`DATAGRAMS`] datagrams of frames, one every [`PACE`].
-//! **Not here**: when a sweep begins, and whom it asks (`repair`).
-use crate::protocol::log::stream::{PULL_FRAMES, Pulling, Stream};
-use crate::types::{FrameNo, LocalTime, ServerId, Span};
+//! **Not here**: whom to ask (`nack`).
+use super::timeout::PullTimeout;
+use crate::protocol::log::frame_ring::FrameRing;
+use crate::protocol::log::reorder_buffer::{REORDER_MAX, ReorderBuffer};
+use crate::types::{FrameNo, LocalTime, ServerId, ServerSet, Span};
 use crate::wire::Few;
+use crate::wire::peer::PULL_MAX;
 
 const PULLS: usize = 8;
 const DATAGRAMS: u64 = 64;
 const PACE: Span = Span::millis(1);
 
+const _: () = assert!(PULL_MAX <= REORDER_MAX as u64);
+
 /// The first and last frame of each PULL in a datagram.
 pub(crate) type Burst = Few<(FrameNo, FrameNo), PULLS>;
 
+/// What has been received of a stream.
+pub(crate) struct Received<'a> {
+    /// The frames held without a gap.
+    pub(crate) len: FrameNo,
+    /// Where the stream ends, if it is closed.
+    pub(crate) fin: Option<FrameNo>,
+    pub(crate) ring: &'a FrameRing,
+    pub(crate) early: &'a ReorderBuffer,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    /// Nothing is missing.
+    #[default]
+    Idle,
+    /// Frames are missing but may be in flight. They will be pulled at `due`.
+    Reordering { due: LocalTime },
+    /// Frames up to `to` were requested at `at`, when the stream was known to reach `known`. The retry is at `due`.
+    Pulling { to: FrameNo, known: FrameNo, at: LocalTime, due: LocalTime, tries: u32 },
+}
+
 /// The latest sweep.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sweep {
+struct Sweep {
     window: u64,
     /// The frames that are still to be requested.
     next: u64,
     last: u64,
     target: ServerId,
     /// When the next burst is due.
-    pub(crate) due: Option<LocalTime>,
+    due: Option<LocalTime>,
+    /// One round trip after it began. It cannot time out before, however fast earlier replies seemed.
+    earliest_reply: LocalTime,
 }
 
-impl Stream {
+/// The missing frames of one stream, and the PULL in flight for them.
+#[derive(Debug, Default)]
+pub(crate) struct SelectiveRepeat {
+    /// The furthest frame that any server is known to hold.
+    known: FrameNo,
+    phase: Phase,
+    sweep: Sweep,
+    timeout: PullTimeout,
+    /// The next missing frame, and the peers that replied GONE for it.
+    gone: (FrameNo, ServerSet),
+}
+
+impl SelectiveRepeat {
+    #[inline]
+    pub(crate) fn known(&self) -> FrameNo {
+        self.known
+    }
+
+    /// When to pull, if anything is missing.
+    #[inline]
+    pub(crate) fn due(&self) -> Option<LocalTime> {
+        match self.phase {
+            Phase::Idle => None,
+            Phase::Reordering { due } => Some(due),
+            Phase::Pulling { due, .. } => {
+                Some(due.max(self.sweep.earliest_reply).min(self.sweep.due.unwrap_or(LocalTime::NEVER)))
+            }
+        }
+    }
+
+    /// How often the missing frames have been pulled without a reply.
+    pub(crate) fn tries(&self) -> u32 {
+        if let Phase::Pulling { tries, .. } = self.phase { tries } else { 0 }
+    }
+
+    /// The peers that replied GONE for frame `s`, if that is the next missing frame.
+    pub(crate) fn gone_from(&self, s: FrameNo) -> ServerSet {
+        if self.gone.0 == s { self.gone.1 } else { ServerSet::EMPTY }
+    }
+
+    /// Some server holds the frames up to `last`, and this one up to `len`.
+    #[inline]
+    pub(crate) fn on_known(&mut self, last: FrameNo, len: FrameNo, now: LocalTime, omega: Span) {
+        self.known = self.known.max(last);
+        if self.known > len && self.phase == Phase::Idle {
+            self.pull_at(now.plus(omega));
+        }
+    }
+
+    /// The stream has grown to `len`. Under load, peers' acknowledgements always run slightly ahead of the frames. So
+    /// the reordering window starts again, or each frame would be pulled while in flight.
+    #[inline]
+    pub(crate) fn on_progress(&mut self, len: FrameNo, now: LocalTime, omega: Span) {
+        if let Phase::Pulling { at, tries: 1, .. } = self.phase {
+            self.timeout.sample(now.since(at));
+        }
+        match self.phase {
+            _ if len >= self.known => self.phase = Phase::Idle,
+            Phase::Idle | Phase::Reordering { .. } => self.pull_at(now.plus(omega)),
+            // The requested frames have arrived. Pull at once if more were already missing then; otherwise the rest is
+            // in flight.
+            Phase::Pulling { to, known, .. } if len >= to => {
+                self.pull_at(if len < known { now } else { now.plus(omega) })
+            }
+            Phase::Pulling { to, known, at, .. } => {
+                // The rest of the reply is in flight. Only its first frame is a sample of the timeout.
+                self.phase = Phase::Pulling { to, known, at, due: now.plus(self.timeout.get(omega, 0)), tries: 0 };
+            }
+        }
+    }
+
+    /// `peer` has truncated `s`, the next missing frame. That is a reply, so the next holder is asked at once.
+    pub(crate) fn on_gone(&mut self, s: FrameNo, peer: ServerId, now: LocalTime) {
+        let before = self.gone_from(s);
+        self.gone = (s, before.with(peer));
+        if let Phase::Pulling { due, tries, .. } = &mut self.phase
+            && !before.contains(peer)
+        {
+            (*due, *tries) = (now, tries.saturating_sub(1));
+        }
+    }
+
+    /// The stream was closed, so frames that were known to exist may lie past its end.
+    pub(crate) fn on_close(&mut self) {
+        *self = Self { gone: self.gone, ..Self::default() };
+    }
+
+    /// The frames up to `to` were pulled.
+    pub(crate) fn on_pull_sent(&mut self, to: FrameNo, now: LocalTime, eta: Span) {
+        let tries = self.tries();
+        let due = now.plus(self.timeout.get(eta, tries));
+        self.phase = Phase::Pulling { to, known: self.known, at: now, due, tries: tries + 1 };
+    }
+
+    /// Forgets the PULL in flight, and pulls at `due` if frames after `len` are missing.
+    pub(crate) fn restart(&mut self, len: FrameNo, due: LocalTime) {
+        self.phase = if len >= self.known { Phase::Idle } else { Phase::Reordering { due } };
+    }
+
+    pub(crate) fn reset_backoff(&mut self, now: LocalTime) {
+        if self.tries() > 1 {
+            self.pull_at(now);
+        }
+    }
+
+    /// The PULL in flight times out at `latest` at the latest.
+    pub(crate) fn cap_timeout(&mut self, latest: LocalTime) {
+        if let Phase::Pulling { due, .. } = &mut self.phase {
+            *due = latest.min(*due);
+        }
+    }
+
+    fn pull_at(&mut self, due: LocalTime) {
+        self.phase = Phase::Reordering { due };
+    }
+
     /// Begins a sweep at the first missing frame, and returns its first burst. Something must be missing.
-    pub(crate) fn begin_sweep(&mut self, target: ServerId, now: LocalTime, eta: Span) -> Burst {
-        let (len, reach) = (self.len().get(), self.early.reach());
-        let lacks = self.gap.known.get().saturating_sub(len);
-        let has_timed_out = matches!(self.gap.pulling, Pulling::Asked { .. });
-        let window = if has_timed_out { reach } else { (2 * self.gap.sweep.window).min(2 * lacks).max(reach) };
-        let wanted = if lacks > reach {
-            2 * lacks
+    pub(crate) fn begin_sweep(
+        &mut self,
+        received: &Received<'_>,
+        target: ServerId,
+        now: LocalTime,
+        eta: Span,
+        round_trip: Span,
+    ) -> Burst {
+        let (len, reach) = (received.len.get(), received.early.reach());
+        let behind = self.known.get().saturating_sub(len);
+        let has_timed_out = matches!(self.phase, Phase::Pulling { .. });
+        let window = if has_timed_out { reach } else { (2 * self.sweep.window).min(2 * behind).max(reach) };
+        let wanted = if behind > reach {
+            2 * behind
         } else {
-            // Frames after the last early one may still be in transit.
-            let early = (2..=lacks).rev().find(|ahead| self.early.get(FrameNo::new(len + ahead)).is_some());
-            early.unwrap_or(lacks)
+            // Frames after the last buffered one may still be in flight.
+            (2..=behind).rev().find(|ahead| received.early.get(FrameNo::new(len + ahead)).is_some()).unwrap_or(behind)
         };
-        let last = (len + wanted.min(window)).min(self.fin.map_or(u64::MAX, FrameNo::get));
-        self.gap.sweep = Sweep { window, next: len + 1, last, target, due: None };
-        let burst = self.burst(now);
-        self.pulled(burst.as_slice().last().map_or(self.len(), |(_, to)| *to), now, eta);
+        let last = (len + wanted.min(window)).min(received.fin.map_or(u64::MAX, FrameNo::get));
+        self.sweep = Sweep { window, next: len + 1, last, target, due: None, earliest_reply: now.plus(round_trip) };
+        let burst = self.sweep.burst(received, now);
+        self.on_pull_sent(burst.as_slice().last().map_or(received.len, |(_, to)| *to), now, eta);
         burst
     }
 
     /// The next burst and whom it goes to, if the sweep has not timed out.
-    pub(crate) fn continue_sweep(&mut self, now: LocalTime) -> Option<(ServerId, Burst)> {
-        let Pulling::Asked { to, known, at, due, tries } = self.gap.pulling else { return None };
-        self.gap.sweep.due.filter(|_| now < due.max(self.gap.answerable))?;
-        let burst = self.burst(now);
-        let to = burst.as_slice().last().map_or(to, |(_, to)| *to);
-        self.gap.pulling = Pulling::Asked { to, known, at, due, tries };
-        Some((self.gap.sweep.target, burst))
+    pub(crate) fn continue_sweep(&mut self, received: &Received<'_>, now: LocalTime) -> Option<(ServerId, Burst)> {
+        let Phase::Pulling { to, due, .. } = &mut self.phase else { return None };
+        self.sweep.due.filter(|_| now < self.sweep.earliest_reply.max(*due))?;
+        let burst = self.sweep.burst(received, now);
+        *to = burst.as_slice().last().map_or(*to, |(_, to)| *to);
+        Some((self.sweep.target, burst))
     }
+}
 
-    fn burst(&mut self, now: LocalTime) -> Burst {
-        let frame_max = self.early.frame_max;
-        let mut left = DATAGRAMS * (frame_max / self.store.mean_len().unwrap_or(frame_max).max(1)).max(1) as u64;
-        let (mut burst, mut next, last) = (Burst::new(), self.gap.sweep.next, self.gap.sweep.last);
-        // The very next frame may wait there too, for room in the store. It is taken only when it comes again.
-        let first = self.len().get() + 1;
-        let is_missing = |s: &u64| *s == first || self.early.get(FrameNo::new(*s)).is_none();
-        while let Some(from) = (next.max(first)..=last).find(is_missing) {
-            let count = (from..=last.min(from + PULL_FRAMES.min(left) - 1)).take_while(is_missing).count() as u64;
+impl Sweep {
+    fn burst(&mut self, received: &Received<'_>, now: LocalTime) -> Burst {
+        let frame_max = received.early.frame_max();
+        let mut left = DATAGRAMS * (frame_max / received.ring.mean_len().unwrap_or(frame_max).max(1)).max(1) as u64;
+        // The very next frame may be buffered too, waiting for room in the ring. It is accepted only when it comes again.
+        let first = received.len.get() + 1;
+        let is_missing = |s: &u64| *s == first || received.early.get(FrameNo::new(*s)).is_none();
+        let (mut burst, mut next) = (Burst::new(), self.next);
+        while let Some(from) = (next.max(first)..=self.last).find(is_missing) {
+            let count = (from..=self.last.min(from + PULL_MAX.min(left) - 1)).take_while(is_missing).count() as u64;
             if count == 0 || burst.push((FrameNo::new(from), FrameNo::new(from + count - 1))).is_err() {
-                (self.gap.sweep.next, self.gap.sweep.due) = (from, Some(now.plus(PACE)));
+                (self.next, self.due) = (from, Some(now.plus(PACE)));
                 return burst;
             }
             (next, left) = (from + count, left - count);
         }
-        self.gap.sweep.due = None;
+        self.due = None;
         burst
     }
 }

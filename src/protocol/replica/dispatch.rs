@@ -22,9 +22,11 @@ impl<W: Copy> Replica<W> {
             self.on_datagram_of_unknown_peer(now, from, body, out);
             return false;
         }
-        self.meet(now, &from);
+        let ping = self.transport.on_datagram(now.local, &from, &self.state.peers[from.server.index()]);
         self.note_features(now, from);
-        self.ping_when_due(now, &from, out);
+        if let Some(ping) = ping {
+            self.send_path_message(from.server, &PathMessage::Probe(ping), out);
+        }
         if PathMessage::is_all_of(body) {
             return self.on_path_datagram(now, from, stamps, body, out);
         }
@@ -219,18 +221,18 @@ impl<W: Copy> Replica<W> {
         match messages(body).next() {
             Some(Ok(PeerMessage::Path(PathMessage::Probe(Probe { nonce, .. })))) => {
                 let bytes = u32::try_from(body.len() + OVERHEAD).unwrap_or(u32::MAX);
-                self.say(from.server, &PathMessage::Probed(Probed { nonce, bytes }), out);
+                self.send_path_message(from.server, &PathMessage::Probed(Probed { nonce, bytes }), out);
             }
             Some(Ok(PeerMessage::Path(PathMessage::Probed(probed)))) => self.on_probed(now, from.server, probed, out),
             Some(Ok(PeerMessage::Path(PathMessage::Piece(piece)))) => {
-                let Some(whole) = self.transport.pieces.take(from.server, from.incarnation, &piece) else {
+                let Some(whole) = self.transport.on_fragment(&from, &piece) else {
                     return false;
                 };
                 // Nested pieces violate the protocol, and would allow unbounded recursion.
                 let is_plain = !PathMessage::is_all_of(whole.body());
                 let lives = is_plain && self.datagram(now, from, stamps, whole.body(), out);
                 self.counters.messages_refused += u64::from(!is_plain);
-                self.transport.pieces.give_back(whole);
+                self.transport.recycle(whole);
                 return lives;
             }
             _ => self.counters.messages_refused += 1,

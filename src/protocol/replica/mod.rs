@@ -27,10 +27,9 @@ use super::replication::hlc::{Hlc, PeerClocks};
 use super::requests::idempotency::Idempotency;
 use super::requests::in_flight::InFlight;
 use super::slow_servers::SlowServers;
-use super::transport::Transport;
-use super::transport::round_trip::Distance;
+use super::transport::{Transport, frame_max};
 use crate::flow;
-use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, Timestamp};
+use crate::types::{Incarnation, Instance, LocalTime, Timestamp};
 use crate::wire::{BodyWriter, Features, PAYLOAD_MAX, body_max};
 use alloc::boxed::Box;
 use alloc::vec;
@@ -82,7 +81,6 @@ pub struct Replica<W> {
     pub(super) delayed_acks: DelayedAcks,
     pub(super) delays: Box<DelaySampler>,
     pub(super) transport: Box<Transport>,
-    pub(super) round_trips: [Distance; SERVERS_MAX],
     pub(super) idempotency: Idempotency,
     pub(super) hlc: Hlc,
     pub(super) peer_clocks: PeerClocks,
@@ -201,13 +199,12 @@ impl<W: Copy> Replica<W> {
     pub fn new(settings: Settings) -> Self {
         let mut rng = fastrand::Rng::with_seed(settings.seed);
         let incarnation = Incarnation::new(rng.u64(1..));
-        let mut paths_rng = fastrand::Rng::with_seed(!settings.seed);
         let spare = (settings.servers > 1).then(|| planted_ledger(&settings));
         Self {
             incarnation,
             quorum: Quorum::new(settings.me, settings.servers),
             state: State::default(),
-            streams: Streams::new(&settings, Self::frame_room(settings.body_max)),
+            streams: Streams::new(&settings, frame_max(settings.body_max)),
             ledger: planted_ledger(&settings),
             speculation: (settings.provisional_max > 0)
                 .then(|| Box::new(Overlay::new(settings.provisional_max, settings.table_seed))),
@@ -216,8 +213,7 @@ impl<W: Copy> Replica<W> {
             instance_loss: Memory::new(settings.remembered),
             delayed_acks: DelayedAcks::default(),
             delays: Box::new(DelaySampler::new(&settings)),
-            transport: Box::new(Transport::new(settings.servers, settings.body_max, &mut paths_rng)),
-            round_trips: Default::default(),
+            transport: Box::new(Transport::new(&settings)),
             idempotency: Idempotency::default(),
             hlc: Hlc::new(settings.plant),
             peer_clocks: PeerClocks::default(),
@@ -239,7 +235,7 @@ impl<W: Copy> Replica<W> {
         Streams::memory(settings)
             + settings.limits.bytes() * if settings.servers > 1 { 2 } else { 1 }
             + DelaySampler::memory(settings.servers)
-            + Transport::memory(settings.servers, settings.body_max)
+            + Transport::memory(settings)
             + InFlight::<W>::memory(settings.inflight)
             + flow::Control::memory()
             + if settings.provisional_max > 0 { Overlay::bytes(settings.provisional_max) } else { 0 }

@@ -86,7 +86,7 @@ impl<W: Copy> Replica<W> {
         // After a jump, peers may have pulled frames that were then delivered and discarded before any broadcast.
         let discarded = FrameNo::new(self.streams[row].store.first().get() - 1);
         self.state.heartbeat.note_frames(self.state.heartbeat.sent_through().max(discarded));
-        let room = self.broadcast_body_max() - header.len() - HEAD_LEN;
+        let room = self.transport.broadcast_body_max() - header.len() - HEAD_LEN;
         while self.state.heartbeat.sent_through() < last {
             if out.room(To::Others) == 0 {
                 return false;
@@ -106,7 +106,7 @@ impl<W: Copy> Replica<W> {
                 }
                 assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
                 if through < last && replica.all_support(Features::PAD, now) {
-                    pad(body, replica.broadcast_body_max());
+                    pad(body, replica.transport.broadcast_body_max());
                 }
             });
             self.counters.frames_sent += through.get() - self.state.heartbeat.sent_through().get();

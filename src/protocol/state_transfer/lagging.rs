@@ -11,7 +11,7 @@
 //! **Not here**: the transfer (`take`, `give`).
 use super::receiver::SnapshotFetch;
 use super::receiver::WAIT_MIN;
-use crate::protocol::log::frame_ring::Store;
+use crate::protocol::log::frame_ring::FrameRing;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::{Event, SnapshotReason};
 use crate::protocol::replica::io::{Now, Outbox};
@@ -159,7 +159,7 @@ impl<W: Copy> Replica<W> {
     /// or its frames may lie closer together. No store grows beyond twice what that peer needs.
     fn enlarge_stores(&mut self, out: &mut impl Outbox<W>) {
         for row in 0..self.streams.live().len() {
-            if self.is_too_full(row) && out.has_memory(Store::memory(2 * self.streams[row].store.size())) {
+            if self.is_too_full(row) && out.has_memory(FrameRing::memory(2 * self.streams[row].store.size())) {
                 self.streams[row].store.enlarge();
                 self.counters.stores_enlarged += 1;
             }

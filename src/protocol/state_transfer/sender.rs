@@ -231,7 +231,7 @@ impl<W: Copy> Replica<W> {
     /// Sends the next datagram, if one is wanted. Returns `None` if the order has overtaken the snapshot.
     fn give_next(&mut self, giving: &mut Giving, out: &mut impl Outbox<W>) -> Option<()> {
         if let Some(SnapRange { from, positions, room, .. }) = self.join.wanted.pop_front() {
-            let room = self.body_max_to(giving.to.server).min(room.into());
+            let room = self.transport.body_max_to(giving.to.server).min(room.into());
             self.give_rows(giving, from..from + STRIDE_MAX.min(positions.into()), room, out)?;
         } else if giving.has_credit() {
             let (to, len) = self.give_rows(giving, giving.at..giving.at + STRIDE_MAX, self.settings.body_max, out)?;

@@ -1,25 +1,25 @@
-//! The paths to all peers: sends and answers probes, and splits datagrams that are too large.
+//! The links between servers: path MTU discovery, fragmentation, and round-trip times.
 //!
-//! **Why here.** Every message to a peer goes through [`Replica::send`], so no other code needs to know about sizes. A
-//! datagram that is too large for a path (an existing frame, a snapshot, a report) is sent in pieces. New frames are
-//! built and packed so that they fit every path whole.
-//! **Why smaller frames are not enough.** A frame has the same bytes for all servers, and a server that lacks one
-//! cannot continue.
-//! **Versions.** A peer that does not support [`Features::PATHS`] is sent no probes and no pieces.
-//! **Limits**: those of `path` and `pieces`. **Not here**: how a size is found (`path`).
-
-pub mod anti_replay;
-pub mod path_mtu;
-pub mod peer_addresses;
-pub(crate) mod reassembly;
-pub(crate) mod round_trip;
-use self::path_mtu::{LEAST, Path, Round};
-use self::reassembly::Pieces;
-use self::round_trip::PING_LEN;
-use super::replica::Replica;
-use super::replica::events::Event;
-use super::replica::io::{Now, Outbox, Sender, To};
-use crate::types::{LocalTime, SERVERS_MAX, ServerId};
+//! Every body for a peer passes [`Transport`], so no other code needs to know about sizes. New frames are built and
+//! packed to fit every path whole. A body that does not (an existing frame, a snapshot, a report) is fragmented, into
+//! PIECE messages. Smaller frames alone would not do: a frame has the same bytes for all servers, and a server that
+//! lacks one cannot continue. A peer without [`Features::PATHS`] is sent no probes and no fragments.
+//!
+//! | file | contents |
+//! |---|---|
+//! | [`path_mtu`] | the largest datagram that one path carries (RFC 8899) |
+//! | `reassembly` | joins fragments |
+//! | `round_trip` | the round trip to each peer, from pings |
+//! | [`anti_replay`] | in front of the replica: which datagrams reach it |
+//! | [`peer_addresses`] | beside the replica: where each peer is |
+use self::path_mtu::{BASE_MTU, PathMtu, Round};
+use self::reassembly::{Reassembled, Reassembly};
+use self::round_trip::{PING_LEN, RoundTrips, RttChange};
+use super::quorum::Quorum;
+use super::replica::io::{Sender, To};
+use super::replica::peer::Peer;
+use super::replica::settings::Settings;
+use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::header::HEADER_LEN_MAX;
 use crate::wire::path::{PARTS_MAX, PathMessage, Piece, Probe, Probed};
@@ -27,201 +27,221 @@ use crate::wire::{BodyWriter, Features, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, body
 use alloc::boxed::Box;
 use alloc::vec;
 
-/// The longest body needs no more than the maximum number of pieces.
-const _: () = assert!(body_max(PAYLOAD_MAX).div_ceil(body_max(LEAST) - Piece::BEFORE) <= PARTS_MAX);
+pub mod anti_replay;
+pub mod path_mtu;
+pub mod peer_addresses;
+mod reassembly;
+pub(crate) mod round_trip;
 
-/// All paths of a server.
+/// The longest body needs no more than the maximum number of fragments.
+const _: () = assert!(body_max(PAYLOAD_MAX).div_ceil(body_max(BASE_MTU) - Piece::BEFORE) <= PARTS_MAX);
+
+/// The largest frame that fits a body of this length beside a header.
+pub(crate) const fn frame_max(body_max: usize) -> usize {
+    body_max.saturating_sub(HEADER_LEN_MAX + 2 * HEAD_LEN)
+}
+
+/// What the reply to a probe has shown.
+pub(crate) enum Measured {
+    RoundTrip(RttChange),
+    /// The path MTU before and after the reply. `is_result`: a search has ended with a size not yet reported.
+    Mtu {
+        before: usize,
+        after: usize,
+        is_result: bool,
+    },
+}
+
+/// The links to all peers. It outlives a reset, because the network stays the same.
 #[derive(Debug)]
-pub(super) struct Transport {
-    of: [Path; SERVERS_MAX],
-    /// Bit k: a datagram longer than [`LEAST`] went to place k since the last check.
-    used: u8,
-    /// The longest body that every peer can be sent whole.
-    whole: usize,
-    /// Bit k: the path to place k carries less than is configured.
-    narrow: u8,
-    /// When a probe is due.
+pub(crate) struct Transport {
+    quorum: Quorum,
+    /// This server supports probes and fragments.
+    is_enabled: bool,
+    /// The configured length of a body.
+    body_max: usize,
+    paths: [PathMtu; SERVERS_MAX],
+    /// The peers that were sent a datagram longer than [`BASE_MTU`] since the last poll.
+    sent_large: ServerSet,
+    /// Cached from `paths`: the longest body that all of them carry, those with a low MTU, and the earliest timer.
+    common_body_max: usize,
+    low_mtu: ServerSet,
     due: LocalTime,
-    /// The number of datagrams split so far.
-    cut: u64,
-    pub(crate) pieces: Pieces,
+    /// The number of bodies fragmented so far, which is also the id of the last.
+    fragmented: u64,
+    reassembly: Reassembly,
+    round_trips: RoundTrips,
     scratch: Box<[u8]>,
 }
 
 impl Transport {
     /// Allocates all its memory here.
-    pub(super) fn new(servers: usize, longest: usize, rng: &mut fastrand::Rng) -> Self {
-        let full = longest + OVERHEAD;
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let mut rng = fastrand::Rng::with_seed(!settings.seed);
+        let quorum = Quorum::new(settings.me, settings.servers);
         Self {
-            of: core::array::from_fn(|_| Path::new(full, rng.u64(..))),
-            used: 0,
-            whole: longest,
-            narrow: 0,
+            quorum,
+            is_enabled: settings.speaks.has(Features::PATHS),
+            body_max: settings.body_max,
+            paths: core::array::from_fn(|_| PathMtu::new(settings.body_max + OVERHEAD, rng.u64(..))),
+            sent_large: ServerSet::EMPTY,
+            common_body_max: settings.body_max,
+            low_mtu: ServerSet::EMPTY,
             due: LocalTime::NEVER,
-            cut: 0,
+            fragmented: 0,
             // Another server's datagrams may be longer than this one's.
-            pieces: Pieces::new(servers, body_max(PAYLOAD_MAX)),
-            scratch: vec![0; longest].into_boxed_slice(),
+            reassembly: Reassembly::new(settings.servers, body_max(PAYLOAD_MAX)),
+            round_trips: RoundTrips::new(quorum),
+            scratch: vec![0; settings.body_max].into_boxed_slice(),
         }
     }
 
     /// The number of bytes that `new` allocates.
-    pub(super) const fn memory(servers: usize, longest: usize) -> usize {
-        Pieces::memory(servers, body_max(PAYLOAD_MAX)) + longest
+    pub(crate) const fn memory(settings: &Settings) -> usize {
+        Reassembly::memory(settings.servers, body_max(PAYLOAD_MAX)) + settings.body_max
     }
 
-    fn look_again(&mut self) {
-        self.due = self.of.iter().map(Path::due).min().unwrap_or(LocalTime::NEVER);
-        self.whole = self.of.iter().map(|path| body_max(path.carries())).min().unwrap_or_default();
-        let narrow = self.of.iter().enumerate().filter(|(_, path)| path.is_narrow());
-        self.narrow = narrow.fold(0, |bits, (place, _)| bits | (1 << place));
+    pub(crate) fn round_trips(&self) -> &RoundTrips {
+        &self.round_trips
     }
-}
 
-/// The destinations of a datagram, as a bit mask of places.
-fn bits(to: To, everybody_else: u8) -> u8 {
-    match to {
-        To::Others => everybody_else,
-        To::One(server) => 1 << server.index(),
-    }
-}
-
-impl<W: Copy> Replica<W> {
     /// The largest datagram that the path to a peer carries, as far as is known.
-    #[must_use]
-    pub fn carried_to(&self, server: ServerId) -> usize {
-        self.transport.of.get(server.index()).map_or(0, Path::carries)
+    pub(crate) fn mtu(&self, peer: ServerId) -> usize {
+        self.paths.get(peer.index()).map_or(0, PathMtu::carries)
     }
 
-    /// The peers whose paths carry less than the configured size, as a bit mask of places.
-    #[must_use]
-    pub fn narrow_paths(&self) -> u8 {
-        self.transport.narrow
+    /// The peers whose paths carry less than the configured size.
+    pub(crate) fn low_mtu(&self) -> ServerSet {
+        self.low_mtu
     }
 
-    /// The maximum length of a broadcast body. It fits every path whole, unless a path is too narrow for a frame.
-    pub(super) fn broadcast_body_max(&self) -> usize {
-        self.transport.whole.max(body_max(PAYLOAD_MIN)).min(self.settings.body_max)
+    /// The maximum length of a broadcast body. It fits every path whole, unless a path's MTU is too low for a frame.
+    #[inline]
+    pub(crate) fn broadcast_body_max(&self) -> usize {
+        self.common_body_max.max(body_max(PAYLOAD_MIN)).min(self.body_max)
     }
 
     /// The maximum length of a body for one peer.
-    pub(super) fn body_max_to(&self, server: ServerId) -> usize {
-        body_max(self.carried_to(server)).max(body_max(PAYLOAD_MIN)).min(self.settings.body_max)
+    pub(crate) fn body_max_to(&self, peer: ServerId) -> usize {
+        body_max(self.mtu(peer)).max(body_max(PAYLOAD_MIN)).min(self.body_max)
     }
 
-    /// The largest frame that fits such a body beside a header.
-    pub(super) fn frame_room(body: usize) -> usize {
-        body.saturating_sub(HEADER_LEN_MAX + 2 * HEAD_LEN)
-    }
-
-    fn speaks_of_paths(&self, server: ServerId) -> bool {
-        let peer = self.state.peers.get(server.index()).is_some_and(|peer| peer.speaks.1.has(Features::PATHS));
-        peer && self.settings.speaks.has(Features::PATHS)
-    }
-
-    /// Sends a body: whole where its path carries it, else in pieces.
-    pub(super) fn send_body(&mut self, to: To, body: &[u8], out: &mut impl Outbox<W>) {
-        if body.len() > body_max(LEAST) {
-            self.transport.used |= bits(to, self.everybody_else());
+    /// Records that a body is sent. Returns `None` if every path carries it whole; otherwise its recipients, for each
+    /// of which it must pass [`Self::fragment`].
+    #[inline]
+    pub(crate) fn on_send(&mut self, to: To, len: usize) -> Option<ServerSet> {
+        let quorum = self.quorum;
+        let recipients = || to.one().map_or(quorum.peers(), ServerSet::of);
+        if len > body_max(BASE_MTU) {
+            self.sent_large |= recipients();
         }
-        if body.len() <= self.transport.whole {
-            return out.datagram(to, self.sender(), body);
-        }
-        let places = bits(to, self.everybody_else());
-        for server in (0..self.settings.servers).filter_map(ServerId::from_index) {
-            if places & (1 << server.index()) == 0 {
-                continue;
-            }
-            let carried = body_max(self.carried_to(server));
-            if body.len() <= carried || !self.speaks_of_paths(server) {
-                out.datagram(To::One(server), self.sender(), body);
-            } else {
-                self.post_pieces(server, body, carried, out);
-            }
-        }
+        (len > self.common_body_max).then(|| recipients() & quorum.all())
     }
 
-    fn post_pieces(&mut self, to: ServerId, body: &[u8], carried: usize, out: &mut impl Outbox<W>) {
-        let parts = body.len().div_ceil(carried - Piece::BEFORE);
-        let narrow = |number: usize| u8::try_from(number).unwrap_or(u8::MAX);
-        self.transport.cut += 1;
-        self.counters.datagrams_cut += 1;
-        let (id, whole) = (self.transport.cut, u16::try_from(body.len()).unwrap_or(u16::MAX));
-        for part in 0..parts {
+    /// The fragments of a body, or `None` if it goes to this peer whole.
+    pub(crate) fn fragment<'a>(
+        &mut self,
+        to: ServerId,
+        body: &'a [u8],
+        peers: &[Peer],
+    ) -> Option<impl Iterator<Item = Piece<'a>> + use<'a>> {
+        let path_body_max = body_max(self.mtu(to));
+        if body.len() <= path_body_max || !self.is_supported_by(to, peers) {
+            return None;
+        }
+        self.fragmented += 1;
+        let (id, whole) = (self.fragmented, u16::try_from(body.len()).unwrap_or(u16::MAX));
+        let parts = body.len().div_ceil(path_body_max - Piece::BEFORE);
+        let byte = |number: usize| u8::try_from(number).unwrap_or(u8::MAX);
+        Some((0..parts).map(move |part| {
             let bytes = body.get(Piece::place(part, parts, body.len())).unwrap_or_default();
-            let piece = Piece { id, part: narrow(part), parts: narrow(parts), whole, bytes };
-            self.say(to, &PathMessage::Piece(piece), out);
-        }
+            Piece { id, part: byte(part), parts: byte(parts), whole, bytes }
+        }))
     }
 
-    /// Sends a path message without splitting it.
-    pub(super) fn say(&mut self, to: ServerId, message: &PathMessage<'_>, out: &mut impl Outbox<W>) {
-        let mut scratch = core::mem::take(&mut self.transport.scratch);
-        let mut body = BodyWriter::new(&mut scratch);
+    /// The body of a datagram that holds only this message. It is never fragmented.
+    pub(crate) fn encode(&mut self, message: &PathMessage<'_>) -> &[u8] {
+        let mut body = BodyWriter::new(&mut self.scratch);
         let fits = message.put(&mut body);
-        assert!(fits.is_ok(), "a path's messages are no longer than datagrams may be");
-        out.datagram(To::One(to), self.sender(), body.bytes());
-        self.transport.scratch = scratch;
+        assert!(fits.is_ok(), "a probe or fragment must fit a datagram");
+        let len = body.len();
+        &self.scratch[..len]
     }
 
-    /// Schedules a probe if the sender is a new incarnation that supports probes.
-    pub(super) fn meet(&mut self, now: Now, from: &Sender) {
-        let known = self.state.peers.get(from.server.index()).is_some_and(|peer| peer.speaks.0 == from.incarnation);
-        if !known && self.settings.speaks.and(from.speaks).has(Features::PATHS) {
-            if let Some(path) = self.transport.of.get_mut(from.server.index()) {
-                path.met(now.local);
-            }
-            self.transport.look_again();
-        }
+    /// Stores a fragment. If that completes a body, returns it; the caller must then [`Self::recycle`] it.
+    pub(crate) fn on_fragment(&mut self, from: &Sender, fragment: &Piece<'_>) -> Option<Reassembled> {
+        self.reassembly.insert(from.server, from.incarnation, fragment)
     }
 
-    /// Sends the probes that are due. Returns when to look again.
-    pub(super) fn poll_transport(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let used = core::mem::take(&mut self.transport.used);
-        if used == 0 && now.local < self.transport.due {
-            return self.transport.due;
-        }
-        for server in (0..self.settings.servers).filter_map(ServerId::from_index) {
-            let place = server.index();
-            if !self.speaks_of_paths(server) {
-                continue;
-            }
-            if used & (1 << place) != 0 {
-                self.transport.of[place].used(now.local);
-            }
-            let Some(Round { first, sizes }) = self.transport.of[place].round(now.local) else { continue };
-            let trip = self.farthest(1 << place, now.local);
-            self.transport.of[place].allow_for(trip);
-            for (at, size) in (0..).zip(sizes.as_slice()) {
-                let padding = body_max(usize::from(*size)).saturating_sub(Probe::BODY_MIN);
-                self.counters.probes_sent += 1;
-                self.say(server, &PathMessage::Probe(Probe { nonce: first.wrapping_add(at), padding }), out);
-            }
-        }
-        self.transport.look_again();
-        self.transport.due
+    pub(crate) fn recycle(&mut self, body: Reassembled) {
+        self.reassembly.recycle(body);
     }
 
-    pub(crate) fn on_probed(&mut self, now: Now, from: ServerId, probed: Probed, out: &mut impl Outbox<W>) {
+    /// Call this for every datagram, before `peer` records its sender. A new incarnation may have another route, so its
+    /// path is probed. Returns a ping for the sender, if one is due.
+    #[inline]
+    pub(crate) fn on_datagram(&mut self, now: LocalTime, from: &Sender, peer: &Peer) -> Option<Probe> {
+        let is_supported = || self.is_enabled && from.speaks.has(Features::PATHS);
+        let is_new = peer.speaks.0 != from.incarnation && is_supported();
+        let is_due = self.round_trips.is_ping_due(from.server, now);
+        let ping = if is_due { self.round_trips.ping(from.server, now, is_supported()) } else { None };
+        if is_new {
+            self.paths[from.server.index()].met(now);
+            self.update_cache();
+        }
+        ping
+    }
+
+    /// Handles the reply to a probe or a ping.
+    pub(crate) fn on_probed(&mut self, now: LocalTime, from: ServerId, probed: Probed) -> Option<Measured> {
         let bytes = usize::try_from(probed.bytes).unwrap_or(usize::MAX);
         if bytes == PING_LEN {
-            return self.pinged(now, from, probed.nonce);
+            return self.round_trips.on_reply(from, now, probed.nonce).map(Measured::RoundTrip);
         }
-        let Some(path) = self.transport.of.get_mut(from.index()) else { return };
+        let path = self.paths.get_mut(from.index())?;
         let before = path.carries();
-        let is_news = path.came(probed.nonce, bytes, now.local);
-        let carries = path.carries();
-        self.transport.look_again();
-        if carries != before {
-            self.streams.limit_frames(Self::frame_room(self.broadcast_body_max()));
+        let is_result = path.came(probed.nonce, bytes, now);
+        let after = path.carries();
+        self.update_cache();
+        Some(Measured::Mtu { before, after, is_result })
+    }
+
+    /// When the next probe is due.
+    pub(crate) fn due(&self) -> LocalTime {
+        self.due
+    }
+
+    #[inline]
+    pub(crate) fn needs_poll(&self, now: LocalTime) -> bool {
+        !self.sent_large.is_empty() || now >= self.due
+    }
+
+    /// Runs the timers of one path. Returns the probes to send there. Call it for each server, then [`Self::end_poll`].
+    pub(crate) fn poll(&mut self, now: LocalTime, peer: ServerId, peers: &[Peer]) -> Option<Round> {
+        if !self.is_supported_by(peer, peers) {
+            return None;
         }
-        if carries < before {
-            // The large datagrams were lost. Resend their frames, now in pieces.
-            self.state.retransmit.anew(self.settings.me, from);
+        let path = &mut self.paths[peer.index()];
+        if self.sent_large.contains(peer) {
+            path.used(now);
         }
-        if is_news {
-            let configured = self.settings.body_max + OVERHEAD;
-            out.event(Event::PathCarries { server: from, bytes: carries, configured });
-        }
+        let round = path.round(now)?;
+        path.extend_timeout(self.round_trips.max(ServerSet::of(peer), now));
+        Some(round)
+    }
+
+    pub(crate) fn end_poll(&mut self) {
+        self.sent_large = ServerSet::EMPTY;
+        self.update_cache();
+    }
+
+    fn is_supported_by(&self, peer: ServerId, peers: &[Peer]) -> bool {
+        self.is_enabled && peers.get(peer.index()).is_some_and(|peer| peer.speaks.1.has(Features::PATHS))
+    }
+
+    fn update_cache(&mut self) {
+        self.due = self.paths.iter().map(PathMtu::due).min().unwrap_or(LocalTime::NEVER);
+        self.common_body_max = self.paths.iter().map(|path| body_max(path.carries())).min().unwrap_or_default();
+        self.low_mtu = self.quorum.all().filter(|peer| self.paths[peer.index()].is_narrow());
     }
 }

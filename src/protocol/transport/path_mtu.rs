@@ -2,39 +2,40 @@
 //!
 //! **Why.** A tunnel, a VPN or an ICMP filter can silently drop large datagrams. Their frames would be lost, and the
 //! order would stop.
-//! **How.** While datagrams longer than [`LEAST`] go to a peer, a probe of the current size is sent every [`CHECK`]. A
+//! **How.** While datagrams longer than [`BASE_MTU`] go to a peer, a probe of the current size is sent every [`CHECK_INTERVAL`]. A
 //! short probe follows each one. A missing reply counts against the size only if the short probe is answered; otherwise
-//! the cause may be loss, or a dead or busy peer. [`MISSES`] misses in a row, spread over 15 ms, indicate a black hole.
-//! The size then drops to [`LEAST`] until a search, which tries several sizes at a time, finds the largest that
-//! arrives. A path that carries less than the configured size is probed for more every [`RAISE`].
+//! the cause may be loss, or a dead or busy peer. [`MISSES_MAX`] misses in a row, spread over 15 ms, indicate a black hole.
+//! The size then drops to [`BASE_MTU`] until a search, which tries several sizes at a time, finds the largest that
+//! arrives. A path that carries less than the configured size is probed for more every [`RAISE_INTERVAL`].
 //! **Invariants**: a size is used only if it was configured or a probe confirmed it. Replies to the probes of an
 //! earlier check or search are ignored.
-//! **Limits**: [`SIZES`] probes per round trip and peer. A peer that answers none is tried [`TRIES`] times, then again
+//! **Limits**: [`PROBES_MAX`] probes per round trip and peer. A peer that answers none is tried [`TRIES_MAX`] times, then again
 //! after a backoff that doubles up to a second. An idle path that carries the configured size is not probed.
-//! **Not here**: the messages, and the handling of oversized datagrams (`paths`).
+//! **Not here**: the messages, and fragmentation (`transport`).
 use crate::types::{LocalTime, Span};
-use crate::wire::{Few, PAYLOAD_MIN};
+use crate::wire::path::Probe;
+use crate::wire::{Few, PAYLOAD_MIN, body_max};
 
 /// The size that every path is assumed to carry: the 576 bytes that each IPv4 host must accept, minus the longest
 /// headers.
-pub const LEAST: usize = 508;
+pub const BASE_MTU: usize = 508;
 /// Maximum number of probes in a round, including the short probe.
-pub const SIZES: usize = 8;
+pub const PROBES_MAX: usize = 8;
 /// The interval between checks while large datagrams are sent.
-pub const CHECK: Span = Span::millis(50);
+pub const CHECK_INTERVAL: Span = Span::millis(50);
 /// How often a path that carries less than the configured size is probed for more.
-pub const RAISE: Span = Span::secs(10);
+pub const RAISE_INTERVAL: Span = Span::secs(10);
 /// A size is abandoned after this many consecutive probes are lost while the short ones arrive.
-pub const MISSES: u32 = 5;
+pub const MISSES_MAX: u32 = 5;
 /// How often a peer that answers no probe is tried in a row.
-pub const TRIES: u32 = 4;
-/// The pause after the first trial that was lost; each further one doubles it.
+pub const TRIES_MAX: u32 = 4;
+/// The pause after the first lost probe; each further one doubles it.
 const PAUSE: Span = Span::millis(1);
 /// The initial and the maximum timeout for a reply, beyond the round trip.
-const PATIENCE: Span = Span::millis(20);
-const PATIENCE_MAX: Span = Span::secs(1);
+const TIMEOUT: Span = Span::millis(20);
+const TIMEOUT_MAX: Span = Span::secs(1);
 
-const _: () = assert!(LEAST < PAYLOAD_MIN);
+const _: () = assert!(BASE_MTU < PAYLOAD_MIN);
 
 /// The probes to send now, the short one last. They have consecutive nonces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,65 +43,75 @@ pub struct Round {
     /// The nonce of the first.
     pub first: u64,
     /// The size of each whole datagram, in bytes.
-    pub sizes: Few<u16, SIZES>,
+    pub sizes: Few<u16, PROBES_MAX>,
+}
+
+impl Round {
+    pub(crate) fn probes(&self) -> impl Iterator<Item = Probe> {
+        (0..).zip(self.sizes.as_slice()).map(|(at, size)| Probe {
+            nonce: self.first.wrapping_add(at),
+            padding: body_max(usize::from(*size)).saturating_sub(Probe::BODY_MIN),
+        })
+    }
 }
 
 /// The purpose of the current probes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Aim {
+enum Phase {
     #[default]
-    Nothing,
+    Idle,
     /// Check that the current size still arrives. `misses` counts the lost probes.
     Check { misses: u32 },
-    /// Search for the largest size that arrives, between the current size and `below`. `again`: this step's sizes have
-    /// been tried once. `hopes`: no size larger than before has arrived yet.
-    Search { below: usize, again: bool, hopes: bool },
+    /// Search for the largest size that arrives, between the current size and `below`. `is_retry`: this step's
+    /// sizes have been tried once. `is_raise`: it looks for more than the reported size, and has found none yet.
+    Search { below: usize, is_retry: bool, is_raise: bool },
 }
 
 /// The probing state of the path to one peer.
 #[derive(Clone, Copy, Debug)]
-pub struct Path {
-    full: usize,
-    carries: usize,
+pub struct PathMtu {
+    /// The configured size.
+    configured: usize,
+    mtu: usize,
     /// The size that was last reported.
-    told: usize,
-    aim: Aim,
+    reported: usize,
+    phase: Phase,
     /// The sizes of this step that were tried last.
-    sizes: Few<u16, SIZES>,
+    sizes: Few<u16, PROBES_MAX>,
     /// The largest size confirmed during the current check or search.
-    came: usize,
+    confirmed: usize,
     /// The first nonce of the current check or search, and the next nonce to use.
     since: u64,
     next: u64,
-    /// A round is under way.
-    waits: bool,
+    /// A round is in flight.
+    is_in_flight: bool,
     tries: u32,
-    patience: Span,
+    timeout: Span,
     /// The peer does not reply, so traffic triggers no probe before this time.
-    quiet_until: LocalTime,
+    backoff_until: LocalTime,
     /// When to probe for a larger size.
     raise_at: LocalTime,
     due: LocalTime,
 }
 
-impl Path {
+impl PathMtu {
     /// Creates a path that is assumed to carry the configured size. `nonce` is random, so that replies to an earlier
     /// incarnation are ignored.
     #[must_use]
-    pub fn new(full: usize, nonce: u64) -> Self {
+    pub fn new(configured: usize, nonce: u64) -> Self {
         Self {
-            full,
-            carries: full,
-            told: full,
-            aim: Aim::Nothing,
+            configured,
+            mtu: configured,
+            reported: configured,
+            phase: Phase::Idle,
             sizes: Few::new(),
-            came: 0,
+            confirmed: 0,
             since: nonce,
             next: nonce,
-            waits: false,
+            is_in_flight: false,
             tries: 0,
-            patience: PATIENCE,
-            quiet_until: LocalTime::default(),
+            timeout: TIMEOUT,
+            backoff_until: LocalTime::default(),
             raise_at: LocalTime::NEVER,
             due: LocalTime::NEVER,
         }
@@ -109,33 +120,33 @@ impl Path {
     /// The largest datagram to be sent whole.
     #[must_use]
     pub const fn carries(&self) -> usize {
-        self.carries
+        self.mtu
     }
 
     /// Whether the path carries less than the configured size.
     #[must_use]
     pub const fn is_narrow(&self) -> bool {
-        self.carries < self.full
+        self.mtu < self.configured
     }
 
-    /// When [`Path::round`] has something to do.
+    /// When [`PathMtu::round`] has something to do.
     #[must_use]
     pub const fn due(&self) -> LocalTime {
         self.due
     }
 
-    /// Schedules a probe because the peer has a new process, whose route may differ.
+    /// Schedules a probe because the peer has a new incarnation, whose route may differ.
     pub fn met(&mut self, now: LocalTime) {
-        if self.aim == Aim::Nothing {
-            (self.quiet_until, self.patience, self.due) = (now, PATIENCE, now);
+        if self.phase == Phase::Idle {
+            (self.backoff_until, self.timeout, self.due) = (now, TIMEOUT, now);
             self.raise_at = if self.is_narrow() { now } else { LocalTime::NEVER };
         }
     }
 
-    /// A datagram longer than [`LEAST`] was sent.
+    /// A datagram longer than [`BASE_MTU`] was sent.
     pub fn used(&mut self, now: LocalTime) {
-        if self.aim == Aim::Nothing {
-            self.due = self.due.min(now.plus(CHECK).max(self.quiet_until));
+        if self.phase == Phase::Idle {
+            self.due = self.due.min(now.plus(CHECK_INTERVAL).max(self.backoff_until));
         }
     }
 
@@ -144,95 +155,98 @@ impl Path {
         if now < self.due {
             return None;
         }
-        if self.waits {
+        if self.is_in_flight {
             // No probe was answered, not even the short one.
             self.tries += 1;
-            self.patience = Span::new(self.patience.get() * 2).min(PATIENCE_MAX);
-            if self.tries >= TRIES {
-                self.quiet_until = now.plus(self.patience);
-                if self.carries != self.told {
+            self.timeout = Span::new(self.timeout.get() * 2).min(TIMEOUT_MAX);
+            if self.tries >= TRIES_MAX {
+                self.backoff_until = now.plus(self.timeout);
+                if self.mtu != self.reported {
                     // The search is aborted without a result, so retry it after the backoff.
-                    self.raise_at = self.quiet_until;
+                    self.raise_at = self.backoff_until;
                 }
-                self.rest();
+                self.stop();
                 return None;
             }
         }
-        if self.aim == Aim::Nothing {
-            let search = Aim::Search { below: self.full + 1, again: false, hopes: self.carries == self.told };
-            self.take_up(if self.raise_at <= now { search } else { Aim::Check { misses: 0 } });
+        if self.phase == Phase::Idle {
+            let search =
+                Phase::Search { below: self.configured + 1, is_retry: false, is_raise: self.mtu == self.reported };
+            self.begin(if self.raise_at <= now { search } else { Phase::Check { misses: 0 } });
         }
         let sizes = self.next_sizes();
         let first = self.next;
         self.next = self.next.wrapping_add(sizes.len() as u64);
-        (self.sizes, self.waits, self.due) = (sizes, true, now.plus(self.patience));
+        (self.sizes, self.is_in_flight, self.due) = (sizes, true, now.plus(self.timeout));
         Some(Round { first, sizes })
     }
 
     /// Extends the timeout of the round that was just sent by the path's round trip.
-    pub(crate) fn allow_for(&mut self, round_trip: Span) {
+    pub(super) fn extend_timeout(&mut self, round_trip: Span) {
         self.due = self.due.plus(round_trip);
     }
 
     /// Handles the reply to a probe of size `bytes`. Returns true if the path's size is now known and has changed.
     pub fn came(&mut self, nonce: u64, bytes: usize, now: LocalTime) -> bool {
-        let (of_aim, asked) = (nonce.wrapping_sub(self.since), self.next.wrapping_sub(self.since));
-        if self.aim == Aim::Nothing || of_aim >= asked || bytes > self.full {
+        let (offset, sent) = (nonce.wrapping_sub(self.since), self.next.wrapping_sub(self.since));
+        if self.phase == Phase::Idle || offset >= sent || bytes > self.configured {
             return false;
         }
-        (self.patience, self.tries) = (PATIENCE, 0);
-        self.came = self.came.max(bytes);
+        (self.timeout, self.tries) = (TIMEOUT, 0);
+        self.confirmed = self.confirmed.max(bytes);
         let is_short = nonce.wrapping_add(1) == self.next;
-        match self.aim {
-            Aim::Check { .. } if self.came >= self.carries => self.rest(),
-            Aim::Check { misses } if is_short => self.missed(misses + 1, now),
-            Aim::Search { below, again, hopes } if is_short => return self.narrow(below, again, hopes, now),
+        match self.phase {
+            Phase::Check { .. } if self.confirmed >= self.mtu => self.stop(),
+            Phase::Check { misses } if is_short => self.on_miss(misses + 1, now),
+            Phase::Search { below, is_retry, is_raise } if is_short => {
+                return self.step_search(below, is_retry, is_raise, now);
+            }
             _ => {}
         }
         false
     }
 
-    fn take_up(&mut self, aim: Aim) {
-        (self.aim, self.since, self.came) = (aim, self.next, 0);
-        (self.waits, self.tries) = (false, 0);
+    fn begin(&mut self, phase: Phase) {
+        (self.phase, self.since, self.confirmed) = (phase, self.next, 0);
+        (self.is_in_flight, self.tries) = (false, 0);
     }
 
-    fn rest(&mut self) {
-        self.take_up(Aim::Nothing);
+    fn stop(&mut self) {
+        self.begin(Phase::Idle);
         self.due = self.raise_at;
     }
 
-    fn missed(&mut self, misses: u32, now: LocalTime) {
-        self.waits = false;
-        if misses < MISSES {
-            self.aim = Aim::Check { misses };
+    fn on_miss(&mut self, misses: u32, now: LocalTime) {
+        self.is_in_flight = false;
+        if misses < MISSES_MAX {
+            self.phase = Phase::Check { misses };
             self.due = now.plus(Span::new(PAUSE.get() << (misses - 1)));
             return;
         }
-        let below = self.carries + 1;
-        self.carries = LEAST;
-        self.take_up(Aim::Search { below, again: false, hopes: false });
+        let below = self.mtu + 1;
+        self.mtu = BASE_MTU;
+        self.begin(Phase::Search { below, is_retry: false, is_raise: false });
         self.due = now;
     }
 
     /// The sizes to be tried in this round: those of a step are tried twice, unless a larger one has come back.
-    fn next_sizes(&self) -> Few<u16, SIZES> {
+    fn next_sizes(&self) -> Few<u16, PROBES_MAX> {
         let mut sizes = Few::new();
         let mut push = |size: usize| {
             let fits = sizes.push(u16::try_from(size).unwrap_or(u16::MAX));
             debug_assert!(fits.is_ok(), "a round has room for its sizes");
         };
-        match self.aim {
-            Aim::Nothing => {}
-            Aim::Check { .. } => push(self.carries),
-            Aim::Search { again: true, .. } => {
-                let above = |size: &&u16| usize::from(**size) > self.carries;
+        match self.phase {
+            Phase::Idle => {}
+            Phase::Check { .. } => push(self.mtu),
+            Phase::Search { is_retry: true, .. } => {
+                let above = |size: &&u16| usize::from(**size) > self.mtu;
                 self.sizes.as_slice().iter().filter(above).for_each(|size| push(usize::from(*size)));
             }
-            Aim::Search { below, .. } => {
-                let (steps, span) = (SIZES - 1, below - 1 - self.carries);
-                let mut last = self.carries;
-                for step in (1..=steps).map(|step| self.carries + span * step / steps) {
+            Phase::Search { below, .. } => {
+                let (steps, span) = (PROBES_MAX - 1, below - 1 - self.mtu);
+                let mut last = self.mtu;
+                for step in (1..=steps).map(|step| self.mtu + span * step / steps) {
                     if step > last {
                         push(step);
                     }
@@ -240,34 +254,34 @@ impl Path {
                 }
             }
         }
-        push(LEAST);
+        push(BASE_MTU);
         sizes
     }
 
     /// Narrows the search when a round's short probe is answered. Probes still unanswered count as lost.
-    fn narrow(&mut self, below: usize, again: bool, hopes: bool, now: LocalTime) -> bool {
-        (self.waits, self.due) = (false, now);
-        let hopes = hopes && self.came <= self.carries;
-        self.carries = self.carries.max(self.came);
-        let missing = self.sizes.as_slice().iter().map(|size| usize::from(*size)).find(|size| *size > self.carries);
+    fn step_search(&mut self, below: usize, is_retry: bool, is_raise: bool, now: LocalTime) -> bool {
+        (self.is_in_flight, self.due) = (false, now);
+        let is_raise = is_raise && self.confirmed <= self.mtu;
+        self.mtu = self.mtu.max(self.confirmed);
+        let missing = self.sizes.as_slice().iter().map(|size| usize::from(*size)).find(|size| *size > self.mtu);
         let Some(missing) = missing else {
             // The largest of this step arrives.
-            return self.settle(now);
+            return self.end_search(now);
         };
-        if !again {
-            self.aim = Aim::Search { below, again: true, hopes };
-        } else if hopes || missing == self.carries + 1 {
-            return self.settle(now);
+        if !is_retry {
+            self.phase = Phase::Search { below, is_retry: true, is_raise };
+        } else if is_raise || missing == self.mtu + 1 {
+            return self.end_search(now);
         } else {
-            self.aim = Aim::Search { below: missing, again: false, hopes };
+            self.phase = Phase::Search { below: missing, is_retry: false, is_raise };
         }
         false
     }
 
-    fn settle(&mut self, now: LocalTime) -> bool {
-        self.raise_at = if self.is_narrow() { now.plus(RAISE) } else { LocalTime::NEVER };
-        self.rest();
-        core::mem::replace(&mut self.told, self.carries) != self.carries
+    fn end_search(&mut self, now: LocalTime) -> bool {
+        self.raise_at = if self.is_narrow() { now.plus(RAISE_INTERVAL) } else { LocalTime::NEVER };
+        self.stop();
+        core::mem::replace(&mut self.reported, self.mtu) != self.mtu
     }
 }
 
@@ -275,25 +289,25 @@ impl Path {
 mod tests {
     use super::*;
 
-    const FULL: usize = 1_472;
+    const CONFIGURED: usize = 1_472;
     const TRIP: Span = Span::micros(200);
 
     /// A path over a link that drops datagrams longer than `carries`, and `loss` per thousand of the others in each
     /// direction.
     struct Link {
-        path: Path,
+        path: PathMtu,
         carries: usize,
         loss: u32,
         now: LocalTime,
         rng: fastrand::Rng,
         probes: usize,
-        told: Vec<usize>,
+        reported: Vec<usize>,
     }
 
     impl Link {
         fn new(carries: usize, loss: u32) -> Self {
-            let (path, now) = (Path::new(FULL, u64::MAX - 3), LocalTime::new(1_000_000));
-            Self { path, carries, loss, now, rng: fastrand::Rng::with_seed(5), probes: 0, told: Vec::new() }
+            let (path, now) = (PathMtu::new(CONFIGURED, u64::MAX - 3), LocalTime::new(1_000_000));
+            Self { path, carries, loss, now, rng: fastrand::Rng::with_seed(5), probes: 0, reported: Vec::new() }
         }
 
         fn arrives(&mut self) -> bool {
@@ -314,7 +328,7 @@ mod tests {
                         let size = usize::from(*size);
                         if size <= self.carries && self.arrives() && self.arrives() {
                             let news = self.path.came(first.wrapping_add(at), size, back);
-                            self.told.extend(news.then_some(self.path.carries()));
+                            self.reported.extend(news.then_some(self.path.carries()));
                         }
                     }
                     self.now = back;
@@ -326,50 +340,50 @@ mod tests {
     }
 
     #[test]
-    fn hole_is_found_soon_to_the_byte_and_told_once() {
-        for carries in [LEAST, 600, 1_232, 1_372, 1_471] {
+    fn black_hole_is_found_soon_to_the_byte_and_reported_once() {
+        for carries in [BASE_MTU, 600, 1_232, 1_372, 1_471] {
             let mut link = Link::new(carries, 0);
             link.run(Span::millis(100), true);
-            assert_eq!((link.path.carries(), &link.told[..]), (carries, &[carries][..]));
+            assert_eq!((link.path.carries(), &link.reported[..]), (carries, &[carries][..]));
             link.run(Span::secs(30), true);
-            assert_eq!(link.told, [carries]);
+            assert_eq!(link.reported, [carries]);
         }
     }
 
     #[test]
-    fn whole_path_costs_a_probe_a_check_and_nothing_at_rest() {
-        let mut link = Link::new(FULL, 0);
+    fn healthy_path_costs_a_probe_per_check_and_nothing_when_idle() {
+        let mut link = Link::new(CONFIGURED, 0);
         link.run(Span::secs(10), true);
         assert!((100..=400).contains(&link.probes), "{} in 10 s", link.probes);
         link.run(Span::millis(100), false);
         let before = link.probes;
         link.run(Span::secs(1_000), false);
         assert_eq!((link.probes, link.path.due()), (before, LocalTime::NEVER));
-        assert!(link.told.is_empty(), "{:?}", link.told);
+        assert!(link.reported.is_empty(), "{:?}", link.reported);
     }
 
     #[test]
-    fn path_that_carries_more_again_is_found_out_at_rest_too() {
+    fn raised_mtu_is_found_even_when_idle() {
         let mut link = Link::new(1_300, 0);
         link.run(Span::millis(200), true);
         link.carries = 1_400;
-        link.run(RAISE.get().checked_add(Span::millis(100).get()).map(Span::new).unwrap(), false);
-        link.carries = FULL;
-        link.run(RAISE.get().checked_add(Span::millis(100).get()).map(Span::new).unwrap(), false);
-        assert_eq!(link.told, [1_300, 1_400, FULL]);
+        link.run(RAISE_INTERVAL.get().checked_add(Span::millis(100).get()).map(Span::new).unwrap(), false);
+        link.carries = CONFIGURED;
+        link.run(RAISE_INTERVAL.get().checked_add(Span::millis(100).get()).map(Span::new).unwrap(), false);
+        assert_eq!(link.reported, [1_300, 1_400, CONFIGURED]);
     }
 
     #[test]
-    fn loss_alone_is_no_hole() {
+    fn loss_alone_is_no_black_hole() {
         for loss in [10, 50, 100] {
-            let mut link = Link::new(FULL, loss);
+            let mut link = Link::new(CONFIGURED, loss);
             link.run(Span::secs(60), true);
-            assert!(link.told.is_empty(), "{loss} in a thousand lost: {:?}", link.told);
+            assert!(link.reported.is_empty(), "{loss} in a thousand lost: {:?}", link.reported);
         }
     }
 
     #[test]
-    fn hole_is_found_under_loss() {
+    fn black_hole_is_found_under_loss() {
         let mut link = Link::new(1_372, 50);
         link.run(Span::secs(60), true);
         assert_eq!(link.path.carries(), 1_372);
@@ -378,13 +392,13 @@ mod tests {
     /// A dead or unreachable peer is not a black hole. It costs a few probes a second under traffic, and none when
     /// idle.
     #[test]
-    fn silent_peer_says_nothing_of_its_path_and_is_asked_ever_less() {
+    fn silent_peer_keeps_its_mtu_and_is_probed_with_backoff() {
         let mut link = Link::new(0, 0);
         link.run(Span::secs(10), true);
         let first = link.probes;
         link.run(Span::secs(100), true);
         assert!(link.probes - first <= 2 * 100, "{} in 100 s", link.probes - first);
-        assert_eq!(link.path.carries(), FULL);
+        assert_eq!(link.path.carries(), CONFIGURED);
         link.run(Span::secs(10), false);
         let before = link.probes;
         link.run(Span::secs(100), false);
@@ -392,23 +406,23 @@ mod tests {
         link.carries = 900;
         link.path.met(link.now);
         link.run(Span::millis(100), false);
-        assert_eq!(link.told, [900]);
+        assert_eq!(link.reported, [900]);
     }
 
     #[test]
-    fn answer_to_an_earlier_trial_counts_for_nothing() {
-        let mut path = Path::new(FULL, 7);
+    fn reply_to_an_earlier_check_is_ignored() {
+        let mut path = PathMtu::new(CONFIGURED, 7);
         let now = LocalTime::new(1);
         path.met(now);
         let round = path.round(now).unwrap();
         assert_eq!(round.sizes.as_slice(), [1_472, 508]);
-        assert!(!path.came(round.first, FULL, now));
+        assert!(!path.came(round.first, CONFIGURED, now));
         path.met(now);
         let second = path.round(now).unwrap();
-        path.came(round.first, FULL, now);
-        path.came(second.first + 2, FULL, now);
-        assert_ne!(path.due(), LocalTime::NEVER, "neither was of this trial");
-        path.came(second.first, FULL, now);
+        path.came(round.first, CONFIGURED, now);
+        path.came(second.first + 2, CONFIGURED, now);
+        assert_ne!(path.due(), LocalTime::NEVER, "neither was of this check");
+        path.came(second.first, CONFIGURED, now);
         assert_eq!(path.due(), LocalTime::NEVER);
     }
 }

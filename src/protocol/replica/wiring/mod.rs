@@ -3,6 +3,8 @@
 mod delayed_acks;
 mod failure_detector;
 mod fast_turn;
+mod repair;
 mod requests;
 mod sampling;
 mod slow_servers;
+mod transport;

@@ -1,0 +1,264 @@
+//! Connects [loss recovery](crate::protocol::repair) to the replica: sends NACKs and retransmissions, and answers NACKs.
+use crate::protocol::configuration::Configuration;
+use crate::protocol::repair::nack::{AskTimer, BlockedEntry, Sources};
+use crate::protocol::repair::retransmit::Scan;
+use crate::protocol::repair::selective_repeat::Burst;
+use crate::protocol::repair::timeout;
+use crate::protocol::repair::view::View;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::SnapshotReason;
+use crate::protocol::replica::io::{Now, Outbox, To};
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::protocol::replica::settings::Redundancy;
+use crate::protocol::replication::blocked::Blocked;
+use crate::types::{FrameNo, LocalTime, ServerId, ServerSet, Span, StreamId};
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::frame::put_frame;
+use crate::wire::peer::{Ask, Gone, Own, Pull};
+
+impl<W: Copy> Replica<W> {
+    /// The retransmission timeout for a peer: how long its acknowledgement may take before it counts as late.
+    #[must_use]
+    pub fn eta_of(&self, server: ServerId) -> Span {
+        self.settings.delays.eta.unwrap_or_else(|| {
+            let (peer, round_trip) = (self.state.peers.get(server.index()), self.round_trip(server));
+            timeout::eta(&self.settings, peer, self.delays.ack_delay_p99(server), round_trip.unwrap_or_default())
+        })
+    }
+
+    /// The largest eta of a peer that ordering waits for: one with an open stream that is not suspected.
+    #[must_use]
+    pub fn eta(&self) -> Span {
+        let writers = self.state.configuration.as_ref().map_or(self.quorum.all(), Configuration::writers);
+        let awaited = (writers & self.quorum.peers()) - self.state.failure_detector.suspects();
+        awaited.into_iter().map(|peer| self.eta_of(peer)).max().unwrap_or(timeout::ETA_MIN)
+    }
+
+    #[inline]
+    fn repair_view(&self) -> View<'_> {
+        View {
+            settings: &self.settings,
+            quorum: self.quorum,
+            streams: &self.streams,
+            acks: self.state.acks.as_ref(),
+            peers: &self.state.peers,
+            suspects: self.state.failure_detector.suspects(),
+            broadcast_through: self.state.heartbeat.sent_through(),
+            installed_at: self.state.failure_detector.since(),
+            are_acks_delayed: self.delayed_acks.is_on(),
+            waits_from: self.delayed_acks.waits_from(),
+        }
+    }
+
+    /// Sends the PULLs and ASKs that are due. Returns when to call again.
+    pub(crate) fn poll_nacks(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let mut next = LocalTime::NEVER;
+        for row in 0..self.streams.live().len() {
+            let Some(due) = self.streams[row].pull_due() else { continue };
+            if due <= now.local {
+                self.pull(now, row, out);
+                if self.state.configuration.is_none() {
+                    // A learner without a ledger has started over.
+                    return now.local;
+                }
+            }
+            if let Some(failure_timeout) = self.bound() {
+                let heard = self.quorum.peers() - self.state.failure_detector.silent();
+                let round_trip = self.transport.round_trips().max(heard, now.local);
+                let backoff_max = timeout::pull_backoff_max(&self.settings, failure_timeout, round_trip);
+                self.streams[row].repair_mut().0.cap_timeout(now.local.plus(backoff_max));
+            }
+            next = next.min(self.streams[row].pull_due().unwrap_or(LocalTime::NEVER));
+        }
+        next.min(self.poll_ask(now, out))
+    }
+
+    /// Pulls the missing frames of a stream. That waits for room for a whole frame, except during an epoch change: the
+    /// frames may be shorter.
+    #[inline(never)]
+    fn pull(&mut self, now: Now, row: usize, out: &mut impl Outbox<W>) {
+        let has_room = self.streams.has_room(row) || self.is_changing();
+        let Some((frame, _)) = self.streams[row].missing().filter(|_| has_room) else {
+            return self.streams[row].put_off(now.local, self.settings.beat);
+        };
+        let stream = self.streams[row].id;
+        let (repair, received) = self.streams[row].repair_mut();
+        if let Some((target, burst)) = repair.continue_sweep(&received, now.local) {
+            return self.send_pulls(now, stream, target, &burst, out);
+        }
+        let base_holders = ServerSet::from_bits(self.base_holders(row, frame));
+        let sources = Sources::new(&self.repair_view(), row, frame, self.is_member(), base_holders);
+        let target = sources.target();
+        let (eta, round_trip) = (self.eta().max(self.eta_of(target)), self.round_trip(target).unwrap_or_default());
+        let (repair, received) = self.streams[row].repair_mut();
+        let burst = repair.begin_sweep(&received, target, now.local, eta, round_trip);
+        self.send_pulls(now, stream, target, &burst, out);
+        // A later configuration may end the stream before that frame.
+        let is_needed = !self.is_behind() || frame <= self.required_len(row);
+        if let Some(senders) = sources.exhausted().filter(|_| is_needed) {
+            self.catch_up_by_snapshot(now, SnapshotReason::Gone { stream, frame }, senders.bits(), out);
+        }
+    }
+
+    fn send_pulls(&mut self, now: Now, stream: StreamId, target: ServerId, burst: &Burst, out: &mut impl Outbox<W>) {
+        let header = self.header(now);
+        self.counters.pulls_sent += burst.len() as u64;
+        self.send(To::One(target), out, |body, _| {
+            let mut pulls = burst.as_slice().iter().map(|&(from, to)| Pull { stream, from, to });
+            let fits = header.put(body).and_then(|()| pulls.try_for_each(|pull| pull.put(body)));
+            assert!(fits.is_ok(), "a header and a burst of PULLs must fit a datagram");
+        });
+    }
+
+    /// Sends ASKs once the blocked entry is late. Returns when to call again.
+    fn poll_ask(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let Blocked::Head { row, ts, unpromised, undecided } = self.blocked() else { return LocalTime::NEVER };
+        if (unpromised == 0 && !undecided) || self.delayed_acks.is_on() {
+            return LocalTime::NEVER;
+        }
+        let accepted = self.streams[row].head_accepted().unwrap_or(now.local);
+        let was_quiet = self.delayed_acks.covers(accepted);
+        if !self.state.nack.runs_for((ts, row)) {
+            let (since, eta) = (accepted.max(self.delayed_acks.waits_from()), self.eta());
+            let due = if was_quiet {
+                since.plus(self.late_after(eta))
+            } else {
+                since.plus(eta).plus(self.settings.delays.omega)
+            };
+            self.state.nack = AskTimer::new((ts, row), due);
+        }
+        if now.local >= self.state.nack.due() {
+            let (entry, header) = (BlockedEntry { row, accepted, unpromised, undecided, was_quiet }, self.header(now));
+            for row in self.streams.open_rows() {
+                let Some(to) = self.state.nack.target(&self.repair_view(), &entry, row) else { continue };
+                let ask = Ask { stream: self.streams[row].id };
+                self.counters.asks_sent += 1;
+                self.send(to, out, |body, _| {
+                    let fits = header.put(body).and_then(|()| ask.put(body));
+                    assert!(fits.is_ok(), "a header and an ASK must fit a datagram");
+                });
+            }
+            let eta = self.eta();
+            self.state.nack.on_asks_sent(now.local, &self.settings, eta);
+        }
+        self.state.nack.due()
+    }
+
+    /// Retransmits and relays the frames that are due. Returns when to call again.
+    pub(crate) fn poll_retransmit(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let is_off = self.settings.redundancy == Redundancy::Off;
+        if is_off || self.quorum.servers() == 1 || !self.is_member() || self.fence() != 0 {
+            return LocalTime::NEVER;
+        }
+        if let Some(due) = self.state.retransmit.idle_until(now.local, &self.repair_view()) {
+            return due;
+        }
+        let mut scan = Scan::begin(now.local, &self.repair_view());
+        for peer in scan.recipients() {
+            let eta = self.eta_of(peer);
+            for row in self.streams.open_rows() {
+                let batch = self.state.retransmit.due_frames(&mut scan, &self.repair_view(), row, peer, eta);
+                let Some(batch) = batch else { continue };
+                let count = self.send_frames(now, peer, row, batch.first, batch.last, out);
+                if Some(row) == self.streams.own_row() {
+                    self.counters.frames_again += count;
+                } else {
+                    self.counters.frames_relayed += count;
+                    let jitter = Span::new(self.rng.u64(0..=self.settings.delays.jitter_max.get()));
+                    self.state.retransmit.set_jitter(&batch, jitter);
+                }
+                self.state.retransmit.on_sent(&mut scan, &batch, count, self.state.heartbeat.last_sent());
+            }
+        }
+        self.state.retransmit.end_scan(scan)
+    }
+
+    /// Handles GONE: the peer has truncated a frame that is missing here.
+    pub(crate) fn on_gone(&mut self, now: Now, from: ServerId, gone: &Gone) {
+        if let Some(row) = self.streams.row_of(gone.stream)
+            && !self.settings.plant.is(RemovedRule::IgnoreGone)
+        {
+            self.streams[row].gone_at(gone.s, from, now.local);
+        }
+    }
+
+    /// Answers a PULL with the frames that are held, and with GONE if the first is truncated.
+    pub(crate) fn on_pull(&mut self, now: Now, from: ServerId, pull: &Pull, out: &mut impl Outbox<W>) {
+        let gone = Gone { stream: pull.stream, s: pull.from };
+        self.streams.close_frame(now.local);
+        let Some(row) = self.streams.row_of(pull.stream) else {
+            // R-FINISHED: a stream of a past epoch that is no longer held is finished.
+            if self.is_member() && pull.stream.opened <= self.epoch() {
+                self.send(To::One(from), out, |body, _| assert!(gone.put(body).is_ok(), "a GONE must fit a datagram"));
+            }
+            return;
+        };
+        if pull.from < self.streams[row].store.first() {
+            if !self.is_member() {
+                // A learner never held the frames before its snapshot, but the members may, so do not reply GONE.
+                return;
+            }
+            let header = self.header(now);
+            self.send(To::One(from), out, |body, _| {
+                let fits = header.put(body).and_then(|()| gone.put(body));
+                assert!(fits.is_ok(), "a header and a GONE must fit a datagram");
+            });
+        }
+        let last = pull.to.min(self.streams[row].len());
+        self.counters.frames_pulled += self.send_frames(now, from, row, pull.from, last, out);
+    }
+
+    /// Answers an ASK: with a header for this server's own stream, otherwise with the newest promise held (OWN).
+    pub(crate) fn on_ask(&mut self, now: Now, from: ServerId, stream: StreamId, out: &mut impl Outbox<W>) {
+        self.delayed_acks.note_ask();
+        self.streams.close_frame(now.local);
+        let Some(held) = self.streams.open().iter().find(|held| held.id == stream) else { return };
+        if self.streams.writes(stream) {
+            return self.state.heartbeat.schedule_header(from);
+        }
+        // A promise for one prefix of the stream also holds for any longer prefix.
+        let own = Own { stream, last: held.len(), promise: held.promise() };
+        let header = self.header(now);
+        self.send(To::One(from), out, |body, _| {
+            let fits = header.put(body).and_then(|()| own.put(body));
+            assert!(fits.is_ok(), "a header and an OWN must fit a datagram");
+        });
+    }
+
+    /// Sends those of the frames `first..=last` of a stream that are still held to one peer, as many per datagram as
+    /// fit. Returns how many were sent.
+    pub(crate) fn send_frames(
+        &mut self,
+        now: Now,
+        to: ServerId,
+        row: usize,
+        first: FrameNo,
+        last: FrameNo,
+        out: &mut impl Outbox<W>,
+    ) -> u64 {
+        let header = self.header(now);
+        let (first, path_max) = (first.max(self.streams[row].store.first()), self.transport.body_max_to(to));
+        let mut next = first;
+        while next <= last && out.room(To::One(to)) > 0 {
+            let start = next;
+            // A frame that is longer than this server's own frames gets a datagram to itself.
+            let len = self.streams[row].store.bytes(next).map_or(0, <[u8]>::len);
+            let body_max = self.settings.body_max.max(header.len() + len + 2 * HEAD_LEN);
+            self.send_within(body_max, To::One(to), out, |body, replica| {
+                let fits = header.put(body);
+                assert!(fits.is_ok(), "a header must fit a datagram");
+                while next <= last {
+                    let Some(bytes) = replica.streams[row].store.bytes(next) else { break };
+                    // A single frame may exceed the path MTU, if it was built before that was known.
+                    let is_full = next > start && body.len() + HEAD_LEN + bytes.len() > path_max;
+                    if is_full || put_frame(body, bytes).is_err() {
+                        break;
+                    }
+                    next = next.next();
+                }
+            });
+            assert!(next > start, "frame {next} of {} does not fit a datagram", self.streams[row].id);
+        }
+        next.get() - first.get()
+    }
+}

@@ -1,0 +1,106 @@
+//! Connects the [transport](crate::protocol::transport) to the replica: sends its datagrams, and acts on its measurements.
+use crate::protocol::configuration::Configuration;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::Event;
+use crate::protocol::replica::io::{Now, Outbox, To};
+use crate::protocol::transport::{Measured, frame_max};
+use crate::types::{LocalTime, ServerId, ServerSet, Span};
+use crate::wire::OVERHEAD;
+use crate::wire::path::{PathMessage, Probed};
+
+impl<W: Copy> Replica<W> {
+    /// The largest datagram that the path to a peer carries, as far as is known.
+    #[must_use]
+    pub fn carried_to(&self, server: ServerId) -> usize {
+        self.transport.mtu(server)
+    }
+
+    /// The peers whose paths carry less than the configured size, as a bit mask of server indices.
+    #[must_use]
+    pub fn narrow_paths(&self) -> u8 {
+        self.transport.low_mtu().bits()
+    }
+
+    /// The round trip to a peer; `None` until it is measured.
+    pub(crate) fn round_trip(&self, peer: ServerId) -> Option<Span> {
+        self.transport.round_trips().to(peer)
+    }
+
+    /// The longest round trip to any peer.
+    pub(crate) fn max_round_trip(&self, now: LocalTime) -> Span {
+        self.transport.round_trips().max(self.quorum.peers(), now)
+    }
+
+    /// The least time that ordering an entry takes: the longest round trip to a server with an open stream.
+    pub(crate) fn ordering_round_trip(&self, now: LocalTime) -> Span {
+        let writers = self.state.configuration.as_ref().map_or(ServerSet::EMPTY, Configuration::writers);
+        self.transport.round_trips().max(writers, now)
+    }
+
+    /// The least time that a phase of an epoch change takes.
+    pub(crate) fn majority_round_trip(&self) -> Span {
+        self.transport.round_trips().to_majority(self.state.failure_detector.silent())
+    }
+
+    /// Sends a body: whole where the path carries it, else in fragments.
+    pub(crate) fn send_body(&mut self, to: To, body: &[u8], out: &mut impl Outbox<W>) {
+        let Some(recipients) = self.transport.on_send(to, body.len()) else {
+            return out.datagram(to, self.sender(), body);
+        };
+        for peer in recipients {
+            if let Some(fragments) = self.transport.fragment(peer, body, &self.state.peers) {
+                self.counters.datagrams_cut += 1;
+                fragments.for_each(|fragment| self.send_path_message(peer, &PathMessage::Piece(fragment), out));
+            } else {
+                out.datagram(To::One(peer), self.sender(), body);
+            }
+        }
+    }
+
+    #[inline(never)]
+    pub(crate) fn send_path_message(&mut self, to: ServerId, message: &PathMessage<'_>, out: &mut impl Outbox<W>) {
+        out.datagram(To::One(to), self.sender(), self.transport.encode(message));
+    }
+
+    /// Sends the path MTU probes that are due. Returns when to call again.
+    pub(crate) fn poll_transport(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        if self.transport.needs_poll(now.local) {
+            for peer in self.quorum.peers() {
+                let Some(round) = self.transport.poll(now.local, peer, &self.state.peers) else { continue };
+                for probe in round.probes() {
+                    self.counters.probes_sent += 1;
+                    self.send_path_message(peer, &PathMessage::Probe(probe), out);
+                }
+            }
+            self.transport.end_poll();
+        }
+        self.transport.due()
+    }
+
+    pub(crate) fn on_probed(&mut self, now: Now, from: ServerId, probed: Probed, out: &mut impl Outbox<W>) {
+        match self.transport.on_probed(now.local, from, probed) {
+            Some(Measured::RoundTrip(change)) => {
+                if change.has_fallen {
+                    self.fast_turn.invalidate();
+                }
+                if change.is_initial {
+                    self.update_timeout(now);
+                }
+            }
+            Some(Measured::Mtu { before, after, is_result }) => {
+                if after != before {
+                    self.streams.limit_frames(frame_max(self.transport.broadcast_body_max()));
+                }
+                if after < before {
+                    // The large datagrams were lost. Retransmit their frames, now in fragments.
+                    self.state.retransmit.restart(self.quorum.me(), from);
+                }
+                if is_result {
+                    let configured = self.settings.body_max + OVERHEAD;
+                    out.event(Event::PathCarries { server: from, bytes: after, configured });
+                }
+            }
+            None => {}
+        }
+    }
+}
