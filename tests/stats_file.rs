@@ -10,7 +10,7 @@ use ordain::stats::cells::Kind;
 use ordain::stats::directory::FrontError;
 use ordain::stats::errors::{ErrorLog, Errors, PanicMessage};
 use ordain::stats::file::{Builder, FileError, Owner, Stats};
-use ordain::stats::metrics::{Block, Supervisor, Ingress, Io, Order, Worker};
+use ordain::stats::metrics::{Block, Ingress, Io, Order, Supervisor, Worker};
 use ordain::stats::process::{Life, Process};
 use ordain::stats::read::{ReadError, Snapshot};
 use ordain::stats::{HEADER_LEN, LABELS_MAX, LAYOUT_VERSION, PAGE};

@@ -89,7 +89,7 @@ pub(crate) const PARTS: &[Part] = &[
         paths: "cli/ hist/ lib.rs main.rs protocol/compat.rs protocol/epoch_change/ protocol/failure_detector/mod.rs
                 protocol/membership/ protocol/replica/fast_turn.rs protocol/replica/mutations.rs
                 protocol/replica/wiring/fast_turn.rs
-                protocol/replica/wiring/failure_detector.rs
+                protocol/replica/wiring/failure_detector.rs protocol/replica/wiring/settings_exchange.rs
                 protocol/state_transfer/ server/compat.rs server/config/ server/key_rotation/ server/local.rs
                 server/mod.rs server/order/delivery_budget.rs server/order/queries.rs server/order/subscriptions.rs
                 server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/compat.rs wire/config.rs

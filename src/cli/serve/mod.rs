@@ -23,7 +23,7 @@ use crate::engine::{clock, huge_pages};
 use crate::server::config::error::{ConfigFault, Faults};
 use crate::server::config::schema::Profile;
 use crate::server::startup::{StartError, permissions, retry, start_unless};
-use crate::server::supervisor::{End, supervise, sighup};
+use crate::server::supervisor::{End, sighup, supervise};
 use crate::stats::file::FileError;
 
 const EXAMPLES: &str = "Examples:

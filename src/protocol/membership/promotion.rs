@@ -102,7 +102,7 @@ impl<W: Copy> Replica<W> {
         if !self.is_member() || got.inc != from.incarnation || self.refuses_settings(now, from, &got.terms, out) {
             return;
         }
-        self.note_offer(from, &got.terms);
+        self.state.settings_exchange.on_offer(from, &got.terms);
         self.snapshot_taken(from);
         let place = from.server.index();
         let is_echo = self.is_echo(now, from.server, got.nonce);

@@ -1,242 +1,207 @@
-//! Settings that servers exchange: which of them may differ, and how a ledger limit changes while ordering continues.
+//! The exchange of shared settings (R-LIMITS): which may differ, and how a ledger limit changes while ordering continues.
 //!
 //! **How.** An operator edits the file on one host after another and restarts each server. Every server announces its
-//! settings as its *offer*. Once every member offers the same value for a limit, one of them puts an entry with that
-//! value into the order ([`Limits::entry`]). From that position on, the limit is in force at every server.
-//! **Why an entry.** Servers enter a configuration at different positions in the order, but they all deliver an entry
+//! settings as its *offer*. Once every member offers the same value for a limit, one of them appends a control entry with
+//! that value ([`Limits::entry`]). From that position in the order on, the limit is in force at every server.
+//! **Why an entry.** Servers install a configuration at different positions in the order, but they all deliver an entry
 //! at the same position. A learner gets the limits with its snapshot.
 //! **Why all members.** A server that offers a limit already has tables of that size, so none has to allocate while the
 //! order waits. The last offer of a server that is down still counts, because it may restart with the old file.
 //! **Older builds** compare all values, and number entries by their own settings. While one is a member or asks to
 //! join, the values must be the same everywhere.
-//! **Invariants**: this module decides no outcome. If two servers put limits into the order at once, or one does so
-//! late, that only costs an entry: all servers apply the same entries.
-//! **Limits**: one offer per place. A member whose offer is unknown is asked every [`ASK_EVERY`].
-//! **Not here**: what limits do (`ledger::force`).
-use crate::protocol::ledger::{Entry, Limits};
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::{Apart, Event};
-use crate::protocol::replica::io::{Now, Outbox, Sender, To};
-use crate::protocol::replica::settings::Differs;
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
+//! **Invariants**: this module decides no outcome. If two servers append limits at once, or one does so late, that only
+//! costs an entry: all servers apply the same entries.
+//! **Limits**: one offer per server. A member whose offer is unknown is asked every [`ASK_EVERY`].
+//! **Not here**: what limits do (`ledger::limits_in_force`).
+use super::features::PeerFeatures;
+use crate::protocol::configuration::Configuration;
+use crate::protocol::ledger::Limits;
+use crate::protocol::replica::events::Apart;
+use crate::protocol::replica::io::Sender;
+use crate::protocol::replica::settings::{Differs, Settings};
+use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 use crate::wire::Features;
-use crate::wire::peer::{Offer, SettingsMismatch, Terms};
+use crate::wire::peer::{SettingsMismatch, Terms};
 
-/// How often offers are checked. They rarely change, so most rounds skip the check.
-const LOOK_EVERY: Span = Span::millis(5);
+/// How often offers are checked. They rarely change, so most turns skip the check.
+const CHECK_EVERY: Span = Span::millis(5);
 /// How often a member whose offer is not known is asked for it.
 const ASK_EVERY: Span = Span::millis(100);
-/// Members take turns to put new limits into the order. Each waits this much longer than the one before it.
-const TURN: Span = Span::millis(50);
-/// If the limits are not in force after this time, they are put into the order again.
-const AGAIN: Span = Span::secs(1);
+/// Each member waits this much longer than the one before it until it appends new limits, so usually only one does.
+const STAGGER: Span = Span::millis(50);
+/// If the limits are not in force after this time, they are appended again.
+const RETRY_AFTER: Span = Span::secs(1);
 
-/// What members offer.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SettingsExchange {
-    of: [(Incarnation, Terms); SERVERS_MAX],
-    /// The earliest and the latest time of the next check.
-    look_at: LocalTime,
-    again: LocalTime,
-    ask_at: LocalTime,
-    /// The limits that all offer, and when this server puts them into the order.
-    due: Option<(Limits, LocalTime)>,
+/// What the exchange reads of the replica.
+pub(crate) struct View<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) peers: ServerSet,
+    /// The installed configuration, if this server is a member of it.
+    pub(crate) member_of: Option<&'a Configuration>,
+    /// Whether this server belongs to an instance, or remembers one.
+    pub(crate) has_instance: bool,
+    pub(crate) in_force: &'a Limits,
 }
 
-impl<W: Copy> Replica<W> {
-    /// Notes what a process is configured with.
-    pub(crate) fn note_offer(&mut self, from: Sender, terms: &Terms) {
-        if let Some(of) = self.state.settings_exchange.of.get_mut(from.server.index()) {
-            *of = (from.incarnation, *terms);
+/// The peers' offers, and the timers of the exchange.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SettingsExchange {
+    offers: [(Incarnation, Terms); SERVERS_MAX],
+    /// The earliest and the latest time of the next check.
+    check_at: LocalTime,
+    poll_at: LocalTime,
+    ask_at: LocalTime,
+    /// The new limits that all offer, and when this server appends them.
+    pending: Option<(Limits, LocalTime)>,
+}
+
+impl SettingsExchange {
+    /// Records the settings of a process.
+    pub(crate) fn on_offer(&mut self, from: Sender, terms: &Terms) {
+        if let Some(offer) = self.offers.get_mut(from.server.index()) {
+            *offer = (from.incarnation, *terms);
         }
     }
 
-    /// What a member offers, if it is known; an empty place offers nothing.
-    fn offer_of(&self, server: ServerId) -> Option<&Terms> {
-        let standing = self.state.configuration.as_ref()?.incarnation(server)?;
-        let (of, terms) = self.state.settings_exchange.of.get(server.index())?;
-        (*of == standing && standing.get() != 0).then_some(terms)
+    /// What a member offers, if that is known.
+    fn offer_of(&self, server: ServerId, view: &View<'_>) -> Option<&[u64]> {
+        let member = view.member_of?.incarnation(server)?;
+        let (incarnation, terms) = &self.offers[server.index()];
+        (*incarnation == member && member.get() != 0).then_some(terms.settings.as_slice())
     }
 
-    fn is_vacant(&self, server: ServerId) -> bool {
-        self.state.configuration.as_ref().and_then(|held| held.incarnation(server)) == Some(Incarnation::default())
+    /// The members that support offers and have not sent one.
+    pub(crate) fn missing_offers(&self, view: &View<'_>, features: &PeerFeatures) -> ServerSet {
+        view.peers.filter(|server| {
+            let (heard, features) = features.of(server);
+            let is_member = view.member_of.and_then(|configuration| configuration.incarnation(server)) == Some(heard);
+            is_member && features.has(Features::SETTINGS) && self.offer_of(server, view).is_none()
+        })
     }
 
-    /// The limits in force, updated with every value that all members offer.
-    fn agreed(&self) -> Option<Limits> {
-        let mut words = self.ledger.limits().words();
-        for (at, differs) in self.settings.differ.iter().enumerate() {
-            let (Differs::Limit(limit), Some(mine)) = (*differs, self.settings.terms.settings.as_slice().get(at))
-            else {
-                continue;
-            };
-            let offers = |server: ServerId| self.offer_of(server).and_then(|terms| terms.settings.as_slice().get(at));
-            if self.others().all(|server| self.is_vacant(server) || offers(server) == Some(mine))
+    /// The limits in force, updated with every value that all members offer; `None` if that changes nothing.
+    pub(crate) fn agreed_limits(&self, view: &View<'_>) -> Option<Limits> {
+        let members = view.peers - view.member_of?.vacant();
+        let mut words = view.in_force.words();
+        for (at, (differs, own)) in view.settings.differ.iter().zip(view.settings.terms.settings.as_slice()).enumerate()
+        {
+            let agrees = |server| self.offer_of(server, view).and_then(|offer| offer.get(at)) == Some(own);
+            if let Differs::Limit(limit) = *differs
+                && members.into_iter().all(agrees)
                 && let Some(word) = words.get_mut(limit)
             {
-                *word = *mine;
+                *word = *own;
             }
         }
-        Limits::from_words(words)
+        Limits::from_words(words).filter(|limits| limits != view.in_force)
     }
 
-    /// Runs every round: asks for unknown offers, and puts limits that all members offer into the order. Returns when
-    /// to call again.
+    /// Whether a check is due. It consists of [`ask`](Self::ask) and [`limits_to_append`](Self::limits_to_append), which
+    /// set [`poll_at`](Self::poll_at).
     #[inline]
-    pub(crate) fn poll_settings_exchange(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if now.local >= self.state.settings_exchange.look_at {
-            self.state.settings_exchange.look_at = now.local.plus(LOOK_EVERY);
-            self.poll_idempotency(now);
-            self.state.settings_exchange.again =
-                self.look_at_offers(now, out).max(self.state.settings_exchange.look_at);
+    pub(crate) fn begin_check(&mut self, now: LocalTime) -> bool {
+        let is_due = now >= self.check_at;
+        if is_due {
+            (self.check_at, self.poll_at) = (now.plus(CHECK_EVERY), LocalTime::NEVER);
         }
-        self.state.settings_exchange.again
+        is_due
     }
 
-    fn look_at_offers(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if !self.is_member() || self.settings.differ.iter().all(|differs| *differs == Differs::Never) {
-            return LocalTime::NEVER;
-        }
-        let ask_at = self.ask_offers(now, out);
-        let agreed = self.agreed().filter(|limits| limits != self.ledger.limits());
-        let Some(limits) = agreed.filter(|_| self.all_support(Features::SETTINGS, now)) else {
-            self.state.settings_exchange.due = None;
-            return ask_at;
-        };
-        let place = self.settings.me.index() as u64;
-        let due = match self.state.settings_exchange.due {
-            Some((of, due)) if of == limits => due,
-            _ => now.local.plus(Span::new(TURN.get() * place)),
-        };
-        self.state.settings_exchange.due = Some((limits, due));
-        if now.local < due {
-            return ask_at.min(due);
-        }
-        let Entry { principal, session, request, tx, .. } = limits.entry(Timestamp::default());
-        let key = RequestKey { principal, session, request };
-        if self.streams.own_row().is_some() && self.append_control_entry(now, key, tx) {
-            self.state.settings_exchange.due = Some((limits, now.local.plus(AGAIN)));
-            return ask_at;
-        }
-        ask_at.min(now.local.plus(TURN))
+    #[inline]
+    pub(crate) fn poll_at(&self) -> LocalTime {
+        self.poll_at
     }
 
-    /// Requests the offer of each member that supports offers and has not sent one.
-    fn ask_offers(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let lacks = |server: &ServerId| {
-            let standing = self.state.configuration.as_ref().and_then(|held| held.incarnation(*server));
-            let (of, speaks) = self.state.peers[server.index()].speaks;
-            Some(of) == standing && speaks.has(Features::SETTINGS) && self.offer_of(*server).is_none()
-        };
-        let lacking = self.others().filter(lacks).fold(0_u8, |bits, server| bits | (1 << server.index()));
-        if lacking == 0 {
-            return LocalTime::NEVER;
-        }
-        if now.local >= self.state.settings_exchange.ask_at {
-            self.state.settings_exchange.ask_at = now.local.plus(ASK_EVERY);
-            for server in self.others().filter(|server| lacking & (1 << server.index()) != 0) {
-                self.send_offer(server, 1, out);
-            }
-        }
-        self.state.settings_exchange.ask_at
+    fn wake_at(&mut self, at: LocalTime) {
+        self.poll_at = self.poll_at.min(at.max(self.check_at));
     }
 
-    fn send_offer(&mut self, to: ServerId, wanted: u8, out: &mut impl Outbox<W>) {
-        let offer = Offer { inc: self.incarnation, wanted, terms: self.settings.terms };
-        self.send(To::One(to), out, |body, _| {
-            let fits = offer.put(body);
-            assert!(fits.is_ok(), "an OFFER must fit a datagram");
-        });
+    /// Which of the members with `missing` offers to ask now.
+    pub(crate) fn ask(&mut self, now: LocalTime, missing: ServerSet) -> ServerSet {
+        if missing.is_empty() {
+            return missing;
+        }
+        let is_due = now >= self.ask_at;
+        if is_due {
+            self.ask_at = now.plus(ASK_EVERY);
+        }
+        self.wake_at(self.ask_at);
+        if is_due { missing } else { ServerSet::EMPTY }
     }
 
-    /// Handles OFFER.
-    pub(crate) fn on_offer(&mut self, from: Sender, got: &Offer, out: &mut impl Outbox<W>) {
-        if got.inc != from.incarnation || !self.is_member() {
-            return;
+    /// The `agreed` limits, once it is this server's turn to append them. The caller reports to
+    /// [`on_append`](Self::on_append).
+    pub(crate) fn limits_to_append(&mut self, now: LocalTime, me: ServerId, agreed: Option<Limits>) -> Option<Limits> {
+        let first_due = |limits| (limits, now.plus(Span::new(STAGGER.get() * me.index() as u64)));
+        self.pending = self.pending.filter(|(limits, _)| Some(*limits) == agreed).or(agreed.map(first_due));
+        let (limits, due) = self.pending?;
+        if now < due {
+            self.wake_at(due);
         }
-        self.note_offer(from, &got.terms);
-        if got.wanted != 0 {
-            self.send_offer(from.server, 0, out);
+        (now >= due).then_some(limits)
+    }
+
+    pub(crate) fn on_append(&mut self, now: LocalTime, limits: Limits, has_succeeded: bool) {
+        if has_succeeded {
+            self.pending = Some((limits, now.plus(RETRY_AFTER)));
+        } else {
+            self.wake_at(now.plus(STAGGER));
         }
     }
 
-    /// Whether the sender's settings are incompatible with this server's. Reports a mismatch to the sender and to the
-    /// log.
-    pub(crate) fn refuses_settings(&mut self, now: Now, from: Sender, terms: &Terms, out: &mut impl Outbox<W>) -> bool {
-        if self.lacks_quota(from) {
-            out.event(Event::PeerTooOld { server: from.server });
-            return true;
-        }
-        let Some((differs, why)) = self.difference(now, from, terms) else {
-            // An older build cannot learn of changed limits, so it must wait until the ledger holds no trace of a
-            // change.
-            let has_changed = self.is_member() && !from.speaks.has(Features::SETTINGS) && !self.ledger.is_plain();
-            return has_changed || self.suspend_idempotency_for(now, from);
-        };
-        if why == Apart::Older && self.others_support(Features::SETTINGS, from.server, now).is_none() {
-            // The peers' features are not known yet. The sender will ask again.
-            return true;
-        }
-        let SettingsMismatch { mine, yours, index } = differs;
-        out.event(Event::SettingsDiffer { server: from.server, index, mine, theirs: yours, why });
-        self.send(To::One(from.server), out, |body, _| {
-            let fits = differs.put(body);
-            assert!(fits.is_ok(), "a mismatch must fit a datagram");
-        });
-        true
-    }
-
-    /// The first difference that matters, and why it does.
-    fn difference(&self, now: Now, from: Sender, terms: &Terms) -> Option<(SettingsMismatch, Apart)> {
-        let belongs = self.state.configuration.is_some() || self.remembered() != Instance::NONE;
-        let forms = !belongs && from.instance == Instance::NONE;
-        let both = from.speaks.has(Features::SETTINGS) && self.settings.speaks.has(Features::SETTINGS);
-        let is_free =
-            both && (!self.is_member() || self.others_support(Features::SETTINGS, from.server, now) == Some(true));
-        let mut own = self.settings.terms;
-        if !forms {
-            // The list of omitted places matters only during genesis.
+    /// The first difference to the sender's `terms` that matters, and why it does. `others_exchange`: all other peers are
+    /// known to support this exchange.
+    pub(crate) fn mismatch(
+        &self,
+        from: Sender,
+        terms: &Terms,
+        others_exchange: bool,
+        view: &View<'_>,
+    ) -> Option<(SettingsMismatch, Apart)> {
+        let (settings, is_member) = (view.settings, view.member_of.is_some());
+        let is_bootstrap = !view.has_instance && from.instance == Instance::NONE;
+        let both_exchange = from.speaks.and(settings.speaks).has(Features::SETTINGS);
+        let may_differ = both_exchange && (!is_member || others_exchange);
+        let mut own = settings.terms;
+        if !is_bootstrap {
+            // The list of omitted servers matters only during bootstrap.
             own.vacant = terms.vacant;
         }
         // A build that cannot learn limits uses its own settings, so these must equal the limits in force.
-        let in_force = self.ledger.limits().words();
+        let in_force = view.in_force.words();
         let theirs = terms.settings.as_slice();
-        for ((own, theirs), differs) in own.settings.as_mut_slice().iter_mut().zip(theirs).zip(&self.settings.differ) {
+        for ((own, theirs), differs) in own.settings.as_mut_slice().iter_mut().zip(theirs).zip(&settings.differ) {
             match *differs {
-                Differs::Freely if is_free => *own = *theirs,
-                Differs::Limit(_) if is_free && !forms => *own = *theirs,
-                Differs::Limit(at) if self.is_member() => *own = in_force.get(at).copied().unwrap_or(*own),
+                Differs::Freely if may_differ => *own = *theirs,
+                Differs::Limit(_) if may_differ && !is_bootstrap => *own = *theirs,
+                Differs::Limit(at) if is_member => *own = in_force.get(at).copied().unwrap_or(*own),
                 _ => {}
             }
         }
-        let why = |index: u8| match self.settings.differ.get(usize::from(index)) {
-            None | Some(Differs::Never) => Apart::Always,
-            Some(_) if both && forms => Apart::Forming,
-            Some(_) => Apart::Older,
-        };
-        let of_members = || {
+        let with_members = || {
             // An older build rejects datagrams longer than its own, so its settings must match those of every member.
-            let others = self.others().filter(|server| *server != from.server && !both && self.is_member());
-            let mut offers = others.filter_map(|server| self.offer_of(server));
-            offers.find_map(|offer| {
-                let mut all = own;
-                let offered = offer.settings.as_slice().iter().zip(&self.settings.differ);
-                for (own, (offered, differs)) in all.settings.as_mut_slice().iter_mut().zip(offered) {
+            let others = view.peers.without(from.server).into_iter().filter(|_| !both_exchange);
+            others.filter_map(|server| self.offer_of(server, view)).find_map(|offer| {
+                let mut member = own;
+                for ((own, offered), differs) in
+                    member.settings.as_mut_slice().iter_mut().zip(offer).zip(&settings.differ)
+                {
                     *own = if *differs == Differs::Freely { *offered } else { *own };
                 }
-                all.mismatch(terms)
+                member.mismatch(terms)
             })
         };
-        own.mismatch(terms).or_else(of_members).map(|differs| (differs, why(differs.index)))
+        let mismatch = own.mismatch(terms).or_else(with_members)?;
+        Some((mismatch, mismatch_reason(settings, mismatch.index, both_exchange && is_bootstrap)))
     }
+}
 
-    /// Why a peer says that this server is configured differently.
-    pub(crate) fn mismatch_reason(&self, from: Sender, index: u8) -> Apart {
-        match self.settings.differ.get(usize::from(index)) {
-            None | Some(Differs::Never) => Apart::Always,
-            Some(_) if from.instance == Instance::NONE && from.speaks.has(Features::SETTINGS) => Apart::Forming,
-            Some(_) => Apart::Older,
-        }
+/// Why the setting at `index` must not differ. `is_bootstrap`: two servers that both support this exchange are forming a
+/// cluster.
+pub(crate) fn mismatch_reason(settings: &Settings, index: u8, is_bootstrap: bool) -> Apart {
+    match settings.differ.get(usize::from(index)) {
+        None | Some(Differs::Never) => Apart::Always,
+        Some(_) if is_bootstrap => Apart::Forming,
+        Some(_) => Apart::Older,
     }
 }

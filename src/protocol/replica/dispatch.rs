@@ -2,7 +2,6 @@
 //!
 //! Datagrams arrive here authenticated and checked for replays (`transport::anti_replay`).
 use super::Replica;
-use super::events::Event;
 use super::io::{Now, Outbox, Sender, Stamps};
 use super::mutations::RemovedRule;
 use crate::protocol::log::stream::Acceptance;
@@ -22,7 +21,7 @@ impl<W: Copy> Replica<W> {
             self.on_datagram_of_unknown_peer(now, from, body, out);
             return false;
         }
-        let ping = self.transport.on_datagram(now.local, &from, &self.state.peers[from.server.index()]);
+        let ping = self.transport.on_datagram(now.local, &from, &self.state.features);
         self.note_features(now, from);
         if let Some(ping) = ping {
             self.send_path_message(from.server, &PathMessage::Probe(ping), out);
@@ -183,13 +182,7 @@ impl<W: Copy> Replica<W> {
                         return;
                     }
                 }
-                PeerMessage::SettingsMismatch(differs) => out.event(Event::SettingsDiffer {
-                    server: from.server,
-                    index: differs.index,
-                    mine: differs.yours,
-                    theirs: differs.mine,
-                    why: self.mismatch_reason(from, differs.index),
-                }),
+                PeerMessage::SettingsMismatch(mismatch) => self.on_settings_mismatch(from, &mismatch, out),
                 _ => self.counters.other_instance += 1,
             }
         }

@@ -1,6 +1,5 @@
 //! What a server has learnt about each of its peers from their headers.
 use crate::types::{Incarnation, LocalTime, Span, Timestamp};
-use crate::wire::Features;
 use crate::wire::header::Header;
 
 /// What this server knows of a peer.
@@ -30,11 +29,6 @@ pub(crate) struct Peer {
     pub(crate) later: Option<Header>,
     /// When a member of a later epoch was last heard from that place.
     pub(crate) heard_later: Option<LocalTime>,
-    /// The peer's incarnation, and the features it supports beyond wire version 1.
-    pub(crate) speaks: (Incarnation, Features),
-    /// When a process that lacks some of this server's features was last heard from that place, and which
-    /// features the processes there have lacked of late.
-    pub(crate) spoke_less: (LocalTime, Features),
 }
 
 impl Peer {

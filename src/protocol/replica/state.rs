@@ -7,6 +7,7 @@ use crate::protocol::configuration::Configuration;
 use crate::protocol::epoch_change::{Behind, Chain, Change, Reopening};
 use crate::protocol::failure_detector::FailureDetector;
 use crate::protocol::membership::bootstrap::Genesis;
+use crate::protocol::membership::features::PeerFeatures;
 use crate::protocol::membership::promotion::Admission;
 use crate::protocol::membership::settings_exchange::SettingsExchange;
 use crate::protocol::repair::nack::AskTimer;
@@ -40,6 +41,7 @@ pub(crate) struct State {
     pub(crate) promotion: Admission,
     /// The installed configuration has named this process.
     pub(crate) was_member: bool,
+    pub(crate) features: PeerFeatures,
     pub(crate) settings_exchange: SettingsExchange,
     pub(crate) participant_expiry: ParticipantExpiry,
 

@@ -15,9 +15,9 @@
 use self::path_mtu::{BASE_MTU, PathMtu, Round};
 use self::reassembly::{Reassembled, Reassembly};
 use self::round_trip::{PING_LEN, RoundTrips, RttChange};
+use super::membership::features::PeerFeatures;
 use super::quorum::Quorum;
 use super::replica::io::{Sender, To};
-use super::replica::peer::Peer;
 use super::replica::settings::Settings;
 use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet};
 use crate::wire::bytes::HEAD_LEN;
@@ -143,10 +143,10 @@ impl Transport {
         &mut self,
         to: ServerId,
         body: &'a [u8],
-        peers: &[Peer],
+        features: &PeerFeatures,
     ) -> Option<impl Iterator<Item = Piece<'a>> + use<'a>> {
         let path_body_max = body_max(self.mtu(to));
-        if body.len() <= path_body_max || !self.is_supported_by(to, peers) {
+        if body.len() <= path_body_max || !self.is_supported_by(to, features) {
             return None;
         }
         self.fragmented += 1;
@@ -180,9 +180,9 @@ impl Transport {
     /// Call this for every datagram, before `peer` records its sender. A new incarnation may have another route, so its
     /// path is probed. Returns a ping for the sender, if one is due.
     #[inline]
-    pub(crate) fn on_datagram(&mut self, now: LocalTime, from: &Sender, peer: &Peer) -> Option<Probe> {
+    pub(crate) fn on_datagram(&mut self, now: LocalTime, from: &Sender, features: &PeerFeatures) -> Option<Probe> {
         let is_supported = || self.is_enabled && from.speaks.has(Features::PATHS);
-        let is_new = peer.speaks.0 != from.incarnation && is_supported();
+        let is_new = features.of(from.server).0 != from.incarnation && is_supported();
         let is_due = self.round_trips.is_ping_due(from.server, now);
         let ping = if is_due { self.round_trips.ping(from.server, now, is_supported()) } else { None };
         if is_new {
@@ -217,8 +217,8 @@ impl Transport {
     }
 
     /// Runs the timers of one path. Returns the probes to send there. Call it for each server, then [`Self::end_poll`].
-    pub(crate) fn poll(&mut self, now: LocalTime, peer: ServerId, peers: &[Peer]) -> Option<Round> {
-        if !self.is_supported_by(peer, peers) {
+    pub(crate) fn poll(&mut self, now: LocalTime, peer: ServerId, features: &PeerFeatures) -> Option<Round> {
+        if !self.is_supported_by(peer, features) {
             return None;
         }
         let path = &mut self.paths[peer.index()];
@@ -235,8 +235,8 @@ impl Transport {
         self.update_cache();
     }
 
-    fn is_supported_by(&self, peer: ServerId, peers: &[Peer]) -> bool {
-        self.is_enabled && peers.get(peer.index()).is_some_and(|peer| peer.speaks.1.has(Features::PATHS))
+    fn is_supported_by(&self, peer: ServerId, features: &PeerFeatures) -> bool {
+        self.is_enabled && features.of(peer).1.has(Features::PATHS)
     }
 
     fn update_cache(&mut self) {

@@ -17,7 +17,7 @@ impl<W: Copy> Replica<W> {
     /// A member that has just died must not keep the rule from beginning. So its successor's features count for it, and
     /// if it was never heard here, a peer that has the rule in force vouches for it.
     fn all_support_idempotency(&self, now: Now) -> bool {
-        let is_vouched = || self.state.peers.iter().any(|peer| peer.speaks.1.has(Features::ONCE_IN_FORCE));
+        let is_vouched = || self.state.features.any_supports(Features::ONCE_IN_FORCE);
         self.members_support(Features::ONCE, now, |_, (of, speaks)| {
             speaks.has(Features::ONCE) || (of.get() == 0 && is_vouched())
         })

@@ -48,7 +48,7 @@ impl<W: Copy> Replica<W> {
             return out.datagram(to, self.sender(), body);
         };
         for peer in recipients {
-            if let Some(fragments) = self.transport.fragment(peer, body, &self.state.peers) {
+            if let Some(fragments) = self.transport.fragment(peer, body, &self.state.features) {
                 self.counters.datagrams_cut += 1;
                 fragments.for_each(|fragment| self.send_path_message(peer, &PathMessage::Piece(fragment), out));
             } else {
@@ -66,7 +66,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn poll_transport(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if self.transport.needs_poll(now.local) {
             for peer in self.quorum.peers() {
-                let Some(round) = self.transport.poll(now.local, peer, &self.state.peers) else { continue };
+                let Some(round) = self.transport.poll(now.local, peer, &self.state.features) else { continue };
                 for probe in round.probes() {
                     self.counters.probes_sent += 1;
                     self.send_path_message(peer, &PathMessage::Probe(probe), out);

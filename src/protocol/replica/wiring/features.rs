@@ -1,0 +1,47 @@
+//! Connects feature negotiation to the replica.
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Sender};
+use crate::types::Incarnation;
+use crate::wire::Features;
+use crate::wire::frame::IdShare;
+
+impl<W: Copy> Replica<W> {
+    /// Records the features of the sender of an authentic datagram.
+    #[inline]
+    pub(crate) fn note_features(&mut self, now: Now, from: Sender) {
+        if self.state.features.on_datagram(now.local, from, self.settings.speaks) {
+            self.note_older_build(now, from);
+        }
+    }
+
+    /// Whether every member is known to support `feature`, and no process without it was heard recently.
+    pub(crate) fn all_support(&self, feature: Features, now: Now) -> bool {
+        self.members_support(feature, now, |member, (heard, features)| heard == member && features.has(feature))
+    }
+
+    /// Like `all_support`, but `supports` judges a member by the process that was heard last, and its features.
+    pub(crate) fn members_support(
+        &self,
+        feature: Features,
+        now: Now,
+        supports: impl Fn(Incarnation, (Incarnation, Features)) -> bool,
+    ) -> bool {
+        let Some(configuration) = &self.state.configuration else { return false };
+        self.settings.speaks.has(feature)
+            && self.state.features.members_support(feature, now.local, self.quorum.peers(), configuration, supports)
+    }
+
+    /// The share of participant ids that this server writes into its frames. Once a quota is in force, an older build that
+    /// asks to join does not end it.
+    #[inline]
+    pub(crate) fn id_share(&self, now: Now) -> IdShare {
+        let share = self.settings.id_share;
+        let applies = share != IdShare::ALL && (self.ledger.has_quota() || self.all_support(Features::QUOTA, now));
+        if applies { share } else { IdShare::ALL }
+    }
+
+    /// Whether a process must stay out because it does not know the quota that is in force.
+    pub(crate) fn lacks_quota(&self, from: Sender) -> bool {
+        self.ledger.has_quota() && !from.speaks.has(Features::QUOTA)
+    }
+}
