@@ -13,7 +13,6 @@ pub mod bound {
 pub use crate::protocol::configuration as config;
 pub use crate::protocol::membership::bootstrap as genesis;
 pub use crate::protocol::replication::blocked as merge;
-pub use crate::protocol::transport::anti_replay as fresh;
 pub use crate::types::*;
 
 pub mod hlc {
@@ -35,6 +34,12 @@ pub mod store {
 pub mod stream {
     pub use crate::protocol::log::reorder_buffer::REORDER_MAX;
     pub use crate::protocol::log::stream::*;
+}
+
+pub mod fresh {
+    pub use crate::protocol::transport::anti_replay::{
+        AntiReplay as Freshness, INCARNATIONS_MAX as LIVES, PROOF_TTL as LAPSE, *,
+    };
 }
 
 pub mod path {

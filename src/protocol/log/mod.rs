@@ -10,8 +10,8 @@
 //! ```
 //!
 //! **Why by row.** Acknowledgements and reports name a stream by its row, so a row is also an index here.
-//! **Invariants**: streams change their rows only when the server installs a configuration; `max_ts` covers every frame that
-//! was written or accepted; delivered entries rise by (time stamp, server).
+//! **Invariants**: streams change their rows only when the server installs a configuration; `max_ts` covers every frame
+//! that was written or accepted; delivered entries rise by (time stamp, server).
 //! **Limits**: twice as many streams as servers.
 //!
 //! | file | contents |
@@ -310,8 +310,8 @@ impl Streams {
         (self.own.is_some() && !self.building.is_empty()) || self.written().is_some_and(|row| self.has_room(row))
     }
 
-    /// Appends an entry to the frame of this turn. If that frame is full, closes it and begins the next. Returns false if
-    /// there is no room for a new frame. A new frame carries `share`.
+    /// Appends an entry to the frame of this turn. If that frame is full, closes it and begins the next. Returns false
+    /// if there is no room for a new frame. A new frame carries `share`.
     #[inline]
     pub(super) fn write(
         &mut self,

@@ -2,8 +2,8 @@
 //!
 //! **Why.** Frames are accepted without gaps, so one number says which frames a server holds. Acknowledgements,
 //! promises and NACKs need only that number (R-ACCEPT, R-TAKE).
-//! **Invariants**, asserted where the order depends on them: time stamps rise along the stream; the promise never falls;
-//! truncation never drops an undelivered frame (R-DISCARD).
+//! **Invariants**, asserted where the order depends on them: time stamps rise along the stream; the promise never
+//! falls; truncation never drops an undelivered frame (R-DISCARD).
 //! **Limits**: the sizes of its frame ring and its reorder buffer.
 //! **Not here**: which streams there are (`configuration`), when an entry may be delivered (`replication::delivery`).
 //!
@@ -487,7 +487,8 @@ impl Stream {
         self.note_known(last, now, omega);
     }
 
-    /// Some server holds the frames up to `last`. Those missing here may be in flight, so they are pulled after `omega`.
+    /// Some server holds the frames up to `last`. Those missing here may be in flight, so they are pulled after
+    /// `omega`.
     pub fn note_known(&mut self, last: FrameNo, now: LocalTime, omega: Span) {
         let furthest = self.fin.unwrap_or(FrameNo::new(self.furthest()));
         self.repair.on_known(last.min(furthest), self.len(), now, omega);

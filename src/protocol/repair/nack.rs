@@ -1,7 +1,8 @@
 //! Negative acknowledgements: PULL requests missing frames, and ASK a missing promise or acknowledgement.
 //!
-//! The frame numbers in the next frame, header or acknowledgement reveal a gap at once. Any server that holds the frames
-//! can fill it. One that has truncated them replies GONE, and frames that nobody has any more come by state transfer.
+//! The frame numbers in the next frame, header or acknowledgement reveal a gap at once. Any server that holds the
+//! frames can fill it. One that has truncated them replies GONE, and frames that nobody has any more come by state
+//! transfer.
 //! **Not here**: which frames are pulled, and when (`selective_repeat`).
 use super::timeout::ask_backoff;
 use super::view::View;

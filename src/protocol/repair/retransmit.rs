@@ -1,18 +1,19 @@
 //! Retransmits this server's frames, and relays the frames of other servers.
 //!
 //! **Why.** A server that lacks a frame may not know that it exists, and its writer may be down. So the writer
-//! retransmits a frame after eta to each peer that has not acknowledged it. After eta + omega, any other server that holds
-//! the frame relays it. The server next to the writer goes first, and each further one a slot later, with random jitter.
-//! So normally one server relays, and its success makes the other relays unnecessary.
+//! retransmits a frame after eta to each peer that has not acknowledged it. After eta + omega, any other server that
+//! holds the frame relays it. The server next to the writer goes first, and each further one a slot later, with random
+//! jitter. So normally one server relays, and its success makes the other relays unnecessary.
 //! **A loss probe first.** A peer that is merely behind also acknowledges late. If all n - 1 holders then sent it
-//! everything again, it would fall further behind. So a server first sends only one datagram's worth of each stream. When
-//! the peer's echo shows that it has read this far, the older frames that it still lacks are lost. The writer then
-//! retransmits them all. Other servers do so only if the peer has not heard the writer since, or the writer is suspected.
-//! (TCP detects losses in the same way: RFC 8985.)
-//! **Recipients**: unsuspected members that have acknowledged something in this epoch. Nothing is sent while this server
-//! has promised a ballot, because acknowledgements stop then.
+//! everything again, it would fall further behind. So a server first sends only one datagram's worth of each stream.
+//! When the peer's echo shows that it has read this far, the older frames that it still lacks are lost. The writer then
+//! retransmits them all. Other servers do so only if the peer has not heard the writer since, or the writer is
+//! suspected. (TCP detects losses in the same way: RFC 8985.)
+//! **Recipients**: unsuspected members that have acknowledged something in this epoch. Nothing is sent while this
+//! server has promised a ballot, because acknowledgements stop then.
 //! **Invariants**: each server retransmits or relays a frame at most once to each peer.
-//! **Limits**: [`FRAMES_MAX`] frames of a stream to a peer in a turn. Only this limit applies to [`Redundancy::Always`].
+//! **Limits**: [`FRAMES_MAX`] frames of a stream to a peer in a turn. Only this limit applies to
+//! [`Redundancy::Always`].
 //! **Cost**: the frames are scanned when the earliest timeout expires, not in every turn.
 use super::timeout::relay_delay;
 use super::view::View;
@@ -106,8 +107,8 @@ impl Retransmitter {
         self.reset_timer();
     }
 
-    /// Ends the loss probe at `peer` if its newest header shows that it has read this far. `mine` is this server's among
-    /// its `echoes`.
+    /// Ends the loss probe at `peer` if its newest header shows that it has read this far. `mine` is this server's
+    /// among its `echoes`.
     #[inline]
     pub(crate) fn on_echoes(&mut self, peer: ServerId, mine: Timestamp, echoes: &[Timestamp]) {
         let Some((_, until)) = self.probes[peer.index()].began.filter(|(sent, _)| *sent <= mine) else { return };

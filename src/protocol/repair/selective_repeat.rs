@@ -4,9 +4,10 @@
 //! to a PULL. Pulling either adds load, which can overwhelm a cluster. So a gap is first given the reordering window
 //! omega, and a PULL is repeated only after a timeout.
 //! **Which.** One gap, or 64 frames, a round trip would never catch up with a stream that grows faster than that. So a
-//! *sweep* requests all missing frames within a window, in bursts that fit the sender's queue. The window is the reorder
-//! buffer's reach, so a loss wastes nothing. It doubles after each sweep that was answered whole. A server that is
-//! further behind than that reach drops new frames, so it also asks for those that are written while its request travels.
+//! *sweep* requests all missing frames within a window, in bursts that fit the sender's queue. The window is the
+//! reorder buffer's reach, so a loss wastes nothing. It doubles after each sweep that was answered whole. A server that
+//! is further behind than that reach drops new frames, so it also asks for those that are written while its request
+//! travels.
 //! **Limits**: a burst is [`PULLS`] PULLs or about [`DATAGRAMS`] datagrams of frames, one every [`PACE`].
 //! **Not here**: whom to ask (`nack`).
 use super::timeout::PullTimeout;
@@ -216,7 +217,8 @@ impl Sweep {
     fn burst(&mut self, received: &Received<'_>, now: LocalTime) -> Burst {
         let frame_max = received.early.frame_max();
         let mut left = DATAGRAMS * (frame_max / received.ring.mean_len().unwrap_or(frame_max).max(1)).max(1) as u64;
-        // The very next frame may be buffered too, waiting for room in the ring. It is accepted only when it comes again.
+        // The very next frame may be buffered too, waiting for room in the ring. It is accepted only when it comes
+        // again.
         let first = received.len.get() + 1;
         let is_missing = |s: &u64| *s == first || received.early.get(FrameNo::new(*s)).is_none();
         let (mut burst, mut next) = (Burst::new(), self.next);

@@ -2,15 +2,16 @@
 //!
 //! **Why.** A tunnel, a VPN or an ICMP filter can silently drop large datagrams. Their frames would be lost, and the
 //! order would stop.
-//! **How.** While datagrams longer than [`BASE_MTU`] go to a peer, a probe of the current size is sent every [`CHECK_INTERVAL`]. A
-//! short probe follows each one. A missing reply counts against the size only if the short probe is answered; otherwise
-//! the cause may be loss, or a dead or busy peer. [`MISSES_MAX`] misses in a row, spread over 15 ms, indicate a black hole.
-//! The size then drops to [`BASE_MTU`] until a search, which tries several sizes at a time, finds the largest that
-//! arrives. A path that carries less than the configured size is probed for more every [`RAISE_INTERVAL`].
+//! **How.** While datagrams longer than [`BASE_MTU`] go to a peer, a probe of the current size is sent every
+//! [`CHECK_INTERVAL`]. A short probe follows each one. A missing reply counts against the size only if the short probe
+//! is answered; otherwise the cause may be loss, or a dead or busy peer. [`MISSES_MAX`] misses in a row, spread over 15
+//! ms, indicate a black hole. The size then drops to [`BASE_MTU`] until a search, which tries several sizes at a time,
+//! finds the largest that arrives. A path that carries less than the configured size is probed for more every
+//! [`RAISE_INTERVAL`].
 //! **Invariants**: a size is used only if it was configured or a probe confirmed it. Replies to the probes of an
 //! earlier check or search are ignored.
-//! **Limits**: [`PROBES_MAX`] probes per round trip and peer. A peer that answers none is tried [`TRIES_MAX`] times, then again
-//! after a backoff that doubles up to a second. An idle path that carries the configured size is not probed.
+//! **Limits**: [`PROBES_MAX`] probes per round trip and peer. A peer that answers none is tried [`TRIES_MAX`] times,
+//! then again after a backoff that doubles up to a second. An idle path that carries the configured size is not probed.
 //! **Not here**: the messages, and fragmentation (`transport`).
 use crate::types::{LocalTime, Span};
 use crate::wire::path::Probe;

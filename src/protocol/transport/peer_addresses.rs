@@ -3,8 +3,8 @@
 //! **The rule.** While a member is heard, only its own newest header can change its address, so a second process cannot
 //! divert its datagrams. Once a server has been silent for [`SILENT`], replies go to the source of its latest datagram.
 //! That lets a restarted server rejoin from a new address.
-//! **Not here**: checking that a datagram is fresh and that its sender is reachable at the source address
-//! ([`super::anti_replay`]); looking up names (`server::whereabouts`).
+//! **Not here**: checking that a datagram is no replay and that its sender is reachable at the source address
+//! ([`super::anti_replay`]); looking up names (`server::order::peer_resolver`).
 use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
 /// A server that has been silent for this long may have moved.
@@ -14,14 +14,14 @@ pub const SILENT: Span = Span::secs(1);
 #[derive(Clone, Copy, Debug)]
 struct Known<A> {
     address: Option<A>,
-    /// Where it was heard last.
+    /// The source of its last accepted datagram.
     heard_at: Option<A>,
     /// When its current process was last heard.
     heard: LocalTime,
     /// When any datagram last came from its address.
-    spoke: LocalTime,
+    address_heard: LocalTime,
     /// The incarnation and send time of the last datagram accepted from it.
-    by: (Incarnation, Timestamp),
+    latest: (Incarnation, Timestamp),
 }
 
 /// The addresses of all peers.
@@ -31,50 +31,50 @@ pub struct Addresses<A> {
 }
 
 impl<A: Copy + Eq> Addresses<A> {
-    /// Begins with the configured ones. A place without an address never gets one.
+    /// Starts from the configured addresses. A server without an address never gets one.
     #[must_use]
     pub fn new(peers: [Option<A>; SERVERS_MAX]) -> Self {
-        let (heard, spoke, by) = Default::default();
-        Self { known: peers.map(|address| Known { address, heard_at: None, heard, spoke, by }) }
+        let (heard, address_heard, latest) = Default::default();
+        Self { known: peers.map(|address| Known { address, heard_at: None, heard, address_heard, latest }) }
     }
 
-    /// The address of a place.
+    /// The address of the server with this index.
     #[must_use]
-    pub fn of(&self, place: usize) -> Option<A> {
-        self.known.get(place)?.address
+    pub fn of(&self, index: usize) -> Option<A> {
+        self.known.get(index)?.address
     }
 
-    /// A datagram of a server came. Returns the server's new address, if it has moved. `lives`: the datagram is newer than
-    /// all that its member sent before.
+    /// Records the source of a datagram. Returns the server's new address, if it has moved. `is_newest`: the datagram
+    /// is newer than all that its member sent before.
     pub fn came(
         &mut self,
         from: A,
         (server, process, sent): (ServerId, Incarnation, Timestamp),
-        lives: bool,
+        is_newest: bool,
         now: LocalTime,
     ) -> Option<A> {
         let at = server.index();
         let known = self.known.get_mut(at).filter(|known| known.address.is_some())?;
         if known.address == Some(from) {
-            known.spoke = now;
+            known.address_heard = now;
         }
         let is_silent = known.heard == LocalTime::default() || now.since(known.heard) >= SILENT;
         // An older build sets every send time to zero until it knows cluster time.
-        let is_old =
-            known.by.0 == process && (sent < known.by.1 || (sent == known.by.1 && sent != Timestamp::default()));
-        if lives {
+        let is_old = known.latest.0 == process
+            && (sent < known.latest.1 || (sent == known.latest.1 && sent != Timestamp::default()));
+        if is_newest {
             known.heard = now;
         } else if !is_silent || is_old {
             return None;
         }
-        (known.by, known.heard_at, known.spoke) = ((process, sent), Some(from), now);
+        (known.latest, known.heard_at, known.address_heard) = ((process, sent), Some(from), now);
         (known.address.replace(from) != Some(from)).then_some(from)
     }
 
     /// Records that a server's name resolved to `address`. Returns the new address if the server is silent and its
     /// address changes.
-    pub fn looked_up(&mut self, place: usize, address: A, now: LocalTime) -> Option<A> {
-        let known = self.known.get_mut(place).filter(|known| now.since(known.spoke) >= SILENT)?;
+    pub fn looked_up(&mut self, index: usize, address: A, now: LocalTime) -> Option<A> {
+        let known = self.known.get_mut(index).filter(|known| now.since(known.address_heard) >= SILENT)?;
         let next = known.heard_at.filter(|_| known.address == Some(address)).unwrap_or(address);
         (known.address.replace(next) != Some(next)).then_some(next)
     }

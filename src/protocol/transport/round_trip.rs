@@ -1,10 +1,10 @@
 //! Measures the round trip to each peer. Every timeout that waits for a peer allows for it.
 //!
-//! **How.** A *ping* is a PROBE without padding whose nonce is the local time. Every process answers it at once, member or
-//! not, and only the local clock is read. So the result depends neither on cluster time nor on an open stream.
+//! **How.** A *ping* is a PROBE without padding whose nonce is the local time. Every process answers it at once, member
+//! or not, and only the local clock is read. So the result depends neither on cluster time nor on an open stream.
 //! **Cost.** A ping is sent only when a datagram of that peer arrives, so it wakes nobody, and a dead peer gets none.
-//! **Limits**: one ping to a peer per [`INTERVAL`], or per [`INITIAL_INTERVAL`] while there are few samples. A peer that
-//! does not support probes is not measured, and counts as near.
+//! **Limits**: one ping to a peer per [`INTERVAL`], or per [`INITIAL_INTERVAL`] while there are few samples. A peer
+//! that does not support probes is not measured, and counts as near.
 //! **Not here**: the variation of delays, which D and eta cover (`failure_detector`).
 use crate::protocol::quorum::{Quorum, reached_by_majority};
 use crate::types::{LocalTime, RoundTrip, SERVERS_MAX, ServerId, ServerSet, Span};

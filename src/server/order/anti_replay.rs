@@ -69,7 +69,7 @@ impl Order {
     /// Whether a datagram may reach the replica or the clock (R-FRESH).
     #[inline]
     pub(super) fn is_fresh(&mut self, now: LocalTime, got: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
-        let (verdict, reply) = self.out.freshness.judge(now, self.replica.sender(), got);
+        let (verdict, reply) = self.out.anti_replay.judge(now, self.replica.sender(), got);
         reply.inspect(|reply| self.reply(socket, got.source, reply));
         match verdict {
             Verdict::Fresh | Verdict::Checked => {}
@@ -86,7 +86,7 @@ impl Order {
         if self.out.peers[got.from.server.index()] == Some(got.source) {
             return true;
         }
-        let (receives, question) = self.out.freshness.receives_at(now, self.replica.sender(), got);
+        let (receives, question) = self.out.anti_replay.receives_at(now, self.replica.sender(), got);
         question.inspect(|question| self.reply(socket, got.source, question));
         receives
     }
@@ -95,7 +95,7 @@ impl Order {
         let out = &mut self.out;
         let most = if out.peers[reply.to.index()] == Some(to) { REPLIES_MAX } else { REPLIES_MAX / 2 };
         let has_room =
-            self.replies.push(most, (socket, to), reply, (&out.clock_view, out.freshness.marker(), &out.key));
+            self.replies.push(most, (socket, to), reply, (&out.clock_view, out.anti_replay.marker(), &out.key));
         out.metrics.checks_dropped.add(u64::from(!has_room));
     }
 
@@ -105,7 +105,7 @@ impl Order {
             self.restored(None, generation);
         }
         let Self { out, replies, replica, .. } = self;
-        out.freshness.renew(now, replica.sender(), |marker, reply| {
+        out.anti_replay.renew(now, replica.sender(), |marker, reply| {
             if let Some(to) = out.peers[reply.to.index()].filter(|to| *to != NOWHERE) {
                 let to = (out.sources.of(reply.to.index()), to);
                 let has_room = replies.push(REPLIES_MAX, to, reply, (&out.clock_view, marker, &out.key));

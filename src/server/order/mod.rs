@@ -40,7 +40,7 @@ use crate::protocol::replica::{Event, Now, Replica, Request, Sender, Settings, S
 use crate::protocol::replication::blocked::Blocked;
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::protocol::slow_servers::Policy;
-use crate::protocol::transport::anti_replay::{Arrival, Freshness};
+use crate::protocol::transport::anti_replay::{AntiReplay, Arrival};
 use crate::stats::file::Owner;
 use crate::stats::metrics;
 use crate::types::{Instance, LocalTime, RequestNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, WINDOW};
@@ -199,7 +199,7 @@ struct Out {
     delivering: Option<Timestamp>,
     slice: Slice,
     waits: Waits,
-    freshness: Freshness<SocketAddr>,
+    anti_replay: AntiReplay<SocketAddr>,
 }
 
 impl Order {
@@ -255,7 +255,7 @@ impl Order {
             delivering: None,
             slice: Slice::new(slice),
             waits: Waits::default(),
-            freshness: Freshness::new(),
+            anti_replay: AntiReplay::new(),
         };
         let readers = Readers::new(reader_links, payload_max, read);
         Self {
@@ -352,7 +352,7 @@ impl Order {
         if !known || !self.clock.has_peer(from.server) {
             return;
         }
-        if self.clock.datagram(from, mine, self.out.freshness.marker(), body, came) {
+        if self.clock.datagram(from, mine, self.out.anti_replay.marker(), body, came) {
             self.out.clock_view = self.clock.dial();
         } else {
             self.out.metrics.clock_refused.add(1);
@@ -365,7 +365,8 @@ impl Order {
         if let Some(again) = self.clock.rests_until(now) {
             return again;
         }
-        let again = self.clock.turn(now, self.replica.sender(), self.out.freshness.marker(), self.replica.is_member());
+        let again =
+            self.clock.turn(now, self.replica.sender(), self.out.anti_replay.marker(), self.replica.is_member());
         self.out.clock_view = self.clock.dial();
         // Only servers with open streams stamp entries.
         let writers = self.replica.configuration().map_or(u8::MAX, |held| held.open_places());

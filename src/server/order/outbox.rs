@@ -32,9 +32,9 @@ impl Outbox<Waiter> for Out {
         let sender = Sender { speaks: sender.speaks.with(self.macs.offer()), ..sender };
         let len = if let Some(key) = self.macs.key(to.one(), body.len()) {
             self.metrics.peer_aes_tags.add(1);
-            self.clock_view.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), key)
+            self.clock_view.seal(self.anti_replay.marker(), slot, sender, to.one(), body.len(), key)
         } else {
-            self.clock_view.seal(self.freshness.marker(), slot, sender, to.one(), body.len(), &self.key)
+            self.clock_view.seal(self.anti_replay.marker(), slot, sender, to.one(), body.len(), &self.key)
         };
         self.waiting.push((to, start, start + len));
     }

@@ -13,7 +13,7 @@ use super::datagrams::Letter;
 use super::{Happening, Input, World};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::{Now, Stamps, To};
-use crate::protocol::transport::anti_replay::{Arrival, Freshness, Verdict};
+use crate::protocol::transport::anti_replay::{AntiReplay, Arrival, Verdict};
 use crate::protocol::transport::peer_addresses::Addresses;
 use crate::sim::check::{Broken, hold};
 use crate::sim::{Faults, Schedule};
@@ -35,7 +35,7 @@ const RECORDER: Address = Address::MAX;
 /// The replay protection of one core, and the datagrams that it has accepted.
 #[derive(Debug)]
 struct Guard {
-    freshness: Freshness<Address>,
+    freshness: AntiReplay<Address>,
     peers: Addresses<Address>,
     started: u64,
     taken: BTreeSet<(Incarnation, Mark)>,
@@ -43,7 +43,7 @@ struct Guard {
 
 impl Guard {
     fn new(homes: [Address; SERVERS_MAX], started: u64) -> Self {
-        Self { freshness: Freshness::new(), peers: Addresses::new(homes.map(Some)), started, taken: BTreeSet::new() }
+        Self { freshness: AntiReplay::new(), peers: Addresses::new(homes.map(Some)), started, taken: BTreeSet::new() }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Connects [loss recovery](crate::protocol::repair) to the replica: sends NACKs and retransmissions, and answers NACKs.
+//! Connects [loss recovery](crate::protocol::repair) to the replica: sends NACKs and retransmissions, and answers
+//! NACKs.
 use crate::protocol::configuration::Configuration;
 use crate::protocol::repair::nack::{AskTimer, BlockedEntry, Sources};
 use crate::protocol::repair::retransmit::Scan;

@@ -1,4 +1,5 @@
-//! Connects the [transport](crate::protocol::transport) to the replica: sends its datagrams, and acts on its measurements.
+//! Connects the [transport](crate::protocol::transport) to the replica: sends its datagrams, and acts on its
+//! measurements.
 use crate::protocol::configuration::Configuration;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::Event;

@@ -1,34 +1,35 @@
-//! Replay protection (R-FRESH, R-RESTORED): decides which datagrams of peers reach the core and the clock.
+//! Replay protection (R-FRESH, R-RESTORED): decides which datagrams of peers reach the replica and the clock.
 //!
-//! **Why.** A tag shows who wrote a datagram, not when. With one check for all datagrams, no message type needs its
+//! **Why.** A MAC shows who wrote a datagram, not when. With one check for all datagrams, no message type needs its
 //! own.
 //!
-//! **How.** A server accepts an incarnation's datagrams only after that incarnation has answered a challenge, here
-//! called a *question* (CHECK). The question consists of the asker's incarnation and monotonic time. So no recorded
-//! datagram contains the answer, and the asker keeps no state that a flood could evict. After the answer, the server
-//! accepts each later mark once. This *proof* expires when the sender is silent for [`LAPSE`], or its marks jump ahead
-//! by that much. The check never compares the clocks of two servers.
+//! **How.** A server accepts an incarnation's datagrams only after that incarnation has answered a challenge (CHECK).
+//! The challenge consists of the challenger's incarnation and monotonic time. So no recorded datagram contains the
+//! answer, and the challenger keeps no state that a flood could evict. After the answer, the server accepts each later
+//! packet number ([`Mark`]) once. This *proof* expires when the sender is silent for [`PROOF_TTL`], or its packet
+//! numbers jump ahead by that much. The check never compares the clocks of two servers.
 //!
-//! **Addresses.** If a datagram was lost, a replay of it looks fresh, from whichever address it comes. So a peer's new
-//! address counts only once the peer has answered a question that was sent only there, as in QUIC (RFC 9000, section
+//! **Address validation.** A replay of a lost datagram looks new, from whichever address it comes. So a peer's new
+//! address counts only once the peer has answered a challenge that was sent only there, as in QUIC (RFC 9000, section
 //! 8.2).
 //!
-//! **A restored virtual machine** has forgotten what it sent after its snapshot. It sees its peers' marks jump ahead,
-//! so it accepts nothing from them until it has read a CHECK. Every CHECK echoes the newest mark and count of proofs
-//! received from its addressee. A process whose own values are lower was restored. Its marks may catch up while it is
-//! cut off; its count cannot, because only a CHECK raises it.
+//! **A restored virtual machine** has forgotten what it sent after its snapshot. It sees its peers' packet numbers jump
+//! ahead, so it accepts nothing from them until it has read a CHECK. Every CHECK echoes the newest packet number and
+//! count of proofs received from its addressee. A process whose own values are lower was restored. Its packet numbers
+//! may catch up while it is partitioned; its count cannot, because only a CHECK raises it.
 //!
-//! **Older builds** support neither marks nor CHECK. They get the question in a DELAY_REQ, which they answer once they
-//! know of an instance. That stops replays of their earlier incarnations, but not of the running one. An older build
-//! that knows of no instance cannot answer. Its datagrams are accepted only if no newer build has replaced it at its
-//! place.
+//! **Older builds** support neither packet numbers nor CHECK. They get the challenge in a DELAY_REQ, which they answer
+//! once they know of an instance. That stops replays of their earlier incarnations, but not of the running one. An
+//! older build that knows of no instance cannot answer. Its datagrams are accepted only if no newer build has replaced
+//! it.
 //!
 //! **Invariants**: a refused datagram causes one reply at most, of at most twice its length; nothing is allocated after
-//! [`Freshness::new`].
-//! **Limits**: [`LIVES`] incarnations a place. **Not here**: the bytes ([`crate::wire::anti_replay`]), sending (the caller).
+//! [`AntiReplay::new`].
+//! **Limits**: [`INCARNATIONS_MAX`] incarnations of each server.
+//! **Not here**: the bytes ([`crate::wire::anti_replay`]), sending (the caller).
 use alloc::boxed::Box;
 
-pub use self::window::{Marker, OVERTAKEN_MAX};
+pub use self::window::{Marker, OVERTAKEN_MAX, PROOF_TTL};
 use self::window::{Seen, Window};
 use crate::protocol::replica::io::Sender;
 use crate::types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, Span};
@@ -42,18 +43,17 @@ use crate::wire::{BodyWriter, Features, OVERHEAD};
 mod tests;
 mod window;
 
-/// A proof ends after a silence of this length, and an answer counts for as long after its question.
-pub const LAPSE: Span = Span::secs(1);
-/// Incarnations known for each place: a member, and processes that claim its place.
-pub const LIVES: usize = 3;
+/// Incarnations tracked for each server: the member, and other processes that claim its id.
+pub const INCARNATIONS_MAX: usize = 3;
 /// Longest body of a [`Reply`].
 pub const REPLY_MAX: usize = HEAD_LEN + Check::LEN;
-/// How often living peers are asked. It keeps the proof of a peer with a slow beat, and raises the count of proofs.
-const RENEW_EVERY: Span = Span::millis(400);
-/// A burst of refused datagrams from one source causes one question in this time.
-const ASK_EVERY: Span = Span::millis(1);
-/// Marks a DELAY_REQ as a question to an older build. A real clock reading never has this bit.
-const QUESTION: u64 = 1 << 63;
+/// How often live peers are challenged. That keeps the proof of a peer with rare heartbeats, and raises the count of
+/// proofs.
+const RENEW_INTERVAL: Span = Span::millis(400);
+/// A burst of refused datagrams from one source causes one challenge in this time.
+const CHALLENGE_INTERVAL: Span = Span::millis(1);
+/// Marks a DELAY_REQ as a challenge to an older build. A real clock reading never has this bit.
+const CHALLENGE_BIT: u64 = 1 << 63;
 
 const _: () = assert!(REPLY_MAX <= OVERHEAD);
 
@@ -62,7 +62,7 @@ const _: () = assert!(REPLY_MAX <= OVERHEAD);
 pub struct Arrival<'a, A> {
     /// Who wrote it.
     pub from: Sender,
-    /// Its mark and addressee.
+    /// Its packet number and addressee.
     pub postmark: Postmark,
     /// Where it came from.
     pub source: A,
@@ -75,20 +75,20 @@ pub struct Arrival<'a, A> {
 /// What to do with a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Hand it to the core or the clock.
+    /// Hand it to the replica or the clock.
     Fresh,
-    /// Drop it: it may be a recording.
+    /// Drop it: it may be a replay.
     Stale,
-    /// It was a question or an answer, and is dealt with.
+    /// It was a challenge or an answer, and needs no further handling.
     Checked,
-    /// It was a question or an answer, and made first contact: one of the two servers has dropped the other's earlier
+    /// It was a challenge or an answer, and made first contact: one of the two servers has dropped the other's earlier
     /// datagrams.
     Met,
     /// The sender has received more from this process than this process remembers sending.
     Restored,
 }
 
-/// A question or an answer to send.
+/// A challenge or an answer to send.
 #[derive(Clone, Copy, Debug)]
 pub struct Reply {
     /// The addressee.
@@ -118,68 +118,71 @@ impl Reply {
 
 /// An incarnation that has answered.
 #[derive(Clone, Debug, Default)]
-struct Life {
+struct KnownIncarnation {
     /// None: the slot is free.
     inc: Option<Incarnation>,
-    is_marking: bool,
+    has_packet_numbers: bool,
     window: Window,
     heard: LocalTime,
-    /// The largest count of proofs that it has told.
+    /// The largest count of proofs that it has reported.
     proofs: u64,
 }
 
-impl Life {
+impl KnownIncarnation {
     fn is_proven(&self, now: LocalTime) -> bool {
-        self.is_marking && now.since(self.heard) < LAPSE
+        self.has_packet_numbers && now.since(self.heard) < PROOF_TTL
     }
 }
 
-/// What is known of the processes at one place.
+/// What is known of one server's incarnations.
 #[derive(Clone, Debug, Default)]
 struct Peer {
-    lives: [Life; LIVES],
-    /// Answers taken. It never falls, not even when this process becomes another incarnation.
+    incarnations: [KnownIncarnation; INCARNATIONS_MAX],
+    /// Answers accepted. It never falls, not even when this process becomes another incarnation.
     proofs: u64,
     /// When an incarnation was last evicted. A replay of its answer must not bring it back with an empty window.
-    forgot: LocalTime,
-    /// Whether the most recently added incarnation marks its datagrams.
+    evicted_at: LocalTime,
+    /// Whether the most recently added incarnation numbers its datagrams.
     is_upgraded: bool,
 }
 
 impl Peer {
-    fn life(&mut self, inc: Incarnation) -> Option<&mut Life> {
-        self.lives.iter_mut().find(|life| life.inc == Some(inc))
+    fn known(&mut self, inc: Incarnation) -> Option<&mut KnownIncarnation> {
+        self.incarnations.iter_mut().find(|known| known.inc == Some(inc))
     }
 
-    /// Whether an answer repeats a recent question.
+    /// Whether an answer repeats a recent challenge.
     fn is_timely(&self, answer: u64, came: LocalTime) -> bool {
         let asked = LocalTime::new(answer);
-        asked > self.forgot && came.since(asked) < LAPSE
+        asked > self.evicted_at && came.since(asked) < PROOF_TTL
     }
 
     /// Adds an incarnation, and evicts the one that was silent longest.
-    fn meet(&mut self, now: LocalTime, from: Sender) {
+    fn add(&mut self, now: LocalTime, from: Sender) {
         self.is_upgraded = from.speaks.has(Features::FRESH);
-        let oldest = (0..LIVES).min_by_key(|at| self.lives[*at].inc.map(|_| self.lives[*at].heard)).unwrap_or(0);
-        for (at, life) in self.lives.iter_mut().enumerate() {
+        let oldest = (0..INCARNATIONS_MAX)
+            .min_by_key(|at| self.incarnations[*at].inc.map(|_| self.incarnations[*at].heard))
+            .unwrap_or(0);
+        for (at, known) in self.incarnations.iter_mut().enumerate() {
             // Replays could make a dead older build look alive for ever, so evict it. If it is alive, it answers again.
-            let is_succeeded = self.is_upgraded && !life.is_marking;
-            if (at == oldest || is_succeeded) && life.inc.take().is_some() {
-                self.forgot = now;
+            let is_succeeded = self.is_upgraded && !known.has_packet_numbers;
+            if (at == oldest || is_succeeded) && known.inc.take().is_some() {
+                self.evicted_at = now;
             }
         }
-        let life = &mut self.lives[oldest];
-        (life.inc, life.is_marking, life.heard, life.proofs) = (Some(from.incarnation), self.is_upgraded, now, 0);
+        let known = &mut self.incarnations[oldest];
+        (known.inc, known.has_packet_numbers, known.heard, known.proofs) =
+            (Some(from.incarnation), self.is_upgraded, now, 0);
     }
 
     #[inline]
-    fn take<A>(&mut self, got: &Arrival<'_, A>) -> Seen {
-        let Some(life) = self.life(got.from.incarnation).filter(|life| life.is_proven(got.came)) else {
+    fn accept<A>(&mut self, got: &Arrival<'_, A>) -> Seen {
+        let Some(known) = self.known(got.from.incarnation).filter(|known| known.is_proven(got.came)) else {
             return Seen::Unknown;
         };
-        let seen = life.window.take(got.postmark.mark);
+        let seen = known.window.insert(got.postmark.mark);
         if seen == Seen::Never {
-            life.heard = life.heard.max(got.came);
+            known.heard = known.heard.max(got.came);
         }
         seen
     }
@@ -187,65 +190,73 @@ impl Peer {
     /// Starts accepting the datagrams that follow a timely answer. Returns false if a later datagram was already
     /// accepted.
     fn prove<A>(&mut self, now: LocalTime, got: &Arrival<'_, A>) -> bool {
-        match self.life(got.from.incarnation) {
-            Some(life) if got.postmark.mark <= life.window.newest() => return false,
+        match self.known(got.from.incarnation) {
+            Some(known) if got.postmark.mark <= known.window.newest() => return false,
             Some(_) => {}
-            None => self.meet(now, got.from),
+            None => self.add(now, got.from),
         }
-        if let Some(life) = self.life(got.from.incarnation) {
-            life.window.begin_at(got.postmark.mark);
-            life.heard = got.came;
+        if let Some(known) = self.known(got.from.incarnation) {
+            known.window.begin_at(got.postmark.mark);
+            known.heard = got.came;
         }
         true
     }
 
-    fn check(&self, inc: Incarnation, question: u64, answer: u64) -> Check {
-        let life = self.lives.iter().find(|life| life.inc == Some(inc));
-        let (heard, heard_proofs) = life.map(|life| (life.window.newest(), life.proofs)).unwrap_or_default();
-        Check { inc, question, answer, heard_era: heard.era, heard_sent: heard.sent, proofs: self.proofs, heard_proofs }
+    fn check(&self, inc: Incarnation, challenge: u64, answer: u64) -> Check {
+        let known = self.incarnations.iter().find(|known| known.inc == Some(inc));
+        let (heard, heard_proofs) = known.map(|known| (known.window.newest(), known.proofs)).unwrap_or_default();
+        Check {
+            inc,
+            question: challenge,
+            answer,
+            heard_era: heard.era,
+            heard_sent: heard.sent,
+            proofs: self.proofs,
+            heard_proofs,
+        }
     }
 }
 
-/// A question that went to one address alone.
+/// The validation of an address: a challenge that went there alone.
 #[derive(Clone, Copy, Debug)]
-struct Route<A> {
+struct Validation<A> {
     to: (Incarnation, A),
-    question: u64,
+    challenge: u64,
     sent: LocalTime,
     is_answered: bool,
 }
 
-/// Questions are even numbers, except those of a [`Route`], so that no other answer can validate an address.
-const fn question(now: LocalTime) -> u64 {
+/// Challenges are even numbers, except those of a [`Validation`], so that no other answer can validate an address.
+const fn challenge(now: LocalTime) -> u64 {
     now.get() & !1
 }
 
-/// One process's check of all that its peers send.
+/// One process's replay protection, for all its peers.
 #[derive(Clone, Debug)]
-pub struct Freshness<A> {
+pub struct AntiReplay<A> {
     marker: Marker,
     peers: Box<[Peer; SERVERS_MAX]>,
-    /// By place: whom the last question went to, where, and when.
+    /// By server: whom the last challenge went to, where, and when.
     asked: [Option<(Incarnation, A, LocalTime)>; SERVERS_MAX],
-    routes: [Option<Route<A>>; SERVERS_MAX],
+    validations: [Option<Validation<A>>; SERVERS_MAX],
     renew_at: LocalTime,
 }
 
-impl<A: Copy + Eq> Default for Freshness<A> {
+impl<A: Copy + Eq> Default for AntiReplay<A> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<A: Copy + Eq> Freshness<A> {
+impl<A: Copy + Eq> AntiReplay<A> {
     /// Creates a check that knows no peer yet. Allocates all its memory here.
     #[must_use]
     pub fn new() -> Self {
         let (marker, peers, renew_at) = Default::default();
-        Self { marker, peers, asked: [None; SERVERS_MAX], routes: [None; SERVERS_MAX], renew_at }
+        Self { marker, peers, asked: [None; SERVERS_MAX], validations: [None; SERVERS_MAX], renew_at }
     }
 
-    /// Every datagram that this process sends to a peer takes its mark from here.
+    /// Every datagram that this process sends to a peer takes its packet number from here.
     pub const fn marker(&mut self) -> &mut Marker {
         &mut self.marker
     }
@@ -254,7 +265,7 @@ impl<A: Copy + Eq> Freshness<A> {
     #[inline]
     pub fn judge(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
         if !got.from.speaks.has(Features::FRESH) {
-            return self.judge_older(now, me, got);
+            return self.judge_older_build(now, me, got);
         }
         if got.from.server == me.server || got.postmark.to.is_some_and(|to| to != me.server) {
             return (Verdict::Stale, None);
@@ -262,15 +273,15 @@ impl<A: Copy + Eq> Freshness<A> {
         if let Some(check) = Check::of(got.body) {
             return self.judge_check(now, me, got, &check);
         }
-        // An attacker who replays an older build receives such questions, and could resend them to exhaust the clock's
+        // An attacker who replays an older build receives such challenges, and could resend them to exhaust the clock's
         // reply limit.
-        if matches!(clock_message(got.body), Some(ClockMessage::Request(ask)) if ask.sent.get() >= QUESTION) {
+        if matches!(clock_message(got.body), Some(ClockMessage::Request(ask)) if ask.sent.get() >= CHALLENGE_BIT) {
             return (Verdict::Stale, None);
         }
-        match self.peers[got.from.server.index()].take(got) {
+        match self.peers[got.from.server.index()].accept(got) {
             Seen::Never => (Verdict::Fresh, None),
             Seen::Before => (Verdict::Stale, None),
-            Seen::Unknown => (Verdict::Stale, self.ask(now, me, got)),
+            Seen::Unknown => (Verdict::Stale, self.challenge_sender(now, me, got)),
         }
     }
 
@@ -290,99 +301,104 @@ impl<A: Copy + Eq> Freshness<A> {
             return (Verdict::Restored, None);
         }
         let is_answer = peer.is_timely(check.answer, got.came);
-        let verdict = match peer.take(got) {
+        let verdict = match peer.accept(got) {
             Seen::Before => return (Verdict::Stale, None),
             Seen::Never if heard == Mark::default() => Verdict::Met,
             Seen::Never => Verdict::Checked,
             Seen::Unknown if is_answer && peer.prove(now, got) => Verdict::Met,
             Seen::Unknown => Verdict::Stale,
         };
-        if let Some(life) = peer.life(got.from.incarnation).filter(|_| verdict != Verdict::Stale) {
-            life.proofs = life.proofs.max(check.proofs);
+        if let Some(known) = peer.known(got.from.incarnation).filter(|_| verdict != Verdict::Stale) {
+            known.proofs = known.proofs.max(check.proofs);
             peer.proofs += u64::from(is_answer);
-            if let Some(route) = &mut self.routes[got.from.server.index()] {
-                route.is_answered |= route.question == check.answer && route.to.0 == got.from.incarnation;
+            if let Some(validation) = &mut self.validations[got.from.server.index()] {
+                validation.is_answered |=
+                    validation.challenge == check.answer && validation.to.0 == got.from.incarnation;
             }
         }
-        // An answer that did not count causes no question: two servers would ask each other for ever.
-        let back = if verdict == Verdict::Stale && check.answer == 0 { question(now) } else { 0 };
+        // An answer that did not count causes no challenge: two servers would challenge each other for ever.
+        let back = if verdict == Verdict::Stale && check.answer == 0 { challenge(now) } else { 0 };
         let reply = peer.check(got.from.incarnation, back, check.question);
         (verdict, (check.question != 0).then(|| Reply::new(got.from.server, me, |body| reply.put(body))))
     }
 
-    fn judge_older(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
+    fn judge_older_build(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
         let peer = &mut self.peers[got.from.server.index()];
         if let Some(ClockMessage::Sync(sync)) = clock_message(got.body)
-            && let Some(answer) = sync.asked.get().checked_sub(QUESTION)
+            && let Some(answer) = sync.asked.get().checked_sub(CHALLENGE_BIT)
         {
             let is_answer = sync.asker == me.incarnation && peer.is_timely(answer, got.came);
-            if !is_answer || peer.life(got.from.incarnation).is_some() {
+            if !is_answer || peer.known(got.from.incarnation).is_some() {
                 return (Verdict::Stale, None);
             }
-            peer.meet(now, got.from);
+            peer.add(now, got.from);
             return (Verdict::Met, None);
         }
-        if let Some(life) = peer.life(got.from.incarnation) {
-            life.heard = got.came;
+        if let Some(known) = peer.known(got.from.incarnation) {
+            known.heard = got.came;
             return (Verdict::Fresh, None);
         }
         if got.from.instance != Instance::NONE {
-            return (Verdict::Stale, self.ask(now, me, got));
+            return (Verdict::Stale, self.challenge_sender(now, me, got));
         }
-        // Before there is an instance, an operator may still put an older build in the place of one that has ended.
-        let is_settled = me.instance != Instance::NONE || peer.lives.iter().any(|life| life.is_proven(got.came));
+        // Before there is an instance, an operator may still put an older build in place of one that has stopped.
+        let is_settled =
+            me.instance != Instance::NONE || peer.incarnations.iter().any(|known| known.is_proven(got.came));
         (if peer.is_upgraded && is_settled { Verdict::Stale } else { Verdict::Fresh }, None)
     }
 
-    /// The question for the sender of a refused datagram.
+    /// The challenge for the sender of a refused datagram.
     #[cold]
-    fn ask(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> Option<Reply> {
+    fn challenge_sender(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> Option<Reply> {
         let Sender { server, incarnation, instance, speaks } = got.from;
         let asked = &mut self.asked[server.index()];
-        let is_asked =
-            asked.is_some_and(|(inc, at, when)| (inc, at) == (incarnation, got.source) && now.since(when) < ASK_EVERY);
+        let is_asked = asked.is_some_and(|(inc, at, when)| {
+            (inc, at) == (incarnation, got.source) && now.since(when) < CHALLENGE_INTERVAL
+        });
         // The clock sends from a socket that reads nothing.
         if is_asked || clock_message(got.body).is_some() {
             return None;
         }
         *asked = Some((incarnation, got.source, now));
         if speaks.has(Features::FRESH) {
-            let check = self.peers[server.index()].check(incarnation, question(now), 0);
+            let check = self.peers[server.index()].check(incarnation, challenge(now), 0);
             return Some(Reply::new(server, me, |body| check.put(body)));
         }
         // Its clock answers only within its own instance.
-        let request = DelayRequest { sent: Reading::new(QUESTION | question(now)) };
+        let request = DelayRequest { sent: Reading::new(CHALLENGE_BIT | challenge(now)) };
         Some(Reply::new(server, Sender { instance, ..me }, |body| request.put(body)))
     }
 
-    /// Whether the sender of a fresh datagram has shown that it receives at its source; if not, the question to send there.
-    /// An older build cannot show it, and is believed.
+    /// Whether the sender of an accepted datagram has shown that it receives at its source; if not, the challenge to
+    /// send there. An older build cannot show it, and is trusted.
     pub fn receives_at(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (bool, Option<Reply>) {
         if !got.from.speaks.has(Features::FRESH) {
             return (true, None);
         }
-        let (place, to) = (got.from.server.index(), (got.from.incarnation, got.source));
-        let question = match self.routes[place].filter(|route| route.to == to) {
-            Some(route) if route.is_answered || now.since(route.sent) < ASK_EVERY => return (route.is_answered, None),
-            Some(route) => route.question,
-            None => question(now) | 1,
+        let (index, to) = (got.from.server.index(), (got.from.incarnation, got.source));
+        let challenge = match self.validations[index].filter(|validation| validation.to == to) {
+            Some(validation) if validation.is_answered || now.since(validation.sent) < CHALLENGE_INTERVAL => {
+                return (validation.is_answered, None);
+            }
+            Some(validation) => validation.challenge,
+            None => challenge(now) | 1,
         };
-        self.routes[place] = Some(Route { to, question, sent: now, is_answered: false });
-        let check = self.peers[place].check(to.0, question, 0);
+        self.validations[index] = Some(Validation { to, challenge, sent: now, is_answered: false });
+        let check = self.peers[index].check(to.0, challenge, 0);
         (false, Some(Reply::new(got.from.server, me, |body| check.put(body))))
     }
 
-    /// Asks the living peers again when that is due, each at its known address. Call it ten times a second or more.
+    /// Challenges the live peers again when that is due, each at its known address. Call it ten times a second or more.
     #[inline]
     pub fn renew(&mut self, now: LocalTime, me: Sender, mut send: impl FnMut(&mut Marker, &Reply)) {
         if now < self.renew_at {
             return;
         }
-        self.renew_at = now.plus(RENEW_EVERY);
+        self.renew_at = now.plus(RENEW_INTERVAL);
         for (server, peer) in (0..SERVERS_MAX).filter_map(ServerId::from_index).zip(self.peers.iter()) {
-            let living = peer.lives.iter().filter(|life| peer.is_upgraded && life.is_proven(now));
-            for inc in living.filter_map(|life| life.inc) {
-                send(&mut self.marker, &Reply::new(server, me, |body| peer.check(inc, question(now), 0).put(body)));
+            let live = peer.incarnations.iter().filter(|known| peer.is_upgraded && known.is_proven(now));
+            for inc in live.filter_map(|known| known.inc) {
+                send(&mut self.marker, &Reply::new(server, me, |body| peer.check(inc, challenge(now), 0).put(body)));
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Two processes and a recorder between them. A clone of a process is a snapshot of its virtual machine.
+//! Two processes, and an attacker who records and replays their datagrams. A clone of a process is a snapshot of its
+//! virtual machine.
 use super::Verdict::{Checked, Fresh, Met, Restored, Stale};
 use super::*;
 use crate::types::Timestamp;
@@ -7,63 +8,63 @@ use crate::wire::clock::Sync;
 #[derive(Clone)]
 struct Process {
     me: Sender,
-    fresh: Freshness<u8>,
+    anti_replay: AntiReplay<u8>,
     now: LocalTime,
 }
 
-type Letter = (Sender, Postmark, Vec<u8>);
+type Datagram = (Sender, Postmark, Vec<u8>);
 
 impl Process {
-    fn new(place: usize, inc: u64) -> Self {
-        let (server, incarnation) = (ServerId::from_index(place).unwrap(), Incarnation::new(inc));
+    fn new(index: usize, inc: u64) -> Self {
+        let (server, incarnation) = (ServerId::from_index(index).unwrap(), Incarnation::new(inc));
         let me = Sender { server, incarnation, instance: Instance::new(1), speaks: Features::ALL };
-        Self { me, fresh: Freshness::new(), now: LocalTime::new(1 << 40) }
+        Self { me, anti_replay: AntiReplay::new(), now: LocalTime::new(1 << 40) }
     }
 
     fn wait(&mut self, ms: u64) {
         self.now = self.now.plus(Span::millis(ms));
     }
 
-    fn write(&mut self, to: Option<ServerId>, body: &[u8]) -> Letter {
-        let mark = self.fresh.marker().mark(Timestamp::new(self.now.get()), true);
+    fn write(&mut self, to: Option<ServerId>, body: &[u8]) -> Datagram {
+        let mark = self.anti_replay.marker().mark(Timestamp::new(self.now.get()), true);
         (self.me, Postmark { to, mark }, body.to_vec())
     }
 
-    fn says(&mut self) -> Letter {
+    fn broadcast(&mut self) -> Datagram {
         self.write(None, &[])
     }
 
-    fn read(&mut self, (from, postmark, body): &Letter) -> (Verdict, Option<Letter>) {
+    fn read(&mut self, (from, postmark, body): &Datagram) -> (Verdict, Option<Datagram>) {
         self.wait(1);
         let got = Arrival { from: *from, postmark: *postmark, source: 0, came: self.now, body };
-        let (verdict, reply) = self.fresh.judge(self.now, self.me, &got);
+        let (verdict, reply) = self.anti_replay.judge(self.now, self.me, &got);
         (verdict, reply.map(|reply| self.write(Some(reply.to), reply.body())))
     }
 
-    /// Sends a letter, and all replies back and forth. Returns the verdicts.
-    fn send(&mut self, to: &mut Self, letter: &Letter) -> Vec<Verdict> {
-        let (verdict, reply) = to.read(letter);
+    /// Sends a datagram, and all replies back and forth. Returns the verdicts.
+    fn send(&mut self, to: &mut Self, datagram: &Datagram) -> Vec<Verdict> {
+        let (verdict, reply) = to.read(datagram);
         [vec![verdict], reply.map(|reply| to.send(self, &reply)).unwrap_or_default()].concat()
     }
 
-    fn talk(&mut self, to: &mut Self) -> Vec<Verdict> {
-        let letter = self.says();
-        self.send(to, &letter)
+    fn exchange(&mut self, to: &mut Self) -> Vec<Verdict> {
+        let datagram = self.broadcast();
+        self.send(to, &datagram)
     }
 
     fn renew(&mut self, to: &mut Self) {
         let mut replies = Vec::new();
-        self.fresh.renew(self.now, self.me, |_, reply| replies.push(*reply));
+        self.anti_replay.renew(self.now, self.me, |_, reply| replies.push(*reply));
         for reply in replies {
-            let letter = self.write(Some(reply.to), reply.body());
-            assert_eq!(self.send(to, &letter), [Checked, Checked]);
+            let datagram = self.write(Some(reply.to), reply.body());
+            assert_eq!(self.send(to, &datagram), [Checked, Checked]);
         }
     }
 }
 
 fn pair() -> (Process, Process) {
     let (mut a, mut b) = (Process::new(0, 1), Process::new(1, 2));
-    assert_eq!(a.talk(&mut b), [Stale, Stale, Met, Met]);
+    assert_eq!(a.exchange(&mut b), [Stale, Stale, Met, Met]);
     (a, b)
 }
 
@@ -79,51 +80,54 @@ fn live(a: &mut Process, b: &mut Process, tenths: u32) {
 #[test]
 fn datagram_counts_once_and_only_at_its_addressee() {
     let (mut a, mut b) = pair();
-    let (first, second, astray) = (a.says(), a.says(), a.write(ServerId::from_index(2), &[]));
-    assert_eq!([&second, &first, &first, &second, &astray].map(|it| b.read(it).0), [Fresh, Fresh, Stale, Stale, Stale]);
+    let (first, second, misaddressed) = (a.broadcast(), a.broadcast(), a.write(ServerId::from_index(2), &[]));
+    assert_eq!(
+        [&second, &first, &first, &second, &misaddressed].map(|it| b.read(it).0),
+        [Fresh, Fresh, Stale, Stale, Stale]
+    );
 }
 
 #[test]
 fn withheld_datagram_expires_whether_its_sender_lives_or_not() {
     let (mut a, mut b) = pair();
-    let withheld = a.says();
+    let withheld = a.broadcast();
     live(&mut a, &mut b, 20);
     assert_eq!(b.read(&withheld).0, Stale);
-    assert_eq!(a.talk(&mut b), [Fresh]);
-    let last = a.says();
+    assert_eq!(a.exchange(&mut b), [Fresh]);
+    let last = a.broadcast();
     b.wait(1_000);
     assert_eq!(a.send(&mut b, &last), [Stale, Stale, Met, Met]);
     assert_eq!(b.read(&last).0, Stale);
-    assert_eq!(a.talk(&mut b), [Fresh]);
+    assert_eq!(a.exchange(&mut b), [Fresh]);
 }
 
 #[test]
-fn recorded_answer_proves_nothing_later_or_to_another_life_or_after_its_life_was_forgotten() {
+fn recorded_answer_proves_nothing_later_or_to_another_incarnation_or_after_eviction() {
     let (mut a, mut b) = (Process::new(0, 1), Process::new(1, 2));
-    let question = b.read(&a.says()).1.unwrap();
-    let recording = [a.read(&question).1.unwrap(), a.says()];
-    let replay = |to: &mut Process| recording.each_ref().map(|letter| to.read(letter).0);
+    let challenge = b.read(&a.broadcast()).1.unwrap();
+    let recording = [a.read(&challenge).1.unwrap(), a.broadcast()];
+    let replay = |to: &mut Process| recording.each_ref().map(|datagram| to.read(datagram).0);
     let mut late = b.clone();
     late.wait(1_000);
     assert_eq!(replay(&mut late), [Stale, Stale]);
     assert_eq!(replay(&mut Process::new(1, 3)), [Stale, Stale]);
     assert_eq!(replay(&mut b), [Met, Fresh]);
-    (10..).take(LIVES).for_each(|inc| drop(Process::new(0, inc).talk(&mut b)));
+    (10..).take(INCARNATIONS_MAX).for_each(|inc| drop(Process::new(0, inc).exchange(&mut b)));
     assert_eq!(replay(&mut b), [Stale, Stale]);
 }
 
 #[test]
-fn address_counts_only_when_the_question_that_went_there_is_answered() {
+fn address_counts_only_when_the_challenge_that_went_there_is_answered() {
     let (mut a, mut b) = pair();
-    let (from, postmark, _) = a.says();
+    let (from, postmark, _) = a.broadcast();
     let at = |b: &mut Process, source| {
-        b.fresh.receives_at(b.now, b.me, &Arrival { from, postmark, source, came: b.now, body: &[] })
+        b.anti_replay.receives_at(b.now, b.me, &Arrival { from, postmark, source, came: b.now, body: &[] })
     };
-    let question = at(&mut b, 7).1.unwrap();
+    let challenge = at(&mut b, 7).1.unwrap();
     b.renew(&mut a);
-    assert!(!at(&mut b, 7).0, "the answer to another question of the same moment");
-    let question = b.write(Some(question.to), question.body());
-    b.send(&mut a, &question);
+    assert!(!at(&mut b, 7).0, "the answer to another challenge of the same moment");
+    let challenge = b.write(Some(challenge.to), challenge.body());
+    b.send(&mut a, &challenge);
     assert!(at(&mut b, 7).0 && !at(&mut b, 8).0);
 }
 
@@ -132,21 +136,21 @@ fn s54_restored_process_is_not_heard_and_learns_it_from_the_first_reply() {
     let (mut a, mut b) = pair();
     let snapshot = a.clone();
     live(&mut a, &mut b, 20);
-    assert_eq!(snapshot.clone().talk(&mut b), [Stale, Restored]);
-    assert_eq!(b.talk(&mut snapshot.clone()), [Stale, Stale, Restored], "it believes no peer before");
+    assert_eq!(snapshot.clone().exchange(&mut b), [Stale, Restored]);
+    assert_eq!(b.exchange(&mut snapshot.clone()), [Stale, Stale, Restored], "it believes no peer before");
 }
 
 #[test]
-fn s54_restored_process_learns_it_by_its_marks_alone_and_by_its_proofs_alone() {
+fn s54_restored_process_learns_it_by_its_packet_numbers_alone_and_by_its_proofs_alone() {
     for (lived, cut_off) in [(0, 0), (10, 60_000)] {
         let (mut a, mut b) = pair();
         let mut snapshot = a.clone();
         live(&mut a, &mut b, lived);
         a.wait(10);
-        a.talk(&mut b);
+        a.exchange(&mut b);
         b.wait(60_000);
         snapshot.wait(cut_off);
-        assert_eq!(snapshot.talk(&mut b), [Stale, Restored]);
+        assert_eq!(snapshot.exchange(&mut b), [Stale, Restored]);
     }
 }
 
@@ -155,15 +159,15 @@ fn paused_process_is_not_taken_for_restored() {
     let (mut a, mut b) = pair();
     live(&mut a, &mut b, 20);
     b.wait(60_000);
-    assert_eq!(a.talk(&mut b), [Stale, Stale, Met, Met]);
-    assert_eq!([a.talk(&mut b), b.talk(&mut a)], [[Fresh], [Fresh]]);
+    assert_eq!(a.exchange(&mut b), [Stale, Stale, Met, Met]);
+    assert_eq!([a.exchange(&mut b), b.exchange(&mut a)], [[Fresh], [Fresh]]);
 }
 
-/// An older build says something and answers the question that comes back. Returns the answer.
-fn older_answers(older: &mut Process, to: &mut Process) -> Letter {
-    let (verdict, question) = to.read(&older.says());
+/// An older build sends a datagram and answers the challenge that comes back. Returns the answer.
+fn older_answers(older: &mut Process, to: &mut Process) -> Datagram {
+    let (verdict, challenge) = to.read(&older.broadcast());
     assert_eq!(verdict, Stale);
-    let Some(ClockMessage::Request(request)) = clock_message(&question.unwrap().2) else { panic!("no DELAY_REQ") };
+    let Some(ClockMessage::Request(request)) = clock_message(&challenge.unwrap().2) else { panic!("no DELAY_REQ") };
     let (received, sent, cluster, rate_ppb, eps_ns, reference, is_member) = Default::default();
     let (asker, asked) = (to.me.incarnation, request.sent);
     let sync = Sync { asker, asked, received, sent, cluster, rate_ppb, eps_ns, reference, is_member };
@@ -175,16 +179,16 @@ fn no_replay_undoes_an_upgrade_but_a_living_older_build_can() {
     let (mut older, mut b) = (Process::new(0, 1), Process::new(1, 2));
     older.me.speaks = Features::NOTHING;
     let blank = (Sender { instance: Instance::NONE, ..older.me }, Postmark::default(), Vec::new());
-    let recording = [blank, older_answers(&mut older, &mut b), older.says()];
-    assert_eq!(recording.each_ref().map(|letter| b.read(letter).0), [Fresh, Met, Fresh]);
+    let recording = [blank, older_answers(&mut older, &mut b), older.broadcast()];
+    assert_eq!(recording.each_ref().map(|datagram| b.read(datagram).0), [Fresh, Met, Fresh]);
     let mut upgraded = Process::new(0, 3);
-    upgraded.talk(&mut b);
-    assert_eq!(upgraded.read(&b.read(&recording[2]).1.unwrap()).0, Stale, "the question is not for its clock");
+    upgraded.exchange(&mut b);
+    assert_eq!(upgraded.read(&b.read(&recording[2]).1.unwrap()).0, Stale, "the challenge is not for its clock");
     for silence in [0, 60_000] {
         b.wait(silence);
-        assert_eq!(recording.each_ref().map(|letter| b.read(letter).0), [Stale; 3]);
+        assert_eq!(recording.each_ref().map(|datagram| b.read(datagram).0), [Stale; 3]);
     }
     older.me.incarnation = Incarnation::new(4);
     let answer = older_answers(&mut older, &mut b);
-    assert_eq!([b.read(&answer).0, b.read(&older.says()).0], [Met, Fresh]);
+    assert_eq!([b.read(&answer).0, b.read(&older.broadcast()).0], [Met, Fresh]);
 }

@@ -1,30 +1,32 @@
-//! Replay detection: a sender gives each datagram a unique mark ([`Marker`]), and a receiver accepts each mark once
-//! ([`Window`]).
+//! Packet numbers and the replay window: a sender numbers each datagram ([`Marker`]), and a receiver accepts each
+//! number once ([`Window`]).
 //!
-//! **Why a sorted list.** Marks are times, so they are not dense, and the bitmap of IPsec's window (RFC 4303) cannot hold them.
+//! **Why a sorted list.** Packet numbers are times, so they are not dense, and the bitmap of IPsec's window (RFC 4303)
+//! cannot hold them.
 //! **Limits**: a datagram that [`OVERTAKEN_MAX`] others have overtaken counts as lost.
 use alloc::collections::VecDeque;
 
-use super::LAPSE;
 use crate::types::{Span, Timestamp};
 use crate::wire::anti_replay::{ERA_MAX, Mark};
 
-/// How many marks of a sender a receiver remembers.
+/// A proof ends after a silence of this length, and an answer counts for as long after its challenge.
+pub const PROOF_TTL: Span = Span::secs(1);
+/// How many packet numbers of a sender a receiver remembers.
 pub const OVERTAKEN_MAX: usize = 128;
-/// How far a mark may run ahead of a trusted clock. Peers measure delays by it.
+/// How far a packet number may run ahead of a trusted clock. Peers measure delays by it.
 const LEAD_TRUSTED: Span = Span::micros(1);
 /// The same limit for an untrusted clock. Such a clock often steps back a little, which would otherwise use up the
 /// eras.
 const LEAD: Span = Span::millis(100);
 
-/// Gives the marks of one process.
+/// Issues the packet numbers of one process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Marker {
     last: Mark,
 }
 
 impl Marker {
-    /// The mark of a datagram that is sent when cluster time shows `clock`.
+    /// The packet number of a datagram that is sent when cluster time shows `clock`.
     #[inline]
     pub fn mark(&mut self, clock: Timestamp, is_trusted: bool) -> Mark {
         let Mark { era, sent } = self.last;
@@ -42,37 +44,37 @@ impl Marker {
     }
 }
 
-/// What a window says of a mark.
+/// What a window says of a packet number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Seen {
-    /// It is new, and now taken.
+    /// It is new, and now accepted.
     Never,
-    /// It was taken before.
+    /// It was accepted before.
     Before,
     /// It lies too far behind or ahead to tell.
     Unknown,
 }
 
-/// The newest marks accepted from one process, in ascending order. All older marks count as seen.
+/// The newest packet numbers accepted from one process, in ascending order. All older packet numbers count as seen.
 #[derive(Clone, Debug)]
 pub(super) struct Window {
-    taken: VecDeque<Mark>,
+    accepted: VecDeque<Mark>,
     /// The last of them. Every datagram needs it, and reading it there would miss the cache.
     newest: Mark,
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Self { taken: VecDeque::with_capacity(OVERTAKEN_MAX + 1), newest: Mark::default() }
+        Self { accepted: VecDeque::with_capacity(OVERTAKEN_MAX + 1), newest: Mark::default() }
     }
 }
 
 impl Window {
-    /// From now on, only marks above this one are new.
+    /// From now on, only packet numbers above this one are new.
     pub(super) fn begin_at(&mut self, mark: Mark) {
         self.newest = mark;
-        self.taken.clear();
-        self.taken.push_back(mark);
+        self.accepted.clear();
+        self.accepted.push_back(mark);
     }
 
     pub(super) fn newest(&self) -> Mark {
@@ -80,25 +82,25 @@ impl Window {
     }
 
     #[inline]
-    pub(super) fn take(&mut self, mark: Mark) -> Seen {
+    pub(super) fn insert(&mut self, mark: Mark) -> Seen {
         let newest = self.newest();
         let (earlier, later) = (mark.min(newest).sent, mark.max(newest).sent);
         // A process that does not know the time counts from zero, and leaps when it learns it.
-        if earlier.get() > LEAD.get() && later.since(earlier) >= LAPSE {
+        if earlier.get() > LEAD.get() && later.since(earlier) >= PROOF_TTL {
             return Seen::Unknown;
         }
         if mark > newest {
             self.newest = mark;
-            self.taken.push_back(mark);
+            self.accepted.push_back(mark);
         } else {
-            match self.taken.binary_search(&mark) {
+            match self.accepted.binary_search(&mark) {
                 Ok(_) => return Seen::Before,
                 Err(0) => return Seen::Unknown,
-                Err(at) => self.taken.insert(at, mark),
+                Err(at) => self.accepted.insert(at, mark),
             }
         }
-        if self.taken.len() > OVERTAKEN_MAX {
-            self.taken.pop_front();
+        if self.accepted.len() > OVERTAKEN_MAX {
+            self.accepted.pop_front();
         }
         Seen::Never
     }
@@ -109,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_rise_whatever_the_clock_does_and_stay_near_it() {
+    fn packet_numbers_rise_whatever_the_clock_does_and_stay_near_it() {
         let (mut marker, mut random) = (Marker::default(), fastrand::Rng::with_seed(1));
         for _ in 0..10_000 {
             let (before, bits, is_trusted) = (marker.last(), random.u32(0..40), random.bool());
@@ -124,16 +126,16 @@ mod tests {
     }
 
     #[test]
-    fn window_takes_each_mark_once_in_any_order_and_does_not_grow() {
+    fn window_accepts_each_number_once_in_any_order_and_does_not_grow() {
         let (mut window, mut random) = (Window::default(), fastrand::Rng::with_seed(2));
-        let capacity = window.taken.capacity();
+        let capacity = window.accepted.capacity();
         window.begin_at(Mark::default());
         let mut marks: Vec<_> = (1..2_000).map(|sent| Mark { era: 0, sent: Timestamp::new(sent) }).collect();
         marks.chunks_mut(OVERTAKEN_MAX).for_each(|chunk| random.shuffle(chunk));
         for (at, mark) in marks.iter().enumerate() {
-            assert_eq!(window.take(*mark), Seen::Never);
-            assert_ne!(window.take(marks[random.usize(0..=at)]), Seen::Never);
+            assert_eq!(window.insert(*mark), Seen::Never);
+            assert_ne!(window.insert(marks[random.usize(0..=at)]), Seen::Never);
         }
-        assert_eq!(window.taken.capacity(), capacity);
+        assert_eq!(window.accepted.capacity(), capacity);
     }
 }
