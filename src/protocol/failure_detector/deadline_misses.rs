@@ -1,7 +1,7 @@
 //! Counts deadline misses: entries that ordering by deadline would have ordered before a smaller entry was known here.
 //!
 //! **Why.** *Ordering by deadline* orders an entry at ts + D + eps, whichever entries have arrived by then. That is the
-//! rule of the paper that Ordain follows (see the sources in `docs/protocol.md`), which calls a miss "Case 2" and allows
+//! rule of Emerson and Ezhilchelvan (<https://arxiv.org/abs/1404.7548>), who call a miss "Case 2" and allow
 //! one in a million. Ordain waits for promises instead, so it is never wrong. But the delivered entries show afterwards
 //! what the rule would have done with the same datagrams, so its error rate on real traffic is known in every mode.
 //!

@@ -30,6 +30,7 @@ use super::replica::peer::Peer;
 use super::replica::settings::Settings;
 use super::replication::acks::Acks;
 use super::replication::heartbeat::IDLE_BEATS;
+use super::transport::round_trip::RoundTrips;
 use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 
 /// A silent server is suspected after this many idle heartbeat intervals, or after D if that is longer.
@@ -78,6 +79,7 @@ pub(crate) struct View<'a> {
     pub(crate) streams: &'a Streams,
     pub(crate) acks: &'a Acks,
     pub(crate) peers: &'a [Peer; SERVERS_MAX],
+    pub(crate) round_trips: &'a RoundTrips,
     pub(crate) set_aside: ServerSet,
     /// No entry's wait for a promise counts before this time; `None` while no promises are expected.
     pub(crate) awaits_promises_since: Option<LocalTime>,
@@ -203,19 +205,15 @@ impl FailureDetector {
         self.expected = Some(at);
     }
 
-    /// Notices a stall of this process. If a [`check`](Self::check) is due, returns the time as of which peers are judged.
+    /// Notices a stall of this process. Returns whether a [`check`](Self::check) is due.
     #[inline]
-    pub(crate) fn poll(&mut self, now: Now, d: Span) -> Option<LocalTime> {
+    pub(crate) fn poll(&mut self, now: Now, d: Span) -> bool {
         if self.expected.is_some_and(|at| now.local.since(at).get() * 2 > d.get()) {
             self.restart(now.local);
             self.stalls.rotate_left(1);
             self.stalls[STALLS_EXCUSED - 1] = now.local;
         }
-        if (self.suspects | self.lagging).is_empty() && now.local < self.check_at {
-            return None;
-        }
-        self.read_until = self.read_until.max(now.heard);
-        Some(self.read_until)
+        !(self.suspects | self.lagging).is_empty() || now.local >= self.check_at
     }
 
     /// When to poll again. While no entry waits, only silence can time out, so an idle server is not woken for entries
@@ -225,7 +223,8 @@ impl FailureDetector {
     }
 
     /// Checks all deadlines, and records who [lags](Self::lagging_at). Returns the new suspects.
-    pub(crate) fn check(&mut self, now: Now, view: &View<'_>, lagging: ServerSet) -> ServerSet {
+    pub(crate) fn check(&mut self, now: Now, view: &View<'_>) -> ServerSet {
+        self.read_until = self.read_until.max(now.heard);
         let View { timeouts, streams, .. } = *view;
         let (writers, vacant) = (view.configuration.writers(), view.configuration.vacant());
         let mut silent = (self.suspects - writers) | vacant;
@@ -243,7 +242,11 @@ impl FailureDetector {
                 next = next.min(due);
                 continue;
             }
-            if silence <= self.read_until { &mut silent } else { &mut late }.insert(server);
+            if silence <= self.read_until {
+                silent.insert(server);
+            } else {
+                late.insert(server);
+            }
             let bound = if silence <= promise { timeouts.silence() } else { timeouts.promise() };
             let waited = Span::new(now.local.since(due).get() + bound.get());
             self.waits[server.index()].get_or_insert(Waited { waited, bound, silent: silence <= promise });
@@ -261,7 +264,7 @@ impl FailureDetector {
         for server in new {
             self.raised[server.index()] = (now.local, timeouts.d);
         }
-        (self.suspects, self.silent, self.lagging) = (silent | late, silent, lagging);
+        (self.suspects, self.silent, self.lagging) = (silent | late, silent, self.lagging_at(self.read_until, view));
         // An entry accepted later cannot time out before D from now.
         (self.deadline, self.check_at) = (next, next.min(now.local.plus(timeouts.promise())));
         new
@@ -269,15 +272,10 @@ impl FailureDetector {
 
     /// The peers that do not keep up: they have not [recently](Timeouts::recent) shown that they hear this server, or
     /// have not acknowledged a frame that arrived before that and is delivered here.
-    pub(crate) fn lagging_at(
-        &self,
-        now: LocalTime,
-        view: &View<'_>,
-        round_trip: impl Fn(ServerId) -> Span,
-    ) -> ServerSet {
+    pub(crate) fn lagging_at(&self, now: LocalTime, view: &View<'_>) -> ServerSet {
         let recent = view.timeouts.recent();
         view.quorum.peers().filter(|peer| {
-            let allowed = round_trip(peer).max(view.grace(peer));
+            let allowed = view.round_trips.to(peer).unwrap_or_default().max(view.grace(peer));
             let is_old = |at: LocalTime| now.since(at.plus(allowed)) > recent;
             let lacks = |(stream, acked): (&Stream, &FrameNo)| {
                 acked.next() < stream.head_frame()
@@ -289,9 +287,9 @@ impl FailureDetector {
         })
     }
 
-    /// The timeouts that apply to a server; `None` if it is suspected and has not been heard since. Only a message ends a
-    /// suspicion, not a grown D or a stall of this process. Otherwise an epoch change that is already running would find
-    /// no stream to close, and all servers would wait for D again.
+    /// The timeouts that apply to a server; `None` if it is suspected and has not been heard since. Only a message ends
+    /// a suspicion, not a grown D or a stall of this process. Otherwise an epoch change that is already running would
+    /// find no stream to close, and all servers would wait for D again.
     fn timeouts_for<'a>(&self, server: ServerId, view: &View<'a>) -> Option<Timeouts<'a>> {
         if !self.suspects.contains(server) {
             return Some(view.timeouts);
@@ -305,8 +303,8 @@ impl FailureDetector {
         if heard < self.stalls[0] { self.stalls[0] } else { heard.max(self.since) }
     }
 
-    /// When the first entry that waits for the promise of `awaited` times out. Any entry, not only the smallest: a second
-    /// crash must not hide behind the first.
+    /// When the first entry that waits for the promise of `awaited` times out. Any entry, not only the smallest: a
+    /// second crash must not hide behind the first.
     fn promise_due(&self, now: Now, awaited: &Stream, timeouts: Timeouts<'_>, view: &View<'_>) -> LocalTime {
         let Some(since) = view.awaits_promises_since else { return LocalTime::NEVER };
         let Settings { max_ahead, eps, .. } = timeouts.settings;

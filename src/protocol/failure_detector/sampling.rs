@@ -190,14 +190,14 @@ impl DelaySampler {
         } else if stream.is_complete() && at_sender > stamps.received.since(stamps.sent) {
             Cause::Sender
         } else {
-            // This includes a frame that other servers are known to hold: the datagram for this server was lost or late.
+            // This includes a frame that other servers are known to hold: this server's was lost or late.
             Cause::Link
         };
         FrameArrival { at: now.local, unread_ns: self.unread_ns.unwrap_or_default(), cause }
     }
 
-    /// Samples the delay of the datagram with a member's newest header, after [`check_clock`](Self::check_clock). Returns
-    /// whether the header has a [hint](Self::take_hint).
+    /// Samples the delay of the datagram with a member's newest header, after [`check_clock`](Self::check_clock).
+    /// Returns whether the header has a [hint](Self::take_hint).
     pub(crate) fn on_header(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) -> bool {
         let is_news = || self.terms.hops.is_none() || header.d_ns != self.bound.stated(from);
         let is_hint = self.own_delay() == 0 && header.d_ns > 0 && is_news();
@@ -233,8 +233,8 @@ impl DelaySampler {
         self.bound.sample(from, until_read(stamps.sent), echo.map(until_read), now.local);
     }
 
-    /// Samples the frames of `own` that a peer has newly acknowledged: those after `before` up to `through`, unless they
-    /// were stamped before `since`. A late acknowledgement delays all frames it covers, so each one counts.
+    /// Samples the frames of `own` that a peer has newly acknowledged: those after `before` up to `through`, unless
+    /// they were stamped before `since`. A late acknowledgement delays all frames it covers, so each one counts.
     #[inline]
     pub(crate) fn on_ack(
         &mut self,
@@ -279,8 +279,8 @@ impl DelaySampler {
         }
     }
 
-    /// Recomputes D, given this server's longest retransmission timeout and round trip to the `writers`. Returns whether
-    /// D has become shorter.
+    /// Recomputes D, given this server's longest retransmission timeout and round trip to the `writers`. Returns
+    /// whether D has become shorter.
     pub(crate) fn update(
         &mut self,
         now: LocalTime,
@@ -290,7 +290,7 @@ impl DelaySampler {
         round_trip: Span,
     ) -> bool {
         let eta = writers.into_iter().map(|server| self.links[server.index()].eta).fold(eta, Span::max);
-        // Entries also wait for links between other servers. A measured eta is at most two round trips and a heartbeat.
+        // Entries also wait for links between other servers. A measured eta is at most two round trips and a beat.
         let theirs = if settings.delays.eta.is_some() { 0 } else { eta.get().saturating_sub(settings.beat.get()) };
         self.bound.set_round_trip(round_trip.max(Span::new(theirs / 2)));
         let before = core::mem::replace(&mut self.terms, self.bound.parts(writers.bits(), eta, now));

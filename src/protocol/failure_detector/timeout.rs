@@ -1,10 +1,10 @@
-//! The failure timeout D: how long after its time stamp the broadcast of an entry may take, when its sender dies in the middle of it.
+//! The failure timeout D: how long after its time stamp an entry's broadcast may take if its sender dies midway.
 //!
-//! **Why.** The failure detector acts when an entry is still waiting at ts + D + eps. If D is too short, healthy servers are
-//! suspected (or, in deadline mode, answers are wrong). If it is too long, every crash stalls the order for that long.
-//! So D is measured continuously instead of configured, for a deliberately pessimistic scenario. The sender dies while
-//! sending a frame, which reaches one server r after X1. Server r waits eta + omega + J for the retransmission, then
-//! relays the frame and retransmits it. Only that *retransmission* arrives here, after X2:
+//! **Why.** The failure detector acts when an entry is still waiting at ts + D + eps. If D is too short, healthy
+//! servers are suspected (or, in deadline mode, answers are wrong). If it is too long, every crash stalls the order for
+//! that long. So D is measured continuously instead of configured, for a deliberately pessimistic scenario. The sender
+//! dies while sending a frame, which reaches one server r after X1. Server r waits eta + omega + J for the
+//! retransmission, then relays the frame and retransmits it. Only that *retransmission* arrives here, after X2:
 //!
 //! ```text
 //! D = Q(X1 (+) X2) + 2 eta + omega + J      Q: the point missed once in 10,000;   J = (n - 2) slot + jitter_max

@@ -39,8 +39,8 @@ impl Advertised {
 pub(crate) struct PeerFeatures([Advertised; SERVERS_MAX]);
 
 impl PeerFeatures {
-    /// Records the features of the sender of an authentic datagram. Returns whether it is an older build, which lacks some
-    /// of this server's `own`.
+    /// Records the features of the sender of an authentic datagram. Returns whether it is an older build, which lacks
+    /// some of this server's `own`.
     #[inline]
     pub(crate) fn on_datagram(&mut self, now: LocalTime, from: Sender, own: Features) -> bool {
         // A missing R-QUIET bit does not indicate an older build: the process may only be withholding its consent.

@@ -1,8 +1,8 @@
-//! The exchange of shared settings (R-LIMITS): which may differ, and how a ledger limit changes while ordering continues.
+//! The exchange of shared settings (R-LIMITS): which may differ, and how a ledger limit changes without a stop.
 //!
 //! **How.** An operator edits the file on one host after another and restarts each server. Every server announces its
-//! settings as its *offer*. Once every member offers the same value for a limit, one of them appends a control entry with
-//! that value ([`Limits::entry`]). From that position in the order on, the limit is in force at every server.
+//! settings as its *offer*. Once every member offers the same value for a limit, one of them appends a control entry
+//! with that value ([`Limits::entry`]). From that position in the order on, the limit is in force at every server.
 //! **Why an entry.** Servers install a configuration at different positions in the order, but they all deliver an entry
 //! at the same position. A learner gets the limits with its snapshot.
 //! **Why all members.** A server that offers a limit already has tables of that size, so none has to allocate while the
@@ -96,8 +96,8 @@ impl SettingsExchange {
         Limits::from_words(words).filter(|limits| limits != view.in_force)
     }
 
-    /// Whether a check is due. It consists of [`ask`](Self::ask) and [`limits_to_append`](Self::limits_to_append), which
-    /// set [`poll_at`](Self::poll_at).
+    /// Whether a check is due. It consists of [`ask`](Self::ask) and [`limits_to_append`](Self::limits_to_append),
+    /// which set [`poll_at`](Self::poll_at).
     #[inline]
     pub(crate) fn begin_check(&mut self, now: LocalTime) -> bool {
         let is_due = now >= self.check_at;
@@ -149,8 +149,8 @@ impl SettingsExchange {
         }
     }
 
-    /// The first difference to the sender's `terms` that matters, and why it does. `others_exchange`: all other peers are
-    /// known to support this exchange.
+    /// The first difference to the sender's `terms` that matters, and why it does. `others_exchange`: all other peers
+    /// are known to support this exchange.
     pub(crate) fn mismatch(
         &self,
         from: Sender,
@@ -196,8 +196,8 @@ impl SettingsExchange {
     }
 }
 
-/// Why the setting at `index` must not differ. `is_bootstrap`: two servers that both support this exchange are forming a
-/// cluster.
+/// Why the setting at `index` must not differ. `is_bootstrap`: two servers that both support this exchange are forming
+/// a cluster.
 pub(crate) fn mismatch_reason(settings: &Settings, index: u8, is_bootstrap: bool) -> Apart {
     match settings.differ.get(usize::from(index)) {
         None | Some(Differs::Never) => Apart::Always,

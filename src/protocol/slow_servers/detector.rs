@@ -5,8 +5,8 @@
 //! reference plus a margin. So at most a minority is late, and servers that are all far apart or all busy are not.
 //! A peer is *overwhelmed* if its queue of entries is long although this server could easily keep up. A [`Score`] turns
 //! each of the two into a verdict.
-//! **Why PINGs, and at random times.** Acknowledgements reach only servers that have clients, and a client that waits for
-//! a stalled server sends nothing during the stall. A fixed interval could keep in step with a stutter.
+//! **Why PINGs, and at random times.** Acknowledgements reach only servers that have clients, and a client that waits
+//! for a stalled server sends nothing during the stall. A fixed interval could keep in step with a stutter.
 //! **Why silence counts only briefly.** One long pause is for the failure detector. It is not persistent slowness.
 //! **Limits**: one round at a time, for at most [`ROUND_MAX`].
 use super::score::Score;
@@ -20,7 +20,8 @@ const ROUND_MAX: Span = Span::secs(2);
 const CALM_INTERVALS: u64 = 4;
 /// The least margin for busy servers: they wait for a processor now and then, and not all equally often.
 const BUSY_MARGIN: Span = Span::millis(10);
-/// A server is busy if it spends this share of its time on entries, in percent. Its other work takes several times that.
+/// A server is busy if it spends this share of its time on entries, in percent. Its other work takes several times
+/// that.
 const BUSY: u8 = 6;
 /// From this share on, its lateness is its own.
 const SATURATED: u8 = 50;
@@ -180,8 +181,8 @@ impl Detector {
         peer.load = Load { cost_ns: pong.cost_ns, busy: pong.busy };
     }
 
-    /// Judges the open round if its outcome is certain. Replies are complete up to `heard`. Returns when to call again, or
-    /// a time up to `heard` if the next round may begin.
+    /// Judges the open round if its outcome is certain. Replies are complete up to `heard`. Returns when to call again,
+    /// or a time up to `heard` if the next round may begin.
     pub(super) fn judge(&mut self, heard: LocalTime, observed: Observed) -> LocalTime {
         let Some(margin) = self.policy.margin.filter(|_| self.is_open && heard >= self.next) else { return self.next };
         let mut times = self.peers.map(|peer| peer.took.unwrap_or(ROUND_MAX));

@@ -1,11 +1,11 @@
 //! Detection of slow servers (R-ASIDE), also known as gray failures or stragglers: a server that a majority finds slow
 //! gives up its stream, and stays a voter.
 //!
-//! **Why.** An entry needs the promise of every open stream, but the acknowledgements of only a majority. So the order is
-//! as slow as its slowest writer, and a member without a stream delays nobody.
-//! **How.** Every PING and PONG carries the sender's verdict on the receiver. A server that a majority finds slow refuses
-//! new requests, finishes those in flight, and says so ([`Features::ASIDE`]). An epoch change then closes its stream, as
-//! for a server that stops. It asks for a new one when the majority is gone.
+//! **Why.** An entry needs the promise of every open stream, but the acknowledgements of only a majority. So the order
+//! is as slow as its slowest writer, and a member without a stream delays nobody.
+//! **How.** Every PING and PONG carries the sender's verdict on the receiver. A server that a majority finds slow
+//! refuses new requests, finishes those in flight, and says so ([`Features::ASIDE`]). An epoch change then closes its
+//! stream, as for a server that stops. It asks for a new one when the majority is gone.
 //! **Why the slow server decides.** It must send its clients away and finish their requests in any case. And a verdict
 //! that is lost or stale can then only cost time: closing and opening streams is safe at any moment.
 //! **Invariants**: a server sends a verdict only while a majority of other streams is open, heard and staying. So at
@@ -223,16 +223,16 @@ impl SlowServers {
         self.detector.on_pong(now, from, pong);
     }
 
-    /// Steps aside if a majority finds this server slow, and steps back if not. `is_possible`: this server is a member of
-    /// a cluster that closes streams, and in which all support R-ASIDE.
+    /// Steps aside if a majority finds this server slow, and steps back if not. `is_possible`: this server is a member
+    /// of a cluster that closes streams, and in which all support R-ASIDE.
     pub(crate) fn tally(&mut self, is_possible: bool) {
         self.is_enabled = is_possible && self.detector.policy.margin.is_some();
         let verdict = self.verdicts.iter().flatten().nth(self.quorum.majority() - 1).copied();
         self.majority_verdict = verdict.filter(|_| self.is_enabled);
     }
 
-    /// Those of `set_aside` that were not at the last call. That need not be when an epoch begins: a slow server may have
-    /// lost its stream to a suspicion before.
+    /// Those of `set_aside` that were not at the last call. That need not be when an epoch begins: a slow server may
+    /// have lost its stream to a suspicion before.
     pub(crate) fn newly_set_aside(&mut self, set_aside: ServerSet) -> ServerSet {
         set_aside - core::mem::replace(&mut self.logged, set_aside)
     }
@@ -262,8 +262,8 @@ impl SlowServers {
         if self.is_idle { LocalTime::NEVER } else { self.due }
     }
 
-    /// Judges the open round, after a [`tally`](Self::tally). If a new one begins, returns its PING, which every peer must
-    /// get with the [verdict on it](Self::verdict_on).
+    /// Judges the open round, after a [`tally`](Self::tally). If a new one begins, returns its PING, which every peer
+    /// must get with the [verdict on it](Self::verdict_on).
     pub(crate) fn poll(&mut self, now: Now, observed: Observed) -> Option<Ping> {
         self.detector.update_load(now.local);
         self.due = self.detector.judge(now.heard, observed);

@@ -40,7 +40,7 @@ impl<W: Copy> Replica<W> {
     /// The peers that do not keep up.
     pub(crate) fn lagging_at(&self, now: LocalTime) -> ServerSet {
         let Some(view) = self.failure_detector_view() else { return ServerSet::EMPTY };
-        self.state.failure_detector.lagging_at(now, &view, |peer| self.round_trip(peer).unwrap_or_default())
+        self.state.failure_detector.lagging_at(now, &view)
     }
 
     pub(crate) fn timeouts(&self) -> Timeouts<'_> {
@@ -56,11 +56,11 @@ impl<W: Copy> Replica<W> {
     /// Suspects the peers whose deadlines have passed. Returns when to call again.
     pub(crate) fn poll_failure_detector(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Some(d) = self.bound().filter(|_| self.is_member()) else { return LocalTime::NEVER };
-        if let Some(read_until) = self.state.failure_detector.poll(now, d) {
+        if self.state.failure_detector.poll(now, d) {
             let Some(view) = self.failure_detector_view() else { return LocalTime::NEVER };
             // A copy, because the view borrows the whole replica.
             let mut detector = self.state.failure_detector;
-            for server in detector.check(now, &view, self.lagging_at(read_until)) {
+            for server in detector.check(now, &view) {
                 self.counters.suspicions += 1;
                 out.event(Event::Suspected { server, waited: detector.waited_for(server) });
             }
@@ -79,6 +79,7 @@ impl<W: Copy> Replica<W> {
             streams: &self.streams,
             acks: self.state.acks.as_ref()?,
             peers: &self.state.peers,
+            round_trips: self.transport.round_trips(),
             set_aside: self.set_aside(),
             awaits_promises_since: awaits_promises.then(|| self.delayed_acks.waits_from()),
         })

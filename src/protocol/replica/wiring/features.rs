@@ -31,8 +31,8 @@ impl<W: Copy> Replica<W> {
             && self.state.features.members_support(feature, now.local, self.quorum.peers(), configuration, supports)
     }
 
-    /// The share of participant ids that this server writes into its frames. Once a quota is in force, an older build that
-    /// asks to join does not end it.
+    /// The share of participant ids that this server writes into its frames. Once a quota is in force, an older build
+    /// that asks to join does not end it.
     #[inline]
     pub(crate) fn id_share(&self, now: Now) -> IdShare {
         let share = self.settings.id_share;

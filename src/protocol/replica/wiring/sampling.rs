@@ -69,8 +69,8 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Samples how long a peer took to acknowledge this server's frames. Skips a peer that was suspected or has no stream:
-    /// it was absent, not slow, and a flapping server would otherwise lengthen the timeouts of all (S35).
+    /// Samples how long a peer took to acknowledge this server's frames. Skips a peer that was suspected or has no
+    /// stream: it was absent, not slow, and a flapping server would otherwise lengthen the timeouts of all (S35).
     pub(crate) fn sample_acks(&mut self, now: Now, from: ServerId, held: &[FrameNo]) {
         let (Some(own), Some(acks)) = (self.streams.own_row(), &self.state.acks) else { return };
         if self.state.configuration.as_ref().is_some_and(|installed| installed.writers().contains(from)) {
@@ -162,8 +162,8 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Counts delivered entries of one frame: whether they took longer than D (by time stamp or by the local clock), and
-    /// whether they are deadline misses. They were stamped in one turn, so the oldest time stamp `ts` stands for all.
+    /// Counts delivered entries of one frame: those that took longer than D (by time stamp or by the local clock), and
+    /// deadline misses. They were stamped in one turn, so the oldest time stamp `ts` stands for all.
     #[inline]
     pub(crate) fn count_completions(&mut self, now: Now, ts: Timestamp, count: u32, timing: &Timing) {
         let age = timing.clock.since(ts);
