@@ -11,9 +11,12 @@ pub mod bound {
 }
 
 pub use crate::protocol::configuration as config;
-pub use crate::protocol::membership::bootstrap as genesis;
 pub use crate::protocol::replication::blocked as merge;
 pub use crate::types::*;
+
+pub mod genesis {
+    pub use crate::protocol::membership::bootstrap::{ASK_EVERY, Bootstrap as Genesis, PLEDGE_TTL};
+}
 
 pub mod hlc {
     pub use crate::protocol::replication::hlc::{Hlc, PeerClocks as Pace};

@@ -1,148 +1,146 @@
-//! R-PROPOSE, R-AGREE, R-LEARN: members agree on one value per epoch, and accept it only once they hold its bases.
+//! Paxos phase 2 (R-PROPOSE, R-AGREE, R-LEARN): members accept a value once they hold its bases, and a majority's votes
+//! decide it.
 //!
 //! **Why the bases first.** If only the proposer held a value's frames and then died, the value could be decided but
-//! never entered (S9). So every acceptor holds the frames, and a majority has them before any server enters.
+//! never installed (S9). So every acceptor holds the frames, and a majority has them before any server installs.
 //! **Invariants**: the value with the highest ballot in a majority's reports is adopted unchanged; no ballot below the
-//! fence is accepted; votes count for one ballot only (S10).
-//! **Limits**: only the highest ACCEPT waits for its bases; one vote per place.
+//! promised one is accepted; votes count for one ballot only (S10).
+//! **Limits**: only the highest ACCEPT waits for its bases.
 use super::choose::{Wishes, choose, is_idle};
-use super::paxos::Accepted;
+use super::paxos::{Proposal, base_in, owner_of};
 use crate::protocol::configuration::Configuration;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{FrameNo, ServerId};
+use crate::types::ServerId;
 use crate::wire::config::{CONFIG_LEN_MAX, ConfigBody};
-use crate::wire::peer::{Accept, Reason, Value, ValueRequest};
+use crate::wire::peer::{Accept, Accepted, Reason, Value, ValueRequest};
 
 impl<W: Copy> Replica<W> {
-    /// Decodes a value, if it is a valid successor of the current configuration.
-    pub(crate) fn valid(&self, body: &ConfigBody) -> Option<Configuration> {
-        let value = Configuration::from_body(body)?;
-        let entered = self.state.configuration.as_ref()?;
-        value.follows(entered).then_some(value)
+    /// Decodes a value, if it is a valid successor of the installed configuration.
+    pub(super) fn decode_value(&self, body: &ConfigBody) -> Option<Configuration> {
+        let installed = self.configuration()?;
+        Configuration::from_body(body).filter(|value| value.follows(installed))
     }
 
     /// R-CHOOSE: the ballot's owner picks a value once a majority has reported.
-    pub(crate) fn try_choose(&mut self, now: Now) {
-        let change = &self.state.change;
-        if !change.needs_value() {
+    pub(super) fn try_choose(&mut self, now: Now) {
+        let (change, mutation) = (&self.state.change, self.settings.plant);
+        let enough = self.quorum.majority() - usize::from(mutation.is(RemovedRule::TooFewReports));
+        if !change.needs_value() || change.reporters().len() < enough {
             return;
         }
-        let reported = change.reports().iter().flatten().count();
-        let plant = self.settings.plant;
-        if reported < self.majority() - usize::from(plant.is(RemovedRule::TooFewReports)) {
-            return;
+        let adopted = change.highest_reported_value().filter(|_| !mutation.is(RemovedRule::ForgetAccepted));
+        if let Some(value) = adopted.or_else(|| self.new_value(now)) {
+            self.state.change.choose(self.quorum.me(), value);
         }
-        let carried = change.reports().iter().flatten().filter_map(|report| report.accepted).max_by_key(|acc| acc.0);
-        let carried = carried.filter(|_| !plant.is(RemovedRule::ForgetAccepted));
-        let Some(entered) = self.state.configuration else { return };
-        let value = match carried {
-            Some((_, value)) => Some(value),
-            None => {
-                let with =
-                    |wishes| choose(&entered, self.state.change.reports(), &wishes, self.settings.me.index(), plant);
-                // A value that nobody has room to enter would stop all delivery, which alone makes room.
-                let value = with(self.wishes(now)).filter(|value| self.streams.has_room_for(value));
-                value.or_else(|| with(Wishes::default()))
+    }
+
+    /// The value to propose if no reporter has accepted one; `None` while it is better to wait for more reports.
+    fn new_value(&self, now: Now) -> Option<Configuration> {
+        let (change, installed) = (&self.state.change, self.configuration()?);
+        let with = |wishes| choose(installed, change.reports(), &wishes, self.quorum.me().index(), self.settings.plant);
+        // A value that nobody has the capacity to install would stop all delivery, which alone frees capacity.
+        let value = with(self.wishes(now)).filter(|value| self.streams.has_room_for(value));
+        let value = value.or_else(|| with(Wishes::default()))?;
+        // If the value would change nothing, further reports may still show that a majority suspects a server.
+        let waits = is_idle(installed, &value)
+            && change.is_recent_suspicion(now.local, self.retry_interval())
+            && change.reporters().len() < (self.quorum.all() - self.state.failure_detector.suspects()).len();
+        (!waits).then_some(value)
+    }
+
+    /// R-PROPOSE: once it holds all bases, the owner accepts the value itself, and then sends ACCEPT to all.
+    pub(super) fn try_propose(&mut self, now: Now) {
+        let mutation = self.settings.plant;
+        let holds = |value: &Configuration| self.streams.holds(value) || mutation.is(RemovedRule::AcceptWithoutBase);
+        if let Some(proposal) = self.state.change.propose(holds) {
+            self.accept_proposal(now, proposal);
+        }
+    }
+
+    /// Sends ACCEPT to the peers that have not accepted, with the frames of its bases that their reports lack.
+    pub(super) fn send_accepts(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        let Some(&value) = self.state.change.chosen() else { return };
+        let mut buf = [0; CONFIG_LEN_MAX];
+        let accept = Accept { epoch: self.epoch(), ballot: self.fence(), value: value.body().view_in(&mut buf) };
+        for peer in self.quorum.peers() - self.state.change.voters(accept.ballot) {
+            self.send_message(To::One(peer), out, |body| accept.put(body));
+            let Some(report) = self.state.change.reports()[peer.index()] else { continue };
+            for row in self.streams.open_rows() {
+                if base_in(&value, self.streams[row].id) > report.lens[row] {
+                    self.send_frames_after(now, peer, row, report.lens[row], out);
+                }
             }
+        }
+    }
+
+    /// Handles ACCEPT, which counts as its sender's vote. It is answered once all bases of the value are held.
+    pub(crate) fn on_accept(&mut self, now: Now, from: ServerId, accept: &Accept<'_>, out: &mut impl Outbox<W>) {
+        let (ballot, mutation) = (accept.ballot, self.settings.plant);
+        let is_owner = owner_of(ballot, self.quorum) == from || mutation.is(RemovedRule::TakeForeignBallots);
+        let Some(value) = self.decode_value(&accept.value.body()).filter(|_| is_owner) else {
+            return self.report_defect(from, out);
         };
-        let Some(value) = value else { return };
-        // If the value would change nothing, wait: further reports may show that a majority suspects a server.
-        if carried.is_none() && is_idle(&entered, &value) && change.is_fresh_suspicion(now.local, self.again()) {
-            let all = self.settings.servers
-                - usize::try_from(self.state.failure_detector.suspects().bits().count_ones()).unwrap_or(0);
-            if reported < all {
-                return;
-            }
+        if ballot < self.fence() && !mutation.is(RemovedRule::TakeLowerBallots) {
+            return self.send_refuse(from, out);
         }
-        self.state.change.choose(value);
-        self.state.change.note_holder(self.settings.me);
+        self.state.change.on_proposal(now.local, from, Proposal { ballot, value, digest: accept.value.digest() });
     }
 
-    /// R-PROPOSE: once all bases are held, the owner accepts the value itself, then sends ACCEPT to all.
-    pub(crate) fn try_propose(&mut self, now: Now) {
-        let Some(value) = self.state.change.unproposed() else { return };
-        if !self.streams.holds(&value) && !self.settings.plant.is(RemovedRule::AcceptWithoutBase) {
-            return;
-        }
-        self.state.change.propose(now.local, self.settings.me, value);
-    }
-
-    /// ACCEPT: counts as its proposer's own ACCEPTED; answered when all bases of the value are held.
-    pub(crate) fn on_accept(&mut self, now: Now, from: ServerId, got: &Accept<'_>, out: &mut impl Outbox<W>) {
-        let plant = self.settings.plant;
-        let owns = self.owner(got.ballot) == Some(from) || plant.is(RemovedRule::TakeForeignBallots);
-        let value = self.valid(&got.value.body()).filter(|_| owns);
-        let Some(value) = value else { return self.defect(from, out) };
-        if got.ballot < self.state.change.fence() && !plant.is(RemovedRule::TakeLowerBallots) {
-            self.refuse_ballot(from, out);
-            return;
-        }
-        let digest = got.value.digest();
-        if self.state.change.take_proposal(now.local, from, Accepted { ballot: got.ballot, value, digest }) {
-            self.state.change.note_holder(from);
+    /// R-AGREE: accepts the pending proposal if its ballot is not below the promised one and every base is held.
+    pub(super) fn try_accept(&mut self, now: Now) {
+        let mutation = self.settings.plant;
+        let holds = |value: &Configuration| self.streams.holds(value) || mutation.is(RemovedRule::AcceptWithoutBase);
+        if let Some(proposal) = self.state.change.take_acceptable(holds, mutation) {
+            self.accept_proposal(now, proposal);
         }
     }
 
-    /// R-AGREE: accepts the pending proposal if its ballot is not below the fence and every base is held.
-    pub(crate) fn try_accept(&mut self, now: Now) {
-        let plant = self.settings.plant;
-        let holds = |value: &Configuration| self.streams.holds(value) || plant.is(RemovedRule::AcceptWithoutBase);
-        let Some(proposal) = self.state.change.take_acceptable(holds, plant) else { return };
-        if proposal.ballot > self.state.change.fence() {
-            self.fence_under(now, proposal.ballot, Reason::Suspected);
+    /// Accepts a value, this server's own or a peer's; no other function does.
+    fn accept_proposal(&mut self, now: Now, proposal: Proposal) {
+        if proposal.ballot > self.fence() {
+            self.promise_ballot(now, proposal.ballot, Reason::Suspected);
         }
-        self.state.change.accept(now.local, self.settings.me, proposal);
+        self.state.change.accept(now.local, self.quorum.me(), proposal);
     }
 
-    /// R-LEARN: what a majority accepted under one ballot is the next configuration.
-    pub(crate) fn learn(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        if self.state.change.next().is_some() {
+    /// Sends this server's vote to all peers, so that each learns the outcome by itself.
+    pub(super) fn send_accepted(&mut self, proposal: &Proposal, out: &mut impl Outbox<W>) {
+        let accepted = Accepted { epoch: self.epoch(), ballot: proposal.ballot, digest: proposal.digest };
+        self.send_message(To::Others, out, |body| accepted.put(body));
+    }
+
+    /// R-LEARN: what a majority accepted under one ballot is the next configuration. Votes carry only its digest, so a
+    /// server that missed the ACCEPT asks a voter for the value.
+    pub(super) fn try_decide(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        if self.state.change.decided().is_some() {
             return;
         }
-        let Some((of, digest)) = self.state.change.majority_vote(self.settings.servers, self.settings.plant) else {
-            return;
-        };
+        let Some((voter, digest)) = self.state.change.majority_vote(self.quorum, self.settings.plant) else { return };
         if let Some(value) = self.state.change.value_of(digest) {
-            self.state.change.decide(value);
-            let holder = ServerId::from_index(of).unwrap_or_default();
-            self.state.change.note_holder(holder);
-        } else if self.state.change.is_repeat_due(now.local) {
-            self.state.change.repeat_at(now.local.plus(self.again()));
-            let epoch = self.epoch();
-            let Some(voter) = ServerId::from_index(of) else { return };
-            self.send(To::One(voter), out, |body, _| {
-                let fits = ValueRequest { epoch, digest }.put(body);
-                assert!(fits.is_ok(), "a VALUE_REQ must fit a datagram");
-            });
+            self.state.change.decide(value, voter);
+        } else if self.state.change.is_send_due(now.local) {
+            self.state.change.send_at(now.local.plus(self.retry_interval()));
+            let request = ValueRequest { epoch: self.epoch(), digest };
+            self.send_message(To::One(voter), out, |body| request.put(body));
         }
     }
 
     /// Handles VALUE_REQ: sends the value if this server has accepted it.
-    pub(crate) fn on_value_request(&mut self, to: ServerId, digest: u64, out: &mut impl Outbox<W>) {
-        let Some(acc) = self.state.change.accepted().filter(|acc| acc.digest == digest) else { return };
-        let epoch = self.epoch();
-        self.send(To::One(to), out, |body, _| {
-            let mut buf = [0; CONFIG_LEN_MAX];
-            let value = Value { epoch, ballot: acc.ballot, value: acc.value.body().view_in(&mut buf) };
-            let fits = value.put(body);
-            assert!(fits.is_ok(), "a VALUE must fit a datagram");
-        });
+    pub(crate) fn on_value_request(&mut self, from: ServerId, digest: u64, out: &mut impl Outbox<W>) {
+        let Some(accepted) = self.state.change.accepted().filter(|accepted| accepted.digest == digest) else { return };
+        let mut buf = [0; CONFIG_LEN_MAX];
+        let value =
+            Value { epoch: self.epoch(), ballot: accepted.ballot, value: accepted.value.body().view_in(&mut buf) };
+        self.send_message(To::One(from), out, |body| value.put(body));
     }
 
     /// Handles VALUE.
     pub(crate) fn on_value(&mut self, from: ServerId, body: &ConfigBody, out: &mut impl Outbox<W>) {
-        match self.valid(body) {
-            Some(value) => self.state.change.note_fetched(body.digest(), value),
-            None => self.defect(from, out),
+        match self.decode_value(body) {
+            Some(value) => self.state.change.on_value(body.digest(), value),
+            None => self.report_defect(from, out),
         }
-    }
-
-    /// The length of a stream that a decided or proposed next configuration requires; zero if there is none.
-    #[must_use]
-    pub fn wanted_base(&self, row: usize) -> FrameNo {
-        let Some(id) = self.streams.get(row).map(|stream| stream.id) else { return FrameNo::default() };
-        self.state.change.wanted_base(id)
     }
 }

@@ -1,52 +1,59 @@
-//! Catching up with later epochs: the state of a server that is behind, and the configurations that the others keep for it.
-use super::CHAIN;
+//! A server that has missed changes fetches their configurations from its peers, one at a time (CONFIG_REQ, CONFIG).
+//!
+//! **Why that is safe.** A configuration that any server has installed is decided (R-LEARN).
 use crate::protocol::configuration::Configuration;
-use crate::protocol::replica::peer::Peer;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::types::{Epoch, LocalTime, ServerId};
+use crate::wire::config::ConfigBody;
+use crate::wire::peer::ConfigRequest;
 
-/// The state of a lagging server: which peer is in a later epoch, and when to ask for the next configuration.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Behind {
-    of: Option<ServerId>,
-    ask_at: LocalTime,
-}
-
-impl Behind {
-    /// The server to ask for the next configuration, if this server is behind.
-    pub(crate) fn of(&self) -> Option<ServerId> {
-        self.of
+impl<W: Copy> Replica<W> {
+    /// The configuration of an epoch, if it is recent enough to be kept.
+    #[must_use]
+    pub fn kept(&self, epoch: Epoch) -> Option<&Configuration> {
+        self.state.history.get(epoch)
     }
 
-    /// When to ask.
-    pub(crate) fn due(&self) -> LocalTime {
-        if self.of.is_some() { self.ask_at } else { LocalTime::NEVER }
+    /// Notes that a peer is in a later epoch, so that the next configuration will be requested.
+    pub(crate) fn note_later_epoch(&mut self, peer: ServerId) {
+        self.state.history.note_later_epoch(peer);
     }
 
-    /// Records that a server is in a later epoch.
-    pub(crate) fn note(&mut self, of: ServerId) {
-        self.of.get_or_insert(of);
+    /// Whether there is a later epoch, which this server cannot install yet.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.state.history.peer_ahead().is_some() || self.state.change.decided().is_some()
     }
 
-    pub(crate) fn ask_next(&mut self, of: ServerId, at: LocalTime) {
-        (self.of, self.ask_at) = (Some(of), at);
+    pub(super) fn config_request_due(&self) -> LocalTime {
+        if self.state.change.decided().is_none() { self.state.history.request_due() } else { LocalTime::NEVER }
     }
 
-    /// This server has entered `epoch`. It stops asking, unless the peer has shown a still later one.
-    pub(crate) fn enter(&mut self, epoch: Epoch, peers: &[Peer]) {
-        self.of = self.of.filter(|of| peers[of.index()].later.is_some_and(|later| later.epoch > epoch));
-    }
-}
-
-/// The last [`CHAIN`] configurations that this server entered.
-#[derive(Debug, Default)]
-pub(crate) struct Chain([Option<Configuration>; CHAIN]);
-
-impl Chain {
-    pub(crate) fn keep(&mut self, entered: Configuration) {
-        self.0[entered.epoch.get() as usize % CHAIN] = Some(entered);
+    /// Requests the next configuration, and retries until it arrives.
+    pub(super) fn poll_config_request(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        if now.local < self.config_request_due() {
+            return;
+        }
+        let retry_at = now.local.plus(self.retry_interval());
+        let Some(peer) = self.state.history.next_request(retry_at, self.quorum) else { return };
+        let request = ConfigRequest { have: self.configuration().map(|installed| installed.epoch) };
+        self.send_message(To::One(peer), out, |body| request.put(body));
     }
 
-    pub(crate) fn get(&self, epoch: Epoch) -> Option<&Configuration> {
-        self.0[epoch.get() as usize % CHAIN].as_ref().filter(|held| held.epoch == epoch)
+    /// Sends the configuration after `have`. Returns false if it is no longer kept.
+    pub(crate) fn send_next_config(&mut self, to: ServerId, have: Epoch, out: &mut impl Outbox<W>) -> bool {
+        let Some(config) = self.kept(have.next()).map(Configuration::body) else { return have >= self.epoch() };
+        self.send_message(To::One(to), out, |body| config.put(body));
+        true
+    }
+
+    /// Handles CONFIG. If it directly follows the installed configuration, it is the decided next one.
+    pub(crate) fn on_config(&mut self, from: ServerId, config: &ConfigBody, out: &mut impl Outbox<W>) {
+        if config.epoch > self.epoch().next() {
+            self.note_later_epoch(from);
+        } else if config.epoch == self.epoch().next() {
+            let Some(value) = self.decode_value(config) else { return self.report_defect(from, out) };
+            self.state.change.decide(value, from);
+        }
     }
 }

@@ -1,132 +1,135 @@
-//! R-ENTER: moves from the current configuration to the next, and helps lagging servers catch up.
+//! R-ENTER: puts a configuration in force.
 //!
 //! **Why nothing is flushed.** Streams that stay open keep their numbering, frames and unfinished entries. An immediate
 //! header acknowledges all held frames in the new epoch, which decides those sent during the change.
-//! **Invariants**: every base is held on entering (I3), so a closed stream is complete up to its cut; nothing past a cut
-//! is delivered or acknowledged again; one configuration an epoch (I1), asserted against what is known.
-//! **Limits**: twice as many streams as places. Entering waits while undelivered closed streams occupy all spare slots.
-use super::Change;
+//! **Invariants**: the next configuration is installed only when every base is held (I3), so a closed stream is
+//! complete up to its cut; nothing past a cut is delivered or acknowledged again.
+//! **Limits**: twice as many streams as servers. Installing waits while undelivered closed streams fill all spare slots.
+use super::paxos::Change;
 use crate::protocol::configuration::{Configuration, Row};
 use crate::protocol::ledger::Participants;
 use crate::protocol::log::stream::Stream;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::{Event, Step};
-use crate::protocol::replica::io::{Now, Outbox, Request, To};
+use crate::protocol::replica::io::{Now, Outbox, Request};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replication::acks::Acks;
-use crate::types::{Epoch, Instance, PARTICIPANTS_MAX, ServerId, Span};
-use crate::wire::config::ConfigBody;
-use crate::wire::epoch_change::Reason;
-use crate::wire::peer::ConfigRequest;
+use crate::types::{Instance, PARTICIPANTS_MAX, ServerId, ServerSet, Span};
+use crate::wire::peer::Reason;
 
 impl<W: Copy> Replica<W> {
-    /// R-ENTER, if the next configuration is decided and every base of it is held. True if it was entered.
-    pub(crate) fn try_enter(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
-        let Some(&next) = self.state.change.next() else { return false };
-        if !self.streams.holds(&next) && !self.settings.plant.is(RemovedRule::EnterWithoutBase) {
-            return false;
-        }
-        self.install(now, next, out)
+    /// Installs the next configuration if it is decided and all its bases are held. Returns whether it did.
+    pub(super) fn try_install(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
+        let Some(&next) = self.state.change.decided() else { return false };
+        let holds_bases = self.streams.holds(&next) || self.settings.plant.is(RemovedRule::EnterWithoutBase);
+        holds_bases && self.install(now, next, out)
     }
 
-    /// Puts a configuration in force: the first, the next, or that of a snapshot (R-JUMP). Returns false, and changes
-    /// nothing, if there is no room for the streams it opens.
-    pub(crate) fn install(&mut self, now: Now, entered: Configuration, out: &mut impl Outbox<W>) -> bool {
-        if !self.streams.has_room_for(&entered) {
+    /// Installs a configuration: the first, the next, or that of a snapshot (R-JUMP); no other function does. Returns
+    /// false, and changes nothing, if there are no free slots for the streams it opens.
+    pub(crate) fn install(&mut self, now: Now, new: Configuration, out: &mut impl Outbox<W>) -> bool {
+        if !self.streams.has_room_for(&new) {
             return false;
         }
-        let is_named = entered.incarnation(self.settings.me) == Some(self.incarnation);
+        let is_named = new.incarnation(self.quorum.me()) == Some(self.incarnation);
         if is_named {
-            self.streams.note_named(&entered);
+            self.streams.note_named(&new);
         }
         // Entries that are already stamped belong to the old stream.
         self.streams.close_frame(now.local);
-        let step = self.state.configuration.as_ref().map(|before| self.step_to(now, before, &entered));
-        let own_before = self.streams.own_id();
-        self.streams.install(&entered, is_named);
+        let (old, old_detector, stopping) = (self.state.configuration, self.state.failure_detector, self.stopping());
+        let step = old.map(|old| self.describe_step(now, &old, &new));
+        let own_stream = self.streams.own_id();
+        self.streams.install(&new, is_named);
         let votes_at_once = [RemovedRule::JumpWithoutBase, RemovedRule::EnterWithoutBase];
-        self.join.lacks_bases =
-            !self.streams.holds(&entered) && !votes_at_once.into_iter().any(|rule| self.settings.plant.is(rule));
-        if self.streams.own_id() != own_before {
+        self.lacks_bases =
+            !self.streams.holds(&new) && !votes_at_once.into_iter().any(|rule| self.settings.plant.is(rule));
+        if self.streams.own_id() != own_stream {
             self.state.heartbeat.begin_stream();
         }
-        for row in entered.rows().iter().filter(|row| row.open) {
+        for row in new.rows().iter().filter(|row| row.open) {
             self.hlc.raise(row.ts0);
         }
-        self.state.acks = Some(Acks::new(&entered));
+
+        self.state.configuration = Some(new);
+        self.state.acks = Some(Acks::new(&new));
         self.state.change = Change::default();
-        self.state.chain.keep(entered);
-        self.note_change(now, &entered);
-        self.note_openings(now, &entered);
-        let waits = self.state.failure_detector;
-        let leaving = (0..self.settings.servers)
-            .filter_map(ServerId::from_index)
-            .filter(|server| self.is_leaving(*server))
-            .fold(0_u8, |bits, server| bits | 1 << server.index());
-        self.state.failure_detector.on_install(now.local, &entered);
-        self.state.reopening.note_left(leaving & !entered.open_places(), entered.open_places());
-        self.leaving.enter(self.state.heartbeat.last_sent());
-        self.slow_servers.forget(self.delays.on_install(&entered));
-        self.state.retransmit.on_install(&entered);
-        if !self.is_taking() {
-            self.instance_loss.goes_on();
-        }
-        let before = self.state.configuration.replace(entered);
-        self.update_timeout(now);
-        // Acknowledge now: a ballot may be promised in this same round, and peers must know that the bases are held
-        // here.
+        self.state.left = (self.state.left | stopping) - new.writers();
+        self.notify_mechanisms(now, old.as_ref(), &new);
+        // Acknowledge now: a ballot may be promised in this same turn, and peers must know that the bases are held here.
         self.acknowledge();
-        self.counters.epochs += 1;
-        self.flow.excuse(now.local);
         self.state.peers.iter_mut().for_each(|peer| peer.news = Default::default());
-        self.state.behind.enter(entered.epoch, &self.state.peers);
-        out.event(Event::Entered { epoch: entered.epoch, instance: entered.instance, step });
-        if before.is_some() {
-            for row in entered.rows() {
-                let server = row.stream.server;
-                if !row.open && leaving & (1 << server.index()) != 0 {
-                    out.event(Event::Left { server, epoch: entered.epoch });
-                } else if !row.open && self.aside().bits() & (1 << server.index()) == 0 {
-                    let waited = waits.waited_for(server);
-                    out.event(Event::Closed { server, epoch: entered.epoch, waited });
-                } else if row.open && row.stream.opened == entered.epoch {
-                    out.event(Event::Opened { server, epoch: entered.epoch });
-                }
+
+        self.counters.epochs += 1;
+        out.event(Event::Entered { epoch: new.epoch, instance: new.instance, step });
+        for row in new.rows().iter().filter(|_| old.is_some()) {
+            let (server, epoch) = (row.stream.server, new.epoch);
+            if !row.open && stopping.contains(server) {
+                out.event(Event::Left { server, epoch });
+            } else if !row.open && !self.aside().contains(server) {
+                out.event(Event::Closed { server, epoch, waited: old_detector.waited_for(server) });
+            } else if row.open && row.stream.opened == epoch {
+                out.event(Event::Opened { server, epoch });
             }
         }
         self.poll_idempotency(now);
-        self.take_later(now, out);
+        self.apply_early_headers(now, out);
         self.restamp_backlog(now);
         true
     }
 
-    /// Whether a server said that it leaves, as far as this one heard.
-    fn is_leaving(&self, server: ServerId) -> bool {
-        if server == self.settings.me { self.draining } else { self.state.peers[server.index()].news.leaves }
+    fn notify_mechanisms(&mut self, now: Now, old: Option<&Configuration>, new: &Configuration) {
+        let is_replaced = |server| old.and_then(|old| old.incarnation(server)) != new.incarnation(server);
+        // Whoever else asked to run as a replaced server has probably died, and must not displace the live one (S65).
+        let forgets = !self.settings.plant.is(RemovedRule::KeepOldJoiners);
+        let replaced = self.quorum.all().filter(|server| forgets && is_replaced(server));
+        self.state.promotion.on_install(now.local, replaced);
+        replaced.into_iter().for_each(|server| self.state.nonces.revoke(server));
+        self.instance_loss.on_install(replaced, !self.is_taking());
+        self.state.history.on_install(*new, &self.state.peers);
+        self.state.reopen.on_install(now.local, new);
+        self.state.failure_detector.on_install(now.local, new);
+        self.drain.on_install(self.state.heartbeat.last_sent());
+        self.slow_servers.forget(self.delays.on_install(new));
+        self.state.retransmit.on_install(new);
+        self.update_timeout(now);
+        self.flow.excuse(now.local);
+    }
+
+    /// This server if it was asked to stop, and the peers that say that they leave.
+    fn stopping(&self) -> ServerSet {
+        let leaves = |peer: ServerId| self.state.peers[peer.index()].news.leaves;
+        let peers = self.quorum.peers().filter(leaves);
+        if self.is_draining() { peers.with(self.quorum.me()) } else { peers }
     }
 
     /// The reason for a change, and how long entries had waited for it here.
-    fn step_to(&self, now: Now, before: &Configuration, entered: &Configuration) -> Step {
-        let is_admitted = |row: &Row| before.incarnation(row.stream.server) != entered.incarnation(row.stream.server);
-        let is_replaced = entered.rows().iter().any(is_admitted);
-        let closed = || entered.rows().iter().filter(|row| !row.open && !is_admitted(row));
-        let staying = || closed().filter(|row| !self.is_leaving(row.stream.server));
-        let reason = match staying().any(|row| self.aside().bits() & (1 << row.stream.server.index()) == 0) {
-            true => Reason::Suspected,
-            false if staying().next().is_some() => Reason::Slow,
-            false if closed().next().is_some() => Reason::Drain,
-            false if is_replaced => Reason::Admit,
-            false => Reason::Reopen,
+    fn describe_step(&self, now: Now, old: &Configuration, new: &Configuration) -> Step {
+        let is_replaced = |row: &Row| old.incarnation(row.stream.server) != new.incarnation(row.stream.server);
+        let closed = new.rows().iter().filter(|row| !row.open && !is_replaced(row));
+        let closed: ServerSet = closed.map(|row| row.stream.server).collect();
+        let staying = closed - self.stopping();
+        let reason = match self.aside().contains_all(staying) {
+            false => Reason::Suspected,
+            true if !staying.is_empty() => Reason::Slow,
+            true if !closed.is_empty() => Reason::Drain,
+            true if new.rows().iter().any(is_replaced) => Reason::Admit,
+            true => Reason::Reopen,
         };
         // Entries past a cut do not count: they were stamped again long ago.
         let since = self.streams.live().iter().filter_map(Stream::head_accepted).min();
         Step { reason, blocked: since.map_or(Span::default(), |since| now.local.since(since)) }
     }
 
-    /// The configuration of an epoch, if it is recent enough to be kept.
-    #[must_use]
-    pub fn kept(&self, epoch: Epoch) -> Option<&Configuration> {
-        self.state.chain.get(epoch)
+    /// Applies the headers of this epoch that arrived before it was installed.
+    fn apply_early_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        let epoch = self.epoch();
+        for server in self.quorum.all() {
+            let early = self.state.peers[server.index()].later.take_if(|header| header.epoch <= epoch);
+            if let Some(header) = early.filter(|header| header.epoch == epoch) {
+                self.apply_header(now, &header, true, out);
+            }
+        }
     }
 
     /// Stamps this server's entries that lie past a cut again, into its open stream. Entries of the latest closed
@@ -163,63 +166,5 @@ impl<W: Copy> Replica<W> {
             self.streams[at].pending_advance(next);
             self.counters.restamped += 1;
         }
-    }
-
-    /// Processes the headers of this epoch that arrived before it was entered.
-    fn take_later(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let epoch = self.epoch();
-        for place in 0..self.settings.servers {
-            let Some(later) = self.state.peers[place].later.filter(|later| later.epoch <= epoch) else { continue };
-            self.state.peers[place].later = None;
-            if later.epoch == epoch {
-                self.apply_header(now, &later, true, out);
-            }
-        }
-    }
-
-    /// Requests the next configuration from a peer that is in a later epoch, and retries until it arrives.
-    pub(crate) fn ask_configuration(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let Some(of) = self
-            .state
-            .behind
-            .of()
-            .filter(|_| self.state.change.next().is_none() && now.local >= self.state.behind.due())
-        else {
-            return;
-        };
-        // Others may know it too: next time another is asked.
-        let next = self.others().find(|other| *other > of).or(self.others().next()).unwrap_or(of);
-        self.state.behind.ask_next(next, now.local.plus(self.again()));
-        let have = self.state.configuration.as_ref().map(|held| held.epoch);
-        self.send(To::One(of), out, |body, _| {
-            let fits = ConfigRequest { have }.put(body);
-            assert!(fits.is_ok(), "a CONFIG_REQ must fit a datagram");
-        });
-    }
-
-    /// Sends the configuration after `have` in a CONFIG. Returns false if it is no longer kept.
-    pub(crate) fn send_next_config(&mut self, to: ServerId, have: Epoch, out: &mut impl Outbox<W>) -> bool {
-        let Some(held) = self.kept(have.next()) else { return have >= self.epoch() };
-        let config = held.body();
-        self.send(To::One(to), out, |body, _| {
-            let fits = config.put(body);
-            assert!(fits.is_ok(), "a CONFIG must fit a datagram");
-        });
-        true
-    }
-
-    /// Handles a CONFIG that its sender has entered. If it directly follows this server's, it is the decided next
-    /// configuration.
-    pub(crate) fn on_config(&mut self, from: ServerId, body: &ConfigBody, out: &mut impl Outbox<W>) {
-        let epoch = self.epoch();
-        if body.epoch > epoch.next() {
-            self.note_later_epoch(from);
-        }
-        if body.epoch != epoch.next() {
-            return;
-        }
-        let Some(value) = self.valid(body) else { return self.defect(from, out) };
-        self.state.change.decide(value);
-        self.state.change.note_holder(from);
     }
 }

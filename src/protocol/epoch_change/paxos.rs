@@ -1,309 +1,330 @@
-//! The state of one change of configuration: this server's part in one run of single-decree Paxos.
+//! This server's state as acceptor, proposer and learner in one run of single-decree Paxos.
 //!
-//! **Invariants**, asserted in release: the fence only rises; an epoch has one next configuration.
-//! **Not here**: the messages, and when they are sent (`fence`, `agree`).
-use super::Reported;
+//! **Invariants**, asserted in release: the promised ballot only rises; an epoch has one next configuration.
+//! **Limits**: one report and one vote per server.
+//! **Not here**: the messages, and when they are sent (`prepare`, `accept`).
 use crate::protocol::configuration::Configuration;
+use crate::protocol::quorum::Quorum;
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId};
+use crate::types::{FrameNo, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp};
 use crate::wire::peer::Reason;
 use core::fmt;
 
-/// An accepted value.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Accepted {
-    pub(crate) ballot: u32,
-    pub(crate) value: Configuration,
-    pub(crate) digest: u64,
+/// The server that may lead a change under `ballot`: the one with index `ballot mod n`.
+pub(super) fn owner_of(ballot: u32, quorum: Quorum) -> ServerId {
+    ServerId::from_index(ballot as usize % quorum.servers()).unwrap_or_default()
 }
 
-/// An ACCEPT that is answered when its bases are held.
-#[derive(Clone, Copy, Debug)]
-struct Asked {
-    accepted: Accepted,
-    from: ServerId,
+/// The smallest ballot above `ballot` that `owner` owns. Ballots begin at n, so 0 can mean none.
+pub(super) fn ballot_above(ballot: u32, owner: ServerId, quorum: Quorum) -> u32 {
+    let [n, index] = [quorum.servers(), owner.index()].map(|small| u32::try_from(small).unwrap_or(1));
+    let first = n + index;
+    if ballot < first { first } else { first + ((ballot - first) / n + 1) * n }
 }
 
-/// The state of the change to the next configuration. It is reset with every epoch.
+/// The base of a stream in a value; zero if the value does not list it.
+pub(super) fn base_in(value: &Configuration, stream: StreamId) -> FrameNo {
+    value.rows().iter().find(|row| row.stream == stream).map_or(FrameNo::default(), |row| row.base)
+}
+
+/// A member's reply in phase 1.
+#[derive(Clone, Copy, Debug)]
+pub struct Reported {
+    /// Frames held, by row.
+    pub lens: [FrameNo; ROWS_MAX],
+    /// The largest time stamp it ever accepted.
+    pub max_ts: Timestamp,
+    /// Whom it suspects; bit k is the server with index k.
+    pub suspects: u8,
+    /// The ballot and the value that it last accepted.
+    pub accepted: Option<(u32, Configuration)>,
+}
+
+/// A value under a ballot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Proposal {
+    pub(super) ballot: u32,
+    pub(super) value: Configuration,
+    pub(super) digest: u64,
+}
+
+/// The state of the change to the next configuration. Every epoch begins with a new one.
 #[derive(Debug, Default)]
 pub(crate) struct Change {
-    /// The highest ballot promised; 0: none, so that acknowledgements may be given.
-    fence: u32,
-    /// The highest ballot heard of.
-    seen: u32,
-    acc: Option<Accepted>,
-    asked: Option<Asked>,
-    /// The ballot this server leads; 0: none.
-    mine: u32,
+    /// The highest ballot promised; 0 if none, and only then may frames be acknowledged.
+    promised: u32,
+    highest_seen: u32,
+    accepted: Option<Proposal>,
+    /// A proposal that waits for its bases, and its sender.
+    pending: Option<(Proposal, ServerId)>,
+
+    /// The last ballot that this server led; 0 if none. The reports and the chosen value belong to it.
+    led: u32,
     reports: [Option<Reported>; SERVERS_MAX],
-    /// The value that this server proposes under `mine`, and whether it has proposed it yet.
-    value: Option<Configuration>,
-    proposed: bool,
-    /// By place: the highest ballot it accepted, and the value's digest.
+    chosen: Option<Configuration>,
+    is_proposed: bool,
+
+    /// By server: the highest ballot it accepted, and the value's digest.
     votes: [(u32, u64); SERVERS_MAX],
-    /// A value that was asked for by its digest.
+    /// A value that was requested by its digest.
     fetched: Option<(u64, Configuration)>,
-    /// The decided next configuration.
-    next: Option<Configuration>,
+    decided: Option<Configuration>,
     /// A server from which the value's bases can be pulled.
     holder: Option<ServerId>,
+
     reason: Option<Reason>,
-    fenced_at: LocalTime,
-    /// When to repeat the message of the current phase.
-    repeat_at: LocalTime,
+    promised_at: LocalTime,
+    /// When to send the message of the current phase, or send it again.
+    send_at: LocalTime,
     /// When to take the change over under a ballot of one's own.
-    handover_at: LocalTime,
-    tries: u32,
+    takeover_at: LocalTime,
+    timeouts: u32,
 }
 
-/// Promising and accepting.
+/// The acceptor.
 impl Change {
-    pub(crate) fn fence(&self) -> u32 {
-        self.fence
+    pub(super) fn promised(&self) -> u32 {
+        self.promised
     }
 
     /// Whether a ballot is promised, or a value waits for its bases.
-    pub(crate) fn is_under_way(&self) -> bool {
-        self.fence != 0 || self.asked.is_some() || self.next.is_some()
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.promised != 0 || self.pending.is_some() || self.decided.is_some()
     }
 
-    pub(crate) fn accepted(&self) -> Option<Accepted> {
-        self.acc
+    pub(super) fn accepted(&self) -> Option<Proposal> {
+        self.accepted
     }
 
-    pub(crate) fn reason(&self) -> Reason {
+    pub(super) fn reason(&self) -> Reason {
         self.reason.unwrap_or(Reason::Suspected)
     }
 
-    pub(crate) fn highest_ballot(&self) -> u32 {
-        self.fence.max(self.seen)
+    pub(super) fn highest_ballot(&self) -> u32 {
+        self.highest_seen
     }
 
     pub(crate) fn note_ballot(&mut self, ballot: u32) {
-        self.seen = self.seen.max(ballot);
+        self.highest_seen = self.highest_seen.max(ballot);
     }
 
-    /// Raises the fence to `ballot`.
-    ///
     /// # Panics
-    /// If `ballot` is not above the fence.
-    pub(crate) fn promise(&mut self, now: LocalTime, ballot: u32, reason: Reason) {
-        assert!(ballot > self.fence, "fence {} must not fall to {ballot}", self.fence);
-        (self.fence, self.reason) = (ballot, Some(reason));
-        (self.fenced_at, self.repeat_at) = (now, now);
+    /// If `ballot` is not above the one promised.
+    pub(super) fn promise(&mut self, now: LocalTime, ballot: u32, reason: Reason) {
+        assert!(ballot > self.promised, "fence {} must not fall to {ballot}", self.promised);
+        (self.promised, self.reason) = (ballot, Some(reason));
+        (self.promised_at, self.send_at) = (now, now);
         self.note_ballot(ballot);
     }
 
-    /// Counts a proposal as its sender's vote. Returns true if it is now the proposal that waits for its bases.
-    pub(crate) fn take_proposal(&mut self, now: LocalTime, from: ServerId, proposal: Accepted) -> bool {
-        self.vote(from, proposal.ballot, proposal.digest);
-        if self.acc.is_some_and(|acc| acc.ballot == proposal.ballot) {
-            self.repeat_at = now;
-            return false;
+    /// Counts a proposal as its sender's vote. The highest proposal then waits for its bases.
+    pub(super) fn on_proposal(&mut self, now: LocalTime, from: ServerId, proposal: Proposal) {
+        self.on_vote(from, proposal.ballot, proposal.digest);
+        if self.accepted.is_some_and(|accepted| accepted.ballot == proposal.ballot) {
+            self.send_at = now;
+        } else if self.pending.is_none_or(|(pending, _)| pending.ballot <= proposal.ballot) {
+            (self.pending, self.holder) = (Some((proposal, from)), Some(from));
         }
-        let is_highest = self.asked.is_none_or(|asked| asked.accepted.ballot <= proposal.ballot);
-        if is_highest {
-            self.asked = Some(Asked { accepted: proposal, from });
-        }
-        is_highest
     }
 
-    /// Takes the waiting proposal once this server holds its bases. Drops it if the fence has risen above it.
+    /// Takes the pending proposal once this server holds its bases. Drops it if a higher ballot has been promised.
     #[inline]
-    pub(crate) fn take_acceptable(
+    pub(super) fn take_acceptable(
         &mut self,
         holds: impl Fn(&Configuration) -> bool,
-        plant: Mutation,
-    ) -> Option<Accepted> {
-        self.asked.take_if(|asked| asked.accepted.ballot < self.fence && !plant.is(RemovedRule::TakeLowerBallots));
-        let asked = self.asked.take_if(|asked| holds(&asked.accepted.value))?;
-        self.holder = Some(asked.from);
-        Some(asked.accepted)
+        mutation: Mutation,
+    ) -> Option<Proposal> {
+        let takes_lower = mutation.is(RemovedRule::TakeLowerBallots);
+        self.pending.take_if(|(pending, _)| pending.ballot < self.promised && !takes_lower);
+        let (proposal, from) = self.pending.take_if(|(pending, _)| holds(&pending.value))?;
+        self.holder = Some(from);
+        Some(proposal)
     }
 
     /// Accepts a proposal and votes for it.
-    pub(crate) fn accept(&mut self, now: LocalTime, me: ServerId, proposal: Accepted) {
-        self.acc = Some(proposal);
-        self.vote(me, proposal.ballot, proposal.digest);
-        self.repeat_at = now;
+    pub(super) fn accept(&mut self, now: LocalTime, me: ServerId, proposal: Proposal) {
+        self.accepted = Some(proposal);
+        self.on_vote(me, proposal.ballot, proposal.digest);
+        self.send_at = now;
     }
 }
 
-/// Leading a ballot.
+/// The proposer.
 impl Change {
-    pub(crate) fn mine(&self) -> u32 {
-        self.mine
+    /// Whether this server leads the promised ballot.
+    pub(super) fn is_leading(&self) -> bool {
+        self.led != 0 && self.led == self.promised
     }
 
-    pub(crate) fn reports(&self) -> &[Option<Reported>; SERVERS_MAX] {
+    pub(super) fn reports(&self) -> &[Option<Reported>; SERVERS_MAX] {
         &self.reports
     }
 
-    pub(crate) fn value(&self) -> Option<&Configuration> {
-        self.value.as_ref()
+    pub(super) fn reporters(&self) -> ServerSet {
+        servers_where(|index| self.reports[index].is_some())
     }
 
-    pub(crate) fn is_proposed(&self) -> bool {
-        self.proposed
+    pub(super) fn chosen(&self) -> Option<&Configuration> {
+        self.chosen.as_ref()
+    }
+
+    pub(super) fn is_proposed(&self) -> bool {
+        self.is_proposed
     }
 
     /// Begins to lead the promised ballot. The reports and the value of an earlier ballot do not count for it.
-    pub(crate) fn lead(&mut self, me: ServerId, report: Reported) {
-        (self.mine, self.value, self.proposed) = (self.fence, None, false);
+    pub(super) fn lead(&mut self, me: ServerId, report: Reported) {
+        (self.led, self.chosen, self.is_proposed) = (self.promised, None, false);
         self.reports = Default::default();
         self.reports[me.index()] = Some(report);
     }
 
     /// Keeps a report if it is for the ballot that this server leads.
-    pub(crate) fn take_report(&mut self, from: ServerId, ballot: u32, report: Reported) {
-        if self.mine == ballot {
+    pub(super) fn on_report(&mut self, from: ServerId, ballot: u32, report: Reported) {
+        if self.led == ballot {
             self.reports[from.index()] = Some(report);
         }
     }
 
-    /// Whether this server leads the promised ballot and still has to choose its value.
-    pub(crate) fn needs_value(&self) -> bool {
-        self.mine != 0 && self.mine == self.fence && self.value.is_none() && self.next.is_none()
+    pub(super) fn needs_value(&self) -> bool {
+        self.is_leading() && self.chosen.is_none() && self.decided.is_none()
     }
 
-    pub(crate) fn choose(&mut self, value: Configuration) {
-        self.value = Some(value);
+    /// The reported value with the highest ballot, which the proposer must adopt.
+    pub(super) fn highest_reported_value(&self) -> Option<Configuration> {
+        let accepted = self.reports.iter().flatten().filter_map(|report| report.accepted);
+        accepted.max_by_key(|(ballot, _)| *ballot).map(|(_, value)| value)
     }
 
-    /// The chosen value, unless it is already proposed or a higher ballot is promised.
+    pub(super) fn choose(&mut self, me: ServerId, value: Configuration) {
+        (self.chosen, self.holder) = (Some(value), Some(me));
+    }
+
+    /// Proposes the chosen value once this server holds its bases, unless a higher ballot has been promised.
     #[inline]
-    pub(crate) fn unproposed(&self) -> Option<Configuration> {
-        self.value.filter(|_| !self.proposed && self.mine == self.fence)
-    }
-
-    /// Proposes the chosen value. The leader is the first to accept it.
-    pub(crate) fn propose(&mut self, now: LocalTime, me: ServerId, value: Configuration) {
-        self.proposed = true;
-        self.accept(now, me, Accepted { ballot: self.mine, value, digest: value.body().digest() });
+    pub(super) fn propose(&mut self, holds: impl Fn(&Configuration) -> bool) -> Option<Proposal> {
+        let value = *self.chosen.as_ref().filter(|value| !self.is_proposed && self.is_leading() && holds(value))?;
+        self.is_proposed = true;
+        Some(Proposal { ballot: self.led, value, digest: value.body().digest() })
     }
 }
 
-/// Learning the outcome, and where its frames are.
+/// The learner: the outcome, and where its frames are.
 impl Change {
-    pub(crate) fn next(&self) -> Option<&Configuration> {
-        self.next.as_ref()
+    /// The next configuration.
+    pub(crate) fn decided(&self) -> Option<&Configuration> {
+        self.decided.as_ref()
     }
 
-    /// Records an ACCEPTED. Only the highest ballot of each place counts.
-    pub(crate) fn vote(&mut self, from: ServerId, ballot: u32, digest: u64) {
+    /// Records an ACCEPTED. Only the highest ballot of each server counts.
+    pub(crate) fn on_vote(&mut self, from: ServerId, ballot: u32, digest: u64) {
         let vote = &mut self.votes[from.index()];
         if ballot >= vote.0 {
             *vote = (ballot, digest);
         }
     }
 
-    pub(crate) fn has_voted(&self, server: ServerId, ballot: u32) -> bool {
-        self.votes[server.index()].0 == ballot
+    pub(super) fn voters(&self, ballot: u32) -> ServerSet {
+        servers_where(|index| self.votes[index].0 == ballot)
     }
 
-    /// If a majority accepted one value under one ballot, returns the place of one voter and the value's digest.
-    pub(crate) fn majority_vote(&self, servers: usize, plant: Mutation) -> Option<(usize, u64)> {
-        let majority = servers / 2 + 1;
-        let votes = &self.votes[..servers];
-        let alike = |vote: &(u32, u64)| {
-            let same = |other: &&(u32, u64)| **other == *vote || (plant.is(RemovedRule::AddUpBallots) && other.0 != 0);
-            vote.0 != 0 && votes.iter().filter(same).count() >= majority
+    /// If a majority accepted one value under one ballot, returns one of the voters and the value's digest.
+    pub(super) fn majority_vote(&self, quorum: Quorum, mutation: Mutation) -> Option<(ServerId, u64)> {
+        let votes = &self.votes[..quorum.servers()];
+        let has_majority = |vote: &(u32, u64)| {
+            let agrees =
+                |other: &&(u32, u64)| *other == vote || (mutation.is(RemovedRule::AddUpBallots) && other.0 != 0);
+            vote.0 != 0 && votes.iter().filter(agrees).count() >= quorum.majority()
         };
-        votes.iter().position(alike).map(|of| (of, votes[of].1))
+        let voter = votes.iter().position(has_majority)?;
+        Some((ServerId::from_index(voter)?, votes[voter].1))
     }
 
     /// The value with this digest, if this server has it.
-    pub(crate) fn value_of(&self, digest: u64) -> Option<Configuration> {
-        let accepted = self.acc.filter(|acc| acc.digest == digest).map(|acc| acc.value);
-        let asked = self.asked.map(|asked| asked.accepted).filter(|acc| acc.digest == digest);
-        let fetched = self.fetched.filter(|(of, _)| *of == digest).map(|(_, value)| value);
-        accepted.or(asked.map(|acc| acc.value)).or(fetched)
+    pub(super) fn value_of(&self, digest: u64) -> Option<Configuration> {
+        let proposals = self.accepted.into_iter().chain(self.pending.map(|(pending, _)| pending));
+        let mut known = proposals.map(|proposal| (proposal.digest, proposal.value)).chain(self.fetched);
+        known.find(|(of, _)| *of == digest).map(|(_, value)| value)
     }
 
-    pub(crate) fn note_fetched(&mut self, digest: u64, value: Configuration) {
+    pub(super) fn on_value(&mut self, digest: u64, value: Configuration) {
         self.fetched = Some((digest, value));
     }
 
-    /// Records the next configuration.
+    /// Records the next configuration, and a server that holds its bases.
     ///
     /// # Panics
     /// If a different one was decided (I1).
-    pub(crate) fn decide(&mut self, value: Configuration) {
-        assert!(self.next.is_none_or(|next| next == value), "two configurations of epoch {}", value.epoch);
-        self.next = Some(value);
+    pub(super) fn decide(&mut self, value: Configuration, holder: ServerId) {
+        assert!(self.decided.is_none_or(|decided| decided == value), "two configurations of epoch {}", value.epoch);
+        (self.decided, self.holder) = (Some(value), Some(holder));
     }
 
-    /// The largest base of a stream in the decided, the waiting and the chosen value.
-    pub(crate) fn wanted_base(&self, id: StreamId) -> FrameNo {
-        let asked = self.asked.map(|asked| asked.accepted.value);
-        let values = [self.next, asked, self.value];
-        let base = |value: Configuration| value.row_of(id).and_then(|at| value.rows().get(at)).map(|row| row.base);
-        values.into_iter().flatten().filter_map(base).max().unwrap_or_default()
+    /// The largest base of a stream in the decided, the pending and the chosen value.
+    pub(super) fn wanted_base(&self, stream: StreamId) -> FrameNo {
+        let values = [self.decided(), self.pending.as_ref().map(|(pending, _)| &pending.value), self.chosen()];
+        values.into_iter().flatten().map(|value| base_in(value, stream)).max().unwrap_or_default()
     }
 
-    pub(crate) fn note_holder(&mut self, holder: ServerId) {
-        self.holder = Some(holder);
+    /// The servers that proposed, accepted or sent a value, and so hold its bases.
+    pub(super) fn holders(&self) -> ServerSet {
+        self.holder.map_or(ServerSet::EMPTY, ServerSet::of) | servers_where(|index| self.votes[index].0 != 0)
     }
 
-    /// The servers that proposed, accepted or sent a value, and so hold its bases (bit k: place k).
-    pub(crate) fn holders(&self) -> u8 {
-        self.holder.map_or(0, |holder| 1 << holder.index()) | places(|place| self.votes[place].0 != 0)
-    }
-
-    /// The servers whose reports include this frame (bit k: place k).
-    pub(crate) fn reporters_of(&self, row: usize, frame: FrameNo) -> u8 {
-        places(|place| self.reports[place].as_ref().and_then(|report| report.lens.get(row)) >= Some(&frame))
+    /// The servers whose reports include this frame.
+    pub(super) fn reporters_of(&self, row: usize, frame: FrameNo) -> ServerSet {
+        servers_where(|index| self.reports[index].as_ref().and_then(|report| report.lens.get(row)) >= Some(&frame))
     }
 }
 
 /// Timers.
 impl Change {
     /// When the next timer expires.
-    pub(crate) fn due(&self) -> LocalTime {
-        match (self.fence, &self.next) {
+    pub(super) fn due(&self) -> LocalTime {
+        match (self.promised, &self.decided) {
             (0, _) => LocalTime::NEVER,
-            (_, Some(_)) => self.repeat_at,
-            (_, None) => self.repeat_at.min(self.handover_at),
+            (_, Some(_)) => self.send_at,
+            (_, None) => self.send_at.min(self.takeover_at),
         }
     }
 
-    pub(crate) fn repeat_at(&mut self, at: LocalTime) {
-        self.repeat_at = at;
+    pub(super) fn send_at(&mut self, at: LocalTime) {
+        self.send_at = at;
     }
 
-    pub(crate) fn is_repeat_due(&self, now: LocalTime) -> bool {
-        now >= self.repeat_at
+    pub(super) fn is_send_due(&self, now: LocalTime) -> bool {
+        now >= self.send_at
     }
 
-    /// Whether a suspicion raised the fence less than `within` ago.
-    pub(crate) fn is_fresh_suspicion(&self, now: LocalTime, within: Span) -> bool {
-        self.reason == Some(Reason::Suspected) && now.since(self.fenced_at) < within
+    /// Whether a suspicion caused the promise, less than `within` ago.
+    pub(super) fn is_recent_suspicion(&self, now: LocalTime, within: Span) -> bool {
+        self.reason == Some(Reason::Suspected) && now.since(self.promised_at) < within
     }
 
     /// Sets the time at which this server takes over. Each of the first two timeouts doubles `wait`.
-    pub(crate) fn set_handover(&mut self, now: LocalTime, wait: Span, jitter: Span) {
-        self.handover_at = now.plus(Span::new((wait.get() << self.tries.min(2)) + jitter.get()));
+    pub(super) fn set_takeover(&mut self, now: LocalTime, wait: Span, jitter: Span) {
+        self.takeover_at = now.plus(Span::new((wait.get() << self.timeouts.min(2)) + jitter.get()));
     }
 
     /// Whether it is time to take over. Counts the timeout.
-    pub(crate) fn times_out(&mut self, now: LocalTime) -> bool {
-        let is_due = now >= self.handover_at;
-        self.tries += u32::from(is_due);
+    pub(super) fn poll_timeout(&mut self, now: LocalTime) -> bool {
+        let is_due = now >= self.takeover_at;
+        self.timeouts += u32::from(is_due);
         is_due
     }
 }
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { fence, seen, mine, proposed, votes, .. } = self;
-        let reports = places(|place| self.reports[place].is_some());
-        let (value, next) = (self.value.is_some(), self.next.is_some());
-        let (acc, asked) = (self.acc.map(|acc| acc.ballot), self.asked.map(|asked| asked.accepted.ballot));
-        write!(f, "fence {fence} seen {seen} mine {mine} reports {reports:#b} value {value} proposed {proposed} ")?;
-        write!(f, "acc {acc:?} asked {asked:?} votes {votes:?} next {next}")
+        let Self { promised, highest_seen, led, is_proposed, votes, .. } = self;
+        let (reports, chosen, decided) = (self.reporters(), self.chosen.is_some(), self.decided.is_some());
+        let accepted = self.accepted.map(|accepted| accepted.ballot);
+        let pending = self.pending.map(|(pending, _)| pending.ballot);
+        write!(f, "promised {promised} seen {highest_seen} led {led} reports {reports:?} chosen {chosen} ")?;
+        write!(f, "proposed {is_proposed} accepted {accepted:?} pending {pending:?} votes {votes:?} decided {decided}")
     }
 }
 
-fn places(is_in: impl Fn(usize) -> bool) -> u8 {
-    (0..SERVERS_MAX).fold(0, |bits, place| bits | (u8::from(is_in(place)) << place))
+fn servers_where(has: impl Fn(usize) -> bool) -> ServerSet {
+    ServerSet::all(SERVERS_MAX).filter(|server| has(server.index()))
 }

@@ -4,7 +4,7 @@
 //! server that lacks the frame needs a snapshot, and the order would wait for that if it were one of the last f + 1.
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::settings::Redundancy;
-use crate::types::{FrameNo, ServerSet};
+use crate::types::FrameNo;
 
 const ALL_FRAMES: FrameNo = FrameNo::new(u64::MAX);
 
@@ -12,7 +12,7 @@ impl<W: Copy> Replica<W> {
     /// Gives each stream its three truncation points. The stream picks one by how full it is.
     pub(crate) fn truncate_log(&mut self) {
         let Some(acks) = self.state.acks.as_ref() else { return };
-        let (me, left) = (self.quorum.me(), ServerSet::from_bits(self.state.reopening.left()));
+        let (me, left) = (self.quorum.me(), self.state.left);
         let unsuspected = self.quorum.all() - self.state.failure_detector.suspects() - left;
         // A peer that is still heard holds what it acknowledged, even while it is suspected for a late promise: the
         // promise may be late because this server has no room for the preceding frames. A leaving peer counts only if

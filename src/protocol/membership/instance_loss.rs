@@ -1,170 +1,149 @@
 //! Detects a lost instance, and ensures that only an operator can restart the numbering.
 //!
 //! **Why.** Order numbers restart from 1 in a new instance. So a server whose state directory names an instance joins
-//! only that instance, and takes no part in any genesis. Once more than f places are known to be filled by processes
-//! without state, the members can never form a majority again. The instance is then lost: every server reports this,
-//! and an operator decides.
-//! **Refinement**: a server remembers an instance only once a majority has entered one of its epochs. Nothing can have
+//! only that instance, and takes no part in any bootstrap. Once more than f servers are known to be stateless, the
+//! members can never form a majority again. The instance is then lost: every server reports this, and an operator
+//! decides.
+//! **Refinement**: a server remembers an instance only once a majority has installed one of its epochs. Nothing can have
 //! been ordered before that, so a server that loses its peers earlier starts over by itself.
-//! **Limits**: a process counts as fresh for [`FRESH_TTL`] after it said so. **Not here**: the file (`server::memory`).
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::{Event, SnapshotReason};
-use crate::protocol::replica::io::{Now, Outbox, Sender};
-use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
+//! **Limits**: a process counts as stateless for [`STATELESS_TTL`] after it said so.
+//! **Not here**: the file (`server::startup::instance_file`).
+use crate::protocol::configuration::Configuration;
+use crate::protocol::quorum::Quorum;
+use crate::protocol::replica::events::Event;
+use crate::protocol::replica::io::Sender;
+use crate::protocol::replica::peer::Peer;
+use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 
-/// How long a process counts as having no state after it last said so.
-const FRESH_TTL: Span = Span::secs(1);
+/// How long a process counts as stateless after it last said so.
+const STATELESS_TTL: Span = Span::secs(1);
 /// Another process proves a member dead only if it is heard after this much of the member's silence. Before that it may
 /// be a second process, or a predecessor.
-const ALIVE: Span = Span::millis(500);
+const DEAD_AFTER: Span = Span::millis(500);
+/// Longer than a datagram is in flight, beyond the round trip.
+const OVERLAP: Span = Span::millis(200);
 
-/// Longer than a datagram is under way, beyond the round trip.
-const TOGETHER: Span = Span::millis(200);
-
-/// What this process knows about which servers still have their state.
+/// The latest process of one server that the configuration did not name.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Memory {
-    /// The instance this server belongs to, once that is certain. It comes from an earlier incarnation's file or from
-    /// this run.
-    remembered: Instance,
-    /// By place: a process that the configuration does not name, and when it was last heard.
-    fresh: [Option<(Incarnation, LocalTime)>; SERVERS_MAX],
-    /// By place: when that process was first heard.
-    appeared: [(Incarnation, LocalTime); SERVERS_MAX],
-    /// By place: an instance that a process without a configuration belongs to; for the log.
-    theirs: [Instance; SERVERS_MAX],
-    /// A running instance that differs from the remembered one.
-    other: Option<Instance>,
-    lost: bool,
+struct Applicant {
+    incarnation: Incarnation,
+    first_heard: LocalTime,
+    /// `None` once what it said no longer counts.
+    last_heard: Option<LocalTime>,
+    /// The instance that it belongs to; for the log.
+    instance: Instance,
 }
 
-impl Memory {
+/// What this process knows about which servers still have their state. It survives a reset.
+#[derive(Debug, Default)]
+pub(crate) struct InstanceLoss {
+    /// The instance this server belongs to, once that is certain: from an earlier incarnation's file, or from this run.
+    remembered: Instance,
+    applicants: [Applicant; SERVERS_MAX],
+    /// A running instance that differs from the remembered one.
+    other: Option<Instance>,
+    is_lost: bool,
+}
+
+impl InstanceLoss {
     pub(crate) fn new(remembered: Instance) -> Self {
         Self { remembered, ..Self::default() }
     }
 
+    pub(crate) fn remembered(&self) -> Instance {
+        self.remembered
+    }
+
+    pub(crate) fn remember(&mut self, instance: Instance) {
+        self.remembered = instance;
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        self.is_lost || self.other.is_some()
+    }
+
+    pub(crate) fn declare_lost(&mut self) {
+        self.is_lost = true;
+    }
+
+    /// Whoever applied for a `replaced` server proves nothing about its new process. A process that has a ledger and
+    /// installs a configuration shows that the instance goes on.
+    pub(crate) fn on_install(&mut self, replaced: ServerSet, has_ledger: bool) {
+        replaced.into_iter().for_each(|server| self.applicants[server.index()].last_heard = None);
+        self.is_lost &= !has_ledger;
+    }
+
     /// This process leaves a configuration. What its members said before they became members must not count again.
     pub(crate) fn forget_members(&mut self, members: &[Incarnation]) {
-        for (fresh, member) in self.fresh.iter_mut().zip(members) {
-            fresh.take_if(|(inc, _)| inc == member);
+        for (applicant, member) in self.applicants.iter_mut().zip(members) {
+            applicant.last_heard.take_if(|_| applicant.incarnation == *member);
         }
     }
 
-    /// A configuration has given `place` to a new process. Whoever asked for it before proves nothing about that one.
-    pub(crate) fn fill(&mut self, place: usize) {
-        self.fresh[place] = None;
+    /// Whether a process has applied for `server` since a configuration last named a new one.
+    pub(crate) fn has_applicant(&self, server: ServerId) -> bool {
+        self.applicants[server.index()].last_heard.is_some()
     }
 
-    /// Whether a process has asked for `place` since that was last filled.
-    pub(crate) fn was_asked_for(&self, place: usize) -> bool {
-        self.fresh[place].is_some()
-    }
-
-    /// Notes that a configuration was entered, so the instance is not lost.
-    pub(crate) fn goes_on(&mut self) {
-        self.lost = false;
-    }
-}
-
-impl<W: Copy> Replica<W> {
-    /// The instance this server belongs to, and leaves only on an operator's command; none until that is certain.
-    #[must_use]
-    pub fn remembered(&self) -> Instance {
-        self.instance_loss.remembered
-    }
-
-    /// Whether this server's instance is lost, or another instance is running. The server then stops ordering, and an
-    /// operator decides.
-    #[must_use]
-    pub fn is_lost(&self) -> bool {
-        self.instance_loss.lost || self.instance_loss.other.is_some()
-    }
-
-    /// Records a message from a process that has no place in the configuration.
-    pub(crate) fn note_stateless(&mut self, now: Now, from: Sender, out: &mut impl Outbox<W>) {
-        let place = from.server.index();
-        self.instance_loss.fresh[place] = Some((from.incarnation, now.local));
-        if self.instance_loss.appeared[place].0 != from.incarnation {
-            self.instance_loss.appeared[place] = (from.incarnation, now.local);
+    /// Records a HELLO, PLEDGE or JOIN. Returns an event if a stateless process learns that a peer belongs to another
+    /// instance.
+    pub(crate) fn on_applicant(&mut self, now: LocalTime, from: Sender, is_stateless: bool) -> Option<Event> {
+        let applicant = &mut self.applicants[from.server.index()];
+        applicant.last_heard = Some(now);
+        if applicant.incarnation != from.incarnation {
+            (applicant.incarnation, applicant.first_heard) = (from.incarnation, now);
         }
-        let news = from.instance != Instance::NONE && from.instance != self.instance_loss.theirs[place];
-        if news && self.state.configuration.is_none() {
-            self.instance_loss.theirs[place] = from.instance;
-            if from.instance != self.instance_loss.remembered {
-                out.event(Event::PeerRemembers { server: from.server, instance: from.instance });
-            }
+        if !is_stateless || from.instance == Instance::NONE || from.instance == applicant.instance {
+            return None;
         }
+        applicant.instance = from.instance;
+        (from.instance != self.remembered)
+            .then_some(Event::PeerRemembers { server: from.server, instance: from.instance })
     }
 
-    /// Whether this process may join the instance that a member has reported.
-    pub(crate) fn may_join(&mut self, instance: Instance, out: &mut impl Outbox<W>) -> bool {
-        let remembered = self.instance_loss.remembered;
-        if remembered == Instance::NONE || remembered == instance {
-            self.instance_loss.other = None;
-            return true;
-        }
-        if self.instance_loss.other.replace(instance) != Some(instance) {
-            out.event(Event::OtherInstance { remembered, living: instance });
-        }
-        false
+    /// Whether this process may join a running instance, and an event when it first meets one that it may not join.
+    pub(crate) fn on_running_instance(&mut self, living: Instance) -> (bool, Option<Event>) {
+        let remembered = self.remembered;
+        let may_join = remembered == Instance::NONE || remembered == living;
+        let is_news = core::mem::replace(&mut self.other, (!may_join).then_some(living)) != Some(living);
+        (may_join, (!may_join && is_news).then_some(Event::OtherInstance { remembered, living }))
     }
 
-    /// Whether a process without a place is a duplicate: the member at that place was heard after the process appeared.
-    pub(crate) fn is_second(&self, from: Sender) -> bool {
-        let (inc, since) = self.instance_loss.appeared[from.server.index()];
-        inc == from.incarnation && self.state.peers[from.server.index()].heard > Some(since)
+    /// Whether an applicant is a second process of a live server: the member was heard after the applicant appeared.
+    pub(super) fn is_duplicate(&self, from: Sender, peers: &[Peer]) -> bool {
+        let applicant = &self.applicants[from.server.index()];
+        applicant.incarnation == from.incarnation && peers[from.server.index()].heard > Some(applicant.first_heard)
     }
 
-    /// How many places are known to be without their memory at the same time.
-    fn forgetful(&self, now: Now) -> usize {
-        let named =
-            |place: usize| self.state.configuration.as_ref().and_then(|held| held.incarnations().get(place).copied());
-        let peers = || self.others().map(ServerId::index);
-        let is_vacant = |place: &usize| named(*place) == Some(Incarnation::default());
-        let last_fresh = |place: usize| {
-            let (inc, at) = self.instance_loss.fresh[place].filter(|_| !is_vacant(&place))?;
-            let heard = self.state.peers[place].heard.filter(|_| named(place).is_some());
-            let is_dead = heard.is_none_or(|heard| at.since(heard) >= ALIVE);
-            (Some(inc) != named(place) && now.local.since(at) < FRESH_TTL && is_dead).then_some(at)
-        };
-        // One may have become a member before the next one died, so each must still be fresh after the last appeared.
-        let fresh = peers().filter(|place| last_fresh(*place).is_some());
-        let appeared = fresh.map(|place| self.instance_loss.appeared[place].1).max().unwrap_or_default();
-        let is_later = |at: &LocalTime| at.since(appeared.plus(self.max_round_trip(now.local))) >= TOGETHER;
-        let together = peers().filter_map(last_fresh).filter(is_later).count();
-        together + peers().filter(is_vacant).count() + usize::from(!self.has_place())
-    }
-
-    /// Runs every round, and detects when the instance becomes certain or is lost.
-    pub(crate) fn poll_instance_loss(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        if self.is_member() {
-            let entered = self.state.acks.as_ref().map_or(0, |acks| acks.entered()) | (1 << self.settings.me.index());
-            if entered.count_ones() as usize >= self.majority() {
-                self.instance_loss.remembered = self.instance();
-            }
+    /// Whether this process has just learnt that more than f servers are stateless at the same time. `is_named` says
+    /// whether `installed` names this process.
+    pub(crate) fn detects_loss(
+        &self,
+        now: LocalTime,
+        quorum: Quorum,
+        installed: Option<&Configuration>,
+        is_named: bool,
+        peers: &[Peer],
+        round_trip: impl Fn() -> Span,
+    ) -> bool {
+        if self.is_lost || (installed.is_none() && self.remembered == Instance::NONE) {
+            return false;
         }
-        let knows = self.state.configuration.is_some() || self.instance_loss.remembered != Instance::NONE;
-        if self.instance_loss.lost || !knows || self.forgetful(now) <= self.settings.servers / 2 {
-            return;
-        }
-        // A member that knows more may know a successor that was admitted.
-        let hears_later =
-            self.state.peers.iter().filter_map(|peer| peer.heard_later).any(|at| now.local.since(at) < FRESH_TTL);
-        let is_outdated = hears_later || (self.state.configuration.is_none() && self.instance_being_joined().is_some());
-        if is_outdated {
-            return;
-        }
-        if self.is_member() && self.instance_loss.remembered == Instance::NONE && self.ledger.delivered() == 0 {
-            // No server has ordered anything in this instance.
-            self.reset(SnapshotReason::Unused, out);
-            return;
-        }
-        self.instance_loss.lost = true;
-        out.event(Event::Lost { instance: self.instance() });
-    }
-
-    /// Whether `server` is left out of genesis.
-    pub(crate) fn left_out(&self, server: ServerId) -> bool {
-        self.settings.terms.vacant & (1 << server.index()) != 0
+        let vacant = installed.map_or(ServerSet::EMPTY, Configuration::vacant) & quorum.peers();
+        let applicant = |server: ServerId| &self.applicants[server.index()];
+        let stateless = (quorum.peers() - vacant).filter(|server| {
+            let Some(at) = applicant(server).last_heard else { return false };
+            let member = installed.and_then(|installed| installed.incarnation(server));
+            let member_heard = peers[server.index()].heard.filter(|_| member.is_some());
+            let is_dead = member_heard.is_none_or(|heard| at.since(heard) >= DEAD_AFTER);
+            Some(applicant(server).incarnation) != member && now.since(at) < STATELESS_TTL && is_dead
+        });
+        // One may have become a member before the next died, so each must still be stateless after the last appeared.
+        let last_appeared = stateless.into_iter().map(|server| applicant(server).first_heard).max().unwrap_or_default();
+        let overlaps = |at: LocalTime| at.since(last_appeared.plus(round_trip())) >= OVERLAP;
+        let together = stateless.filter(|server| applicant(server).last_heard.is_some_and(overlaps));
+        // A member of a later epoch may know a successor that was promoted.
+        let is_outdated = || peers.iter().filter_map(|peer| peer.heard_later).any(|at| now.since(at) < STATELESS_TTL);
+        (together | vacant).len() + usize::from(!is_named) >= quorum.majority() && !is_outdated()
     }
 }

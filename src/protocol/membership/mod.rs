@@ -1,8 +1,22 @@
-//! How a process becomes a member: bootstrap, rejoin and promotion; and what members negotiate.
+//! Membership: how a process becomes a member, and what members negotiate.
+//!
+//! The set of servers is fixed. What changes is which process (incarnation) runs as each of them, and that is part of
+//! the configuration.
+//!
+//! | file | contents |
+//! |---|---|
+//! | [`bootstrap`] | the first configuration, which all servers form together |
+//! | `rejoin` | the steps from a restart to learner, and from learner to member |
+//! | `promotion` | which learners have caught up, and may be proposed |
+//! | `nonces` | challenges that prove a request recent |
+//! | `instance_loss` | detects that a majority has lost its state |
+//! | `features` | feature negotiation between builds |
+//! | `settings_exchange` | the settings that servers compare, and how the limits in force change |
 
 pub mod bootstrap;
 pub(crate) mod features;
 pub(crate) mod instance_loss;
+pub(crate) mod nonces;
 pub(crate) mod promotion;
-pub(crate) mod rejoin;
+mod rejoin;
 pub(crate) mod settings_exchange;

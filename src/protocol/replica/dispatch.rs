@@ -144,7 +144,7 @@ impl<W: Copy> Replica<W> {
             PeerMessage::Prepare(got) => self.on_prepare(now, from.server, got, out),
             PeerMessage::Report(got) => self.on_report(now, from.server, got, out),
             PeerMessage::Accept(got) => self.on_accept(now, from.server, got, out),
-            PeerMessage::Accepted(got) => self.state.change.vote(from.server, got.ballot, got.digest),
+            PeerMessage::Accepted(got) => self.state.change.on_vote(from.server, got.ballot, got.digest),
             PeerMessage::ValueRequest(got) => self.on_value_request(from.server, got.digest, out),
             PeerMessage::Value(got) => self.on_value(from.server, &got.value.body(), out),
             PeerMessage::Refuse(got) => {

@@ -13,13 +13,12 @@
 use self::fast_turn::FastTurn;
 use self::state::State;
 use super::configuration::Configuration;
-use super::epoch_change::Leaving;
+use super::epoch_change::drain::Drain;
 use super::failure_detector::sampling::DelaySampler;
 use super::ledger::{Ledger, Overlay};
 use super::log::Streams;
 use super::log::stream::Stream;
-use super::membership::instance_loss::Memory;
-use super::membership::rejoin::Join;
+use super::membership::instance_loss::InstanceLoss;
 use super::quorum::Quorum;
 use super::replication::acks::Acks;
 use super::replication::delayed_acks::DelayedAcks;
@@ -27,10 +26,12 @@ use super::replication::hlc::{Hlc, PeerClocks};
 use super::requests::idempotency::Idempotency;
 use super::requests::in_flight::InFlight;
 use super::slow_servers::SlowServers;
+use super::state_transfer::receiver::SnapshotReceiver;
+use super::state_transfer::sender::SnapshotSender;
 use super::transport::{Transport, frame_max};
 use crate::flow;
 use crate::types::{Incarnation, Instance, LocalTime, Timestamp};
-use crate::wire::{BodyWriter, Features, PAYLOAD_MAX, body_max};
+use crate::wire::{BodyWriter, Features, Full, PAYLOAD_MAX, body_max};
 use alloc::boxed::Box;
 use alloc::vec;
 
@@ -41,6 +42,7 @@ pub(crate) mod fast_turn;
 pub(crate) mod io;
 pub mod mutations;
 pub(crate) mod peer;
+mod reset;
 pub(crate) mod settings;
 pub(crate) mod state;
 mod wiring;
@@ -76,8 +78,11 @@ pub struct Replica<W> {
     /// The predicted records behind provisional answers, if those are enabled.
     pub(super) speculation: Option<Box<Overlay>>,
     pub(super) in_flight: InFlight<W>,
-    pub(super) join: Box<Join>,
-    pub(super) instance_loss: Memory,
+    pub(super) snapshot_sender: Box<SnapshotSender>,
+    pub(super) snapshot_receiver: SnapshotReceiver,
+    /// The configuration came with a snapshot, and its bases are not all held yet (R-JUMP).
+    pub(super) lacks_bases: bool,
+    pub(super) instance_loss: InstanceLoss,
     pub(super) delayed_acks: DelayedAcks,
     pub(super) delays: Box<DelaySampler>,
     pub(super) transport: Box<Transport>,
@@ -85,8 +90,7 @@ pub struct Replica<W> {
     pub(super) hlc: Hlc,
     pub(super) peer_clocks: PeerClocks,
     pub(super) flow: Box<flow::Control>,
-    pub(super) draining: bool,
-    pub(super) leaving: Leaving,
+    pub(super) drain: Drain,
     pub(super) slow_servers: Box<SlowServers>,
     pub(super) fast_turn: FastTurn,
     pub(super) scratch: Box<[u8]>,
@@ -180,7 +184,7 @@ impl<W: Copy> Replica<W> {
         self.poll_flow_control(now);
         let rests_until = if is_brief { self.repair_due() } else { now.local };
         let repair_at = if rests_until > now.local { rests_until } else { self.tend_waiting(now, out) };
-        let again = again.min(repair_at).min(deliver_at).min(self.snapshot_request_due());
+        let again = again.min(repair_at).min(deliver_at).min(self.snapshot_receiver.due());
         self.fast_turn.expect_poll(again);
         self.state.failure_detector.expect_poll(again.max(now.local));
         again.min(self.poll_transport(now, out))
@@ -209,8 +213,10 @@ impl<W: Copy> Replica<W> {
             speculation: (settings.provisional_max > 0)
                 .then(|| Box::new(Overlay::new(settings.provisional_max, settings.table_seed))),
             in_flight: InFlight::new(settings.inflight, settings.table_seed),
-            join: Box::new(Join::new(&settings, spare)),
-            instance_loss: Memory::new(settings.remembered),
+            snapshot_sender: Box::new(SnapshotSender::new(&settings)),
+            snapshot_receiver: SnapshotReceiver::new(&settings, spare),
+            lacks_bases: false,
+            instance_loss: InstanceLoss::new(settings.remembered),
             delayed_acks: DelayedAcks::default(),
             delays: Box::new(DelaySampler::new(&settings)),
             transport: Box::new(Transport::new(&settings)),
@@ -218,8 +224,7 @@ impl<W: Copy> Replica<W> {
             hlc: Hlc::new(settings.plant),
             peer_clocks: PeerClocks::default(),
             flow: Box::new(flow::Control::new(&settings.flow, settings.inflight, settings.me.byte())),
-            draining: false,
-            leaving: Leaving::default(),
+            drain: Drain::default(),
             slow_servers: Box::new(SlowServers::new(&settings)),
             fast_turn: FastTurn::default(),
             scratch: vec![0; body_max(PAYLOAD_MAX)].into_boxed_slice(),
@@ -239,7 +244,8 @@ impl<W: Copy> Replica<W> {
             + InFlight::<W>::memory(settings.inflight)
             + flow::Control::memory()
             + if settings.provisional_max > 0 { Overlay::bytes(settings.provisional_max) } else { 0 }
-            + Join::memory(settings)
+            + SnapshotSender::memory(settings)
+            + SnapshotReceiver::memory(settings)
             + body_max(PAYLOAD_MAX)
     }
 
@@ -261,7 +267,7 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn instance(&self) -> Instance {
         let entered = self.state.configuration.as_ref().map(|configuration| configuration.instance);
-        entered.or_else(|| self.instance_being_joined()).unwrap_or_else(|| self.remembered())
+        entered.or_else(|| self.snapshot_receiver.instance()).unwrap_or_else(|| self.remembered())
     }
 
     /// The configuration entered.
@@ -273,7 +279,7 @@ impl<W: Copy> Replica<W> {
     /// Whether this process has entered a configuration that names it, so that it may acknowledge and order.
     #[must_use]
     pub fn is_member(&self) -> bool {
-        self.has_place() && !self.join.lacks_bases
+        self.has_place() && !self.lacks_bases
     }
 
     /// Whether the current configuration names this process.
@@ -316,6 +322,16 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn under_way(&self) -> usize {
         self.in_flight.len()
+    }
+
+    /// Sends a message that always fits a datagram.
+    pub(super) fn send_message(
+        &mut self,
+        to: To,
+        out: &mut impl Outbox<W>,
+        put: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
+    ) {
+        self.send(to, out, |body, _| assert!(put(body).is_ok(), "a message must fit a datagram"));
     }
 
     /// Writes a body into the scratch memory and sends it.

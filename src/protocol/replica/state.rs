@@ -4,21 +4,22 @@
 //! can be forgotten. Nothing in it owns heap memory, so a reset allocates nothing.
 use super::peer::Peer;
 use crate::protocol::configuration::Configuration;
-use crate::protocol::epoch_change::{Behind, Chain, Change, Reopening};
+use crate::protocol::epoch_change::history::History;
+use crate::protocol::epoch_change::paxos::Change;
+use crate::protocol::epoch_change::reopen::Reopen;
 use crate::protocol::failure_detector::FailureDetector;
-use crate::protocol::membership::bootstrap::Genesis;
+use crate::protocol::membership::bootstrap::Bootstrap;
 use crate::protocol::membership::features::PeerFeatures;
-use crate::protocol::membership::promotion::Admission;
+use crate::protocol::membership::nonces::Nonces;
+use crate::protocol::membership::promotion::Promotion;
 use crate::protocol::membership::settings_exchange::SettingsExchange;
 use crate::protocol::repair::nack::AskTimer;
 use crate::protocol::repair::retransmit::Retransmitter;
 use crate::protocol::replication::acks::Acks;
 use crate::protocol::replication::heartbeat::Heartbeat;
 use crate::protocol::requests::participant_expiry::ParticipantExpiry;
-use crate::protocol::state_transfer::lagging::CatchUp;
-use crate::protocol::state_transfer::receiver::SnapshotFetch;
-use crate::protocol::state_transfer::sender::Giving;
-use crate::types::SERVERS_MAX;
+use crate::protocol::state_transfer::lagging::Lagging;
+use crate::types::{Instance, SERVERS_MAX, ServerSet};
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
@@ -33,21 +34,20 @@ pub(crate) struct State {
     pub(crate) failure_detector: FailureDetector,
 
     pub(crate) change: Change,
-    pub(crate) chain: Chain,
-    pub(crate) behind: Behind,
-    pub(crate) reopening: Reopening,
+    pub(crate) history: History,
+    pub(crate) reopen: Reopen,
+    /// The servers that have stopped gracefully: nobody waits for them, and a successor may be promoted.
+    pub(crate) left: ServerSet,
 
-    pub(crate) bootstrap: Genesis,
-    pub(crate) promotion: Admission,
+    pub(crate) bootstrap: Bootstrap,
+    /// A running instance that does not name this process, if a member has reported one.
+    pub(crate) not_named: Option<Instance>,
+    pub(crate) nonces: Nonces,
+    pub(crate) promotion: Promotion,
     /// The installed configuration has named this process.
     pub(crate) was_member: bool,
     pub(crate) features: PeerFeatures,
     pub(crate) settings_exchange: SettingsExchange,
     pub(crate) participant_expiry: ParticipantExpiry,
-
-    /// The snapshot being received. A stateless process requests one as soon as it hears of a running instance.
-    pub(crate) receiving: Option<SnapshotFetch>,
-    /// The snapshot being sent.
-    pub(crate) sending: Option<Giving>,
-    pub(crate) lagging: CatchUp,
+    pub(crate) lagging: Lagging,
 }

@@ -45,7 +45,7 @@ impl<W: Copy> Replica<W> {
             (peer.echoed, peer.hears) = (echo, Some(now.local));
         }
         if header.flags.draining {
-            self.leaving.on_stop_announced(from, self.state.heartbeat.last_sent());
+            self.drain.on_stop_announced(from, self.state.heartbeat.last_sent());
         }
         self.state.retransmit.on_echoes(from.server, echo, header.echo.as_slice());
         let age = now.clock.since(stamps.received).get().saturating_add(one_way);

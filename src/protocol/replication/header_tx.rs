@@ -68,7 +68,7 @@ impl<W: Copy> Replica<W> {
 
     /// The longest time for which this server may be silent now.
     fn heartbeat_interval(&mut self, now: Now) -> Span {
-        let is_changing = || self.draining || self.wants_open() || self.is_fenced() || self.suspects() != 0;
+        let is_changing = || self.is_draining() || self.wants_open() || self.is_fenced() || self.suspects() != 0;
         let is_busy = self.streams.has_undelivered() || is_changing() || self.own_delay() == 0;
         self.state.heartbeat.interval(now.local, self.settings.beat, is_busy, self.streams.last_delivered().0)
     }
@@ -204,7 +204,7 @@ impl<W: Copy> Replica<W> {
         self.state.heartbeat.note_header(now.local, advertised, self.hlc.last(), header.acks.as_slice());
         self.delayed_acks.note_broadcast();
         if header.flags.draining {
-            self.leaving.on_stop_announced(self.sender(), header.sent);
+            self.drain.on_stop_announced(self.sender(), header.sent);
         }
     }
 

@@ -33,7 +33,7 @@ impl<W: Copy> Replica<W> {
     /// Creates a session id. Its creation time is the server's cluster time, never the client's clock.
     #[must_use]
     pub fn open_session(&mut self, now: Now) -> Option<SessionId> {
-        if !self.is_member() || self.draining {
+        if !self.is_member() || self.is_draining() {
             return None;
         }
         // This clock may lag behind the ledger's time. Use the later one, or the new session could already be expired.
@@ -51,7 +51,7 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) {
         let key = request.key();
-        if !self.is_member() || self.draining || self.is_catching_up() || self.steps_aside() {
+        if !self.is_member() || self.is_draining() || self.is_catching_up() || self.steps_aside() {
             self.turn_away(key, waiter, out);
         } else if request.instance != Instance::NONE && request.instance != self.instance() {
             self.refuse(key, waiter, Refusal::WrongInstance, None, out);
@@ -189,7 +189,8 @@ impl<W: Copy> Replica<W> {
     /// Stamps a control entry, which gets no number and has no waiter. Returns false if there is no quorum or no room.
     pub(crate) fn append_control_entry(&mut self, now: Now, key: RequestKey, tx: TxId) -> bool {
         let has_room = !self.streams.has_backlog() && !self.in_flight.is_full();
-        let is_ready = self.is_member() && !self.draining && !self.steps_aside() && has_room && self.has_quorum(now);
+        let is_ready =
+            self.is_member() && !self.is_draining() && !self.steps_aside() && has_room && self.has_quorum(now);
         if !is_ready || self.in_flight.find(&key).is_some() {
             return false;
         }

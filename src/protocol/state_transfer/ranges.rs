@@ -1,41 +1,69 @@
-//! Requests the ranges of a snapshot, and keeps the pieces that arrive before their turn.
+//! Requests the ranges of a snapshot, and buffers those that arrive out of order.
 //!
-//! **Limits**: the pieces take a [`SHARE`]th of the memory for frames; at least [`SLOTS_MIN`] and at most [`SLOTS_MAX`]
+//! **Limits**: the buffer takes a [`SHARE`]th of the memory for frames; at least [`SLOTS_MIN`] and at most [`SLOTS_MAX`]
 //! datagrams.
-//! **Not here**: which range is due ([`crate::wire::transfer`]), what the rows mean (`take`).
+//! **Not here**: which range is due ([`crate::wire::transfer`]), what the rows mean (`receiver`).
 use alloc::boxed::Box;
 use alloc::vec;
+use core::ops::Range;
 
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::protocol::replica::settings::Settings;
-use crate::types::{LocalTime, ServerId, Span};
-use crate::wire::Few;
+use crate::types::{LocalTime, Span};
 use crate::wire::peer::{Snap, SnapRange};
 use crate::wire::transfer::{RttEstimator, Transfer};
+use crate::wire::{BodyWriter, Few, Full};
 
 const SHARE: usize = 16;
 const SLOTS_MIN: usize = 128;
 const SLOTS_MAX: usize = 4_096;
 /// The datagrams in flight on a short path. They fit a default socket buffer.
-const USUAL: u64 = 64;
+const USUAL_WINDOW: u64 = 64;
 /// Maximum number of requests in a datagram. If it carried a whole window, its loss would cost a timeout.
-const REQUESTS: usize = 16;
+const REQUESTS_MAX: usize = 16;
 
-/// The reorder buffer of a snapshot.
+/// The SNAP_RANGE messages of one datagram.
+pub(crate) struct RangeRequests {
+    id: u64,
+    room: u16,
+    ranges: Few<(u64, u16), REQUESTS_MAX>,
+    pub(crate) retransmits: u64,
+}
+
+impl RangeRequests {
+    pub(crate) fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        let Self { id, room, .. } = *self;
+        self.ranges
+            .as_slice()
+            .iter()
+            .try_for_each(|&(from, positions)| SnapRange { id, from, positions, room }.put(body))
+    }
+}
+
+/// The rows of one SNAP. It holds the buffer's memory, so that the replica can apply the rows without a copy.
+pub(crate) struct Buffered {
+    bytes: Box<[u8]>,
+    range: Range<usize>,
+}
+
+impl Buffered {
+    pub(crate) fn rows(&self) -> &[u8] {
+        &self.bytes[self.range.clone()]
+    }
+}
+
 #[derive(Debug)]
-pub(crate) struct Pieces {
-    pub(crate) transfer: Transfer,
+pub(super) struct Ranges {
+    window: Transfer,
     bytes: Box<[u8]>,
     lens: Box<[usize]>,
     slot_len: usize,
 }
 
-impl Pieces {
-    pub(crate) fn new(settings: &Settings) -> Self {
+impl Ranges {
+    pub(super) fn new(settings: &Settings) -> Self {
         let slots = Self::slots(settings);
         Self {
-            transfer: Transfer::new(slots, USUAL, RttEstimator::new(Span::default())),
+            window: Transfer::new(slots, USUAL_WINDOW, RttEstimator::new(Span::default())),
             bytes: vec![0; slots * settings.body_max].into_boxed_slice(),
             lens: vec![0; slots].into_boxed_slice(),
             slot_len: settings.body_max,
@@ -48,55 +76,52 @@ impl Pieces {
     }
 
     /// The bytes that `new` allocates.
-    pub(crate) fn memory(settings: &Settings) -> usize {
+    pub(super) fn memory(settings: &Settings) -> usize {
         Self::slots(settings) * (settings.body_max + size_of::<usize>() + Transfer::SLOT_BYTES)
     }
 
-    /// Prepares for what follows a snapshot's first datagram.
-    pub(crate) fn begin(&mut self, first: &Snap<'_>) {
-        self.transfer.seek(first.to..first.end);
-        self.transfer.slow_start();
+    pub(super) fn round_trip(&mut self) -> &mut RttEstimator {
+        &mut self.window.round_trip
     }
 
-    /// Keeps a piece. Returns false if it is not needed.
-    pub(crate) fn keep(&mut self, now: LocalTime, got: &Snap<'_>) -> bool {
-        let len = got.rows.len();
-        let slot = (len <= self.slot_len).then(|| self.transfer.arrived(now, got.from..got.to, len));
+    /// Prepares for what follows a snapshot's first datagram.
+    pub(super) fn begin(&mut self, first: &Snap<'_>) {
+        self.window.seek(first.to..first.end);
+        self.window.slow_start();
+    }
+
+    /// The requests that are due for snapshot `id`, and when to call again.
+    pub(super) fn poll(&mut self, now: LocalTime, id: u64) -> (Option<RangeRequests>, LocalTime) {
+        let narrow = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
+        let mut requests = RangeRequests { id, room: narrow(self.slot_len as u64), ranges: Few::new(), retransmits: 0 };
+        for (range, is_repeated) in core::iter::from_fn(|| self.window.request(now)).take(REQUESTS_MAX) {
+            requests.retransmits += u64::from(is_repeated);
+            let fits = requests.ranges.push((range.start, narrow(range.end - range.start)));
+            assert!(fits.is_ok(), "no more were taken than fit");
+        }
+        let due = if self.window.is_ready() { now } else { self.window.due().max(now) };
+        ((!requests.ranges.is_empty()).then_some(requests), due)
+    }
+
+    /// Buffers a SNAP. Returns false if it is not needed.
+    pub(super) fn insert(&mut self, now: LocalTime, snap: &Snap<'_>) -> bool {
+        let len = snap.rows.len();
+        let slot = (len <= self.slot_len).then(|| self.window.arrived(now, snap.from..snap.to, len));
         let Some(slot) = slot.flatten() else { return false };
-        self.bytes[slot * self.slot_len..][..len].copy_from_slice(got.rows);
+        self.bytes[slot * self.slot_len..][..len].copy_from_slice(snap.rows);
         self.lens[slot] = len;
         true
     }
 
-    /// Retransmitter the next piece into `rows`, if it has arrived. Returns its length.
-    pub(crate) fn pop(&mut self, rows: &mut [u8]) -> Option<usize> {
-        let slot = self.transfer.pop()?;
-        let len = self.lens[slot];
-        rows[..len].copy_from_slice(&self.bytes[slot * self.slot_len..][..len]);
-        Some(len)
+    /// The next rows in order and the position at which they end, if they have arrived. They must be
+    /// [given back](Self::give_back) before anything else is buffered.
+    pub(super) fn pop(&mut self) -> Option<(Buffered, u64)> {
+        let slot = self.window.pop()?;
+        let range = slot * self.slot_len..slot * self.slot_len + self.lens[slot];
+        Some((Buffered { bytes: core::mem::take(&mut self.bytes), range }, self.window.next()))
     }
-}
 
-impl<W: Copy> Replica<W> {
-    /// Sends a datagram with the requests that are due. Returns when to call again.
-    pub(crate) fn request_ranges(&mut self, now: Now, to: ServerId, id: u64, out: &mut impl Outbox<W>) -> LocalTime {
-        let narrow = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
-        let room = narrow(self.join.pieces.slot_len as u64);
-        let transfer = &mut self.join.pieces.transfer;
-        let mut ranges = Few::<_, REQUESTS>::new();
-        for (range, is_repeated) in core::iter::from_fn(|| transfer.request(now.local)).take(REQUESTS) {
-            self.counters.snapshot_retransmits += u64::from(is_repeated);
-            let fits = ranges.push((range.start, narrow(range.end - range.start)));
-            assert!(fits.is_ok(), "no more were taken than fit");
-        }
-        let again = if transfer.is_ready() { now.local } else { transfer.due().max(now.local) };
-        if !ranges.is_empty() {
-            self.send(To::One(to), out, |body, _| {
-                let put = |&(from, positions)| SnapRange { id, from, positions, room }.put(body);
-                let fits = ranges.as_slice().iter().try_for_each(put);
-                assert!(fits.is_ok(), "the requests must fit a datagram");
-            });
-        }
-        again
+    pub(super) fn give_back(&mut self, buffered: Buffered) {
+        self.bytes = buffered.bytes;
     }
 }

@@ -1,68 +1,94 @@
 //! Sends a snapshot of this member's state at one moment, while ordering continues.
 //!
 //! **Why one moment.** A ledger from one moment with streams from another would miss entries or number some twice (S21,
-//! S26). So configuration, clock, streams and ledger all come from the same round. The receiver pulls later frames in
+//! S26). So configuration, clock, streams and ledger all come from the same turn. The receiver pulls later frames in
 //! the normal way.
-//! **Why a nonce.** The request that starts a snapshot must echo a single-use nonce from this member. Otherwise anybody
-//! could keep a server out by replaying its old request.
 //! **How.** A receiver names the ranges that it wants, and each gets one datagram ([`crate::wire::transfer`]). The first
 //! request, and all of an older build, name a position and a credit of bytes instead.
 //! **Limits**: one snapshot at a time, and a member's goes before a learner's, since the order may wait for its vote. A
-//! round sends [`DATAGRAMS`] datagrams and scans a limited number of positions for each, so that it stays short. A
-//! snapshot ends when its receiver requests its end, asks for admission, or requests no more for [`PATIENCE`]. At
-//! most [`WANTED_MAX`] ranges wait; the receiver repeats others. **Not here**: slowing clients down (`brake`).
+//! datagram scans a limited number of positions, so that a turn stays short. A transfer ends when its receiver requests
+//! its end, sends JOIN, or requests no more for [`IDLE_TIMEOUT`]. At most [`RANGES_MAX`] ranges wait; the receiver
+//! repeats others.
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec;
 use core::ops::Range;
 
+use super::throttle::{has_too_many_frames, has_too_many_records};
 use crate::protocol::configuration::Configuration;
-use crate::protocol::ledger::Snapshot;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox, Sender, To};
-use crate::types::{LocalTime, SERVERS_MAX, Span};
+use crate::protocol::ledger::{Ledger, Overtaken, Snapshot};
+use crate::protocol::log::Streams;
+use crate::protocol::replica::io::Sender;
+use crate::protocol::replica::settings::Settings;
+use crate::types::{LocalTime, SERVERS_MAX, Span, Timestamp};
 use crate::wire::bulk::pad;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::peer::{Snap, SnapRange, SnapRequest};
 use crate::wire::snapshot::{LimitsRow, Moment, Row, StreamRow};
 use crate::wire::transfer::STRIDE_MAX;
-use crate::wire::{Features, Few, PAYLOAD_MIN, body_max};
+use crate::wire::{BodyWriter, Features, Few, Full, PAYLOAD_MIN, body_max};
 
-/// Maximum number of snapshot datagrams per round.
-const DATAGRAMS: usize = 8;
 /// Maximum number of requested ranges that wait.
-pub(crate) const WANTED_MAX: usize = 1024;
-/// A snapshot is abandoned if its receiver requests no more for this long.
-const PATIENCE: Span = Span::millis(1_000);
-/// A place that needs another snapshot within this time has probably failed with the last one.
-const AGAIN_WITHIN: Span = Span::secs(5);
-/// Maximum number of streams that a server holds.
-const STREAMS_MAX: usize = 2 * SERVERS_MAX;
+const RANGES_MAX: usize = 1024;
+/// A transfer is abandoned if its receiver requests no more for this long.
+const IDLE_TIMEOUT: Span = Span::millis(1_000);
+/// A server that needs another snapshot within this time has probably failed with the last one.
+const RETRY_WITHIN: Span = Span::secs(5);
 
-/// A snapshot that is being sent.
-#[derive(Clone, Debug)]
-pub(crate) struct Giving {
-    pub(crate) to: Sender,
-    pub(crate) snapshot: Snapshot,
-    configuration: Configuration,
-    moment: Moment,
-    pub(crate) streams: Few<StreamRow, STREAMS_MAX>,
-    /// The ledger's limits, if the receiver supports them.
-    limits: Option<LimitsRow>,
-    at: u64,
-    /// The furthest position requested, and when it was requested.
-    pub(crate) furthest: u64,
-    asked: LocalTime,
-    credit: usize,
-    /// The last snapshot for this place has probably failed.
-    pub(crate) is_again: bool,
+/// The streams of a snapshot. A server holds at most twice as many as there are servers.
+pub(super) type StreamRows = Few<StreamRow, { 2 * SERVERS_MAX }>;
+
+/// What a request leaves for the caller to do.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Outcome {
+    Nothing,
+    /// The receiver has made progress, so the brake may have to change.
+    Progress,
+    /// Begin a snapshot, if the request echoes a nonce.
+    Begin,
+    /// Reply that the snapshot no longer exists.
+    Gone,
+    /// The range is not valid.
+    Refused,
 }
 
-impl Giving {
+/// The rows of one SNAP, which wait in the sender's buffer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Chunk {
+    from: u64,
+    to: u64,
+    len: usize,
+    body_max: usize,
+}
+
+/// The snapshot that is being sent.
+#[derive(Debug)]
+struct Transfer {
+    to: Sender,
+    configuration: Configuration,
+    moment: Moment,
+    streams: StreamRows,
+    /// The ledger's limits, if the receiver supports them.
+    limits: Option<LimitsRow>,
+    snapshot: Snapshot,
+    /// The position from which `credit` bytes may be sent.
+    next: u64,
+    credit: usize,
+    /// The furthest position requested.
+    furthest: u64,
+    requested_at: LocalTime,
+    /// The last snapshot for this server has probably failed.
+    is_retry: bool,
+}
+
+impl Transfer {
     /// The number of positions before the ledger's: configuration, moment, streams, limits.
-    const fn before(&self) -> u64 {
+    const fn preamble_len(&self) -> u64 {
         3 + self.streams.len() as u64
     }
 
-    pub(crate) const fn end(&self) -> u64 {
-        self.before() + self.snapshot.end()
+    const fn end(&self) -> u64 {
+        self.preamble_len() + self.snapshot.end()
     }
 
     fn goes_to(&self, process: Sender) -> bool {
@@ -70,11 +96,11 @@ impl Giving {
     }
 
     const fn has_credit(&self) -> bool {
-        self.credit > 0 && self.at < self.end()
+        self.credit > 0 && self.next < self.end()
     }
 
-    fn row(&self, at: u64) -> Option<Row> {
-        match usize::try_from(at).ok()? {
+    fn preamble_row(&self, position: u64) -> Option<Row> {
+        match usize::try_from(position).ok()? {
             0 => Some(Row::Configuration(self.configuration.body())),
             1 => Some(Row::Moment(self.moment)),
             more => {
@@ -83,206 +109,205 @@ impl Giving {
             }
         }
     }
-}
 
-impl<W: Copy> Replica<W> {
-    /// Handles SNAP_REQ.
-    pub(crate) fn on_snap_request(&mut self, now: Now, from: Sender, got: &SnapRequest, out: &mut impl Outbox<W>) {
-        if !self.is_member() || self.lacks_quota(from) || self.lacks_idempotency(now, from) {
-            return;
-        }
-        let credit = usize::try_from(got.credit).unwrap_or(0);
-        let another = |giving: &Giving| {
-            let gives_way = self.is_named(from) && !self.is_named(giving.to);
-            giving.to.server != from.server && now.local.since(giving.asked) < PATIENCE && !gives_way
-        };
-        let is_busy = self.state.sending.as_ref().is_some_and(another);
-        let of_this = |giving: &&mut Giving| {
-            giving.goes_to(from) && got.id == giving.snapshot.number() && got.from <= giving.end()
-        };
-        if let Some(giving) = self.state.sending.as_mut().filter(of_this) {
-            if got.from == giving.end() {
-                self.snapshot_taken(from);
-            } else if got.from > giving.furthest {
-                // The receiver made progress, so this credit adds to what is in flight. A repeated request would not
-                // prove it alive.
-                (giving.furthest, giving.asked) = (got.from, now.local);
-                (giving.at, giving.credit) = (giving.at.max(got.from), (giving.credit + credit).min(2 * credit));
-                self.note_given(now, from);
-            } else if got.from == giving.furthest {
-                (giving.at, giving.credit) = (got.from, credit);
-            }
-        } else if got.id != 0 {
-            self.snapshot_over(from, got.id, out);
-        } else if is_busy {
-            // The requester will retry soon.
-        } else if let Some(giving) = self.state.sending.as_mut().filter(|held| held.goes_to(from) && held.furthest == 0)
-        {
-            // The first request was delayed, or the rows are in transit. A new snapshot would abort the current one.
-            (giving.at, giving.credit) = (0, credit);
-        } else if self.spends_nonce(now, from.server, got.from) {
-            // A recent nonce proves that this is the current process at its place, so abort any snapshot for a
-            // predecessor.
-            self.begin_giving(now, from, got);
-        } else {
-            self.challenge(now, from.server, out);
-        }
-    }
-
-    /// Handles SNAP_RANGE.
-    pub(crate) fn on_snap_range(&mut self, now: Now, from: Sender, got: &SnapRange, out: &mut impl Outbox<W>) {
-        let of_this = |giving: &&mut Giving| giving.goes_to(from) && got.id == giving.snapshot.number();
-        let Some(giving) = self.state.sending.as_mut().filter(of_this) else {
-            return self.snapshot_over(from, got.id, out);
-        };
-        if got.from >= giving.end() || usize::from(got.room) < body_max(PAYLOAD_MIN) {
-            self.counters.messages_refused += 1;
-            return;
-        }
-        giving.asked = now.local;
-        if got.from > giving.furthest {
-            giving.furthest = got.from;
-            self.note_given(now, from);
-        }
-        if self.join.wanted.len() < WANTED_MAX {
-            self.join.wanted.push_back(*got);
-        } else {
-            self.counters.snapshot_requests_dropped += 1;
-        }
-    }
-
-    /// The receiver has made progress.
-    fn note_given(&mut self, now: Now, to: Sender) {
-        self.join.gave[to.server.index()] = Some(now.local);
-        self.set_brake(now);
-    }
-
-    fn begin_giving(&mut self, now: Now, to: Sender, got: &SnapRequest) {
-        let Some(configuration) = self.state.configuration else { return };
-        let mut streams = Few::new();
-        for (row, stream) in self.streams.live().iter().enumerate() {
-            // Include all rows, because they are addressed by index, and other streams only if they have undelivered
-            // entries.
-            if row < self.streams.listed().len() || !stream.is_delivered() {
-                let fits = streams.push(stream.told());
-                assert!(fits.is_ok(), "more streams than there is memory for");
-            }
-        }
-        let moment =
-            Moment { hlc: self.hlc.last(), max_ts: self.streams.max_ts(), merged: self.streams.last_delivered() };
-        let limits = to.speaks.has(Features::SETTINGS).then(|| self.ledger.limits_row());
-        let snapshot = self.ledger.begin_snapshot();
-        let credit = usize::try_from(got.credit).unwrap_or(0);
-        let asked = now.local;
-        let is_again = self.join.gave[to.server.index()].is_some_and(|at| asked.since(at) < AGAIN_WITHIN);
-        self.state.sending = Some(Giving {
-            to,
-            snapshot,
-            configuration,
-            moment,
-            streams,
-            limits,
-            at: 0,
-            furthest: 0,
-            credit,
-            asked,
-            is_again,
-        });
-        self.join.wanted.clear();
-        self.counters.snapshots_given += 1;
-    }
-
-    /// Ends the snapshot for a process that needs no more of it. Another may then request one.
-    pub(crate) fn snapshot_taken(&mut self, by: Sender) {
-        if self.state.sending.as_ref().is_some_and(|giving| giving.goes_to(by)) {
-            self.state.sending = None;
-            self.ledger.end_snapshot();
-        }
-    }
-
-    fn snapshot_over(&mut self, to: Sender, id: u64, out: &mut impl Outbox<W>) {
-        let over = Snap { id, from: 0, to: 0, end: 0, rows: &[] };
-        self.send(To::One(to.server), out, |body, _| {
-            let fits = over.put(body);
-            assert!(fits.is_ok(), "an empty SNAP must fit a datagram");
-        });
-    }
-
-    /// Sends the requested part of the snapshot, a little in each round. Returns when to continue.
-    pub(crate) fn give(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let Some(mut giving) = self.state.sending.take() else { return LocalTime::NEVER };
-        if now.local.since(giving.asked) >= PATIENCE {
-            self.ledger.end_snapshot();
-            return LocalTime::NEVER;
-        }
-        for _ in 0..DATAGRAMS.min(out.room(To::One(giving.to.server))) {
-            if self.give_next(&mut giving, out).is_none() {
-                self.ledger.end_snapshot();
-                self.snapshot_over(giving.to, giving.snapshot.number(), out);
-                return LocalTime::NEVER;
-            }
-        }
-        let more = giving.has_credit() || !self.join.wanted.is_empty();
-        let again = if more { now.local } else { giving.asked.plus(PATIENCE) };
-        self.state.sending = Some(giving);
-        again
-    }
-
-    /// Sends the next datagram, if one is wanted. Returns `None` if the order has overtaken the snapshot.
-    fn give_next(&mut self, giving: &mut Giving, out: &mut impl Outbox<W>) -> Option<()> {
-        if let Some(SnapRange { from, positions, room, .. }) = self.join.wanted.pop_front() {
-            let room = self.transport.body_max_to(giving.to.server).min(room.into());
-            self.give_rows(giving, from..from + STRIDE_MAX.min(positions.into()), room, out)?;
-        } else if giving.has_credit() {
-            let (to, len) = self.give_rows(giving, giving.at..giving.at + STRIDE_MAX, self.settings.body_max, out)?;
-            (giving.at, giving.credit) = (to, giving.credit.saturating_sub(len + Snap::FIXED_LEN));
-        }
-        Some(())
-    }
-
-    /// Sends as much of a range as fits a body of `room` bytes. Returns where that ends, and the bytes of its rows.
-    fn give_rows(
-        &mut self,
-        giving: &Giving,
-        range: Range<u64>,
-        room: usize,
-        out: &mut impl Outbox<W>,
-    ) -> Option<(u64, usize)> {
-        let (id, from, end) = (giving.snapshot.number(), range.start, giving.end());
-        let mut rows = core::mem::take(&mut self.join.rows);
-        let filled = self.fill(giving, range, &mut rows[..room - HEAD_LEN - Snap::FIXED_LEN]);
-        if let Some((to, len)) = filled {
-            self.send(To::One(giving.to.server), out, |body, _| {
-                let fits = Snap { id, from, to, end, rows: &rows[..len] }.put(body);
-                assert!(fits.is_ok(), "the rows were cut to what fits a datagram");
-                if giving.to.speaks.has(Features::PAD) {
-                    pad(body, room);
-                }
-            });
-        }
-        self.join.rows = rows;
-        filled
-    }
-
-    /// Writes as many rows of a range as fit. Returns where they end, and their bytes.
-    fn fill(&self, giving: &Giving, range: Range<u64>, bytes: &mut [u8]) -> Option<(u64, usize)> {
-        let mut len = 0;
+    /// Writes as many rows of a range to `buffer` as fit a body of `body_max` bytes.
+    fn fill(&self, ledger: &Ledger, range: Range<u64>, body_max: usize, buffer: &mut [u8]) -> Result<Chunk, Overtaken> {
+        let (buffer, mut len) = (&mut buffer[..body_max - HEAD_LEN - Snap::FIXED_LEN], 0);
         let mut put = |row: &Row| {
-            let written = bytes.get_mut(len..).and_then(|left| row.write(left));
+            let written = buffer.get_mut(len..).and_then(|left| row.write(left));
             len += written.unwrap_or(0);
             written.is_some()
         };
-        let before = giving.before();
-        for at in range.start..range.end.min(before) {
-            if giving.row(at).is_some_and(|row| !put(&row)) {
-                return Some((at, len));
+        let (preamble, from) = (self.preamble_len(), range.start.max(self.preamble_len()));
+        let overflows = |position: &u64| self.preamble_row(*position).is_some_and(|row| !put(&row));
+        let to = match (range.start..range.end.min(preamble)).find(overflows) {
+            Some(position) => position,
+            None if range.end <= preamble => range.end,
+            None => preamble + ledger.tell(&self.snapshot, from - preamble, range.end - from, put)?,
+        };
+        Ok(Chunk { from: range.start, to, len, body_max })
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct SnapshotSender {
+    transfer: Option<Transfer>,
+    /// The requested ranges that are still to be sent.
+    ranges: VecDeque<SnapRange>,
+    /// By server: when a transfer to it last made progress.
+    progress_at: [Option<LocalTime>; SERVERS_MAX],
+    buffer: Box<[u8]>,
+}
+
+impl SnapshotSender {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        Self {
+            transfer: None,
+            ranges: VecDeque::with_capacity(RANGES_MAX),
+            progress_at: [None; SERVERS_MAX],
+            buffer: vec![0; settings.body_max].into_boxed_slice(),
+        }
+    }
+
+    /// The bytes that `new` allocates.
+    pub(crate) fn memory(settings: &Settings) -> usize {
+        RANGES_MAX * size_of::<SnapRange>() + settings.body_max
+    }
+
+    /// The receiver and the id of the snapshot that is being sent.
+    pub(crate) fn current(&self) -> Option<(Sender, u64)> {
+        self.transfer.as_ref().map(|transfer| (transfer.to, transfer.snapshot.number()))
+    }
+
+    /// Handles SNAP_REQ. `has_priority` says that the requester goes before the current receiver.
+    pub(crate) fn on_request(
+        &mut self,
+        now: LocalTime,
+        from: Sender,
+        request: &SnapRequest,
+        has_priority: bool,
+        ledger: &mut Ledger,
+    ) -> Outcome {
+        let Some(transfer) = &mut self.transfer else {
+            return if request.id == 0 { Outcome::Begin } else { Outcome::Gone };
+        };
+        let credit = usize::try_from(request.credit).unwrap_or(0);
+        if transfer.goes_to(from) && request.id == transfer.snapshot.number() && request.from <= transfer.end() {
+            if request.from == transfer.end() {
+                self.finish(from, ledger);
+            } else if request.from > transfer.furthest {
+                // The receiver made progress, so this credit adds to what is in flight. A repeated request would not
+                // prove it alive.
+                (transfer.furthest, transfer.requested_at) = (request.from, now);
+                transfer.next = transfer.next.max(request.from);
+                transfer.credit = (transfer.credit + credit).min(2 * credit);
+                self.progress_at[from.server.index()] = Some(now);
+                return Outcome::Progress;
+            } else if request.from == transfer.furthest {
+                (transfer.next, transfer.credit) = (request.from, credit);
+            }
+        } else if request.id != 0 {
+            return Outcome::Gone;
+        } else if transfer.goes_to(from) && transfer.furthest == 0 {
+            // The first request was delayed, or the rows are in flight. A new snapshot would abort the current one.
+            (transfer.next, transfer.credit) = (0, credit);
+        } else if transfer.to.server == from.server || now.since(transfer.requested_at) >= IDLE_TIMEOUT || has_priority
+        {
+            // A recent nonce proves that this is the server's current process, so a transfer to a predecessor may end.
+            return Outcome::Begin;
+        }
+        Outcome::Nothing
+    }
+
+    /// Handles SNAP_RANGE. Counts a range in `dropped` if too many wait.
+    pub(crate) fn on_range(&mut self, now: LocalTime, from: Sender, range: &SnapRange, dropped: &mut u64) -> Outcome {
+        let is_meant = |transfer: &&mut Transfer| transfer.goes_to(from) && range.id == transfer.snapshot.number();
+        let Some(transfer) = self.transfer.as_mut().filter(is_meant) else { return Outcome::Gone };
+        if range.from >= transfer.end() || usize::from(range.room) < body_max(PAYLOAD_MIN) {
+            return Outcome::Refused;
+        }
+        if self.ranges.len() < RANGES_MAX {
+            self.ranges.push_back(*range);
+        } else {
+            *dropped += 1;
+        }
+        transfer.requested_at = now;
+        if range.from <= transfer.furthest {
+            return Outcome::Nothing;
+        }
+        transfer.furthest = range.from;
+        self.progress_at[from.server.index()] = Some(now);
+        Outcome::Progress
+    }
+
+    /// Takes a snapshot of this moment. It replaces any other.
+    pub(crate) fn begin(&mut self, now: LocalTime, to: Sender, credit: u32, source: Source<'_>) {
+        let Source { configuration, hlc, streams, ledger } = source;
+        let mut rows = Few::new();
+        for (row, stream) in streams.live().iter().enumerate() {
+            // Include all rows, because they are addressed by index, and other streams only if they have undelivered
+            // entries.
+            if row < streams.listed().len() || !stream.is_delivered() {
+                let fits = rows.push(stream.told());
+                assert!(fits.is_ok(), "more streams than there is memory for");
             }
         }
-        if range.end <= before {
-            return Some((range.end, len));
-        }
-        let from = range.start.max(before);
-        let told = self.ledger.tell(&giving.snapshot, from - before, range.end - from, put).ok()?;
-        Some((before + told, len))
+        self.ranges.clear();
+        self.transfer = Some(Transfer {
+            to,
+            configuration,
+            moment: Moment { hlc, max_ts: streams.max_ts(), merged: streams.last_delivered() },
+            streams: rows,
+            limits: to.speaks.has(Features::SETTINGS).then(|| ledger.limits_row()),
+            snapshot: ledger.begin_snapshot(),
+            next: 0,
+            credit: usize::try_from(credit).unwrap_or(0),
+            furthest: 0,
+            requested_at: now,
+            is_retry: self.progress_at[to.server.index()].is_some_and(|at| now.since(at) < RETRY_WITHIN),
+        });
     }
+
+    /// Ends the transfer to a process, if there is one. Another may then request a snapshot.
+    pub(crate) fn finish(&mut self, to: Sender, ledger: &mut Ledger) {
+        if self.transfer.take_if(|transfer| transfer.goes_to(to)).is_some() {
+            ledger.end_snapshot();
+        }
+    }
+
+    /// Forgets the transfer, because its ledger was cleared or replaced.
+    pub(crate) fn abort(&mut self) {
+        self.transfer = None;
+    }
+
+    /// Whether the order has outrun the transfer; `None` if this transfer never brakes.
+    pub(crate) fn needs_brake(&self, ledger: &Ledger, streams: &Streams) -> Option<bool> {
+        let transfer = self.transfer.as_ref().filter(|transfer| transfer.is_retry)?;
+        Some(
+            has_too_many_records(ledger, &transfer.snapshot, transfer.furthest)
+                || has_too_many_frames(streams, transfer.streams.as_slice(), transfer.furthest, transfer.end()),
+        )
+    }
+
+    /// When the transfer is abandoned, unless the receiver requests more.
+    pub(crate) fn expires_at(&self) -> LocalTime {
+        self.transfer.as_ref().map_or(LocalTime::NEVER, |transfer| transfer.requested_at.plus(IDLE_TIMEOUT))
+    }
+
+    pub(crate) fn has_more_to_send(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| transfer.has_credit() || !self.ranges.is_empty())
+    }
+
+    /// Prepares the next datagram, if one is requested. `path_max` is the largest body that reaches the receiver whole.
+    pub(crate) fn next_chunk(&mut self, ledger: &Ledger, path_max: usize) -> Option<Result<Chunk, Overtaken>> {
+        let transfer = self.transfer.as_mut()?;
+        if let Some(SnapRange { from, positions, room, .. }) = self.ranges.pop_front() {
+            let range = from..from + STRIDE_MAX.min(positions.into());
+            return Some(transfer.fill(ledger, range, path_max.min(room.into()), &mut self.buffer));
+        }
+        transfer.has_credit().then(|| {
+            let range = transfer.next..transfer.next + STRIDE_MAX;
+            let chunk = transfer.fill(ledger, range, self.buffer.len(), &mut self.buffer)?;
+            (transfer.next, transfer.credit) = (chunk.to, transfer.credit.saturating_sub(chunk.len + Snap::FIXED_LEN));
+            Ok(chunk)
+        })
+    }
+
+    /// Writes the chunk that was just prepared as a SNAP.
+    pub(crate) fn put(&self, Chunk { from, to, len, body_max }: Chunk, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        let Some(transfer) = &self.transfer else { return Ok(()) };
+        Snap { id: transfer.snapshot.number(), from, to, end: transfer.end(), rows: &self.buffer[..len] }.put(body)?;
+        if transfer.to.speaks.has(Features::PAD) {
+            pad(body, body_max);
+        }
+        Ok(())
+    }
+}
+
+/// The state that a snapshot is taken of.
+pub(crate) struct Source<'a> {
+    pub(crate) configuration: Configuration,
+    pub(crate) hlc: Timestamp,
+    pub(crate) streams: &'a Streams,
+    pub(crate) ledger: &'a mut Ledger,
 }

@@ -27,7 +27,7 @@ impl<W: Copy> Replica<W> {
         }
         self.delayed_acks.note_load(now.local, self.counters.completions);
         let is_fast =
-            self.delayed_acks.all_consent(now.local, self.quorum.peers()) && !self.draining && self.is_member();
+            self.delayed_acks.all_consent(now.local, self.quorum.peers()) && !self.is_draining() && self.is_member();
         debug_assert!(!is_fast || (self.delayed_acks.is_on() && self.may_delay_acks()));
         is_fast
     }

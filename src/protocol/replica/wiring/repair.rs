@@ -12,7 +12,7 @@ use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::settings::Redundancy;
 use crate::protocol::replication::blocked::Blocked;
-use crate::types::{FrameNo, LocalTime, ServerId, ServerSet, Span, StreamId};
+use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;
 use crate::wire::peer::{Ask, Gone, Own, Pull};
@@ -87,7 +87,7 @@ impl<W: Copy> Replica<W> {
         if let Some((target, burst)) = repair.continue_sweep(&received, now.local) {
             return self.send_pulls(now, stream, target, &burst, out);
         }
-        let base_holders = ServerSet::from_bits(self.base_holders(row, frame));
+        let base_holders = self.base_holders(row, frame);
         let sources = Sources::new(&self.repair_view(), row, frame, self.is_member(), base_holders);
         let target = sources.target();
         let (eta, round_trip) = (self.eta().max(self.eta_of(target)), self.round_trip(target).unwrap_or_default());
@@ -97,7 +97,7 @@ impl<W: Copy> Replica<W> {
         // A later configuration may end the stream before that frame.
         let is_needed = !self.is_behind() || frame <= self.required_len(row);
         if let Some(senders) = sources.exhausted().filter(|_| is_needed) {
-            self.catch_up_by_snapshot(now, SnapshotReason::Gone { stream, frame }, senders.bits(), out);
+            self.catch_up_by_snapshot(now, SnapshotReason::Gone { stream, frame }, senders, out);
         }
     }
 

@@ -75,7 +75,12 @@ impl<W: Copy> Replica<W> {
             return true;
         }
         let others = self.quorum.peers().without(from.server);
-        let support = self.state.features.peers_support(Features::SETTINGS, now.local, others, self.installed_at());
+        let support = self.state.features.peers_support(
+            Features::SETTINGS,
+            now.local,
+            others,
+            self.state.promotion.installed_at(),
+        );
         let found = self.state.settings_exchange.mismatch(from, terms, support == Some(true), &self.settings_view());
         let Some((mismatch, why)) = found else {
             // An older build cannot learn of changed limits, so it must wait until the ledger holds no trace of a

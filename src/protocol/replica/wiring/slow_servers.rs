@@ -30,7 +30,7 @@ impl<W: Copy> Replica<W> {
     /// Whether this server's stream may be closed, or stay closed, because it is slow.
     #[inline]
     pub(crate) fn is_aside(&self) -> bool {
-        self.steps_aside() && !self.draining && self.is_finished()
+        self.steps_aside() && !self.is_draining() && self.is_finished()
     }
 
     /// The servers that say that they are set aside, or ready for that.
@@ -109,7 +109,7 @@ impl<W: Copy> Replica<W> {
     }
 
     fn verdict_on(&self, peer: ServerId) -> Option<Slow> {
-        self.slow_servers.verdict_on(peer, ServerSet::from_bits(self.leavers()), &self.slow_servers_view())
+        self.slow_servers.verdict_on(peer, self.leavers(), &self.slow_servers_view())
     }
 
     fn send_ping_or_pong(&mut self, to: ServerId, message: &PeerMessage<'_>, out: &mut impl Outbox<W>) {

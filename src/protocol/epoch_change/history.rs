@@ -1,0 +1,53 @@
+//! The recent configurations, kept for peers that are behind, and whom to ask if this server is behind itself.
+use crate::protocol::configuration::Configuration;
+use crate::protocol::quorum::Quorum;
+use crate::protocol::replica::peer::Peer;
+use crate::types::{Epoch, LocalTime, ServerId};
+
+/// How many configurations are kept for servers that are behind.
+pub const CHAIN: usize = 16;
+
+/// Whether a peer has sent a header of an epoch after `epoch`.
+pub(super) fn is_past(peer: &Peer, epoch: Epoch) -> bool {
+    peer.later.is_some_and(|later| later.epoch > epoch)
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    installed: [Option<Configuration>; CHAIN],
+    peer_ahead: Option<ServerId>,
+    request_at: LocalTime,
+}
+
+impl History {
+    pub(super) fn get(&self, epoch: Epoch) -> Option<&Configuration> {
+        self.installed[epoch.get() as usize % CHAIN].as_ref().filter(|kept| kept.epoch == epoch)
+    }
+
+    /// Keeps a configuration, and stops asking for the next unless the peer has shown a still later epoch.
+    pub(super) fn on_install(&mut self, installed: Configuration, peers: &[Peer]) {
+        self.installed[installed.epoch.get() as usize % CHAIN] = Some(installed);
+        self.peer_ahead = self.peer_ahead.filter(|peer| is_past(&peers[peer.index()], installed.epoch));
+    }
+
+    /// The server to ask for the next configuration, if this server is behind.
+    pub(super) fn peer_ahead(&self) -> Option<ServerId> {
+        self.peer_ahead
+    }
+
+    pub(super) fn note_later_epoch(&mut self, peer: ServerId) {
+        self.peer_ahead.get_or_insert(peer);
+    }
+
+    pub(super) fn request_due(&self) -> LocalTime {
+        if self.peer_ahead.is_some() { self.request_at } else { LocalTime::NEVER }
+    }
+
+    /// Returns whom to ask now. Others may know the configuration too, so the retry goes to the next peer.
+    pub(super) fn next_request(&mut self, retry_at: LocalTime, quorum: Quorum) -> Option<ServerId> {
+        let asked = self.peer_ahead?;
+        let next = quorum.peers().into_iter().min_by_key(|peer| *peer <= asked);
+        (self.peer_ahead, self.request_at) = (next.or(Some(asked)), retry_at);
+        Some(asked)
+    }
+}

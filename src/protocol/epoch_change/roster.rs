@@ -1,0 +1,55 @@
+//! What this server currently knows about the members, as sets. Changes on request and graceful stops depend on it.
+use crate::protocol::quorum::Quorum;
+use crate::types::ServerSet;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Roster {
+    pub(crate) quorum: Quorum,
+    /// Have an open stream.
+    pub(crate) writers: ServerSet,
+    /// Are known to have installed this configuration. A learner that was just promoted may not have.
+    pub(crate) installed: ServerSet,
+    pub(crate) suspects: ServerSet,
+    /// Do not keep up.
+    pub(crate) lagging: ServerSet,
+    /// Are slow, and take no new requests (R-ASIDE).
+    pub(crate) aside: ServerSet,
+    /// Were asked to stop, and have finished their requests.
+    pub(crate) leavers: ServerSet,
+    /// Have stopped gracefully.
+    pub(crate) left: ServerSet,
+    /// Ask for a stream, and are not suspected.
+    pub(crate) want_stream: ServerSet,
+}
+
+impl Roster {
+    /// The servers that have installed this configuration, are not suspected, and keep up.
+    pub(crate) fn healthy(&self) -> ServerSet {
+        self.installed - self.suspects - self.lagging
+    }
+
+    /// The servers that leave or step aside, and whose streams may be closed now: a majority of healthy writers must
+    /// remain. If there are several, the lowest go first.
+    pub(super) fn closable(&self) -> ServerSet {
+        let mut closable = ServerSet::EMPTY;
+        for server in (self.leavers | self.aside) & self.writers {
+            if self.quorum.is_majority((self.healthy() & self.writers) - closable.with(server)) {
+                closable.insert(server);
+            }
+        }
+        closable
+    }
+
+    /// Whether a majority writes, keeps up and stays.
+    pub(super) fn has_enough_writers(&self) -> bool {
+        self.quorum.is_majority(self.writers - self.suspects - self.lagging - self.leavers)
+    }
+
+    /// How many members would propose a change before this one. Slow ones come last, because all wait for the proposer.
+    pub(super) fn proposer_rank(&self) -> usize {
+        let me = self.quorum.me();
+        let writers = self.writers - self.suspects - self.aside;
+        let lower = self.quorum.all().filter(|server| server < me) - self.suspects - self.left - self.aside;
+        if writers.contains(me) { (writers & lower).len() } else { (writers | lower).len() }
+    }
+}

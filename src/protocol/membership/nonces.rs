@@ -1,0 +1,48 @@
+//! Challenge and response for JOIN and SNAP_REQ: a member acts on them only if they echo its recent nonce.
+//!
+//! **Why.** A delayed or replayed request may come from a process that is gone. It could take the server's seat in a
+//! configuration, or keep others from getting a snapshot.
+use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span};
+
+/// A nonce is replaced after this time, and stays valid for twice as long.
+pub(super) const NONCE_TTL: Span = Span::millis(500);
+
+/// By server. Zero is no nonce.
+#[derive(Debug, Default)]
+pub(crate) struct Nonces {
+    issued: [(u64, LocalTime); SERVERS_MAX],
+    received: [u64; SERVERS_MAX],
+}
+
+impl Nonces {
+    /// The nonce to send to a peer: a new one, unless there is a recent one.
+    pub(super) fn issue(&mut self, now: LocalTime, to: ServerId, rng: &mut fastrand::Rng) -> u64 {
+        if self.needs_renewal(now, to) {
+            self.issued[to.index()] = (rng.u64(1..), now);
+        }
+        self.issued[to.index()].0
+    }
+
+    pub(super) fn needs_renewal(&self, now: LocalTime, peer: ServerId) -> bool {
+        let (nonce, issued_at) = self.issued[peer.index()];
+        nonce == 0 || now.since(issued_at) >= NONCE_TTL
+    }
+
+    pub(crate) fn is_valid(&self, now: LocalTime, peer: ServerId, echoed: u64) -> bool {
+        let (nonce, issued_at) = self.issued[peer.index()];
+        nonce != 0 && nonce == echoed && now.since(issued_at).get() < 2 * NONCE_TTL.get()
+    }
+
+    pub(crate) fn revoke(&mut self, peer: ServerId) {
+        self.issued[peer.index()].0 = 0;
+    }
+
+    pub(super) fn on_challenge(&mut self, from: ServerId, nonce: u64) {
+        self.received[from.index()] = nonce;
+    }
+
+    /// The nonce that a request to `peer` must echo.
+    pub(crate) fn echo_for(&self, peer: ServerId) -> u64 {
+        self.received[peer.index()]
+    }
+}

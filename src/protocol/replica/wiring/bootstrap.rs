@@ -1,0 +1,120 @@
+//! Connects bootstrap (`membership::bootstrap`) to the replica: HELLO, PLEDGE and the first CONFIG.
+use crate::protocol::configuration::Configuration;
+use crate::protocol::membership::bootstrap::{ASK_EVERY, Bootstrap, coordinator};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::Event;
+use crate::protocol::replica::io::{Now, Outbox, Sender, To};
+use crate::types::{Epoch, Instance, LocalTime, ServerId, ServerSet};
+use crate::wire::config::ConfigBody;
+use crate::wire::peer::{Hello, Pledge};
+
+impl<W: Copy> Replica<W> {
+    fn founders(&self) -> ServerSet {
+        self.quorum.all() - ServerSet::from_bits(self.settings.terms.vacant)
+    }
+
+    /// Whether this process is to form an instance. One that belongs to an instance only looks for its members.
+    fn coordinates(&self) -> bool {
+        self.remembered() == Instance::NONE && self.quorum.me() == coordinator(self.founders())
+    }
+
+    /// The peers that bootstrap waits for; for the log.
+    pub fn awaited(&self) -> impl Iterator<Item = ServerId> + '_ {
+        self.state.bootstrap.awaited(self.quorum.me(), self.founders()).into_iter()
+    }
+
+    /// A peer has just begun to listen (R-FRESH). A process without a configuration sends HELLO again at once.
+    pub fn greet_again(&mut self) {
+        self.state.bootstrap.send_hello_at(LocalTime::default());
+    }
+
+    /// A turn without a configuration.
+    pub(crate) fn poll_bootstrap(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        if self.snapshot_receiver.instance().is_some() {
+            return self.poll_rejoin(now, out);
+        }
+        if self.coordinates() {
+            self.state.bootstrap.expire_votes(now.local);
+            self.try_form_instance(now, out);
+        } else if self.state.bootstrap.expire_own_vote(now.local) {
+            self.draw_incarnation();
+        }
+        if self.state.configuration.is_some() {
+            return self.begin_turn(now, false, out);
+        }
+        if now.local >= self.state.bootstrap.hello_due() {
+            self.state.bootstrap.send_hello_at(now.local.plus(ASK_EVERY));
+            let hello = Hello { inc: self.incarnation, terms: self.settings.terms };
+            self.send_message(To::Others, out, |body| hello.put(body));
+        }
+        self.state.bootstrap.hello_due()
+    }
+
+    /// Handles HELLO. A member replies with EXISTS. A stateless process votes, unless it or the coordinator belongs to
+    /// an instance.
+    pub(crate) fn on_hello(&mut self, now: Now, from: Sender, hello: &Hello, out: &mut impl Outbox<W>) {
+        if self.refuses_settings(now, from, &hello.terms, out) {
+            return;
+        }
+        if self.state.configuration.is_some() {
+            return self.send_exists(from, out);
+        }
+        let is_coordinator = from.instance == Instance::NONE && from.server == coordinator(self.founders());
+        if !is_coordinator || self.remembered() != Instance::NONE {
+            return;
+        }
+        if hello.inc != from.incarnation {
+            self.counters.messages_refused += 1;
+        } else if self.state.bootstrap.on_hello(now.local, hello.inc, self.settings.plant) {
+            let pledge = Pledge { inc: self.incarnation, to: hello.inc, terms: self.settings.terms };
+            self.send_message(To::One(from.server), out, |body| pledge.put(body));
+        }
+    }
+
+    pub(crate) fn on_pledge(&mut self, now: Now, from: Sender, pledge: &Pledge, out: &mut impl Outbox<W>) {
+        if self.refuses_settings(now, from, &pledge.terms, out) || self.state.configuration.is_some() {
+            return;
+        }
+        if self.coordinates() && pledge.to == self.incarnation && pledge.inc == from.incarnation {
+            self.state.bootstrap.on_vote(now.local, from.server, pledge.inc);
+            self.try_form_instance(now, out);
+        }
+    }
+
+    /// Once all have voted, forms `C_0` with a random instance and an open stream for each incarnation.
+    fn try_form_instance(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        let members = self.state.bootstrap.members(self.incarnation, self.founders(), self.quorum, self.settings.plant);
+        let Some(members) = members else { return };
+        let instance = Instance::new(self.rng.u64(1..));
+        let Some(first) = Configuration::genesis(instance, &members[..self.quorum.servers()]) else { return };
+        self.install_first(now, first, out);
+        self.send_message(To::Others, out, |body| first.body().put(body));
+    }
+
+    /// Handles CONFIG. A stateless process installs it only if it is a `C_0` that names the process's incarnation.
+    pub(crate) fn on_first_config(&mut self, now: Now, from: Sender, config: &ConfigBody, out: &mut impl Outbox<W>) {
+        let is_named = config.incs.as_slice().get(self.quorum.me().index()) == Some(&self.incarnation);
+        let is_first = config.epoch == Epoch::new(0) && config.incs.len() == self.quorum.servers();
+        if self.state.configuration.is_some() || !is_named || !is_first || !self.may_join(config.instance, out) {
+            return;
+        }
+        // The rows must be exactly those that bootstrap produces, because the streams are laid out for them.
+        let expected = Configuration::genesis(config.instance, config.incs.as_slice());
+        match Configuration::from_body(config) {
+            Some(first) if Some(first) == expected => self.install_first(now, first, out),
+            Some(_) => out.event(Event::PeerDefect { server: from.server }),
+            None => self.counters.messages_refused += 1,
+        }
+    }
+
+    fn install_first(&mut self, now: Now, first: Configuration, out: &mut impl Outbox<W>) {
+        assert!(self.state.configuration.is_none(), "a first configuration is installed once");
+        assert_eq!(first.incarnation(self.quorum.me()), Some(self.incarnation), "it must name this process");
+        (self.state.bootstrap, self.state.not_named) = (Bootstrap::default(), None);
+        // A late EXISTS may have begun a state transfer, and nothing is delivered during one.
+        self.snapshot_receiver.abort();
+        self.state.heartbeat.restart(now.local);
+        let is_installed = self.install(now, first, out);
+        assert!(is_installed, "a first configuration finds all streams unused");
+    }
+}

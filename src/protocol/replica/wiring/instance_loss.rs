@@ -1,0 +1,58 @@
+//! Connects the detection of a lost instance (`membership::instance_loss`) to the replica.
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::{Event, SnapshotReason};
+use crate::protocol::replica::io::{Now, Outbox, Sender};
+use crate::protocol::replication::acks::Acks;
+use crate::types::{Instance, ServerSet};
+
+impl<W: Copy> Replica<W> {
+    /// The instance this server belongs to, and leaves only on an operator's command; none until that is certain.
+    #[must_use]
+    pub fn remembered(&self) -> Instance {
+        self.instance_loss.remembered()
+    }
+
+    /// Whether this server's instance is lost, or another instance is running. The server then stops ordering, and an
+    /// operator decides.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.instance_loss.is_lost()
+    }
+
+    /// Records a message from a process that the configuration does not name.
+    pub(crate) fn note_stateless(&mut self, now: Now, from: Sender, out: &mut impl Outbox<W>) {
+        if let Some(event) = self.instance_loss.on_applicant(now.local, from, self.state.configuration.is_none()) {
+            out.event(event);
+        }
+    }
+
+    /// Whether this process may join the instance that a member has reported.
+    pub(crate) fn may_join(&mut self, instance: Instance, out: &mut impl Outbox<W>) -> bool {
+        let (may_join, event) = self.instance_loss.on_running_instance(instance);
+        event.into_iter().for_each(|event| out.event(event));
+        may_join
+    }
+
+    /// Detects when the instance becomes certain, or is lost.
+    pub(crate) fn poll_instance_loss(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        let in_epoch = self.acks().map_or(ServerSet::EMPTY, Acks::installed).with(self.quorum.me());
+        if self.is_member() && self.quorum.is_majority(in_epoch) {
+            self.instance_loss.remember(self.instance());
+        }
+        let (installed, peers) = (self.configuration(), &self.state.peers);
+        // A member that offers a snapshot knows more than a process that has nothing.
+        let is_joining = installed.is_none() && self.snapshot_receiver.instance().is_some();
+        let round_trip = || self.max_round_trip(now.local);
+        if is_joining
+            || !self.instance_loss.detects_loss(now.local, self.quorum, installed, self.has_place(), peers, round_trip)
+        {
+            return;
+        }
+        if self.is_member() && self.remembered() == Instance::NONE && self.ledger.delivered() == 0 {
+            // No server has ordered anything in this instance.
+            return self.reset(SnapshotReason::Unused, out);
+        }
+        self.instance_loss.declare_lost();
+        out.event(Event::Lost { instance: self.instance() });
+    }
+}

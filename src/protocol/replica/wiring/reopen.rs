@@ -1,0 +1,66 @@
+//! Connects changes on request (`epoch_change::reopen`) to the replica.
+use crate::protocol::configuration::Configuration;
+use crate::protocol::epoch_change::choose::Wishes;
+use crate::protocol::epoch_change::roster::Roster;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::Now;
+use crate::protocol::replication::acks::Acks;
+use crate::types::{LocalTime, ServerSet};
+
+impl<W: Copy> Replica<W> {
+    /// The servers that have an open stream.
+    pub(crate) fn writers(&self) -> ServerSet {
+        self.configuration().map_or(ServerSet::EMPTY, Configuration::writers)
+    }
+
+    /// Whether this member has no stream, and wants one. One that is stopping or slow wants it for its last requests,
+    /// or so that another can leave first.
+    pub(crate) fn wants_open(&self) -> bool {
+        let takes_requests = || !self.is_draining() && !self.steps_aside();
+        let is_useful = || takes_requests() || !self.in_flight.is_empty() || !self.quorum.is_majority(self.writers());
+        self.streams.own_row().is_none() && self.is_member() && !self.is_catching_up() && is_useful()
+    }
+
+    pub(super) fn roster(&self) -> Roster {
+        let suspects = self.state.failure_detector.suspects();
+        let asking = (self.quorum.peers() - suspects).filter(|peer| self.state.peers[peer.index()].news.want_open);
+        Roster {
+            quorum: self.quorum,
+            writers: self.writers(),
+            installed: self.acks().map_or(ServerSet::EMPTY, Acks::installed),
+            suspects,
+            lagging: self.state.failure_detector.lagging(),
+            aside: self.aside(),
+            leavers: self.leavers(),
+            left: self.state.left,
+            want_stream: if self.wants_open() { asking.with(self.quorum.me()) } else { asking },
+        }
+    }
+
+    pub(crate) fn wishes(&self, now: Now) -> Wishes {
+        self.state.reopen.wishes(now.local, &self.roster(), &self.promotable(now), self.settings.plant)
+    }
+
+    pub(crate) fn reopen_due(&self, now: Now) -> LocalTime {
+        if self.fence() != 0 || self.state.change.decided().is_some() || !self.is_member() || self.bound().is_none() {
+            return LocalTime::NEVER;
+        }
+        // Every turn asks, and nearly always every server writes and none wants to leave or join.
+        let all_write = self.writers() - self.state.failure_detector.suspects() == self.quorum.all();
+        if all_write && (self.state.left | self.leavers() | self.aside()).is_empty() {
+            return LocalTime::NEVER;
+        }
+        let (roster, learners) = (self.roster(), self.promotable(now));
+        self.state.reopen.due(now.local, &roster, &learners, self.reply_timeout(), self.settings.plant)
+    }
+
+    /// Begins a change for what is requested, when it is this server's turn.
+    pub(crate) fn poll_reopen(&mut self, now: Now) {
+        let due = self.reopen_due(now);
+        let reason = if due <= now.local { self.wishes(now).reason() } else { None };
+        self.state.reopen.set_waiting(now.local, due != LocalTime::NEVER && reason.is_none());
+        if let Some(reason) = reason {
+            self.promise_own_ballot(now, reason);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Connects the snapshot sender (`state_transfer::sender`) to the replica.
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox, Sender, To};
+use crate::protocol::state_transfer::sender::{Outcome, Source};
+use crate::types::{LocalTime, ServerId};
+use crate::wire::peer::{Snap, SnapRange, SnapRequest};
+
+/// Maximum number of snapshot datagrams per turn.
+const DATAGRAMS_MAX: usize = 8;
+
+impl<W: Copy> Replica<W> {
+    pub(crate) fn on_snap_request(&mut self, now: Now, from: Sender, request: &SnapRequest, out: &mut impl Outbox<W>) {
+        if !self.is_member() || self.lacks_quota(from) || self.lacks_idempotency(now, from) {
+            return;
+        }
+        let has_priority =
+            self.is_named(from) && self.snapshot_sender.current().is_some_and(|(to, _)| !self.is_named(to));
+        match self.snapshot_sender.on_request(now.local, from, request, has_priority, &mut self.ledger) {
+            // The first request has no position, so that field carries the nonce.
+            Outcome::Begin if self.state.nonces.is_valid(now.local, from.server, request.from) => {
+                self.state.nonces.revoke(from.server);
+                let Some(configuration) = self.state.configuration else { return };
+                let source =
+                    Source { configuration, hlc: self.hlc.last(), streams: &self.streams, ledger: &mut self.ledger };
+                self.snapshot_sender.begin(now.local, from, request.credit, source);
+                self.counters.snapshots_given += 1;
+            }
+            outcome => self.reply_to_receiver(now, from.server, request.id, outcome, out),
+        }
+    }
+
+    pub(crate) fn on_snap_range(&mut self, now: Now, from: Sender, range: &SnapRange, out: &mut impl Outbox<W>) {
+        let outcome =
+            self.snapshot_sender.on_range(now.local, from, range, &mut self.counters.snapshot_requests_dropped);
+        self.reply_to_receiver(now, from.server, range.id, outcome, out);
+    }
+
+    fn reply_to_receiver(&mut self, now: Now, to: ServerId, id: u64, outcome: Outcome, out: &mut impl Outbox<W>) {
+        match outcome {
+            Outcome::Progress if self.slows_down_for(to) => {
+                match self.snapshot_sender.needs_brake(&self.ledger, &self.streams) {
+                    Some(true) => self.flow.brake(now.local),
+                    Some(false) => self.flow.release_brake(),
+                    None => {}
+                }
+            }
+            Outcome::Nothing | Outcome::Progress => {}
+            Outcome::Begin => self.send_challenge(now, to, out),
+            Outcome::Gone => {
+                self.send_message(To::One(to), out, |body| Snap { id, from: 0, to: 0, end: 0, rows: &[] }.put(body))
+            }
+            Outcome::Refused => self.counters.messages_refused += 1,
+        }
+    }
+
+    /// Sends the requested part of the snapshot, a little in each turn. Returns when to call again.
+    pub(crate) fn poll_snapshot_sender(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let Some((to, id)) = self.snapshot_sender.current() else { return LocalTime::NEVER };
+        if now.local >= self.snapshot_sender.expires_at() {
+            self.snapshot_sender.finish(to, &mut self.ledger);
+        }
+        for _ in 0..DATAGRAMS_MAX.min(out.room(To::One(to.server))) {
+            let path_max = self.transport.body_max_to(to.server);
+            match self.snapshot_sender.next_chunk(&self.ledger, path_max) {
+                Some(Ok(chunk)) => self.send(To::One(to.server), out, |body, replica| {
+                    let fits = replica.snapshot_sender.put(chunk, body);
+                    assert!(fits.is_ok(), "the rows were cut to what fits a datagram");
+                }),
+                Some(Err(_overtaken)) => {
+                    self.snapshot_sender.finish(to, &mut self.ledger);
+                    self.reply_to_receiver(now, to.server, id, Outcome::Gone, out);
+                }
+                None => break,
+            }
+        }
+        if self.snapshot_sender.has_more_to_send() { now.local } else { self.snapshot_sender.expires_at() }
+    }
+}

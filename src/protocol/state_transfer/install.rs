@@ -1,0 +1,120 @@
+//! Applies the rows of a snapshot, and puts it in force (R-SNAP, R-JUMP).
+//!
+//! **How.** A stateless process installs the streams as soon as the preamble has arrived, so that it can store frames
+//! while the ledger is still arriving. Any other changes nothing before the last row, because the source may die. It
+//! then takes two things, each only if it is ahead: the ledger with the delivery position of every stream, and the
+//! configuration. So a server may jump to the epoch of a source that has delivered less (S23).
+//! **Invariants**: no frame is dropped unless the new ledger covers it or it lies past a cut (S25); after a jump the
+//! server does not vote until it holds the bases (I3).
+use super::lagging::Lagging;
+use super::receiver::Preamble;
+use crate::protocol::log::frame_ring::FrameRing;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::{Event, SnapshotReason};
+use crate::protocol::replica::io::{Now, Outbox};
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::wire::snapshot::rows;
+
+impl<W: Copy> Replica<W> {
+    /// Applies the rows that come next in the snapshot.
+    pub(crate) fn apply_rows(&mut self, now: Now, encoded: &[u8], out: &mut impl Outbox<W>) {
+        let Some(source) = self.snapshot_receiver.source() else { return };
+        let bytes = self.snapshot_receiver.memory_needed(encoded);
+        if bytes > 0 && !out.has_memory(bytes) {
+            return self.fail_transfer(now, SnapshotReason::NoMemory { bytes }, out);
+        }
+        let loaded = rows(encoded).try_for_each(|row| {
+            let ends_preamble = self.snapshot_receiver.load(&row.ok()?, &self.settings)?;
+            if ends_preamble && self.is_taking() { self.install_preamble(now, true, out) } else { Some(()) }
+        });
+        if loaded.and_then(|()| self.try_install_snapshot(now, out)).is_none() {
+            self.report_defect(source, out);
+            self.fail_transfer(now, SnapshotReason::Refused, out);
+        }
+    }
+
+    /// Installs the snapshot if it is whole, or if its ledger is no further than this server's and so is not needed.
+    /// Returns `None` if it contradicts itself, or what is held here.
+    fn try_install_snapshot(&mut self, now: Now, out: &mut impl Outbox<W>) -> Option<()> {
+        let is_further = self.snapshot_receiver.needs_ledger(self.ledger.delivered())?;
+        if is_further && !self.snapshot_receiver.try_complete_ledger()? {
+            return Some(());
+        }
+        if self.is_taking() {
+            self.install_ledger();
+        } else if is_further || self.snapshot_receiver.preamble()?.configuration?.epoch > self.epoch() {
+            self.install_preamble(now, is_further, out)?;
+            if is_further {
+                self.install_ledger();
+            }
+            self.state.lagging = Lagging::default();
+            self.counters.catch_ups += 1;
+            self.state.failure_detector.restart(now.local);
+            out.event(Event::CaughtUp { epoch: self.epoch(), order: self.ledger.last_order() });
+        } else {
+            self.state.lagging.on_source_failed(now.local, self.snapshot_receiver.source()?);
+            self.enlarge_stores(out);
+        }
+        self.finish_transfer(out);
+        if self.settings.plant.is(RemovedRule::ResumePlace) {
+            let predecessor = self.configuration().and_then(|installed| installed.incarnation(self.quorum.me()));
+            self.incarnation = predecessor.unwrap_or(self.incarnation);
+        }
+        Some(())
+    }
+
+    /// Takes the snapshot's configuration if that is later, and its delivery positions if it `is_further`. Returns
+    /// `None`, and changes nothing, if they contradict what is held here.
+    fn install_preamble(&mut self, now: Now, is_further: bool, out: &mut impl Outbox<W>) -> Option<()> {
+        let Preamble { configuration, moment, streams } = self.snapshot_receiver.preamble()?.clone();
+        let (theirs, moment) = (configuration?, moment?);
+        let mine = self.configuration().map(|installed| installed.epoch);
+        if !self.streams.fits_snapshot(mine, &theirs, streams.as_slice(), is_further) {
+            return None;
+        }
+        self.streams.close_frame(now.local);
+        self.release_clients();
+        self.streams.merge_snapshot(now.local, mine, theirs.epoch, &moment, streams.as_slice(), is_further);
+        if !self.settings.plant.is(RemovedRule::SnapshotWithoutClock) {
+            self.hlc.raise(moment.hlc);
+        }
+        if Some(theirs.epoch) > mine {
+            let is_installed = self.install(now, theirs, out);
+            assert!(is_installed, "the streams of a snapshot's configuration are held");
+        } else if self.settings.plant.is(RemovedRule::SnapshotWithoutFence) {
+            self.state.change = Default::default();
+        }
+        // The entries that follow the snapshot are old, which says nothing about load.
+        self.flow.excuse(now.local);
+        Some(())
+    }
+
+    fn install_ledger(&mut self) {
+        self.snapshot_receiver.swap_ledger(&mut self.ledger);
+        self.snapshot_sender.abort();
+        self.counters.snapshots_taken += 1;
+    }
+
+    /// Whether a change needs frames or streams for which there is no capacity here.
+    pub(crate) fn lacks_capacity(&self) -> bool {
+        self.is_changing()
+            && ((0..self.streams.live().len()).any(|row| self.is_too_full(row))
+                || self.state.change.decided().is_some_and(|next| !self.streams.has_room_for(next)))
+    }
+
+    /// Whether frames of a stream are [required](Self::required_len), and its store is full of undelivered ones.
+    fn is_too_full(&self, row: usize) -> bool {
+        self.streams[row].len() < self.required_len(row) && !self.streams.has_room(row)
+    }
+
+    /// The last resort for a change that lacks capacity, when no snapshot helps: a peer's `ledger.frames` may be larger,
+    /// or its frames may lie closer together. No store grows beyond twice what that peer needs.
+    fn enlarge_stores(&mut self, out: &mut impl Outbox<W>) {
+        for row in 0..self.streams.live().len() {
+            if self.is_too_full(row) && out.has_memory(FrameRing::memory(2 * self.streams[row].store.size())) {
+                self.streams[row].store.enlarge();
+                self.counters.stores_enlarged += 1;
+            }
+        }
+    }
+}
