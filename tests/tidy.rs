@@ -278,7 +278,7 @@ fn names_of_rules_scenarios_and_invariants_are_explained() {
                 if is_name(word) && !explained.contains(&plain) {
                     wrong.push(format!("{}:{}: {word} is in no table", path.display(), number + 1));
                 }
-                if word.ends_with(".md") && !root.join(word).is_file() {
+                if word.ends_with(".md") && !root.join(word).is_file() && !root.join("docs").join(word).is_file() {
                     wrong.push(format!("{}:{}: {word} is not there", path.display(), number + 1));
                 }
                 found += usize::from(is_name(word));

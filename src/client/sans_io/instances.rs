@@ -64,7 +64,7 @@ impl Machine {
         false
     }
 
-    /// Handles a `on_wrong_instance` refusal, which does not name the server's own instance.
+    /// Handles a `wrong_instance` refusal, which does not name the server's own instance.
     pub(super) fn on_wrong_instance(&mut self, now: LocalTime, server: ServerId) {
         self.avoid_server(now, server);
         if self.votes.of(server).is_none_or(|named| named == self.instance) {
