@@ -1,6 +1,6 @@
-//! Ordain: a crash-proof transaction-ordering appliance.
+//! Ordain: a fault-tolerant sequencer that gives distributed transactions one total order.
 //!
-//! A few dedicated hosts (1, 3, 5 or 7 servers) give distributed transactions one global order. A *Tx host* sends a
+//! A few dedicated hosts (1, 3, 5 or 7 servers) run a leaderless atomic broadcast. A client (*Tx host*) sends a
 //! transaction id and the participants to any server. It gets back a dense (gap-free) order number and, for each
 //! participant, the transaction's number in that participant's own dense sequence, with a short history of the
 //! preceding transactions. There is no leader, and a majority holds every answered transaction.
@@ -8,10 +8,10 @@
 //! # Using the library
 //! | to do this | use |
 //! |---|---|
-//! | say where the servers are, and who asks | [`Cluster`], [`Identity`] |
+//! | name the servers and the client | [`Cluster`], [`Identity`] |
 //! | have transactions ordered | [`Client`], or [`AsyncClient`] in async code |
-//! | ask again after a restart, and never get a second place | [`RetryToken`] |
-//! | pass a place on to its participants | [`Place::forward`] |
+//! | retry idempotently, also after a restart | [`RetryToken`] |
+//! | forward a transaction's numbers (its *place*) to its participants | [`Place::forward`] |
 //! | apply transactions in order | [`Forward`], [`Participant`] |
 //! | read the order | [`Reader`] |
 //! | test against real servers | [`LocalCluster`] |
@@ -20,44 +20,37 @@
 //! The feature `server` is on by default. It adds the server, `LocalCluster`, the simulator, the commands, and the
 //! writing of key files. Tx hosts and participants can leave it out with `default-features = false`.
 //!
-//! # Modules
-//! | module | contents | may use |
-//! |---|---|---|
-//! | [`types`] | times, numbers, ids, limits and refusals that all modules share | |
-//! | [`wire`] | byte layout, in-place parsing and authentication of datagrams; how to write a client | `types` |
-//! | [`flow`] | flow control: the governing lag, the window of requests in flight, each principal's share | `types`, `wire` |
-//! | [`protocol`] | the pure core: time stamps, streams, merge, genesis, repair; [`protocol::ledger`] gives the numbers | `flow`, `types`, `wire` |
-//! | [`clock`] | cluster time and the bound on its error: readings, servo, trust | `types`, `wire` |
-//! | [`keys`] | key files of the cluster, of principals and of participants | `types`, `wire` |
-//! | [`stats`] | the metrics, declared once; the mapped file they live in, its reader | `protocol`, `types`, `wire` |
-//! | [`hist`] | interval logs of latencies: written, read, merged, compared, drawn | `types` |
-//! | [`engine`] | cores, roles, rings, io_uring; the only reader of clocks | `stats`, `types` |
-//! | [`sim`] | the same core under a seeded network and clock, with checkers | `flow`, `protocol`, `types`, `wire` |
-//! | [`client`] | for Tx hosts: sessions, retries, packing; for participants: the gate, queries | `engine`, `keys`, `types`, `wire` |
-//! | [`workload`] | the load generator, and the verifier of traces | `client`, `engine`, `hist`, `types`, `wire` |
-//! | [`server`] | configuration, the roles of a server and their assembly | `clock`, `engine`, `flow`, `hist`, `keys`, `protocol`, `stats`, `types`, `wire` |
-//! | [`tune`] | host tuning: profiles; inspecting, applying and reverting settings | |
-//! | [`cli`] | the commands, one file each | all |
+//! [`client`] and [`types`] have the other types that these lead to, and [`wire`] describes the datagrams for clients in
+//! other languages. All other modules are internals. They are hidden here, and their released paths keep compiling.
 //!
-//! `tests/tidy.rs` enforces these dependencies. `protocol`, `flow`, `wire` and `clock` compile without std
-//! (`tests/pure/lib.rs`), so they cannot use a socket, clock, thread or random source.
-//!
-//! # The path of an entry
-//! 1. A client's datagram reaches [`server::ingress`], is authenticated and parsed, and its requests cross a ring.
-//! 2. [`server::order`] hands them to [`protocol::replica`], which stamps them (R-STAMP) into the frame of this turn and
-//!    broadcasts it with a header on top.
-//! 3. Each peer accepts the frame (R-ACCEPT) and replies with a header that carries its acknowledgements and its
-//!    promise (R-ACK, R-PROMISE). At light load it replies at once; under load the header travels with its next frame.
-//! 4. When every open stream has promised past an entry and a majority holds it, the entry is delivered (R-DELIVER) at
-//!    every server: the ledger numbers it, and the server that was asked answers.
-//!
-//! # Guarantees and their limits
-//! Numbers are dense from 1 and the same at every server. Each request gets one number, and so does each transaction
-//! whose attempts carry its [`RetryToken`]. A majority holds every answered request.
-//! Clocks only affect speed. If a server falls silent, the others
-//! change the configuration and continue without it. A restarted server fetches a snapshot and is admitted in its
-//! predecessor's place (`protocol::epoch_change`, `protocol::membership::rejoin`). New requests are answered only while a majority of the
-//! servers have their state.
+//! # Guarantees
+//! Order numbers are dense from 1, and the same at every server. Each request gets one number, and so does each
+//! transaction whose attempts carry its [`RetryToken`]. A majority of the servers holds every answered request, in memory.
+//! Clock errors can delay answers, but cannot change the order. New requests are answered while a majority of the servers
+//! run and have their state. `docs/protocol.md` says why.
+
+// The map of the code. `tests/tidy.rs` enforces the last column.
+//
+// | folder | contents | may use |
+// |---|---|---|
+// | `types` | times, numbers, ids, sets of servers, limits and refusals | |
+// | `wire` | byte layout, in-place parsing and authentication of datagrams | `types` |
+// | `flow` | flow control: the window of requests in flight, and each principal's share | `types`, `wire` |
+// | `protocol` | the replica: replication, repair, failure detection, epoch change, state transfer, the ledger | `flow`, `types`, `wire` |
+// | `clock` | clock synchronization: cluster time, and the bound on its error | `types`, `wire` |
+// | `keys` | key files, key rotation, the AES MAC | `types`, `wire` |
+// | `stats` | the metrics, and the mapped file that they live in | `protocol`, `types`, `wire` |
+// | `hist` | interval logs of latencies: write, read, merge, compare, plot | `types` |
+// | `engine` | pinned workers, rings, io_uring; the only reader of clocks | `stats`, `types` |
+// | `sim` | deterministic simulation of the replica, with checkers | `flow`, `protocol`, `types`, `wire` |
+// | `client` | the client library: sessions, retries, failover, queries, the participant's gate | `engine`, `keys`, `types`, `wire` |
+// | `workload` | the load generator, and the verifier of traces | `client`, `engine`, `hist`, `types`, `wire` |
+// | `server` | configuration, start-up, and the roles of a running server | `clock`, `engine`, `flow`, `hist`, `keys`, `protocol`, `stats`, `types`, `wire` |
+// | `tune` | host tuning: inspect, apply and revert profiles | |
+// | `cli` | the commands | all |
+//
+// `protocol`, `flow`, `wire` and `clock` compile without std (`tests/pure/lib.rs`), so they cannot use a socket, clock,
+// thread or random source. `docs/contributing.md` follows a transaction through these folders.
 
 extern crate alloc;
 
@@ -85,43 +78,64 @@ macro_rules! error_from {
 }
 
 #[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod cli;
 pub mod client;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod clock;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod engine;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod flow;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod hist;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod keys;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod protocol;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod server;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod sim;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod stats;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod tune;
 pub mod types;
 pub mod wire;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod workload;
 
+#[doc(inline)]
 pub use client::cluster::Cluster;
+#[doc(inline)]
 pub use client::gate::backfill::FetchError;
+#[doc(inline)]
 pub use client::gate::{GateError, Participant, Response};
+#[doc(inline)]
 pub use client::query::{QueryError, Reader};
+#[doc(inline)]
 pub use client::retry_token::{RetryToken, RetryTokenError};
+#[doc(inline)]
 pub use client::tx_host::{
     Ask, AsyncClient, Choice, Client, Done, Handle, OpenError, Options, OrderError, Place, PlacePart, Proof,
     Provisional, SubmitError,
 };
+#[doc(inline)]
 pub use keys::{Forwarding, Identity, KeyError};
 #[cfg(feature = "server")]
-pub use server::local::LocalCluster;
+#[doc(inline)]
+pub use server::local::{LocalCluster, LocalError};
+#[doc(inline)]
 pub use types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, ServerId, Span, Timestamp, TxId};
 pub use wire::forward::{Forward, ForwardError};
 pub use wire::records::Lookup;

@@ -243,7 +243,7 @@ fn folders_use_only_what_their_layer_allows() {
 fn the_map_in_lib_rs_shows_the_layers() {
     let map = fs::read_to_string(root().join("src/lib.rs")).unwrap();
     for (folder, allowed) in LAYERS {
-        let row = map.lines().find(|line| line.starts_with(&format!("//! | [`{folder}`] |"))).expect(folder);
+        let row = map.lines().find(|line| line.starts_with(&format!("// | `{folder}` |"))).expect(folder);
         let uses = row.trim_end_matches('|').rsplit('|').next().unwrap().trim();
         let mut shown: Vec<&str> = uses.split('`').skip(1).step_by(2).collect();
         shown.sort_unstable();

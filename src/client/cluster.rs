@@ -141,3 +141,6 @@ impl Cluster {
         SocketAddr::new(host, 0)
     }
 }
+
+#[doc(hidden)]
+pub use SessionRefusals as Said;

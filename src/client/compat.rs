@@ -8,10 +8,28 @@ pub mod machine {
 #[cfg(feature = "server")]
 pub use crate::workload::load;
 #[cfg(feature = "server")]
-pub use crate::workload::load::report as stats;
+pub use crate::workload::load::interval_log;
 #[cfg(feature = "server")]
 pub use crate::workload::longest_gap as stall;
 #[cfg(feature = "server")]
 pub use crate::workload::output_file as output;
 #[cfg(feature = "server")]
 pub use crate::workload::verify;
+
+/// The released name of a load's report.
+#[cfg(feature = "server")]
+pub mod stats {
+    pub use crate::hist::{LATENCY_NS_MAX, histogram};
+    pub use crate::workload::load::report::*;
+}
+
+#[doc(hidden)]
+impl super::trace::Writer {
+    /// Creates or empties the file.
+    ///
+    /// # Errors
+    /// If it cannot be created.
+    pub fn create(path: &std::path::Path) -> std::io::Result<Self> {
+        std::fs::File::create(path).map(Self::begin)
+    }
+}

@@ -1,26 +1,43 @@
-//! The client library: has transactions ordered, reads the order, and applies it at participants.
-//!
-//! | module | job |
-//! |---|---|
-//! | [`tx_host`] | the blocking and the async client |
-//! | [`sans_io`] | their logic, without I/O: sessions, flow control, retries, failover |
-//! | [`query`] | reads the order, or subscribes to it |
-//! | [`gate`] | a participant's reordering buffer |
-//! | [`cluster`] | the servers' addresses, and the client's identity |
-//! | `instance_quorum` | which instance of the order a client trusts |
-//! | `retry_token` | the token that makes a late retry idempotent |
-//! | [`trace`] | one JSON line for each request, as `ordain verify` reads it |
-//! | [`stop`] | stops all servers of a cluster over the network |
+//! The types that the client library's methods return. The library itself is at the [crate's root](crate).
 
+// | module | job |
+// |---|---|
+// | `tx_host` | the blocking and the async client |
+// | `sans_io` | their logic, without I/O: sessions, flow control, retries, failover |
+// | `query` | reads the order, or subscribes to it |
+// | `gate` | a participant's reordering buffer |
+// | `cluster` | the servers' addresses, and the client's identity |
+// | `instance_quorum` | which instance of the order a client trusts |
+// | `retry_token` | the token that makes a late retry idempotent |
+// | `trace` | one JSON line for each request, as `ordain verify` reads it |
+// | `stop` | stops all servers of a cluster over the network |
+
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod cluster;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod gate;
 pub(crate) mod instance_quorum;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod query;
 pub(crate) mod retry_token;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod sans_io;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod stop;
 pub mod trace;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod tx_host;
+
+#[doc(inline)]
+pub use self::{
+    cluster::{RefusedSession, SessionRefusals},
+    gate::{Place as GatePlace, Released, Source, backfill::Fetched},
+    query::{Record, Subscriber},
+    sans_io::{Counters as ProtocolCounters, Early, ServerView, Verdict},
+    tx_host::Counters,
+};
+#[doc(inline)]
+pub use crate::engine::net::SocketError;
 
 #[cfg(not(test))]
 mod compat;
@@ -33,6 +50,7 @@ use std::hash::{BuildHasher as _, Hasher as _};
 use crate::types::Span;
 
 /// Formats a duration in the largest unit that gives a whole number: 5 s, 1500 ms, 3 ns.
+#[doc(hidden)]
 #[must_use]
 pub fn human(span: Span) -> String {
     let ns = span.get();
@@ -42,6 +60,7 @@ pub fn human(span: Span) -> String {
 }
 
 /// Random bits that differ in every process and call: for nonces and for ids that must be unique.
+#[doc(hidden)]
 #[must_use]
 pub fn seed() -> u64 {
     std::collections::hash_map::RandomState::new().build_hasher().finish()

@@ -2,8 +2,11 @@
 #![expect(missing_docs, reason = "hidden from the documentation")]
 
 pub use crate::clock::fault_injection as hook;
-pub use crate::clock::other_clocks as beside;
 
 pub mod plant {
-    pub use crate::clock::mutations::{Mutation as Plant, *};
+    pub use crate::clock::mutations::{Mutation as Plant, OmittedTerm as Fault, *};
+}
+
+pub mod beside {
+    pub use crate::clock::other_clocks::{ForeignClock as Beside, *};
 }

@@ -14,8 +14,8 @@ mod server {
 
     pub mod cores {
         pub use crate::engine::worker::{
-            WorkerConfig as CoreConfig, WorkerError as CoreError, WorkerReport as CoreReport, WorkerStats as CoreStats,
-            *,
+            Worker as Core, WorkerConfig as CoreConfig, WorkerError as CoreError, WorkerReport as CoreReport,
+            WorkerStats as CoreStats, *,
         };
     }
 

@@ -10,6 +10,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
@@ -39,7 +40,8 @@ pub struct Resolver {
     /// The family to choose, once it is known.
     is_ipv6: Option<bool>,
     sender: Sender<AllFound>,
-    results: Receiver<AllFound>,
+    /// Never locked: the mutex only makes a resolver, and so a client, `Sync`.
+    results: Mutex<Receiver<AllFound>>,
 }
 
 impl Resolver {
@@ -49,7 +51,15 @@ impl Resolver {
         let hosts: Vec<_> = hosts.into_iter().map(Arc::new).collect();
         let (sender, results) = mpsc::channel();
         let (known, returned) = (vec![Vec::new(); hosts.len()], vec![None; hosts.len()]);
-        Self { in_flight: vec![false; hosts.len()], hosts, known, returned, is_ipv6: None, sender, results }
+        Self {
+            in_flight: vec![false; hosts.len()],
+            hosts,
+            known,
+            returned,
+            is_ipv6: None,
+            sender,
+            results: Mutex::new(results),
+        }
     }
 
     /// Prefers addresses of the same family as `address`.
@@ -91,7 +101,7 @@ impl Resolver {
     }
 
     fn finished(&mut self, wait: Duration) -> Option<(usize, io::Result<()>)> {
-        let (at, found) = self.results.recv_timeout(wait).ok()?;
+        let (at, found) = self.results.get_mut().ok()?.recv_timeout(wait).ok()?;
         self.in_flight[at] = false;
         Some((at, found.map(|found| self.known[at] = found)))
     }

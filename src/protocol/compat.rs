@@ -7,7 +7,7 @@ pub use crate::protocol::transport::peer_addresses as addresses;
 pub mod bound {
     pub use crate::protocol::failure_detector::histogram;
     pub use crate::protocol::failure_detector::quantile;
-    pub use crate::protocol::failure_detector::timeout::*;
+    pub use crate::protocol::failure_detector::timeout::{BoundTerms as Parts, *};
 }
 
 pub use crate::protocol::configuration as config;
@@ -23,11 +23,11 @@ pub mod hlc {
 }
 
 pub mod inflight {
-    pub use crate::protocol::requests::in_flight::{InFlight as Inflight, *};
+    pub use crate::protocol::requests::in_flight::{AnswerState as Told, InFlight as Inflight, *};
 }
 
 pub mod case2 {
-    pub use crate::protocol::failure_detector::deadline_misses::{DeadlineMisses as Case2, *};
+    pub use crate::protocol::failure_detector::deadline_misses::{DeadlineMisses as Case2, FrameArrival as Came, *};
 }
 
 pub mod store {
@@ -58,7 +58,7 @@ pub mod machine {
 }
 
 pub mod plant {
-    pub use crate::protocol::replica::mutations::{Mutation as Plant, *};
+    pub use crate::protocol::replica::mutations::{Mutation as Plant, RemovedRule as Fault, *};
 }
 
 pub mod epoch {

@@ -10,7 +10,7 @@ pub mod dial {
 
 pub(super) mod old_metrics {
     pub use crate::stats::metrics::{
-        ClockProbe as Dial, IoCounters as IoFigures, Supervisor as House, Worker as WorkerFigures,
+        ClockProbe as Dial, IoCounters as IoFigures, Supervisor as House, Worker as Core, Worker as WorkerFigures,
         WorkerCounters as CoreFigures,
     };
 }

@@ -6,3 +6,4 @@ mod again;
 mod async_client;
 mod blocking;
 mod gate;
+mod released;

@@ -655,6 +655,9 @@ const fn hash_place(order: OrderNo) -> usize {
     (order.get() & HASHES_MASK) as usize
 }
 
+#[doc(hidden)]
+pub use RecordParts as Parts;
+
 #[cfg(test)]
 mod tests {
     use super::*;

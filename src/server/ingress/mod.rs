@@ -516,3 +516,6 @@ impl Role for Ingress {
         Turn::new(sent + read, if self.backlog.is_empty() { LocalTime::NEVER } else { now.local.plus(BACKLOG_POLL) })
     }
 }
+
+#[doc(hidden)]
+pub use IngressSetup as Parts;

@@ -649,3 +649,6 @@ impl Role for Order {
         Turn::new(taken + sent + read + delivered, if more { LocalTime::default() } else { wake })
     }
 }
+
+#[doc(hidden)]
+pub use {IngressLink as Gate, OrderSetup as Parts};

@@ -18,7 +18,7 @@ use crate::wire::peer::SettingsMismatch;
 use crate::wire::ping::Slow;
 
 /// Maximum number of events of one kind logged in ten seconds.
-const ALIKE_MAX: u32 = 3;
+pub const ALIKE_MAX: u32 = 3;
 /// Catch-up events are not logged for this long after an instance was lost: each attempt is a new incarnation.
 const LOST_FOR: Span = Span::secs(3);
 

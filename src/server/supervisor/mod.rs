@@ -14,7 +14,7 @@
 //! **Not here**: what the roles do.
 
 mod alarms;
-mod event_log;
+pub(super) mod event_log;
 pub mod latency_logs;
 pub mod metrics_view;
 pub mod prometheus;

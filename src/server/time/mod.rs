@@ -87,7 +87,7 @@ impl ClockView {
     }
 
     /// The error bound at `host`. It grows with the time since the last update.
-    fn eps_at(&self, host: Reading) -> u32 {
+    pub(super) fn eps_at(&self, host: Reading) -> u32 {
         if self.eps_ns == UNTRUSTED {
             return UNTRUSTED;
         }

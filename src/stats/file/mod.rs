@@ -571,3 +571,6 @@ impl<B: Block> Deref for Owner<B> {
         &self.view
     }
 }
+
+#[doc(hidden)]
+pub use BlockSlot as Place;

@@ -8,6 +8,7 @@
 //! | `schedule` | start times and participants, from a seed |
 //! | `recorder` | records each request of a phase |
 //! | [`report`], `timeline` | counts and latencies of a run; its rates and failovers over time |
+//! | [`interval_log`] | writes and reads the load's own interval log |
 //! | `outputs` | the trace and the interval log |
 //!
 //! **Why open.** A closed loop waits for the servers and so hides their stalls. Here latency counts from the intended
@@ -21,6 +22,7 @@
 //! **Invariants.** After construction a phase allocates nothing but for progress, rows of the log and the trace's file.
 //! **Not here**: the search for the highest rate, printing (`cli::load`).
 
+pub mod interval_log;
 mod outputs;
 mod recorder;
 pub mod report;

@@ -9,6 +9,7 @@ use std::io;
 
 use hdrhistogram::Histogram;
 
+use super::interval_log;
 use super::timeline::{Count, Timeline};
 use crate::client::trace::{self, Line};
 use crate::engine::clock;
@@ -18,25 +19,26 @@ use crate::hist::write::Writer;
 use crate::types::{LocalTime, Span, Timestamp};
 use crate::workload::output_file::{Output, OutputError};
 
-/// A file that is opened when a run begins, and closed when a write fails.
-#[derive(Debug)]
-struct Sink<W> {
-    output: Output,
-    writer: Option<W>,
-}
+/// Where a writer's file is. A program that brings its own writer names none.
+#[derive(Debug, Default)]
+struct Sink(Option<Output>);
 
-impl<W> Sink<W> {
-    fn open(&mut self, begin: impl FnOnce(File) -> io::Result<W>) -> Result<(), OutputError> {
-        self.writer = Some(begin(self.output.open()?).map_err(|error| self.output.failed(error))?);
+impl Sink {
+    fn open<W>(&mut self, to: &mut Option<W>, begin: impl FnOnce(File) -> io::Result<W>) -> Result<(), OutputError> {
+        if let Some(output) = &mut self.0 {
+            *to = Some(begin(output.open()?).map_err(|error| output.failed(error))?);
+        }
         Ok(())
     }
 
-    fn write(&mut self, lost: &mut Vec<OutputError>, write: impl FnOnce(&mut W) -> io::Result<()>) {
-        if let Some(writer) = &mut self.writer
-            && let Err(error) = write(writer)
-        {
-            lost.push(self.output.failed(error));
-            self.writer = None;
+    /// Closes the writer if the write fails.
+    fn write<W>(&self, to: &mut Option<W>, lost: &mut Vec<OutputError>, write: impl FnOnce(&mut W) -> io::Result<()>) {
+        if let Some(Err(source)) = to.as_mut().map(write) {
+            lost.push(match &self.0 {
+                Some(output) => output.failed(source),
+                None => OutputError::Io { flag: "the load's", path: "output".into(), source },
+            });
+            *to = None;
         }
     }
 }
@@ -44,8 +46,12 @@ impl<W> Sink<W> {
 /// The files of a run.
 #[derive(Debug, Default)]
 pub struct Files {
-    trace: Option<Sink<trace::Writer>>,
-    log: Option<Sink<Writer>>,
+    /// The open trace. A run opens the file that [`Files::trace`] names when it begins.
+    pub trace: Option<trace::Writer>,
+    /// The open interval log, likewise.
+    pub log: Option<interval_log::Writer>,
+    trace_sink: Sink,
+    log_sink: Sink,
     kept: Option<Log>,
     /// The latest row of `kept`.
     last_row: Option<Histogram<u64>>,
@@ -60,14 +66,14 @@ impl Files {
     /// A trace, with one line a request.
     #[must_use]
     pub fn trace(mut self, output: Option<Output>) -> Self {
-        self.trace = output.map(|output| Sink { output, writer: None });
+        self.trace_sink = Sink(output);
         self
     }
 
     /// An interval log, with one row a second.
     #[must_use]
     pub fn log(mut self, output: Option<Output>) -> Self {
-        self.log = output.map(|output| Sink { output, writer: None });
+        self.log_sink = Sink(output);
         self
     }
 
@@ -114,9 +120,7 @@ impl Files {
         if at < wall || base.plus(after) > clock::monotonic() {
             return;
         }
-        if let Some(log) = &mut self.log {
-            log.write(&mut self.lost, |writer| writer.event(after, text));
-        }
+        self.log_sink.write(&mut self.log, &mut self.lost, |writer| writer.0.event(after, text));
         if let Some(kept) = &mut self.kept {
             kept.events.push((at, text.to_owned()));
         }
@@ -135,44 +139,36 @@ impl Files {
         let wall = Timestamp::new((wall.get() + ahead).saturating_sub(now.since(base).get()));
         self.base = Some((base, wall));
         self.timeline = self.kept.is_some().then(|| Timeline::new(base));
-        if let Some(trace) = &mut self.trace {
-            trace.open(|file| Ok(trace::Writer::begin(file)))?;
-        }
-        self.log.as_mut().map_or(Ok(()), |log| log.open(|file| Writer::begin(file, wall)))
+        self.trace_sink.open(&mut self.trace, |file| Ok(trace::Writer::begin(file)))?;
+        self.log_sink.open(&mut self.log, |file| Writer::begin(file, wall).map(interval_log::Writer))
     }
 
     /// Whether a trace is being written.
     pub(super) fn is_traced(&self) -> bool {
-        self.trace.as_ref().is_some_and(|trace| trace.writer.is_some())
+        self.trace.is_some()
     }
 
     /// Writes the trace line of a finished request.
     pub(super) fn line(&mut self, line: &Line) {
-        if let Some(trace) = &mut self.trace {
-            trace.write(&mut self.lost, |writer| writer.push(line));
-        }
+        self.trace_sink.write(&mut self.trace, &mut self.lost, |writer| writer.push(line));
     }
 
     /// Flushes the trace to the kernel, so that readers see it during the run.
     pub(super) fn flush(&mut self) {
-        if let Some(trace) = &mut self.trace {
-            trace.write(&mut self.lost, trace::Writer::flush);
-        }
+        self.trace_sink.write(&mut self.trace, &mut self.lost, trace::Writer::flush);
     }
 
     /// Whether anything takes the log's rows.
     pub(super) const fn is_logged(&self) -> bool {
-        self.log.is_some() || self.kept.is_some()
+        self.log.is_some() || self.log_sink.0.is_some() || self.kept.is_some()
     }
 
     /// Writes the log's row for one second.
     pub(super) fn row(&mut self, from: LocalTime, length: Span, recorded: &Histogram<u64>) {
-        let Self { log, kept, last_row, base, lost, .. } = self;
+        let Self { log, log_sink, kept, last_row, base, lost, .. } = self;
         let Some((base, wall)) = *base else { return };
         let start = from.since(base);
-        if let Some(log) = log {
-            log.write(lost, |writer| writer.row(None, start, length, recorded));
-        }
+        log_sink.write(log, lost, |writer| writer.row(start, length, recorded));
         if let Some(kept) = kept {
             if kept.series.is_empty() {
                 kept.series.push(Series { tag: None, total: sum(), points: Vec::new() });

@@ -30,14 +30,14 @@ const THREADS_MAX: usize = 8;
 
 /// What a trace is read from.
 #[derive(Debug)]
-pub(super) enum Source {
+pub(super) enum Source<'a> {
     /// A file, and its length when it was opened.
-    File(File, u64),
+    File(&'a File, u64),
     /// Lines that are in memory.
     Memory(Vec<u8>),
 }
 
-impl Source {
+impl Source<'_> {
     fn len(&self) -> u64 {
         match self {
             Self::File(_, len) => *len,
@@ -175,7 +175,7 @@ enum End {
 
 /// One of n threads, which reads every n-th chunk.
 struct Worker<'a> {
-    source: &'a Source,
+    source: &'a Source<'a>,
     path: &'a Path,
     with_histories: bool,
     filled: SyncSender<Batch>,
@@ -243,7 +243,7 @@ impl Batch {
 
 /// A byte range of a source.
 struct Part<'a> {
-    source: &'a Source,
+    source: &'a Source<'a>,
     offset: u64,
     end: u64,
 }

@@ -22,8 +22,12 @@ use crate::types::{NodeId, ParticipantSeq, SessionId, TxId};
 /// A trace and its name.
 #[derive(Debug)]
 pub struct Trace {
-    name: String,
-    source: Source,
+    /// Its name in reports.
+    pub name: String,
+    /// Its lines, unless they are read from a file.
+    pub lines: Vec<Line>,
+    /// The file, and its length when it was opened.
+    file: Option<(File, u64)>,
 }
 
 impl Trace {
@@ -44,21 +48,27 @@ impl Trace {
             while reader.advance()? {}
         }
         let len = file.metadata().map_err(fail)?.len();
-        let source = Source::File(file, len);
-        Ok(Self { name: path.display().to_string(), source })
+        Ok(Self { name: path.display().to_string(), lines: Vec::new(), file: Some((file, len)) })
     }
 
     /// Lines that are in memory.
     pub fn of<'a>(name: &str, lines: impl IntoIterator<Item = &'a Line>) -> Self {
-        let mut text = Vec::new();
-        lines.into_iter().for_each(|line| line.write_to(&mut text));
-        Self { name: name.to_owned(), source: Source::Memory(text) }
+        Self { name: name.to_owned(), lines: lines.into_iter().cloned().collect(), file: None }
     }
 
     /// The trace's name in reports.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    fn source(&self) -> Source<'_> {
+        if let Some((file, len)) = &self.file {
+            return Source::File(file, *len);
+        }
+        let mut text = Vec::new();
+        self.lines.iter().for_each(|line| line.write_to(&mut text));
+        Source::Memory(text)
     }
 
     fn path(&self) -> &Path {
@@ -106,6 +116,8 @@ pub(super) enum End {
 /// All lines.
 pub(super) struct Lines<'a> {
     traces: &'a [Trace],
+    /// The text of each trace.
+    sources: Vec<Source<'a>>,
     pub(super) entries: Vec<Entry>,
     ids: Vec<NodeId>,
     seqs: Vec<ParticipantSeq>,
@@ -129,6 +141,7 @@ impl<'a> Lines<'a> {
     pub(super) fn read(traces: &'a [Trace], visit: &mut dyn FnMut(&Self, LineIndex, &Line)) -> Result<Self, ReadError> {
         let mut lines = Self {
             traces,
+            sources: Vec::new(),
             entries: Vec::new(),
             ids: Vec::new(),
             seqs: Vec::new(),
@@ -146,7 +159,8 @@ impl<'a> Lines<'a> {
             lines.starts.push(start);
             lines.shifts.push((start, 0));
             let mut last_session = None;
-            let is_cut = trace.source.each_line(trace.path(), false, &mut |position, line| {
+            let source = trace.source();
+            let is_cut = source.each_line(trace.path(), false, &mut |position, line| {
                 let session = match last_session {
                     Some((id, session)) if id == line.session => session,
                     _ => *sessions.entry(line.session).or_insert_with(|| {
@@ -168,6 +182,7 @@ impl<'a> Lines<'a> {
                 visit(&lines, at, line);
                 Ok(true)
             })?;
+            lines.sources.push(source);
             if is_cut {
                 lines.cut.push(trace.name.clone());
             }
@@ -297,7 +312,7 @@ impl<'a> Lines<'a> {
         let shift = self.shifts[self.shifts.partition_point(|(from, _)| *from <= at) - 1].1;
         let number = u64::from(at - self.starts[usize::from(entry.trace)]) + 1 + shift;
         let mut text = Vec::new();
-        let mut reader = trace.source.reader(trace.path(), entry.offset);
+        let mut reader = self.sources[usize::from(entry.trace)].reader(trace.path(), entry.offset);
         match reader.advance() {
             Ok(true) => reader.line().write_to(&mut text),
             _ => text.extend_from_slice(b"changed since it was read"),
@@ -314,7 +329,7 @@ impl<'a> Lines<'a> {
                 let source = io::Error::other("it was changed while it was read: run again");
                 ReadError::File { path: PathBuf::from(&trace.name), source }
             };
-            trace.source.each_line(trace.path(), true, &mut |_, line| match all.next() {
+            self.sources[number].each_line(trace.path(), true, &mut |_, line| match all.next() {
                 Some(at) if line.tx == self.entry(at).tx => {
                     visit(at, line);
                     Ok(true)

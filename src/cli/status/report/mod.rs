@@ -575,3 +575,6 @@ fn core_loop(core: &ReadBlock) -> Loop {
         turn_us: core.distribution("turn_ns").as_ref().and_then(Latency::of),
     }
 }
+
+#[doc(hidden)]
+pub use {BoundReport as Parts, ErrorReport as Fault};
