@@ -1,7 +1,7 @@
 //! Turns the replica's events into lines of the log, and into the errors that `ordain status` lists.
 //!
 //! **Limits**: at most [`ALIKE_MAX`] events of one kind are logged in ten seconds; the rest is counted.
-//! **Not here**: the events themselves ([`Event`]), and the periodic reports (`supervisor`).
+//! **Not here**: the events themselves ([`Event`]), and the periodic reports (`alarms`).
 use std::collections::BTreeMap;
 
 use tracing::{error, info, warn};

@@ -3,7 +3,7 @@
 //! **Why it never stops a server.** Log rotation and closing terminals send it to all servers at once, and that would
 //! end the order.
 //! **Invariants**: signals that arrive together count as one; one that arrives while the server starts is kept.
-//! **Not here**: what is reloaded (`supervisor`).
+//! **Not here**: what is reloaded (`key_rotation`).
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 

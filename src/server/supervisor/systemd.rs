@@ -7,7 +7,7 @@
 //! since the last time. A timer alone never feeds it. A server without load or majority still takes turns.
 //! **Limits**: `order` takes a turn at least every [`crate::server::order::TURN_EVERY`], so `WatchdogSec=` must be at
 //! least a second.
-//! **Not here**: what the log says (`supervisor`).
+//! **Not here**: what the log says (`event_log`, `alarms`).
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
