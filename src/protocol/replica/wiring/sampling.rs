@@ -1,5 +1,4 @@
 //! Connects delay sampling to the replica: feeds it, passes a new D on, sends sketches and counts late entries.
-use crate::protocol::configuration::Configuration;
 use crate::protocol::failure_detector::deadline_misses::{FrameArrival, Timing};
 use crate::protocol::failure_detector::timeout::BoundTerms;
 use crate::protocol::replica::Replica;
@@ -73,7 +72,7 @@ impl<W: Copy> Replica<W> {
     /// stream: it was absent, not slow, and a flapping server would otherwise lengthen the timeouts of all (S35).
     pub(crate) fn sample_acks(&mut self, now: Now, from: ServerId, held: &[FrameNo]) {
         let (Some(own), Some(acks)) = (self.streams.own_row(), &self.state.acks) else { return };
-        if self.state.configuration.as_ref().is_some_and(|installed| installed.writers().contains(from)) {
+        if self.writers().contains(from) {
             let length = |acks: &[FrameNo]| acks.get(own).copied().unwrap_or_default();
             // Frames stamped before the configuration was installed could not be acknowledged in it until then.
             let since = self.state.failure_detector.since().max(self.state.peers[from.index()].back);
@@ -89,9 +88,8 @@ impl<W: Copy> Replica<W> {
 
     /// Recomputes D, and the timers that depend on it.
     pub(crate) fn update_timeout(&mut self, now: Now) {
-        let writers = self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default();
         let (eta, round_trip) = (self.eta(), self.ordering_round_trip(now.local));
-        if self.delays.update(now.local, &self.settings, writers, eta, round_trip) {
+        if self.delays.update(now.local, &self.settings, self.writers(), eta, round_trip) {
             self.state.failure_detector.reset_timer();
             self.fast_turn.invalidate();
         }

@@ -1,5 +1,5 @@
 //! Connects the exchange of settings (R-LIMITS) to the replica: sends offers and mismatches, and appends new limits.
-use crate::protocol::ledger::{Entry, Limits};
+use crate::protocol::ledger::Entry;
 use crate::protocol::membership::settings_exchange::{View, mismatch_reason};
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::{Apart, Event};
@@ -32,23 +32,16 @@ impl<W: Copy> Replica<W> {
             self.send_offer(server, true, out);
         }
         if let Some(limits) = self.state.settings_exchange.limits_to_append(now.local, self.quorum.me(), agreed) {
-            let has_succeeded = self.append_limits(now, &limits);
+            let Entry { principal, session, request, tx, .. } = limits.entry(Timestamp::default());
+            let key = RequestKey { principal, session, request };
+            let has_succeeded = self.streams.own_row().is_some() && self.append_control_entry(now, key, tx);
             self.state.settings_exchange.on_append(now.local, limits, has_succeeded);
         }
     }
 
-    fn append_limits(&mut self, now: Now, limits: &Limits) -> bool {
-        let Entry { principal, session, request, tx, .. } = limits.entry(Timestamp::default());
-        self.streams.own_row().is_some()
-            && self.append_control_entry(now, RequestKey { principal, session, request }, tx)
-    }
-
     fn send_offer(&mut self, to: ServerId, wants_reply: bool, out: &mut impl Outbox<W>) {
         let offer = Offer { inc: self.incarnation, wanted: wants_reply.into(), terms: self.settings.terms };
-        self.send(To::One(to), out, |body, _| {
-            let fits = offer.put(body);
-            assert!(fits.is_ok(), "an OFFER must fit a datagram");
-        });
+        self.send_message(To::One(to), out, |body| offer.put(body));
     }
 
     pub(crate) fn on_offer(&mut self, from: Sender, offer: &Offer, out: &mut impl Outbox<W>) {
@@ -94,10 +87,7 @@ impl<W: Copy> Replica<W> {
         }
         let SettingsMismatch { index, mine, yours: theirs } = mismatch;
         out.event(Event::SettingsDiffer { server: from.server, index, mine, theirs, why });
-        self.send(To::One(from.server), out, |body, _| {
-            let fits = mismatch.put(body);
-            assert!(fits.is_ok(), "a mismatch must fit a datagram");
-        });
+        self.send_message(To::One(from.server), out, |body| mismatch.put(body));
         true
     }
 

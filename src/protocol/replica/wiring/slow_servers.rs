@@ -1,12 +1,10 @@
 //! Connects the detection of slow servers (R-ASIDE) to the replica: builds its view, and sends PING and PONG.
-use crate::protocol::configuration::Configuration;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::Event;
 use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps, To};
 use crate::protocol::slow_servers::{GivenUp, Policy, View};
 use crate::types::{LocalTime, ServerId, ServerSet, Span};
 use crate::wire::Features;
-use crate::wire::peer::PeerMessage;
 use crate::wire::ping::{Ping, Pong, Slow};
 
 impl<W: Copy> Replica<W> {
@@ -42,7 +40,7 @@ impl<W: Copy> Replica<W> {
 
     /// The voters that have no stream because they are slow.
     pub(super) fn set_aside(&self) -> ServerSet {
-        self.aside() - self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default()
+        self.aside() - self.writers()
     }
 
     /// Whether clients may get backpressure so that this peer can catch up.
@@ -66,7 +64,7 @@ impl<W: Copy> Replica<W> {
         if self.is_named(from) {
             let (unread, verdict) = (now.clock.since(stamps.received), self.verdict_on(from.server));
             let pong = self.slow_servers.on_ping(from.server, ping, unread, verdict);
-            self.send_ping_or_pong(from.server, &PeerMessage::Pong(pong), out);
+            self.send_message(To::One(from.server), out, |body| pong.put(body));
             self.tally_verdicts(now);
         }
     }
@@ -99,7 +97,8 @@ impl<W: Copy> Replica<W> {
         let observed = self.slow_servers.observe(now, self.flow.view().target, &self.slow_servers_view());
         let Some(ping) = self.slow_servers.poll(now, observed) else { return };
         for peer in self.quorum.peers() {
-            self.send_ping_or_pong(peer, &PeerMessage::Ping(Ping { verdict: self.verdict_on(peer), ..ping }), out);
+            let ping = Ping { verdict: self.verdict_on(peer), ..ping };
+            self.send_message(To::One(peer), out, |body| ping.put(body));
         }
     }
 
@@ -112,19 +111,12 @@ impl<W: Copy> Replica<W> {
         self.slow_servers.verdict_on(peer, self.leavers(), &self.slow_servers_view())
     }
 
-    fn send_ping_or_pong(&mut self, to: ServerId, message: &PeerMessage<'_>, out: &mut impl Outbox<W>) {
-        self.send(To::One(to), out, |body, _| {
-            let fits = message.put(body);
-            assert!(fits.is_ok(), "a PING or PONG must fit a datagram");
-        });
-    }
-
     fn slow_servers_view(&self) -> View<'_> {
         View {
             settings: &self.settings,
             peers: &self.state.peers,
             failure_detector: &self.state.failure_detector,
-            writers: self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default(),
+            writers: self.writers(),
             set_aside: self.set_aside(),
         }
     }
