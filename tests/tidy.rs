@@ -190,6 +190,23 @@ fn files_of_the_protocol_import_in_no_circle() {
     assert!(circles.is_empty(), "keep state and `impl Replica` in separate files:\n{}", circles.join("\n"));
 }
 
+/// The files outside `replica/` that may add methods to `Replica`: the steps of the protocol itself. A mechanism is a struct
+/// of its own instead, so this list should only shrink.
+const REPLICA_STEPS: &str = "
+    epoch_change epoch_change::accept epoch_change::catch_up epoch_change::install epoch_change::prepare
+    log::truncation membership::rejoin state_transfer::install requests::admission requests::provisional
+    replication::append replication::delivery replication::header_rx replication::header_tx";
+
+#[test]
+fn only_steps_of_the_protocol_are_methods_of_the_replica() {
+    let modules = protocol_modules();
+    let extends = |code: &str| code.lines().any(|line| line.starts_with("impl") && line.contains(" Replica<"));
+    let found =
+        modules.iter().filter(|(_, code)| extends(code)).filter_map(|(name, _)| name.strip_prefix("protocol::"));
+    let outside: BTreeSet<&str> = found.filter(|name| name.split("::").next() != Some("replica")).collect();
+    assert_eq!(outside, REPLICA_STEPS.split_whitespace().collect());
+}
+
 #[test]
 fn a_circle_is_found_in_every_form_of_import() {
     for back in ["use super::Top;", "use crate::{a::{self}, x::Y};", "fn f() { crate::a::g() }"] {
